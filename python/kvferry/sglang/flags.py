@@ -55,7 +55,7 @@ def check_with_model(arguments: Any) -> None:
     if given.dcp_size > 1 and (why := _whole_pages(model_config_of(arguments), given)):
         raise UnsupportedError(f"--dcp-size: got {given.dcp_size} with {why}, want 1: KVFerry cannot divide its pages among ranks")
     keeps_prefixes = given.disaggregation_mode == "decode" and given.disaggregation_decode_enable_radix_cache
-    if keeps_prefixes and given.page_size == 1 and model_config_of(arguments).is_hybrid_swa:
+    if keeps_prefixes and (given.page_size == 1 or not versions.installed().trims_windows) and model_config_of(arguments).is_hybrid_swa:
         raise prefixes_with_gaps()
 
 
@@ -63,7 +63,8 @@ def prefixes_with_gaps() -> UnsupportedError:
     """Returns the refusal of a decode server that would take a window from its prefix cache."""
     return UnsupportedError(
         "--disaggregation-decode-enable-radix-cache: got it with sliding windows that SGLang does not allocate afresh, "
-        "want it off, or --page-size above 1: SGLang would treat pages before the window as cached, but prefill never sends them"
+        "want it off, or --page-size above 1 and SGLang 1.0: "
+        "SGLang would treat pages before the window as cached, but prefill never sends them"
     )
 
 

@@ -36,6 +36,7 @@ def table() -> dict[str, Callable[..., Any]]:
         f"{prefill}.add": add_to_prefill,
         f"{decode}.add": add_to_decode,
         f"{decode}._create_receiver_and_enqueue": recompute.create_receiver,
+        **({f"{decode}._keep_insert_boundary": keep_insert_boundary} if dialect.trims_windows else {}),
         **{f"mem_cache.memory_pool.{name}.__init__": pool.make_shared for name in pools},
         f"disaggregation.utils.{dialect.release_poll}": release.hold_failed,
         f"{tokenizer}.generate_request": refusals.generate_request,
@@ -85,6 +86,14 @@ def init_kv_manager(original: Callable[..., Any], queue: Any) -> Any:
             # SGLang reclaims pages after a timeout even if they may still be written. Make it wait for `is_abort_release_safe`.
             queue.transfer_queue.deferred_kv_release_timeout = math.inf
     return manager
+
+
+def keep_insert_boundary(original: Callable[..., bool], queue: Any) -> bool:
+    """Keeps decode from binding a page before the window.
+
+    Prefill does not send that page. SGLang would put it into the prefix cache as valid, where a shorter request would read it.
+    """
+    return queue.transfer_backend.value != BACKEND and original(queue)
 
 
 def add_to_prefill(original: Callable[..., None], queue: Any, req: Any, *args: Any, **more: Any) -> None:

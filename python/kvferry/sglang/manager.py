@@ -6,6 +6,7 @@ import socket
 import weakref
 from typing import TYPE_CHECKING, Any, Literal
 
+from sglang.srt.configs.model_config import is_deepseek_dsa
 from sglang.srt.disaggregation.base.conn import BaseKVBootstrapServer, BaseKVManager
 from sglang.srt.disaggregation.utils import DisaggregationMode
 from sglang.srt.environ import envs
@@ -121,6 +122,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             draft,
             None if draft is None else scheduler.draft_worker._draft_model_runners()[0].model_config,
             len(requests.req_to_token),
+            scheduler.tp_worker.model_runner.model if is_deepseek_dsa(config.hf_config) else None,
             getattr(self.kv_args, "kv_layout", None) or "",
         )
         buffers, window = listed.buffers(self.kv_args), dialect.window(scheduler)

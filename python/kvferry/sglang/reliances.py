@@ -84,7 +84,9 @@ _QUEUES = [
     *members(DECODE, "DecodeTransferQueue", "deferred_kv_release_timeout"),
     *members(UTILS, "MetadataBuffers", "output_ids output_hidden_states"),
     *members(SCHEDULER, "Scheduler", "model_config forward_stream sliding_window_size req_to_token_pool"),
-    *members(SCHEDULER, "Scheduler", "draft_worker"),
+    *members(SCHEDULER, "Scheduler", "draft_worker tp_worker"),
+    *members("sglang.srt.managers.tp_worker", "TpModelWorker", "model_runner"),
+    *members("sglang.srt.model_executor.model_runner", "ModelRunner", "model"),
     *members(POOLS, "ReqToTokenPool", "req_to_token"),
     *members("sglang.srt.speculative.base_spec_worker", "BaseSpecWorker", "_draft_model_runners"),
 ]
@@ -104,6 +106,7 @@ _CACHE = [
     *members(POOLS, "DSATokenToKVPool", "index_k_with_scale_buffer index_head_dim quant_block_size index_kpool"),
     *members(POOLS, "HybridLinearKVPool", "full_kv_pool full_attention_layer_id_mapping"),
     *members("sglang.srt.mem_cache.swa_memory_pool", "SWAKVPool", "full_kv_pool swa_kv_pool layers_mapping"),
+    *members("sglang.srt.layers.attention.dsa.dsa_indexer", "Indexer", "_maybe_rotate layer_id"),
     *members(POOLS, "MiniMaxSparseKVPool", "main_pool"),
     *defines("sglang.kernels.ops.quantization.fp8_kernel", "is_fp8_fnuz"),
     *defines("sglang.srt.layers.attention.dsa.utils", "aiter_can_use_preshuffle_paged_mqa"),

@@ -32,6 +32,8 @@ class Dialect:
     dp_ranks: Callable[[Any], int]
     # Whether SGLang itself refuses a request for several samples.
     refuses_samples: bool
+    # Whether a hook can make decode bind only those pages of a window that prefill sends, although it has a prefix cache.
+    trims_windows: bool
     # The value of --disaggregation-decode-host-receive-threshold with which no cache is received in host memory.
     no_host_receive: float
     # Reports whether ranks that take turns with the tokens do so with the keys of an indexer too.
@@ -147,6 +149,7 @@ _V0_5_21 = Dialect(
     window=lambda scheduler: scheduler.sliding_window_size or 0,
     dp_ranks=lambda parallel: int(parallel.dp_size),
     refuses_samples=False,
+    trims_windows=False,
     no_host_receive=0,
     splits_index=lambda: False,
     pads_shards=lambda: False,
@@ -171,6 +174,7 @@ _V1_0_1 = Dialect(
     window=_retained_window,
     dp_ranks=_V0_5_23.dp_ranks,
     refuses_samples=True,
+    trims_windows=True,
     no_host_receive=1,
     splits_index=_splits_index,
     pads_shards=_pads_shards,
@@ -197,6 +201,8 @@ _V1_0_1 = Dialect(
         *uses(PREFILL, f"{_PREFILL_LOOP}.maybe_send_cached_prefix", "_next_send_wait_event"),
         *uses(PREFILL, "PrefillBootstrapQueue.add", "deferred_bootstrap"),
         *uses(DECODE, "DecodePreallocQueue", "conclude_state"),
+        *members(DECODE, "DecodePreallocQueue", "_keep_insert_boundary"),
+        *uses(DECODE, "DecodePreallocQueue._window_tails", "_keep_insert_boundary"),
         *uses(PREFILL, _PREFILL_LOOP, "kv_shard_size"),
         *uses(TOKENIZER, "TokenizerManager.generate_request", "_shares_kv_handshake_room"),
     ],

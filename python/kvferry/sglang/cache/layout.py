@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections import ChainMap
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
 from ...unsupported import UnsupportedError
-from . import attention, listed, state, unknown
+from . import attention, listed, rotation, state, unknown
 from .attention import Heads
 from .part import Layers, Part, Pools
 from .place import Place
@@ -34,11 +35,12 @@ def describe(
         parts += state.describe(pools.mamba, linear, place.state)
     draft = [] if pools.draft is None else _draft(pools, config.num_hidden_layers, window, place)
     held = unknown.find(listed.left_out(buffers, parts + draft), pools, window, place)
-    # Only the last stage has the draft model.
-    stages = gather(([part.component for part in draft], [one.found for one in held]))
-    draft = draft or [Part(component, {}) for component in stages[-1][0]]
-    everywhere = [found for _, stage in stages for found in stage]
-    return parts + draft + unknown.parts(held, everywhere), attention.facts(_inner(pools.tokens)) | unknown.facts(everywhere, pools)
+    rotated = {} if pools.model is None else rotation.of(pools.model)
+    drafts, buffers_found, rotations = zip(*gather(([part.component for part in draft], [one.found for one in held], rotated)), strict=True)
+    draft = draft or [Part(component, {}) for component in drafts[-1]]  # only the last stage has the draft model
+    everywhere = [found for stage in buffers_found for found in stage]
+    facts = attention.facts(_inner(pools.tokens)) | rotation.facts(ChainMap(*rotations)) | unknown.facts(everywhere, pools)
+    return parts + draft + unknown.parts(held, everywhere), facts
 
 
 def _tokens(pool: Any, config: Any, linear: Any, window: int, place: Place) -> list[Part]:

@@ -89,4 +89,5 @@ class Pools:
     draft: Any = None  # for the tokens of a draft model, or None
     draft_config: Any = None  # its ModelConfig
     requests: int = 0  # the rows of the table of requests
+    model: Any = None  # the torch module, if it has an indexer
     format: str = ""  # SGLang's name for the bytes of a page, if the pool has several

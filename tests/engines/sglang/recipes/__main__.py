@@ -27,7 +27,7 @@ from kvferry.unsupported import UnsupportedError
 from ... import recipes
 from ...processes import free_ports
 from ..calls import wait, why
-from . import cards, cases, families, ranks
+from . import cards, cases, families, ranks, tree
 from .cases import Case
 from .expected import Transfer
 from .ranks import Rank
@@ -58,7 +58,7 @@ def resolve(case: Case, at: int, folder: Path, port: int) -> Any:
     with side(case, at):
         try:
             return ranks.resolve(ROLES[at], families.folder(case.recipe.model, folder), flags.split(), port)
-        except (UnsupportedError, ValueError) as error:
+        except (UnsupportedError, ValueError, AssertionError) as error:
             raise RefusedError(str(error)) from error
 
 
@@ -78,6 +78,8 @@ def run(case: Case, folder: Path, sockets: Sequence[str], undo: contextlib.ExitS
             compared += transfer.check()
             if case.recipe.id == NOTICED and length == LENGTHS[0]:
                 transfer.check_noticed()
+    if prefix and decode[0].window:
+        tree.check(decode[0])
     return compared
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
@@ -13,6 +14,7 @@ from sglang.srt.layers.attention.dsa import utils as indexer
 from sglang.srt.layers.attention.dsv4 import unified_kv_gate
 from sglang.srt.mem_cache import deepseek_v4_memory_pool, kv_cache_configurator, kv_cache_dtype, memory_pool
 from sglang.srt.runtime_context import override_platform
+from sglang.srt.utils import device
 
 _HOPPER = {"is_sm90": True, "is_hopper_with_cuda_12_3": True, "device_sm": 90, "device_capability": (9, 0)}
 _BLACKWELL = {"is_sm100": True, "is_sm100_or_sm110": True, "is_blackwell": True, "device_sm": 100, "device_capability": (10, 0)}
@@ -29,6 +31,9 @@ def seen(card: str) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         stack.enter_context(override_platform(**_FACTS[card]))
         stack.enter_context(mock.patch.object(torch.cuda, "get_device_capability", return_value=_FACTS[card]["device_capability"]))
+        stack.enter_context(mock.patch.object(device, "is_sm100_supported", return_value=_FACTS[card] is _BLACKWELL))
+        generation = SimpleNamespace(is_sm=lambda major: _FACTS[card].get("device_sm") == 10 * major)
+        stack.enter_context(mock.patch.object(deepseek_v4_memory_pool, "current_arch", return_value=generation))
         if card.startswith("mi"):
             fnuz = card == "mi300x"
             changes: list[tuple[Any, str, Any]] = [

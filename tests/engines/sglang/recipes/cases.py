@@ -74,12 +74,14 @@ def _case(
 LLAMA, OSS, V3, V4, GLM, FLASH = "Llama-3.1-8B", "gpt-oss-20b", "DeepSeek-R1", "DeepSeek-V4-Pro", "GLM-5", "GLM-5.3-Flash"
 FP8, TP, STAGES, TURNS = "--kv-cache-dtype fp8_e4m3", "--tp-size 2", "--pp-size 2", "--tp-size 2 --dcp-size 2"
 MTP = "--speculative-algorithm EAGLE --speculative-num-steps 3 --speculative-eagle-topk 1 --speculative-num-draft-tokens 4"
+LONGER_MTP = MTP.replace("steps 3", "steps 7").replace("tokens 4", "tokens 8")
 EAGLE3 = f"{MTP.replace('EAGLE', 'EAGLE3')} --speculative-draft-model-path EAGLE3"
 PREFIXES = "--disaggregation-decode-enable-radix-cache"
 CP = "--tp-size 2 --attn-cp-size 2 --enable-prefill-cp --cp-strategy"
 AMD = "mi355x mi355x"
 UNIFIED = {"SGLANG_HACK_FLASHMLA_BACKEND": "unified_kv_triton"}
 UNIFIED_FP8 = UNIFIED | {"SGLANG_DSV4_UNIFIED_KV_FP8": "1"}
+UNFUSED = {"SGLANG_DISABLE_DSA_INDEXER_FUSION": "1"}
 VECTORS = {"SGLANG_AITER_KV_CACHE_LAYOUT": "vectorized_5d"}
 NOT_BUILT_IN = ("Kimi-K3.1",)  # `kvferry check` says that it does not know it
 
@@ -98,6 +100,7 @@ OWN = [
     _case("v4-unified-at-prefill", V4, refused="layout of kv differs", gpus=AMD, variables=(UNIFIED, {})),
     _case("v4-two-vendors", V4, refused="layout of kv differs", gpus="h200 mi355x"),
     _case("v4.1", "DeepSeek-V4.1", TP, gpus="b200 b200"),
+    _case("v4.1-two-cards", "DeepSeek-V4.1", refused="layout of kv differs", gpus="h200 b200"),
     _case("v4.1-dspark", "DeepSeek-V4.1", both="--speculative-algorithm DSPARK", gpus="b200 b200"),
     _case("minimax", "MiniMax-M3", f"{TP} {STAGES}", PREFIXES, both="--page-size 128"),
     _case("qwen4", "Qwen4", STAGES, TP),
@@ -107,6 +110,13 @@ OWN = [
     _case("pooled-draft-cp", FLASH, f"{CP} interleave", both=MTP),
     _case("4-bit-indexer", GLM, TP, both="--enable-fp4-indexer", gpus="b200 b200"),
     _case("4-bit-indexer-at-decode", GLM, "", "--enable-fp4-indexer", "of index.k differ", gpus="b200 b200"),
+    _case("rotated-at-prefill", GLM, STAGES, refused="rotation of the indexer's keys", variables=(UNFUSED, {})),
+    _case("rotated", GLM, STAGES, variables=(UNFUSED, UNFUSED)),
+    _case("qwen4-longer-draft", "Qwen4", MTP, LONGER_MTP, "layout of qsa_pending differs"),
+    _case("v4-longer-draft", V4, MTP, LONGER_MTP),
+    _case("v4-trtllm-at-decode", V4, "", "--dsv4-attn-backend trtllm", "does not support PD", gpus="b200 b200"),
+    _case("checksum-at-decode", LLAMA, "", "--disaggregation-enable-kv-checksum", "value_bytes differs"),
+    _case("more-log-probabilities", LLAMA, "--disaggregation-max-top-logprobs-num 256", refused="value_bytes differs"),
     _case("draft-at-prefill", V3, MTP),
     _case("draft-stages", GLM, STAGES, TP, both=MTP),
     _case("draft-heads", LLAMA, f"{TP} --page-size 16", "--page-size 64", both=EAGLE3),

@@ -19,6 +19,7 @@ from sglang.srt.disaggregation.decode import DecodePreallocQueue
 from sglang.srt.disaggregation.prefill import PrefillBootstrapQueue, SchedulerDisaggregationPrefillMixin
 from sglang.srt.disaggregation.utils import DisaggregationMode, MetadataBuffers, TransferBackend, get_dsa_seed_metadata_dim, is_mla_backend
 from sglang.srt.distributed.utils import get_pp_indices
+from sglang.srt.layers.attention.dsa.dsa_indexer import Indexer
 from sglang.srt.layers.dcp import layout as turns
 from sglang.srt.mem_cache import kv_cache_configurator
 from sglang.srt.mem_cache.kv_cache_dtype import configure_kv_cache_dtype
@@ -26,7 +27,7 @@ from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
 from sglang.srt.mem_cache.static_kv_storage import kv_storage_of
 from sglang.srt.model_executor import model_runner
 from sglang.srt.model_executor.model_runner_components.layer_setup import resolve_layer_indices
-from sglang.srt.runtime_context import get_model, get_parallel, get_schedule, get_spec
+from sglang.srt.runtime_context import get_disagg, get_model, get_parallel, get_schedule, get_spec
 from sglang.srt.server_args import prepare_server_args
 from sglang.srt.speculative.eagle_utils import get_draft_recurrent_hidden_state_spec_from_config
 from sglang.srt.speculative.spec_info import SpeculativeAlgorithm
@@ -93,6 +94,18 @@ def start(role: str, arguments: Any, undo: contextlib.ExitStack) -> list[Rank]:
             rank.attach()
             undo.callback(rank.manager.engine.close)
     return ranks
+
+
+def _indexers(config: Any, first: int, end: int) -> list[Any]:
+    """Returns the indexers of some layers, without weights, and with the settings by which they choose their kernels."""
+    found = []
+    for layer in range(first, end):
+        indexer = object.__new__(Indexer)
+        vars(indexer).update(layer_id=layer, apply_hadamard=True, fused_indexer_hadamard=False, use_aiter_fused_fp8_writer=False)
+        vars(indexer)["skip_rope"] = False
+        vars(indexer)["use_dsa_indexer_fusion"] = indexer._can_use_dsa_indexer_fusion(config.hf_text_config, False)
+        found.append(indexer)
+    return found
 
 
 class Rank:
@@ -194,7 +207,11 @@ class Rank:
         """Returns a stand-in for a model's runner, with the pools that SGLang's configurator builds for it."""
         parallel, drafts = self.parallel, target is not None
         first, end = get_pp_indices(config.num_hidden_layers, parallel.pp_rank, parallel.pp_size)
-        model = SimpleNamespace() if drafts else SimpleNamespace(start_layer=first, end_layer=end)
+        model = (
+            SimpleNamespace()
+            if drafts
+            else SimpleNamespace(start_layer=first, end_layer=end, modules=lambda: _indexers(config, first, end))
+        )
         label, dtype = configure_kv_cache_dtype(
             server_args_kv_cache_dtype=get_model().kv_cache_dtype, quant_config=None, model_dtype=config.dtype, is_draft_worker=drafts,
             is_dflash=self._algorithm.is_dflash_family(), speculative_draft_attention_backend=None, model_config=config,
@@ -227,7 +244,10 @@ class Rank:
         hidden = 16, torch.float32
         if self._algorithm.carries_draft_hidden_states():
             hidden = get_draft_recurrent_hidden_state_spec_from_config(self.draft_config, self._algorithm)
-        return MetadataBuffers(8, *hidden, 0, output_dsa_topk_indices_dim=get_dsa_seed_metadata_dim(self.config.hf_config))
+        return MetadataBuffers(
+            8, *hidden, 0, get_disagg().disaggregation_max_top_logprobs_num, None, get_dsa_seed_metadata_dim(self.config.hf_config),
+            kv_checksum_enabled=get_disagg().disaggregation_enable_kv_checksum,
+        )  # fmt: skip
 
     def _queue(self) -> Any:
         """Returns SGLang's queue with what it reads to list the buffers and the indices."""
