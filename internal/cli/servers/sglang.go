@@ -2,6 +2,7 @@ package servers
 
 import (
 	"cmp"
+	"math/bits"
 	"slices"
 	"strconv"
 	"strings"
@@ -36,6 +37,11 @@ var sglang = engine{
 		{names: "dsa-prefill-backend nsa-prefill-backend"},
 		{names: "dsa-decode-backend nsa-decode-backend"},
 		{names: "enable-fp4-indexer enable-deepseek-v4-fp4-indexer enable-dsa-fp4-indexer", kind: toggle},
+		{names: "no-enable-dsa-fused-indexer", kind: toggle},
+		{names: "dsv4-attn-backend"},
+		{names: "disaggregation-max-top-logprobs-num", kind: count},
+		{names: "disaggregation-enable-kv-checksum", kind: toggle},
+		{names: "speculative-num-draft-tokens", kind: count},
 		{names: "disable-hybrid-swa-memory", kind: toggle},
 		{names: "speculative-algorithm"},
 		{names: "speculative-draft-model-path speculative-draft-model"},
@@ -65,11 +71,12 @@ var sglang = engine{
 			"the default: SGLang has this policy only for its own backends"},
 		{"disaggregation-decode-host-receive-threshold", receivesOnHost, "1: KVFerry does not receive into SGLang's host pool"},
 		{"$SGLANG_DISAGG_STAGING_BUFFER", nil, "it unset: KVFerry has its own ring"},
+		{"$SGLANG_USE_HND_KVCACHE", func(s *server) bool { return sglangOrder(s) == "hnd" }, "it unset: SGLang does not list such pages for transfer"},
+		{"dsv4-attn-backend", func(s *server) bool { return compressedBackend(s) == "trtllm" }, "another: SGLang does not allow it where prefill and decode are apart"},
 		{"kv-cache-dtype", hasNativeScales, "another, or another --attention-backend: SGLang does not list the scales that trtllm_mha keeps on this card"},
 		{"dcp-size", func(s *server) bool { return s.dcp > 1 && (!s.latent || s.index || sglangOpaque(s)) },
 			"1: where prefill and decode are apart, ranks divide the tokens only of latents without an indexer"},
 		{"dcp-size", func(s *server) bool { return s.dcp > 1 && s.cp > 1 }, "1 together with --attn-cp-size"},
-		{"dcp-size", func(s *server) bool { return s.dcp > 1 && s.sparse() && !sglangOpaque(s) }, "1: SGLang does not allow more for sparse attention where prefill and decode are apart"},
 		{"page-size", func(s *server) bool {
 			return s.page == 1 && sglangWindows(s) && s.on("disaggregation-decode-enable-radix-cache")
 		}, "more than 1 for a model with windows, or no --disaggregation-decode-enable-radix-cache"},
@@ -84,8 +91,16 @@ var sglang = engine{
 		{"the kind of card, for an nvfp4 cache", func(s *server) string { return only(s.format == "nvfp4", s.gpu.is(blackwell)) }},
 		{"SGLANG_HACK_FLASHMLA_BACKEND", func(s *server) string { return only(s.compressed, s.given("$SGLANG_HACK_FLASHMLA_BACKEND", "none")) }},
 		{"SGLANG_DSV4_UNIFIED_KV_FP8", func(s *server) string { return only(s.compressed, s.on("$SGLANG_DSV4_UNIFIED_KV_FP8")) }},
+		{"--dsv4-attn-backend", compressedBackend},
+		{"SGLANG_DSV4_KV_LAYOUT", func(s *server) string { return only(s.compressed, cmp.Or(s.values["$SGLANG_DSV4_KV_LAYOUT"], "v4")) }},
+		{"SGLANG_DSV4_COMPRESSED_KV_LAYOUT", func(s *server) string { return only(s.compressed, s.given("$SGLANG_DSV4_COMPRESSED_KV_LAYOUT", "auto")) }},
+		{"the rotation of the indexer's keys (SGLANG_DISABLE_*DSA_INDEXER*, --enable-dsa-fused-indexer)", indexRotation},
+		{"the ring of the indexer (--speculative-num-draft-tokens)", indexRing},
+		{"--disaggregation-max-top-logprobs-num", func(s *server) string { return s.given("disaggregation-max-top-logprobs-num", "128") }},
+		{"--disaggregation-enable-kv-checksum", func(s *server) string { return strconv.FormatBool(s.on("disaggregation-enable-kv-checksum")) }},
+		{"SGLANG_ENABLE_DISAGG_SAMPLING_MASK", func(s *server) string { return strconv.FormatBool(s.on("$SGLANG_ENABLE_DISAGG_SAMPLING_MASK")) }},
 		{"--qsa-indexer-dtype", func(s *server) string { return only(s.pooled && !s.latent, s.given("qsa-indexer-dtype", "bfloat16")) }},
-		{"the order of a page (SGLANG_USE_HND_KVCACHE, SGLANG_AITER_KV_CACHE_LAYOUT)", sglangOrder},
+		{"the order of a page (SGLANG_AITER_KV_CACHE_LAYOUT)", sglangOrder},
 		{"--tp-size of attention, for pages in that order", func(s *server) string { return only(sglangOrder(s) != "nhd", s.tp/s.cp) }},
 		{"--speculative-algorithm, which sizes this model's rings", func(s *server) string {
 			return only(s.compressed || s.pooled && !s.latent, cmp.Or(s.draft, "none"))
@@ -189,4 +204,33 @@ func sparseRow(s *server) string {
 		return "plain fp8"
 	}
 	return "fp8 with scales"
+}
+
+// indexRotation returns whether the indexer of sparse attention caches its keys after a Hadamard rotation. Most fused kernels omit it.
+func indexRotation(s *server) string {
+	switch {
+	case !s.sparse() || s.pooled:
+		return ""
+	case s.gpu.amd():
+		return strconv.FormatBool(s.on("$SGLANG_DISABLE_AITER_FUSED_FP8_DSA_INDEXER") || s.gpu == cdna4 && !s.on("no-enable-dsa-fused-indexer"))
+	}
+	return strconv.FormatBool(s.on("$SGLANG_DISABLE_DSA_INDEXER_FUSION") || strings.HasPrefix(s.model.ID, "deepseek"))
+}
+
+// indexRing returns the rows in which Qwen4's indexer keeps its open group of 4 tokens and a draft's tokens: a power of two.
+func indexRing(s *server) string {
+	if !s.pooled || s.latent || s.compressed || s.values["speculative-algorithm"] == "" {
+		return ""
+	}
+	tokens, _ := strconv.Atoi(s.given("speculative-num-draft-tokens", "4"))
+	return strconv.Itoa(1 << bits.Len(uint(tokens+2)))
+}
+
+// compressedBackend returns the kernels of a compressed cache. Each has its own layout.
+func compressedBackend(s *server) string {
+	usual := "flashmla"
+	if strings.HasPrefix(s.model.ID, "deepseek-v4.1") && s.gpu == blackwell {
+		usual = "flashmla_mega"
+	}
+	return only(s.compressed, s.given("dsv4-attn-backend", usual))
 }
