@@ -93,7 +93,9 @@ var sglang = engine{
 		{"SGLANG_DSV4_UNIFIED_KV_FP8", func(s *server) string { return only(s.compressed, s.on("$SGLANG_DSV4_UNIFIED_KV_FP8")) }},
 		{"--dsv4-attn-backend", compressedBackend},
 		{"SGLANG_DSV4_KV_LAYOUT", func(s *server) string { return only(s.compressed, cmp.Or(s.values["$SGLANG_DSV4_KV_LAYOUT"], "v4")) }},
-		{"SGLANG_DSV4_COMPRESSED_KV_LAYOUT", func(s *server) string { return only(s.compressed, s.given("$SGLANG_DSV4_COMPRESSED_KV_LAYOUT", "auto")) }},
+		{"SGLANG_DSV4_COMPRESSED_KV_LAYOUT", func(s *server) string {
+			return only(s.compressed, s.given("$SGLANG_DSV4_COMPRESSED_KV_LAYOUT", "auto"))
+		}},
 		{"the rotation of the indexer's keys (SGLANG_DISABLE_*DSA_INDEXER*, --enable-dsa-fused-indexer)", indexRotation},
 		{"the ring of the indexer (--speculative-num-draft-tokens)", indexRing},
 		{"--disaggregation-max-top-logprobs-num", func(s *server) string { return s.given("disaggregation-max-top-logprobs-num", "128") }},
