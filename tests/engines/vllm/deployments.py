@@ -35,8 +35,10 @@ def two_to_one(lab: Lab) -> str:
 
 def stages(lab: Lab) -> str:
     """Two pipeline stages send a cache of several groups to one. Each stage has the layers of only one group."""
-    cores = {"VLLM_CPU_OMP_THREADS_BIND": f"0|{1 % (os.cpu_count() or 1)}"}
-    prefill = lab.tiny_role("windows", options=("--pipeline-parallel-size", "2"), environment=cores)
+    # On CPUs, a later stage gets its input buffers only in a warm-up, which needs a compiling mode. Nothing is compiled.
+    options = ("--pipeline-parallel-size", "2", "--no-enforce-eager", "--compilation-config", '{"mode": 1, "backend": "eager"}')
+    settings = {"VLLM_CPU_OMP_THREADS_BIND": f"0|{1 % (os.cpu_count() or 1)}", "TORCHDYNAMO_DISABLE": "1"}
+    prefill = lab.tiny_role("windows", options=options, environment=settings)
     asked = fresh()
     check_moved(lab.tiny("windows"), lab.pair(prefill, lab.tiny_role("windows", core=1)), asked)
     return f"{len(asked)} of {len(asked)} answers are right"
