@@ -47,12 +47,12 @@ def draft(lab: Lab) -> str:
         speculation = json.dumps({"method": "eagle", "model": str(guesser), "num_speculative_tokens": tokens})
         return replace(lab.tiny_role("llama", options=("--speculative-config", speculation), answer_tokens=10), model=model)
 
-    return _as_alone(lab.pair(role(1), role(2)), counted=(DRAFTS, ACCEPTED))
+    return _as_alone(lab.pair(role(1), role(2)), drafts=True)
 
 
-def _as_alone(servers: Pair, counted: Sequence[str] = ()) -> str:
-    """Raises unless each prompt gets the same answer, and counts the same, at decode alone and with prefill's cache."""
-    asked, decode = tiny.prompts(7, LENGTHS), servers.decode
+def _as_alone(servers: Pair, drafts: bool = False) -> str:
+    """Raises unless each prompt gets the same answer, with as many draft tokens, at decode alone and with prefill's cache."""
+    asked, decode, counted = tiny.prompts(7, LENGTHS), servers.decode, (DRAFTS, ACCEPTED) if drafts else ()
     before = decode.metrics()
     alone = [decode.complete(prompt, cache_salt=secrets.token_hex()).tokens for prompt in asked]
     assert all(alone), f"decode alone gave {alone}"
@@ -61,10 +61,11 @@ def _as_alone(servers: Pair, counted: Sequence[str] = ()) -> str:
         apart = [routers.nixl(servers, prompt).tokens for prompt in asked]
     assert apart == alone, f"want {alone}, got {apart}"
     got = _counts(decode, before, sum(map(len, apart)), counted)
-    assert got == want, f"want the counts {want}, got {got}"
-    if not counted:
+    if not drafts:
         return f"{len(asked)} caches arrive, and the answers are those of one server"
-    assert got[ACCEPTED] > got[DRAFTS] / 2, f"the draft guesses too badly to show a fault: {got}"
+    # vLLM pads the first step after a load with placeholders, and counts them as rejected drafts.
+    assert got[ACCEPTED] == want[ACCEPTED], f"want the counts {want}, got {got}"
+    assert want[ACCEPTED] > want[DRAFTS] / 2, f"the draft guesses too badly to show a fault: {want}"
     return f"{len(asked)} caches arrive; the answers are those of one server, and so are the {got[ACCEPTED]} accepted draft tokens"
 
 
