@@ -149,7 +149,7 @@ def test_a_server_that_starts_again_at_once_has_a_node_of_its_own(start: Start) 
 
 def test_settings_have_the_names_of_flags(start: Start) -> None:
     rank = start("127.0.0.1", 30000, KVFERRY_NAME="mine", KVFERRY_LOG_JSON="true", KVFERRY_BIND="127.0.0.2:0")
-    rank.socket()
+    rank.await_starts(1)
     assert '"member":"mine#' in rank.output()
     assert '"gossip":"127.0.0.2:' in rank.output()
 
