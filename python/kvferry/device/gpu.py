@@ -146,3 +146,10 @@ def _function(name: str, keeps_gil: bool = False) -> Any:
     if (function := symbol(name, keeps_gil)) is None:
         raise RuntimeError(f"torch {torch.__version__}: got no function {name}, want a build that links the GPU's runtime dynamically")
     return function
+
+
+def after_queued(device: Any) -> Any:
+    """Returns an event that follows the work on the calling thread's current stream of a device."""
+    import torch
+
+    return torch.cuda.current_stream(device).record_event()

@@ -64,6 +64,8 @@ MUTANTS = [
     Mutant("transfer-on-default-stream", "device/kernel.py", "torch.cuda.current_stream().cuda_stream", "0", _prefill("current-ring")),
     Mutant("graph-on-default-stream", "device/gpu.py", '"GraphLaunch", self._handle, self._queue', '"GraphLaunch", self._handle, None',
            _prefill("current-ring")),
+    Mutant("no-mark", "device/gpu.py", "torch.cuda.current_stream(device).record_event()", "torch.cuda.Event()",
+           "test_rooms.py::test_a_mark_follows_the_computation"),
     Mutant("gate-no-streams", GATE, "Copier(device, streams,", "Copier(device, (),", _decode("listed-ring")),
     Mutant("gate-no-given-event", GATE, "[after] if after else self._gpu.now()", "self._gpu.now()", _prefill("unknown-ring")),
     Mutant("gate-chunk", GATE, "else self._gpu.now()", "else ()", _prefill("current-ring")),

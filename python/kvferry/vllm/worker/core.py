@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import os
 import time
@@ -11,7 +12,7 @@ from typing import Any, Literal
 from ... import limits
 from ...client import AttachError, Engine
 from ...description import Rank
-from ...device import DeviceEngine
+from ...device import DeviceEngine, gpu
 from ...device.cache import device
 from .. import setup, versions
 from ..calls import Abort, Call, Decline, Drop, Expect, Open, Receive, Send
@@ -43,7 +44,8 @@ class Worker:
             whole = ", ".join(fact.removeprefix("layout of ") for fact in described.model.facts if fact.startswith("layout of "))
             log.info("the cache has blocks of %s tokens%s", sizes, whole and f"; these parts need an equal layout on both sides: {whole}")
         self._device = device(described.layout.caches[0].sample)
-        tables, mark = described.layout.tables, self._mark if described.drafts and self._device is not None else None
+        tables = described.layout.tables
+        mark = functools.partial(gpu.after_queued, self._device) if described.drafts and self._device is not None else None
         self.sender = Sender(self._attach("prefill"), tables, self.numbers, settings.prefill_limit, mark) if settings.sends else None
         self.receiver = Receiver(self._attach("decode"), tables, self.numbers, settings, is_first) if settings.receives else None
         self._acts: dict[type, Callable[[Any], None]] = {}
@@ -51,11 +53,6 @@ class Worker:
             self._acts |= {Open: sender.open, Send: sender.send, Abort: sender.abort}
         if receiver := self.receiver:
             self._acts |= {Expect: receiver.expect, Receive: receiver.receive, Drop: receiver.drop, Decline: receiver.decline}
-
-    def _mark(self) -> Any:
-        import torch
-
-        return torch.cuda.current_stream(self._device).record_event()
 
     def _attach(self, role: Role) -> Engine:
         """Attaches one role. A server with both is two instances, and requests name only the one for prefill."""

@@ -36,8 +36,8 @@ class Request:
         self._first = max(prefix, LENGTH - kind.window if kind.window else 0) // ROWS  # page
         until(lambda: all(any(pair.ready for pair in side.engine.pairs.values()) for side in sides))
 
-    def start(self, computes: str = "current", overwrites: str = "current") -> None:
-        """Queues work on the named streams of prefill and decode, and makes the calls of both engines."""
+    def start(self, computes: str = "current", overwrites: str = "current", marks: bool = False) -> None:
+        """Queues work on the named streams of prefill and decode, and makes the calls of both engines. marks: prefill passes an event."""
         kind, first, number = self._kind, self._first, os.getpid()
         self._want = self.decode.compute(overwrites)
         pages = [] if kind.slot else [Pages(TO[first:], first * ROWS, kind.window)]
@@ -47,6 +47,7 @@ class Request:
         until(lambda: sent.state >= State.GRANTED)
         self._source = self.prefill.compute(computes)
         after = self.prefill.streams[computes].record_event() if computes == "unknown" else None
+        after = gpu.after_queued(self.prefill.device) if marks else after
         pages = [] if kind.slot else [Pages(FROM, 0, kind.window)]
         self.prefill.engine.chunk(sent, LENGTH, pages, slot=FROM[0] * kind.slot, last=True, after=after)
 
@@ -69,6 +70,12 @@ class Request:
 def test_prefill_waits_for_the_computation(nodes: Nodes, kind: Kind, stream: str) -> None:
     request = Request(nodes, kind)
     request.start(computes=stream)
+    request.check()
+
+
+def test_a_mark_follows_the_computation(nodes: Nodes) -> None:
+    request = Request(nodes, RING)
+    request.start(marks=True)
     request.check()
 
 
