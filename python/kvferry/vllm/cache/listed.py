@@ -9,8 +9,8 @@ from typing import Any
 
 from ...unsupported import UnsupportedError
 from .. import versions
-from .part import Layer
-from .share import Held, parted
+from .part import Layer, parted
+from .share import Held
 
 
 def layers(config: Any, cache: Any, tensors: Mapping[str, Any]) -> list[list[Layer]]:

@@ -61,3 +61,12 @@ class Part:
 def first_head(layer: Layer, server: Server) -> int:
     """Returns the first of this worker's heads. With fewer heads than ranks, some ranks share one."""
     return server.rank * layer.heads // server.ranks
+
+
+def parted(name: str) -> tuple[str, int]:
+    """Returns a layer's name without its first number, and that number: 3 of model.layers.3.self_attn.attn."""
+    words = name.split(".")
+    for at, word in enumerate(words):
+        if word.isdecimal():
+            return ".".join([*words[:at], "#", *words[at + 1 :]]), int(word)
+    return name, 0

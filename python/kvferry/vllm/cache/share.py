@@ -10,7 +10,7 @@ from ... import opaque
 from ...description import Component
 from . import rows, state, unknown
 from .groups import Group
-from .part import UNQUANTIZED, Layer, Part, Server
+from .part import UNQUANTIZED, Layer, Part, Server, parted
 
 
 @dataclass(frozen=True)
@@ -57,15 +57,6 @@ def describe(layers: Sequence[Sequence[Layer]], groups: Sequence[Group], server:
                 )
                 layout = "".join(opaque.fact(name, part.layout).values()) if part.layout else ""
                 yield Held(layer.name, Entry(Kind(component, family, layout, layer.is_draft), number, _scales(layer, part)), part)
-
-
-def parted(name: str) -> tuple[str, int]:
-    """Returns a layer's name without its first number, and that number: 3 of model.layers.3.self_attn.attn."""
-    words = name.split(".")
-    for at, word in enumerate(words):
-        if word.isdecimal():
-            return ".".join([*words[:at], "#", *words[at + 1 :]]), int(word)
-    return name, 0
 
 
 def _known(layer: Layer, group: Group, server: Server) -> list[Part]:

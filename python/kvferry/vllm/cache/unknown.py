@@ -9,7 +9,7 @@ from ... import opaque
 from ...unsupported import UnsupportedError
 from .. import versions
 from .groups import Group
-from .part import Layer, Part, Server, first_head
+from .part import Layer, Part, Server, first_head, parted
 
 
 def describe(layer: Layer, group: Group, server: Server) -> list[Part]:
@@ -69,6 +69,4 @@ def _layout(layer: Layer, server: Server) -> dict[str, Any]:
 
 def _name(layer: Layer) -> str:
     """Returns the end of a layer's name, after its number: self_attn.indexer.k_cache of model.layers.3.self_attn.indexer.k_cache."""
-    words = layer.name.split(".")
-    after = next((at + 1 for at, word in enumerate(words) if word.isdecimal()), 0)
-    return ".".join(words[after:]) or "pages"
+    return parted(layer.name)[0].rpartition("#")[2].lstrip(".") or "pages"
