@@ -1,5 +1,5 @@
 # CONTRIBUTING.md says when to use which target.
-.PHONY: test lint verify generate
+.PHONY: test lint verify generate wheels
 
 # The Go tests that take seconds, and the tests of the installed Python package.
 test:
@@ -18,3 +18,7 @@ verify:
 # Regenerates the code of proto/.
 generate:
 	scripts/protoc.sh
+
+# Writes the manylinux wheels for x86-64 and arm64, and the sdist, to dist/.
+wheels:
+	scripts/wheels

@@ -65,6 +65,9 @@ func newRootCommand(version string) *cobra.Command {
 	return root
 }
 
+// commit is set with -ldflags -X by the build of the Python package. Other builds have it in the version of the Go module.
+var commit string
+
 func newVersionCommand(version string) *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
@@ -74,7 +77,11 @@ func newVersionCommand(version string) *cobra.Command {
 			if info, ok := debug.ReadBuildInfo(); ok && version == "" {
 				version = info.Main.Version
 			}
-			_, err := fmt.Fprintln(c.OutOrStdout(), "kvferry "+version)
+			line := "kvferry " + version
+			if commit != "" {
+				line += " (commit " + commit + ")"
+			}
+			_, err := fmt.Fprintln(c.OutOrStdout(), line)
 			return err
 		},
 	}

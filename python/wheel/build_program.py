@@ -1,7 +1,8 @@
-"""Builds the program kvferry into the wheel."""
+"""Builds the program kvferry into the wheel, and records the commit in the sdist."""
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
@@ -12,29 +13,81 @@ from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
+# The file in which an sdist, which is no clone, names its commit.
+COMMIT = "python/wheel/COMMIT"
+
+WITHOUT_RDMA = "KVFERRY_BUILD_WITHOUT_RDMA"
+OR_WITHOUT_RDMA = f"For a program that has only shared memory and TCP, set {WITHOUT_RDMA}=1."
+
+
+def commit(root: Path) -> str:
+    """Returns the commit of a clone or an sdist, or "" for other sources."""
+    if (root / COMMIT).exists():
+        return (root / COMMIT).read_text().strip()
+    if not (root / ".git").exists() or shutil.which("git") is None:
+        return ""
+    describe = ["git", "describe", "--always", "--abbrev=12", "--dirty", "--exclude=*"]
+    return subprocess.run(describe, cwd=root, stdout=subprocess.PIPE, text=True).stdout.strip()
+
+
+def find_go(root: Path) -> str:
+    go = shutil.which("go") or shutil.which("/usr/local/go/bin/go")
+    if go is None:
+        wanted = next(line for line in (root / "go.mod").read_text().splitlines() if line.startswith("go "))
+        sys.exit(f"kvferry: its program is written in Go, and there is no go on PATH: install Go {wanted[3:]} or newer, and try again")
+    return go
+
+
+def wants_rdma() -> bool:
+    value = os.environ.get(WITHOUT_RDMA) or "0"
+    if value not in ("0", "1"):
+        sys.exit(f"kvferry: {WITHOUT_RDMA} is {value!r}, want 0 or 1")
+    return value == "0"
+
+
+def require_cgo(go: str, root: Path) -> None:
+    """Exits if Go would leave out the verbs provider. Go does that silently where it finds no C compiler."""
+    asked = subprocess.run([go, "env", "CGO_ENABLED", "CC"], cwd=root, stdout=subprocess.PIPE, text=True)
+    if asked.returncode != 0:
+        sys.exit("kvferry: go env has failed, see above")
+    enabled, compiler = asked.stdout.splitlines()
+    if shutil.which(compiler.split()[0]) is None:
+        sys.exit(f"kvferry: RDMA needs a C compiler, and there is no {compiler} on PATH: install gcc, or set CC. {OR_WITHOUT_RDMA}")
+    if enabled != "1":
+        sys.exit(f"kvferry: RDMA needs cgo, and Go's CGO_ENABLED is {enabled}: set CGO_ENABLED=1. {OR_WITHOUT_RDMA}")
+
+
+def build(root: Path, version: str, program: Path) -> None:
+    go, rdma = find_go(root), wants_rdma()
+    if rdma:
+        require_cgo(go, root)
+    # Go's own stamp is missing in an sdist, or is that of whatever repository the sdist was unpacked in.
+    stamp = f"-X main.version={version} -X kvferry/internal/cli.commit={commit(root)}"
+    command = [go, "build", "-trimpath", "-buildvcs=false", "-ldflags", f"-s -w {stamp}", "-o", str(program), "./cmd/node"]
+    if subprocess.run(command, cwd=root, env={**os.environ, "CGO_ENABLED": str(int(rdma))}).returncode != 0:
+        sys.exit("kvferry: go build has failed, see above")
+
 
 class BuildProgram(BuildHookInterface):  # type: ignore[type-arg]
-    """Runs `go build ./cmd/node`."""
+    """Adds the program to a wheel, and the commit to an sdist."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        go = shutil.which("go") or shutil.which("/usr/local/go/bin/go")
-        if go is None:
-            wanted = next(line for line in Path(self.root, "go.mod").read_text().splitlines() if line.startswith("go "))
-            sys.exit(f"kvferry: its program is written in Go, and there is no go on PATH: install Go {wanted[3:]} or newer, and try again")
+        root = Path(self.root)
+        self.scratch = tempfile.TemporaryDirectory()
+        if self.target_name == "sdist":
+            record = Path(self.scratch.name, "COMMIT")
+            record.write_text(commit(root) + "\n")
+            build_data["force_include"][str(record)] = COMMIT
+            return
         if version == "editable":  # the package is imported from the source tree
-            folder = Path(self.root, "python", "kvferry", "bin")
+            build(root, self.metadata.version, root / "python/kvferry/bin/kvferry")
         else:
-            folder = self.folder = Path(tempfile.mkdtemp())
-        program = folder / "kvferry"
-        command = [go, "build", "-trimpath", "-ldflags", f"-s -w -X main.version={self.metadata.version}", "-o", str(program), "./cmd/node"]
-        if subprocess.run(command, cwd=self.root).returncode != 0:
-            sys.exit("kvferry: go build has failed, see above")
+            program = Path(self.scratch.name, "kvferry")
+            build(root, self.metadata.version, program)
+            build_data["force_include"][str(program)] = "kvferry/bin/kvferry"
         platform = sysconfig.get_platform().replace("-", "_").replace(".", "_")
         build_data["tag"] = f"py3-none-{platform}"
         build_data["pure_python"] = False
-        if version != "editable":
-            build_data["force_include"][str(program)] = "kvferry/bin/kvferry"
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
-        if version != "editable":
-            shutil.rmtree(self.folder)
+        self.scratch.cleanup()

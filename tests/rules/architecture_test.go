@@ -291,7 +291,7 @@ var topLevel = []string{
 }
 
 // built matches the build outputs in the root that .gitignore lists.
-var built = regexp.MustCompile(`^(kvferry|.*\.(test|prof))$`)
+var built = regexp.MustCompile(`^(kvferry|dist|.*\.(test|prof))$`)
 
 func TestTopLevelHoldsOnlyListedEntries(t *testing.T) {
 	entries, err := os.ReadDir("../..")

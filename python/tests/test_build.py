@@ -1,0 +1,111 @@
+"""What a build from source does about RDMA and the commit. tests/wheels/run tests the wheels of `make wheels`."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+SETTING = "KVFERRY_BUILD_WITHOUT_RDMA"
+GO = shutil.which("go")
+pytestmark = pytest.mark.skipif(GO is None, reason="needs Go")
+
+# A program that prints how it was built.
+MAIN = """package main
+
+import "kvferry/internal/cli"
+
+func main() { println(cli.Commit(), cli.Cgo) }
+"""
+SOURCES = {
+    "go.mod": "module kvferry\n\ngo 1.22\n",
+    "cmd/node/main.go": MAIN,
+    "internal/cli/commit.go": "package cli\n\nvar commit string\n\nfunc Commit() string { return commit }\n",
+    "internal/cli/cgo.go": "//go:build cgo\n\npackage cli\n\nconst Cgo = true\n",
+    "internal/cli/none.go": "//go:build !cgo\n\npackage cli\n\nconst Cgo = false\n",
+    "python/kvferry/__init__.py": "",
+    "README.md": "",
+}
+
+
+def git(folder, *arguments):
+    command = ["git", "-c", "user.name=test", "-c", "user.email=test@example.com", *arguments]
+    return subprocess.run(command, cwd=folder, check=True, capture_output=True, text=True).stdout.strip()
+
+
+@pytest.fixture
+def clone(tmp_path):
+    """A clone with the real build files, and a program that compiles at once."""
+    root = tmp_path / "clone"
+    shutil.copytree(ROOT / "python/wheel", root / "python/wheel")
+    for name in ("pyproject.toml", ".gitignore"):
+        shutil.copy(ROOT / name, root)
+    for name, text in SOURCES.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+    git(root, "init")
+    git(root, "add", ".")
+    git(root, "commit", "-m", "first")
+    return root
+
+
+def build(root, target="wheel", compiler=True, **variables):
+    """Builds with only Go, git and perhaps a gcc on PATH. No source is C, so that gcc never runs."""
+    tools = root.parent / "tools"
+    shutil.rmtree(tools, ignore_errors=True)
+    tools.mkdir()
+    for name, path in {"go": GO, "git": shutil.which("git"), **({"gcc": shutil.which("false")} if compiler else {})}.items():
+        (tools / name).symlink_to(path)
+    environment = {name: value for name, value in os.environ.items() if name not in ("CC", "CGO_ENABLED", SETTING)}
+    environment |= {"PATH": str(tools), "GOENV": "off", **variables}
+    command = [sys.executable, "-m", "hatchling", "build", "--target", target]
+    return subprocess.run(command, cwd=root, env=environment, capture_output=True, text=True)
+
+
+def program_says(root, **how):
+    done = build(root, **how)
+    assert done.returncode == 0, done.stderr
+    with zipfile.ZipFile(next(root.glob("dist/*.whl"))) as wheel:
+        program = Path(wheel.extract("kvferry/bin/kvferry", root / "dist"))
+    program.chmod(0o755)
+    return subprocess.run([program], check=True, capture_output=True, text=True).stderr.split()
+
+
+@pytest.mark.parametrize(
+    ("how", "message"),
+    [
+        ({"compiler": False}, "RDMA needs a C compiler, and there is no gcc on PATH"),
+        ({"compiler": False, "CGO_ENABLED": "1"}, "RDMA needs a C compiler, and there is no gcc on PATH"),
+        ({"CC": "clang -m64"}, "RDMA needs a C compiler, and there is no clang -m64 on PATH"),
+        ({"CGO_ENABLED": "0"}, "RDMA needs cgo, and Go's CGO_ENABLED is 0"),
+        ({"CGO_ENABLED": "0", SETTING: "0"}, "RDMA needs cgo"),
+        ({SETTING: "yes"}, "is 'yes', want 0 or 1"),
+    ],
+)
+def test_a_build_that_would_lack_rdma_unasked_fails(clone, how, message):
+    done = build(clone, **how)
+    assert done.returncode != 0 and message in done.stderr and SETTING in done.stderr
+    assert not list(clone.glob("dist/*"))
+
+
+@pytest.mark.parametrize(("how", "cgo"), [({}, "true"), ({SETTING: "1"}, "false"), ({SETTING: "1", "compiler": False}, "false")])
+def test_the_setting_decides_on_rdma(clone, how, cgo):
+    assert program_says(clone, **how)[-1] == cgo
+
+
+def test_the_program_knows_its_commit_also_from_an_sdist_inside_another_repository(clone, tmp_path):
+    commit = git(clone, "rev-parse", "--short=12", "HEAD")
+    assert program_says(clone)[0] == commit
+    assert build(clone, "sdist").returncode == 0
+    subprocess.run(["tar", "-xzf", next(clone.glob("dist/*.tar.gz"))], cwd=tmp_path, check=True)
+    git(tmp_path, "init")
+    git(tmp_path, "commit", "--allow-empty", "-m", "another")
+    assert program_says(next(tmp_path.glob("kvferry-*")))[0] == commit
+    (clone / "README.md").write_text("changed")
+    assert program_says(clone)[0] == commit + "-dirty"
