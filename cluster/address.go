@@ -44,7 +44,7 @@ var defaultRouteTargets = []string{"192.0.2.1:9", "[2001:db8::1]:9"}
 // ReachedAt returns the address to advertise for a node that listens on a wildcard. It prefers the source
 // address of the route to a seed, then the only local address, then that of the default route. Otherwise it
 // returns an error instead of guessing, because the first address may be a container bridge that other
-// hosts cannot reach.
+// hosts cannot reach. A machine without a network gets loopback.
 func ReachedAt(bind netip.Addr, seeds []string) (netip.Addr, error) {
 	return thisMachine.reachedAt(bind, seeds)
 }
@@ -72,6 +72,9 @@ func (m machine) reachedAt(bind netip.Addr, seeds []string) (netip.Addr, error) 
 	}
 	switch len(all) {
 	case 0:
+		if !slices.ContainsFunc(addresses, isForOthers) {
+			return netip.AddrFrom4([4]byte{127, 0, 0, 1}), nil
+		}
 		return netip.Addr{}, fmt.Errorf("advertise: bind %s is a wildcard, and this machine has no address that other hosts can reach: set advertise", bind)
 	case 1:
 		return last, nil
@@ -82,6 +85,12 @@ func (m machine) reachedAt(bind netip.Addr, seeds []string) (netip.Addr, error) 
 		}
 	}
 	return netip.Addr{}, fmt.Errorf("advertise: bind %s is a wildcard, and no route selects one of %s: set advertise", bind, strings.Join(all, ", "))
+}
+
+// isForOthers reports whether other hosts could reach an address of this machine, in any version of IP.
+func isForOthers(a net.Addr) bool {
+	prefix, err := netip.ParsePrefix(a.String())
+	return err == nil && prefix.Addr().Unmap().IsGlobalUnicast()
 }
 
 // resolve returns an address of a host name that a listener on bind can serve. Gossip carries only

@@ -66,6 +66,7 @@ func TestTheAdvertisedAddressIsReachableFromOtherHosts(t *testing.T) {
 		{bind: "0.0.0.0:7946", on: machineOf(map[string]string{"": "10.1.2.3"}, docker, "10.1.2.3/16"), advertised: "10.1.2.3", port: 7946, chosen: true},
 		{bind: "0.0.0.0:7946", on: machineOf(nil, docker, "10.1.2.3/16"), err: "advertise: bind 0.0.0.0 is a wildcard, and no route selects one of 172.17.0.1, 10.1.2.3"},
 		{bind: "0.0.0.0:7946", seed: "127.0.0.1", on: machineOf(map[string]string{"127.0.0.1:7946": "127.0.0.1"}, "10.1.2.3/16"), advertised: "10.1.2.3", port: 7946, chosen: true},
+		{bind: "0.0.0.0:7946", on: machineOf(nil, "127.0.0.1/8", "::1/128", "fe80::1/64"), advertised: "127.0.0.1", port: 7946, chosen: true},
 		{bind: "0.0.0.0:7946", on: machineOf(nil, "127.0.0.1/8", "fd00::7/64"), err: "advertise: bind 0.0.0.0 is a wildcard, and this machine has no address"},
 		{bind: "0.0.0.0:7946", advertise: "8.8.8.8", advertised: "8.8.8.8", port: 7946},
 		{bind: "0.0.0.0:0", advertise: "8.8.8.8:99", advertised: "8.8.8.8", port: 99},

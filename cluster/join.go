@@ -2,7 +2,10 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net"
+	"net/netip"
 	"slices"
 )
 
@@ -37,6 +40,30 @@ func (g *Gossip) Join(ctx context.Context, seeds []string) (contacted int, failu
 	}
 	contacted, reasons := g.join(ctx, targets)
 	return contacted, append(failures, reasons...), nil
+}
+
+// Meet exchanges state with the node at an address once. Unlike a seed, the address is not retried.
+func (g *Gossip) Meet(address netip.AddrPort) error {
+	if err := g.beginJoin(nil); err != nil {
+		return err
+	}
+	defer g.asking.Done()
+	if _, err := g.list.Join([]string{address.String()}); err != nil {
+		return errors.New(joinFailureCause(err))
+	}
+	return nil
+}
+
+// Accept serves a connection like one to the gossip port, and closes it. So nodes can also join at another port.
+func (g *Gossip) Accept(conn net.Conn) {
+	if s, real := g.intake.Transport.(*sockets); real {
+		select {
+		case s.streams <- conn:
+			return
+		case <-g.stopped:
+		}
+	}
+	_ = conn.Close()
 }
 
 // beginJoin remembers the seeds, and makes Close wait until the caller calls g.asking.Done.

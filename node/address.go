@@ -74,6 +74,7 @@ func (c *Config) resolveAddresses() error {
 		if gossip.host, err = advertisedHost(c.bindHost, c.Join); err != nil {
 			return err
 		}
+		c.offline = isLoopback(gossip.host) && !isLoopback(c.bindHost)
 	}
 	c.Advertise = gossip.String()
 

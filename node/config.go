@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,6 +19,7 @@ import (
 	"kvferry/internal/observe/tracing"
 	"kvferry/internal/paths"
 	"kvferry/internal/socket"
+	"kvferry/node/internal/contact"
 	"kvferry/node/remoting"
 	"kvferry/transport/rdma"
 )
@@ -57,6 +59,10 @@ type Config struct {
 
 	// Join lists gossip addresses (host:port) of other nodes. The node retries them indefinitely.
 	Join []string
+
+	// ContactNetworks lists the networks, such as 10.0.0.0/8, in which the node may join a prefill server that a request of an
+	// engine on EngineSocket names. If it is empty, the node joins any such server with a gossip key, and none without.
+	ContactNetworks []string
 
 	// GossipKey encrypts gossip. It has 16, 24 or 32 bytes. If it is nil, gossip is not encrypted.
 	GossipKey []byte
@@ -157,7 +163,9 @@ type Config struct {
 	// Set by resolve.
 	socketGroup                    int // the ID of EngineSocketGroup
 	paths                          paths.Policy
+	contactNetworks                []netip.Prefix
 	defaultProviders               bool   // Providers was empty
+	offline                        bool   // Bind is a wildcard, and the machine has only loopback
 	bindHost                       string // the host part of Bind
 	dataHost                       string // the host on which the tcp provider listens
 	actorAddr, dataAddr, verbsAddr advertisedAddr
@@ -232,6 +240,9 @@ func (c Config) resolve() (Config, error) {
 		return c, err
 	}
 	if c.socketGroup, err = socket.LookupGroup(c.EngineSocketGroup); err != nil {
+		return c, err
+	}
+	if c.contactNetworks, err = contact.ParseNetworks(c.ContactNetworks); err != nil {
 		return c, err
 	}
 	if c.Cluster == "" {

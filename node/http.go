@@ -22,6 +22,7 @@ func (n *Node) listenHTTP() (err error) {
 	}
 	n.web, err = web.Listen(web.Config{
 		Address: c.HTTP, Optional: c.HTTPOptional, Token: c.HTTPToken, TLS: n.security.http, Log: n.env.Log, Node: operated{n}, Survey: n.survey,
+		Gossip: n.acceptGossip,
 		Mounts: map[string]http.Handler{"/": page.Handler(), "/metrics": n.metrics, "/query": http.HandlerFunc(n.serveQuery)},
 	})
 	if err != nil {

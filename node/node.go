@@ -26,6 +26,7 @@ import (
 	"kvferry/internal/web/preflight"
 	"kvferry/internal/web/survey"
 	"kvferry/messages"
+	"kvferry/node/internal/contact"
 	"kvferry/node/internal/relay"
 	"kvferry/node/remoting"
 )
@@ -37,6 +38,7 @@ type Node struct {
 	limits  atomic.Pointer[liveLimits] // overrides config; see Reload
 	workers *actors.Lanes
 	gossip  atomic.Pointer[cluster.Gossip] // nil until join; actors read it concurrently
+	joined  chan struct{}                  // closed when gossip runs
 	remote  *remoting.Remote               // nil if Embed.System is set
 	sockets atomic.Pointer[socket.Server]  // nil without Config.EngineSocket
 	web     *web.Server                    // nil without Config.HTTP
@@ -57,6 +59,7 @@ type Node struct {
 	unfenced error    // matches ErrUnfenced, or is nil; read it only after stopped is closed
 	storages sync.Map // its keys are the open *storage of all engines
 
+	contacts     *contact.Contacts
 	survey       *survey.Survey
 	relay        *relay.Relay
 	checker      *preflight.Checker
@@ -82,7 +85,8 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 	}
 	events := observe.NewEvents(c.Name)
 	c.Log = events.Tee(c.Log).With(zap.String("node", c.Name))
-	n := &Node{config: c, events: events, departure: newDeparture(), done: make(chan struct{})}
+	n := &Node{config: c, events: events, departure: newDeparture(), joined: make(chan struct{}), done: make(chan struct{})}
+	n.contacts = n.newContacts()
 	n.serving.engines = map[messages.Engine]*engine{}
 	n.serving.roles, n.onServing = map[messages.Engine]messages.Role{}, n.setRole
 	_ = n.Reload(c) // resolve has validated c
@@ -99,6 +103,9 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 func (n *Node) start(ctx context.Context) error {
 	for _, address := range n.config.requiredPorts() {
 		defer web.Reserve(address)()
+	}
+	if n.config.offline {
+		n.config.Log.Warn("this machine has only loopback, so only its own nodes can join: restart the node once it has a network")
 	}
 	if err := n.security.start(&n.config); err != nil {
 		return err
@@ -207,9 +214,13 @@ func (n *Node) join() error {
 		n.onGossip(e)
 		n.survey.OnGossip(e)
 	})
+	if err != nil {
+		return explainPort(err)
+	}
 	n.gossip.Store(g)
-	n.setRole(messages.Engine{}, 0) // publish engines that have already attached through the socket
-	return explainPort(err)
+	n.setRole(messages.Engine{}, 0) // publish that the node has no engines
+	close(n.joined)
+	return nil
 }
 
 // onSuspect probes a node through gossip when the link to it becomes suspect. If the probe fails,

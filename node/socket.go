@@ -46,8 +46,16 @@ func init() { socket.HostOf = func(n any) socket.Host { return host{n.(*Node)} }
 // Node returns the node's name and incarnation.
 func (h host) Node() messages.Node { return h.n.self }
 
+// Gossip returns the node's advertised gossip address.
+func (h host) Gossip() string { return h.n.GossipAddress() }
+
 // Attach attaches an external engine. Such an engine allocates its own pages.
 func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(decide.Notice)) (socket.Engine, error) {
+	select {
+	case <-h.n.joined: // the socket opens first
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
 	layout := *a.Layout
 	facts := make([]kv.Fact, len(a.Facts))
 	for i, f := range a.Facts {
@@ -60,7 +68,7 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 		own: &actors.Own{
 			Naming: decide.Naming{
 				ValueBytes: a.ValueBytes, ValuesVary: decide.ValuesVary(facts), Hashes: a.Hashes, Offers: a.Offers,
-				Layers: layers(&layout, a.Rank), Held: a.Held,
+				Layers: layers(&layout, a.Rank), Held: a.Held, Contacts: h.n.contacts,
 			},
 			Addresses: a.Addresses, Tell: notify, SlotBytes: a.SlotBytes, Unexported: a.Unexported,
 		},
@@ -70,16 +78,16 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 		return nil, err
 	}
 	go h.watch(e, limits, notify)
-	go h.contact(e, slices.Clone(a.Awaited))
+	go h.reopen(e, slices.Clone(a.Awaited))
 	return &attached{e}, nil
 }
 
-// contact opens links for an engine that has outlived its previous node. awaited lists the peers that may
+// reopen opens links for an engine that has outlived its previous node. awaited lists the peers that may
 // still write to the pages of that node's rooms. A new shared memory session with a peer proves that those
-// writes have ended, so that the engine can reuse the pages; see socket.Server.Share. contact keeps opening
+// writes have ended, so that the engine can reuse the pages; see socket.Server.Share. reopen keeps opening
 // the link to each peer until this node has had such a session with it. The peer may have no engines left,
 // and then nothing else would open its link.
-func (h host) contact(e *engine, awaited []string) {
+func (h host) reopen(e *engine, awaited []string) {
 	n := h.n
 	for pause := n.config.Links.ResendMin; len(awaited) > 0; pause = min(2*pause, n.config.Links.ReprobeEvery) {
 		if s, g := n.sockets.Load(), n.gossip.Load(); s != nil && g != nil {
@@ -135,14 +143,17 @@ func layers(layout *kv.Instance, rank kv.Rank) (n int) {
 // attached implements socket.Engine.
 type attached struct{ *engine }
 
-// Send forwards a call to the engine's actor, and the answer to an order to the transport.
+// Send forwards a call to the engine's actor, except those that are for the transport and for gossip.
 func (a *attached) Send(call decide.Call) {
-	if done, ok := call.(decide.Done); ok {
-		done.Engine = a.id
-		a.node.env.System.Root.Send(a.node.transport, done)
-		return
+	switch call := call.(type) {
+	case decide.Done:
+		call.Engine = a.id
+		a.node.env.System.Root.Send(a.node.transport, call)
+	case decide.Reach:
+		go a.node.reach(a.engine, call)
+	default:
+		a.send(call)
 	}
-	a.send(call)
 }
 
 // Detach stops the engine without blocking. It calls quiet once the engine's memory is safe to

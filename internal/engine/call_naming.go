@@ -74,6 +74,9 @@ type (
 	// Done answers orders. It goes to the transport, not to the Machine.
 	Done ring.Done
 
+	// Reach tells the node how its server's hosts and peers find each other. It does not go to the Machine either.
+	Reach struct{ Join, Listen string }
+
 	// Freed reports that a room of an earlier attachment no longer touches its pages.
 	Freed struct{ Handle Handle }
 )
@@ -83,6 +86,7 @@ type Prefill struct {
 	Instance string
 	Address  string // host:port; ignored if no known instance has this address
 	DP       int    // -1 if unknown
+	Contact  string // host:port at which the node may join the instance's node; see contact.go
 }
 
 func (Open) call()    {}
@@ -92,6 +96,7 @@ func (Abort) call()   {}
 func (Expect) call()  {}
 func (Starved) call() {}
 func (Done) call()    {}
+func (Reach) call()   {}
 func (Freed) call()   {}
 
 // Notice is a notice to a naming engine.

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -300,6 +301,7 @@ func (p *player) engine(f fields) {
 		c.MetaRows = 16
 	} else {
 		c.Naming = &Naming{ValueBytes: f.number("value", 0), Layers: f.number("layers", 0), Hashes: f.has("hashes"), Offers: f.has("offers")}
+		c.Naming.Contacts = contacts{p, f.has("refusing")}
 	}
 	for n := range 3 {
 		if name := fmt.Sprintf("held%d", n+1); f.has(name) {
@@ -309,3 +311,18 @@ func (p *player) engine(f fields) {
 	p.m, p.drops = New(c), NewDrops()
 	p.step(Attached{})
 }
+
+// contacts logs what the machine asks of its node.
+type contacts struct {
+	*player
+	refusing bool
+}
+
+func (c contacts) Meet(address string) error {
+	if c.logf("contact %s", address); c.refusing {
+		return errors.New("it is not allowed")
+	}
+	return nil
+}
+
+func (c contacts) Unmet(address string, why error) { c.logf("warn of %s: %v", address, why) }

@@ -36,6 +36,7 @@ func (m *Machine) onExpect(c Expect) {
 	}
 	e := &expectation{id: id, from: c.Prefill, until: m.now.Add(c.Limit), askAt: m.now.Add(expectEvery)}
 	x.byRoom[id], x.due = e, append(x.due, e)
+	_ = m.contact(c.Prefill) // a failure is reported when the request asks for its cache
 	m.announce(e)
 	m.wakeBy(e.askAt)
 }

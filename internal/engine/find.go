@@ -68,15 +68,23 @@ func (m *Machine) dpSize(instance string) int {
 // have to determine the instance and the rank.
 func (m *Machine) find(q *request) {
 	name, candidates := m.prefills.named(q.from), m.candidates(q.from)
-	switch size := m.dpSize(name); {
+	switch size, unfit := m.dpSize(name), m.allUnfit(candidates); {
 	case size > 0 && q.from.DP >= size:
 		m.abort(q, m.cause(messages.CauseKind_CAUSE_PROTOCOL, "prefill dp rank is %d, instance %s has dp size %d: want 0 to %d", q.from.DP, name, size, size-1))
-	case len(candidates) > 0 && !slices.ContainsFunc(candidates, func(c string) bool { return m.Unfit[c] == nil }):
-		m.abort(q, m.Unfit[candidates[0]])
+	case unfit != nil && !m.meeting(q):
+		m.abort(q, unfit)
 	case m.naming() && name != "" && (q.from.DP >= 0 || size == 1):
-		q.from = Prefill{Instance: name, DP: max(0, q.from.DP)}
+		q.from = Prefill{Instance: name, DP: max(0, q.from.DP), Contact: q.from.Contact}
 		m.open(q)
 	}
+}
+
+// allUnfit returns why the first of some instances does not fit, if none does. Otherwise it returns nil.
+func (m *Machine) allUnfit(names []string) *messages.Cause {
+	if len(names) == 0 || slices.ContainsFunc(names, func(name string) bool { return m.Unfit[name] == nil }) {
+		return nil
+	}
+	return m.Unfit[names[0]]
 }
 
 // findAll reconsiders all queued decode requests after a prefill instance has changed.
@@ -125,8 +133,12 @@ func (m *Machine) notFound(q *request) string {
 	if more := len(paired) - pairedShown; more > 0 {
 		paired = append(paired[:pairedShown], fmt.Sprintf("%d more", more))
 	}
-	return fmt.Sprintf("no paired prefill instance opened the room within %v: the request names %s; paired instances: %s",
+	text := fmt.Sprintf("no paired prefill instance opened the room within %v: the request names %s; paired instances: %s",
 		q.prompt.Limit, m.describe(q.from), strings.Join(paired, ", "))
+	if q.unmet != nil {
+		text += "; " + q.unmet.Error()
+	}
+	return text
 }
 
 // describe formats the prefill that a request names.

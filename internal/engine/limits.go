@@ -102,6 +102,10 @@ const (
 	// knows the room. Most transfers have ended by then, and prefill's node has long read the engine's call.
 	confirmAfter = 500 * time.Millisecond
 
+	// meetWait is how long a request with a contact address waits for a pair to form. That takes milliseconds. The wait covers
+	// a dial that times out, and one round in which nodes retry their seeds.
+	meetWait = 6 * time.Second
+
 	// expectEvery is how often decode repeats that it expects a room. leaseLeast lets two repeats in a row be lost.
 	expectEvery = inquirySlow
 	leaseLeast  = 3 * expectEvery

@@ -35,6 +35,8 @@ type Naming struct {
 	Offers     bool // prefill sends Offered notices, and decode passes the notices on to its caller
 	Layers     int  // one more than the engine's last layer; 0 if unknown
 
+	Contacts Contacts // nil if the node joins nobody on a request's word
+
 	// Held lists, oldest first, the rooms of an earlier attachment that may still touch this engine's
 	// memory. A Freed call follows for each of these rooms.
 	Held []Held
@@ -184,6 +186,7 @@ func (m *Machine) onTick() {
 		m.shed()
 		m.endLeases()
 	} else {
+		m.endMeetings()
 		m.inquire()
 		m.renew()
 		m.confirm()

@@ -37,6 +37,7 @@ func (m *Machine) onNamingCall(call Call) {
 			m.wakeBy(q.confirmAt)
 		}
 		if m.admitNaming(false, q) && m.place(q, c) {
+			m.beginMeeting(q)
 			m.enqueue(q)
 		}
 	case Chunk:
@@ -52,6 +53,7 @@ func (m *Machine) onNamingCall(call Call) {
 			m.abort(q, cause)
 		} else if c.Room != 0 && !m.used(c.Room, 0) {
 			m.numbers.add(m.now, c.Room)
+			_ = m.contact(c.Prefill) // Drops tells an instance that appears later
 			m.abandon(messages.RoomID{Room: c.Room}, c.Prefill, cause)
 		}
 	case Expect:

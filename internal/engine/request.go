@@ -50,6 +50,8 @@ type request struct {
 	owns        []kv.PoolTable // naming engines: the pages and the slot that the request owns in Machine.pages
 	confirmAt   time.Time      // when to ask whether prefill still has the room that it opened; zero: never
 	confirming  bool           // decode has asked that
+	meetBy      time.Time      // until when the request waits for a pair to form; zero: it does not
+	unmet       error          // why the node has not joined the request's server
 	quarantined bool
 	quarantine  string // the reason for the quarantine
 	inquiries

@@ -136,5 +136,5 @@ func number(s string) int {
 
 // prefill reads how a request names its prefill.
 func (f fields) prefill() Prefill {
-	return Prefill{Instance: f["from"], Address: f["at"], DP: f.number("dp", -1)}
+	return Prefill{Instance: f["from"], Address: f["at"], DP: f.number("dp", -1), Contact: f["contact"]}
 }

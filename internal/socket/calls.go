@@ -112,12 +112,15 @@ func abort(m *api.Abort) engine.Call {
 // prefill decodes a reference to a prefill engine. The engine copies the reference from a user's request, so
 // an invalid name or address is treated as absent.
 func prefill(m *api.Prefill) engine.Prefill {
-	p := engine.Prefill{Instance: m.GetInstance(), Address: m.GetAddress(), DP: -1}
+	p := engine.Prefill{Instance: m.GetInstance(), Address: m.GetAddress(), DP: -1, Contact: m.GetContact()}
 	if messages.CheckName("instance", p.Instance) != nil {
 		p.Instance = ""
 	}
 	if !isAddress(p.Address) {
 		p.Address = ""
+	}
+	if !isAddress(p.Contact) {
+		p.Contact = ""
 	}
 	if m != nil && m.Dp != nil {
 		p.DP = int(m.GetDp())

@@ -32,6 +32,8 @@ type connection struct {
 	files []fileID
 	calls *callReader
 
+	reached bool // read has taken a Reach
+
 	// Guarded by server.mu.
 	before   []inherited             // earlier attachments that are not quiet yet
 	welcomed bool                    // greeting has run, so Share and release must notify the engine

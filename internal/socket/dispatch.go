@@ -20,6 +20,9 @@ func (c *connection) take(m *api.ToNode) error {
 		c.engine.Send(call)
 		return nil
 	}
+	if r := m.GetReach(); r != nil {
+		return c.reach(engine.Reach{Join: r.GetJoin(), Listen: r.GetListen()})
+	}
 	call, h, err := c.calls.read(m)
 	if h == 0 {
 		return fmt.Errorf("malformed call: %w", err)
@@ -41,6 +44,21 @@ func (c *connection) take(m *api.ToNode) error {
 		}
 	}
 	c.engine.Send(call)
+	return nil
+}
+
+// reach forwards the only Reach of a connection.
+func (c *connection) reach(r engine.Reach) error {
+	for _, address := range []string{r.Join, r.Listen} {
+		if address != "" && !isAddress(address) {
+			return fmt.Errorf("malformed call: reach: got %q, want host:port", messages.CutText(address, addressBytesMax))
+		}
+	}
+	if c.reached {
+		return errors.New("malformed call: a second reach on one connection")
+	}
+	c.reached = true
+	c.engine.Send(r)
 	return nil
 }
 

@@ -16,10 +16,11 @@ const (
 	FeatureExpect    = "expect"
 	FeatureRing      = "ring"
 	FeatureRows      = "rows"
+	FeatureContact   = "contact"
 )
 
 // features lists those of this build. A released feature stays.
-var features = []string{FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing, FeatureRows}
+var features = []string{FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing, FeatureRows, FeatureContact}
 
 // features checks that the node has what an engine needs.
 func (r *refusal) features(needed []string) {

@@ -20,6 +20,9 @@ type Host interface {
 
 	// Node returns the node's name and incarnation.
 	Node() messages.Node
+
+	// Gossip returns the address at which other nodes can join the node. It is known once an engine is attached.
+	Gossip() string
 }
 
 // HostOf returns the Host of a *node.Node, for programs that stand in for an engine. Package node sets it.

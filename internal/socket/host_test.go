@@ -42,6 +42,8 @@ func newHost() *host { return &host{engines: make(chan *attached, 64)} }
 
 func (h *host) Node() messages.Node { return messages.Node{Name: "n1", Incarnation: 7} }
 
+func (h *host) Gossip() string { return "10.0.0.1:7946" }
+
 func (h *host) Attach(_ context.Context, a *socket.Attachment, notify func(engine.Notice)) (socket.Engine, error) {
 	if h.fail != nil {
 		return nil, h.fail

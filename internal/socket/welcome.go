@@ -39,7 +39,7 @@ func (s *Server) welcome(c *connection) error {
 func (s *Server) greeting(c *connection) (a *api.Attached, processes map[string]*os.File, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	a = &api.Attached{Version: Version, Engine: c.engine.ID().String(), Node: s.host.Node().String(), Features: features}
+	a = &api.Attached{Version: Version, Engine: c.engine.ID().String(), Node: s.host.Node().String(), Features: features, Gossip: s.host.Gossip()}
 	a.Held = held(c.Held)
 	c.welcomed, c.notified = true, map[string]func() error{}
 	c.freeLocked()

@@ -41,6 +41,9 @@ type Config struct {
 	// TLS, if set, returns the configuration for one connection. Other hosts must then authenticate.
 	TLS func() *tls.Config
 
+	// Gossip, if set, takes the connections of nodes that join at this port. Mooncake's routers name no other.
+	Gossip func(net.Conn)
+
 	Node   Node
 	Survey *survey.Survey
 	Mounts map[string]http.Handler // further handlers, by the pattern of http.ServeMux
@@ -129,9 +132,7 @@ func (s *Server) accept() {
 		return
 	}
 	s.config.Log.Info("serving HTTP", zap.String("address", l.Addr().String()), zap.Bool("tls", s.config.TLS != nil))
-	if s.config.TLS != nil {
-		l = dualListener{l, s.config.TLS}
-	}
+	l = sharedListener{l, s.config.TLS, s.config.Gossip}
 	go func() {
 		if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
 			s.config.Log.Error("serving HTTP failed", zap.Error(err))

@@ -84,7 +84,7 @@ var pairs = map[*engine][]pair{
 		{"qwen3-32b", "h100:--kv-cache-dtype fp8", "mi300x:--kv-cache-dtype fp8", "the cache's type"},
 		{"qwen3-32b", `--kv-transfer-config {"kv_role":"kv_consumer"}`, "", "kv_role of --kv-transfer-config"},
 		{"qwen3-32b", "--nnodes 2 --kv-transfer-config.engine_id p", "", ""},
-		{"qwen3-32b", "--nnodes 2", "", "engine_id of --kv-transfer-config"},
+		{"qwen3-32b", "--nnodes 2", "", ""},
 		{"deepseek-r1", "-pcp 2", "", "--prefill-context-parallel-size"},
 		{"deepseek-r1", "", "-tp 8 -dcp 8", ""},
 		{"qwen3-32b", "", "-tp 8 -dcp 2", "--decode-context-parallel-size"},

@@ -52,8 +52,6 @@ var vllm = engine{
 		{"kv-transfer-config.kv-role", func(s *server) bool {
 			return s.values["kv-transfer-config.kv-role"] == map[kv.Side]string{kv.Prefill: "kv_consumer", kv.Decode: "kv_producer"}[s.side]
 		}, "kv_producer at prefill and kv_consumer at decode, or kv_both"},
-		{"kv-transfer-config.engine-id", func(s *server) bool { return s.count("nnodes") > 1 && s.values["kv-transfer-config.engine-id"] == "" },
-			"the same one on all hosts of a server"},
 		{"prefill-context-parallel-size", func(s *server) bool { return s.count("prefill-context-parallel-size") > 1 }, "1: KVFerry does not move such a cache"},
 		{"decode-context-parallel-size", func(s *server) bool { return s.dcp > 1 && (s.tp%s.dcp != 0 || s.tp < s.dcp*s.heads) },
 			"a divisor of the tensor-parallel ranks that hold the same head"},

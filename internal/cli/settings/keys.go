@@ -38,6 +38,8 @@ func (s *Settings) keys() []key {
 			help: "Cluster label. Nodes with another label are ignored."},
 		{name: "join", field: &c.Join, unit: "list of host or host:port", zero: "wait to be joined", subject: "seed",
 			help: "Gossip addresses of other nodes. They are retried indefinitely."},
+		{name: "contact-networks", field: &c.ContactNetworks, unit: "list of networks such as 10.0.0.0/8", zero: "any address with a gossip key, and none without",
+			help: "Networks in which the node may join a prefill server that a request names."},
 		{name: "engine-socket", field: &c.EngineSocket, unit: "path", zero: "no socket",
 			help: "Unix socket where engines in other processes, such as SGLang, attach."},
 		{name: "engine-socket-group", field: &c.EngineSocketGroup, unit: "group name or number", zero: "only the node's user and root",

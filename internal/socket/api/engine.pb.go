@@ -91,6 +91,7 @@ type ToNode struct {
 	//	*ToNode_Expect
 	//	*ToNode_Starved
 	//	*ToNode_Done
+	//	*ToNode_Reach
 	Body          isToNode_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -205,6 +206,15 @@ func (x *ToNode) GetDone() *Done {
 	return nil
 }
 
+func (x *ToNode) GetReach() *Reach {
+	if x != nil {
+		if x, ok := x.Body.(*ToNode_Reach); ok {
+			return x.Reach
+		}
+	}
+	return nil
+}
+
 type isToNode_Body interface {
 	isToNode_Body()
 }
@@ -241,6 +251,10 @@ type ToNode_Done struct {
 	Done *Done `protobuf:"bytes,8,opt,name=done,proto3,oneof"`
 }
 
+type ToNode_Reach struct {
+	Reach *Reach `protobuf:"bytes,9,opt,name=reach,proto3,oneof"`
+}
+
 func (*ToNode_Attach) isToNode_Body() {}
 
 func (*ToNode_Open) isToNode_Body() {}
@@ -256,6 +270,8 @@ func (*ToNode_Expect) isToNode_Body() {}
 func (*ToNode_Starved) isToNode_Body() {}
 
 func (*ToNode_Done) isToNode_Body() {}
+
+func (*ToNode_Reach) isToNode_Body() {}
 
 type ToEngine struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -592,6 +608,7 @@ type Attach struct {
 	//	            The node then checks only decode's rooms against each other.
 	//	expect:     Expect, Starved and the leases of Open. An engine that can do without them need not list
 	//	            this, but sends those messages only to a node that has it.
+	//	contact:    Prefill.contact, Reach and Attached.gossip. As with expect, an engine need not list this.
 	//	ring:       Attach.ring, Order and Done.
 	//	rows:       Component.open_row, chunked and unsplit.
 	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
@@ -1781,10 +1798,13 @@ func (x *Chunk) GetValue() []byte {
 // unknown address is ignored. If no instance is identified, the node asks all paired prefill
 // instances.
 type Prefill struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Instance      string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
-	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	Dp            *uint32                `protobuf:"varint,3,opt,name=dp,proto3,oneof" json:"dp,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
+	Address  string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	Dp       *uint32                `protobuf:"varint,3,opt,name=dp,proto3,oneof" json:"dp,omitempty"`
+	// The host:port at which the instance's node accepts gossip. If the instance is unknown, the node joins
+	// there, as far as its settings allow. A room fails if no pair that could have it forms within seconds.
+	Contact       string `protobuf:"bytes,4,opt,name=contact,proto3" json:"contact,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1840,6 +1860,67 @@ func (x *Prefill) GetDp() uint32 {
 	return 0
 }
 
+func (x *Prefill) GetContact() string {
+	if x != nil {
+		return x.Contact
+	}
+	return ""
+}
+
+// Reach lets nodes find each other without settings. The node trusts it, so never fill it from a request.
+// It is sent at most once on a connection, and gets no reply.
+type Reach struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Join          string                 `protobuf:"bytes,1,opt,name=join,proto3" json:"join,omitempty"`     // a node to join: Attached.gossip of the server's first rank
+	Listen        string                 `protobuf:"bytes,2,opt,name=listen,proto3" json:"listen,omitempty"` // a further host:port at which to accept gossip, which requests give as Prefill.contact
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Reach) Reset() {
+	*x = Reach{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Reach) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Reach) ProtoMessage() {}
+
+func (x *Reach) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Reach.ProtoReflect.Descriptor instead.
+func (*Reach) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *Reach) GetJoin() string {
+	if x != nil {
+		return x.Join
+	}
+	return ""
+}
+
+func (x *Reach) GetListen() string {
+	if x != nil {
+		return x.Listen
+	}
+	return ""
+}
+
 // Receive requests a cache. The room owns the given pages until Complete or Quiet. (decode)
 type Receive struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -1863,7 +1944,7 @@ type Receive struct {
 
 func (x *Receive) Reset() {
 	*x = Receive{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1875,7 +1956,7 @@ func (x *Receive) String() string {
 func (*Receive) ProtoMessage() {}
 
 func (x *Receive) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1888,7 +1969,7 @@ func (x *Receive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receive.ProtoReflect.Descriptor instead.
 func (*Receive) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Receive) GetHandle() uint64 {
@@ -1989,7 +2070,7 @@ type Expect struct {
 
 func (x *Expect) Reset() {
 	*x = Expect{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2001,7 +2082,7 @@ func (x *Expect) String() string {
 func (*Expect) ProtoMessage() {}
 
 func (x *Expect) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2014,7 +2095,7 @@ func (x *Expect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expect.ProtoReflect.Descriptor instead.
 func (*Expect) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Expect) GetRoom() uint64 {
@@ -2049,7 +2130,7 @@ type Starved struct {
 
 func (x *Starved) Reset() {
 	*x = Starved{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2061,7 +2142,7 @@ func (x *Starved) String() string {
 func (*Starved) ProtoMessage() {}
 
 func (x *Starved) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2074,7 +2155,7 @@ func (x *Starved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Starved.ProtoReflect.Descriptor instead.
 func (*Starved) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Starved) GetStarved() bool {
@@ -2099,7 +2180,7 @@ type Abort struct {
 
 func (x *Abort) Reset() {
 	*x = Abort{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2111,7 +2192,7 @@ func (x *Abort) String() string {
 func (*Abort) ProtoMessage() {}
 
 func (x *Abort) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2124,7 +2205,7 @@ func (x *Abort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Abort.ProtoReflect.Descriptor instead.
 func (*Abort) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Abort) GetHandle() uint64 {
@@ -2165,13 +2246,14 @@ type Attached struct {
 	// for each.
 	Held          []*Held  `protobuf:"bytes,4,rep,name=held,proto3" json:"held,omitempty"`
 	Features      []string `protobuf:"bytes,5,rep,name=features,proto3" json:"features,omitempty"` // all that the node has; see Attach.features
+	Gossip        string   `protobuf:"bytes,6,opt,name=gossip,proto3" json:"gossip,omitempty"`     // the host:port at which other nodes can join this one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2183,7 +2265,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2196,7 +2278,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Attached) GetVersion() uint32 {
@@ -2234,6 +2316,13 @@ func (x *Attached) GetFeatures() []string {
 	return nil
 }
 
+func (x *Attached) GetGossip() string {
+	if x != nil {
+		return x.Gossip
+	}
+	return ""
+}
+
 type Held struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Handle        uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
@@ -2244,7 +2333,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2256,7 +2345,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2269,7 +2358,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Held) GetHandle() uint64 {
@@ -2297,7 +2386,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2309,7 +2398,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2322,7 +2411,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Refused) GetReasons() []*Reason {
@@ -2351,7 +2440,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2363,7 +2452,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2376,7 +2465,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Reason) GetField() string {
@@ -2421,7 +2510,7 @@ type Pair struct {
 
 func (x *Pair) Reset() {
 	*x = Pair{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2433,7 +2522,7 @@ func (x *Pair) String() string {
 func (*Pair) ProtoMessage() {}
 
 func (x *Pair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2446,7 +2535,7 @@ func (x *Pair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pair.ProtoReflect.Descriptor instead.
 func (*Pair) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Pair) GetPrefill() string {
@@ -2490,7 +2579,7 @@ type PairReason struct {
 
 func (x *PairReason) Reset() {
 	*x = PairReason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2502,7 +2591,7 @@ func (x *PairReason) String() string {
 func (*PairReason) ProtoMessage() {}
 
 func (x *PairReason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2515,7 +2604,7 @@ func (x *PairReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PairReason.ProtoReflect.Descriptor instead.
 func (*PairReason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PairReason) GetField() string {
@@ -2563,7 +2652,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2575,7 +2664,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2588,7 +2677,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Granted) GetHandle() uint64 {
@@ -2610,7 +2699,7 @@ type Sources struct {
 
 func (x *Sources) Reset() {
 	*x = Sources{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2622,7 +2711,7 @@ func (x *Sources) String() string {
 func (*Sources) ProtoMessage() {}
 
 func (x *Sources) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2635,7 +2724,7 @@ func (x *Sources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sources.ProtoReflect.Descriptor instead.
 func (*Sources) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Sources) GetHandle() uint64 {
@@ -2664,7 +2753,7 @@ type Complete struct {
 
 func (x *Complete) Reset() {
 	*x = Complete{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2676,7 +2765,7 @@ func (x *Complete) String() string {
 func (*Complete) ProtoMessage() {}
 
 func (x *Complete) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2689,7 +2778,7 @@ func (x *Complete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Complete.ProtoReflect.Descriptor instead.
 func (*Complete) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Complete) GetHandle() uint64 {
@@ -2726,7 +2815,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2738,7 +2827,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2751,7 +2840,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Failed) GetHandle() uint64 {
@@ -2792,7 +2881,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2804,7 +2893,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2817,7 +2906,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Quiet) GetHandle() uint64 {
@@ -2843,7 +2932,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2855,7 +2944,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2868,7 +2957,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -2919,7 +3008,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2931,7 +3020,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2944,7 +3033,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Shared) GetNode() string {
@@ -2958,7 +3047,7 @@ var File_kvferry_engine_v1_engine_proto protoreflect.FileDescriptor
 
 const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
-	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xac\x03\n" +
+	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xde\x03\n" +
 	"\x06ToNode\x123\n" +
 	"\x06attach\x18\x01 \x01(\v2\x19.kvferry.engine.v1.AttachH\x00R\x06attach\x12-\n" +
 	"\x04open\x18\x02 \x01(\v2\x17.kvferry.engine.v1.OpenH\x00R\x04open\x120\n" +
@@ -2967,7 +3056,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x05abort\x18\x05 \x01(\v2\x18.kvferry.engine.v1.AbortH\x00R\x05abort\x123\n" +
 	"\x06expect\x18\x06 \x01(\v2\x19.kvferry.engine.v1.ExpectH\x00R\x06expect\x126\n" +
 	"\astarved\x18\a \x01(\v2\x1a.kvferry.engine.v1.StarvedH\x00R\astarved\x12-\n" +
-	"\x04done\x18\b \x01(\v2\x17.kvferry.engine.v1.DoneH\x00R\x04doneB\x06\n" +
+	"\x04done\x18\b \x01(\v2\x17.kvferry.engine.v1.DoneH\x00R\x04done\x120\n" +
+	"\x05reach\x18\t \x01(\v2\x18.kvferry.engine.v1.ReachH\x00R\x05reachB\x06\n" +
 	"\x04body\"\xe5\x04\n" +
 	"\bToEngine\x129\n" +
 	"\battached\x18\x01 \x01(\v2\x1b.kvferry.engine.v1.AttachedH\x00R\battached\x126\n" +
@@ -3102,12 +3192,16 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x04slot\x18\x04 \x01(\rR\x04slot\x12\x16\n" +
 	"\x06layers\x18\x05 \x01(\rR\x06layers\x12\x12\n" +
 	"\x04last\x18\x06 \x01(\bR\x04last\x12\x14\n" +
-	"\x05value\x18\a \x01(\fR\x05value\"[\n" +
+	"\x05value\x18\a \x01(\fR\x05value\"u\n" +
 	"\aPrefill\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x13\n" +
-	"\x02dp\x18\x03 \x01(\rH\x00R\x02dp\x88\x01\x01B\x05\n" +
-	"\x03_dp\"\xe7\x02\n" +
+	"\x02dp\x18\x03 \x01(\rH\x00R\x02dp\x88\x01\x01\x12\x18\n" +
+	"\acontact\x18\x04 \x01(\tR\acontactB\x05\n" +
+	"\x03_dp\"3\n" +
+	"\x05Reach\x12\x12\n" +
+	"\x04join\x18\x01 \x01(\tR\x04join\x12\x16\n" +
+	"\x06listen\x18\x02 \x01(\tR\x06listen\"\xe7\x02\n" +
 	"\aReceive\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x124\n" +
@@ -3133,13 +3227,14 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x12\n" +
 	"\x04room\x18\x03 \x01(\x04R\x04room\x124\n" +
-	"\aprefill\x18\x04 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\"\x99\x01\n" +
+	"\aprefill\x18\x04 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\"\xb1\x01\n" +
 	"\bAttached\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x16\n" +
 	"\x06engine\x18\x02 \x01(\tR\x06engine\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12+\n" +
 	"\x04held\x18\x04 \x03(\v2\x17.kvferry.engine.v1.HeldR\x04held\x12\x1a\n" +
-	"\bfeatures\x18\x05 \x03(\tR\bfeatures\"N\n" +
+	"\bfeatures\x18\x05 \x03(\tR\bfeatures\x12\x16\n" +
+	"\x06gossip\x18\x06 \x01(\tR\x06gossip\"N\n" +
 	"\x04Held\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12.\n" +
 	"\x05pages\x18\x02 \x03(\v2\x18.kvferry.engine.v1.PagesR\x05pages\"Z\n" +
@@ -3206,7 +3301,7 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(Role)(0),          // 0: kvferry.engine.v1.Role
 	(*ToNode)(nil),     // 1: kvferry.engine.v1.ToNode
@@ -3226,69 +3321,71 @@ var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(*Open)(nil),       // 15: kvferry.engine.v1.Open
 	(*Chunk)(nil),      // 16: kvferry.engine.v1.Chunk
 	(*Prefill)(nil),    // 17: kvferry.engine.v1.Prefill
-	(*Receive)(nil),    // 18: kvferry.engine.v1.Receive
-	(*Expect)(nil),     // 19: kvferry.engine.v1.Expect
-	(*Starved)(nil),    // 20: kvferry.engine.v1.Starved
-	(*Abort)(nil),      // 21: kvferry.engine.v1.Abort
-	(*Attached)(nil),   // 22: kvferry.engine.v1.Attached
-	(*Held)(nil),       // 23: kvferry.engine.v1.Held
-	(*Refused)(nil),    // 24: kvferry.engine.v1.Refused
-	(*Reason)(nil),     // 25: kvferry.engine.v1.Reason
-	(*Pair)(nil),       // 26: kvferry.engine.v1.Pair
-	(*PairReason)(nil), // 27: kvferry.engine.v1.PairReason
-	(*Granted)(nil),    // 28: kvferry.engine.v1.Granted
-	(*Sources)(nil),    // 29: kvferry.engine.v1.Sources
-	(*Complete)(nil),   // 30: kvferry.engine.v1.Complete
-	(*Failed)(nil),     // 31: kvferry.engine.v1.Failed
-	(*Quiet)(nil),      // 32: kvferry.engine.v1.Quiet
-	(*Offered)(nil),    // 33: kvferry.engine.v1.Offered
-	(*Shared)(nil),     // 34: kvferry.engine.v1.Shared
+	(*Reach)(nil),      // 18: kvferry.engine.v1.Reach
+	(*Receive)(nil),    // 19: kvferry.engine.v1.Receive
+	(*Expect)(nil),     // 20: kvferry.engine.v1.Expect
+	(*Starved)(nil),    // 21: kvferry.engine.v1.Starved
+	(*Abort)(nil),      // 22: kvferry.engine.v1.Abort
+	(*Attached)(nil),   // 23: kvferry.engine.v1.Attached
+	(*Held)(nil),       // 24: kvferry.engine.v1.Held
+	(*Refused)(nil),    // 25: kvferry.engine.v1.Refused
+	(*Reason)(nil),     // 26: kvferry.engine.v1.Reason
+	(*Pair)(nil),       // 27: kvferry.engine.v1.Pair
+	(*PairReason)(nil), // 28: kvferry.engine.v1.PairReason
+	(*Granted)(nil),    // 29: kvferry.engine.v1.Granted
+	(*Sources)(nil),    // 30: kvferry.engine.v1.Sources
+	(*Complete)(nil),   // 31: kvferry.engine.v1.Complete
+	(*Failed)(nil),     // 32: kvferry.engine.v1.Failed
+	(*Quiet)(nil),      // 33: kvferry.engine.v1.Quiet
+	(*Offered)(nil),    // 34: kvferry.engine.v1.Offered
+	(*Shared)(nil),     // 35: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
 	15, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
 	16, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
-	18, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
-	21, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
-	19, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
-	20, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
+	19, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
+	22, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
+	20, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
+	21, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
 	7,  // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
-	22, // 8: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
-	24, // 9: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
-	26, // 10: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
-	28, // 11: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
-	29, // 12: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
-	30, // 13: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
-	31, // 14: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
-	32, // 15: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	34, // 16: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	33, // 17: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
-	6,  // 18: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
-	0,  // 19: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
-	3,  // 20: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
-	3,  // 21: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
-	9,  // 22: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	12, // 23: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
-	8,  // 24: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
-	5,  // 25: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
-	10, // 26: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	11, // 27: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	13, // 28: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	14, // 29: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	17, // 30: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	14, // 31: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	17, // 32: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
-	17, // 33: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	23, // 34: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	14, // 35: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	25, // 36: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	27, // 37: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	17, // 38: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	39, // [39:39] is the sub-list for method output_type
-	39, // [39:39] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	18, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
+	23, // 9: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
+	25, // 10: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
+	27, // 11: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
+	29, // 12: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
+	30, // 13: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
+	31, // 14: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
+	32, // 15: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
+	33, // 16: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
+	35, // 17: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	34, // 18: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	6,  // 19: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
+	0,  // 20: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
+	3,  // 21: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
+	3,  // 22: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
+	9,  // 23: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
+	12, // 24: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	8,  // 25: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
+	5,  // 26: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
+	10, // 27: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	11, // 28: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	13, // 29: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	14, // 30: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	17, // 31: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	14, // 32: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	17, // 33: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	17, // 34: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	24, // 35: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	14, // 36: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	26, // 37: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	28, // 38: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	17, // 39: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	40, // [40:40] is the sub-list for method output_type
+	40, // [40:40] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -3305,6 +3402,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToNode_Expect)(nil),
 		(*ToNode_Starved)(nil),
 		(*ToNode_Done)(nil),
+		(*ToNode_Reach)(nil),
 	}
 	file_kvferry_engine_v1_engine_proto_msgTypes[1].OneofWrappers = []any{
 		(*ToEngine_Attached)(nil),
@@ -3326,7 +3424,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   34,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -41,6 +41,8 @@ func message(c engine.Call) *api.ToNode {
 		return &api.ToNode{Body: &api.ToNode_Starved{Starved: &api.Starved{Starved: bool(c)}}}
 	case engine.Done:
 		return &api.ToNode{Body: &api.ToNode_Done{Done: &api.Done{Orders: c.Orders, Error: c.Error}}}
+	case engine.Reach:
+		return &api.ToNode{Body: &api.ToNode_Reach{Reach: &api.Reach{Join: c.Join, Listen: c.Listen}}}
 	case engine.Abort:
 		return &api.ToNode{Body: &api.ToNode_Abort{Abort: &api.Abort{
 			Handle: uint64(c.Handle), Reason: c.Reason, Room: c.Room, Prefill: prefill(c.Prefill),
@@ -52,7 +54,7 @@ func message(c engine.Call) *api.ToNode {
 func milliseconds(d time.Duration) uint32 { return uint32(d / time.Millisecond) }
 
 func prefill(p engine.Prefill) *api.Prefill {
-	out := &api.Prefill{Instance: p.Instance, Address: p.Address}
+	out := &api.Prefill{Instance: p.Instance, Address: p.Address, Contact: p.Contact}
 	if p.DP >= 0 {
 		dp := uint32(p.DP)
 		out.Dp = &dp

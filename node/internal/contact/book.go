@@ -1,0 +1,51 @@
+package contact
+
+import (
+	"fmt"
+	"maps"
+	"time"
+
+	"golang.org/x/time/rate"
+)
+
+// book records recent contacts, and decides when an address is dialed. The rate bounds its size.
+type book struct {
+	entries map[string]entry
+	limiter *rate.Limiter
+}
+
+type entry struct {
+	until time.Time // zero while the contact runs
+	err   error
+}
+
+var errBusy = fmt.Errorf("requests name more than %d unknown addresses a second: have the router overwrite the addresses that clients give",
+	contactsPerSecond)
+
+func newBook() *book {
+	return &book{entries: map[string]entry{}, limiter: rate.NewLimiter(contactsPerSecond, contactsAtOnce)}
+}
+
+// begin reports whether to contact an address now. If not, err says why its last contact has failed, or is nil.
+func (b *book) begin(now time.Time, address string) (dial bool, err error) {
+	if e, known := b.entries[address]; known && e.current(now) {
+		return false, e.err
+	}
+	if !b.limiter.AllowN(now, 1) {
+		return false, errBusy
+	}
+	maps.DeleteFunc(b.entries, func(_ string, e entry) bool { return !e.current(now) })
+	b.entries[address] = entry{}
+	return true, nil
+}
+
+// end records the result of a contact.
+func (b *book) end(now time.Time, address string, err error) {
+	keep := metKeep
+	if err != nil {
+		keep = failedKeep
+	}
+	b.entries[address] = entry{now.Add(keep), err}
+}
+
+func (e entry) current(now time.Time) bool { return e.until.IsZero() || now.Before(e.until) }

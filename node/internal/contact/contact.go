@@ -1,0 +1,121 @@
+package contact
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+	"golang.org/x/time/rate"
+)
+
+// Config configures Contacts.
+type Config struct {
+	Policy Policy
+	Log    *zap.Logger
+
+	// Join exchanges gossip with an address once. Its wait is limited.
+	Join func(netip.AddrPort) error
+
+	// Lookup returns the addresses of a host.
+	Lookup func(ctx context.Context, network, host string) ([]netip.Addr, error)
+}
+
+// Contacts makes a node's first contacts. It implements engine.Contacts.
+type Contacts struct {
+	config        Config
+	failed, unmet rate.Sometimes
+
+	mu   sync.Mutex
+	book *book
+}
+
+// New returns Contacts that have contacted nobody.
+func New(c Config) *Contacts {
+	return &Contacts{config: c, book: newBook(), failed: rate.Sometimes{Interval: warnEvery}, unmet: rate.Sometimes{Interval: warnEvery}}
+}
+
+// These reach the request's client. They do not tell a closed port from an open one, which only the log does.
+var (
+	errNoAnswer = errors.New("no node of this cluster answers there: check that the server runs, has the same gossip key, " +
+		"and that the firewall admits that port")
+	errLoopback = errors.New("no node of this cluster answers there: if the server runs on another host, let it listen on all addresses")
+)
+
+// Meet starts to contact host:port, unless it has done so lately. It returns why the contact has failed or
+// is not made, or nil. It does not block.
+func (c *Contacts) Meet(address string) error {
+	host, port, err := c.parse(address)
+	if err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	dial, err := c.book.begin(time.Now(), address)
+	if dial {
+		go func() {
+			err := c.dial(host, port)
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.book.end(time.Now(), address, err)
+		}()
+	}
+	return err
+}
+
+// Unmet warns that a request waits in vain for the server at an address.
+func (c *Contacts) Unmet(address string, why error) {
+	c.unmet.Do(func() {
+		c.config.Log.Warn("a request names a prefill server that this node does not know", zap.String("address", address), zap.Error(why))
+	})
+}
+
+// parse splits an address, and refuses what needs no lookup to be refused.
+func (c *Contacts) parse(address string) (host string, port uint16, err error) {
+	if err := c.config.Policy.open(); err != nil {
+		return "", 0, err
+	}
+	if to, err := netip.ParseAddrPort(address); err == nil {
+		return to.Addr().String(), to.Port(), c.config.Policy.check(to.Addr())
+	}
+	host, text, err := net.SplitHostPort(address)
+	if to, noPort := netip.ParseAddrPort("0.0.0.0:" + text); err == nil && noPort == nil && isName(host) {
+		return host, to.Port(), nil
+	}
+	return "", 0, errors.New("the address is not host:port")
+}
+
+// dial joins the node at a host. It dials the addresses that it has checked, never the name, whose meaning could change.
+func (c *Contacts) dial(host string, port uint16) error {
+	all, err := c.config.Policy.choose(c.lookup(host))
+	if err != nil {
+		return err
+	}
+	for _, ip := range all {
+		to := netip.AddrPortFrom(ip, port)
+		if err = c.config.Join(to); err == nil {
+			c.config.Log.Debug("joined the server that a request names", zap.Stringer("address", to))
+			return nil
+		}
+	}
+	c.failed.Do(func() {
+		c.config.Log.Warn("cannot join the prefill server that a request names", zap.String("host", host), zap.Uint16("port", port), zap.Error(err))
+	})
+	if all[0].IsLoopback() {
+		return errLoopback
+	}
+	return errNoAnswer
+}
+
+func (c *Contacts) lookup(host string) []netip.Addr {
+	if ip, err := netip.ParseAddr(host); err == nil {
+		return []netip.Addr{ip}
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), lookupWait)
+	defer cancel()
+	all, _ := c.config.Lookup(ctx, "ip", host) // choose reports a name without addresses
+	return all
+}
