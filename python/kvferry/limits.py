@@ -177,3 +177,12 @@ POOL_DEPTH = 7
 
 # How long the exit of a process waits for the threads that still copy or free a cache. A GPU that hangs must not keep the process.
 EXIT_SECONDS = 2.0
+
+# A decode server warns when this many requests in a row have got no cache, and repeats that at this interval.
+# Single rooms fail for many reasons.
+DROUGHT_REQUESTS = 3
+DROUGHT_WARNING_SECONDS = 60.0
+
+# A vLLM server that only decodes warns when it has had this many requests, and none has named a cache.
+# Probes and short prompts come without.
+VLLM_UNROUTED_REQUESTS = 20

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import signal
 import stat
 import subprocess
@@ -190,6 +191,30 @@ def test_a_setting_that_is_wrong_is_named(monkeypatch: pytest.MonkeyPatch, tmp_p
     assert 'KVFERRY_CHECKSUM: checksum: got "some"' in capfd.readouterr().err
     with pytest.raises(NodeError, match="host: got 'no such host'"):
         node.for_server("no such host", 1)
+
+
+def test_the_users_settings_override_the_servers(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys.modules[__name__], "RANK", RANK.replace("[2])", '[2]), {"name": "its", "log-json": "true", "cluster": ""}'))
+    rank = start("127.0.0.1", 30000, KVFERRY_NAME="mine")
+    until(lambda: '"member":"mine#' in rank.output())
+
+
+@pytest.mark.parametrize(
+    ("addresses", "says"),
+    [("", "only loopback"), ("10.1.0.1", '"gossip": "10.1.0.1:'), ("fd00::1", '"gossip": "[fd00::1]:'), ("10.1.0.1 10.2.0.1", "ADVERTISE")],
+)
+def test_a_server_on_all_addresses_gets_a_node_on_any_machine(addresses: str, says: str, short_path: Path) -> None:
+    if not shutil.which("ip") or subprocess.run(["unshare", "--net", "true"], check=False).returncode:
+        pytest.skip("network namespaces need root and the program ip")
+    script = "".join(f"ip address add {address} dev lo; " for address in addresses.split()) + 'ip link set lo up; exec "$@"'
+    command = ["unshare", "--net", "sh", "-ec", script, "sh", sys.executable, "-c", RANK, "", "1"]
+    with (log := short_path / "log").open("w") as file:
+        server = subprocess.Popen(command, env=os.environ | {"TMPDIR": str(short_path)}, stdout=file, stderr=file)
+    try:
+        until(lambda: says in log.read_text() and "node started" in log.read_text())
+    finally:
+        server.kill()
+        server.wait()
 
 
 def test_an_existing_node_is_used(monkeypatch: pytest.MonkeyPatch) -> None:

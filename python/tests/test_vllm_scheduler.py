@@ -205,6 +205,14 @@ def test_wrong_parameters_are_logged_once_and_the_request_is_computed(params: An
     assert "want" in line
 
 
+@pytest.mark.parametrize(("sends", "first", "warnings"), [(False, None, 1), (False, FROM, 0), (True, None, 0)])
+def test_a_decode_server_that_no_router_uses_warns_once(sends: bool, first: Any, warnings: int, caplog: pytest.LogCaptureFixture) -> None:
+    server = Server(sends=sends)
+    for number, params in enumerate([first, *[None] * 50]):
+        server.new(str(number), 11, params)
+    assert ["kv_transfer_params" in line for line in caplog.messages] == [True] * warnings
+
+
 def test_a_server_ignores_parameters_for_the_other_role() -> None:
     server = Server(sends=False)
     assert server.schedule(server.new("a", 11, TO_PREFILL)) == 0

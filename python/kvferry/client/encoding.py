@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -209,6 +210,10 @@ def starved(now: bool) -> Any:
     return ToNode(starved={"starved": now})
 
 
+def reach(join: str, listen: str) -> Any:
+    return ToNode(reach={"join": _address("join", join), "listen": _address("listen", listen)})
+
+
 def abort(handle: int, reason: str) -> Any:
     return ToNode(abort={"handle": handle, "reason": _text(reason)})
 
@@ -220,6 +225,13 @@ def decline(handle: int, room: int, prefill: Prefill, reason: str) -> Any:
 def _text(reason: object) -> str:
     """Converts a reason to valid UTF-8 text. Engines may pass any object, such as an exception."""
     return str(reason).encode(errors="replace").decode()
+
+
+def _address(field: str, got: str) -> str:
+    found = re.fullmatch(r"(?:[^\[\]:]{1,253}|\[[^\[\]]{1,253}\]):([0-9]{1,5})", got)
+    if got and not (found and 0 < int(found[1]) < 1 << 16):
+        raise ValueError(f"{field}: got {got!r}, want host:port")
+    return got
 
 
 def _label(text: object) -> bytes:
@@ -251,7 +263,7 @@ def _milliseconds(limit: float, field: str = "limit") -> int:
 
 
 def _prefill(prefill: Prefill) -> dict[str, Any]:
-    fields: dict[str, Any] = {"instance": prefill.instance, "address": prefill.address}
+    fields: dict[str, Any] = {"instance": prefill.instance, "address": prefill.address, "contact": prefill.contact}
     if prefill.dp is not None:
         fields["dp"] = prefill.dp
     return fields

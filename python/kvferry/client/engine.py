@@ -5,7 +5,7 @@
     ...
     if room.state is State.COMPLETE: ...   # in the scheduler's loop: only reads a field
 
-Only `Engine.attach` waits, and only it raises. The other calls return at once; an invalid call
+Only `Engine.attach` waits, and only it and `reach` raise. The other calls return at once; an invalid call
 fails its room. A client thread reads the node's messages and updates the rooms, so a scheduler
 can poll a room without a lock or a system call.
 """
@@ -60,6 +60,11 @@ class Engine:
     def node(self) -> str:
         """The node that the engine is or was last attached to, as name#incarnation."""
         return self._link.node
+
+    @property
+    def gossip(self) -> str:
+        """The host:port at which other nodes can join this engine's node, or "" if the node is too old to say."""
+        return self._link.gossip
 
     @property
     def connected(self) -> bool:
@@ -125,6 +130,16 @@ class Engine:
             link.close()
             raise AttachError(link.refused or f"the node has not answered within {timeout:g} s: {link.why_not.text}")
         return cls(link)
+
+    def reach(self, *, join: str = "", listen: str = "") -> None:
+        """Lets nodes find each other without settings. Call it at most once, and never with an address from a request.
+
+        join: `gossip` of the server's first rank, which connects the hosts of a server.
+        listen: a further host:port at which the node accepts the nodes that get it as `Prefill.contact`. They can also get `gossip`.
+
+        Raises ValueError.
+        """
+        self._link.reach(encoding.reach(join, listen))
 
     def open(
         self,

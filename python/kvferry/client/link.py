@@ -31,6 +31,7 @@ class Link:
     def __init__(self, path: str, attach: Any, regions: Sequence[Region | Exported | Private]) -> None:
         self.name = ""
         self.node = ""
+        self.gossip = ""
         self.connected = False
         self.pairs: Mapping[str, Pair] = {}
         self.held: tuple[Held, ...] = ()
@@ -59,6 +60,7 @@ class Link:
         # Failure notices to send through the next node, so that the other side does not wait for those rooms.
         self._missed: deque[Callable[[], Sequence[Any]]] = deque(maxlen=limits.MISSED_ROOMS)
         self._starved = False  # as the node was told
+        self._reach: Any = None  # the message that each attachment begins with
         self._looked = time.monotonic()  # time of the last check for overdue rooms
         _links.add(self)
         exits.start("kvferry-reader", self._run, self._is_ending)
@@ -105,6 +107,18 @@ class Link:
             if now != self._starved and self._connection is not None and self.connected and "expect" in self.features:
                 self._starved = now
                 self._connection.send(encoding.starved(now))
+
+    def reach(self, message: Any) -> None:
+        """Sends a Reach to this attachment and to all later ones. Raises ValueError for a second one."""
+        with self._lock:
+            if self._reach is not None:
+                raise ValueError("reach: got a second call, want one")
+            self._reach = message
+            self._send_reach()
+
+    def _send_reach(self) -> None:
+        if self._reach is not None and self._connection is not None and self.connected and "contact" in self.features:
+            self._connection.send(self._reach)
 
     def close(self) -> None:
         """Ends the attachment permanently."""
@@ -280,10 +294,11 @@ class Link:
                 room.fail(Cause("node-lost", "its attachment has ended", body.node))
                 inherited.append(Held(room, tuple(Pages(encoding.unpack(p.pages), p.first_token, p.window, p.group) for p in h.pages)))
         self.held = tuple(inherited)
-        self.name, self.node, self.refused = body.engine, body.node, ""
+        self.name, self.node, self.gossip, self.refused = body.engine, body.node, body.gossip, ""
         self.features = frozenset(body.features)
         with self._lock:  # switch atomically, so that no notice is lost
             self.connected, self._starved = True, False
+            self._send_reach()
             missed, self._missed = self._missed, deque(maxlen=limits.MISSED_ROOMS)
         for messages in missed:
             with contextlib.suppress(Exception):  # the missed call may have had invalid arguments

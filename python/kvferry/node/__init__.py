@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import ipaddress
 import json
+import logging
 import os
 import re
 import socket
@@ -12,6 +13,7 @@ import stat
 import subprocess
 import tempfile
 import threading
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -21,14 +23,18 @@ from .keeper import Keeper, NodeError
 
 __all__ = ["NodeError", "for_server", "name_of"]
 
+log = logging.getLogger("kvferry")
+
 _lock = threading.Lock()
 _keepers: dict[str, Keeper] = {}  # of this process, by the name of the server
 
 
-def for_server(host: str, port: int | str) -> str:
+def for_server(host: str, port: int | str, settings: Mapping[str, str] | None = None) -> str:
     """Waits until the node of the server at host:port accepts engines, and returns its engine socket.
 
-    If the ranks do not know the port, they may pass any name that they share instead.
+    If the ranks do not know the port, they may pass any name that they share instead. The host "" means all addresses,
+    or loopback if the node cannot tell which of them to advertise.
+    settings: of the node, by the names of its flags. They apply unless the user has set them.
 
     If KVFERRY_ENGINE_SOCKET is set, that socket is used. Otherwise the first rank that calls
     this starts a node for the server; its other ranks on this host share that node, and the
@@ -40,33 +46,35 @@ def for_server(host: str, port: int | str) -> str:
     """
     given = os.environ.get("KVFERRY_ENGINE_SOCKET")
     if given:
+        if unheeded := ", ".join(f"--{key}={value}" for key, value in (settings or {}).items() if value):
+            log.warning("this server does not start its node, because KVFERRY_ENGINE_SOCKET is set: give that node %s", unheeded)
         return given
     name = name_of(host, port)
     with _lock:
         if name not in _keepers:
-            _keepers[name] = _keeper(name, host)
+            _keepers[name] = _keeper(name, host, settings or {})
     _keepers[name].wait()
     return _keepers[name].socket
 
 
 def name_of(host: str, port: int | str) -> str:
     """Returns a cluster-wide unique name for the server at host:port."""
-    name = re.sub("[^A-Za-z0-9._-]", "-", f"{socket.gethostname()}_{host}_{port}")
+    name = re.sub("[^A-Za-z0-9._-]", "-", "_".join(str(part) for part in (socket.gethostname(), host, port) if part != ""))
     if len(name) > limits.NAME_BYTES:
         name = name[: limits.NAME_BYTES - 9] + "-" + hashlib.sha256(name.encode()).hexdigest()[:8]
     return name
 
 
-def _keeper(name: str, host: str) -> Keeper:
+def _keeper(name: str, host: str, defaults: Mapping[str, str]) -> Keeper:
     settings = _settings()
     bind = settings.get("bind")
     if not bind:
-        address, port = _resolve(host), "0"
+        address, port = _resolve(host) if host else _any_address(), "0"
     else:
         address, _, port = bind.rpartition(":")
     address = address.strip("[]") or "0.0.0.0"
     try:
-        return Keeper(_folder(), name, str(ipaddress.ip_address(address)), int(port), settings)
+        return Keeper(_folder(), name, str(ipaddress.ip_address(address)), int(port), settings, defaults)
     except ValueError as e:
         source = "KVFERRY_BIND" if os.environ.get("KVFERRY_BIND") else "KVFERRY_CONFIG: bind"
         raise NodeError(f"{source}: got {bind!r}, want ip:port") from e
@@ -74,13 +82,27 @@ def _keeper(name: str, host: str) -> Keeper:
 
 def _settings() -> dict[str, Any]:
     """Returns the settings that the user has given in variables or in a file. The node reads them itself."""
-    try:
-        printed = subprocess.run([program.path(), "config", "print", "-o", "json"], capture_output=True, encoding="utf-8", check=False)
-    except OSError as e:
-        raise NodeError(f"the program kvferry does not run: {e}") from e
+    printed = _run("config", "print", "-o", "json")
     if printed.returncode:
         raise NodeError(printed.stderr.strip() or f"the program kvferry ended with exit code {printed.returncode}")
     return {s["key"]: s["value"] for s in json.loads(printed.stdout)["settings"] if s["source"] != "default"}
+
+
+def _any_address() -> str:
+    """Returns the wildcard, unless a node could not start on it."""
+    for wildcard in ("0.0.0.0", "[::]"):
+        if (checked := _run("config", "check", f"--bind={wildcard}:0")).returncode == 0:
+            return wildcard
+    if _run("config", "check", "--bind=127.0.0.1:0").returncode == 0:  # otherwise the node will say what is wrong
+        log.warning("other hosts cannot reach the KVFerry node of this server: set KVFERRY_ADVERTISE (%s)", checked.stderr.strip())
+    return "127.0.0.1"
+
+
+def _run(*arguments: str) -> subprocess.CompletedProcess[str]:
+    try:
+        return subprocess.run([program.path(), *arguments], capture_output=True, encoding="utf-8", check=False)
+    except OSError as e:
+        raise NodeError(f"the program kvferry does not run: {e}") from e
 
 
 def _resolve(host: str) -> str:

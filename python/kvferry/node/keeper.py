@@ -36,8 +36,12 @@ class NodeError(RuntimeError):
 class Keeper:
     """Runs a node when no other rank does, and restarts it whenever it exits."""
 
-    def __init__(self, folder: Path, name: str, host: str, port: int, settings: Mapping[str, Any]) -> None:
-        """Starts the keeper thread. The node listens on host, an IP address, on consecutive ports from port; 0 picks free ports."""
+    def __init__(self, folder: Path, name: str, host: str, port: int, settings: Mapping[str, Any], defaults: Mapping[str, str]) -> None:
+        """Starts the keeper thread. The node listens on host, an IP address, on consecutive ports from port; 0 picks free ports.
+
+        settings: the user's. defaults: the server's, which the user's override.
+        """
+        self._defaults = defaults
         self.socket = str(folder / f"{name}.sock")
         self._folder, self._name, self._host, self._port, self._settings = folder, name, host, port, settings
         self._error = ""
@@ -119,8 +123,8 @@ class Keeper:
     def _command(self) -> list[str]:
         """Returns the node's command line. Flags override the user's settings, so it has only the necessary ones."""
         # By default, do not log rooms: the node shares the server's log, and the server already logs each request.
-        defaults = {"name": self._name, "log-rooms": "false"}
-        flags = {key: value for key, value in defaults.items() if key not in self._settings}
+        defaults = {"name": self._name, "log-rooms": "false", **self._defaults}
+        flags = {key: value for key, value in defaults.items() if value and key not in self._settings}
         flags["bind"] = _address(self._host, self._port)
         flags["engine-socket"] = self.socket
         flags["join"] = ",".join([*self._others(), *self._settings.get("join", [])])

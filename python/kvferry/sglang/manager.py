@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 import weakref
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -11,15 +10,15 @@ from sglang.srt.disaggregation.base.conn import BaseKVBootstrapServer, BaseKVMan
 from sglang.srt.disaggregation.utils import DisaggregationMode
 from sglang.srt.environ import envs
 from sglang.srt.runtime_context import get_parallel
-from sglang.srt.utils.network import NetworkAddress, get_local_ip_auto
+from sglang.srt.utils.network import NetworkAddress
 
-from .. import identity, limits, node, weights
+from .. import identity, limits, weights
 from ..client import Engine
-from ..description import Model
+from ..description import Model, Rank
 from ..device.copier import Copier
-from ..room import Prefill
+from ..drought import Drought
 from ..unsupported import UnsupportedError
-from . import flags, reach, recompute, versions
+from . import flags, network, reach, recompute, versions
 from .cache import kinds, layout, listed
 from .cache.pages import Places
 from .cache.part import Part, Pools
@@ -30,8 +29,6 @@ from .refusals import Refusal
 if TYPE_CHECKING:
     from .receiver import Receiver
     from .side import Side
-
-_ANY_HOST = "0.0.0.0", "::", ""
 
 
 class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
@@ -44,6 +41,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
     rows: Rows
     places: Places
     weights: weights.Weights
+    drought: Drought | None = None  # on the rank that warns
     waiter: Copier | None = None  # the thread that waits for page numbers, if SGLang may pass them while it copies them from the GPU
 
     def __init__(self, args: Any, disaggregation_mode: Any, server_args: Any, is_mla_backend: bool | None = False) -> None:
@@ -62,7 +60,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         self.sides: weakref.WeakSet[Side] = weakref.WeakSet()  # all that SGLang has not cleared
         self.unbound: Receiver | None = None  # the newest receiver, until the hook on the queue gives it its request
         self.caller = recompute.Caller(self.limit)
-        self.http = recompute.pack(_http_address(server_args) if self.prefill else "")  # the end of each room's value
+        self.http = recompute.pack(network.http_address(server_args) if self.prefill else "")  # the end of each room's value
         self.update_succeeded = False  # whether the running update of the weights has loaded them
         self.session: weights.Weights | None = None  # the weights when the open series of updates began
 
@@ -72,6 +70,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         place = Place.of(get_parallel())
         rank, size = place.rank, place.size
         self._first = not (rank.tp or rank.cp or rank.pp)
+        self.drought = Drought() if self._first else None
         if (device := queue.metadata_buffers.output_ids.device).type != "cpu":  # `Rows` would crash the process
             raise UnsupportedError(f"metadata of requests: got it on {device}, want cpu: unset SGLANG_MOONCAKE_CUSTOM_MEM_POOL")
         hidden = queue.metadata_buffers.output_hidden_states.data_ptr()
@@ -93,21 +92,22 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             self.waiter = Copier(held[0].device, (), lambda copy, error: copy.end(error))
         streams = [] if self._overlaps else [scheduler.forward_stream]
         self.engine = reach.attach(
-            node.for_server(arguments.host, arguments.port),
+            network.node_socket(arguments, getattr(self.kv_args, "ib_device", None)),
             held,
             streams,
             replaceable=arguments.enable_memory_saver,
             role=self.role,
-            instance=_instance(arguments),
+            instance=network.instance(arguments),
             model=model,
             software=f"sglang {versions.number()}",
             rank=rank,
             size=size,
             cp_split="tokens" if place.turns else "copies",
-            addresses=_addresses(arguments.host, queue.bootstrap_port) if self.prefill else (),
+            addresses=network.addresses(arguments.host, queue.bootstrap_port) if self.prefill else (),
             value_bytes=self.rows.bytes + limits.ADDRESS_BYTES if self.prefill else limits.VALUE_BYTES,
             hashes=True,
         )
+        network.reach(self.engine, arguments, queue.bootstrap_port if self.prefill and rank == Rank() else None)
         scheduler.kvferry = self  # for the hooks on the scheduler
 
     def _describe(self, queue: Any, place: Place) -> tuple[Model, list[Part]]:
@@ -145,7 +145,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         if refusal.room is None or refusal.host is None:
             return
         address = "" if self.prefill or refusal.port is None else NetworkAddress(refusal.host, refusal.port).to_host_port_str()
-        self.engine.decline(refusal.room, Prefill(address=address), refusal.text(self.role))
+        self.engine.decline(refusal.room, network.prefill_at(address), refusal.text(self.role))
 
     def fail_all(self, reason: str) -> None:
         """Fails every request that has a sender or a receiver, unless its cache has moved."""
@@ -155,7 +155,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
     # Called by SGLang's queues.
 
     def register_to_bootstrap(self) -> None:
-        """Does nothing: nodes find each other."""
+        """Does nothing: the node listens at the bootstrap port."""
 
     def try_ensure_parallel_info(self, bootstrap_addr: str) -> bool:
         """Returns True: the node handles prefill's parallel sizes."""
@@ -189,32 +189,7 @@ class AnyAddress(dict[str, PrefillInfo]):
 
 
 class BootstrapServer(BaseKVBootstrapServer):  # type: ignore[misc]
-    """A no-op replacement for prefill's bootstrap server. Nodes find each other without it."""
+    """A no-op replacement for prefill's bootstrap server. The node listens at its port."""
 
     def __init__(self, host: str, port: int, *args: Any, **more: Any) -> None:
         pass
-
-
-def _instance(arguments: Any) -> str:
-    """Returns an instance name that is the same for all ranks on all hosts."""
-    if arguments.nnodes > 1:
-        host, _, port = arguments.dist_init_addr.rpartition(":")
-        return f"{host}_{port}"
-    return node.name_of(arguments.host, arguments.port)
-
-
-def _http_address(arguments: Any) -> str:
-    """Returns the address at which other hosts reach this server's HTTP API. It runs on the first of the server's hosts."""
-    host = arguments.host
-    if host in _ANY_HOST:
-        host = arguments.dist_init_addr.rpartition(":")[0].strip("[]") if arguments.nnodes > 1 else get_local_ip_auto()
-    return str(NetworkAddress(host, arguments.port).to_host_port_str())
-
-
-def _addresses(host: str, port: int) -> list[str]:
-    """Returns the addresses by which requests may name this server.
-
-    A router names the server by the address that was given on the router's command line.
-    """
-    hosts = [socket.gethostname(), get_local_ip_auto()] if host in _ANY_HOST else [host]
-    return [NetworkAddress(name, port).to_host_port_str() for name in dict.fromkeys(hosts)]

@@ -8,8 +8,8 @@ from typing import Any
 
 from sglang.srt.disaggregation.base.conn import BaseKVReceiver, KVPoll
 
-from ..room import Prefill, State
-from . import recompute
+from ..room import State
+from . import network, recompute
 from .manager import Manager
 from .prompt import Prompt
 from .side import Side, guarded
@@ -29,7 +29,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         super().__init__(mgr, bootstrap_addr, bootstrap_room or 0)
         self.abort_notified = False  # SGLang defers releasing the pages if this is set
         self._prompt: Prompt | None = None
-        self._prefill = Prefill(address=bootstrap_addr)
+        self._prefill = network.prefill_at(bootstrap_addr)
         self._request: Any = None
         self._asked: Future[str] | None = None  # the call that has prefill compute a retracted request
         self._row = -1
@@ -40,7 +40,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
     def begin(self, prompt: Prompt, request: Any) -> None:
         """Binds the receiver to its request. Called by our hook, because SGLang's queue does not pass the request."""
         self._prompt, self._request = prompt, request
-        self._prefill = Prefill(address=self.address, dp=request.disagg_prefill_dp_rank)
+        self._prefill = network.prefill_at(self.address, request.disagg_prefill_dp_rank)
 
     def init(self, prefill_dp_rank: int) -> None:
         """Does nothing: the node finds the prefill rank."""
@@ -114,6 +114,8 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
 
     def clear(self) -> None:
         """Forgets the request. SGLang may call this twice, or without having called `send_metadata`."""
+        if self in self.kv_mgr.sides and self.room is not None and self.kv_mgr.drought is not None:
+            self.kv_mgr.drought.count(self.room)
         super().clear()
         self._decline("decode dropped the request")
         if self._asked is not None:

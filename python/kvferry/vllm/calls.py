@@ -76,7 +76,14 @@ class Decline:
     reason: str
 
 
-Call = Open | Send | Abort | Expect | Receive | Drop | Decline
+@dataclass(frozen=True)
+class Join:
+    """The workers of the server have several nodes, which join the first."""
+
+    gossip: str
+
+
+Call = Open | Send | Abort | Expect | Receive | Drop | Decline | Join
 
 
 @dataclass

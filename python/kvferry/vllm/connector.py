@@ -8,7 +8,7 @@ from __future__ import annotations
 import functools
 import logging
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar, cast
 
 from vllm.distributed.kv_transfer import get_kv_transfer_group
@@ -98,6 +98,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         if role == KVConnectorRole.SCHEDULER:
             updates = Updates(Checkpoint.of(vllm_config))
             updates.weights.log()
+            self._setup = replace(self._setup, gossip=owners.join_nodes(_gossip, _execute))
             self._scheduler = Scheduler(self._setup, updates.weights, owners.VllmScheduler())
             owners.watch_core(self._scheduler, updates, _execute)
 
@@ -269,6 +270,11 @@ def _execute(_: Any, calls: Sequence[Call]) -> None:
     for connector in _own(get_kv_transfer_group()):
         if connector._worker:
             connector._worker.execute(calls)
+
+
+def _gossip(_: Any) -> str:
+    """Returns the address of a worker's node, in its process."""
+    return next((connector._worker.gossip for connector in _own(get_kv_transfer_group()) if connector._worker), "")
 
 
 def _own(connector: Any) -> Iterator[KVFerryConnector]:

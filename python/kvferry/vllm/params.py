@@ -3,7 +3,8 @@
 Only fields that common routers pass on are read and written:
 
     to prefill   do_remote_decode: true, and transfer_id if both sides start at once
-    to decode    do_remote_prefill: true, transfer_id or remote_request_id, remote_engine_id
+    to decode    do_remote_prefill: true, transfer_id or remote_request_id, remote_engine_id,
+                 remote_host and remote_port or remote_bootstrap_addr
 
 Prefill's answer also has remote_media, which decode needs only if it does not get the prompt's media.
 """
@@ -44,6 +45,7 @@ class Receive:
     instance: str  # the prefill instance; "": any
     computed: bool  # prefill finished before this request arrived
     media: Media | None = None  # of the prompt at prefill; None: unknown
+    contact: str = ""  # host:port of prefill's node; "": unknown
 
 
 def read(params: Any) -> Send | Receive | None:
@@ -63,24 +65,27 @@ def read(params: Any) -> Send | Receive | None:
     if transfer is None and request is None:
         raise ParamsError("remote_request_id: got none, want the one of prefill's answer, or a transfer_id")
     engine = _identifier(params, "remote_engine_id")
-    return Receive(room_of(transfer or request or ""), instance_of(engine) if engine else "", transfer is None, _media(params))
+    instance = instance_of(engine) if engine else ""
+    return Receive(room_of(transfer or request or ""), instance, transfer is None, _media(params), _contact(params))
 
 
 def answer(
-    instance: str, transfer: str, blocks: Sequence[Sequence[int]], tokens: int, sizes: Mapping[str, int], media: Media
+    instance: str, transfer: str, blocks: Sequence[Sequence[int]], tokens: int, sizes: Mapping[str, int], media: Media, gossip: str = ""
 ) -> dict[str, Any]:
     """Returns the parameters that routers forward to decode.
 
-    Some routers check that blocks, host and port are present. Decode ignores them, so one block is enough.
+    Some routers check that blocks, host and port are present. Decode ignores the blocks, so one is enough.
+    gossip: the address of prefill's node, if it is known.
     """
+    host, _, port = (gossip or "127.0.0.1:0").rpartition(":")
     return {
         "do_remote_prefill": True,
         "do_remote_decode": False,
         "remote_engine_id": instance,
         "remote_request_id": transfer,
         "remote_block_ids": [list(group[:1]) for group in blocks],
-        "remote_host": "127.0.0.1",
-        "remote_port": 0,
+        "remote_host": host.strip("[]"),
+        "remote_port": int(port),
         "remote_num_tokens": tokens,
         "remote_media": f"{media.end}:{media.digest}" if media.digest else NO_MEDIA,
         **sizes,
@@ -110,6 +115,18 @@ def _media(params: Mapping[Any, Any]) -> Media | None:
         return Media()
     found = re.fullmatch("([0-9]{1,10}):([0-9a-f]{64})", value) if isinstance(value, str) else None
     return Media(found[2], int(found[1])) if found else None
+
+
+def _contact(params: Mapping[Any, Any]) -> str:
+    """Returns the address of prefill's node. An invalid one counts as none, because decode may know that node anyway."""
+    host, port, url = params.get("remote_host"), params.get("remote_port"), params.get("remote_bootstrap_addr")
+    if isinstance(url, str) and (found := re.fullmatch("(?:https?://)?([^/]{1,255}):([0-9]{1,5})/?", url)):
+        host, port = found[1], int(found[2])  # Mooncake's routers name the node's HTTP port, which accepts gossip too
+    if isinstance(port, str) and re.fullmatch("[0-9]{1,5}", port):
+        port = int(port)
+    if not isinstance(host, str) or not re.fullmatch(r"[][A-Za-z0-9._:-]{1,255}", host) or type(port) is not int or not 0 < port < 1 << 16:
+        return ""
+    return f"[{host.strip('[]')}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _flag(params: Mapping[Any, Any], name: str) -> bool:

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import os
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from .. import limits, node
+from .. import limits
 from ..unsupported import UnsupportedError
 from . import media, versions
 from .cache.groups import Group
@@ -36,6 +34,7 @@ class Setup:
     running: int = 0  # the most tokens in steps that have not ended
     lookahead: int = 0  # the tokens after its own that a draft model reads for a row of its cache
     vocabulary: int = 0
+    gossip: str = ""  # the address of the first worker's node; only the scheduler knows it
 
     @property
     def left(self) -> int:
@@ -90,8 +89,6 @@ def read(config: Any, cache: Any) -> Setup:
 
     check(config)
     transfer, parallel = config.kv_transfer_config, config.parallel_config
-    if parallel.nnodes > 1 and re.fullmatch("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(_dp[0-9]+)?", transfer.engine_id):
-        raise UnsupportedError("engine_id: got none, want the same one in kv_transfer_config on all hosts of a server")
     limit, dcp = _seconds(transfer.get_from_extra_config("limit", None)), parallel.decode_context_parallel_size
     return Setup(
         instance=instance_of(transfer.engine_id),
@@ -123,13 +120,3 @@ def _seconds(given: Any) -> float:
     except (TypeError, ValueError):
         pass
     raise UnsupportedError(f"limit in kv_connector_extra_config: got {given!r}, want a number of seconds above 0")
-
-
-def node_socket(config: Any) -> str:
-    """Returns the engine socket of this server's node, which all its workers on this host share.
-
-    A worker does not know the address of the HTTP server. The node therefore listens on VLLM_HOST_IP, the address of vLLM's
-    own processes, or on loopback if that is unset. The node's name comes from the engine_id, without the DP rank.
-    """
-    server = re.sub("_dp[0-9]+$", "", config.kv_transfer_config.engine_id)
-    return node.for_server(os.environ.get("VLLM_HOST_IP") or "127.0.0.1", instance_of(server))

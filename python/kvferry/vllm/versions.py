@@ -188,6 +188,8 @@ def _configuration() -> list[Reliance]:
         *defines(config, "AttentionConfig.hisparse_config CacheConfig.cache_dtype SchedulerConfig.max_num_batched_tokens"),
         *members(config, "KVTransferConfig", "engine_id is_kv_producer is_kv_consumer get_from_extra_config"),
         *members(config, "ParallelConfig", "tensor_parallel_size pipeline_parallel_size data_parallel_size world_size nnodes"),
+        *members(config, "ParallelConfig", "distributed_executor_backend"),
+        *uses("vllm.distributed.kv_transfer.kv_transfer_state", "ensure_kv_transfer_initialized", "_sync_engine_id_across_tp"),
         *members(config, "ParallelConfig", "decode_context_parallel_size prefill_context_parallel_size cp_kv_cache_interleave_size"),
         *members(config, "ParallelConfig", "dcp_kv_cache_interleave_size"),
         *members(config, "ModelConfig", "model model_weights revision served_model_name max_model_len hf_config hf_text_config"),

@@ -6,16 +6,21 @@ The pools, metadata, arguments and call order are SGLang's own.
 from __future__ import annotations
 
 import contextlib
+import functools
 import secrets
+import subprocess
 import sys
+import tempfile
 import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import numpy
 import pytest
@@ -30,8 +35,8 @@ from sglang.srt.observability.req_time_stats import SchedulerReqTimeStats
 from sglang.srt.observability.trace import TraceReqContext
 from sglang.srt.server_args import ServerArgs
 
-from kvferry import Label
-from kvferry.sglang import adapters, hooks, prompt, recompute, versions
+from kvferry import Label, NodeError, drought
+from kvferry.sglang import adapters, hooks, network, prompt, recompute, versions
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
 from kvferry.unsupported import UnsupportedError
@@ -89,6 +94,30 @@ class Calls:
         receiver.clear()
         assert room not in self.decode.manager.receivers
         return receiver._request
+
+    def gets_no_caches(self, room: int) -> None:
+        """After three failed requests in a row, decode warns."""
+        self.moves(room)
+        with mock.patch.object(drought.log, "warning") as warning:
+            for number in range(room + 2, room + 8, 2):
+                sender, receiver = self.both(number)
+                receiver._prompt = replace(receiver._prompt, hash=b"another")
+                receiver.send_metadata(self.pages(), 1, [], decode_prefix_len=0)
+                until(receiver, KVPoll.Failed)
+                assert not warning.called
+                for side in (receiver, receiver, sender):
+                    side.clear()
+        assert warning.call_args.args[1] == 3
+
+    def ib_devices(self, room: int) -> None:
+        """Each form of --disaggregation-ib-device reaches the node, which refuses a device that the host lacks."""
+        assert [network.rdma_devices(given) for given in (None, " a, b ,", '{"0": "a,b", "1": "b, c"}')] == ["", "a,b", "a,b,c"]
+        server = SimpleNamespace(host="127.0.0.1", port=room, nnodes=1)
+        with tempfile.TemporaryFile("w+") as log, mock.patch("subprocess.Popen", functools.partial(subprocess.Popen, stderr=log)):
+            with contextlib.suppress(NodeError):
+                network.node_socket(server, '{"0": "no_such_card"}')
+            log.seek(0)
+            assert "no_such_card" in log.read()
 
     def traced(self, room: int) -> None:
         """If SGLang traces a request, the request's label includes the root span. Otherwise the label has only the request ID."""
@@ -353,7 +382,7 @@ def main(path: str, names: Sequence[str]) -> None:
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
         calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.monokernel, calls.more_than_tokens,
-        calls.not_recomputed, calls.node_dies,
+        calls.not_recomputed, calls.gets_no_caches, calls.ib_devices, calls.node_dies,
     ]  # fmt: skip
     if unknown := set(names) - {case.__name__ for case in cases}:
         sys.exit(f"no such scenario: {', '.join(sorted(unknown))}")

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from .. import quick_start
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
-from . import deployments, nodes, pauses, refusals, traffic, updates
+from . import contact, deployments, nodes, pauses, refusals, traffic, updates
 from .lab import Lab
 from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Role, role_environment
 
@@ -76,6 +76,8 @@ CHECKS = (
     Check("calls", calls, quick=True),
     Check("latency", latency),
     Check("quick-start", readme),
+    Check("first-contact", contact.two_hosts),
+    Check("hosts", lambda lab: contact.two_hosts(lab, spread=True)),
     Check("pair", pair, quick=True),
     Check("control", nodes.control, quick=True),
     Check("node", nodes.killed, quick=True),

@@ -11,7 +11,7 @@ from .. import environment
 from ..fault import build_without_copying
 from ..lab import ROOT, request_ids
 from ..models import WIDE_HEADS
-from . import NEWEST, deployments, faults, multi, reliances, text_only, traffic, updates
+from . import NEWEST, contact, deployments, faults, multi, reliances, text_only, traffic, updates
 from .compare import compare
 from .getting_started import one_host, walk
 from .lab import Lab
@@ -82,6 +82,8 @@ CHECKS = (
     Check("offline", offline, quick=True),
     Check("getting-started", walk),
     Check("quick-start", one_host),
+    Check("first-contact", contact.two_hosts),
+    Check("hosts", lambda lab: contact.two_hosts(lab, spread=True)),
     Check("hybrids", hybrids),
     Check("router", traffic.router),
     Check("control", traffic.control),

@@ -46,7 +46,7 @@ def walk(lab: Lab) -> str:
     (_, _, install), *blocks = re.findall(r"```sh\n# on (A|B|each host)(, keeps running)?\n(.*?)\n```", page, re.DOTALL)
     assert 1 + len(blocks) == page.count("```sh"), "a block does not say where it runs"
     assert install == "pip install .", "the page's first block must be `pip install .`, because scripts/engines tests that installation"
-    environment = _environment(lab)
+    environment = user_environment(lab)
     running: list[Process] = []
     with hosts(ADDRESSES) as prefixes, contextlib.ExitStack() as stack:
         shells = {name: Host(prefix, lab.scratch(), environment, running) for name, prefix in prefixes.items()}
@@ -64,10 +64,10 @@ def walk(lab: Lab) -> str:
 def one_host(lab: Lab) -> str:
     """Runs the vLLM commands of docs/engines.md."""
     lab.stop()
-    return quick_start.run(lab, "docs/engines.md", lab.model(WIDE_HEADS), _environment(lab), {"vllm serve": ON_A_CPU})
+    return quick_start.run(lab, "docs/engines.md", lab.model(WIDE_HEADS), user_environment(lab), {"vllm serve": ON_A_CPU})
 
 
-def _environment(lab: Lab) -> dict[str, str]:
+def user_environment(lab: Lab) -> dict[str, str]:
     model, site = lab.model(WIDE_HEADS), lab.site
     environment = cpu_environment([site, _named_vllm(lab.scratch())], lab.folder)
     environment |= {"MODEL": str(model), "no_proxy": "*", "VLLM_CPU_OMP_THREADS_BIND": "nobind"}

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from ... import limits
 from ...weights import Weights
 from .. import media, params, prompt
 from ..calls import Blocks, Call, News
@@ -57,6 +59,7 @@ class Scheduler:
         # Requests whose media only prefill has, each with the first token that decode may compute.
         self._without_media: dict[str, int] = {}
         self._sends, self._receives = Sends(setup), Receives(setup.replayed)
+        self._unrouted: float = 0  # the requests without parameters; infinite after one with
         self._lacks_blocks = False  # in this step, vLLM has asked about a request and then not admitted it
 
     @property
@@ -81,6 +84,7 @@ class Scheduler:
         except params.ParamsError as error:
             log.warning("request %s is computed without KVFerry: %s", name, error)
             return
+        self._count_unrouted(wish)
         if wish is None:
             return
         own = media.of(request)
@@ -100,6 +104,16 @@ class Scheduler:
             if self._setup.lookahead:
                 prompt.dictate(request, left, self._setup.vocabulary)
             prompt.shorten(request, left)
+
+    def _count_unrouted(self, wish: params.Send | params.Receive | None) -> None:
+        """Warns once if a server that only decodes has had many requests, and none with a cache to fetch."""
+        self._unrouted = self._unrouted + 1 if wish is None else math.inf
+        if self._unrouted == limits.VLLM_UNROUTED_REQUESTS and not self._setup.sends:
+            log.warning(
+                "NO KV CACHE ARRIVES: none of this server's first %d requests has kv_transfer_params, so it computes every prompt. "
+                "Send requests to the router, and start that with prefill and decode servers",
+                self._unrouted,
+            )
 
     def _begin_without_media(self, request: Any, at_prefill: media.Media | None) -> None:
         """Keeps decode from taking placeholders for text. In the prefix cache, all images of one size would be equal."""
@@ -195,4 +209,6 @@ class Scheduler:
         keeps, transfer = self._sends.finish(name, reason, request.num_computed_tokens, blocks, self._clock())
         if transfer is None:
             return keeps, None
-        return keeps, params.answer(self._setup.instance, transfer, blocks, request.num_prompt_tokens, self._setup.sizes, known.media)
+        return keeps, params.answer(
+            self._setup.instance, transfer, blocks, request.num_prompt_tokens, self._setup.sizes, known.media, self._setup.gossip
+        )

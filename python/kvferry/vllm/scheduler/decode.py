@@ -61,7 +61,7 @@ class Receives:
     def begin(self, name: str, wish: params.Receive, prompt: Prompt) -> None:
         """Registers a new request."""
         if (room := self._rooms.get(wish.room)) is None:
-            room = self._rooms[wish.room] = _Room(wish.room, Prefill(wish.instance, opened=wish.computed))
+            room = self._rooms[wish.room] = _Room(wish.room, Prefill(wish.instance, opened=wish.computed, contact=wish.contact))
             self._new.append(room)
         room.requests.add(name)
         self._requests[name] = _Request(room, prompt)

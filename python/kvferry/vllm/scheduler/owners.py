@@ -21,7 +21,7 @@ from vllm.v1.request import RequestStatus
 from ... import limits
 from ...unsupported import UnsupportedError
 from ..callers import caller
-from ..calls import Call
+from ..calls import Call, Join
 from .core import Scheduler
 from .updates import Updates
 
@@ -75,6 +75,19 @@ class VllmScheduler:
             output = EngineCoreOutput(request_id=request.request_id, new_token_ids=[], finish_reason=request.get_finished_reason())
             outputs.setdefault(request.client_index, EngineCoreOutputs()).outputs.append(output)
         return outputs
+
+
+def join_nodes(gossip: Callable[[Any], str], execute: Callable[[Any, Sequence[Call]], None]) -> str:
+    """Connects the nodes of the workers of the engine core that is creating a connector. Returns the first one's address, or "".
+
+    gossip, execute: run on each worker, with vLLM's worker as the first argument.
+    """
+    if (core := caller(EngineCore)) is None:
+        return ""
+    first, *others = core.model_executor.collective_rpc(gossip)
+    if first and any(other != first for other in others):
+        core.model_executor.collective_rpc(execute, args=([Join(first)],))
+    return str(first)
 
 
 def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, Sequence[Call]], None]) -> None:

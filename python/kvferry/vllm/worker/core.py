@@ -14,8 +14,8 @@ from ...client import AttachError, Engine
 from ...description import Rank
 from ...device import DeviceEngine, gpu
 from ...device.cache import device
-from .. import setup, versions
-from ..calls import Abort, Call, Decline, Drop, Expect, Open, Receive, Send
+from .. import host, setup, versions
+from ..calls import Abort, Call, Decline, Drop, Expect, Join, Open, Receive, Send
 from ..params import instance_of
 from ..stats import Numbers
 from .decode import Receiver
@@ -39,6 +39,7 @@ class Worker:
         # RDMA cards would keep the memory that sleep replaces. To attach anew would cost the pairs at each sleep.
         self._is_replaceable = config.model_config.enable_sleep_mode
         self._is_attached = True
+        self._first_node = ""  # of a server on several hosts
         if is_first := described.rank == Rank():
             sizes = " and ".join(map(str, sorted({group.block_tokens for group in settings.groups if group.window is not None}))) or "no"
             whole = ", ".join(fact.removeprefix("layout of ") for fact in described.model.facts if fact.startswith("layout of "))
@@ -48,7 +49,7 @@ class Worker:
         mark = functools.partial(gpu.after_queued, self._device) if described.drafts and self._device is not None else None
         self.sender = Sender(self._attach("prefill"), tables, self.numbers, settings.prefill_limit, mark) if settings.sends else None
         self.receiver = Receiver(self._attach("decode"), tables, self.numbers, settings, is_first) if settings.receives else None
-        self._acts: dict[type, Callable[[Any], None]] = {}
+        self._acts: dict[type, Callable[[Any], None]] = {Join: self._join}
         if sender := self.sender:
             self._acts |= {Open: sender.open, Send: sender.send, Abort: sender.abort}
         if receiver := self.receiver:
@@ -57,8 +58,8 @@ class Worker:
     def _attach(self, role: Role) -> Engine:
         """Attaches one role. A server with both is two instances, and requests name only the one for prefill."""
         both = self._setup.sends and self._setup.receives
-        return DeviceEngine.of(
-            setup.node_socket(self._config),
+        engine = DeviceEngine.of(
+            host.node_socket(self._config),
             self._described.layout.caches,
             model=self._described.model,
             replaceable=self._is_replaceable,
@@ -71,6 +72,19 @@ class Worker:
             hashes=True,
             both_roles=both,
         )
+        if self._first_node:
+            engine.reach(join=self._first_node)
+        return engine
+
+    @property
+    def gossip(self) -> str:
+        """The address of this worker's node."""
+        return self._engines()[0].gossip
+
+    def _join(self, call: Join) -> None:
+        self._first_node = call.gossip
+        for engine in self._engines():
+            engine.reach(join=call.gossip)
 
     def execute(self, calls: Sequence[Call]) -> None:
         """Executes calls. A failed call is logged and does not affect the others."""

@@ -8,7 +8,8 @@ from dataclasses import dataclass, field
 
 from ... import limits
 from ...client import Engine
-from ...room import Cause, Room, State
+from ...drought import Drought
+from ...room import Cause, Prefill, Room, State
 from ..cache.tables import Tables
 from ..calls import Decline, Drop, Expect, Receive
 from ..setup import Setup
@@ -28,9 +29,10 @@ class Receiver:
     """The rooms of decode."""
 
     def __init__(self, engine: Engine, tables: Tables, numbers: Numbers, setup: Setup, is_first: bool) -> None:
-        """is_first: this worker speaks for the server's queue."""
+        """is_first: this worker speaks for the server."""
         self.engine = engine
         self._tables, self._numbers, self._setup, self._is_first = tables, numbers, setup, is_first
+        self._drought = Drought()
         self._loads: dict[str, _Load] = {}  # by request
 
     def expect(self, call: Expect) -> None:
@@ -48,7 +50,7 @@ class Receiver:
             limit = min(limit, limits.VLLM_TRANSFER_SECONDS)
         try:
             pages = self._tables.of(call.prefix, prompt.length, call.blocks)
-            if not (reason := self._why_not(call.prefill.instance)):
+            if not (reason := self._why_not(call.prefill)):
                 return self.engine.receive(
                     call.room,
                     call.prefill,
@@ -87,15 +89,20 @@ class Receiver:
         for name in finished:
             load = self._loads.pop(name)
             self._numbers.count(load.room, load.began)
+            if self._is_first and not load.dropped:
+                self._drought.count(load.room)
             if load.room.state is State.FAILED:
                 failed.add(name)
                 if not load.dropped:
                     log.warning("request %s did not receive prefill's cache: %s", name, load.room.cause)
         return finished, failed
 
-    def _why_not(self, instance: str) -> str:
+    def _why_not(self, prefill: Prefill) -> str:
         """Returns why no prefill instance can supply the cache, or "" if one can."""
-        pairs = self.engine.pairs
+        pairs, instance = self.engine.pairs, prefill.instance
+        is_absent = instance not in pairs or all(reason.field == "roster" for reason in pairs[instance].reasons)
+        if is_absent and prefill.contact and self.engine.gossip:
+            return ""  # the node joins it, or soon fails the room
         if instance and instance in pairs and not pairs[instance].ready:
             return pairs[instance].line()[1]
         if any(pair.ready for name, pair in pairs.items() if instance in ("", name)):

@@ -1,0 +1,50 @@
+"""Warns when a decode server gets no caches. Its probes pass all the while, and vLLM even answers, by computing each prompt again."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Callable
+
+from . import limits
+from .room import Cause, Room, State
+
+log = logging.getLogger("kvferry")
+
+# Clients and routers give requests up, which says nothing about the transfer.
+_GIVEN_UP = "aborted", "declined"
+
+_ADVICE = {
+    "not-paired": "Run `kvferry pairs` on this host. If it lacks the prefill server, give all servers the same KVFERRY_GOSSIP_KEY_FILE, "
+    "and let them listen on an address that the others reach",
+    "prompt-differs": "Give both servers the same weights, adapters and tokenizer",
+    "expired": "Check that the router sends each request to a prefill server too, and look at that server's queue",
+    "no-node": "Look for the node's error earlier in this log",
+}
+_ANY_ADVICE = "Run `kvferry preflight` and `kvferry rooms --ended` on this host"
+
+
+class Drought:
+    """Counts the requests since a cache last arrived."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._missed = 0
+        self._warned = -math.inf
+
+    def count(self, room: Room) -> None:
+        """Records the outcome of a request's room, if it has one."""
+        if room.state is State.COMPLETE:
+            if self._missed >= limits.DROUGHT_REQUESTS:
+                log.info("caches arrive again, after %d requests without", self._missed)
+            self._missed = 0
+        elif room.cause is not None and room.cause.kind not in _GIVEN_UP:
+            self._miss(room.cause)
+
+    def _miss(self, cause: Cause) -> None:
+        self._missed += 1
+        if self._missed >= limits.DROUGHT_REQUESTS and (now := self._clock()) >= self._warned + limits.DROUGHT_WARNING_SECONDS:
+            self._warned = now
+            advice = _ADVICE.get(cause.kind, _ANY_ADVICE)
+            log.warning("NO KV CACHE ARRIVES: the last %d requests got none from prefill. %s. Last cause: %s", self._missed, advice, cause)

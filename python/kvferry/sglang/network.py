@@ -1,0 +1,87 @@
+"""Derives from SGLang's flags where a server and its node are reached."""
+
+from __future__ import annotations
+
+import os
+import socket
+from typing import Any
+
+from sglang.srt.distributed.device_communicators.mooncake_transfer_engine import parse_ib_device_config
+from sglang.srt.runtime_context import get_parallel
+from sglang.srt.utils.network import NetworkAddress, get_local_ip_auto
+
+from .. import node
+from ..client import Engine
+from ..room import Prefill
+
+_ANY_HOST = "0.0.0.0", "::", ""
+_OWN_HOST = "127.0.0.1", "::1", "localhost"
+
+
+def node_socket(arguments: Any, ib_device: str | None) -> str:
+    """Returns the engine socket of the server's node on this host. ib_device: --disaggregation-ib-device."""
+    settings = {"rdma-device": rdma_devices(ib_device)}
+    host = arguments.host
+    if arguments.nnodes > 1 and host in _OWN_HOST and _first_host(arguments) not in _OWN_HOST:  # only the first host needs --host
+        host = "::" if ":" in _first_host(arguments) else "0.0.0.0"
+    if host in _ANY_HOST and not os.environ.get("KVFERRY_BIND"):
+        settings["advertise"] = os.environ.get("SGLANG_HOST_IP", "")
+    return node.for_server(host, arguments.port, settings)
+
+
+def rdma_devices(ib_device: str | None) -> str:
+    """Returns the node's devices. Of a mapping by GPU it takes all, and the node uses for each GPU those nearest to it."""
+    given = parse_ib_device_config(ib_device) or ""
+    lists = [given] if isinstance(given, str) else given.values()
+    return ",".join(dict.fromkeys(name.strip() for names in lists for name in names.split(",") if name.strip()))
+
+
+def reach(engine: Engine, arguments: Any, bootstrap_port: int | None) -> None:
+    """Joins the nodes of a server's hosts, and lets decode's nodes join at the bootstrap port. All ranks must call this together.
+
+    bootstrap_port: None for a rank that does not listen.
+    """
+    join = listen = ""
+    if arguments.nnodes > 1 and not arguments.ep_join_mode:  # a rank that joins a running server would wait alone
+        join = get_parallel().world_group.broadcast_object(engine.gossip, src=0)
+    if bootstrap_port is not None and bootstrap_port != arguments.port:  # SGLang's Rust server has one port for both
+        listen = _address(arguments.host or "0.0.0.0", bootstrap_port)
+    engine.reach(join=join, listen=listen)
+
+
+def prefill_at(address: str, dp: int | None = None) -> Prefill:
+    """Returns the prefill server that a request names by its bootstrap address."""
+    return Prefill(address=address, dp=dp, contact=address)
+
+
+def instance(arguments: Any) -> str:
+    """Returns an instance name that is the same for all ranks on all hosts."""
+    if arguments.nnodes > 1:
+        host, _, port = arguments.dist_init_addr.rpartition(":")
+        return f"{host}_{port}"
+    return node.name_of(arguments.host, arguments.port)
+
+
+def http_address(arguments: Any) -> str:
+    """Returns the address at which other hosts reach this server's HTTP API. It runs on the first of the server's hosts."""
+    host = arguments.host
+    if host in _ANY_HOST:
+        host = _first_host(arguments) if arguments.nnodes > 1 else get_local_ip_auto()
+    return _address(host, arguments.port)
+
+
+def addresses(host: str, port: int) -> list[str]:
+    """Returns the addresses by which requests may name this server.
+
+    A router names the server by the address that was given on the router's command line.
+    """
+    hosts = [socket.gethostname(), get_local_ip_auto()] if host in _ANY_HOST else [host]
+    return [_address(name, port) for name in dict.fromkeys(hosts)]
+
+
+def _first_host(arguments: Any) -> str:
+    return str(arguments.dist_init_addr.rpartition(":")[0].strip("[]"))
+
+
+def _address(host: str, port: int) -> str:
+    return str(NetworkAddress(host, port).to_host_port_str())
