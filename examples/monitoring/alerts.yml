@@ -18,6 +18,19 @@ groups:
           summary: "The actors of {{ $labels.instance }} do not answer."
           runbook: docs/operating.md#kvferrynodestuck
 
+      # The second half reads vLLM's own /metrics. It also counts the requests that the connector gives up without its node.
+      - alert: KVFerryNoCachesArrive
+        expr: |
+          (sum by (job, instance) (increase(kvferry_room_failures_total{role="decode",class!="caller"}[5m])) >= 3
+            unless sum by (job, instance) (increase(kvferry_rooms_total{role="decode",outcome="complete"}[5m])) > 0)
+          or (sum by (job, instance) (increase(vllm:kvferry_failures_total{cause!~"aborted|declined"}[5m])) >= 3
+            unless sum by (job, instance) (increase(vllm:kvferry_bytes_total[5m])) > 0)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No request at {{ $labels.instance }} gets its KV cache. They fail, or decode computes each prompt."
+          runbook: docs/operating.md#kvferrynocachesarrive
+
       - alert: KVFerryTransfersFailing
         expr: |
           sum by (job, role) (rate(kvferry_room_failures_total{class=~"network|stalled|peer"}[5m]))

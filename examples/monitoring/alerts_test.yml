@@ -22,6 +22,20 @@ tests:
         eval_time: 30m
         exp_samples: [{labels: '{alertname="KVFerryNodeStuck",job="kvferry"}', value: 1}]
 
+  - name: KVFerryNoCachesArrive
+    interval: 1m
+    input_series:
+      - {series: 'kvferry_room_failures_total{job="kvferry",role="decode",class="mismatch"}', values: 0+1x40}
+      - {series: 'kvferry_room_failures_total{job="healthy",role="decode",class="mismatch"}', values: 0+1x40}
+      - {series: 'kvferry_rooms_total{job="kvferry",role="decode",outcome="complete"}', values: 0x40}
+      - {series: 'kvferry_rooms_total{job="healthy",role="decode",outcome="complete"}', values: 0+60x40}
+      - {series: 'vllm:kvferry_failures_total{job="kvferry",instance="vllm",cause="not-paired"}', values: 0+1x40}
+      - {series: 'vllm:kvferry_failures_total{job="healthy",instance="vllm",cause="aborted"}', values: 0+1x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryNoCachesArrive",job="kvferry"}', value: 2}]
+
   - name: KVFerryTransfersFailing
     interval: 1m
     input_series:
