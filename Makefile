@@ -1,5 +1,16 @@
 # CONTRIBUTING.md says when to use which target.
-.PHONY: test lint verify generate wheels
+.PHONY: serve test lint verify generate wheels
+
+MODEL = HuggingFaceTB/SmolLM2-135M-Instruct
+PORT = 8000
+# cpu or gpu. Without it, the servers run on GPUs if there are two.
+DEVICE =
+PYTHON = python3
+
+# Installs SGLang and KVFerry, starts prefill, decode and a router, asks a question, and serves until Ctrl-C.
+serve:
+	@command -v '$(PYTHON)' >/dev/null || { echo 'make serve: Python: got no $(PYTHON) on PATH: apt install python3-venv' >&2; exit 1; }
+	@PYTHONPATH=scripts exec '$(PYTHON)' -m serve --model='$(MODEL)' --port='$(PORT)' --device='$(DEVICE)'
 
 # The Go tests that take seconds, and the tests of the installed Python package.
 test:

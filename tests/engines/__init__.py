@@ -1,1 +1,7 @@
 """Tests that start real serving engines on a CPU and move their KV cache through KVFerry."""
+
+import sys
+from pathlib import Path
+
+# For the package serve, which installs the engines. It is done here because servers import modules of this package too.
+sys.path.append(str(Path(__file__).resolve().parents[2] / "scripts"))

@@ -11,7 +11,8 @@ import tempfile
 from pathlib import Path
 from typing import NoReturn
 
-from . import environment
+from serve import environment
+
 from .report import Report
 
 # Each is a subpackage. Its NEEDS lists what to install.
@@ -71,7 +72,7 @@ def run(module: str, release: environment.Release, names: list[str], quick: bool
     report = Report()
     with tempfile.TemporaryDirectory(prefix="kvferry-engines-") as folder:
         site = Path(folder) / "site"
-        environment.install(ROOT, site)
+        environment.install(Path(sys.executable), ROOT, site)
         lab = checks.Lab(Path(folder), site, release)
         if by_direct:
             from .device import direct

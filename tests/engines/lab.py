@@ -10,8 +10,9 @@ import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from serve.environment import Release
+
 from . import models
-from .environment import Release
 from .models import Oracle, Shape
 from .requests import Answer
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from serve.environment import Release
+
 from .. import models
-from ..environment import Release
 from ..lab import Workplace
 from ..models import FOUR_LAYERS
 from ..servers import stop

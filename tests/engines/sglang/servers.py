@@ -17,6 +17,8 @@ from pathlib import Path
 
 import psutil
 
+from serve.sglang import CPU_DECODE_FLAGS, CPU_FLAGS, CPU_VARIABLES, STAND_IN
+
 from .. import device, servers, tiny
 from ..models import ANSWER_TOKENS
 from ..processes import Process, free_ports
@@ -28,13 +30,9 @@ IDLE_S = 30
 SIMULATED_ANSWER_S = 200
 # The oracle's sampling parameters.
 GREEDY: dict[str, object] = {"temperature": 0, "max_new_tokens": ANSWER_TOKENS, "ignore_eos": True}
-STAND_IN = Path(__file__).parent / "standin"
 # The flags that SGLang needs on a small machine without a GPU.
-ON_A_CPU = (
-    " --device cpu --dtype float32 --attention-backend torch_native"
-    " --max-total-tokens 8192 --max-running-requests 8 --context-length 2048 --mem-fraction-static 0.1"
-)
-DECODE_ON_A_CPU = " --disaggregation-decode-retraction-backup cpu_tensor"
+ON_A_CPU = f" {CPU_FLAGS} --max-total-tokens 8192 --max-running-requests 8 --context-length 2048 --mem-fraction-static 0.1"
+DECODE_ON_A_CPU = f" {CPU_DECODE_FLAGS}"
 # The flags for the simulated GPU, which runs only torch's and Triton's kernels. The scheduler and the graphs at decode are the default.
 ON_THE_SIMULATED_GPU = (
     " --device cuda --dtype float32 --attention-backend triton --sampling-backend pytorch --skip-tokenizer-init --skip-server-warmup"
@@ -211,7 +209,7 @@ def _device_flags(deployment: Deployment, name: str) -> str:
 def gpu_environment(common: Mapping[str, str], order: str) -> dict[str, str]:
     """Returns the variables with which SGLang loads on the simulated GPU. common is from `cpu_environment`."""
     path = ":".join(folder for folder in common["PYTHONPATH"].split(":") if folder != str(STAND_IN))
-    variables = {name: value for name, value in common.items() if name != "SGLANG_USE_CPU_ENGINE"} | {
+    variables = {name: value for name, value in common.items() if name not in CPU_VARIABLES} | {
         "PYTHONPATH": path,
         "HF_HUB_OFFLINE": "1",
         "SGLANG_HOST_IP": "127.0.0.1",
@@ -230,7 +228,7 @@ def cpu_environment(path: Sequence[Path], temporary: Path) -> dict[str, str]:
     """
     return os.environ | {
         "PYTHONPATH": ":".join(map(str, [*path, STAND_IN])),
-        "SGLANG_USE_CPU_ENGINE": "1",
+        **CPU_VARIABLES,
         "OMP_NUM_THREADS": "1",
         "TMPDIR": str(temporary),
         "KVFERRY_LOG_ROOMS": "true",
@@ -241,12 +239,7 @@ def cpu_environment(path: Sequence[Path], temporary: Path) -> dict[str, str]:
 def role_environment(role: Role) -> dict[str, str]:
     """Returns the variables that a server needs in addition to `cpu_environment`."""
     ranks = role.tensor_parallel * role.stages
-    environment = {
-        # The model is local.
-        "HF_HUB_OFFLINE": "1",
-        # Otherwise the first cached prefix creates a CUDA event, which crashes the server.
-        "SGLANG_DISAGG_PREFILL_EARLY_SEND_CACHED_PREFIX": "0",
-    }
+    environment = {"HF_HUB_OFFLINE": "1"}  # the model is local
     if ranks > 1:
         # Without a list SGLang wants a NUMA node for each rank.
         cores = os.cpu_count() or 1

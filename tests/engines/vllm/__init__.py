@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from ..environment import Needs
+from serve.environment import Needs
 
 # Models with images need it, and so does the CUDA build.
 VISION = "torchvision==0.28.0"

@@ -7,8 +7,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+from serve.environment import Release
+
 from .. import servers, tiny
-from ..environment import Release
 from ..lab import TESTS, Workplace
 from .servers import KVFERRY, LONGEST, ON_CPU, Pair, Role, Server, cpu_environment, launch
 

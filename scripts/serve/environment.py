@@ -1,12 +1,8 @@
-"""Creates an engine's Python environment outside the clone, from a lock file.
-
-This module runs under the system's Python, before the environment exists, so it uses only the standard library.
-"""
+"""Creates an engine's Python environment outside the clone, from a file of requirements."""
 
 from __future__ import annotations
 
 import contextlib
-import errno
 import fcntl
 import hashlib
 import os
@@ -14,15 +10,19 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
+
+from . import progress
+from .progress import Failure
 
 # Time limit for downloading one small package. With a slower registry, the whole installation would take hours.
 REGISTRY_ANSWERS_S = 60
 # Installs an engine in a fifth of pip's time.
 INSTALLER = "uv==0.13.15"
+# Of the hash in the name of an environment.
+_DIGITS = 12
 
 
 @dataclass(frozen=True)
@@ -30,7 +30,7 @@ class Needs:
     """The contents of one engine's environment, and the cost of installing it."""
 
     engine: str
-    # Names every package with its version. They are installed without their own requirements.
+    # Names every package with its version. They are installed without their own requirements, unless resolve is set.
     lock: Path
     # The installed files of all releases together.
     disk_gb: int
@@ -38,7 +38,9 @@ class Needs:
     cost: str
     # By device and version of the engine, the packages that take the place of those in the lock file.
     # A device's first version is its default.
-    releases: Mapping[str, Mapping[str, Sequence[str]]]
+    releases: Mapping[str, Mapping[str, Sequence[str]]] = field(default_factory=dict)
+    # The packages' own requirements are installed too. Where they name a package of the lock file, that file's line holds.
+    resolve: bool = False
 
 
 @dataclass(frozen=True)
@@ -49,7 +51,7 @@ class Release:
     path: tuple[Path, ...]  # to put first on the import path
 
 
-class Unavailable(Exception):
+class Unavailable(Failure):
     """The environment cannot be made, because no package registry answers."""
 
 
@@ -62,12 +64,12 @@ def cache_folder() -> Path:
 def make(needs: Needs) -> Path:
     """Returns the folder of the engine's environment, and installs it if it is missing.
 
-    Raises Unavailable if no registry answers. Any other installation error, such as a full disk, propagates.
+    Raises Unavailable if no registry answers. Any other installation error, such as a full disk, is a plain Failure.
     """
     python = f"{sys.version_info.major}.{sys.version_info.minor}"
-    pins = [line for line in needs.lock.read_text().splitlines() if not line.startswith("#")]
+    pins = [line.partition(";")[0] for line in needs.lock.read_text().splitlines() if not line.startswith("#")]
     parts = " ".join([python, *pins]).encode()
-    folder = cache_folder() / f"{needs.engine}-{hashlib.sha256(parts).hexdigest()[:12]}"
+    folder = cache_folder() / f"{needs.engine}-{hashlib.sha256(parts).hexdigest()[:_DIGITS]}"
     if not (folder / "ready").exists():
         folder.parent.mkdir(parents=True, exist_ok=True)
         with _locked(folder.parent / f"{needs.engine}.lock"):
@@ -84,9 +86,10 @@ def use(folder: Path) -> None:
     fcntl.flock(descriptor, fcntl.LOCK_SH)
 
 
-def install(project: Path, site: Path) -> None:
-    """Installs the project's package into a folder of its own, for this run alone."""
-    subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", str(site), str(project)], check=True)
+def install(python: Path, project: Path, site: Path) -> None:
+    """Installs the project's package into a folder of its own, so that several clones can share an environment."""
+    command = [str(python), "-m", "pip", "install", "--no-deps", "--target", str(site), str(project)]
+    progress.run("building KVFerry", command, site.with_name("build.log"))
 
 
 def overlay(requirements: Sequence[str]) -> list[Path]:
@@ -99,10 +102,9 @@ def overlay(requirements: Sequence[str]) -> list[Path]:
     for requirement, target in zip(requirements, targets, strict=True):
         with _locked(folder / "overlays.lock"):
             if not target.exists():
-                print(f"installing {requirement}", flush=True)
                 partial = folder / "partial"
                 shutil.rmtree(partial, ignore_errors=True)
-                _add(folder, "--target", str(partial), requirement)
+                _add(folder, requirement, "--no-deps", "--target", str(partial), requirement)
                 target.parent.mkdir(exist_ok=True)
                 partial.rename(target)
     return targets
@@ -117,37 +119,41 @@ def python_of(folder: Path) -> Path:
 def _locked(path: Path) -> Iterator[None]:
     """Holds an exclusive file lock, so that concurrent runs install only once."""
     with path.open("w") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            print(f"waiting for another installation, which holds {path}", flush=True)
+            fcntl.flock(file, fcntl.LOCK_EX)
         yield
 
 
 def _install(folder: Path, needs: Needs) -> None:
-    # Remove the remains of an interrupted installation.
-    shutil.rmtree(folder, ignore_errors=True)
-    print(f"installing {needs.engine} in {folder}: {needs.cost}", flush=True)
-    began = time.monotonic()
-    subprocess.run([sys.executable, "-m", "venv", str(folder / "venv")], check=True)
-    python = str(python_of(folder))
+    if folder.exists():
+        print(f"an earlier installation of {needs.engine} did not finish, so it starts again", flush=True)
+        shutil.rmtree(folder)
+    folder.mkdir()
+    print(f"{needs.engine} is installed once, in {folder}: {needs.cost}", flush=True)
+    python, log = str(python_of(folder)), folder / "install.log"
+    progress.run("making an environment", [sys.executable, "-m", "venv", str(folder / "venv")], log)
     _ask_registry(python)
-    free = shutil.disk_usage(folder.parent).free / 1e9
+    free = shutil.disk_usage(folder).free / 1e9
     if free < needs.disk_gb:
-        raise OSError(errno.ENOSPC, f"{folder.parent} has {free:.0f} GB free, and {needs.disk_gb} are needed")
-    subprocess.run([python, "-m", "pip", "install", "--quiet", INSTALLER], check=True)
-    _add(folder, "--requirement", str(needs.lock))
-    (folder / "ready").write_text(f"{time.monotonic() - began:.0f} s\n")
-    print(f"installed in {time.monotonic() - began:.0f} s", flush=True)
+        raise Failure(f"disk: got {free:.0f} GB free in {folder.parent}, want {needs.disk_gb}: make room, or set XDG_CACHE_HOME")
+    progress.run("installing uv", [python, "-m", "pip", "install", INSTALLER], log)
+    how = ["--prerelease=allow", "--overrides", needs.lock.name] if needs.resolve else ["--no-deps"]
+    # uv splits the path of its overrides at spaces.
+    _add(folder, needs.engine, "--directory", str(needs.lock.parent), "--requirement", needs.lock.name, *how)
+    (folder / "ready").touch()
 
 
-def _add(folder: Path, *arguments: str) -> None:
-    """Installs packages from the registry that pip uses.
-
-    Their requirements are left out: those of the engines include unused packages, and builds that common registries lack.
-    """
+def _add(folder: Path, name: str, *arguments: str) -> None:
+    """Installs packages from the registry that pip uses."""
     python = str(python_of(folder))
     configured = subprocess.run([python, "-m", "pip", "config", "get", "global.index-url"], check=False, capture_output=True, text=True)
     index = os.environ.get("PIP_INDEX_URL") or configured.stdout.strip()
-    command = [python, "-m", "uv", "pip", "install", "--quiet", "--no-deps", "--python", python, *arguments]
-    subprocess.run(command, env=({"UV_DEFAULT_INDEX": index} if index else {}) | os.environ, check=True)
+    variables = {"UV_DEFAULT_INDEX": index} if index and "UV_DEFAULT_INDEX" not in os.environ else {}
+    command = [python, "-m", "uv", "pip", "install", "--python", python, *arguments]
+    progress.run(f"installing {name}", command, folder / "install.log", variables)
 
 
 def _ask_registry(python: str) -> None:
@@ -171,7 +177,7 @@ def _ask_registry(python: str) -> None:
 
 def _remove_others(engine: str, folder: Path) -> None:
     """Deletes environments of the engine that were made from other lock files and are not in use."""
-    for old in folder.parent.glob(f"{engine}-*"):
+    for old in folder.parent.glob(f"{engine}-{'?' * _DIGITS}"):
         if old == folder:
             continue
         with contextlib.suppress(FileNotFoundError), (old / "ready").open() as file:

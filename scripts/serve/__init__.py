@@ -1,0 +1,4 @@
+"""Implements `make serve`. tests/engines shares the installation of engines and the handling of processes.
+
+The package runs under the system's Python, before any environment exists, so it uses only the standard library.
+"""

@@ -1,0 +1,108 @@
+"""The steps of `make serve`, in order."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import shlex
+import signal
+import sys
+import tempfile
+from pathlib import Path
+from typing import NoReturn
+
+from . import environment, machine, prepare, processes, question, sglang
+from .deployment import Deployment, variables_for
+from .progress import Failure
+
+PROJECT = Path(__file__).resolve().parents[2]
+_ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+def main() -> int:
+    """Serves until a signal or a failure, ends every process that it has started, and returns the exit code."""
+    parser = argparse.ArgumentParser(prog="make serve")
+    for name in ("model", "port", "device"):
+        parser.add_argument(f"--{name}", required=True)
+    arguments = parser.parse_args()
+    for number in _ENDING:
+        if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # as under nohup
+            signal.signal(number, _interrupt)
+    processes.adopt_orphans()
+    with contextlib.ExitStack() as cleanup:
+        cleanup.callback(processes.end_orphans)
+        try:
+            serve(arguments.model, arguments.port, arguments.device, cleanup)
+        except KeyboardInterrupt:
+            print("\nstopping", flush=True)
+            return 0
+        except (Failure, OSError) as failure:
+            _ignore_signals()
+            print(f"\nmake serve: {failure}", file=sys.stderr, flush=True)
+    return 1
+
+
+def serve(model: str, port: str, wanted_device: str, cleanup: contextlib.ExitStack) -> NoReturn:
+    """Checks the machine, installs, starts the programs, asks the question, and waits."""
+    ports = prepare.claim_ports(port)
+    device = check_machine(wanted_device)
+    folder = prepare.claim_folder(PROJECT, ports.router)
+
+    engine = environment.make(sglang.NEEDS[device])
+    environment.use(engine)
+    python = environment.python_of(engine)
+    files, weights = prepare.fetch_model(python, model, folder)
+    if device == "cpu":
+        machine.check_memory(machine.available_memory(), weights * sglang.CPU_WEIGHT_COPIES)
+    site = prepare.install_project(python, PROJECT, folder)
+
+    # Not in the folder of the run, whose path may be too long for a socket.
+    temporary = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="serve-", ignore_cleanup_errors=True)))
+    variables = variables_for(os.environ, python, temporary)
+    deployment = Deployment(python, variables, folder)
+    cleanup.callback(deployment.stop)
+    *servers, router = sglang.programs(device, model, files, ports, site, len(os.sched_getaffinity(0)))
+    deployment.start(servers)
+    deployment.start([router])
+
+    chat = f"{sglang.url(ports.router)}/v1/chat/completions"
+    program, node = site / "kvferry" / "bin" / "kvferry", f"{sglang.HOST}:{ports.page}"
+    print(f"\nQuestion: {question.QUESTION}", flush=True)
+    try:
+        request, answer = question.ask(chat, model)
+        print(f"Answer:   {answer}\n", flush=True)
+        print(f"Its cache went from prefill to decode in this room:\n\n{question.room(program, node, request, variables)}")
+    except Failure as failure:
+        deployment.check()
+        raise Failure(f"{failure}\nThe logs are in {folder}") from None
+    print(f"Page:     {sglang.url(ports.page)}")
+    print(f"Rooms:    {shlex.quote(os.path.relpath(program))} rooms --ended --address {node}")
+    print(f"Logs:     {os.path.relpath(folder)}")
+    print(f"Router:   {sglang.url(ports.router)}\n")
+    print(f"curl {chat} -H 'Content-Type: application/json' \\\n    -d {shlex.quote(question.body(model, 'Why is the sky blue?'))}\n")
+    print("Serving until Ctrl-C.", flush=True)
+    deployment.watch()
+
+
+def check_machine(wanted_device: str) -> str:
+    """Returns the device for the servers. Raises if a prerequisite is missing."""
+    found = machine.read(PROJECT)
+    device, reason = machine.choose_device(found.gpus, wanted_device)
+    print(f"SGLang will run on {device.upper()}s: {reason}", flush=True)
+    go = machine.version((PROJECT / "go.mod").read_text().partition("\ngo ")[2])
+    if lacks := machine.lacks(found, device, go):
+        raise Failure("\n  ".join(["this machine lacks prerequisites:", *lacks]))
+    machine.check_memory(machine.available_memory(), 0)
+    return device
+
+
+def _interrupt(number: int, frame: object) -> NoReturn:
+    _ignore_signals()
+    raise KeyboardInterrupt
+
+
+def _ignore_signals() -> None:
+    """Keeps a further Ctrl-C from interrupting the clean-up."""
+    for number in _ENDING:
+        signal.signal(number, signal.SIG_IGN)

@@ -1,0 +1,88 @@
+"""What SGLang needs on each device: its packages, and the commands and variables of two servers and the router."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from .environment import Needs
+
+_HERE = Path(__file__).parent
+NEEDS = {
+    "cpu": Needs("sglang", _HERE / "cpu.txt", disk_gb=10, cost="1 to 5 minutes, 3.4 GB of downloads"),
+    "gpu": Needs("sglang-gpu", _HERE / "gpu.txt", disk_gb=20, cost="some minutes, about 7 GB of downloads", resolve=True),
+}
+# PyPI has SGLang's kernels only for GPUs. With this folder on the import path and these settings, torch computes everything.
+STAND_IN = _HERE / "standin"
+CPU_FLAGS = "--device cpu --dtype float32 --attention-backend torch_native"
+CPU_DECODE_FLAGS = "--disaggregation-decode-retraction-backup cpu_tensor"
+CPU_VARIABLES = {
+    "SGLANG_USE_CPU_ENGINE": "1",
+    # Otherwise the first cached prefix creates a CUDA event, which crashes the server.
+    "SGLANG_DISAGG_PREFILL_EARLY_SEND_CACHED_PREFIX": "0",
+}
+# Both servers hold the weights in float32, which is twice the size of the usual checkpoint.
+CPU_WEIGHT_COPIES = 4
+# SGLang would fill the host's memory with its cache. The fraction is high so that only the number of tokens limits the cache.
+_CPU_SIZES = "--max-total-tokens 8192 --max-running-requests 8 --mem-fraction-static 0.95 --page-size 16"
+# A small model gains nothing from more threads.
+_MOST_THREADS = 8
+HOST = "127.0.0.1"
+
+
+@dataclass(frozen=True)
+class Ports:
+    """The loopback ports of a deployment."""
+
+    router: int
+    page: int  # of decode's node
+    prefill: int
+    decode: int
+    bootstrap: int
+    metrics: int  # of the router
+
+
+@dataclass(frozen=True)
+class Program:
+    """A server or the router."""
+
+    name: str
+    arguments: list[str]  # of python
+    variables: Mapping[str, str]
+    ready: str  # a URL that answers with 200 once the program serves
+
+
+def programs(device: str, model: str, files: Path, ports: Ports, site: Path, cores: int) -> list[Program]:
+    """Returns prefill, decode and the router. files is the model's folder, and site has the package kvferry."""
+    variables = {"PYTHONPATH": str(site), "SGLANG_HOST_IP": HOST, "GLOO_SOCKET_IFNAME": "lo"}
+    both = f"--host {HOST} --disaggregation-transfer-backend kvferry --disaggregation-bootstrap-port {ports.bootstrap} --sleep-on-idle"
+    prefill = f"--disaggregation-mode prefill --port {ports.prefill}"
+    decode = f"--disaggregation-mode decode --port {ports.decode}"
+    if device == "gpu":
+        decode += " --base-gpu-id 1"
+    else:
+        both += f" {CPU_FLAGS} {_CPU_SIZES}"
+        decode += f" {CPU_DECODE_FLAGS}"
+        variables |= CPU_VARIABLES | {
+            "PYTHONPATH": f"{site}:{STAND_IN}",
+            "OMP_NUM_THREADS": str(min(max(cores // 2, 1), _MOST_THREADS)),
+            "CUDA_VISIBLE_DEVICES": "",  # SGLang would load its GPU kernels if it saw a GPU
+            "TORCHDYNAMO_DISABLE": "1",  # otherwise a request with penalties waits for a C++ compiler
+        }
+    server = ["-m", "sglang.launch_server", "--model-path", str(files), "--served-model-name", model, *both.split()]
+    router = (
+        f"-m sglang_router.launch_router --pd-disaggregation --host {HOST} --port {ports.router}"
+        f" --prefill {url(ports.prefill)} {ports.bootstrap} --decode {url(ports.decode)}"
+        f" --prometheus-host {HOST} --prometheus-port {ports.metrics}"
+    )
+    return [
+        Program("prefill", server + prefill.split(), variables, f"{url(ports.prefill)}/health"),
+        Program("decode", server + decode.split(), variables | {"KVFERRY_HTTP": f"{HOST}:{ports.page}"}, f"{url(ports.decode)}/health"),
+        Program("the router", router.split(), {}, f"{url(ports.router)}/readiness"),
+    ]
+
+
+def url(port: int) -> str:
+    """Returns the address of a port on this host."""
+    return f"http://{HOST}:{port}"
