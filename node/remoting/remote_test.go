@@ -3,6 +3,7 @@ package remoting_test
 import (
 	"context"
 	"fmt"
+	"net"
 	"strings"
 	"syscall"
 	"testing"
@@ -224,6 +225,9 @@ func TestStartRefusesASystemOrAddressInUse(t *testing.T) {
 }
 
 func TestIPv6(t *testing.T) {
+	if l, err := net.Listen("tcp", "[::1]:0"); err != nil || l.Close() != nil {
+		t.Skipf("no IPv6 on loopback: %v", err)
+	}
 	a, b := start(t, "[::1]:0", ""), start(t, "[::1]:0", "")
 	a.do("send %s %s 1", b.address, echo)
 	a.expect("got 1001")

@@ -1,6 +1,7 @@
 package processes
 
 import (
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,6 +20,9 @@ func inside(namespace string, more ...string) []string {
 // Nodes reach each other by IPv6 literals, by IPv6-only names, and by IPv4 on a dual-stack port. A node
 // joined through four spellings of its address is still one member.
 func TestNodesReachEachOtherByIPv6AndByName(t *testing.T) {
+	if l, err := net.Listen("tcp", "[::1]:0"); err != nil || l.Close() != nil {
+		t.Skipf("no IPv6 on loopback: %v", err)
+	}
 	t.Run("loopback", func(t *testing.T) {
 		a := serve(t, nil, agent.Prefill, "a", "--bind", "[::1]:0")
 		b := serve(t, nil, agent.Decode, "b", "--bind", "[::1]:0", "--providers", "tcp", "--join", a.address)
