@@ -14,8 +14,7 @@ serve:
 
 # The Go tests that take seconds, and the tests of the installed Python package.
 test:
-	go test -short ./...
-	scripts/python-checks --tests
+	scripts/test
 
 # gofmt, vet, staticcheck, ruff and mypy.
 lint:

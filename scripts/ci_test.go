@@ -16,8 +16,8 @@ func fakeCI(t *testing.T) func() project {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return func() project {
-		p := newProject(t, ".ci/run", ".ci/raced", "scripts/results.sh")
-		p.fake("", "apt-get", "gofmt", "make", "npm", "scripts/engines", "scripts/fuzz.sh", "scripts/vulncheck", "tests/processes/softroce/run")
+		p := newProject(t, ".ci/run", ".ci/raced", "Makefile", "scripts/results.sh", "scripts/test")
+		p.fake("", "apt-get", "cc", "gofmt", "npm", "python3", "scripts/protoc.sh", "scripts/engines", "scripts/fuzz.sh", "scripts/vulncheck", "tests/processes/softroce/run")
 		p.fake("exit 1", "dpkg")
 		p.fake("echo 0", "id")
 		p.fake(`if [ "$1" = --tests ]; then echo '<testsuites/>' >"${2#*=}"; fi`, "scripts/python-checks")
@@ -38,8 +38,8 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 	}{
 		{"", []string{"go test -json -short ./...", "-run=^(T)$ kvferry/p", "gofmt -l", "go vet ./...", "staticcheck", "--lint", "--tests", "./tests/nodes/seeded",
 			engines + "sglang --quick", engines + "vllm --quick", "sglang --device simulated --quick", "vllm --device simulated --quick"},
-			[]string{"TestChaos", "softroce", "./sim ", "--version"}},
-		{"--full", []string{"go test -json -short ./...", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",
+			[]string{"TestChaos", "TestMakeServe", "softroce", "./sim ", "--version"}},
+		{"--full", []string{"go test -json -short ./...", "TestMakeServe -v -count=1 -timeout=40m -serve", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",
 			"sglang --device simulated\n", "vllm --device simulated\n", "--version 0.5.23\n", "--version 0.5.21 calls pair",
 			"sglang --device simulated --direct\n", "vllm --device simulated --direct\n"}, []string{"--quick"}},
 		{"chaos vllm", []string{"TestChaos", "vllm --quick"}, []string{"sglang", "simulated", "-short"}},
@@ -84,8 +84,9 @@ func TestAFailedCommandFailsCIAndIsNotRepeated(t *testing.T) {
 		"^gofmt":                     "lint",
 		"^go vet ./\\.\\.":           "lint",
 		"^go test -json -race":       "race",
-		"^make verify":               "verify",
-		"--tests":                    "python",
+		"^go mod tidy":               "verify",
+		"--tests":                    "test",
+		"^go test -json -short":      "test",
 		"TestChaos":                  "chaos",
 		"0\\.5\\.23":                 "sglang-older",
 	} {
@@ -98,6 +99,26 @@ func TestAFailedCommandFailsCIAndIsNotRepeated(t *testing.T) {
 		if n := len(regexp.MustCompile("(?m)"+command).FindAllString(calls, -1)); n != 1 || !strings.HasSuffix(calls, "scripts/engines vllm\n") {
 			t.Errorf("%s: want it once, and then the next step, in\n%s", command, calls)
 		}
+	}
+}
+
+func TestMakeTestRunsEachHalfOnceAndHasOneSummary(t *testing.T) {
+	create := fakeCI(t)
+	for _, command := range []string{"KVFERRY_TEST_RESULTS= make test", ".ci/run test long"} {
+		for _, fails := range []string{"", "^go test -json -short", "--tests"} {
+			if command != "KVFERRY_TEST_RESULTS= make test" && strings.HasPrefix(fails, "^go") {
+				continue // the step long then looks for its tests itself
+			}
+			p := create()
+			out, ok := p.run(fails, command)
+			calls := p.read("calls")
+			if ok != (fails == "") || strings.Count(out, " skipped\n\n") != 1 || strings.Count(calls, "-short ./...") != 1 || strings.Count(calls, "--tests") != 1 {
+				t.Errorf("%s, where %q fails: got success %v, the calls\n%s\nand\n%s", command, fails, ok, calls, out)
+			}
+		}
+	}
+	if out, ok := create().run("^python3", "make test"); ok || !strings.Contains(out, "want 3.10 or newer with venv") {
+		t.Errorf("without Python: got success %v and\n%s", ok, out)
 	}
 }
 
@@ -156,13 +177,13 @@ raise SystemExit(report.finish())`)
 
 func TestTheTargetsOfTheMakefileRunTheirChecks(t *testing.T) {
 	for target, checks := range map[string][]string{
-		"test":   {"go test -short ./...", "scripts/python-checks --tests"},
+		"test":   {"scripts/test"},
 		"lint":   {".ci/run lint"},
 		"verify": {"go mod tidy -diff", "scripts/protoc.sh --check"},
 	} {
 		create := func() project {
 			p := newProject(t, "Makefile")
-			p.fake("", "go", ".ci/run", "scripts/python-checks", "scripts/protoc.sh")
+			p.fake("", "go", ".ci/run", "scripts/test", "scripts/protoc.sh")
 			return p
 		}
 		p := create()

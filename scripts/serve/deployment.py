@@ -75,6 +75,8 @@ class Deployment:
             time.sleep(progress.POLL_S)
 
     def stop(self) -> None:
-        """Ends all programs, the router first."""
-        while self._processes:
-            self._processes.pop().stop()
+        """Ends all programs at once. They hold nothing worth saving, and SGLang takes long to obey SIGTERM."""
+        for process in self._processes:
+            process.kill()
+        for process in self._processes:
+            process.stop()

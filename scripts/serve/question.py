@@ -54,12 +54,13 @@ def room(program: Path, node: str, request: str, variables: Mapping[str, str]) -
     def show(output: str) -> str:
         command = [str(program), "room", request, "--address", node, "--output", output]
         done = subprocess.run(command, env=variables, check=False, capture_output=True, text=True)
-        if done.returncode != 0:
-            raise Failure(f"no transfer of the cache can be shown: kvferry room {request}: {done.stderr.strip()}")
+        if not done.stdout:  # the exit code is not 0 either if no room matches
+            raise Failure(f"kvferry room {request} shows nothing: {done.stderr.strip()}")
         return done.stdout
 
-    if not arrived(json.loads(show("json"))["rooms"]):
-        raise Failure(f"the cache did not arrive by transfer:\n{show('text')}")
+    rooms = json.loads(show("json"))["rooms"]
+    if not arrived(rooms):
+        raise Failure("the cache did not arrive by transfer:\n" + (show("text") if rooms else f"the request {request} has no room"))
     return show("text")
 
 

@@ -7,7 +7,7 @@
 package main
 
 import (
-	"bytes"
+	"bufio"
 	"errors"
 	"fmt"
 	"io"
@@ -55,12 +55,19 @@ func command(args []string) error {
 	return fmt.Errorf("got the arguments %q, want go test, junit, left-out or summary", args)
 }
 
-// goTest runs go test with some arguments.
+// goTest runs go test with some arguments, and prints each package as soon as it has passed.
 func goTest(args []string) run {
 	c := exec.Command("go", append([]string{"test", "-json"}, args...)...)
 	c.Stderr = os.Stderr
-	events, err := c.Output()
-	return parse(bytes.Lines(events), err)
+	pipe, err := c.StdoutPipe()
+	if err == nil {
+		err = c.Start()
+	}
+	if err != nil {
+		return run{err: err}
+	}
+	events := slices.Collect(announced(bufio.NewReader(pipe), os.Stdout))
+	return parse(slices.Values(events), c.Wait())
 }
 
 // test runs Go tests, and then each test that may be retried. It prints every run and returns the final results.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"cmp"
 	"encoding/json"
 	"fmt"
@@ -35,6 +36,22 @@ type run struct {
 	entries []*entry
 	build   string // what the compiler and vet printed
 	err     error  // of the command
+}
+
+// announced yields the lines of go test -json as they come, and prints the duration of each package that passes.
+func announced(in *bufio.Reader, out io.Writer) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		for {
+			line, _ := in.ReadBytes('\n')
+			var v event
+			if json.Unmarshal(line, &v) == nil && v.Test == "" && v.Action == "pass" {
+				fmt.Fprintf(out, "ok  %-40s %7.1f s\n", v.Package, v.Elapsed)
+			}
+			if len(line) == 0 || !yield(line) {
+				return
+			}
+		}
+	}
 }
 
 // parse reads the output of go test -json. err is the command's error.
@@ -115,15 +132,13 @@ func messages(output []byte) (all []string) {
 	return all
 }
 
-// print prints each package's duration, and the output of failed tests. With verbose, it prints all output.
+// print prints the output of failed tests. With verbose, it prints all output.
 func (r run) print(out io.Writer, verbose bool) {
 	fmt.Fprint(out, r.build)
 	for _, e := range r.entries {
 		switch {
 		case e.failed():
 			fmt.Fprintf(out, "\nFAILED %s\n%s\n", e.id, abridged(slices.Collect(strings.Lines(string(e.output)))))
-		case e.test == "" && e.action == "pass":
-			fmt.Fprintf(out, "ok  %-40s %7.1f s\n", e.suite, e.seconds)
 		case e.test != "" && verbose:
 			for _, m := range messages(e.output) {
 				fmt.Fprintf(out, "%s: %s\n", e.test, m)

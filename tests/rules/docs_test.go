@@ -30,8 +30,8 @@ func TestReadmeNamesTheTestCommand(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	named := regexp.MustCompile(`(?m)^(go test .*?) +# test it`).FindSubmatch(readme)
-	if named == nil || !strings.Contains(string(run), string(named[1])) {
+	named := regexp.MustCompile(`(?m)^(make test) +#`).FindSubmatch(readme)
+	if named == nil || !strings.Contains(string(run), "\t"+string(named[1])+"\n") {
 		t.Errorf("the README names %q, which .ci/run does not call", named)
 	}
 }

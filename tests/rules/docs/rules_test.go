@@ -50,6 +50,7 @@ var commandRules = []rule{
 	{match: `go test ./sim -run TestMutationsBreakTheirRules$`, test: "TestMutationsBreakTheirRules"},
 	{match: `go test ./internal/ring -run SlowestStage`, test: "TestARoomTakesAsLongAsItsSlowestStage"},
 	{match: `scripts/python-checks --tests -s -k spins`, ci: "scripts/python-checks"},
+	{match: `make serve`, test: "TestMakeServeAnswersFromATransferredCacheAndLeavesNoProcess"},
 	{match: `make (test|lint|verify)`, test: "TestTheTargetsOfTheMakefileRunTheirChecks"},
 	{match: `\.ci/run`, test: "TestTheCommandLineSelectsTheSteps"},
 	{match: `scripts/record-names`, test: "TestRecordingAddsNamesAndNeverDropsOne"},
