@@ -52,8 +52,8 @@ def serve(lab: Workplace, model: Path, environment: Mapping[str, str], servers: 
         assert '"choices"' in answer, f"the first request got {answer}\n{decode.tail()}"
         quick_start.check_answer(lab, model, json.loads(answer))
         node = re.findall(r'serving HTTP.*"address": ?"([^"]+)"', decode.log.read_text())[-1]
-        rooms = json.loads(b.run(f"kvferry rooms --ended -o json --node {node}", ['"room"']))["rooms"]
-        assert [room["state"] for room in rooms] == ["complete"], f"got the rooms {rooms}, want one that is complete"
+        rooms = json.loads(b.run(f"kvferry rooms --ended -o json --address {node}", ['"role": ?"decode"']))["rooms"]
+        assert [room["outcome"] for room in rooms if room["role"] == "decode"] == ["complete"], f"got {rooms}, want one complete room"
     return "the first request has got its cache from another host, and the answer is right"
 
 
