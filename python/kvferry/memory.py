@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
-from . import hostmem, limits
+from . import hostmem, limits, linux
 
 if TYPE_CHECKING:
     import numpy
@@ -41,11 +41,11 @@ class Region(mmap.mmap):
         if length <= 0:
             raise ValueError(f"length of a region: got {length}, want at least 1")
         length = _aligned(length)
-        fd = os.memfd_create(name, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+        fd = linux.memfd_create(name)
         try:
             os.ftruncate(fd, length)
             _reserve(fd, length)
-            fcntl.fcntl(fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK)
+            fcntl.fcntl(fd, linux.F_ADD_SEALS, linux.F_SEAL_SHRINK)
             region = super().__new__(cls, fd, length)
         except BaseException:
             os.close(fd)

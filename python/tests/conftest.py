@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import mmap
 import os
 import subprocess
 import tempfile
@@ -47,7 +48,7 @@ class Side:
     """An engine at a node, and its cache: [layer, page, token, head, element]."""
 
     def __init__(self, node: Node, role: Any, instance: str, **more: Any) -> None:
-        region = Region(LAYERS * (PAGES * TOKENS * HEADS * ELEMENTS * 4 + 4096))
+        region = Region(LAYERS * (PAGES * TOKENS * HEADS * ELEMENTS * 4 + mmap.PAGESIZE))
         self.cache = [region.array((PAGES, TOKENS, HEADS, ELEMENTS), np.float32) for _ in range(LAYERS)]
         self.attach = {"role": role, "instance": instance, "model": MODEL, "software": "test", **more}
         self.attach["tensors"] = [Tensor.of("k", dict(enumerate(self.cache)))]

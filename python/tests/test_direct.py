@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from conftest import LAYERS, MODEL, PAGES, TOKENS, Node, Pair, until
-from kvferry import AttachError, Engine, Pages, Prefill, Rank, Size, State, Tensor
+from kvferry import AttachError, Engine, Pages, Prefill, Rank, Size, State, Tensor, linux
 from kvferry.client import encoding
 from kvferry.cuda import export
 from kvferry.direct import DirectEngine
@@ -30,7 +30,7 @@ class Driver:
 
     def export(self, address: int, length: int) -> int:
         self.asked.append((address, length))
-        fd = os.memfd_create("dma-buf")
+        fd = linux.memfd_create("dma-buf")
         os.ftruncate(fd, length)
         return fd
 

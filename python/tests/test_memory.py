@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import gc
 import math
+import mmap
 import os
 from pathlib import Path
 
@@ -15,16 +16,16 @@ from kvferry import Region, Tensor, hostmem, memory
 
 
 def test_a_region_cannot_shrink() -> None:
-    region = Region(5000)
-    assert region.length == 8192
+    region = Region(mmap.PAGESIZE + 1)
+    assert region.length == 2 * mmap.PAGESIZE
     with pytest.raises(PermissionError):
-        os.ftruncate(region.fd, 4096)
+        os.ftruncate(region.fd, mmap.PAGESIZE)
 
 
 def test_an_address_leads_to_its_region() -> None:
-    region = Region(memory.size(100, 5000))
-    arrays = [region.array((100,), np.uint8), region.array((1250,), np.float32)]
-    assert [memory.find(array.ctypes.data + 3) for array in arrays] == [(region, 3), (region, 4099)]
+    region = Region(memory.size(100, mmap.PAGESIZE))
+    arrays = [region.array((100,), np.uint8), region.array((mmap.PAGESIZE // 4,), np.float32)]
+    assert [memory.find(array.ctypes.data + 3) for array in arrays] == [(region, 3), (region, mmap.PAGESIZE + 3)]
     with pytest.raises(LookupError, match="is in no kvferry"):
         memory.find(np.zeros(10).ctypes.data)
     with pytest.raises(ValueError, match="got 1 bytes, want at most the 0"):
@@ -49,7 +50,7 @@ def test_a_torch_tensor_uses_the_memory_of_its_region() -> None:
     region = Region(memory.size(96, 96))
     tensors = [region.tensor((2, 3, 4, 2), torch.bfloat16) for _ in range(2)]
     tensors[1][:] = 1
-    assert region[4096:4098] == b"\x80\x3f"
+    assert region[mmap.PAGESIZE :][:2] == b"\x80\x3f"
     found = Tensor.of("k", dict(enumerate(tensors)))
     assert (found.page_stride, found.row_stride, found.head_stride) == (48, 16, 4)
 

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 
+from kvferry import linux
 from kvferry.client.quiet import Tenure
 from kvferry.room import Room
 
 
 def process() -> tuple[subprocess.Popen[bytes], int]:
     child = subprocess.Popen(["sleep", "60"])
-    return child, os.pidfd_open(child.pid)
+    return child, linux.pidfd_open(child.pid)
 
 
 def end(child: subprocess.Popen[bytes]) -> None:

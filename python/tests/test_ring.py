@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import itertools
 import mmap
-import os
 import signal
 import socket
 import threading
@@ -16,7 +15,7 @@ import numpy as np
 import pytest
 
 from conftest import Node, until
-from kvferry import AttachError, Component, Engine, Model, Pages, Prefill, Rank, Region, Size, State, Tensor, limits
+from kvferry import AttachError, Component, Engine, Model, Pages, Prefill, Rank, Region, Size, State, Tensor, limits, linux
 from kvferry.device import Cache, DeviceEngine, export, indexed
 from kvferry.device.layout import Memory
 from kvferry.device.ring import Sizes
@@ -203,7 +202,7 @@ def test_the_pages_of_an_exported_cache_are_free_only_when_its_lost_node_has_exi
         probe = np.zeros(slots * limits.PROBE_BYTES, np.uint8)
         regions[0].probe = Memory(probe.ctypes.data, probe.nbytes, probe)
         for region in (everything := [*regions, regions[0].probe]):
-            region.dmabuf = DmaBuf(os.memfd_create("dma-buf"), region.address % mmap.PAGESIZE)
+            region.dmabuf = DmaBuf(linux.memfd_create("dma-buf"), region.address % mmap.PAGESIZE)
         return everything
 
     if exported:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import mmap
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -224,7 +225,7 @@ def test_sliding_windows_use_their_own_pages(pair: Pair) -> None:
 
 def test_a_staged_cache_transfers_to_a_shared_one(pair: Pair) -> None:
     a = Side(pair.nodes[0], "prefill", interleaved(TOKENS // 16, 16))
-    region = Region(2 * LAYERS * (TOKENS * HEADS * ELEMENTS * 4 + 4096))
+    region = Region(2 * LAYERS * (TOKENS * HEADS * ELEMENTS * 4 + mmap.PAGESIZE))
     arrays = {name: {layer: region.array((TOKENS // 4, 4, HEADS, ELEMENTS), np.float32) for layer in range(LAYERS)} for name in ("k", "v")}
     tensors = [Tensor.of(name, layers) for name, layers in arrays.items()]
     decode = Engine.attach(pair.nodes[1].socket, role="decode", instance="decode", model=MODEL, tensors=tensors, software="test")

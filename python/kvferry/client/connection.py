@@ -17,7 +17,7 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from .. import limits
+from .. import limits, linux
 from .messages import ToEngine
 from .receive import Receiver
 
@@ -67,7 +67,7 @@ class Connection:
             pass
         try:
             pid = struct.unpack("3i", self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
-            return os.pidfd_open(pid)  # pid 0: the node is in another pid namespace
+            return linux.pidfd_open(pid)  # pid 0: the node is in another pid namespace
         except OSError:
             return None
 
