@@ -141,6 +141,10 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 	lib, err := open()
 	if r.Loaded = err == nil; err != nil {
 		r.LoadError = err.Error()
+		for _, c := range chosen {
+			passed = append(passed, verbs.Pass{Name: c.Name(), Why: "it would be used, but libibverbs cannot be loaded"})
+		}
+		chosen = nil
 	}
 	for i := range devices {
 		for j := range devices[i].Ports {
@@ -150,7 +154,7 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 	for _, c := range chosen {
 		r.Used = append(r.Used, c.Name())
 	}
-	if f.near != "" {
+	if f.near != "" && r.Loaded {
 		near, why := verbs.Near(chosen, place)
 		r.NearWhy = why
 		for _, c := range near {

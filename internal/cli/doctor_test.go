@@ -98,15 +98,22 @@ func TestDoctorJSON(t *testing.T) {
 	}
 }
 
-// Without libibverbs, doctor prints the load error and everything except the device limits.
+// Without libibverbs, as in a program that was built without cgo, a node uses no port.
 func TestDoctorWithoutTheLibrary(t *testing.T) {
 	var out bytes.Buffer
-	f := &doctorFlags{output: "text", sysfs: hostWithNICs(t)}
-	if err := doctor(&out, f, func() (limiter, error) { return nil, &verbs.LoadError{Text: "no such file"} }); err != nil {
+	f := &doctorFlags{output: "text", sysfs: hostWithNICs(t), near: "numa:0"}
+	missing := func() (limiter, error) { return nil, &verbs.LoadError{Text: "no such file"} }
+	if err := doctor(&out, f, missing); err != nil {
 		t.Fatal(err)
 	}
-	if text := out.String(); !strings.Contains(text, "libibverbs: cannot be loaded: no such file\n") || !strings.Contains(text, "ports used: mlx5_0:1\n") {
-		t.Errorf("got\n%s", text)
+	for _, want := range []string{"libibverbs: cannot be loaded: no such file\n", "no    it would be used, but libibverbs cannot be loaded\n", "\nno port can be used\n"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("no %q in\n%s", want, out.String())
+		}
+	}
+	r, err := examine(f, missing)
+	if err != nil || len(r.Used) > 0 || len(r.Near) > 0 || slices.ContainsFunc(r.Ports, func(p doctorPort) bool { return p.Used }) {
+		t.Errorf("got %+v and error %v, want no port in use", r, err)
 	}
 	out.Reset()
 	f = &doctorFlags{output: "text", sysfs: t.TempDir()}

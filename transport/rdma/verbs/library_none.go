@@ -2,7 +2,7 @@
 
 package verbs
 
-var errNoCGO = &LoadError{Text: "this binary was built without cgo"}
+var errNoCGO = &LoadError{Text: "this binary was built without cgo", Hint: "it has no RDMA: install a wheel, or build with a C compiler and CGO_ENABLED=1"}
 
 // Library stands in for libibverbs in builds without cgo.
 type Library struct{}
