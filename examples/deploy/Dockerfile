@@ -1,30 +1,24 @@
-# In the root of the repository:
+# Adds KVFerry to an engine's image, for x86-64 or arm64. In the root of the repository:
 #
-#   docker build -f examples/deploy/Dockerfile -t kvferry .
+#   make wheels
+#   docker build -f examples/deploy/Dockerfile --build-arg BASE=lmsysorg/sglang:v1.0.1 -t sglang-kvferry .
+#   docker build -f examples/deploy/Dockerfile --build-arg BASE=vllm/vllm-openai:v0.35.0 -t vllm-kvferry .
 #
-# The build downloads only the two base images and the Go modules.
-#
-# The default image has the providers shm and tcp. For RDMA, add --build-arg BASE=IMAGE with an image
-# that has libibverbs, its drivers and glibc 2.34 or later, such as that of your engine.
-ARG BASE=debian:bookworm-slim
-
-FROM golang:1.26-bookworm AS build
-ARG GOPROXY
-WORKDIR /src
-COPY go.mod go.sum ./
-RUN go mod download
-COPY . .
-ARG VERSION
-# The verbs provider needs cgo. It loads libibverbs at run time, so the build needs no RDMA package.
-RUN CGO_ENABLED=1 go build -buildvcs=false -ldflags "-X main.version=$VERSION" -o /out/kvferry ./cmd/kvferry
-
+# The image keeps its entry point. A node in a container of its own runs the command "kvferry run" of the same image,
+# or, without RDMA, of one with BASE=python:3.13-slim.
+ARG BASE=lmsysorg/sglang:v1.0.1
 FROM $BASE
-COPY --from=build /out/kvferry /usr/local/bin/
-# For a trace collector behind HTTPS.
-COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
-COPY LICENSE NOTICE /usr/share/doc/kvferry/
-# The engines must run as the same user, or as root.
-USER 1000:1000
-EXPOSE 7946/udp 7946-7950
-ENTRYPOINT ["kvferry"]
-CMD ["run"]
+
+# Installing needs root, and a Dockerfile can return to the base image's user only if it is told the number.
+ARG RUN_AS=0
+RUN [ "$(id -u)" = "$RUN_AS" ] || { echo "RUN_AS is $RUN_AS, want the image's user: add --build-arg RUN_AS=$(id -u)"; exit 1; }
+USER 0
+
+# An environment that uv has made has no pip. Only an image without protobuf needs a registry.
+RUN --mount=type=bind,source=dist,target=/wheels \
+    if python3 -m pip --version; then install="python3 -m pip install"; else install="uv pip install --python python3"; fi && \
+    PIP_BREAK_SYSTEM_PACKAGES=1 UV_BREAK_SYSTEM_PACKAGES=1 $install --no-cache-dir /wheels/kvferry-*_"$(uname -m)".whl
+
+USER $RUN_AS
+# Shows whether the image has libibverbs, which RDMA needs.
+RUN kvferry version && kvferry doctor

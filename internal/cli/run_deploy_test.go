@@ -28,7 +28,7 @@ func deployFile(t *testing.T, name, dir string) string {
 	text, err := os.ReadFile("../../examples/deploy/" + name)
 	noError(t, err)
 	noError(t, os.WriteFile(dir+"/gossip.key", []byte(strings.Repeat("A", 43)+"=\n"), 0o600))
-	return regexp.MustCompile(`/etc/kvferry|/run/kvferry|/usr/local/bin|/out`).ReplaceAllLiteralString(string(text), dir)
+	return regexp.MustCompile(`/etc/kvferry|/run/kvferry|/usr/local/bin`).ReplaceAllLiteralString(string(text), dir)
 }
 
 // lineAfter returns the rest of the first line that begins with prefix, without a comment.
@@ -84,30 +84,6 @@ func TestTheUnitStartsReloadsAndStopsANode(t *testing.T) {
 			t.Errorf("%v: %s", err, out)
 		}
 	})
-}
-
-func TestTheDockerfileBuildsAProgramWithVerbs(t *testing.T) {
-	if _, err := exec.LookPath("gcc"); err != nil || testing.Short() {
-		t.Skip("builds the program with cgo")
-	}
-	dir := t.TempDir()
-	file := deployFile(t, "Dockerfile", dir)
-	module, err := os.ReadFile("../../go.mod")
-	noError(t, err)
-	if image, _, _ := strings.Cut(lineAfter(t, file, "FROM golang:"), "-"); !strings.HasPrefix(lineAfter(t, string(module), "go "), image) {
-		t.Errorf("the image has Go %s, want the version of go.mod", image)
-	}
-	build := exec.Command("sh", "-ec", "VERSION=v9; CGO"+lineAfter(t, file, "RUN CGO")+`; "$0" version; go list -deps ./cmd/kvferry; go version -m "$0"`, dir+"/kvferry")
-	build.Dir = "../.."
-	out, err := build.CombinedOutput()
-	if err != nil || !strings.Contains(string(out), "kvferry v9\n") || !strings.Contains(string(out), "CGO_ENABLED=1") {
-		t.Fatalf("%v: %s", err, out)
-	}
-	for ignored := range strings.FieldsSeq(deployFile(t, "Dockerfile.dockerignore", dir)) {
-		if strings.Contains(string(out), "\nkvferry/"+ignored) {
-			t.Errorf("the build context lacks %s, which the program imports", ignored)
-		}
-	}
 }
 
 // manifest is a part of a Kubernetes object.

@@ -52,6 +52,7 @@ var commandRules = []rule{
 	{match: `scripts/python-checks --tests -s -k spins`, ci: "scripts/python-checks"},
 	{match: `make serve`, test: "TestMakeServeAnswersFromATransferredCacheAndLeavesNoProcess"},
 	{match: `make (test|lint|verify)`, test: "TestTheTargetsOfTheMakefileRunTheirChecks"},
+	{match: `make wheels$`, ci: "tests/wheels/run"},
 	{match: `\.ci/run`, test: "TestTheCommandLineSelectsTheSteps"},
 	{match: `scripts/record-names`, test: "TestRecordingAddsNamesAndNeverDropsOne"},
 	{match: `(\w+=\S+ )?go test|scripts/|tests/processes/softroce/run`, ci: itself},
