@@ -23,6 +23,7 @@ var (
 	selector = regexp.MustCompile(`\b((?:kvferry|process|go)_\w+|\w+_(?:total|seconds|bytes|bucket|sum|count))\b(?:\{([^}]*)\})?`)
 	matcher  = regexp.MustCompile(`(\w+)(?:(?:=~|!~|!=|=)"([^"]*)")?`)
 	labelUse = regexp.MustCompile(`\b(?:by|on|without|ignoring) \(([^)]*)\)|\{\{(\w+)\}\}|\$labels\.(\w+)|^label_values\(.*, (\w+)\)`)
+	ofVLLM   = regexp.MustCompile(`(vllm:\w+?)(?:_total)?\b(?:\{[^}]*\})?`)
 	valueUse = regexp.MustCompile("`(\\w+=\"\\w+\")`")
 )
 
@@ -118,8 +119,14 @@ func TestExamplesAndManualMatchWhatNodesExport(t *testing.T) {
 	for _, q := range append(queries(t, "alerts.yml"), queries(t, "dashboard.json")...) {
 		texts = append(texts, strings.Join([]string{q.Query, q.Expr, q.Legend, q.Annotations.Summary}, " "))
 	}
+	connector := read(t, "../../../python/kvferry/vllm/metrics.py")
 	for _, text := range texts {
-		if unknown := v.unknown(text); unknown != nil {
+		for _, m := range ofVLLM.FindAllStringSubmatch(text, -1) {
+			if !strings.Contains(connector, `"`+m[1]+`"`) {
+				t.Errorf("vLLM's connector does not export %s, used in: %s", m[1], text)
+			}
+		}
+		if unknown := v.unknown(ofVLLM.ReplaceAllString(text, "")); unknown != nil {
 			t.Errorf("no node exports %v, used in: %s", unknown, text)
 		}
 	}
