@@ -140,7 +140,7 @@ def _install(folder: Path, needs: Needs) -> None:
     if free < needs.disk_gb:
         raise Failure(f"disk: got {free:.0f} GB free in {folder.parent}, want {needs.disk_gb}: make room, or set XDG_CACHE_HOME")
     progress.run("installing uv", [python, "-m", "pip", "install", INSTALLER], log)
-    how = ["--prerelease=allow", "--overrides", needs.lock.name] if needs.resolve else ["--no-deps"]
+    how = ["--overrides", needs.lock.name] if needs.resolve else ["--no-deps"]
     # uv splits the path of its overrides at spaces.
     _add(folder, needs.engine, "--directory", str(needs.lock.parent), "--requirement", needs.lock.name, *how)
     (folder / "ready").touch()

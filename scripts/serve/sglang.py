@@ -11,7 +11,7 @@ from .environment import Needs
 _HERE = Path(__file__).parent
 NEEDS = {
     "cpu": Needs("sglang", _HERE / "cpu.txt", disk_gb=10, cost="1 to 5 minutes, 3.4 GB of downloads"),
-    "gpu": Needs("sglang-gpu", _HERE / "gpu.txt", disk_gb=20, cost="some minutes, about 7 GB of downloads", resolve=True),
+    "gpu": Needs("sglang-gpu", _HERE / "gpu.txt", disk_gb=20, cost="some minutes, more than 4 GB of downloads", resolve=True),
 }
 # PyPI has SGLang's kernels only for GPUs. With this folder on the import path and these settings, torch computes everything.
 STAND_IN = _HERE / "standin"
