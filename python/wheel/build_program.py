@@ -63,7 +63,8 @@ def build(root: Path, version: str, program: Path) -> None:
         require_cgo(go, root)
     # Go's own stamp is missing in an sdist, or is that of whatever repository the sdist was unpacked in.
     stamp = f"-X main.version={version} -X kvferry/internal/cli.commit={commit(root)}"
-    command = [go, "build", "-trimpath", "-buildvcs=false", "-ldflags", f"-s -w {stamp}", "-o", str(program), "./cmd/node"]
+    # With -v, `pip install --verbose` shows the progress of the first build, which takes minutes.
+    command = [go, "build", "-v", "-trimpath", "-buildvcs=false", "-ldflags", f"-s -w {stamp}", "-o", str(program), "./cmd/node"]
     if subprocess.run(command, cwd=root, env={**os.environ, "CGO_ENABLED": str(int(rdma))}).returncode != 0:
         sys.exit("kvferry: go build has failed, see above")
 

@@ -88,7 +88,7 @@ def use(folder: Path) -> None:
 
 def install(python: Path, project: Path, site: Path) -> None:
     """Installs the project's package into a folder of its own, so that several clones can share an environment."""
-    command = [str(python), "-m", "pip", "install", "--no-deps", "--target", str(site), str(project)]
+    command = [str(python), "-m", "pip", "install", "--verbose", "--no-deps", "--target", str(site), str(project)]
     progress.run("building KVFerry", command, site.with_name("build.log"))
 
 
