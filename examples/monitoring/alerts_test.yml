@@ -43,8 +43,8 @@ tests:
       - {series: 'kvferry_room_failures_total{job="healthy",role="decode",class="network"}', values: 0+0x40}
       - {series: 'kvferry_room_failures_total{job="kvferry",role="decode",class="caller"}', values: 0+60x40}
       - {series: 'kvferry_room_failures_total{job="healthy",role="decode",class="caller"}', values: 0+60x40}
-      - {series: 'kvferry_rooms_total{job="kvferry",role="decode"}', values: 0+600x40}
-      - {series: 'kvferry_rooms_total{job="healthy",role="decode"}', values: 0+600x40}
+      - {series: 'kvferry_rooms_total{job="kvferry",role="decode",outcome="complete"}', values: 0+600x40}
+      - {series: 'kvferry_rooms_total{job="healthy",role="decode",outcome="complete"}', values: 0+600x40}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
@@ -55,8 +55,8 @@ tests:
     input_series:
       - {series: 'kvferry_room_failures_total{job="kvferry",role="decode",class="late"}', values: 0+60x40}
       - {series: 'kvferry_room_failures_total{job="healthy",role="decode",class="late"}', values: 0+0x40}
-      - {series: 'kvferry_rooms_total{job="kvferry",role="decode"}', values: 0+600x40}
-      - {series: 'kvferry_rooms_total{job="healthy",role="decode"}', values: 0+600x40}
+      - {series: 'kvferry_rooms_total{job="kvferry",role="decode",outcome="complete"}', values: 0+600x40}
+      - {series: 'kvferry_rooms_total{job="healthy",role="decode",outcome="complete"}', values: 0+600x40}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
