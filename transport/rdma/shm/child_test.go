@@ -122,7 +122,7 @@ func execute(n *node, memory map[rdma.RegionID]*rdma.Memory, o *command, a *answ
 			}
 		}
 	case "switch user":
-		return syscall.Setuid(65534)
+		return syscall.Setuid(syscall.Getuid() + 65534) // nobody, or refused if this is not root
 	case "connect":
 		start := time.Now()
 		if err := n.p.Connect(rdma.Connection{Session: s, Self: cmp.Or(o.Self, "c"), Dial: o.Dial, Endpoint: o.Endpoint}); err != nil {
