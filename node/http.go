@@ -20,9 +20,13 @@ func (n *Node) listenHTTP() (err error) {
 	if c.HTTP == "" {
 		return nil
 	}
+	var gossip func(net.Conn)
+	if c.keyed() { // without a key, a port that is open for metrics must not admit members
+		gossip = n.acceptGossip
+	}
 	n.web, err = web.Listen(web.Config{
 		Address: c.HTTP, Optional: c.HTTPOptional, Token: c.HTTPToken, TLS: n.security.http, Log: n.env.Log, Node: operated{n}, Survey: n.survey,
-		Gossip: n.acceptGossip,
+		Gossip: gossip,
 		Mounts: map[string]http.Handler{"/": page.Handler(), "/metrics": n.metrics, "/query": http.HandlerFunc(n.serveQuery)},
 	})
 	if err != nil {

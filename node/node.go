@@ -213,6 +213,9 @@ func (n *Node) join() error {
 	}, func(e cluster.Event) {
 		n.onGossip(e)
 		n.survey.OnGossip(e)
+		if _, down := e.(cluster.Down); down {
+			n.contacts.Forget()
+		}
 	})
 	if err != nil {
 		return explainPort(err)

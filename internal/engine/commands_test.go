@@ -301,7 +301,7 @@ func (p *player) engine(f fields) {
 		c.MetaRows = 16
 	} else {
 		c.Naming = &Naming{ValueBytes: f.number("value", 0), Layers: f.number("layers", 0), Hashes: f.has("hashes"), Offers: f.has("offers")}
-		c.Naming.Contacts = contacts{p, f.has("refusing")}
+		c.Naming.Contacts = contacts{p, map[string]error{"refused": errors.New("it is not allowed"), "unanswered": ErrNoAnswer}[f["contacts"]]}
 	}
 	for n := range 3 {
 		if name := fmt.Sprintf("held%d", n+1); f.has(name) {
@@ -315,14 +315,12 @@ func (p *player) engine(f fields) {
 // contacts logs what the machine asks of its node.
 type contacts struct {
 	*player
-	refusing bool
+	err error
 }
 
 func (c contacts) Meet(address string) error {
-	if c.logf("contact %s", address); c.refusing {
-		return errors.New("it is not allowed")
-	}
-	return nil
+	c.logf("contact %s", address)
+	return c.err
 }
 
 func (c contacts) Unmet(address string, why error) { c.logf("warn of %s: %v", address, why) }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -19,6 +20,9 @@ type Contacts interface {
 	// Unmet reports a request that has waited for meetWait, and that other instances may still turn out to have.
 	Unmet(address string, why error)
 }
+
+// ErrNoAnswer matches the error of a contact that was made, and has failed.
+var ErrNoAnswer = errors.New("no node of this cluster answers there")
 
 // unknown reports whether no known instance has the name or the address that a request gives.
 func (all instances) unknown(from Prefill) bool {
@@ -59,11 +63,14 @@ func (m *Machine) endMeetings() {
 	}
 	slices.SortFunc(waiting, func(a, b *request) int { return compareIDs(a.id, b.id) })
 	for _, q := range waiting {
-		q.unmet = m.contact(q.from)
+		if err := m.contact(q.from); err != nil || !m.prefills.unknown(q.from) { // a failure counts while the next dial runs
+			q.unmet = err
+		}
 		late, alone := !m.now.Before(q.meetBy), !slices.ContainsFunc(m.candidates(q.from), func(c string) bool { return m.Pairs[c] != nil })
 		switch {
 		// A request that names its instance can do without the cache. For any other, the nodes may yet meet through their seeds.
-		case alone && (late || q.unmet != nil && q.from.Instance != ""):
+		// An address that may not be dialed can be another name of a paired instance.
+		case alone && (late || q.unmet != nil && q.from.Instance != ""), late && errors.Is(q.unmet, ErrNoAnswer):
 			q.meetBy = time.Time{}
 			m.dequeue(q)
 			m.abort(q, m.notMet(q))
@@ -78,7 +85,7 @@ func (m *Machine) endMeetings() {
 	}
 }
 
-// notMet returns the cause for a request that no paired instance can have.
+// notMet returns the cause for a request whose server has not been met.
 func (m *Machine) notMet(q *request) *messages.Cause {
 	if unfit := m.allUnfit(m.candidates(q.from)); unfit != nil {
 		return unfit

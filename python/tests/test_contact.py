@@ -55,6 +55,7 @@ def is_open(address):
 @pytest.mark.parametrize("allowed", [{"key": "a"}, {"networks": "10.0.0.0/8,127.0.0.1"}])
 @pytest.mark.parametrize("port", ["gossip", "bootstrap", "http"])
 def test_the_first_request_gets_its_cache(start, port, allowed):
+    """Except at the HTTP port without a key, which many open for Prometheus."""
     bootstrap = f"127.0.0.1:{_free_ports('127.0.0.1')}"
     prefill, decode = start("prefill", allowed.get("key", ""), addresses=[bootstrap]), start("decode", **allowed)
     prefill.engine.reach(listen=bootstrap)
@@ -65,7 +66,7 @@ def test_the_first_request_gets_its_cache(start, port, allowed):
         "bootstrap": Prefill(address=bootstrap, contact=bootstrap),
         "http": Prefill("prefill", contact=f"localhost:{int(prefill.node.address.split(':')[1]) + 4}"),
     }
-    assert move(prefill, decode, named[port]).state is State.COMPLETE
+    assert (move(prefill, decode, named[port]).state is State.COMPLETE) == (port != "http" or "key" in allowed)
 
 
 @pytest.mark.parametrize(

@@ -193,6 +193,18 @@ def test_a_setting_that_is_wrong_is_named(monkeypatch: pytest.MonkeyPatch, tmp_p
         node.for_server("no such host", 1)
 
 
+@pytest.mark.parametrize(("bind", "host", "advertise", "want"), [
+    ("0.0.0.0:0", "192.0.2.7", "", "192.0.2.7"), ("0.0.0.0:0", "0.0.0.0", "192.0.2.8", "192.0.2.8"),
+    ("127.0.0.2:0", "0.0.0.0", "192.0.2.8", ""),
+])  # fmt: skip
+def test_a_wildcard_bind_keeps_the_servers_address(
+    bind: str, host: str, advertise: str, want: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("KVFERRY_BIND", bind)
+    monkeypatch.setattr(node, "Keeper", lambda *arguments: arguments[-1])
+    assert node._keeper("n", host, {"advertise": advertise} if advertise else {}) == {"advertise": want}
+
+
 def test_the_users_settings_override_the_servers(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys.modules[__name__], "RANK", RANK.replace("[2])", '[2]), {"name": "its", "log-json": "true", "cluster": ""}'))
     rank = start("127.0.0.1", 30000, KVFERRY_NAME="mine")
@@ -203,11 +215,12 @@ def test_the_users_settings_override_the_servers(start: Start, monkeypatch: pyte
     ("addresses", "says"),
     [("", "only loopback"), ("10.1.0.1", '"gossip": "10.1.0.1:'), ("fd00::1", '"gossip": "[fd00::1]:'), ("10.1.0.1 10.2.0.1", "ADVERTISE")],
 )
-def test_a_server_on_all_addresses_gets_a_node_on_any_machine(addresses: str, says: str, short_path: Path) -> None:
+@pytest.mark.parametrize("host", ["", "0.0.0.0"])
+def test_a_server_on_all_addresses_gets_a_node_on_any_machine(host: str, addresses: str, says: str, short_path: Path) -> None:
     if not shutil.which("ip") or subprocess.run(["unshare", "--net", "true"], check=False).returncode:
         pytest.skip("network namespaces need root and the program ip")
     script = "".join(f"ip address add {address} dev lo; " for address in addresses.split()) + 'ip link set lo up; exec "$@"'
-    command = ["unshare", "--net", "sh", "-ec", script, "sh", sys.executable, "-c", RANK, "", "1"]
+    command = ["unshare", "--net", "sh", "-ec", script, "sh", sys.executable, "-c", RANK, host, "1"]
     with (log := short_path / "log").open("w") as file:
         server = subprocess.Popen(command, env=os.environ | {"TMPDIR": str(short_path)}, stdout=file, stderr=file)
     try:

@@ -48,4 +48,9 @@ func (b *book) end(now time.Time, address string, err error) {
 	b.entries[address] = entry{now.Add(keep), err}
 }
 
+// forget removes the contacts that have succeeded.
+func (b *book) forget() {
+	maps.DeleteFunc(b.entries, func(_ string, e entry) bool { return !e.until.IsZero() && e.err == nil })
+}
+
 func (e entry) current(now time.Time) bool { return e.until.IsZero() || now.Before(e.until) }

@@ -3,6 +3,7 @@ package contact
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"sync"
@@ -10,6 +11,8 @@ import (
 
 	"go.uber.org/zap"
 	"golang.org/x/time/rate"
+
+	"kvferry/internal/engine"
 )
 
 // Config configures Contacts.
@@ -40,9 +43,8 @@ func New(c Config) *Contacts {
 
 // These reach the request's client. They do not tell a closed port from an open one, which only the log does.
 var (
-	errNoAnswer = errors.New("no node of this cluster answers there: check that the server runs, has the same gossip key, " +
-		"and that the firewall admits that port")
-	errLoopback = errors.New("no node of this cluster answers there: if the server runs on another host, let it listen on all addresses")
+	errNoAnswer = fmt.Errorf("%w: check that the server runs, has the same gossip key, and that the firewall admits that port", engine.ErrNoAnswer)
+	errLoopback = fmt.Errorf("%w: if the server runs on another host, let it listen on all addresses", engine.ErrNoAnswer)
 )
 
 // Meet starts to contact host:port, unless it has done so lately. It returns why the contact has failed or
@@ -64,6 +66,13 @@ func (c *Contacts) Meet(address string) error {
 		}()
 	}
 	return err
+}
+
+// Forget lets addresses that have answered be dialed again, because a node that is gone may be back at one of them.
+func (c *Contacts) Forget() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.book.forget()
 }
 
 // Unmet warns that a request waits in vain for the server at an address.

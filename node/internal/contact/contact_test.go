@@ -149,6 +149,17 @@ func TestAnAddressIsDialedAgainOnlyAfterAWhile(t *testing.T) {
 	}
 }
 
+func TestAnAddressIsDialedAgainWhenAMemberHasGone(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		n := newNetwork(t, true)
+		_ = n.meet("10.0.0.1:1")
+		n.Forget()
+		if _ = n.meet("10.0.0.1:1"); len(n.asked) != 2 {
+			t.Errorf("got the dials %v, want two", n.asked)
+		}
+	})
+}
+
 func TestBadNetworksAreRefused(t *testing.T) {
 	for _, text := range []string{"", "10.0.0.0/33", "10.0.0.0/", "host", "::ffff:10.0.0.0/104", "10.0.0.1:80"} {
 		if _, err := ParseNetworks([]string{text}); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("got %q, want", text)) {

@@ -14,7 +14,7 @@ const (
 	// lookupWait limits the lookup of a name. It leaves the dial some of the time for which a request waits.
 	lookupWait = 2 * time.Second
 
-	// metKeep is how long an address that has answered is not dialed again. No server restarts faster.
+	// metKeep is how long an address that has answered is not dialed again, unless a member goes. No server restarts faster.
 	metKeep = 10 * time.Second
 
 	// failedKeep is how long a failure answers for its address. The requests that wait for it ask several times as often.

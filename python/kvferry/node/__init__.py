@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from .. import limits
-from . import program
+from . import hosts, program
 from .keeper import Keeper, NodeError
 
 __all__ = ["NodeError", "for_server", "name_of"]
@@ -32,8 +32,8 @@ _keepers: dict[str, Keeper] = {}  # of this process, by the name of the server
 def for_server(host: str, port: int | str, settings: Mapping[str, str] | None = None) -> str:
     """Waits until the node of the server at host:port accepts engines, and returns its engine socket.
 
-    If the ranks do not know the port, they may pass any name that they share instead. The host "" means all addresses,
-    or loopback if the node cannot tell which of them to advertise.
+    If the ranks do not know the port, they may pass any name that they share instead. The hosts "" and 0.0.0.0 mean all
+    addresses, or loopback if the node cannot tell which of them to advertise.
     settings: of the node, by the names of its flags. They apply unless the user has set them.
 
     If KVFERRY_ENGINE_SOCKET is set, that socket is used. Otherwise the first rank that calls
@@ -46,8 +46,8 @@ def for_server(host: str, port: int | str, settings: Mapping[str, str] | None = 
     """
     given = os.environ.get("KVFERRY_ENGINE_SOCKET")
     if given:
-        if unheeded := ", ".join(f"--{key}={value}" for key, value in (settings or {}).items() if value):
-            log.warning("this server does not start its node, because KVFERRY_ENGINE_SOCKET is set: give that node %s", unheeded)
+        if unheeded := ", ".join(f"--{key}={value}" for key, value in (settings or {}).items() if value and key != "advertise"):
+            log.warning("KVFERRY_ENGINE_SOCKET is set, so this server's flags do not reach its node: make sure that it has %s", unheeded)
         return given
     name = name_of(host, port)
     with _lock:
@@ -68,11 +68,17 @@ def name_of(host: str, port: int | str) -> str:
 def _keeper(name: str, host: str, defaults: Mapping[str, str]) -> Keeper:
     settings = _settings()
     bind = settings.get("bind")
-    if not bind:
-        address, port = _resolve(host) if host else _any_address(), "0"
-    else:
+    if bind:
         address, _, port = bind.rpartition(":")
+    elif host in ("", "0.0.0.0") and not defaults.get("advertise"):
+        address, port = _any_address(), "0"
+    else:
+        address, port = _resolve(host or "0.0.0.0"), "0"
     address = address.strip("[]") or "0.0.0.0"
+    if address not in hosts.WILDCARDS:  # the node advertises the address on which it listens
+        defaults = {**defaults, "advertise": ""}
+    elif host not in hosts.WILDCARDS and not hosts.is_loopback(host) and not settings.get("join"):  # KVFERRY_BIND only fixes the ports
+        defaults = {"advertise": host, **defaults}
     try:
         return Keeper(_folder(), name, str(ipaddress.ip_address(address)), int(port), settings, defaults)
     except ValueError as e:

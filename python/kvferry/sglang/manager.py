@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 import weakref
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -17,6 +18,7 @@ from ..client import Engine
 from ..description import Model, Rank
 from ..device.copier import Copier
 from ..drought import Drought
+from ..room import Prefill
 from ..unsupported import UnsupportedError
 from . import flags, network, reach, recompute, versions
 from .cache import kinds, layout, listed
@@ -59,6 +61,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         self.receivers: dict[int, set[Receiver]] = {}
         self.sides: weakref.WeakSet[Side] = weakref.WeakSet()  # all that SGLang has not cleared
         self.unbound: Receiver | None = None  # the newest receiver, until the hook on the queue gives it its request
+        self._greeted, self._greeted_until = set[str](), 0.0  # the addresses of recent requests
         self.caller = recompute.Caller(self.limit)
         self.http = recompute.pack(network.http_address(server_args) if self.prefill else "")  # the end of each room's value
         self.update_succeeded = False  # whether the running update of the weights has loaded them
@@ -146,6 +149,14 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             return
         address = "" if self.prefill or refusal.port is None else NetworkAddress(refusal.host, refusal.port).to_host_port_str()
         self.engine.decline(refusal.room, network.prefill_at(address), refusal.text(self.role))
+
+    def greet(self, number: int, prefill: Prefill) -> None:
+        """Has the node join a request's prefill server while the request is still in decode's queue."""
+        if (now := time.monotonic()) >= self._greeted_until:
+            self._greeted, self._greeted_until = set(), now + limits.SGLANG_GREET_SECONDS
+        if self._first and prefill.contact not in self._greeted:
+            self._greeted.add(prefill.contact)
+            self.engine.expect(number, prefill, limit=limits.SGLANG_GREET_SECONDS)
 
     def fail_all(self, reason: str) -> None:
         """Fails every request that has a sender or a receiver, unless its cache has moved."""

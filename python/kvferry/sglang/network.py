@@ -12,21 +12,23 @@ from sglang.srt.utils.network import NetworkAddress, get_local_ip_auto
 
 from .. import node
 from ..client import Engine
+from ..node import hosts
 from ..room import Prefill
-
-_ANY_HOST = "0.0.0.0", "::", ""
-_OWN_HOST = "127.0.0.1", "::1", "localhost"
 
 
 def node_socket(arguments: Any, ib_device: str | None) -> str:
     """Returns the engine socket of the server's node on this host. ib_device: --disaggregation-ib-device."""
-    settings = {"rdma-device": rdma_devices(ib_device)}
-    host = arguments.host
-    if arguments.nnodes > 1 and host in _OWN_HOST and _first_host(arguments) not in _OWN_HOST:  # only the first host needs --host
-        host = "::" if ":" in _first_host(arguments) else "0.0.0.0"
-    if host in _ANY_HOST and not os.environ.get("KVFERRY_BIND"):
-        settings["advertise"] = os.environ.get("SGLANG_HOST_IP", "")
-    return node.for_server(host, arguments.port, settings)
+    given = os.environ.get("SGLANG_HOST_IP", "")
+    settings = {"rdma-device": rdma_devices(ib_device), "advertise": "" if given in hosts.WILDCARDS else given}
+    return node.for_server(node_host(arguments), arguments.port, settings)
+
+
+def node_host(arguments: Any) -> str:
+    """Returns the host on which the node listens: the server's, unless that is loopback and other hosts must reach the node."""
+    first = _first_host(arguments) if arguments.nnodes > 1 else "localhost"  # only that host needs --host
+    if hosts.is_loopback(arguments.host) and (hosts.expects_others(os.environ) or not hosts.is_loopback(first)):
+        return "::" if ":" in first else "0.0.0.0"
+    return str(arguments.host)
 
 
 def rdma_devices(ib_device: str | None) -> str:
@@ -45,7 +47,7 @@ def reach(engine: Engine, arguments: Any, bootstrap_port: int | None) -> None:
     if arguments.nnodes > 1 and not arguments.ep_join_mode:  # a rank that joins a running server would wait alone
         join = get_parallel().world_group.broadcast_object(engine.gossip, src=0)
     if bootstrap_port is not None and bootstrap_port != arguments.port:  # SGLang's Rust server has one port for both
-        listen = _address(arguments.host or "0.0.0.0", bootstrap_port)
+        listen = _address(node_host(arguments) or "0.0.0.0", bootstrap_port)
     engine.reach(join=join, listen=listen)
 
 
@@ -65,7 +67,7 @@ def instance(arguments: Any) -> str:
 def http_address(arguments: Any) -> str:
     """Returns the address at which other hosts reach this server's HTTP API. It runs on the first of the server's hosts."""
     host = arguments.host
-    if host in _ANY_HOST:
+    if host in hosts.WILDCARDS:
         host = _first_host(arguments) if arguments.nnodes > 1 else get_local_ip_auto()
     return _address(host, arguments.port)
 
@@ -75,8 +77,8 @@ def addresses(host: str, port: int) -> list[str]:
 
     A router names the server by the address that was given on the router's command line.
     """
-    hosts = [socket.gethostname(), get_local_ip_auto()] if host in _ANY_HOST else [host]
-    return [_address(name, port) for name in dict.fromkeys(hosts)]
+    names = [socket.gethostname(), get_local_ip_auto()] if host in hosts.WILDCARDS else [host]
+    return [_address(name, port) for name in dict.fromkeys(names)]
 
 
 def _first_host(arguments: Any) -> str:

@@ -41,6 +41,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         """Binds the receiver to its request. Called by our hook, because SGLang's queue does not pass the request."""
         self._prompt, self._request = prompt, request
         self._prefill = network.prefill_at(self.address, request.disagg_prefill_dp_rank)
+        self.kv_mgr.greet(self.number, self._prefill)
 
     def init(self, prefill_dp_rank: int) -> None:
         """Does nothing: the node finds the prefill rank."""

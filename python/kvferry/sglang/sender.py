@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import logging
+import time
 from collections.abc import Sequence
 from typing import Any
 
@@ -20,6 +21,11 @@ from .side import Side, guarded
 
 log = logging.getLogger("kvferry")
 
+_ALONE = (
+    "no decode server has ever joined this prefill server: give all servers the same KVFERRY_GOSSIP_KEY_FILE, "
+    "and look for the reason in decode's log"
+)
+
 
 class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
     """Sends the cache of one request from this rank.
@@ -33,6 +39,7 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
         self._length = 0  # tokens of the prompt
         self._row = -1  # the metadata row; set by `init`
         self._pages = 0  # pages sent so far
+        self._opened = time.monotonic()
         self._aborted = False  # by SGLang
         self._last_sent = False
 
@@ -51,6 +58,8 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
         state = room.state
         if state is State.COMPLETE:
             return int(KVPoll.Success)
+        if state is State.OPEN and not self.kv_mgr.engine.pairs and time.monotonic() > self._opened + limits.SGLANG_ALONE_SECONDS:
+            self.give_up(_ALONE)  # the router waits for both servers, and a decode server that cannot join cannot say so
         if state is State.FAILED and not self.holds_pages:
             return int(KVPoll.Failed)
         if self._row >= 0:  # after `init`, SGLang treats Bootstrapping as an error

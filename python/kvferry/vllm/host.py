@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import os
 import re
 import sys
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from .. import node
+from ..node import hosts
 from .params import instance_of
 
 _LOOPBACK = "127.0.0.1"
@@ -38,10 +38,9 @@ def choose(command: Sequence[str], environment: Mapping[str, str], spreads: bool
     if given := environment.get("VLLM_NIXL_SIDE_CHANNEL_HOST"):  # deployments of Dynamo and llm-d set it to the pod's address
         return given
     host = _flag(command, "--host") or _configured_host(_flag(command, "--config"))
-    if _serves(command) and not _flag(command, "--uds") and not _is_loopback(host):
+    if _serves(command) and not _flag(command, "--uds") and not hosts.is_loopback(host):
         return host
-    # A server on loopback may stand behind a proxy. These settings have a use only with other hosts.
-    return "" if environment.get("KVFERRY_GOSSIP_KEY_FILE") or environment.get("KVFERRY_CONTACT_NETWORKS") else _LOOPBACK
+    return "" if hosts.expects_others(environment) else _LOOPBACK
 
 
 def _serves(command: Sequence[str]) -> bool:
@@ -66,10 +65,3 @@ def _configured_host(path: str) -> str:
         return str((yaml.safe_load(Path(path).read_text()) or {}).get("host") or "")
     except (OSError, yaml.YAMLError):  # vLLM has read the file, but it may have changed since
         return _LOOPBACK
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

@@ -35,7 +35,7 @@ from sglang.srt.observability.req_time_stats import SchedulerReqTimeStats
 from sglang.srt.observability.trace import TraceReqContext
 from sglang.srt.server_args import ServerArgs
 
-from kvferry import Label, NodeError, drought
+from kvferry import Label, NodeError, drought, limits
 from kvferry.sglang import adapters, hooks, network, prompt, recompute, versions
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
@@ -108,6 +108,25 @@ class Calls:
                 for side in (receiver, receiver, sender):
                     side.clear()
         assert warning.call_args.args[1] == 3
+
+    def alone(self, room: int) -> None:
+        """A prefill server gives up early only if it has never met a decode server."""
+        sender = self.prefill.side(Sender, self.prefill.request(room))
+        with mock.patch.object(limits, "SGLANG_ALONE_SECONDS", 0):
+            assert sender.poll() == KVPoll.Bootstrapping
+            with mock.patch.object(self.prefill.manager.engine._link, "pairs", {}):
+                until(sender, KVPoll.Failed)
+        assert "KVFERRY_GOSSIP_KEY_FILE" in why(sender)
+        sender.clear()
+
+    def behind_a_proxy(self, room: int) -> None:
+        """A server on loopback gets a node on all addresses if it has a key, or other hosts."""
+        for host, first, key, want in [
+            ("127.0.0.1", "", "", "127.0.0.1"), ("127.0.0.1", "", "k", "0.0.0.0"), ("10.0.0.2", "10.0.0.1:1", "k", "10.0.0.2"),
+            ("localhost", "10.0.0.1:1", "", "0.0.0.0"), ("127.0.0.1", "[fd00::1]:1", "", "::"), ("127.0.0.1", "[::1]:1", "", "127.0.0.1"),
+        ]:  # fmt: skip
+            with mock.patch.dict("os.environ", KVFERRY_GOSSIP_KEY_FILE=key):
+                assert network.node_host(SimpleNamespace(host=host, nnodes=1 + bool(first), dist_init_addr=first)) == want
 
     def ib_devices(self, room: int) -> None:
         """Each form of --disaggregation-ib-device reaches the node, which refuses a device that the host lacks."""
@@ -382,7 +401,8 @@ def main(path: str, names: Sequence[str]) -> None:
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
         calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.monokernel, calls.more_than_tokens,
-        calls.not_recomputed, calls.gets_no_caches, calls.ib_devices, calls.node_dies,
+        calls.not_recomputed, calls.gets_no_caches, calls.ib_devices,
+        calls.alone, calls.behind_a_proxy, calls.node_dies,
     ]  # fmt: skip
     if unknown := set(names) - {case.__name__ for case in cases}:
         sys.exit(f"no such scenario: {', '.join(sorted(unknown))}")

@@ -107,11 +107,13 @@ class Scheduler:
 
     def _count_unrouted(self, wish: params.Send | params.Receive | None) -> None:
         """Warns once if a server that only decodes has had many requests, and none with a cache to fetch."""
+        if wish is not None and limits.VLLM_UNROUTED_REQUESTS <= self._unrouted < math.inf and not self._setup.sends:
+            log.info("the first request with kv_transfer_params has come")
         self._unrouted = self._unrouted + 1 if wish is None else math.inf
         if self._unrouted == limits.VLLM_UNROUTED_REQUESTS and not self._setup.sends:
             log.warning(
-                "NO KV CACHE ARRIVES: none of this server's first %d requests has kv_transfer_params, so it computes every prompt. "
-                "Send requests to the router, and start that with prefill and decode servers",
+                "NO KV CACHE ARRIVES: this decode server has computed its first %d prompts itself, because none had kv_transfer_params. "
+                "Unless they were probes or short prompts, send requests to the router, and give that the prefill servers too",
                 self._unrouted,
             )
 
