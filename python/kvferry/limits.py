@@ -191,3 +191,8 @@ VLLM_UNROUTED_REQUESTS = 20
 # Decode makes contact as soon as it has the request, and once in SGLANG_GREET_SECONDS for each address.
 SGLANG_ALONE_SECONDS = 20.0
 SGLANG_GREET_SECONDS = 1.0
+
+# The default --port of a host's first SGLang worker under Dynamo, which is SGLang's own, and the distance to the next worker's.
+# With DP attention, SGLang derives fewer ports than that from --port.
+DYNAMO_FIRST_PORT = 30000
+DYNAMO_PORT_STEP = 20

@@ -248,7 +248,7 @@ class Interface:
 def commands(package: Package) -> Iterator[Name]:
     """Yields the modules that run with `python -m`, and the flags that their help shows."""
     for module, tree in package.trees.items():
-        if not calls(tree, "ArgumentParser"):
+        if not calls(tree, "ArgumentParser") and not calls(tree, "run_module"):
             continue
         command = f"python -m {module.removesuffix('.__main__')}"
         yield Name(command, "command", "itself")

@@ -71,7 +71,7 @@ var (
 	variable = regexp.MustCompile(`^[A-Z][A-Z0-9_]*=`)
 	isFlag   = regexp.MustCompile(`^--?[a-zA-Z]`).MatchString
 	// launcher matches the word after which a server's own arguments begin.
-	launcher = regexp.MustCompile(`^(serve|sglang\.launch_server|dynamo\.(vllm|sglang)|vllm\.entrypoints\.[a-z_.]+)$`).MatchString
+	launcher = regexp.MustCompile(`^(serve|sglang\.launch_server|(kvferry\.)?dynamo\.(vllm|sglang)|vllm\.entrypoints\.[a-z_.]+)$`).MatchString
 )
 
 // parse reads a command, or only its flags. It reports all bad values.

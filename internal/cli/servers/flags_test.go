@@ -26,6 +26,7 @@ func TestEverySpellingOfACommandMeansTheSame(t *testing.T) {
 			`--model-path org/m --tp-size 8 --dp-size 2 --enable-dp-attention --speculative-algorithm EAGLE`,
 			`python -m sglang.launch_server --model org/m --tp 8 --dp 2 --ep 8 --enable-dp-attention --speculative-algo EAGLE --enable-dp-lm-head`,
 			`sglang serve org/m --tensor-parallel-size=8 --data_parallel_size 2 --enable-dp-attention --speculative-algorithm=EAGLE | tee log`,
+			`python3 -m kvferry.dynamo.sglang --model-path org/m --tp 8 --dp 2 --speculative-algorithm EAGLE --enable-dp-attention`,
 			`python3 -m dynamo.sglang --model-path org/m --tp 8 --dp 2 --speculative-algorithm EAGLE --cuda-graph-bs 1 2 4 --enable-dp-attention &`,
 		},
 	} {

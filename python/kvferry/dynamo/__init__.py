@@ -1,0 +1,1 @@
+"""Launchers for NVIDIA Dynamo's workers. Its vLLM worker needs none."""
