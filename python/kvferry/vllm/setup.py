@@ -90,11 +90,13 @@ def read(config: Any, cache: Any) -> Setup:
     check(config)
     transfer, parallel = config.kv_transfer_config, config.parallel_config
     limit, dcp = _seconds(transfer.get_from_extra_config("limit", None)), parallel.decode_context_parallel_size
+    groups = [versions.group(group, dcp) for group in cache.transfer_groups]
+    versions.check_loads(cache, groups)
     return Setup(
         instance=instance_of(transfer.engine_id),
         sends=transfer.is_kv_producer,
         receives=transfer.is_kv_consumer,
-        groups=[versions.group(group, dcp) for group in cache.transfer_groups],
+        groups=groups,
         blocks=cache.num_blocks,
         longest=config.model_config.max_model_len,
         workers=parallel.world_size,

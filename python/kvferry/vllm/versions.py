@@ -5,6 +5,7 @@ This module imports neither vLLM nor torch until one of its functions is called.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -35,6 +36,21 @@ def announces_ready_cache() -> bool:
     from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorBase_V1
 
     return hasattr(KVConnectorBase_V1, "on_kv_cache_ready")
+
+
+def check_loads(cache: Any, groups: Sequence[Group]) -> None:
+    """Raises UnsupportedError if a cache needs the hook get_loaded_kv_cache_group_ids, which 0.31 lacks. cache: KVCacheConfig."""
+    from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorBase_V1
+
+    if hasattr(KVConnectorBase_V1, "get_loaded_kv_cache_group_ids"):
+        return
+    if cache.needs_kv_cache_zeroing:
+        why = "a cache with state or mixed precision: this vLLM would leave stale bytes, possibly NaNs, after a loaded prompt"
+    elif any(group.replayed for group in groups):
+        why = "windows that it replays: this vLLM would compute them again after a load"
+    else:
+        return
+    raise UnsupportedError(f"vLLM: got {installed()}, want 0.32 or later for {why}")
 
 
 def registered_access() -> Any:
@@ -159,7 +175,7 @@ def _interface() -> list[Reliance]:
         *uses(_SCHEDULER, "Scheduler.has_requests", "has_pending_push_work"),
         *uses(_SCHEDULER, "Scheduler.reset_connector_cache", "reset_cache"),
         *uses(_SCHEDULER, "Scheduler._build_kv_connector_meta", "build_connector_meta"),
-        *uses(_SCHEDULER, "Scheduler", "get_num_new_matched_tokens get_loaded_kv_cache_group_ids update_state_after_alloc"),
+        *uses(_SCHEDULER, "Scheduler", "get_num_new_matched_tokens update_state_after_alloc"),
         *uses(_SCHEDULER, "Scheduler", "update_connector_output request_finished_all_groups failed_recving finished_sending"),
         *uses(_SCHEDULER, "Scheduler.schedule", "requires_kv_delivery"),
         *uses("vllm.v1.worker.gpu.kv_connector", "ActiveKVConnector", f"register_kv_caches {_STEP_HOOKS}"),
@@ -256,10 +272,9 @@ def _updates() -> list[Reliance]:
         *takes(_CORE, "EngineCore.add_lora", "lora_request"),
         *takes(_CORE, "EngineCore.remove_lora", "lora_id"),
         *takes("vllm.v1.executor.abstract", "Executor.collective_rpc", "args"),
-        *members(_WORKER, "Worker", "reload_weights reset_weights start_weight_update start_draft_weight_update update_weights"),
+        *members(_WORKER, "Worker", "reload_weights start_weight_update start_draft_weight_update update_weights"),
         *members(_WORKER, "Worker", "finish_weight_update"),
         *takes(_WORKER, "Worker.update_config", "overrides"),
-        *takes("vllm.v1.worker.gpu.model_runner", "GPUModelRunner.reload_weights", "weights_iterator weights_path"),
         *uses("vllm.v1.engine.async_llm", "AsyncLLM.update_weights", "collective_rpc"),
         *uses("vllm.v1.engine.async_llm", "AsyncLLM.finish_weight_update", "collective_rpc"),
         *uses("vllm.lora.worker_manager", "LRUCacheWorkerLoRAManager.add_adapter", "lora_int_id load_inplace"),
@@ -292,6 +307,22 @@ def _layers() -> list[Reliance]:
 
 
 _ALL = [*_interface(), *_configuration(), *_scheduling(), *_updates(), *_layers()]
+_SINCE_0_32 = [
+    *members(_BASE, "KVConnectorBase_V1", "get_loaded_kv_cache_group_ids"),
+    *uses(_SCHEDULER, "Scheduler", "get_loaded_kv_cache_group_ids"),
+    *members(_WORKER, "Worker", "reset_weights"),
+    *takes("vllm.v1.worker.gpu.model_runner", "GPUModelRunner.reload_weights", "weights_iterator weights_path"),
+]
+_UNTIL_0_32 = [
+    *defines(_CACHE, "KVCacheGroupSpec.layer_names KVCacheGroupSpec.kv_cache_spec UniformTypeKVCacheSpecs.kv_cache_specs"),
+    *members("vllm.v1.attention.backends.registry", "MambaAttentionBackendEnum", "MAMBA1"),
+    *defines(_CACHE, "KVCacheGroupSpec.host_resident FullAttentionSpec CircularBufferSpec SlidingWindowMLASpec"),
+    *defines(_CACHE, "ChunkedLocalAttentionSpec.attention_chunk_size MambaSpec.num_speculative_blocks"),
+    *members(_CACHE, "SlidingWindowSpec", "sliding_window extra_retained_tokens prefix_cacheable"),
+    *uses("vllm.v1.worker.gpu_model_runner", "GPUModelRunner.initialize_kv_cache", "register_kv_caches"),
+    *uses("vllm.v1.worker.kv_connector_model_runner_mixin", "KVConnectorModelRunnerMixin", _STEP_HOOKS),
+    *takes("vllm.v1.worker.gpu_model_runner", "GPUModelRunner.reload_weights", "weights_iterator weights_path"),
+]
 
 CONTRACT = Contract(
     "vLLM",
@@ -299,6 +330,7 @@ CONTRACT = Contract(
     {
         "0.35.0": [
             *_ALL,
+            *_SINCE_0_32,
             *members(_CACHE, "KVCacheGroup", "layer_names kv_cache_specs block_size manager_config manager_cls"),
             *members(_CACHE, "KVCacheGroup", "dcp_sharded host_resident prefix_cacheable"),
             *defines(_CACHE, "ManagerConfig.params AttentionSpec.kv_head_major_slots"),
@@ -312,16 +344,12 @@ CONTRACT = Contract(
             *uses("vllm.v1.worker.gpu.kv_connector", "ActiveKVConnector", "supports_transfer_polling"),
             *uses(f"{_CONNECTORS}.utils", "get_transferred_mrope_position_delta", "MROPE_POSITION_DELTA_KEY"),
         ],
-        "0.32.0": [
+        "0.32.0": [*_ALL, *_SINCE_0_32, *_UNTIL_0_32],
+        "0.31.0": [
             *_ALL,
-            *defines(_CACHE, "KVCacheGroupSpec.layer_names KVCacheGroupSpec.kv_cache_spec UniformTypeKVCacheSpecs.kv_cache_specs"),
-            *members("vllm.v1.attention.backends.registry", "MambaAttentionBackendEnum", "MAMBA1"),
-            *defines(_CACHE, "KVCacheGroupSpec.host_resident FullAttentionSpec CircularBufferSpec SlidingWindowMLASpec"),
-            *defines(_CACHE, "ChunkedLocalAttentionSpec.attention_chunk_size MambaSpec.num_speculative_blocks"),
-            *members(_CACHE, "SlidingWindowSpec", "sliding_window extra_retained_tokens prefix_cacheable"),
-            *uses("vllm.v1.worker.gpu_model_runner", "GPUModelRunner.initialize_kv_cache", "register_kv_caches"),
-            *uses("vllm.v1.worker.kv_connector_model_runner_mixin", "KVConnectorModelRunnerMixin", _STEP_HOOKS),
-            *takes("vllm.v1.worker.gpu_model_runner", "GPUModelRunner.reload_weights", "weights_iterator weights_path"),
+            *_UNTIL_0_32,
+            *members(_SCHEDULER, "Scheduler", "_skip_zero_block_ids"),
+            *uses("vllm.v1.worker.gpu.model_runner", "GPUModelRunner.reload_weights", "reload_weights"),
         ],
     },
 )
