@@ -27,7 +27,7 @@ func (e *MemoryError) Error() string {
 			text += fmt.Sprintf(", once for each of %d ports, %d bytes", e.Ports, e.Bytes*uint64(e.Ports))
 		}
 		text += fmt.Sprintf(", and this process may lock %d bytes in all: raise it"+
-			" (ulimit -l unlimited; LimitMEMLOCK=infinity in the systemd unit; CAP_IPC_LOCK for a container)", e.Limit)
+			" (ulimit -l unlimited; LimitMEMLOCK=infinity in the systemd unit; CAP_IPC_LOCK for root in a container)", e.Limit)
 	}
 	return text
 }

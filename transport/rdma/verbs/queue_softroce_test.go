@@ -249,7 +249,7 @@ func TestSoftRoCEMemoryLimit(t *testing.T) {
 func TestMemoryErrorNamesTheRemedy(t *testing.T) {
 	if text := (&MemoryError{Device: "d", Bytes: 1 << 30, Limit: 65536, Err: syscall.ENOMEM}).Error(); text !=
 		"verbs: register 1073741824 bytes with d: cannot allocate memory: registered memory is locked, and this process may lock 65536 bytes in all: "+
-			"raise it (ulimit -l unlimited; LimitMEMLOCK=infinity in the systemd unit; CAP_IPC_LOCK for a container)" {
+			"raise it (ulimit -l unlimited; LimitMEMLOCK=infinity in the systemd unit; CAP_IPC_LOCK for root in a container)" {
 		t.Errorf("got %s", text)
 	}
 }
