@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from .. import quick_start
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
-from . import contact, deployments, nodes, pauses, refusals, traffic, updates
+from . import contact, deployments, nodes, pauses, platforms, refusals, traffic, updates
 from .lab import Lab
 from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Role, role_environment
 
@@ -78,6 +78,8 @@ CHECKS = (
     Check("quick-start", readme),
     Check("first-contact", contact.two_hosts),
     Check("hosts", lambda lab: contact.two_hosts(lab, spread=True)),
+    Check("dynamo", platforms.dynamo),
+    Check("llm-d", platforms.llm_d),
     Check("pair", pair, quick=True),
     Check("control", nodes.control, quick=True),
     Check("node", nodes.killed, quick=True),

@@ -180,8 +180,8 @@ func TestDefectsOfAPageAreDetected(t *testing.T) {
 			t.Errorf("%q: got %v, want %s", text, err, cmp.Or(want, "no error"))
 		}
 	}
-	if r.check(parse("docs/eleventh.md", "")) == nil {
-		t.Error("an eleventh page is accepted")
+	if r.check(parse("docs/extra.md", "")) == nil {
+		t.Error("an extra page is accepted")
 	}
 	if r.checkRule(rule{test: "TestThatIsMissing"}, "true") == nil {
 		t.Error("a rule that names a missing test is accepted")

@@ -1,7 +1,7 @@
 package docs
 
 // pageNames lists the pages under docs. A new topic belongs in one of them.
-var pageNames = []string{"engines", "failures", "getting-started", "kv", "operating", "performance", "protocol", "rdma", "security", "testing"}
+var pageNames = []string{"engines", "failures", "getting-started", "kubernetes", "kv", "operating", "performance", "protocol", "rdma", "security", "testing"}
 
 // rule states how the matching commands are tested. It sets exactly one of run, test and ci.
 type rule struct {
@@ -24,6 +24,7 @@ const oneRound = "--seconds 0.02 --rounds 1"
 // commandRules covers the sh blocks. The first matching rule applies.
 var commandRules = []rule{
 	{page: "docs/getting-started.md", ci: "scripts/engines vllm getting-started"},
+	{page: "docs/kubernetes.md", test: "TestAnAPIServerAcceptsTheExample"},
 	{page: "docs/kv.md", test: "TestTheCommandsOfTheCacheLayoutPageSucceed"},
 	{page: "docs/security.md", test: "TestTheCommandsOfThePageMakeASecuredCluster"},
 	{page: "docs/engines.md", match: `go (mod|work)`, test: "TestAnotherModuleCanImportThisOneAsDocumented"},

@@ -1,0 +1,134 @@
+"""Tests vLLM as the Kubernetes example starts it, and with the changes that docs/kubernetes.md makes to Dynamo's and llm-d's examples."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from typing import Any
+
+import yaml
+
+from .. import pods
+from ..lab import ROOT
+from ..models import WIDE_HEADS
+from ..pods import IP, Pods
+from . import OF_DYNAMO
+from .lab import Lab
+from .servers import ON_CPU, ROLES
+
+EXAMPLE = ROOT / "examples" / "deploy" / "kubernetes"
+
+
+def _variables(lab: Lab) -> dict[str, str]:
+    return {name: value for name, value in lab.environment().items() if name != "VLLM_HOST_IP"} | {
+        "VLLM_CPU_OMP_THREADS_BIND": "nobind",
+        "OMP_NUM_THREADS": "1",
+    }
+
+
+def _flags(title: str, side: str) -> str:
+    """Returns the flags of a server whose connector is configured as in a documented diff."""
+    (connector,) = re.findall("'{.*}'", "\n".join(pods.documented(title)))
+    return f"--served-model-name m {shlex.join(ON_CPU)} --kv-transfer-config {connector.replace('kv_producer', ROLES[side])}"
+
+
+def dynamo(lab: Lab) -> str:
+    """Dynamo's frontend and workers serve."""
+    lab.stop()
+    model = lab.model(WIDE_HEADS)
+    workers = {
+        side: f"python -m dynamo.vllm --model {model} --disaggregation-mode {side}"
+        f" --endpoint-types completions {_flags('vllm/disagg/deploy.yaml', side)}"
+        for side in IP
+    }
+    with pods.pods(lab, model, pods.with_dynamo(_variables(lab), lab, OF_DYNAMO)) as cluster:
+        return pods.serve_with_dynamo(cluster, workers)
+
+
+def llm_d(lab: Lab) -> str:
+    """llm-d's sidecar asks prefill, and then decode."""
+    lab.stop()
+    model = lab.model(WIDE_HEADS)
+    with pods.pods(lab, model, _variables(lab)) as cluster:
+        for side, port in (("prefill", 8000), ("decode", 8200)):
+            cluster.start(side, f"vllm serve {model} --port={port} {_flags('gpu/vllm/base', side)}", VLLM_NIXL_SIDE_CHANNEL_HOST=IP[side])
+        return pods.serve_with_llm_d(cluster, "nixlv2")
+
+
+def kubernetes(lab: Lab) -> str:
+    """The example's containers serve with their own commands and variables, pass their probes, can be scraped, and drain."""
+    lab.stop()
+    objects = {(one["kind"], one["metadata"]["name"]): one for file in EXAMPLE.iterdir() for one in yaml.safe_load_all(file.read_text())}
+    with pods.pods(lab, lab.model(WIDE_HEADS), _variables(lab)) as cluster:
+        kubelet = Kubelet(cluster, objects)
+        for name in ("prefill", "decode", "router"):
+            kubelet.start(name)
+        for name in ("prefill", "decode", "router"):
+            kubelet.probe(name)
+        summary = cluster.check_served(kubelet.target("router"))
+        for side, other in (("prefill", "decode"), ("decode", "prefill")):
+            for scraped, metric in ((kubelet.template(side), "kvferry_"), (objects["Service", side], "vllm:kvferry_")):
+                cluster.wait(other, f"{IP[side]}:{scraped['metadata']['annotations']['prometheus.io/port']}/metrics", f"(?m)^{metric}")
+        for side in IP:
+            cluster.hosts[side].run(shlex.join(kubelet.container(side)["lifecycle"]["preStop"]["exec"]["command"]), [])
+            cluster.hosts[side].run("curl -sS 127.0.0.1:7950/readyz", ["drain"])
+    return summary
+
+
+class Kubelet:
+    """Runs the example's containers in the test's pods. It replaces only the model and the paths of volumes."""
+
+    def __init__(self, cluster: Pods, objects: dict[tuple[str, str], Any]) -> None:
+        self._cluster, self._objects = cluster, objects
+
+    def template(self, name: str) -> Any:
+        """Returns the pod template of a Deployment."""
+        return self._objects["Deployment", name]["spec"]["template"]
+
+    def container(self, name: str) -> Any:
+        """Returns the only container of a Deployment."""
+        (container,) = self.template(name)["spec"]["containers"]
+        return container
+
+    def target(self, name: str, port: int | None = None) -> int:
+        """Returns the container's port to which a Service forwards its only port. Raises unless it selects the Deployment of its name."""
+        service = self._objects["Service", name]["spec"]
+        assert service["selector"].items() <= self.template(name)["metadata"]["labels"].items(), f"the Service {name} selects no pod"
+        (forwarded,) = service["ports"]
+        assert port in (None, forwarded["port"]), f"the Service {name} has no port {port}"
+        return self._port(name, forwarded["targetPort"])
+
+    def start(self, name: str) -> None:
+        """Starts the container of a Deployment."""
+        container, side = self.container(name), _pod_of(name)
+        command = shlex.join([*container["command"], *container["args"]])
+        if name == "router":
+            for service, port in re.findall(r"http://(\w+):(\d+)", command):
+                assert self.target(service, int(port)) == int(port), f"no proxy runs here to change the port of {service}"
+            self._cluster.start(side, command)
+            return
+        (source,) = container["envFrom"]
+        variables = dict(self._objects["ConfigMap", source["configMapRef"]["name"]]["data"])
+        fields = {"metadata.name": f"{name}-0", "status.podIP": IP[side]}
+        variables |= {one["name"]: fields[one["valueFrom"]["fieldRef"]["fieldPath"]] for one in container["env"]}
+        mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
+        for variable, volume, folder in (
+            ("KVFERRY_GOSSIP_KEY_FILE", "key", self._cluster.key.parent),
+            ("HOME", "home", self._cluster.hosts[side].home),
+        ):
+            assert variables[variable].startswith(mounts[volume]), f"{variable} is outside the volume {volume}"
+            variables[variable] = variables[variable].replace(mounts[volume], str(folder))
+        command = command.replace(container["args"][0], str(self._cluster.model))
+        self._cluster.start(side, f"{command} --served-model-name m {shlex.join(ON_CPU)}", **variables)
+
+    def probe(self, name: str) -> None:
+        """Waits until all probes of a container pass."""
+        for probe in (value["httpGet"] for key, value in self.container(name).items() if key.endswith("Probe")):
+            self._cluster.wait(_pod_of(name), f"{IP[_pod_of(name)]}:{self._port(name, probe['port'])}{probe['path']}")
+
+    def _port(self, name: str, label: str) -> int:
+        return next(int(port["containerPort"]) for port in self.container(name)["ports"] if port["name"] == label)
+
+
+def _pod_of(name: str) -> str:
+    return "decode" if name == "router" else name
