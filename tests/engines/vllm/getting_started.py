@@ -69,13 +69,13 @@ def one_host(lab: Lab) -> str:
 
 def user_environment(lab: Lab) -> dict[str, str]:
     model, site = lab.model(WIDE_HEADS), lab.site
-    environment = cpu_environment([site, _named_vllm(lab.scratch())], lab.folder)
+    environment = cpu_environment([site, named_vllm(lab.scratch())], lab.folder)
     environment |= {"MODEL": str(model), "no_proxy": "*", "VLLM_CPU_OMP_THREADS_BIND": "nobind"}
     environment |= {"PATH": f"{site}/bin:{Path(sys.executable).parent}:{environment['PATH']}", "OMP_NUM_THREADS": "1"}
     return environment
 
 
-def _named_vllm(folder: Path) -> Path:
+def named_vllm(folder: Path) -> Path:
     """Registers the package vllm-cpu under the name vllm, which `vllm serve` looks up. Returns the folder, for PYTHONPATH."""
     version = importlib.metadata.version("vllm-cpu") + "+cpu"
     (info := folder / f"vllm-{version}.dist-info").mkdir()

@@ -13,6 +13,7 @@ from ..lab import ROOT
 from ..models import WIDE_HEADS
 from ..pods import IP, Pods
 from . import OF_DYNAMO
+from .getting_started import named_vllm
 from .lab import Lab
 from .servers import ON_CPU, ROLES
 
@@ -20,10 +21,9 @@ EXAMPLE = ROOT / "examples" / "deploy" / "kubernetes"
 
 
 def _variables(lab: Lab) -> dict[str, str]:
-    return {name: value for name, value in lab.environment().items() if name != "VLLM_HOST_IP"} | {
-        "VLLM_CPU_OMP_THREADS_BIND": "nobind",
-        "OMP_NUM_THREADS": "1",
-    }
+    variables = lab.environment() | {"VLLM_CPU_OMP_THREADS_BIND": "nobind", "OMP_NUM_THREADS": "1"}
+    del variables["VLLM_HOST_IP"]
+    return variables | {"PYTHONPATH": f"{variables['PYTHONPATH']}:{named_vllm(lab.scratch())}"}
 
 
 def _flags(title: str, side: str) -> str:
