@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import functools
 import json
 import os
+import platform
 import re
 import shlex
 import shutil
@@ -45,6 +47,11 @@ class Pods:
     def start(self, side: str, command: str, **variables: object) -> None:
         """Starts a program in a pod."""
         self.hosts[side].start(f"{shlex.join(['env', *(f'{name}={value}' for name, value in variables.items())])} {command}")
+
+    def start_beside(self, command: str, **variables: object) -> None:
+        """Starts the second host of prefill. It has the network of decode's pod, but its own name and folders."""
+        named = f"unshare --uts sh -c 'hostname prefill-1 && exec \"$@\"' sh {command}"
+        self.start("decode", named, TMPDIR=self.lab.scratch(), KVFERRY_LOG_ROOMS="false", **variables)
 
     def wait(self, side: str, url: str, pattern: str = "") -> None:
         """Waits until a pod gets a successful answer that matches the pattern."""
@@ -92,6 +99,30 @@ def pods(lab: Workplace, model: Path, variables: Mapping[str, str]) -> Iterator[
         finally:
             for process in running:
                 process.stop()
+
+
+def from_wheel(lab: Workplace, variables: Mapping[str, str]) -> dict[str, str]:
+    """Returns variables with which servers import the package from the wheel that users get."""
+    return {**variables, "PYTHONPATH": variables["PYTHONPATH"].replace(str(lab.site), str(_installed_wheel(lab)))}
+
+
+@functools.cache
+def _installed_wheel(lab: Workplace) -> Path:
+    site, machine = lab.scratch(), platform.machine()
+    subprocess.run([ROOT / "scripts" / "wheels", machine], check=True, capture_output=True)
+    [wheel] = (ROOT / "dist").glob(f"*manylinux*_{machine}.whl")
+    subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--no-index", "--target", site, wheel], check=True)
+    return site
+
+
+def serve_with_router(cluster: Pods, router: str) -> str:
+    """Checks that servers on port 8100 meet only when a router on port 8000 sends them a request."""
+    for address in IP.values():
+        cluster.wait("decode", f"{address}:8100/health")
+    assert "work together" not in cluster.hosts["decode"].run("cat *.log", []), "the servers have met before the first request"
+    cluster.start("decode", router)
+    cluster.wait("decode", "127.0.0.1:8000/readiness")
+    return cluster.check_served(8000)
 
 
 def documented(title: str) -> list[str]:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from .. import quick_start
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
-from . import contact, deployments, nodes, pauses, platforms, refusals, traffic, updates
+from . import deployments, nodes, pauses, platforms, refusals, traffic, updates
 from .lab import Lab
 from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Role, role_environment
 
@@ -76,8 +76,8 @@ CHECKS = (
     Check("calls", calls, quick=True),
     Check("latency", latency),
     Check("quick-start", readme),
-    Check("first-contact", contact.two_hosts),
-    Check("hosts", lambda lab: contact.two_hosts(lab, spread=True)),
+    Check("first-contact", platforms.first_contact),
+    Check("hosts", lambda lab: platforms.first_contact(lab, spread=True)),
     Check("dynamo", platforms.dynamo),
     Check("llm-d", platforms.llm_d),
     Check("pair", pair, quick=True),

@@ -42,3 +42,18 @@ def llm_d(lab: Lab) -> str:
             flags = f"{_flags(lab, side)} --host=0.0.0.0 --port={port} --page-size={lab.usual().decode.page_tokens} {backend}"
             cluster.start(side, f"python -m sglang.launch_server {flags}")
         return pods.serve_with_llm_d(cluster, "sglang")
+
+
+def first_contact(lab: Lab, spread: bool = False) -> str:
+    """Servers that have the wheel and a key meet through SGLang's router. spread: prefill has a second host, without --host."""
+    lab.stop()
+    serve = {side: f"python -m sglang.launch_server {_flags(lab, side)} --disaggregation-transfer-backend kvferry" for side in IP}
+    stages = role_environment(Role(stages=2)) | {"GLOO_SOCKET_IFNAME": "eth0"} if spread else {}
+    serve["prefill"] += f" --pp-size 2 --nnodes 2 --dist-init-addr {IP['prefill']}:5000" * spread
+    with pods.pods(lab, lab.model(FOUR_LAYERS), pods.from_wheel(lab, lab.environment() | role_environment(Role()))) as cluster:
+        cluster.start("prefill", f"{serve['prefill']} --host 0.0.0.0 --port 8100", **stages)
+        cluster.start("decode", f"{serve['decode']} --host 0.0.0.0 --port 8100")
+        if spread:
+            cluster.start_beside(f"{serve['prefill']} --node-rank 1", **stages)
+        servers = f"--prefill http://{IP['prefill']}:8100 8998 --decode http://{IP['decode']}:8100"
+        return pods.serve_with_router(cluster, f"python -m sglang_router.launch_router --pd-disaggregation --port 8000 {servers}")

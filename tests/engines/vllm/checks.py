@@ -12,7 +12,7 @@ from serve import environment
 from ..fault import build_without_copying
 from ..lab import ROOT, request_ids
 from ..models import WIDE_HEADS
-from . import NEWEST, contact, deployments, faults, multi, platforms, reliances, text_only, traffic, updates
+from . import NEWEST, deployments, faults, multi, platforms, reliances, text_only, traffic, updates
 from .compare import compare
 from .getting_started import one_host, walk
 from .lab import Lab
@@ -83,8 +83,8 @@ CHECKS = (
     Check("offline", offline, quick=True),
     Check("getting-started", walk),
     Check("quick-start", one_host),
-    Check("first-contact", contact.two_hosts),
-    Check("hosts", lambda lab: contact.two_hosts(lab, spread=True)),
+    Check("first-contact", platforms.first_contact),
+    Check("hosts", lambda lab: platforms.first_contact(lab, spread=True)),
     Check("kubernetes", platforms.kubernetes),
     Check("dynamo", platforms.dynamo),
     Check("llm-d", platforms.llm_d),

@@ -55,6 +55,21 @@ def llm_d(lab: Lab) -> str:
         return pods.serve_with_llm_d(cluster, "nixlv2")
 
 
+def first_contact(lab: Lab, spread: bool = False) -> str:
+    """Servers that have the wheel and a key meet through vllm-router. spread: prefill has a second host, and no engine_id."""
+    lab.stop()
+    model = lab.model(WIDE_HEADS)
+    serve = {side: f"vllm serve {model} {_flags('gpu/vllm/base', side)}" for side in IP}
+    serve["prefill"] += f" --pipeline-parallel-size 2 --nnodes 2 --master-addr {IP['prefill']}" * spread
+    with pods.pods(lab, model, pods.from_wheel(lab, _variables(lab) | {"GLOO_SOCKET_IFNAME": "eth0"})) as cluster:
+        for side in IP:
+            cluster.start(side, f"{serve[side]} --port 8100")
+        if spread:
+            cluster.start_beside(f"{serve['prefill']} --node-rank 1 --headless")
+        servers = f"--prefill http://{IP['prefill']}:8100 --decode http://{IP['decode']}:8100"
+        return pods.serve_with_router(cluster, f"vllm-router --port 8000 --vllm-pd-disaggregation --kv-connector nixl {servers}")
+
+
 def kubernetes(lab: Lab) -> str:
     """The example's containers serve with their own commands and variables, pass their probes, can be scraped, and drain."""
     lab.stop()
