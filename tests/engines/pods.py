@@ -13,6 +13,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -86,13 +87,15 @@ def pods(lab: Workplace, model: Path, variables: Mapping[str, str]) -> Iterator[
     path = f"{lab.program_path.parent}:{Path(sys.executable).parent}:{variables['PATH']}"
     common = {**variables, "PATH": path, "no_proxy": "*", "HF_HUB_OFFLINE": "1", "KVFERRY_GOSSIP_KEY_FILE": str(key)}
     running: list[Process] = []
-    with hosts(IP) as prefixes:
+    with hosts(IP) as prefixes, tempfile.TemporaryDirectory() as short:
+        for side in IP:  # a node's socket lies in the pod's folder, and its path may have 107 bytes
+            Path(short, side).symlink_to(lab.scratch())
         for side, prefix in prefixes.items():  # engines find their address by the default route
             subprocess.run([*prefix, "ip", "route", "add", "default", "dev", "eth0", "src", IP[side]], check=True)
         enter = f'mount --bind {names} /etc/hosts && hostname "$0" && exec "$@"'
         named = {side: [*prefixes[side], "unshare", "--uts", "--mount", "sh", "-c", enter, f"{side}-0"] for side in IP}
         try:
-            yield Pods(lab, model, key, {side: Host(named[side], lab.scratch(), common, running) for side in IP})
+            yield Pods(lab, model, key, {side: Host(named[side], Path(short, side), common, running) for side in IP})
         except AssertionError:
             print("\n".join(f"--- {process.log}\n{process.tail()}" for process in running))
             raise
