@@ -121,7 +121,7 @@ type Config struct {
 	SocketLimits EngineLimits
 
 	// HTTP is the host:port on which the node serves its probes, metrics, API and web page (see
-	// docs/operating.md). If it is empty, the node serves no HTTP.
+	// docs/reference.md). If it is empty, the node serves no HTTP.
 	HTTP string
 
 	// HTTPOptional marks HTTP as a default that the user did not choose. If the port is taken, or another

@@ -71,5 +71,5 @@
 // # Actor systems and tests
 //
 // [Embed] runs a node inside the program's own protoactor system. Package [kvferry/node/nodetest] runs
-// clusters in virtual time. docs/engines.md shows how to add this module to a program.
+// clusters in virtual time. docs/go.md shows how to add this module to a program.
 package node

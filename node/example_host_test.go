@@ -18,7 +18,7 @@ import (
 func Example_actorSystem() {
 	ctx := context.Background()
 	system := actor.NewActorSystem()
-	// This remoting admits only KVFerry's messages. docs/engines.md shows how to use protoactor's remoting.
+	// This remoting admits only KVFerry's messages. docs/go.md shows how to use protoactor's remoting.
 	remote, err := remoting.Start(system, remoting.Config{Bind: "127.0.0.1:0"}, zap.NewNop())
 	if err != nil {
 		log.Fatal(err)

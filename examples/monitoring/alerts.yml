@@ -1,4 +1,4 @@
-# docs/operating.md says what to do about each alert.
+# docs/reference.md says what to do about each alert.
 groups:
   - name: kvferry
     rules:
@@ -8,7 +8,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
-          runbook: docs/operating.md#kvferrynodedown
+          runbook: docs/reference.md#kvferrynodedown
 
       - alert: KVFerryNodeStuck
         expr: kvferry_node_responsive == 0
@@ -16,7 +16,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The actors of {{ $labels.instance }} do not answer."
-          runbook: docs/operating.md#kvferrynodestuck
+          runbook: docs/reference.md#kvferrynodestuck
 
       # The second half reads vLLM's own /metrics. It also counts the requests that the connector gives up without its node.
       - alert: KVFerryNoCachesArrive
@@ -29,7 +29,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No request at {{ $labels.instance }} gets its KV cache. They fail, or decode computes each prompt."
-          runbook: docs/operating.md#kvferrynocachesarrive
+          runbook: docs/reference.md#kvferrynocachesarrive
 
       - alert: KVFerryTransfersFailing
         expr: |
@@ -39,7 +39,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Over 1 % of rooms fail at {{ $labels.role }} because of the network or a peer."
-          runbook: docs/operating.md#kvferrytransfersfailing
+          runbook: docs/reference.md#kvferrytransfersfailing
 
       - alert: KVFerryRequestsLate
         expr: |
@@ -49,7 +49,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Over 5 % of rooms expire at {{ $labels.role }} before data moves."
-          runbook: docs/operating.md#kvferryrequestslate
+          runbook: docs/reference.md#kvferryrequestslate
 
       - alert: KVFerryOutOfCapacity
         expr: rate(kvferry_rank_failures_total{class="capacity"}[5m]) > 0
@@ -57,7 +57,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Rooms fail on {{ $labels.instance }} because a pool or queue is full."
-          runbook: docs/operating.md#kvferryoutofcapacity
+          runbook: docs/reference.md#kvferryoutofcapacity
 
       - alert: KVFerryRequestsMismatched
         expr: rate(kvferry_rank_failures_total{class="mismatch"}[5m]) > 0
@@ -65,7 +65,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The two sides of rooms on {{ $labels.instance }} do not match."
-          runbook: docs/operating.md#kvferryrequestsmismatched
+          runbook: docs/reference.md#kvferryrequestsmismatched
 
       - alert: KVFerryPairNotReady
         expr: kvferry_pair_ready == 0 unless kvferry_pair_mismatched == 1
@@ -73,7 +73,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.prefill }} and {{ $labels.decode }} are not paired."
-          runbook: docs/operating.md#kvferrypairnotready
+          runbook: docs/reference.md#kvferrypairnotready
 
       - alert: KVFerryPagesQuarantined
         expr: kvferry_engine_quarantined_pages > 0
@@ -81,7 +81,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.engine }} cannot reuse the pages of failed rooms."
-          runbook: docs/operating.md#kvferrypagesquarantined
+          runbook: docs/reference.md#kvferrypagesquarantined
 
       - alert: KVFerryLinksFlapping
         expr: increase(kvferry_fences_total[5m]) > 3
@@ -89,7 +89,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Data connections of {{ $labels.instance }} keep being replaced."
-          runbook: docs/operating.md#kvferrylinksflapping
+          runbook: docs/reference.md#kvferrylinksflapping
 
       - alert: KVFerryGossipUnhealthy
         expr: kvferry_gossip_health_score > 0
@@ -97,7 +97,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Gossip probes of {{ $labels.instance }} go unanswered."
-          runbook: docs/operating.md#kvferrygossipunhealthy
+          runbook: docs/reference.md#kvferrygossipunhealthy
 
       - alert: KVFerryUnexpectedTraffic
         expr: rate(kvferry_forged_messages_total[5m]) + rate(kvferry_refused_data_total[5m]) > 0
@@ -105,7 +105,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps refusing messages or data."
-          runbook: docs/operating.md#kvferryunexpectedtraffic
+          runbook: docs/reference.md#kvferryunexpectedtraffic
 
       - alert: KVFerryBug
         expr: |
@@ -114,11 +114,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "An actor crashed or the protocol was broken on {{ $labels.instance }}."
-          runbook: docs/operating.md#kvferrybug
+          runbook: docs/reference.md#kvferrybug
 
       - alert: KVFerryReportsLost
         expr: increase(kvferry_lost_reports_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "Logs, metrics and traces of {{ $labels.instance }} miss rooms."
-          runbook: docs/operating.md#kvferryreportslost
+          runbook: docs/reference.md#kvferryreportslost

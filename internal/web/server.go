@@ -1,4 +1,4 @@
-// Package web serves a node's HTTP API, which docs/operating.md describes.
+// Package web serves a node's HTTP API, which docs/reference.md describes.
 package web
 
 import (

@@ -21,15 +21,16 @@ from .report import Skip
 PROMPT = "The capital of France is"
 
 
-def run(lab: Workplace, page: str, model: Path, environment: Mapping[str, str], cpu_flags: Mapping[str, str]) -> str:
-    """Runs the page's block of commands that begins with `pip install .` in a network namespace, and sends one request to the router.
+def run(lab: Workplace, engine: str, model: Path, environment: Mapping[str, str], cpu_flags: Mapping[str, str]) -> str:
+    """Runs an engine's commands of docs/engines.md in a network namespace, and sends one request to the router.
 
     cpu_flags holds the flags that servers need without a GPU. A command that contains a key gets that key's flags.
     """
     if not shutil.which("curl"):
         raise Skip("not installed: curl")
-    blocks = re.findall(r"```sh\npip install \.\n(.*?)\n```", (ROOT / page).read_text(), re.DOTALL)
-    assert len(blocks) == 1, f"{page}: got {len(blocks)} blocks that begin with `pip install .`, want 1"
+    page = "docs/engines.md"
+    blocks = re.findall(rf"```sh\npip install \. {engine}-router\n(.*?)\n```", (ROOT / page).read_text(), re.DOTALL)
+    assert len(blocks) == 1, f"{page}: got {len(blocks)} blocks that install {engine}-router, want 1"
     environment = {**environment, "PATH": f"{Path(sys.executable).parent}:{environment['PATH']}", "no_proxy": "*"}
     body = json.dumps({"model": str(model), "prompt": PROMPT, "max_tokens": ANSWER_TOKENS, "temperature": 0})
     with hosts(ADDRESSES) as prefixes, contextlib.ExitStack() as stack:

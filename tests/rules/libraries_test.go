@@ -11,7 +11,9 @@ import (
 	"google.golang.org/grpc/backoff"
 )
 
-// The library time-outs in docs/failures.md match the library versions in use.
+const timeoutsPage = "../../docs/go.md"
+
+// The library time-outs in docs/go.md match the library versions in use.
 func TestLibraryTimeoutsMatchThePage(t *testing.T) {
 	page, err := os.ReadFile(timeoutsPage)
 	if err != nil {

@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"os"
@@ -198,9 +199,9 @@ func TestDocumentedDefaultsMatchTheNode(t *testing.T) {
 	s := defaults()
 	s.node.SocketLimits, _ = s.node.SocketLimits.Resolve()
 	s.node.Timing, _ = s.node.Timing.Resolve()
-	page, _ := os.ReadFile("../../../docs/failures.md") // which another test compares with the node's constants
-	if row := regexp.MustCompile("DrainTimeout` \\| (\\w+)").FindSubmatch(page); row != nil {
-		s.node.DrainTimeout, _ = time.ParseDuration(string(row[1]))
+	source, _ := os.ReadFile("../../../node/drain.go")
+	if found := regexp.MustCompile(`drainTimeoutDefault = (\d+) \* time.Second`).FindSubmatch(source); found != nil {
+		s.node.DrainTimeout, _ = time.ParseDuration(string(found[1]) + "s")
 	}
 	s.node.Links = s.node.Links.Resolve()
 	for _, name := range []string{"link-idle-after", "stall-after", "stalled-share", "gossip-dead-memory", "drain-timeout"} {
@@ -210,21 +211,21 @@ func TestDocumentedDefaultsMatchTheNode(t *testing.T) {
 	}
 }
 
-var update = flag.Bool("update", false, "rewrite the table of keys in docs/operating.md")
+var update = flag.Bool("update", false, "rewrite the table of keys in docs/reference.md")
 
 func TestTheDocsListEveryKey(t *testing.T) {
-	const path = "../../../docs/operating.md"
-	table := "| key | unit | default | 0 or empty means | reloads | purpose |\n|---|---|---|---|---|---|\n"
+	const path = "../../../docs/reference.md"
+	table := "| key | default | purpose |\n|---|---|---|\n"
 	for _, k := range defaults().keys() {
-		initial := "`" + inline(k.value()) + "`"
+		initial := cmp.Or(k.initial, k.zero, inline(k.value()))
 		if k.name == "name" {
 			initial = "the host name"
 		}
-		table += fmt.Sprintf("| `%s` | %s | %s | %s | %s | %s |\n", k.name, k.unit, initial, k.zero, map[bool]string{true: "yes"}[k.reloads], k.help)
+		table += fmt.Sprintf("| `%s`%s | %s | %s |\n", k.name, map[bool]string{true: " ↻"}[k.reloads], initial, k.help)
 	}
 	page, err := os.ReadFile(path)
 	if err == nil && *update {
-		page = regexp.MustCompile(`\| key \| unit \|.*\n(\|.*\n)*`).ReplaceAllLiteral(page, []byte(table))
+		page = regexp.MustCompile(`\| key \| default \|.*\n(\|.*\n)*`).ReplaceAllLiteral(page, []byte(table))
 		err = os.WriteFile(path, page, 0o644)
 	}
 	if err != nil || !strings.Contains(string(page), table+"\n") {

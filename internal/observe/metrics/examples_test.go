@@ -16,7 +16,7 @@ import (
 
 const (
 	examples = "../../../examples/monitoring/"
-	manual   = "../../../docs/operating.md"
+	manual   = "../../../docs/reference.md"
 )
 
 var (

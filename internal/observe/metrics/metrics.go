@@ -1,4 +1,4 @@
-// Package metrics exports a node's state in the Prometheus format. docs/operating.md lists the metrics.
+// Package metrics exports a node's state in the Prometheus format. docs/reference.md lists the metrics.
 //
 // Label values come from fixed lists, or name the engines and pairs that exist at the time of the scrape.
 // None comes from a request, and none outlives its instance.

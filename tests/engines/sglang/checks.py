@@ -59,13 +59,13 @@ def staging(lab: Lab) -> str:
     return f"{calls(lab, staged=True)}; {pair(lab, staged=True)}; {traffic.leaving(lab, staged=True)}"
 
 
-def readme(lab: Lab) -> str:
-    """Runs the SGLang commands of the README."""
+def one_host(lab: Lab) -> str:
+    """Runs the SGLang commands of docs/engines.md."""
     lab.stop()
-    # On a CPU, SGLang uses --base-gpu-id as the index of a NUMA node. The README starts decode with --base-gpu-id 1,
+    # On a CPU, SGLang uses --base-gpu-id as the index of a NUMA node. The page starts decode with --base-gpu-id 1,
     # but this machine may have only NUMA node 0.
     flags = {"launch_server": ON_A_CPU, "--disaggregation-mode decode": DECODE_ON_A_CPU + " --base-gpu-id 0"}
-    return quick_start.run(lab, "README.md", lab.model(FOUR_LAYERS), lab.environment() | role_environment(Role()), flags)
+    return quick_start.run(lab, "sglang", lab.model(FOUR_LAYERS), lab.environment() | role_environment(Role()), flags)
 
 
 # Tests that share a server are adjacent, so that it keeps running.
@@ -75,7 +75,7 @@ CHECKS = (
     Check("pools", pools),
     Check("calls", calls, quick=True),
     Check("latency", latency),
-    Check("quick-start", readme),
+    Check("quick-start", one_host),
     Check("first-contact", platforms.first_contact),
     Check("hosts", lambda lab: platforms.first_contact(lab, spread=True)),
     Check("dynamo", platforms.dynamo),

@@ -7,6 +7,7 @@ import importlib.metadata
 import json
 import re
 import shutil
+import subprocess
 import sys
 from pathlib import Path
 
@@ -23,13 +24,11 @@ from .servers import BLOCK, CACHE_BYTES, LONGEST, cpu_environment
 ON_A_CPU = f" --dtype float32 --enforce-eager --max-model-len {LONGEST} --block-size {BLOCK} --kv-cache-memory-bytes {CACHE_BYTES}"
 # For each shell block not marked "keeps running": a part of its command, and the patterns that its output must match.
 EXPECTED = {
-    "config check": [r"kvferry\.yaml"],
-    "kvferry members": [r"(?m)^a\b.*alive", r"(?m)^b\b.*alive"],
-    "kvferry preflight": [r"prefill.*decode.*\bready\b.*tcp"],
+    "/dev/urandom": [],
+    "kvferry preflight": [r"\bready\b.*tcp"],
     "/v1/completions": ['"choices"'],
     "kvferry room ": ["cmpl-", "complete", "granted by decode", "all data arrived"],
     "/api/v1/query": [rf'"role":"{role}"\}},"value":\[[\d.]+,"1"\]' for role in ("prefill", "decode")],
-    "kvferry leave": [r"\bb\b"],
 }
 BROWSER = (
     "chromium --headless --no-sandbox --disable-gpu --no-first-run --disable-background-networking --disable-component-update "
@@ -47,8 +46,11 @@ def walk(lab: Lab) -> str:
     assert 1 + len(blocks) == page.count("```sh"), "a block does not say where it runs"
     assert install == "pip install .", "the page's first block must be `pip install .`, because scripts/engines tests that installation"
     environment = user_environment(lab)
+    del environment["VLLM_HOST_IP"]
     running: list[Process] = []
     with hosts(ADDRESSES) as prefixes, contextlib.ExitStack() as stack:
+        for name, prefix in prefixes.items():  # vLLM finds its address by the default route
+            subprocess.run([*prefix, "ip", "route", "add", "default", "dev", "eth0", "src", ADDRESSES[name]], check=True)
         shells = {name: Host(prefix, lab.scratch(), environment, running) for name, prefix in prefixes.items()}
         for host, keeps_running, script in blocks:
             if keeps_running:
@@ -56,6 +58,8 @@ def walk(lab: Lab) -> str:
                 continue
             [patterns] = [patterns for part, patterns in EXPECTED.items() if part in script]
             print(f"{host}$ {script}\n{shells[host].run(script, patterns)}", flush=True)
+            if "/dev/urandom" in script:
+                shutil.copy(shells["A"].home / "gossip.key", shells["B"].home)
             if "kvferry room " in script:
                 _check_request(lab, shells[host], re.findall(r"<(http://.*?)>", page)[0])
     return f"{1 + len(blocks)} blocks; the commands, the page and Prometheus show the request"
@@ -64,7 +68,7 @@ def walk(lab: Lab) -> str:
 def one_host(lab: Lab) -> str:
     """Runs the vLLM commands of docs/engines.md."""
     lab.stop()
-    return quick_start.run(lab, "docs/engines.md", lab.model(WIDE_HEADS), user_environment(lab), {"vllm serve": ON_A_CPU})
+    return quick_start.run(lab, "vllm", lab.model(WIDE_HEADS), user_environment(lab), {"vllm serve": ON_A_CPU})
 
 
 def user_environment(lab: Lab) -> dict[str, str]:

@@ -81,7 +81,7 @@ func TestAnotherModuleCanImportThisOneAsDocumented(t *testing.T) {
 	}
 	root, err := filepath.Abs("../../..")
 	check(t, err)
-	_, section, _ := strings.Cut(read(t, "docs/engines.md"), "\n## Go programs\n")
+	_, section, _ := strings.Cut(read(t, "docs/go.md"), "\n## Import the module\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	recipes := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(section, -1)
 	if len(recipes) != 2 {

@@ -16,7 +16,7 @@ import (
 
 // One prefill engine carries rooms to two decode engines, eight at a time to each. Then the
 // writes to one of them take a hundred times as long. Rooms to the other one are as fast as
-// before: each peer has its own window, the limit on writes in flight. docs/failures.md has the figures.
+// before: each peer has its own window, the limit on writes in flight.
 func TestOneSlowPeerDoesNotSlowOthers(t *testing.T) {
 	const fast, slow = 100 * time.Microsecond, 10 * time.Millisecond
 	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {

@@ -31,10 +31,10 @@ func roomLine(t *testing.T, logs *observer.ObservedLogs, room int, role string) 
 	if len(lines) != 1 || lines[0].Level != zap.InfoLevel {
 		t.Fatalf("room %d at %s: got %v, want one line at level info", room, role, lines)
 	}
-	page, _ := os.ReadFile("../../../docs/operating.md")
+	page, _ := os.ReadFile("../../../docs/reference.md")
 	for key := range lines[0].ContextMap() {
 		if _, table, _ := strings.Cut(string(page), "## Logs"); !strings.Contains(table, "`"+key+"`") {
-			t.Errorf("docs/operating.md does not list the key %s", key)
+			t.Errorf("docs/reference.md does not list the key %s", key)
 		}
 	}
 	return lines[0].ContextMap()

@@ -1,7 +1,10 @@
 package docs
 
 // pageNames lists the pages under docs. A new topic belongs in one of them.
-var pageNames = []string{"engines", "failures", "getting-started", "kubernetes", "kv", "operating", "performance", "protocol", "rdma", "security", "testing"}
+var pageNames = []string{
+	"getting-started", "engines", "kubernetes", "kv", "operating", "security", "rdma", "failures", "performance", "reference",
+	"other-engines", "go", "protocol", "testing",
+}
 
 // rule states how the matching commands are tested. It sets exactly one of run, test and ci.
 type rule struct {
@@ -27,8 +30,7 @@ var commandRules = []rule{
 	{page: "docs/kubernetes.md", test: "TestAnAPIServerAcceptsTheExample"},
 	{page: "docs/kv.md", test: "TestTheCommandsOfTheCacheLayoutPageSucceed"},
 	{page: "docs/security.md", test: "TestTheCommandsOfThePageMakeASecuredCluster"},
-	{page: "docs/engines.md", match: `go (mod|work)`, test: "TestAnotherModuleCanImportThisOneAsDocumented"},
-	{match: `go test ./tests/rules -run TestEveryTimeout`, test: "TestEveryTimeoutIsFiniteAndOnThePage"},
+	{page: "docs/go.md", match: `go (mod|work)`, test: "TestAnotherModuleCanImportThisOneAsDocumented"},
 	{match: `useradd|install |systemctl`, test: "TestTheServiceInstallsAndStartsAsDocumented"},
 
 	{match: `kvferry run`, run: true, serves: true},
@@ -58,10 +60,10 @@ var commandRules = []rule{
 	{match: `scripts/record-names`, test: "TestRecordingAddsNamesAndNeverDropsOne"},
 	{match: `(\w+=\S+ )?go test|scripts/|tests/processes/softroce/run`, ci: itself},
 
-	{match: `pip install \.$`, ci: "scripts/python-checks"},
+	{match: `pip install \.( \w+-router)?$`, ci: "scripts/python-checks"},
 	{match: `python -m kvferry.compatibility`, ci: "scripts/engines sglang starts"},
 	{match: `python -m kvferry.selftest --device cuda$`, ci: "scripts/engines sglang --device simulated selftest"},
-	{page: "README.md", match: `python -m sglang`, ci: "scripts/engines sglang quick-start"},
+	{page: "docs/engines.md", match: `python -m sglang`, ci: "scripts/engines sglang quick-start"},
 	{page: "docs/engines.md", match: `(\w+=\S+ )?vllm`, ci: "scripts/engines vllm quick-start"},
 }
 

@@ -1,23 +1,15 @@
 package rules
 
 import (
-	"flag"
 	"fmt"
 	"go/ast"
 	"go/token"
-	"maps"
-	"os"
 	"path"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 )
-
-const timeoutsPage = "../../docs/failures.md"
-
-var rewrite = flag.Bool("rewrite", false, "regenerate the time-out tables in docs/failures.md")
 
 // comments holds the source comments of constants ("pkg.name") and struct fields
 // ("pkg.Type.Field").
@@ -95,54 +87,9 @@ func sourceComments(t *testing.T) comments {
 	return c
 }
 
-// timeoutRow is a table row: the time-outs that share a comment.
-type timeoutRow struct{ names, values, texts []string }
-
-// restatedDefault matches a sentence that only repeats the default column.
-var restatedDefault = regexp.MustCompile(` 0 means \d+[a-z]+( and \d+[a-z]+)?\.`)
-
-var zeroUnits = regexp.MustCompile(`(h)0m0s$|(m)0s$`)
-
-// shortDuration formats d without trailing zero units: "2m", not "2m0s".
-func shortDuration(d time.Duration) string { return zeroUnits.ReplaceAllString(d.String(), "$1$2") }
-
-// timeoutTable returns the Markdown table of either the settings or the constants.
-func timeoutTable(t *testing.T, all map[string]timeout, c comments, settings bool) string {
-	var rows []*timeoutRow
-	byComment := map[string]*timeoutRow{}
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		if all[name].setting != settings {
-			continue
-		}
-		texts := slices.Concat(c[name], c[all[name].constant])
-		if len(texts) == 0 {
-			t.Errorf("%s has no comment: say what it limits, and why it has that value", name)
-			continue
-		}
-		key := strings.TrimSuffix(name, path.Ext(name)) + texts[0]
-		row := byComment[key]
-		if row == nil {
-			row = &timeoutRow{}
-			rows, byComment[key] = append(rows, row), row
-		}
-		row.names, row.values = append(row.names, "`"+name+"`"), append(row.values, shortDuration(all[name].value))
-		for _, text := range texts {
-			if !slices.Contains(row.texts, text) {
-				row.texts = append(row.texts, text)
-			}
-		}
-	}
-	table := "\n| name | default | meaning and reason |\n|---|---|---|\n"
-	escape := strings.NewReplacer("|", `\|`, "<", `\<`, "*", `\*`)
-	for _, r := range rows {
-		table += fmt.Sprintf("| %s | %s | %s |\n", strings.Join(r.names, "<br>"), strings.Join(r.values, "<br>"), escape.Replace(restatedDefault.ReplaceAllString(strings.Join(r.texts, " "), "")))
-	}
-	return table + "\n"
-}
-
-// Every time-out is finite, has a comment, and is on the page. None is 300 s, the silent wait
+// Every time-out is finite, and has a comment with its reason. None is 300 s, the silent wait
 // that users of other transfer engines know as a hang.
-func TestEveryTimeoutIsFiniteAndOnThePage(t *testing.T) {
+func TestEveryTimeoutIsFiniteAndHasAReason(t *testing.T) {
 	all, c := timeouts(t), sourceComments(t)
 	if len(all) < 60 {
 		t.Errorf("found %d time-outs in the code, want at least 60", len(all))
@@ -151,25 +98,8 @@ func TestEveryTimeoutIsFiniteAndOnThePage(t *testing.T) {
 		if o.value <= 0 || o.value > 24*time.Hour || o.value == 300*time.Second {
 			t.Errorf("%s is %v, want more than 0, at most 24h, and not 300s", name, o.value)
 		}
-	}
-	b, err := os.ReadFile(timeoutsPage)
-	if err != nil {
-		t.Fatal(err)
-	}
-	page := string(b)
-	for mark, settings := range map[string]bool{"<!-- settings -->\n": true, "<!-- constants -->\n": false} {
-		before, rest, _ := strings.Cut(page, mark)
-		_, after, ok := strings.Cut(rest, "<!-- end -->")
-		if !ok {
-			t.Fatalf("%s has no section %s", timeoutsPage, mark)
+		if len(c[name])+len(c[o.constant]) == 0 {
+			t.Errorf("%s has no comment: say what it limits, and why it has that value", name)
 		}
-		page = before + mark + timeoutTable(t, all, c, settings) + "<!-- end -->" + after
-	}
-	if *rewrite {
-		if err := os.WriteFile(timeoutsPage, []byte(page), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	} else if page != string(b) {
-		t.Errorf("the time-outs in %s differ from the code: run go test ./tests/rules -run %s -rewrite", timeoutsPage, t.Name())
 	}
 }
