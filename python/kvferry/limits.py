@@ -44,6 +44,9 @@ MISSED_ROOMS = 4096
 # Names of nodes and instances: the node's own bound.
 NAME_BYTES = 64
 
+# The longest path of a Unix socket on Linux.
+SOCKET_PATH_BYTES = 107
+
 # A node takes a port for gossip, and the four above it: for its actors, data, RDMA and HTTP.
 NODE_PORTS = 5
 

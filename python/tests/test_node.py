@@ -230,6 +230,13 @@ def test_a_server_on_all_addresses_gets_a_node_on_any_machine(host: str, address
         server.wait()
 
 
+@pytest.mark.parametrize("length", [70, 100])
+def test_a_long_temporary_folder_works_or_is_named(length: int, start: Start, short_path: Path) -> None:
+    (folder := short_path / ("d" * (length - len(str(short_path))))).mkdir()
+    rank = start("127.0.0.1", 10**40, TMPDIR=str(folder))
+    assert bool(rank.socket()) == (length == 70) == ("TMPDIR: got" not in rank.output())
+
+
 def test_an_existing_node_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KVFERRY_ENGINE_SOCKET", "/run/kvferry.sock")
     assert node.for_server("127.0.0.1", 1) == "/run/kvferry.sock"

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import hashlib
 import ipaddress
 import logging
 import os
@@ -42,7 +43,7 @@ class Keeper:
         settings: the user's. defaults: the server's, which the user's override.
         """
         self._defaults = defaults
-        self.socket = str(folder / f"{name}.sock")
+        self.socket = _socket_path(folder, name)
         self._folder, self._name, self._host, self._port, self._settings = folder, name, host, port, settings
         self._error = ""
         # The kernel signals the node when the thread that started it exits, so use a thread that never exits.
@@ -168,6 +169,14 @@ def _locked(path: Path) -> Iterator[int]:
         yield file
     finally:
         os.close(file)
+
+
+def _socket_path(folder: Path, name: str) -> str:
+    """Returns the path of a node's engine socket. In a long folder, as batch systems make them, a hash stands for the name."""
+    for stem in (name, hashlib.sha256(name.encode()).hexdigest()[:12]):
+        if len(os.fsencode(path := folder / f"{stem}.sock")) <= limits.SOCKET_PATH_BYTES:
+            return str(path)
+    raise NodeError(f"TMPDIR: got {folder.parent}, want a shorter path: a socket in it may have {limits.SOCKET_PATH_BYTES} bytes")
 
 
 def _address(host: str, port: int) -> str:
