@@ -1,6 +1,6 @@
 // Package actors runs the engines and rooms of a node, and holds what all its actors share: their
-// environment, names, messages and supervision. ARCHITECTURE.md defines the terms and follows a room
-// through the actors.
+// environment, names, messages and supervision. docs/protocol.md defines the terms, and ARCHITECTURE.md
+// follows a room through the actors.
 package actors
 
 import (

@@ -6,7 +6,7 @@ import (
 	"kvferry/messages"
 )
 
-// demand tracks whether rooms need an on-demand Link. docs/protocol.md has the rules D1 to D8.
+// demand tracks whether rooms need an on-demand Link. The package comment has the rules D1 to D8.
 type demand struct {
 	usedAt   time.Time // the last use by a room; zero if the Link is not in use
 	held     bool      // see Hold

@@ -19,5 +19,20 @@
 // The Machine never waits for an engine. It ends writes and closes grants at once, and only the slot of an
 // open order stays taken. The engine itself keeps a room's pages until its orders have ended.
 //
+// These rules hold as well:
+//
+//   - A part may carry several writes, and may end inside a page or a row.
+//   - When a generation ends, its parts end, and the room posts their writes again.
+//   - While parts wait for orders, a room's limit Progress does not run out. If a pair of engines lands nothing for
+//     the time patience, its rooms fail, and the cause names the engine.
+//   - A slot is reused only when its order is answered and its grant is closed. If a revoke leaves the grant open,
+//     the writer is fenced. Each attachment has a new ring.
+//   - Slots beyond the first of each pair of engines make up at most half of a ring.
+//   - A node offers an exported cache and its probe region to each provider. A provider that refuses any region
+//     gets none, and the engine's description says why. For the probes of an engine without a ring, its node lends
+//     host memory.
+//   - On the direct path, rows of different components and layers that are adjacent on both sides are merged, in
+//     copies and in grants, before the copies are cut into writes.
+//
 // The Machine is pure. The transport actor drives it, and so does the simulator.
 package ring
