@@ -6,10 +6,82 @@
 //
 // A run has two phases. In the first, random requests meet injected faults. In the heal phase
 // everything must end, all resources must be free again, and new requests must complete. An oracle
-// checks the rules of docs/testing.md throughout.
+// checks the rules below throughout.
 //
 // The engines of a run are of one of two kinds. For a pooled engine, the node allocates the pages.
 // A naming engine allocates its own pages and names them in its calls to the node.
 //
 // Time is virtual: all events of a run are entries of one queue, on one goroutine.
+//
+// # Runs
+//
+// A run has 2 to 9 hosts, whose NICs behave like one of the providers: tcp, verbs or shm. Up to six requests, with
+// up to three attempts each, meet a random subset of the faults. After them one more request must complete, or a
+// scripted scenario runs, such as a burst, a stalled replica or a lost outcome. Finally the cluster must go idle.
+//
+// Even seeds have naming engines. In half of those runs, one side or both have rings, and their engines may stop
+// with open orders, or fail them. Half of these also take the direct path, on NICs that may refuse a probe, or move
+// wrong bytes from some generation on.
+//
+// A quarter of the even seeds adds what vLLM needs. Each side draws its own cache groups, which may differ in page
+// size, share memory or hold state. Decode may expect the requests in its queue, while prefill gives them a lease.
+// The servers may have both roles in one memory, so that requests go in both directions. Some of these runs have a
+// chunked window, or send an incomplete last row.
+//
+// # Faults
+//
+//   - messages: lost, delayed, reordered or duplicated; a message arrives again seconds later.
+//   - network: one direction, a link or a host is cut off; partitions; slow receivers.
+//   - processes: crash, pause, orderly exit, clock jump.
+//   - actors: the actor of a room or a peer crashes; link events are late.
+//   - pairing: late announcements; a request arrives as a link goes idle, or after an idle peer lost its state.
+//   - engines: detach and attach again; two engines claim the same memory; restart with another protocol version or
+//     pool size.
+//   - layouts: random parallel sizes and prefixes.
+//   - transport: a NIC, session or stripe fails; writes or arrivals are lost or late; fences are slow or needless.
+//   - aborts: callers give up or retry early.
+//   - callers: come late, free late, reuse a room number, pass wrong pages or chunks.
+//   - resources: full pools.
+//
+// # Rules
+//
+// A failure names the rule that is broken. docs/protocol.md defines the terms.
+//
+//   - wrong-bytes: a complete room has a byte that prefill did not compute, or decode's cache was written outside
+//     the part that it asked for.
+//   - wrong-value: the value that prefill sends with the cache, such as the first token, comes from another room or
+//     rank.
+//   - wrong-prompt: a room completes although its callers disagree about the request or name invalid pages.
+//   - not-arrived: a receiver completes before all its arrivals are reported.
+//   - outside, no-grant, foreign-grant, wrong-room: a byte lands without a grant for that byte, writer and room.
+//   - after-close: a byte lands after its grant was closed or its page was released.
+//   - read-after-free: a sender posts a write from released pages, or a NIC starts to read such pages for a write.
+//   - shared-page: two rooms may write the same byte.
+//   - false-alarm: a node gives up the direct path for good, although it moves the right bytes.
+//   - shared-slot: a slot of a ring is reused while its order is open, or while a peer may still write it.
+//   - order-after-free: a server copies for a room whose pages it has freed.
+//   - two-owners: an engine attaches to memory that another engine still uses.
+//   - released-twice: a room releases its pages twice.
+//   - two-outcomes: a room is complete at one participant and failed at another.
+//   - unknown-outcome: a participant does not learn the outcome although no connection was lost.
+//   - let-in: an engine opens a room that has already ended there.
+//   - told-twice, broken: a caller gets a notice twice or out of order, or a node ends its connection with an
+//     engine.
+//   - early-complete: a prefill engine that allocates its own pages gets Complete before its last chunk.
+//   - not-complete: a request fails without a fault.
+//   - starved: a stalled decode replica blocks a request for another replica.
+//   - dead-end: the two sides wait for each other's pages.
+//   - waited-out: a caller keeps waiting for a request that has ended elsewhere.
+//   - over-limit: a caller waits longer than its limit.
+//   - over-lease: prefill keeps a request that nobody expects for longer than its lease.
+//   - connect-before-fence: a generation connects before the previous one is fenced.
+//   - replaced, unfit: a live engine is replaced, or compatible instances are reported as incompatible.
+//   - needless-link: a node sends to a node whose engines are unrelated to its own.
+//   - restless: the links do not come to rest after the last room. A link that is kept open must be up. Every other
+//     link must be idle, with no session, timer or traffic.
+//   - stale-engine: at rest, a directory lists an engine that is gone.
+//   - unwatched: a link stays idle although an open room depends on it, or a frozen peer does not become suspect.
+//   - false-outage, slow-wake: without a fault, a link or pairing fails, or a wake-up delays a room.
+//   - stuck: a room, page, grant or write is left after all deadlines, or a link or pairing is missing.
+//   - panic, endless: a state machine panics, or the run does not end.
 package sim

@@ -12,7 +12,7 @@ import (
 	"kvferry/transfer"
 )
 
-// This file checks rooms, results and bytes. docs/testing.md lists the rules.
+// This file checks rooms, results and bytes. The package comment lists the rules.
 
 // outcomes collects the outcomes of one room from all engines.
 type outcomes struct {

@@ -8,7 +8,7 @@ import (
 	"kvferry/messages"
 )
 
-// This file checks when links exist, and when they are idle. docs/testing.md lists the rules.
+// This file checks when links exist, and when they are idle. The package comment lists the rules.
 
 // linkPolicy says when a node keeps its links up.
 type linkPolicy uint8

@@ -19,7 +19,7 @@ type Line struct {
 
 // Violation is an invariant that did not hold.
 type Violation struct {
-	Rule string        `json:"rule"` // the name of the rule in docs/testing.md
+	Rule string        `json:"rule"` // the name of the rule in the package comment
 	Text string        `json:"text"`
 	At   time.Duration `json:"-"`
 }

@@ -89,7 +89,13 @@ func (b bound) String() string {
 
 // TestAllInterleavings visits the states that two or three engines can reach, in any order
 // of events, with up to two faults. Each search stops at its bound's snapshot limit.
-// docs/testing.md describes what the test covers.
+//
+// Every state must satisfy the rules on pages and outcomes, and the room must be able to end from it. A failure
+// prints the shortest sequence that causes it. Without -all the test uses at most one fault and smaller bounds.
+//
+// It does not cover more than three engines, late or changing pairings, suspect links, grants split over several
+// messages, chunks submitted layer by layer, grants that a fence cannot close, retries, crashed actors, or
+// reordered messages and writes.
 func TestAllInterleavings(t *testing.T) {
 	for _, tr := range setups {
 		for _, closes := range []bool{true, false} {

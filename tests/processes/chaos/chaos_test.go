@@ -1,6 +1,24 @@
 // Package chaos injects faults into real nodes under load. Each node is a process in its own network
-// namespace. After each fault, the test checks every room's outcome, every byte, and the resource
-// usage of every process.
+// namespace. The test runs only when selected by name, and needs root, iproute2 and nftables.
+//
+// It injects each fault once into nodes whose engines name their own pages, half of them with rings, and again with
+// pages that KVFerry allocates, in about three minutes each. Two prefill and two decode nodes run in separate
+// network namespaces, connected at 100 Mbit/s. A router sends a request of up to 8 MB every 60 ms, and retries
+// failed ones. After each fault the test checks that:
+//
+//   - within 10 s, every node sees the others and every pair completes a request;
+//   - every request completes eventually, and each attempt ends exactly once on each side;
+//   - both sides report the same outcome, or one reports that it is unknown;
+//   - no room fails between unaffected nodes, and none at all after a 1 s pause, a delay or a full disk;
+//   - every byte is right, and none is written outside a room;
+//   - goroutines, descriptors and memory return to their baseline.
+//
+// One fault cuts the bandwidth to a tenth. An attempt can then hit the progress time-out, because progress is
+// counted in whole writes.
+//
+// The flag -fault selects faults by a part of their names, and -logs keeps the nodes' logs even if the test passes.
+// With -soak 1h -timeout 0, each mode gets random faults for an hour. -seed repeats the order of faults and
+// requests, but not their timing.
 package chaos
 
 import (
