@@ -1,13 +1,3 @@
-// Package kv determines what a transfer moves: how a model's cache is laid out in an engine's
-// memory, whether two deployments are compatible, and which bytes to copy where. All results depend
-// only on the arguments.
-//
-// Planning follows a single rule. A tensor that an engine registered is a box in the logical space
-// (component, layer, head, row). What must move between a prefill engine and a decode engine is the
-// intersection of their boxes, restricted to the rows that decode needs and does not have yet.
-// Tensor parallelism, pipeline stages, context parallelism, replicated heads, page sizes and layouts
-// within a page are all expressed as boxes and strides, so none of these features needs special
-// code. See docs/kv.md for diagrams.
 package kv
 
 import "fmt"
