@@ -224,4 +224,4 @@ def test_a_signal_ends_every_descendant(tmp_path, number):
     until(lambda: file.exists() and file.read_text())
     serve.send_signal(number)
     assert serve.wait() == 0
-    assert int(file.read_text()) not in [pid for pid, _, _ in processes._living()]
+    assert not Path("/proc", file.read_text().strip()).exists()

@@ -122,6 +122,10 @@ def end_orphans() -> None:
         for pid in children:
             os.kill(pid, signal.SIGKILL)
         time.sleep(0.1)
+    # The first process of a container may never collect them.
+    with contextlib.suppress(ChildProcessError):
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
 
 
 def free_ports(count: int) -> list[int]:
