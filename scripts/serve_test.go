@@ -68,9 +68,7 @@ func (s serving) pressCtrlC() { _ = syscall.Kill(-s.Process.Pid, syscall.SIGINT)
 func (s serving) end(t *testing.T) string {
 	t.Helper()
 	rest, _ := io.ReadAll(s.output)
-	if s.Wait() == nil {
-		t.Error("make reports neither the signal nor a failure")
-	}
+	_ = s.Wait() // after Ctrl-C, make's status depends on whether it was started with that signal ignored
 	if left := s.processes(""); len(left) > 0 {
 		t.Errorf("got the processes %v after the end, want none", left)
 	}
@@ -155,7 +153,9 @@ func TestMakeServeAnswersFromATransferredCacheAndLeavesNoProcess(t *testing.T) {
 		t.Errorf("got the nodes %v, want 2", nodes)
 	}
 	first.pressCtrlC()
-	first.end(t)
+	if rest := first.end(t); !strings.Contains(rest, "stopping") || strings.Contains(rest, "Error") {
+		t.Errorf("after Ctrl-C: got\n%s\nwant an orderly end", rest)
+	}
 
 	second := makeServe(t, port)
 	if again := regexp.MustCompile(`installing|building`).FindString(second.printed); again != "" {
@@ -166,5 +166,8 @@ func TestMakeServeAnswersFromATransferredCacheAndLeavesNoProcess(t *testing.T) {
 	}
 	if rest := second.end(t); !regexp.MustCompile(`prefill has ended by signal 9\. The end of \S+/prefill\.log:\n.`).MatchString(rest) {
 		t.Errorf("after the death of prefill: got\n%s\nwant its name and the end of its log", rest)
+	}
+	if second.ProcessState.Success() {
+		t.Error("make succeeds although prefill has died")
 	}
 }
