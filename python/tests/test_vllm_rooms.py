@@ -122,6 +122,14 @@ def test_a_wrong_request_fails_on_both_sides_and_moves_nothing(workers, caplog, 
     assert not workers.end() and why in caplog.text and not workers.target.any()
 
 
+def test_a_server_that_may_not_meet_its_prefill_warns_and_says_what_to_set(workers, caplog):
+    for _ in range(limits.DROUGHT_REQUESTS):
+        assert "NO KV CACHE ARRIVES" not in caplog.text
+        workers.receive(room=next(numbers), prefill=Prefill("far", opened=True, contact="127.0.0.1:1"))
+        until(lambda: workers.receiver.finished()[1])
+    assert "NO KV CACHE ARRIVES" in caplog.messages[-2] and "KVFERRY_CONTACT_NETWORKS" in caplog.messages[-2]
+
+
 def test_without_its_prefill_a_request_fails_at_once(workers, caplog):
     workers.receive(prefill=Prefill("gone"))
     assert workers.receiver.finished() == ({"here"}, {"here"}) and "not paired with prefill instance gone" in caplog.text
