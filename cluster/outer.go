@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"kvferry/internal/base/certs"
 )
 
 // settingActors is the flag for a node's advertised actor address.
@@ -31,6 +33,12 @@ type complaint struct {
 const (
 	whyMost       = 500
 	complaintMost = 2 << 10
+)
+
+// The advice for a port that does not answer, and for one that answers but fails at TLS.
+const (
+	orFirewall        = ", or open that port in the firewall"
+	checkCertificates = "both need valid certificates from one CA, in --tls-ca, --tls-cert and --tls-key"
 )
 
 // checksMax limits the address checks that run at once, because each may open a connection.
@@ -123,12 +131,15 @@ func (g *Gossip) reportUnreachable(m Member, setting, address, why string) {
 	if g.isStopped() { // the probe may have been canceled
 		return
 	}
-	if g.again.checkAndRecord(setting + gossipName(m)) {
+	message := "a node is unreachable at an address that it advertises: correct its " + setting + orFirewall
+	if certs.AtFault(why) {
+		message = "TLS with a node fails: " + checkCertificates
+	}
+	if g.again.checkAndRecord(message + gossipName(m)) {
 		return
 	}
 	why = strings.ToValidUTF8(why[:min(len(why), whyMost)], "")
-	g.log.Warn("a node is unreachable at an address that it advertises: correct its "+setting+", or open that port in the firewall",
-		zap.Stringer("member", m), zap.String("address", address), zap.String("reason", why))
+	g.log.Warn(message, zap.Stringer("member", m), zap.String("address", address), zap.String("reason", why))
 	text, err := json.Marshal(complaint{setting, address, why, g.self.String()})
 	if err != nil {
 		return // strings can always be encoded
@@ -155,9 +166,11 @@ func (g *Gossip) applyComplaintLocked(text []byte) {
 
 // logOwnUnreachable logs that one of this node's advertised addresses is unreachable.
 func (g *Gossip) logOwnUnreachable(setting, address, why, by string) {
-	if g.again.checkAndRecord(setting) {
-		return
+	message := "this node is unreachable at an address that it advertises: correct " + setting + orFirewall
+	if certs.AtFault(why) {
+		message, why = "another node's TLS with this node fails: "+checkCertificates, "node "+by+" says: "+why
 	}
-	g.log.Error("this node is unreachable at an address that it advertises: correct "+setting+", or open that port in the firewall",
-		zap.String("address", address), zap.String("reason", why), zap.String("by", by))
+	if !g.again.checkAndRecord(message) {
+		g.log.Error(message, zap.String("address", address), zap.String("reason", why), zap.String("by", by))
+	}
 }

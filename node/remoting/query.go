@@ -77,7 +77,7 @@ func (r *Remote) Query(ctx context.Context, address string, query []byte) ([]byt
 		r.queries.retire(address, conn) // the host may be gone, and another may take over its address
 		fallthrough
 	default:
-		return nil, plainError(err)
+		return nil, r.explain(ctx, address, err)
 	}
 }
 

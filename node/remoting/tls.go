@@ -4,11 +4,16 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
+	"errors"
 	"fmt"
 	"net"
+	"strings"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
 
 	"kvferry/internal/base/certs"
 )
@@ -64,3 +69,47 @@ func (c currentTLS) ClientHandshake(ctx context.Context, authority string, conn 
 	config := c.source.Client()
 	return credentials.NewTLS(config).ClientHandshake(ctx, cmp.Or(config.ServerName, authority), conn)
 }
+
+// explain returns the error of a call to an address, with the reason if TLS is at fault. gRPC's error does not tell:
+// when the peer refuses this node, it often says only that the connection has closed.
+func (r *Remote) explain(ctx context.Context, address string, err error) error {
+	if status.Code(err) == codes.Unavailable && !strings.Contains(err.Error(), dialFailed) {
+		if fault := r.tlsFault(ctx, address); fault != nil {
+			return fault
+		}
+	}
+	return plainError(err)
+}
+
+// tlsFault tries a handshake of its own. It returns nil unless that shows that the two nodes' TLS settings do not fit.
+func (r *Remote) tlsFault(ctx context.Context, address string) error {
+	ctx, cancel := context.WithTimeout(ctx, dialLeast)
+	defer cancel()
+	own, secured := r.credentials.(currentTLS)
+	config := &tls.Config{RootCAs: x509.NewCertPool()} // trusts nobody
+	if secured {
+		config = own.source.Client().Clone()
+	}
+	config.NextProtos = []string{"h2"}
+	conn, err := (&tls.Dialer{Config: config}).DialContext(ctx, "tcp", address)
+	if err == nil {
+		defer conn.Close()
+		defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+		_, err = conn.Read(make([]byte, 1)) // in TLS 1.3, the peer's verdict comes after the handshake
+	}
+	header, isPlain := errors.AsType[tls.RecordHeaderError](err)
+	switch {
+	case err == nil || !certs.AtFault(err.Error()):
+		return nil
+	case isPlain && secured && header.RecordHeader[3] == http2Settings:
+		return errors.New(certs.PeerPlain)
+	case isPlain: // neither side uses TLS, or the peer is no node
+		return nil
+	case !secured:
+		return errors.New(certs.PeerTLS)
+	}
+	return fmt.Errorf("%s (%w)", certs.Reason(err), err)
+}
+
+// http2Settings is the type of the frame with which a gRPC server begins. It follows three bytes of length.
+const http2Settings = 4

@@ -42,7 +42,7 @@ func (r *Remote) Who(ctx context.Context, address string) (string, error) {
 	defer conn.Close()
 	self := &wrapperspb.StringValue{}
 	if err := conn.Invoke(ctx, whoMethod, &emptypb.Empty{}, self); err != nil && status.Code(err) != codes.Unimplemented {
-		return "", plainError(err)
+		return "", r.explain(ctx, address, err)
 	}
 	return self.GetValue(), nil
 }
@@ -68,13 +68,16 @@ func connectWithin(d time.Duration) grpc.DialOption {
 	return grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: d})
 }
 
+// dialFailed marks gRPC's errors for a TCP connection that was not made.
+const dialFailed = "Error while dialing: "
+
 // plainError removes gRPC's wrapping from an error.
 func plainError(err error) error {
 	if status.Code(err) == codes.DeadlineExceeded {
 		return errors.New("no answer in time")
 	}
 	text := status.Convert(err).Message()
-	if _, cause, ok := strings.Cut(text, "Error while dialing: "); ok {
+	if _, cause, ok := strings.Cut(text, dialFailed); ok {
 		text = strings.TrimSuffix(cause, `"`)
 	}
 	return errors.New(text)

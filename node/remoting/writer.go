@@ -6,13 +6,14 @@ import (
 	"errors"
 	"io"
 	"runtime"
-	"strings"
 	"time"
 
 	"github.com/asynkron/protoactor-go/remote"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"kvferry/internal/base/certs"
 )
 
 var (
@@ -63,7 +64,7 @@ func (o *outbox) connect(ctx context.Context, q *queue) (again bool) {
 // is not logged here: the link to the peer warns once, and knows whether the peer left on purpose. TLS
 // errors are excluded, because they indicate a wrong setting.
 func peerIsGone(err error) bool {
-	if text := err.Error(); strings.Contains(text, "tls: ") || strings.Contains(text, "x509: ") || strings.Contains(text, "certificate") {
+	if certs.AtFault(err.Error()) {
 		return false
 	}
 	return errors.Is(err, errNoAnswer) || errors.Is(err, errDisconnected) || status.Code(err) == codes.Unavailable

@@ -2,13 +2,12 @@ package tcp
 
 import (
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
-	"strings"
 
+	"kvferry/internal/base/certs"
 	"kvferry/transport/rdma/internal/provider"
 )
 
@@ -98,15 +97,10 @@ func (t *TLS) dial(s *stream, address string) error {
 	return explainTLS(err)
 }
 
-// The reasons for a failed handshake. Operators read them, so they name the node's flags.
+// One side uses TLS, and the other does not.
 const (
-	errPeerPlain   provider.Rejection = "this node uses TLS and the peer does not: set --tls-ca, --tls-cert and --tls-key on both"
-	errPeerTLS     provider.Rejection = "the peer uses TLS and this node does not: set --tls-ca, --tls-cert and --tls-key on both"
-	errPeerCA      provider.Rejection = "the peer has no certificate from a CA in this node's --tls-ca"
-	errPeerExpired provider.Rejection = "the peer's --tls-cert or its CA has expired or is not yet valid"
-	errPeerName    provider.Rejection = "the peer's --tls-cert lacks the host name that this node verifies"
-	errOwnCert     provider.Rejection = "the peer rejected this node's --tls-cert: check its dates, its host names and the peer's --tls-ca"
-	errHandshake   provider.Rejection = "the TLS 1.3 handshake failed: check --tls-ca, --tls-cert and --tls-key on both nodes"
+	errPeerPlain provider.Rejection = certs.PeerPlain
+	errPeerTLS   provider.Rejection = certs.PeerTLS
 )
 
 // explainTLS adds the reason to the error of a TLS handshake. It returns nil for nil.
@@ -117,26 +111,14 @@ func explainTLS(err error) error {
 	return fmt.Errorf("%w (%w)", reasonOf(err), err)
 }
 
-// reasonOf classifies the error of a TLS handshake. It matches text where crypto/tls exports no
-// error type.
+// reasonOf classifies the error of a TLS handshake.
 func reasonOf(err error) provider.Rejection {
-	var header tls.RecordHeaderError
-	var invalid x509.CertificateInvalidError
-	switch {
-	case errors.As(err, &header):
+	if header, ok := errors.AsType[tls.RecordHeaderError](err); ok {
 		if m := binary.LittleEndian.Uint32(header.RecordHeader[:]); m == helloMagic || m == mismatchMagic {
 			return errPeerPlain
 		}
-	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		return errPeerExpired
-	case errors.As(err, new(x509.HostnameError)):
-		return errPeerName
-	case errors.As(err, new(x509.UnknownAuthorityError)), strings.Contains(err.Error(), "didn't provide a certificate"):
-		return errPeerCA // a client sends no certificate if the server does not list the client's CA
-	case isAlert(err, alertReceived) && strings.Contains(err.Error(), "certificate"):
-		return errOwnCert
 	}
-	return errHandshake
+	return provider.Rejection(certs.Reason(err))
 }
 
 // crypto/tls reports an alert as a net.OpError with one of these operations.

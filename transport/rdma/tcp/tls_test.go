@@ -75,12 +75,12 @@ func TestAFailedHandshakeNamesTheSettingOnBothSides(t *testing.T) {
 	}{
 		"plain dialer":             {nil, good, errPeerTLS, errPeerPlain},
 		"plain listener":           {good, nil, errPeerPlain, errPeerTLS},
-		"no certificate":           {fixed(anonymous), good, errOwnCert, errPeerCA},
-		"dialer of another CA":     {fixed(insisting), good, errOwnCert, errPeerCA},
-		"listener of another CA":   {good, fixed(foreign), errPeerCA, errOwnCert},
-		"expired dialer":           {expired, good, errOwnCert, errPeerExpired},
-		"expired listener":         {good, expired, errPeerExpired, errOwnCert},
-		"listener of another name": {good, fixed(identity(clusterCA, "other.test", time.Hour)), errPeerName, errOwnCert},
+		"no certificate":           {fixed(anonymous), good, certs.OwnCert, certs.PeerCA},
+		"dialer of another CA":     {fixed(insisting), good, certs.OwnCert, certs.PeerCA},
+		"listener of another CA":   {good, fixed(foreign), certs.PeerCA, certs.OwnCert},
+		"expired dialer":           {expired, good, certs.OwnCert, certs.PeerExpired},
+		"expired listener":         {good, expired, certs.PeerExpired, certs.OwnCert},
+		"listener of another name": {good, fixed(identity(clusterCA, "other.test", time.Hour)), certs.PeerName, certs.OwnCert},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newFixture(t, listen(t, Config{TLS: c.dialer, HandshakeTimeout: time.Hour}), listen(t, Config{TLS: c.listener, HandshakeTimeout: time.Hour}))
