@@ -143,6 +143,10 @@ VLLM_GRANT_SECONDS = 1.0
 # because a decode server that is only busy looks the same until it admits its next request.
 VLLM_DEADLOCK_SECONDS = 10.0
 
+# Prefill warns when it has lacked blocks for much longer than a transfer takes, and then only now and again.
+VLLM_SHORTAGE_SECONDS = 5.0
+VLLM_SHORTAGE_WARNING_SECONDS = 60.0
+
 # A node ends an attachment without rooms within milliseconds, but may first have to deregister a GPU's whole cache.
 DETACH_SECONDS = 10.0
 

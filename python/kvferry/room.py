@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from .printable import printable
+
 
 class State(enum.IntEnum):
     """A room's progress. The value only increases, and COMPLETE and FAILED are final."""
@@ -23,11 +25,11 @@ class Cause:
     """Why a room failed."""
 
     kind: str  # for programs: aborted, expired, peer-lost, ...
-    text: str  # for people
+    text: str  # for people; it may come from a peer, and only str(cause) escapes it
     origin: str = ""  # the engine or node that saw it
 
     def __str__(self) -> str:
-        return f"{self.text} [{self.kind}{', seen by ' * bool(self.origin)}{self.origin}]"
+        return printable(f"{self.text} [{self.kind}{', seen by ' * bool(self.origin)}{self.origin}]")
 
 
 @dataclass(frozen=True)

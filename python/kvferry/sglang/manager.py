@@ -40,6 +40,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
     supports_deferred_decode_kv_release = True
 
     engine: Engine
+    instance: str
     rows: Rows
     places: Places
     weights: weights.Weights
@@ -94,13 +95,14 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         if self._overlaps and self._forward is not None and size.pp == 1:
             self.waiter = Copier(held[0].device, (), lambda copy, error: copy.end(error))
         streams = [] if self._overlaps else [scheduler.forward_stream]
+        self.instance = network.instance(arguments)
         self.engine = reach.attach(
             network.node_socket(arguments, getattr(self.kv_args, "ib_device", None)),
             held,
             streams,
             replaceable=arguments.enable_memory_saver,
             role=self.role,
-            instance=network.instance(arguments),
+            instance=self.instance,
             model=model,
             software=f"sglang {versions.number()}",
             rank=rank,

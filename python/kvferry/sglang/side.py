@@ -14,6 +14,7 @@ from typing import Any, TypeVar, cast
 from sglang.srt.disaggregation.base.conn import KVPoll
 
 from ..room import Room, State
+from . import causes
 from .manager import Manager
 
 log = logging.getLogger("kvferry")
@@ -64,9 +65,14 @@ class Side:
         self.kv_mgr.sides.discard(self)
 
     def failure_exception(self) -> None:
-        """Raises a TransferError with the cause of the failure."""
-        room = self.room
-        text = str(room.cause) if room is not None and room.state is State.FAILED else self.given_up
+        """Raises a TransferError with the cause of the failure for the client, and logs the whole cause."""
+        manager, cause = self.kv_mgr, self.room.cause if self.room is not None and self.room.state is State.FAILED else None
+        if cause is None:
+            text = causes.without_names(self.given_up, manager.instance, manager.role)
+        else:
+            text = causes.for_client(cause, manager.instance, manager.role)
+            if not text.startswith(cause.text):  # SGLang logs that text, and no more is known if a client has left
+                log.warning("room %s has failed: %s", self.number, cause)
         # If another rank failed, SGLang removes the request from all ranks.
         self.give_up("another rank failed")
         raise TransferError(text or "it failed on another rank", is_from_another_rank=not text)

@@ -1,7 +1,8 @@
-"""Chooses the address on which the node of a vLLM server listens."""
+"""Chooses the name of a vLLM server, and the address on which its node listens."""
 
 from __future__ import annotations
 
+import multiprocessing
 import os
 import re
 import sys
@@ -14,6 +15,30 @@ from ..node import hosts
 from .params import instance_of
 
 _LOOPBACK = "127.0.0.1"
+_DEFAULT_PORT = "8000"  # of vLLM
+_UUID = re.compile("([0-9a-f]{8})-[0-9a-f]{4}-4[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
+
+
+def name_server(config: Any) -> None:
+    """Replaces the engine_id that vLLM has drawn. config: a VllmConfig that is being built.
+
+    Only a server's first process may do so. vLLM passes its engine_id on to the scheduler and to all hosts, and appends the DP rank.
+    """
+    if (transfer := config.kv_transfer_config) is not None and multiprocessing.parent_process() is None:
+        transfer.engine_id = engine_id(transfer.engine_id, sys.argv)
+
+
+def engine_id(present: str, command: Sequence[str]) -> str:
+    """Returns HOSTNAME_PORT_RANDOM in the place of a UUID, unless the user may have chosen that.
+
+    The random part stays: hosts may have one name, Dynamo's workers have no port, and other connectors want a new ID at each start.
+    """
+    drawn, configured = _UUID.fullmatch(present), _configured(command)
+    if drawn is None or not _serves(command) or configured is None or present in f"{command} {configured}":
+        return present
+    has_port = not _is_dynamo(command) and "--headless" not in command and not _flag(command, "--uds")
+    port = _flag(command, "--port") or configured.get("port") or _DEFAULT_PORT
+    return node.name_of("", f"{port}_{drawn[1]}" if has_port else drawn[1])
 
 
 def node_socket(config: Any) -> str:
@@ -21,8 +46,9 @@ def node_socket(config: Any) -> str:
     parallel = config.parallel_config
     spreads = parallel.nnodes > 1 or parallel.distributed_executor_backend == "ray"
     server = re.sub("_dp[0-9]+$", "", config.kv_transfer_config.engine_id)
+    name = instance_of(server).removeprefix(node.name_of("", "") + "_")  # the node's name begins with the host's anyway
     # No configuration that reaches a worker has --host. Python passes the command line on to the processes that it starts.
-    return node.for_server(choose(sys.argv, os.environ, spreads), instance_of(server))
+    return node.for_server(choose(sys.argv, os.environ, spreads), name)
 
 
 def choose(command: Sequence[str], environment: Mapping[str, str], spreads: bool) -> str:
@@ -37,7 +63,8 @@ def choose(command: Sequence[str], environment: Mapping[str, str], spreads: bool
         return ""
     if given := environment.get("VLLM_NIXL_SIDE_CHANNEL_HOST"):  # deployments of Dynamo and llm-d set it to the pod's address
         return given
-    host = _flag(command, "--host") or _configured_host(_flag(command, "--config"))
+    configured = _configured(command)
+    host = _flag(command, "--host") or (_LOOPBACK if configured is None else str(configured.get("host") or ""))
     if _serves(command) and not _flag(command, "--uds") and not hosts.is_loopback(host):
         return host
     return "" if hosts.expects_others(environment) else _LOOPBACK
@@ -45,8 +72,15 @@ def choose(command: Sequence[str], environment: Mapping[str, str], spreads: bool
 
 def _serves(command: Sequence[str]) -> bool:
     """Reports whether a command runs a server, and not a program that uses vLLM as a library."""
-    program = Path(command[0] if command else "")
-    return "serve" in command[1:2] or program.name == "api_server.py" or program.parts[-3:] == ("dynamo", "vllm", "__main__.py")
+    return "serve" in command[1:2] or _program(command).name == "api_server.py" or _is_dynamo(command)
+
+
+def _is_dynamo(command: Sequence[str]) -> bool:
+    return _program(command).parts[-3:] == ("dynamo", "vllm", "__main__.py")
+
+
+def _program(command: Sequence[str]) -> Path:
+    return Path(command[0] if command else "")
 
 
 def _flag(command: Sequence[str], name: str) -> str:
@@ -55,13 +89,18 @@ def _flag(command: Sequence[str], name: str) -> str:
     return next((words[at + 1] for at in reversed(range(len(words) - 1)) if words[at] == name), "")
 
 
-def _configured_host(path: str) -> str:
-    """Returns the host in the file of --config, or ""."""
-    if not path:
-        return ""
+def _configured(command: Sequence[str]) -> Mapping[str, Any] | None:
+    """Returns the settings in the file of --config, or None if they are unknown."""
+    if not (path := _flag(command, "--config")):
+        return {}
+    try:
+        text = Path(path).read_text()
+    except OSError:  # vLLM has read the file, but it may have changed since
+        return None
     import yaml  # type: ignore[import-untyped]  # vLLM needs it too
 
     try:
-        return str((yaml.safe_load(Path(path).read_text()) or {}).get("host") or "")
-    except (OSError, yaml.YAMLError):  # vLLM has read the file, but it may have changed since
-        return _LOOPBACK
+        found = yaml.safe_load(text) or {}
+    except yaml.YAMLError:
+        return None
+    return found if isinstance(found, Mapping) else None

@@ -6,7 +6,7 @@ import functools
 import logging
 from typing import Any
 
-from . import setup, versions
+from . import host, setup, versions
 from .callers import caller
 
 log = logging.getLogger("kvferry")
@@ -20,6 +20,7 @@ def connector_class() -> Any:
     # No hook gets the configuration before the model is loaded.
     if (config := caller(VllmConfig)) is not None:
         setup.check(config)
+        host.name_server(config)
     return found
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import secrets
+import socket
 import subprocess
 import sys
 import tempfile
@@ -381,6 +382,7 @@ def why(side: Any) -> str:
     try:
         side.failure_exception()
     except RuntimeError as error:
+        assert "#" not in str(error) and socket.gethostname() + "_" not in str(error), f"the client learns names: {error}"
         return str(error)
     raise AssertionError("failure_exception did not raise")
 

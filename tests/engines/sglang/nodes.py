@@ -21,8 +21,8 @@ from .traffic import check_free, wait_for_chunk
 BACK_S = 60
 # Number of concurrent requests.
 CLIENTS = 4
-# Every cause ends with its kind, and often with the place where it was detected.
-CAUSE = re.compile(r"\[[a-z-]+(, seen by [^]]+)?\]")
+# A client's cause ends with its kind, and names no node or engine, whose incarnation would follow a "#".
+CAUSE = re.compile(r"with exception [^#]* \[[a-z-]+\]")
 
 
 def control(lab: Lab) -> str:

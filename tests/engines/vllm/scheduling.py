@@ -14,6 +14,8 @@ from pathlib import Path
 from unittest import mock
 
 import vllm
+from vllm.config import KVTransferConfig
+from vllm.engine.arg_utils import EngineArgs
 
 from kvferry import limits
 
@@ -278,6 +280,14 @@ class Cases(Both):
                 self.until(engine, name)
         assert (computed := [self.decode.computed[name] for name in here]) == [1] * len(here), f"decode computed {computed} tokens"
 
+    def named(self) -> None:
+        """While vLLM builds the configuration of a server, the server gets the name of its host."""
+        transfer = KVTransferConfig(kv_connector="KVFerryConnector", kv_connector_module_path="kvferry.vllm", kv_role="kv_producer")
+        model = self.prefill.scheduler.vllm_config.model_config.model
+        with mock.patch.object(sys, "argv", ["vllm", "serve", model, "--port", "8100"]):
+            config = EngineArgs(model=model, enforce_eager=True, max_model_len=LONGEST, kv_transfer_config=transfer).create_engine_config()
+        assert "_8100_" in config.kv_transfer_config.engine_id, config.kv_transfer_config.engine_id
+
 
 def main(model: str, names: Sequence[str]) -> None:
     start_alone()
@@ -288,7 +298,7 @@ def main(model: str, names: Sequence[str]) -> None:
         cases.windows, cases.several_groups, cases.state, cases.planned_ahead, cases.at_random, cases.two_answers, cases.two_prompts,
         cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_cache, cases.full_caches,
         cases.failed_loads, cases.node_suspended,
-        cases.node_killed, cases.moves, cases.withheld_tokens,
+        cases.node_killed, cases.moves, cases.withheld_tokens, cases.named,
     ]  # fmt: skip
     asked = [getattr(cases, name) for name in names] or every
     refused = WITH_ZEROING if vllm.__version__.startswith("0.31.") else ()

@@ -18,6 +18,7 @@ from . import names
 from .adapters import Adapters
 from .decode import Receives
 from .prefill import Sends
+from .space import Shortage
 
 log = logging.getLogger("kvferry")
 
@@ -61,6 +62,7 @@ class Scheduler:
         self._sends, self._receives = Sends(setup), Receives(setup.replayed)
         self._unrouted: float = 0  # the requests without parameters; infinite after one with
         self._lacks_blocks = False  # in this step, vLLM has asked about a request and then not admitted it
+        self._shortage = Shortage()
 
     @property
     def has_calls(self) -> bool:
@@ -70,7 +72,7 @@ class Scheduler:
     @property
     def holds(self) -> bool:
         """Whether finished requests keep blocks for decode."""
-        return self._sends.holds
+        return self._sends.held > 0
 
     def begin(self, request: Any) -> None:
         """Registers a new request."""
@@ -135,6 +137,7 @@ class Scheduler:
     def allocate(self, name: str, loaded: int, blocks: Callable[[], Blocks]) -> None:
         """Records that vLLM has allocated a request's blocks."""
         self._lacks_blocks = False
+        self._shortage.end()
         self._sends.allocate(name)
         self._receives.allocate(name, loaded, blocks)
 
@@ -147,6 +150,7 @@ class Scheduler:
             del self._without_media[name]
             self._owner.fail(name, "only prefill has its media, and decode would have to compute their tokens")
         starved, self._lacks_blocks = self._lacks_blocks and self.holds, False
+        self._shortage.step(starved, self._sends.held, self._clock())
         self.steps += 1
         self._sends.compute(first, self.steps)
         self._sends.step(starved and not self._owner.runs(), starved and self._receives.waits, self._clock())

@@ -64,9 +64,9 @@ class Sends:
         self._moved = 0.0  # when the server was last not stuck, or a grant came
 
     @property
-    def holds(self) -> bool:
-        """Whether finished requests keep blocks."""
-        return bool(self._held)
+    def held(self) -> int:
+        """The number of finished requests that keep blocks."""
+        return len(self._held)
 
     def begin(self, name: str, place: Place, wish: params.Send, prompt: Prompt, now: float) -> bool:
         """Registers a new request, and reports whether its cache is wanted."""

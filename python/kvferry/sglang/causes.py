@@ -1,0 +1,53 @@
+"""Shortens the cause of a failure for the HTTP client, who must not learn the names and addresses of the cluster."""
+
+from __future__ import annotations
+
+import re
+
+from ..printable import printable
+from ..room import Cause
+
+# The kinds whose texts say what is wrong with the request or the deployment. Other texts tell only where and when.
+_TELLING = "aborted", "declined", "prompt-differs", "not-paired", "protocol", "bad-call"
+
+_SUMMARIES = {
+    "expired": "the other server did not take part in time",
+    "no-progress": "the transfer has stalled",
+    "transport": "the connection between the servers has failed",
+    "no-capacity": "a server has no capacity for the request",
+    **dict.fromkeys(("peer-lost", "detached", "roster-changed", "unknown-outcome"), "a server has stopped or restarted"),
+    **dict.fromkeys(("no-node", "node-lost", "node-silent"), "this server has lost its KVFerry node"),
+}
+_ANY_SUMMARY = "the cache was not transferred"
+
+# How nodes write names in a cause. A name that a server has made has a digit, unlike the word in "the node has".
+_NAME = r"[\w.-]*\d[\w.-]*"
+_ENGINE = re.compile(r"(?:(?:receiver|writer|(?:decode )?engine) )?([\w.-]+)\(dp \d+ pp \d+ cp \d+ tp \d+\)#[0-9a-f]+")
+_INSTANCE = re.compile(rf"(?:prefill )?instance ({_NAME})")
+_REPLACEMENTS = [
+    (re.compile(r"(prefill|decode) \(\1\)"), r"\1"),
+    (re.compile(r"[\w.-]+ and [\w.-]+(?= do not work together)"), "prefill and decode"),
+    (re.compile(rf"(?:node )?[\w.-]+#[0-9a-f]{{8,}}|node {_NAME}"), "a node"),
+    (re.compile(r" at (?:(?:\[[^]\s]+\]|[\w.-]+):\d+|/[^\s:]+)"), ""),
+    (re.compile(r"(?:\[[0-9a-f:.]+\]|\b\d+\.\d+\.\d+\.\d+):\d+"), "an address"),
+]
+
+
+def for_client(cause: Cause, instance: str, role: str) -> str:
+    """Returns the cause with its kind. instance, role: of this server."""
+    if cause.kind in _TELLING:
+        text = without_names(cause.text, instance, role)
+    else:
+        remedies = [clause for clause in cause.text.split("; ") if "KVFERRY_" in clause]
+        text = "; ".join([_SUMMARIES.get(cause.kind, _ANY_SUMMARY), *(without_names(one, instance, role) for one in remedies)])
+    return f"{text} [{cause.kind}]"
+
+
+def without_names(text: str, instance: str, role: str) -> str:
+    """Puts their roles in the place of engines and instances, and leaves out nodes and addresses."""
+    other = "decode" if role == "prefill" else "prefill"
+    for pattern in (_ENGINE, _INSTANCE):
+        text = pattern.sub(lambda found: role if found[1] == instance else other, text)
+    for pattern, replacement in _REPLACEMENTS:
+        text = pattern.sub(replacement, text)
+    return printable(text)
