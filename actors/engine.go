@@ -43,6 +43,7 @@ type EngineConfig struct {
 type Own struct {
 	engine.Naming
 	Addresses  []string // addresses by which requests name the instance
+	Software   string   // the serving engine's name and version, for display
 	Tell       func(engine.Notice)
 	SlotBytes  uint64 // not 0 if the last of EngineConfig.Memory is a ring with such slots
 	Unexported string // why it has nothing else

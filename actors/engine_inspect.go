@@ -30,7 +30,7 @@ type (
 func (e *Engine) onInspect(c actor.Context, m *observe.Inspect) {
 	in := &inspection{Inspect: m, result: e.machine.Inspect(m.Selection), pending: map[messages.RoomID]*engine.Live{}}
 	if e.Own != nil {
-		in.result.Addresses = e.Own.Addresses
+		in.result.Addresses, in.result.Software = e.Own.Addresses, e.Own.Software
 	}
 	for _, live := range in.result.Requests {
 		if pid := e.running[live.Room]; live.Running && pid != nil {

@@ -21,6 +21,7 @@ import (
 	"kvferry/actors"
 	"kvferry/cluster"
 	"kvferry/internal/observe"
+	"kvferry/internal/observe/status"
 	"kvferry/internal/socket"
 	"kvferry/internal/web"
 	"kvferry/internal/web/preflight"
@@ -65,6 +66,7 @@ type Node struct {
 	checker      *preflight.Checker
 	departure    *departure
 	started      time.Time
+	build        status.Build
 	incarnations atomic.Uint64
 	end          sync.Once
 	done         chan struct{} // closed when the node has stopped or failed
@@ -96,7 +98,8 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 		return nil, fmt.Errorf("node %s: %w", c.Name, errors.Join(err, n.release(ctx)))
 	}
 	c.Log.Info("node started", zap.Stringer("member", n.self), zap.String("gossip", n.GossipAddress()),
-		zap.String("actors", n.env.System.Address()))
+		zap.String("actors", n.env.System.Address()), zap.String("release", n.build.Release), zap.String("commit", n.build.Commit),
+		zap.String("protocols", n.build.Protocols), zap.Int("engine_protocol", n.build.EngineProtocol), zap.String("rdma", n.build.RDMA))
 	return n, nil
 }
 
@@ -178,6 +181,7 @@ func (n *Node) spawnActors(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	n.build = buildWith(providers)
 	for _, warning := range n.config.unprotected(providers) {
 		n.env.Log.Warn(warning)
 	}

@@ -49,7 +49,7 @@ func (n *Node) Metrics() http.Handler { return n.metrics }
 func (n *Node) metricsState(ctx context.Context) metrics.State {
 	local, err := n.localStatus(ctx)
 	if err != nil {
-		local = status.Node{Name: n.self.Name, Links: n.env.Recorder.Links(), Counters: n.counters()}
+		local = status.Node{Name: n.self.Name, Build: n.build, Links: n.env.Recorder.Links(), Counters: n.counters()}
 	}
 	local.Draining = n.draining()
 	state := metrics.State{Node: local, Responsive: err == nil}
@@ -108,7 +108,7 @@ func (n *Node) localStatus(ctx context.Context) (status.Node, error) {
 		return status.Node{}, err
 	}
 	s := n.env.Recorder.Node(n.env.Clock.Now(), known.Pairs, known.Engines, engines)
-	s.Incarnation, s.Started = n.self.Incarnation, n.started
+	s.Incarnation, s.Started, s.Build = n.self.Incarnation, n.started, n.build
 	s.Counters = n.counters()
 	return s, nil
 }

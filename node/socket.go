@@ -70,7 +70,7 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 				ValueBytes: a.ValueBytes, ValuesVary: decide.ValuesVary(facts), Hashes: a.Hashes, Offers: a.Offers,
 				Layers: layers(&layout, a.Rank), Held: a.Held, Contacts: h.n.contacts,
 			},
-			Addresses: a.Addresses, Tell: notify, SlotBytes: a.SlotBytes, Unexported: a.Unexported,
+			Addresses: a.Addresses, Software: a.Software, Tell: notify, SlotBytes: a.SlotBytes, Unexported: a.Unexported,
 		},
 		external: true, unmaps: true, bothRoles: a.BothRoles,
 	})

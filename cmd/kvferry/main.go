@@ -4,7 +4,7 @@ package main
 
 import "kvferry/internal/cli"
 
-// version is set with -ldflags -X by release builds, such as that of the Python package.
+// version replaces the release's number if it is set with -ldflags -X.
 var version string
 
 func main() { cli.Main(version) }

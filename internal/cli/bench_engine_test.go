@@ -12,7 +12,7 @@ import (
 
 func TestBenchEngineComparesSocketAndInProcessEngines(t *testing.T) {
 	var out bytes.Buffer
-	c := newRootCommand("")
+	c := newRootCommand()
 	c.SetOut(&out)
 	c.SetErr(io.Discard)
 	c.SetArgs([]string{"bench", "engine", "--seconds", "0.2", "--rounds", "1", "--bytes", "10MiB", "-o", "json"})
@@ -50,7 +50,7 @@ func TestBadEngineFlagsAreNamed(t *testing.T) {
 		{"--provider mem", `--provider is "mem", want shm, verbs or tcp`},
 		{"-o yaml", `--output is "yaml", want text or json`},
 	} {
-		root := newRootCommand("")
+		root := newRootCommand()
 		root.SetArgs(append([]string{"bench", "engine"}, strings.Fields(c.args)...))
 		root.SetOut(io.Discard)
 		root.SetErr(io.Discard)

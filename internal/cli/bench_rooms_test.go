@@ -16,7 +16,7 @@ import (
 func benchRooms(t *testing.T, args ...string) *roombench.Result {
 	t.Helper()
 	var out bytes.Buffer
-	c := newRootCommand("")
+	c := newRootCommand()
 	c.SetOut(&out)
 	c.SetErr(io.Discard)
 	c.SetArgs(append([]string{"bench", "rooms", "--seconds", "0.2", "--rounds", "1", "-o", "json"}, args...))
@@ -113,7 +113,7 @@ func TestBadRoomsFlagsAreNamed(t *testing.T) {
 		{"--plot /nowhere/a.svg", "--plot: open /nowhere/a.svg"},
 		{"-o yaml", `--output is "yaml", want text or json`},
 	} {
-		root := newRootCommand("")
+		root := newRootCommand()
 		root.SetArgs(append([]string{"bench", "rooms"}, strings.Fields(c.args)...))
 		root.SetOut(io.Discard)
 		root.SetErr(io.Discard)

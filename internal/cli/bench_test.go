@@ -14,7 +14,7 @@ import (
 
 func runBench(t *testing.T, args ...string) (out string, err error) {
 	t.Helper()
-	root := newRootCommand("")
+	root := newRootCommand()
 	var b bytes.Buffer
 	root.SetOut(&b)
 	root.SetErr(io.Discard)
@@ -219,7 +219,7 @@ func TestABenchmarkThatEndsEarlyLeavesItsChartFileAsItWas(t *testing.T) {
 	if err := os.WriteFile(old, []byte("chart"), 0o666); err != nil {
 		t.Fatal(err)
 	}
-	root := newRootCommand("")
+	root := newRootCommand()
 	root.SetErr(io.Discard)
 	for _, name := range []string{old, absent} {
 		if err := (&benchFlags{plot: name}).begin(root, 1); err != nil {

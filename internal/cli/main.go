@@ -2,6 +2,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"kvferry/internal/base/release"
 	"kvferry/internal/cli/ctl"
 )
 
@@ -17,12 +19,13 @@ import (
 // times per second.
 const gcPercent = 400
 
-// Main runs the program and exits. An empty version stands for the version of the Go module.
+// Main runs the program and exits. A version that is not empty replaces the release's number.
 func Main(version string) {
+	release.Number = cmp.Or(version, release.Number)
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(gcPercent)
 	}
-	code, text := exitOf(newRootCommand(version).Execute())
+	code, text := exitOf(newRootCommand().Execute())
 	if text != "" {
 		fmt.Fprintln(os.Stderr, "kvferry: "+text)
 	}
@@ -46,15 +49,17 @@ func exitOf(err error) (code int, text string) {
 	return exitFailure, err.Error()
 }
 
-func newRootCommand(version string) *cobra.Command {
+func newRootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:           "kvferry",
 		Short:         "Carry KV caches from prefill to decode engines",
 		Long:          "KVFerry carries the KV cache of a request from the prefill engines that computed it\nto the decode engines that continue it.",
 		SilenceUsage:  true,
 		SilenceErrors: true,
+		Version:       describeVersion(),
 	}
-	root.AddCommand(newDemoCommand(), newRunCommand(), newConfigCommand(), newKeygenCommand(), newCheckCommand(), newPlanCommand(), newModelsCommand(), newDoctorCommand(), newSimCommand(), newBenchCommand(), newVersionCommand(version))
+	root.SetVersionTemplate("{{.Version}}\n")
+	root.AddCommand(newDemoCommand(), newRunCommand(), newConfigCommand(), newKeygenCommand(), newCheckCommand(), newPlanCommand(), newModelsCommand(), newDoctorCommand(), newSimCommand(), newBenchCommand(), newVersionCommand())
 	root.AddGroup(&cobra.Group{ID: "local", Title: "Run, plan and measure:"})
 	for _, c := range root.Commands() {
 		if c.Name() != "version" {
@@ -63,26 +68,4 @@ func newRootCommand(version string) *cobra.Command {
 	}
 	ctl.AddCommands(root)
 	return root
-}
-
-// commit is set with -ldflags -X by the build of the Python package. Other builds have it in the version of the Go module.
-var commit string
-
-func newVersionCommand(version string) *cobra.Command {
-	return &cobra.Command{
-		Use:   "version",
-		Short: "Print the version",
-		Args:  cobra.NoArgs,
-		RunE: func(c *cobra.Command, _ []string) error {
-			if info, ok := debug.ReadBuildInfo(); ok && version == "" {
-				version = info.Main.Version
-			}
-			line := "kvferry " + version
-			if commit != "" {
-				line += " (commit " + commit + ")"
-			}
-			_, err := fmt.Fprintln(c.OutOrStdout(), line)
-			return err
-		},
-	}
 }

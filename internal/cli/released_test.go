@@ -55,7 +55,7 @@ var outputs = map[string]reflect.Type{
 }
 
 func TestReleasedFlagsStay(t *testing.T) {
-	released.Check(t, "flags.txt", released.Flags(newRootCommand("")), nil)
+	released.Check(t, "flags.txt", released.Flags(newRootCommand()), nil)
 }
 
 func TestReleasedKeysStay(t *testing.T) {
@@ -84,7 +84,7 @@ func TestReleasedSettingsStay(t *testing.T) {
 }
 
 func TestEveryJSONOutputHasAListedType(t *testing.T) {
-	for _, n := range released.Flags(newRootCommand("")) {
+	for _, n := range released.Flags(newRootCommand()) {
 		if _, ok := outputs[n.In+" -o json"]; n.Name == "--output" && !ok {
 			t.Errorf("%s has --output: add the type of its JSON to outputs", n.In)
 		}

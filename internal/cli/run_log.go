@@ -10,8 +10,10 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"go.uber.org/zap/buffer"
 	"go.uber.org/zap/zapcore"
 
+	"kvferry/internal/base/printable"
 	"kvferry/internal/cli/settings"
 	"kvferry/internal/observe"
 )
@@ -43,9 +45,9 @@ type logCore struct {
 func newLogCore(w io.Writer, s settings.Log) *logCore {
 	config := zap.NewProductionEncoderConfig()
 	config.EncodeTime = newTimeEncoder()
-	encoder := zapcore.NewConsoleEncoder(config)
+	encoder := escaping{zapcore.NewConsoleEncoder(config), true}
 	if s.JSON {
-		encoder = zapcore.NewJSONEncoder(config)
+		encoder = escaping{zapcore.NewJSONEncoder(config), false}
 	}
 	c := &logCore{level: zap.NewAtomicLevel(), rooms: new(atomic.Bool), output: &logOutput{out: w}}
 	c.Core = zapcore.NewCore(encoder, newLogBuffer(c.output), c.level)
@@ -76,11 +78,35 @@ func (c *logCore) Write(entry zapcore.Entry, fields []zap.Field) error {
 		warning := zapcore.Entry{Level: zap.WarnLevel, Time: entry.Time, Message: "the log was blocked, and lines were dropped"}
 		_ = c.Core.Write(warning, []zap.Field{zap.Int64("lines", lines)}) // the caller needs only the error of its own entry
 	}
+	if !c.rooms.Load() {
+		fields = observe.Brief(entry.Message, fields)
+	}
 	err := c.Core.Write(entry, fields)
 	if entry.Level == zap.DebugLevel || entry.Message == observe.RoomComplete {
 		return err
 	}
 	return cmp.Or(err, c.Sync())
+}
+
+// escaping is an encoder that keeps the text of peers and clients from forging a line or controlling a terminal.
+type escaping struct {
+	zapcore.Encoder
+	rawMessage bool // the encoder writes only the fields as JSON
+}
+
+func (e escaping) Clone() zapcore.Encoder { return escaping{e.Encoder.Clone(), e.rawMessage} }
+
+func (e escaping) EncodeEntry(entry zapcore.Entry, fields []zap.Field) (*buffer.Buffer, error) {
+	if e.rawMessage {
+		entry.Message = printable.Text(entry.Message)
+	}
+	line, err := e.Encoder.EncodeEntry(entry, fields)
+	if err == nil {
+		safe := printable.JSON(line.Bytes())
+		line.Reset()
+		line.AppendBytes(safe)
+	}
+	return line, err
 }
 
 // logBuffer delays lines by at most logDelay. Unlike zapcore.BufferedWriteSyncer, it runs no timer while

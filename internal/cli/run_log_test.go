@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"encoding/json"
 	"errors"
 	"os"
 	"strconv"
@@ -9,6 +10,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+	"unicode"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -169,5 +171,43 @@ func BenchmarkRoomLine(b *testing.B) {
 				logRooms(room)
 			}
 		})
+	}
+}
+
+func TestTheLogEscapesWhatAPeerWrites(t *testing.T) {
+	const odd = "a\nFORGED\r\x1b[31m\a\x7f\u009b\u202e\u2028\U000e0041é"
+	for _, asJSON := range []bool{false, true} {
+		out := &transcript{}
+		zap.New(newLogCore(out, settings.Log{JSON: asJSON})).With(zap.String("peer", odd)).Warn(odd, zap.Error(errors.New(odd)), zap.Strings(odd, []string{odd}))
+		line := strings.TrimSuffix(out.String(), "\n")
+		if strings.Count(line, "é") != 5 || strings.ContainsFunc(line, func(r rune) bool { return r != '\t' && !unicode.IsGraphic(r) }) {
+			t.Errorf("got %q, want five escaped texts", line)
+		}
+		var fields struct{ Peer, Error string }
+		if err := json.Unmarshal([]byte(line[strings.Index(line, "{"):]), &fields); err != nil || fields.Peer != odd || fields.Error != odd {
+			t.Errorf("%s: got %q and %v, want the texts unchanged", line, fields, err)
+		}
+	}
+}
+
+func TestAClientThatLeavesCostsOneShortLine(t *testing.T) {
+	logOf := func(kind messages.CauseKind, rooms bool) string {
+		out := &transcript{}
+		logRooms := observe.LogRooms(zap.New(newLogCore(out, settings.Log{Rooms: rooms})))
+		for rank := range 8 {
+			batch := endedRoom(false)
+			batch[0].Engine.Rank.TP = rank
+			batch[0].Outcome.Cause = messages.NewCause(kind, "decode gave the request up", batch[0].Engine.String())
+			logRooms(batch)
+		}
+		return out.String()
+	}
+	if got := logOf(messages.CauseKind_CAUSE_ABORTED, false); len(got) > 200 || !strings.Contains(got, "gave the request up") {
+		t.Errorf("got %d bytes, want the cause within 200:\n%s", len(got), got)
+	}
+	for _, whole := range []string{logOf(messages.CauseKind_CAUSE_ABORTED, true), logOf(messages.CauseKind_CAUSE_PEER_LOST, false)} {
+		if !strings.Contains(whole, `"origin"`) || !strings.Contains(whole, `"total_us"`) {
+			t.Errorf("with log-rooms, or after a fault: got %s, want all keys", whole)
+		}
 	}
 }

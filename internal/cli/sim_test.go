@@ -15,7 +15,7 @@ import (
 
 func runSim(t *testing.T, args ...string) (string, error) {
 	t.Helper()
-	c := newRootCommand("")
+	c := newRootCommand()
 	var out bytes.Buffer
 	c.SetOut(&out)
 	c.SetErr(&bytes.Buffer{})
@@ -111,7 +111,7 @@ func TestSimReportsWriteErrors(t *testing.T) {
 		t.Errorf("a trace on a full disk: %v", err)
 	}
 	for _, args := range []string{"--seed 5", "--seeds 2", "--seed 5 -o json"} {
-		c := newRootCommand("")
+		c := newRootCommand()
 		c.SetOut(full)
 		c.SetErr(&bytes.Buffer{})
 		c.SetArgs(strings.Fields("sim " + args))

@@ -16,6 +16,8 @@ type Inspection struct {
 	Prefill         bool
 	Model, Revision string
 	Addresses       []string // the addresses by which requests name the instance; the actor sets this field
+	Software        string   // the serving engine's name and version; the actor sets this field
+	Starved         bool     // see Starved
 
 	Rooms, Queued int            // the number of requests that have no result yet, with a room (Rooms) and without a room (Queued)
 	Oldest        time.Time      // when the oldest request that has no result yet was made; zero if there is none
@@ -77,7 +79,7 @@ func (m *Machine) Inspect(s Selection) *Inspection {
 	h := m.Holding()
 	in := &Inspection{
 		Engine: m.self, Prefill: m.prefill, Model: m.config.Layout.Model.ID, Revision: m.config.Layout.Model.Revision,
-		Queued: h.Waiting, InFlight: map[string]int{},
+		Queued: h.Waiting, Starved: m.starved, InFlight: map[string]int{},
 		PagesTotal: int(h.PagesTotal), PagesHeld: int(h.PagesTotal - h.PagesFree), PagesQuarantined: h.Quarantined,
 	}
 	var chosen []*request

@@ -121,6 +121,9 @@ func (r *Report) Representative() bool {
 	return r.main || r.First() && !(r.Prefill && r.Outcome.GetComplete())
 }
 
+// ClassCaller is the class of a room that a caller gave up.
+const ClassCaller = "caller"
+
 // Class tells an operator where to look for the cause of a failure. The class is empty unless the room
 // failed.
 //
@@ -138,7 +141,7 @@ func (r *Report) Class() string {
 	}
 	switch r.Outcome.GetCause().GetKind() {
 	case messages.CauseKind_CAUSE_ABORTED, messages.CauseKind_CAUSE_SUPERSEDED, messages.CauseKind_CAUSE_DECLINED:
-		return "caller"
+		return ClassCaller
 	case messages.CauseKind_CAUSE_EXPIRED:
 		if _, last := r.Split(r.Ended); last < StageTransfer {
 			return "late"

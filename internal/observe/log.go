@@ -1,6 +1,7 @@
 package observe
 
 import (
+	"slices"
 	"strconv"
 
 	"go.uber.org/zap"
@@ -22,8 +23,8 @@ var stageKeys = func() (keys [engine.Stages]string) {
 }()
 
 // LogRooms returns a Sink that logs each room once per side at level info. One rank writes that
-// line. Other ranks log at level debug, unless the failure began with them. A failed room is not logged
-// as a warning, because the code that notices the cause, such as a lost link, already logs that cause once.
+// line. Other ranks log at level debug, unless the failure began with them; callers give up on all ranks at once.
+// A failed room is not logged as a warning, because the code that notices the cause, such as a lost link, already logs that cause once.
 func LogRooms(log *zap.Logger) Sink {
 	var fields []zap.Field
 	return func(batch []*engine.Report) {
@@ -32,7 +33,7 @@ func LogRooms(log *zap.Logger) Sink {
 			if !r.Outcome.GetComplete() {
 				message = roomFailed
 			}
-			if r.Representative() || cause != nil && cause.GetOrigin() == r.Engine.String() {
+			if r.Representative() || cause != nil && cause.GetOrigin() == r.Engine.String() && r.Class() != engine.ClassCaller {
 				level = zap.InfoLevel
 			}
 			if line := log.Check(level, message); line != nil {
@@ -41,6 +42,17 @@ func LogRooms(log *zap.Logger) Sink {
 			}
 		}
 	}
+}
+
+// briefKeys are the fields that Brief keeps.
+var briefKeys = []string{"room", "request_id", "role", "class", "cause"}
+
+// Brief returns the fields of a log entry, but only a few for a room that its caller gave up. Clients leave all the time.
+func Brief(message string, fields []zap.Field) []zap.Field {
+	if message != roomFailed || !slices.ContainsFunc(fields, zap.String("class", engine.ClassCaller).Equals) {
+		return fields
+	}
+	return slices.DeleteFunc(slices.Clone(fields), func(f zap.Field) bool { return !slices.Contains(briefKeys, f.Key) })
 }
 
 func roomFields(fields []zap.Field, r *engine.Report) []zap.Field {

@@ -26,7 +26,7 @@ func (r *Recorder) Node(now time.Time, pairs []pairing.PairStatus, known []pairi
 			here[name] = true
 			node.Engines = append(node.Engines, status.Engine{
 				Node: r.node, Role: Role(e.Role == messages.Role_ROLE_PREFILL), Instance: name, Rank: e.Engine.ShortRank(),
-				Model: local[i].Model, ModelRevision: local[i].Revision, Addresses: local[i].Addresses,
+				Model: local[i].Model, ModelRevision: local[i].Revision, Software: local[i].Software, Addresses: local[i].Addresses,
 				State: e.State.String(), Why: e.Text, Load: loadOf(now, local[i]),
 			})
 		}

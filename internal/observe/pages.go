@@ -34,6 +34,7 @@ func Pool(node string, now time.Time, in *engine.Inspection) status.Pool {
 
 func loadOf(now time.Time, in *engine.Inspection) status.Load {
 	load := status.Load{Rooms: in.Rooms, Queued: in.Queued, PagesTotal: in.PagesTotal, PagesHeld: in.PagesHeld, PagesQuarantined: in.PagesQuarantined}
+	load.WaitsForSpace = in.Starved
 	if !in.Oldest.IsZero() {
 		load.OldestSeconds = now.Sub(in.Oldest).Seconds()
 	}

@@ -44,7 +44,7 @@ type Engine interface {
 
 // Attachment describes one rank of an engine.
 type Attachment struct {
-	Software string // for logs only
+	Software string // for display
 	Role     messages.Role
 	Instance string
 	Rank     kv.Rank

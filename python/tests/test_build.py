@@ -19,16 +19,13 @@ pytestmark = pytest.mark.skipif(GO is None, reason="needs Go")
 # A program that prints how it was built.
 MAIN = """package main
 
-import "kvferry/internal/cli"
+import "kvferry/internal/base/release"
 
-func main() { println(cli.Commit(), cli.Cgo) }
+func main() { println(release.Commit(), release.Number, release.RDMA) }
 """
 SOURCES = {
     "go.mod": "module kvferry\n\ngo 1.22\n",
     "cmd/node/main.go": MAIN,
-    "internal/cli/commit.go": "package cli\n\nvar commit string\n\nfunc Commit() string { return commit }\n",
-    "internal/cli/cgo.go": "//go:build cgo\n\npackage cli\n\nconst Cgo = true\n",
-    "internal/cli/none.go": "//go:build !cgo\n\npackage cli\n\nconst Cgo = false\n",
     "python/kvferry/__init__.py": "",
     "README.md": "",
 }
@@ -44,6 +41,7 @@ def clone(tmp_path):
     """A clone with the real build files, and a program that compiles at once."""
     root = tmp_path / "clone"
     shutil.copytree(ROOT / "python/wheel", root / "python/wheel")
+    shutil.copytree(ROOT / "internal/base/release", root / "internal/base/release")
     for name in ("pyproject.toml", ".gitignore"):
         shutil.copy(ROOT / name, root)
     for name, text in SOURCES.items():
@@ -97,6 +95,11 @@ def test_a_build_that_would_lack_rdma_unasked_fails(clone, how, message):
 @pytest.mark.parametrize(("how", "cgo"), [({}, "true"), ({SETTING: "1"}, "false"), ({SETTING: "1", "compiler": False}, "false")])
 def test_the_setting_decides_on_rdma(clone, how, cgo):
     assert program_says(clone, **how)[-1] == cgo
+
+
+def test_the_wheel_and_its_program_have_one_release(clone):
+    release = program_says(clone)[1]
+    assert next(clone.glob("dist/*.whl")).name.startswith(f"kvferry-{release}-")
 
 
 def test_the_program_knows_its_commit_also_from_an_sdist_inside_another_repository(clone, tmp_path):

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
+import urllib.request
 from dataclasses import replace
 from pathlib import Path
 
@@ -41,6 +43,33 @@ def nodes(release, short_path, monkeypatch):
     yield old, new
     old.kill()
     new.kill()
+
+
+def test_operators_see_what_each_node_and_engine_runs(nodes, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "200")
+    host, port = nodes[1].address.split(":")
+    address = f"{host}:{int(port) + 4}"
+
+    def says(*words):
+        return subprocess.run([program.path(), *words], stdout=subprocess.PIPE, text=True).stdout
+
+    def shows(command, pattern):
+        until(lambda: re.search(pattern, " ".join(says(command, "--address", address).split())))
+
+    number, commit, protocols = re.match(r"kvferry (\S+) \(commit (\S+)\), node protocols (\S+),", says("--version")).groups()
+    commit = commit.replace("unknown", "")
+    with Side(nodes[1], "prefill", "p", software="mine 1.0").engine as engine:
+        shows(
+            "members", rf"new alive \S+ 1 \S+ {number} {commit or '-'} {protocols} (on|off|not-built) .* old alive \S+ 0 \S+ <0.2.0 - 2 -"
+        )
+        engine.starved(True)
+        shows("engines", "p/tp0 .* mine 1.0 waits for space")
+        metrics = urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{address}/metrics").read().decode()
+    assert re.search(rf'kvferry_build_info{{commit="{commit}",.*protocols="{protocols}",rdma=".+",release="{number}"}} 1', metrics)
+    assert re.search("kvferry_engine_waits_for_space{.*} 1", metrics)
+    assert re.search(
+        f'node started.*"release": "{number}", "commit": "{commit}", "protocols": "{protocols}".*"rdma"', nodes[1].log.read_text()
+    )
 
 
 def with_a_ring(node, role):

@@ -57,12 +57,12 @@ def require_cgo(go: str, root: Path) -> None:
         sys.exit(f"kvferry: RDMA needs cgo, and Go's CGO_ENABLED is {enabled}: set CGO_ENABLED=1. {OR_WITHOUT_RDMA}")
 
 
-def build(root: Path, version: str, program: Path) -> None:
+def build(root: Path, program: Path) -> None:
     go, rdma = find_go(root), wants_rdma()
     if rdma:
         require_cgo(go, root)
     # Go's own stamp is missing in an sdist, or is that of whatever repository the sdist was unpacked in.
-    stamp = f"-X main.version={version} -X kvferry/internal/cli.commit={commit(root)}"
+    stamp = f"-X kvferry/internal/base/release.stamped={commit(root)}"
     # With -v, `pip install --verbose` shows the progress of the first build, which takes minutes.
     command = [go, "build", "-v", "-trimpath", "-buildvcs=false", "-ldflags", f"-s -w {stamp}", "-o", str(program), "./cmd/node"]
     if subprocess.run(command, cwd=root, env={**os.environ, "CGO_ENABLED": str(int(rdma))}).returncode != 0:
@@ -81,10 +81,10 @@ class BuildProgram(BuildHookInterface):  # type: ignore[type-arg]
             build_data["force_include"][str(record)] = COMMIT
             return
         if version == "editable":  # the package is imported from the source tree
-            build(root, self.metadata.version, root / "python/kvferry/bin/kvferry")
+            build(root, root / "python/kvferry/bin/kvferry")
         else:
             program = Path(self.scratch.name, "kvferry")
-            build(root, self.metadata.version, program)
+            build(root, program)
             build_data["force_include"][str(program)] = "kvferry/bin/kvferry"
         platform = sysconfig.get_platform().replace("-", "_").replace(".", "_")
         build_data["tag"] = f"py3-none-{platform}"

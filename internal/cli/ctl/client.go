@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"kvferry/internal/base/printable"
 	"kvferry/internal/observe/status"
 )
 
@@ -78,7 +79,7 @@ func (c *client) readToken(setting, file string) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", setting, err)
 	}
-	if c.token = strings.TrimSpace(string(text)); c.token == "" || printable(c.token) != c.token {
+	if c.token = strings.TrimSpace(string(text)); c.token == "" || printable.Text(c.token) != c.token {
 		return fmt.Errorf("%s: %s has no token, want one line of text", setting, file)
 	}
 	return nil

@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -30,31 +31,42 @@ func clusterQuery(draw func(*screen, status.Cluster)) query {
 }
 
 func drawMembers(s *screen, c status.Cluster) {
-	t := newTable("NODE", "STATE", "GOSSIP", "ENGINES", "UPTIME", "PROTOCOL?", "")
+	t := newTable("NODE", "STATE", "GOSSIP", "ENGINES", "UPTIME", "RELEASE", "COMMIT?", "PROTOCOL?", "RDMA?", "")
 	for _, m := range c.Members {
 		var engines, uptime, note string
 		if !m.Died.IsZero() {
 			note = "since " + m.Died.Local().Format(time.TimeOnly)
-		} else if m.State != "unreachable" {
+		} else if m.State != "unreachable" && m.State != "old" {
 			engines, uptime = fmt.Sprint(m.Engines), duration(m.UptimeSeconds)
 		}
 		if m.Name == c.Self {
 			note = "(this node)"
 		}
-		t.add(m.Name, m.State, m.Gossip, engines, uptime, m.Protocol, note)
+		t.add(m.Name, m.State, m.Gossip, engines, uptime, releaseOf(m), m.Build.Commit, cmp.Or(m.Build.Protocols, fmt.Sprint(m.Protocol)), m.Build.RDMA, note)
 	}
 	s.table(t, "No members.")
 }
 
+// releaseOf returns a member's release, as far as it is known. Nodes report theirs since 0.2.0, which brought protocol 3.
+func releaseOf(m status.Member) string {
+	if m.Protocol < 3 {
+		return "<0.2.0"
+	}
+	return m.Build.Release
+}
+
 func drawEngines(s *screen, c status.Cluster) {
-	t := newTable("ENGINE", "ROLE", "STATE", "ROOMS", "QUEUED", "PAGES", "NODE", "OLDEST?", "MODEL?", "DETAIL")
+	t := newTable("ENGINE", "ROLE", "STATE", "ROOMS", "QUEUED", "PAGES", "NODE", "OLDEST?", "MODEL?", "SOFTWARE?", "DETAIL")
 	for _, e := range c.Engines {
-		var oldest string
+		var oldest, space string
+		if e.WaitsForSpace {
+			space = "waits for space: it keeps caches that decode has not fetched"
+		}
 		if e.OldestSeconds > 0 {
 			oldest = duration(e.OldestSeconds)
 		}
 		t.add(e.Instance+"/"+e.Rank, e.Role, e.State, e.Rooms, e.Queued, fmt.Sprintf("%d/%d", e.PagesHeld, e.PagesTotal), e.Node, oldest, e.Model,
-			joinDistinct("; ", e.Why, quarantined(e.Load)))
+			e.Software, joinDistinct("; ", e.Why, space, quarantined(e.Load)))
 	}
 	s.table(t, "No engine is attached.")
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"kvferry/internal/base/certs"
+	"kvferry/internal/base/printable"
 )
 
 // ExitCode is the error of a command that has already printed its result. Other errors exit with 1.
@@ -83,6 +84,6 @@ func (o *options) addTo(c *cobra.Command) {
 		if _, ok := errors.AsType[ExitCode](err); ok || err == nil {
 			return err
 		}
-		return errors.New(printable(err.Error()))
+		return errors.New(printable.Text(err.Error()))
 	}
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"kvferry/internal/base/release"
 	"kvferry/node"
 	"kvferry/tests/support/harness"
 	"kvferry/tests/support/incident"
@@ -142,12 +143,12 @@ func TestCommandsExplainFaults(t *testing.T) {
 	slow[6:].Compute()
 	c.Abort(p, d, 104, "given-up", "the client disconnected")
 
-	s.soon("members", 0, `gpu-1 alive \S+ 8 .*this node`, "gpu-2 alive")
+	s.soon("members", 0, `gpu-1 alive \S+ 8 \S+ `+release.Number+` - 1-\d+ (on|off|not-built) .this node`, "gpu-2 alive")
 	s.soon("engines", 0, "decode-a/tp7 decode enrolled 2 0 192/512 gpu-2")
 	s.soon("pairs", 0, "prefill-a decode-a ready tcp mapped 2 ", "tcp: ", "room 104 .caller.*the client disconnected")
 	s.soon("rooms", 0, "18446744073709551615 decode peer .* waits for prefill instance prefill-a to open",
-		`103 prefill compute \S+ 3.5 MiB prefill-a/tp5 .*to compute the next chunk`, "Last failure: room 104.*given-up.*the client disconnected")
-	s.soon("rooms --ended", 0, `101 decode complete \S+ 4(.0)? MiB`, "104 prefill failed")
+		`103 prefill compute \S+ 1024 3.5 MiB prefill-a/tp5 .*to compute the next chunk`, "Last failure: room 104.*given-up.*the client disconnected")
+	s.soon("rooms --ended", 0, `101 decode complete \S+ 1024 4(.0)? MiB`, "104 prefill failed")
 	s.want("rooms --failed --limit 3", 0, "104", "before the newest 3 are not shown")
 	s.soon("rooms --limit 8", 0, `not shown: \d+`)
 	s.soon("pages --limit 1 --node gpu-2", 0, `^decode-a tp0 tp1 .*tp7 .*192 of 512 pages held .* 101 caller \S+ 64 0-63 .*the caller to free`, "not shown: 2")

@@ -55,11 +55,11 @@ func drawRooms(s *screen, list status.Rooms, state string, limit int) {
 	if state == "live" {
 		timeTitle = "AGE"
 	}
-	t := newTable("ROOM", "SIDE", "STATE", timeTitle, "BYTES", "ENGINE", "REQUEST?", "OPENED?", "DETAIL")
+	t := newTable("ROOM", "SIDE", "STATE", timeTitle, "TOKENS?", "BYTES", "ENGINE", "REQUEST?", "OPENED?", "DETAIL")
 	for _, room := range groupRooms(list.Rooms) {
 		for _, side := range room {
 			r := side.slowest()
-			t.add(idOf(r), r.Role, stateOf(r), duration(r.Seconds), report.Bytes(side.bytes()), r.Instance+"/"+r.Rank, r.RequestID, clock(r.Started), explain(r))
+			t.add(idOf(r), r.Role, stateOf(r), duration(r.Seconds), r.Tokens, report.Bytes(side.bytes()), r.Instance+"/"+r.Rank, r.RequestID, clock(r.Started), explain(r))
 		}
 	}
 	s.table(t, "No "+state+" rooms.")

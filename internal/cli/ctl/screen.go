@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -9,13 +10,14 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
-	"unicode/utf16"
 
 	"golang.org/x/term"
 	"golang.org/x/text/width"
+
+	"kvferry/internal/base/printable"
 )
 
-// screen collects lines of output. All text passes through printable on its way in.
+// screen collects lines of output. All text passes through printable.Text on its way in.
 type screen struct {
 	width  int
 	height int // 0 unless the output is a terminal
@@ -42,9 +44,9 @@ func (s *screen) printf(format string, args ...any) { s.hang("", fmt.Sprintf(for
 
 // hang adds a label and wraps text to the right of it. It never splits a word, so IDs can be copied.
 func (s *screen) hang(label, text string) {
-	line := printable(label)
+	line := printable.Text(label)
 	indent := columnsOf(line)
-	for i, word := range strings.Fields(printable(text)) {
+	for i, word := range strings.Fields(printable.Text(text)) {
 		if columnsOf(line)+columnsOf(word) > s.width {
 			if i > 0 || strings.TrimSpace(line) != "" {
 				s.lines = append(s.lines, strings.TrimRight(line, " "))
@@ -70,39 +72,16 @@ func (s *screen) flush(w io.Writer) error {
 	return err
 }
 
-// printable escapes the characters that could control a terminal or reorder its text.
-func printable(text string) string {
-	var b strings.Builder
-	for _, r := range text {
-		if unicode.IsGraphic(r) {
-			b.WriteRune(r)
-		} else {
-			b.WriteString(strings.Trim(strconv.QuoteRune(r), "'"))
-		}
-	}
-	return b.String()
-}
-
-// writeJSON writes v, on one line if indent is empty. It escapes the same characters as printable,
-// because encoding/json passes some of them through.
+// writeJSON writes v, on one line if indent is empty.
 func writeJSON(w io.Writer, v any, indent string) error {
-	var raw, safe strings.Builder
+	var raw bytes.Buffer
 	e := json.NewEncoder(&raw)
 	e.SetEscapeHTML(false)
 	e.SetIndent("", indent)
 	if err := e.Encode(v); err != nil {
 		return err
 	}
-	for _, r := range raw.String() {
-		if r == '\n' || unicode.IsGraphic(r) {
-			safe.WriteRune(r)
-			continue
-		}
-		for _, unit := range utf16.AppendRune(nil, r) {
-			fmt.Fprintf(&safe, `\u%04x`, unit)
-		}
-	}
-	_, err := io.WriteString(w, safe.String())
+	_, err := w.Write(printable.JSON(raw.Bytes()))
 	return err
 }
 

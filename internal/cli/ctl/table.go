@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"kvferry/internal/base/printable"
 )
 
 const (
@@ -22,7 +24,7 @@ func newTable(header ...string) *table { return &table{header} }
 func (t *table) add(cells ...any) {
 	row := make([]string, len(cells))
 	for i, cell := range cells {
-		row[i] = printable(fmt.Sprint(cell))
+		row[i] = printable.Text(fmt.Sprint(cell))
 	}
 	*t = append(*t, row)
 }

@@ -7,6 +7,7 @@ import (
 )
 
 func TestReleasedMetricsStay(t *testing.T) {
-	now := released.Metrics(string(decodeScrape(t)), "decode", "engine", "le", "name", "prefill", "provider", "rank")
+	now := released.Metrics(string(decodeScrape(t)), "commit", "decode", "engine", "engine_protocol", "le", "name", "prefill", "protocols",
+		"provider", "rank", "rdma", "release")
 	released.Check(t, "metrics.txt", now, nil)
 }

@@ -2,6 +2,7 @@ package metrics
 
 import (
 	"context"
+	"strconv"
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -66,6 +67,9 @@ func oneIf(condition bool) float64 {
 
 func (s series) node(state State) {
 	s.with("name", state.Name).send("kvferry_node_info", 1, "The node's name in the cluster.")
+	b := state.Build
+	build := s.with("release", b.Release).with("commit", b.Commit).with("protocols", b.Protocols).with("engine_protocol", strconv.Itoa(b.EngineProtocol))
+	build.with("rdma", b.RDMA).send("kvferry_build_info", 1, "The node's release, the protocols that it speaks, and whether it uses RDMA.")
 	s.send("kvferry_node_responsive", oneIf(state.Responsive), "1 if the node's actors answered this scrape in time.")
 	s.send("kvferry_node_draining", oneIf(state.Draining), "1 once the node has begun to drain.")
 	s.send("kvferry_gossip_members", float64(state.Members), "Nodes that gossip knows, including this one.")
@@ -118,6 +122,7 @@ func (s series) engines(engines []status.Engine) (roles map[string]string) {
 		s.send("kvferry_engine_open_rooms", float64(e.Rooms), "Rooms without an outcome.")
 		s.send("kvferry_engine_queued_requests", float64(e.Queued), "Requests that have no room yet.")
 		s.send("kvferry_engine_oldest_request_seconds", e.OldestSeconds, "Age of the oldest request without an outcome.")
+		s.send("kvferry_engine_waits_for_space", oneIf(e.WaitsForSpace), "1 while prefill cannot begin a request, because it keeps caches for decode.")
 		s.send("kvferry_engine_pages", float64(e.PagesTotal), "Pages that the engine has registered.")
 		s.send("kvferry_engine_held_pages", float64(e.PagesHeld), "Pages that cannot be reused, including quarantined ones.")
 		s.send("kvferry_engine_quarantined_pages", float64(e.PagesQuarantined), "Pages of failed rooms that a peer may still write.")

@@ -7,12 +7,29 @@ type Node struct {
 	Name        string    `json:"name"`
 	Incarnation uint64    `json:"incarnation,string"`
 	Started     time.Time `json:"started"`
+	Build       Build     `json:"build,omitzero"`
 	Draining    bool      `json:"draining"`
 	Engines     []Engine  `json:"engines"` // attached to this node
 	Pairs       []Pair    `json:"pairs"`   // with an engine on this node; the figures cover those engines
 	Links       []Link    `json:"links"`
 	Counters    Counters  `json:"counters"`
 }
+
+// Build describes a node's program. Nodes before release 0.2.0 report none.
+type Build struct {
+	Release        string `json:"release"`
+	Commit         string `json:"commit"`          // empty if the build did not record it
+	Protocols      string `json:"protocols"`       // the versions between nodes, such as "1-3"
+	EngineProtocol int    `json:"engine_protocol"` // the version on the engine socket
+	RDMA           string `json:"rdma"`
+}
+
+// Values of Build.RDMA.
+const (
+	RDMAOn       = "on"
+	RDMAOff      = "off" // the host has no usable device, or the providers leave verbs out
+	RDMANotBuilt = "not-built"
+)
 
 // Engine is one rank of an instance.
 type Engine struct {
@@ -22,8 +39,9 @@ type Engine struct {
 	Rank          string `json:"rank"`
 	Model         string `json:"model"`
 	ModelRevision string `json:"model_revision,omitempty"`
-	State         string `json:"state"`         // a pairing.EngineState
-	Why           string `json:"why,omitempty"` // why it is not in service
+	Software      string `json:"software,omitempty"` // such as "sglang 1.0.1"
+	State         string `json:"state"`              // a pairing.EngineState
+	Why           string `json:"why,omitempty"`      // why it is not in service
 	// Addresses are the host:port pairs by which requests name the instance, if the engine gave any.
 	Addresses []string `json:"addresses,omitempty"`
 	Load
@@ -38,6 +56,8 @@ type Load struct {
 	PagesTotal       int     `json:"pages_total"`
 	PagesHeld        int     `json:"pages_held"` // includes the quarantined pages
 	PagesQuarantined int     `json:"pages_quarantined"`
+	// WaitsForSpace is set while a prefill engine cannot begin a request, because it keeps caches that decode has not fetched.
+	WaitsForSpace bool `json:"waits_for_space,omitempty"`
 }
 
 // Pair is a prefill instance with a decode instance.

@@ -2,6 +2,7 @@ package survey
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"sort"
@@ -52,6 +53,9 @@ func memberOf(now time.Time, r result) status.Member {
 	m := status.Member{Name: r.member.Name, Gossip: r.member.Gossip, State: "unreachable", Protocol: r.member.VersionMax}
 	if r.err == nil {
 		m.State, m.Engines, m.UptimeSeconds = "alive", len(r.Node.Engines), max(0, now.Sub(r.Node.Started).Seconds())
+	}
+	if m.Build = r.Node.Build; errors.Is(r.err, ErrTooOld) {
+		m.State = "old"
 	}
 	if r.Node.Draining {
 		m.State = "draining"

@@ -77,6 +77,7 @@ func highest(a, b status.Load) status.Load {
 	return status.Load{
 		Rooms: max(a.Rooms, b.Rooms), Queued: max(a.Queued, b.Queued), OldestSeconds: max(a.OldestSeconds, b.OldestSeconds),
 		PagesTotal: max(a.PagesTotal, b.PagesTotal), PagesHeld: max(a.PagesHeld, b.PagesHeld), PagesQuarantined: max(a.PagesQuarantined, b.PagesQuarantined),
+		WaitsForSpace: a.WaitsForSpace || b.WaitsForSpace,
 	}
 }
 

@@ -76,7 +76,7 @@ export function nodes({cluster}) {
   const row = m => {
     const engines = cluster.engines.filter(e => e.node === m.name);
     const [held, total] = [sum(engines, e => e.pages_held), sum(engines, e => e.pages_total)];
-    return [m.name, m.name, badge(m.state), m.gossip, m.died ? `until ${clock(Date.parse(m.died))}` : m.state !== 'unreachable' && duration(m.uptime_seconds),
+    return [m.name, m.name, badge(m.state), m.gossip, m.died ? `until ${clock(Date.parse(m.died))}` : !['unreachable', 'old'].includes(m.state) && duration(m.uptime_seconds),
       total > 0 && [`${number(held)} of ${number(total)}`, meter(held, total)],
       [groups(engines, e => e.instance).map(ranks => `${ranks[0].instance} (${ranks[0].model}, ${count(ranks.length, 'rank')})`).join(', '),
         engines.filter(e => e.why).map(e => h('p', badge(e.state), ` ${engineOf(e)}: ${e.why}`))]];

@@ -1,0 +1,33 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"kvferry/internal/base/release"
+	"kvferry/internal/socket"
+	"kvferry/messages"
+)
+
+func newVersionCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "version",
+		Short: "Print the release, its commit, its protocols and whether it has RDMA",
+		Args:  cobra.NoArgs,
+		RunE: func(c *cobra.Command, _ []string) error {
+			_, err := fmt.Fprintln(c.OutOrStdout(), describeVersion())
+			return err
+		},
+	}
+}
+
+func describeVersion() string {
+	rdma := "with"
+	if !release.RDMA {
+		rdma = "without"
+	}
+	return fmt.Sprintf("kvferry %s (commit %s), node protocols %d-%d, engine protocol %d, built %s RDMA",
+		release.Number, cmp.Or(release.Commit(), "unknown"), messages.ProtocolVersionMin, messages.ProtocolVersion, socket.Version, rdma)
+}

@@ -1,0 +1,26 @@
+package node
+
+import (
+	"fmt"
+	"slices"
+
+	"kvferry/internal/base/release"
+	"kvferry/internal/observe/status"
+	"kvferry/internal/socket"
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// buildWith describes this program, in a node that has started these providers.
+func buildWith(providers []rdma.Provider) status.Build {
+	b := status.Build{
+		Release: release.Number, Commit: release.Commit(), RDMA: status.RDMAOff,
+		Protocols: fmt.Sprintf("%d-%d", messages.ProtocolVersionMin, messages.ProtocolVersion), EngineProtocol: socket.Version,
+	}
+	if slices.ContainsFunc(providers, func(p rdma.Provider) bool { return p.Name() == "verbs" }) {
+		b.RDMA = status.RDMAOn
+	} else if !release.RDMA {
+		b.RDMA = status.RDMANotBuilt
+	}
+	return b
+}
