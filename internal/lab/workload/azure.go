@@ -53,6 +53,9 @@ func newAzure(text *bufio.Reader) (*azure, error) {
 			break
 		}
 	}
+	if strings.HasPrefix(first, markdownFence) {
+		return nil, fmt.Errorf("line %d: %w", firstLine, errFence)
+	}
 	return nil, fmt.Errorf("line %d begins with %.60q, want the JSON objects of a Mooncake trace, or the column names %s of an Azure trace in one of the first %d lines",
 		firstLine, first, azureHeader, traceTitle)
 }
@@ -111,6 +114,9 @@ func (a *azure) request() (int, Request, error) {
 		if strings.Join(row, "") == "" {
 			continue
 		}
+		if strings.HasPrefix(row[0], markdownFence) {
+			return line, Request{}, errFence
+		}
 		if !a.began {
 			units, err := a.columns.areUnits(row)
 			if err != nil {
@@ -143,7 +149,10 @@ func (a *azure) parse(row []string) (Request, error) {
 	for len(row) > c.count && row[len(row)-1] == "" {
 		row = row[:len(row)-1]
 	}
-	if len(row) > c.count || len(row) <= max(c.at, c.input, c.output) {
+	if len(row) <= max(c.at, c.input, c.output) {
+		return Request{}, fmt.Errorf("got %d fields, want %d as in the header: the line that begins with %.40q is cut off, or is no request", len(row), c.count, row[0])
+	}
+	if len(row) > c.count {
 		return Request{}, fmt.Errorf("got %d fields, want %d as in the header: text that contains %q has to be in quotes", len(row), c.count, c.separator)
 	}
 	at, order, err := parseTime(row[c.at], a.order)

@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -68,41 +69,43 @@ func (m *mooncake) syntax(err error) (int, Request, error) {
 	if !errors.As(err, &wrong) && !errors.Is(err, io.ErrUnexpectedEOF) {
 		return 0, Request{}, err
 	}
-	if errors.Is(err, io.ErrUnexpectedEOF) {
+	truncated := errors.Is(err, io.ErrUnexpectedEOF)
+	if truncated {
 		err = errors.New("the file ends inside a request or the list of requests")
 	}
 	at := m.decoder.InputOffset()
 	rest, _ := io.ReadAll(m.decoder.Buffered()) // reading from memory cannot fail
 	if errors.As(json.Unmarshal(rest, new(json.RawMessage)), &wrong) {
-		at += max(0, wrong.Offset-1)
+		fault := max(0, wrong.Offset-1)
+		at += fault
+		if !truncated {
+			err = explainJSON(err, rest[:fault], rest[fault:], m.array)
+		}
 	}
 	return m.lines.at(at), Request{}, err
 }
 
 func (m *mooncake) parse(text []byte) (Request, error) {
 	var r struct {
-		Timestamp *scalar  `json:"timestamp"` // milliseconds
-		Input     *scalar  `json:"input_length"`
+		Timestamp scalar   `json:"timestamp"` // milliseconds
+		Input     scalar   `json:"input_length"`
 		Hashes    []scalar `json:"hash_ids"`
 	}
-	if err := json.Unmarshal(text, &r); err != nil {
+	if err := json.Unmarshal(text, &r); err != nil || string(text) == "null" {
 		var wrong *json.UnmarshalTypeError
 		if errors.As(err, &wrong) && wrong.Field != "" {
 			return Request{}, fmt.Errorf("%s is a %s, want a list of numbers", wrong.Field, wrong.Value)
 		}
 		return Request{}, fmt.Errorf("got %.60q, want an object such as %s", text, `{"timestamp": 0, "input_length": 6758}`)
 	}
-	if r.Timestamp == nil {
-		return Request{}, errors.New("timestamp is missing")
+	if err := cmp.Or(r.Timestamp.required("timestamp"), r.Input.required("input_length")); err != nil {
+		return Request{}, err
 	}
-	if r.Input == nil {
-		return Request{}, errors.New("input_length is missing")
-	}
-	at, err := strconv.ParseFloat(string(*r.Timestamp), 64)
+	at, err := strconv.ParseFloat(string(r.Timestamp), 64)
 	if err != nil || !(at >= 0 && at <= 1e12) {
-		return Request{}, fmt.Errorf("timestamp is %.40q, want 0 to 1e12 milliseconds", *r.Timestamp)
+		return Request{}, fmt.Errorf("timestamp is %.40q, want 0 to 1e12 milliseconds", r.Timestamp)
 	}
-	tokens, err := tokenCount(string(*r.Input), true)
+	tokens, err := tokenCount(string(r.Input), true)
 	if err != nil {
 		return Request{}, fmt.Errorf("input_length %w", err)
 	}
@@ -143,6 +146,17 @@ func (s *scalar) UnmarshalJSON(text []byte) error {
 		return json.Unmarshal(text, (*string)(s))
 	}
 	*s = scalar(text)
+	return nil
+}
+
+// required returns an error if the field has no value.
+func (s scalar) required(field string) error {
+	switch s {
+	case "":
+		return fmt.Errorf("%s is missing or empty", field)
+	case "null":
+		return fmt.Errorf("%s is null, want a number: fill it in, or remove the request", field)
+	}
 	return nil
 }
 

@@ -111,6 +111,11 @@ func (t *traceReader) Next() (Request, error) {
 	return r, nil
 }
 
+// markdownFence begins and ends a block of code in a page or a chat.
+const markdownFence = "```"
+
+var errFence = errors.New("got a Markdown code fence (" + markdownFence + "), want only the trace: remove the lines around it")
+
 var errRecordLong = fmt.Errorf("one request takes more than %d bytes: is a quote or a bracket not closed?", traceRecord)
 
 // recordReader limits the bytes read for each request to traceRecord.

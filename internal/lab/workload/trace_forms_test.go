@@ -145,13 +145,13 @@ func TestAmbiguousTracesAreRejectedWithAdvice(t *testing.T) {
 		azureSample + `2023-11-17 00:00:01,1,"` + strings.Repeat("x\n", traceRecord): "below line 4: one request takes more than",
 		mooncake("1100", "1.100"):                                                    "line 2: input_length is \"1.100\"",
 		mooncake("1100", `"0,512"`):                                                  `line 2: input_length is "0,512", want a whole number`,
-		mooncake("1030", "NaN"):                                                      "line 1: invalid character 'N'",
-		mooncake(", 9]", ", 9],"):                                                    "line 2: invalid character '}'",
+		mooncake("1030", "NaN"):                                                      "line 1: input_length is NaN",
+		mooncake(", 9]", ", 9],"):                                                    "line 2: got a trailing comma",
 		mooncake("1100", "\n\n1100 x"):                                               "line 4: invalid character 'x'",
 		mooncake("1100,", "1100,\xfc"):                                               "t: line 2: the byte 0xFC is not UTF-8",
 		"[" + mooncake("}\n{", "},\n{"):                                              "line 2: the file ends inside a request or the list of requests",
 		"[" + mooncake("}\n{", "},\n{") + "]\n[]":                                    "line 4: got [ after the last request",
-		"\n```json\n" + mooncakeSample:                                               "line 2 begins with \"```json\"",
+		"\n```json\n" + mooncakeSample:                                               "line 2: got a Markdown code fence",
 	} {
 		if _, err := readAll(t, text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.200q:\ngot  %v\nwant %s", text, err, want)
