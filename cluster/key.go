@@ -6,19 +6,19 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 
 	"github.com/hashicorp/memberlist"
 
 	"kvferry/internal/base/filewatch"
+	"kvferry/internal/base/smallfile"
 )
 
 // ReadKey returns the first gossip key in a file. Each line has one key: 16, 24 or 32 bytes in base64, for
 // AES-128, -192 or -256. A key lets its holder join, so give the file mode 0600.
 func ReadKey(path string) ([]byte, error) {
-	text, err := os.ReadFile(path)
+	text, err := smallfile.Read(path)
 	if err != nil {
 		return nil, fmt.Errorf("gossip key: %w", err)
 	}

@@ -20,6 +20,7 @@ import (
 
 	"kvferry/cluster"
 	"kvferry/internal/base/certs"
+	"kvferry/internal/base/smallfile"
 )
 
 // caDays is the lifetime of a CA. It is long because replacing a CA takes three passes over all nodes.
@@ -127,9 +128,9 @@ func (k keygen) check() error {
 // secrets returns the directory's CA and gossip key. If the directory has no CA, secrets makes one, and also
 // a gossip key if that is missing. files lists what it has made, for the caller to write.
 func (k keygen) secrets() (ca certs.Pair, gossip []byte, files []newFile, err error) {
-	cert, certErr := os.ReadFile(k.path(caCertFile))
-	key, keyErr := os.ReadFile(k.path(caKeyFile))
-	gossip, err = os.ReadFile(k.path(gossipKeyFile))
+	cert, certErr := smallfile.Read(k.path(caCertFile))
+	key, keyErr := smallfile.Read(k.path(caKeyFile))
+	gossip, err = smallfile.Read(k.path(gossipKeyFile))
 	isNew := errors.Is(certErr, fs.ErrNotExist) && errors.Is(keyErr, fs.ErrNotExist)
 	// A new CA does not replace an existing gossip key, because a cluster that uses the key may add TLS later.
 	if isNew && errors.Is(err, fs.ErrNotExist) {

@@ -16,9 +16,13 @@ import (
 	"kvferry/kv"
 )
 
-// maxPlanTokens bounds the memory of plan, which holds the records of all pages before it merges them.
-// At this limit, 80 layers with 16-token pages need about 3 GB. Real contexts are shorter.
-const maxPlanTokens = 1 << 22
+const (
+	// maxPlanTokens bounds the page tables and the time of plan. Real contexts are shorter.
+	maxPlanTokens = 1 << 22
+
+	// alignedLines is how many lines of the table are held to align their columns. Nobody reads more of them at once.
+	alignedLines = 50_000
+)
 
 type copyJSON struct {
 	Writer    rankJSON `json:"writer"`
@@ -134,7 +138,8 @@ func places(c *cobra.Command, flag, list string, i *kv.Instance, prefix, length 
 		pool = max(pool, p+1)
 	}
 	at = make(map[kv.Rank]*kv.Placement)
-	used := 0 // list entries consumed
+	used := 0             // list entries consumed
+	var defaults []uint32 // shared by all tables
 	for n := range i.Engines {
 		r := i.Engines[n].Rank
 		if r.DP > 0 {
@@ -152,9 +157,10 @@ func places(c *cobra.Command, flag, list string, i *kv.Instance, prefix, length 
 				}
 				table.Pages = pages[skip : skip+want]
 			} else {
-				for k := range want { // want is 0 if the rank's part lies within the prefix
-					table.Pages = append(table.Pages, uint32(k))
+				for len(defaults) < want {
+					defaults = append(defaults, uint32(len(defaults)))
 				}
+				table.Pages = defaults[:want] // want is 0 if the rank's part lies within the prefix
 				pool = max(pool, uint32(want))
 			}
 			place.Tables = append(place.Tables, table)
@@ -217,7 +223,7 @@ func writePlanJSON(w *bufio.Writer, r *request, expand bool) error {
 	fmt.Fprint(w, `{"copies":[`)
 	separator := "\n"
 	err := r.each(func(s sent) error {
-		for _, rec := range expanded(s.records, expand) {
+		for rec := range expanded(s.records, expand) {
 			line, err := json.Marshal(copyJSON{rankOf(s.writer), rankOf(s.receiver), s.component, s.layer, rec})
 			if err != nil {
 				return err
@@ -239,11 +245,14 @@ func writePlanJSON(w *bufio.Writer, r *request, expand bool) error {
 // writePlanText prints a table. Consecutive layers with identical copies share their rows.
 func writePlanText(w *bufio.Writer, r *request, expand bool) error {
 	t := newColumns(w, "WRITER\tRECEIVER\tCOMPONENT\tLAYERS\tSRC OFFSET\tDST OFFSET\tROWS\tROW BYTES\tSRC STRIDE\tDST STRIDE")
-	var bytes, copies uint64
+	var bytes, copies, lines uint64
 	var last sent
 	var layers []int
 	flush := func() {
-		for _, c := range expanded(last.records, expand) {
+		for c := range expanded(last.records, expand) {
+			if lines++; lines%alignedLines == 0 {
+				t.Flush()
+			}
 			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\n", rankOf(last.writer), rankOf(last.receiver), last.component, kv.FormatLayers(layers),
 				c.SrcOffset, c.DstOffset, c.Rows, c.RowBytes, c.SrcStride, c.DstStride)
 		}

@@ -1,7 +1,8 @@
 package cli
 
 import (
-	"cmp"
+	"container/heap"
+	"iter"
 	"slices"
 
 	"kvferry/kv"
@@ -54,23 +55,17 @@ func (r *request) each(visit func(sent) error) error {
 	}
 	for _, w := range r.fit.Senders(route) {
 		for _, p := range by[w] {
-			all, err := r.pair(p)
-			if err != nil {
+			if err := r.pair(p, visit); err != nil {
 				return err
-			}
-			for _, s := range all {
-				if err := visit(s); err != nil {
-					return err
-				}
 			}
 		}
 	}
 	return nil
 }
 
-// pair builds the records between one writer and one receiver. It plans each run of consecutive pages
+// pair visits the records between one writer and one receiver. It plans each run of consecutive pages
 // separately, so that the rows of a run can be merged into one record.
-func (r *request) pair(p *kv.Pair) ([]sent, error) {
+func (r *request) pair(p *kv.Pair, visit func(sent) error) error {
 	var out []sent
 	from, to := engine(r.fit.Prefill(), p.Writer), engine(r.fit.Decode(), p.Receiver)
 	at := make(map[string]map[int]int) // index into out, by component and layer
@@ -85,25 +80,42 @@ func (r *request) pair(p *kv.Pair) ([]sent, error) {
 			}
 		}
 	}
+	chunks := make([][][]series, len(out)) // by tensor and chunk
 	for _, c := range r.runs(p) {
 		copies, err := p.Copies(c, r.target[p.Receiver])
 		if err != nil {
-			return nil, err
+			return err
 		}
-		fresh := make([][]record, len(out))
+		fresh := make([][]series, len(out))
 		for i := range copies {
 			if copies[i].Component == "" {
 				continue // the metadata row is not part of the model
 			}
 			n := at[copies[i].Component][copies[i].Layer]
-			fresh[n] = append(fresh[n], recordsOf(&copies[i], tensor(from, &out[n]), tensor(to, &out[n]))...)
+			fresh[n] = append(fresh[n], seriesOf(&copies[i], tensor(from, &out[n]), tensor(to, &out[n]))...)
 		}
 		for n := range fresh {
-			steps := stepsOf(p, &out[n], from, to, r.fit)
-			out[n].records = append(out[n].records, merge(fresh[n], steps)...)
+			if n > 0 && slices.Equal(fresh[n], fresh[n-1]) { // most layers are alike
+				fresh[n] = fresh[n-1]
+			}
+			chunks[n] = append(chunks[n], fresh[n])
 		}
 	}
-	return out, nil
+	var records []record
+	var last steps
+	for n, s := range out {
+		if st := stepsOf(p, &s, from, to, r.fit); n == 0 || st != last || !slices.EqualFunc(chunks[n], chunks[n-1], slices.Equal) {
+			records, last = nil, st
+			for _, all := range chunks[n] {
+				records = append(records, merge(inOrder(all), st)...)
+			}
+		}
+		s.records = records
+		if err := visit(s); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // runs splits the request into chunks whose pages are consecutive on both sides. The pages of sliding
@@ -162,31 +174,65 @@ func tensor(e *kv.Engine, s *sent) uint64 {
 	return layers[n].Offset
 }
 
-// recordsOf expands a copy page by page. Within a page, a kv.Copy repeats its rows along two dimensions,
-// but a record has only one dimension. So each step along the shorter dimension gets its own record.
-func recordsOf(c *kv.Copy, source, target uint64) []record {
-	var out []record
+// series stands for one record in each of count pages. Records are expanded from it only while they are merged,
+// so that memory grows with the result and not with the number of pages.
+type series struct {
+	record         // of the first page
+	count          uint32
+	source, target uint64 // the step from page to page
+}
+
+// seriesOf converts a copy. Within a page, a kv.Copy repeats its rows along two dimensions, but a record
+// has only one dimension. So each step along the shorter dimension gets its own series.
+func seriesOf(c *kv.Copy, source, target uint64) []series {
+	var out []series
 	outer, inner := 0, 1
 	if c.Count[0] > c.Count[1] {
 		outer, inner = 1, 0
 	}
 	for _, run := range c.Runs {
-		for n := range run.Count {
-			s := c.Source.Offset - source + uint64(run.Source+n*run.SourceStep)*c.Source.UnitStride
-			t := c.Target.Offset - target + uint64(run.Target+n*run.TargetStep)*c.Target.UnitStride
-			for k := range uint64(c.Count[outer]) {
-				rec := record{
-					SrcOffset: s + k*c.Source.Stride[outer], DstOffset: t + k*c.Target.Stride[outer],
-					Rows: uint64(c.Count[inner]), RowBytes: c.Bytes,
-				}
-				if rec.Rows > 1 {
-					rec.SrcStride, rec.DstStride = c.Source.Stride[inner], c.Target.Stride[inner]
-				}
-				out = append(out, rec)
+		s := c.Source.Offset - source + uint64(run.Source)*c.Source.UnitStride
+		t := c.Target.Offset - target + uint64(run.Target)*c.Target.UnitStride
+		for k := range uint64(c.Count[outer]) {
+			rec := record{
+				SrcOffset: s + k*c.Source.Stride[outer], DstOffset: t + k*c.Target.Stride[outer],
+				Rows: uint64(c.Count[inner]), RowBytes: c.Bytes,
 			}
+			if rec.Rows > 1 {
+				rec.SrcStride, rec.DstStride = c.Source.Stride[inner], c.Target.Stride[inner]
+			}
+			out = append(out, series{rec, run.Count, uint64(run.SourceStep) * c.Source.UnitStride, uint64(run.TargetStep) * c.Target.UnitStride})
 		}
 	}
 	return out
+}
+
+// bySource is a heap of series. Its top has the record with the lowest source offset.
+type bySource []series
+
+func (h bySource) Len() int           { return len(h) }
+func (h bySource) Less(i, j int) bool { return h[i].SrcOffset < h[j].SrcOffset }
+func (h bySource) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
+func (h *bySource) Push(s any)        { *h = append(*h, s.(series)) }
+func (h *bySource) Pop() any {
+	last := (*h)[len(*h)-1]
+	*h = (*h)[:len(*h)-1]
+	return last
+}
+
+// inOrder yields the records of all series, ordered by source offset.
+func inOrder(all []series) iter.Seq[record] {
+	return func(yield func(record) bool) {
+		h := bySource(slices.Clone(all))
+		for heap.Init(&h); len(h) > 0 && yield(h[0].record); {
+			if s := &h[0]; s.count > 1 {
+				s.count, s.SrcOffset, s.DstOffset = s.count-1, s.SrcOffset+s.source, s.DstOffset+s.target
+				heap.Fix(&h, 0)
+			} else {
+				heap.Pop(&h)
+			}
+		}
+	}
 }
 
 // steps holds the row strides of the source and target tensors. A stride is 0 if the rows are not
@@ -218,10 +264,9 @@ func stepsOf(p *kv.Pair, s *sent, from, to *kv.Engine, fit *kv.Fit) steps {
 }
 
 // merge joins records that are contiguous, or that continue with the same strides.
-func merge(records []record, st steps) []record {
-	slices.SortStableFunc(records, func(a, b record) int { return cmp.Compare(a.SrcOffset, b.SrcOffset) })
+func merge(records iter.Seq[record], st steps) []record {
 	var out []record
-	for _, r := range records {
+	for r := range records {
 		if n := len(out) - 1; n < 0 || !out[n].join(&r, st) {
 			out = append(out, r)
 		}
@@ -246,16 +291,18 @@ func (r *record) join(o *record, st steps) bool {
 	return true
 }
 
-// expanded splits the records into single rows if expand is set.
-func expanded(records []record, expand bool) []record {
+// expanded yields the records, and splits them into single rows if expand is set.
+func expanded(records []record, expand bool) iter.Seq[record] {
 	if !expand {
-		return records
+		return slices.Values(records)
 	}
-	var out []record
-	for _, r := range records {
-		for n := range r.Rows {
-			out = append(out, record{SrcOffset: r.SrcOffset + n*r.SrcStride, DstOffset: r.DstOffset + n*r.DstStride, Rows: 1, RowBytes: r.RowBytes})
+	return func(yield func(record) bool) {
+		for _, r := range records {
+			for n := range r.Rows {
+				if !yield(record{SrcOffset: r.SrcOffset + n*r.SrcStride, DstOffset: r.DstOffset + n*r.DstStride, Rows: 1, RowBytes: r.RowBytes}) {
+					return
+				}
+			}
 		}
 	}
-	return out
 }

@@ -7,9 +7,10 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
+
+	"kvferry/internal/base/smallfile"
 )
 
 // Files names PEM files.
@@ -132,12 +133,21 @@ func (s *Store) HTTP() *tls.Config {
 	return c
 }
 
+func readPair(certFile, keyFile string) (tls.Certificate, error) {
+	cert, certErr := smallfile.Read(certFile)
+	key, keyErr := smallfile.Read(keyFile)
+	if err := cmp.Or(certErr, keyErr); err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(cert, key)
+}
+
 // HTTPClient returns the configuration for calling the node at host. All files are optional. Without
 // ServerName, the node's certificate must name host or, if CAFile is set, NodeName.
 func (f Files) HTTPClient(host string) (*tls.Config, error) {
 	c := &tls.Config{ServerName: cmp.Or(f.ServerName, host)}
 	if f.CertFile != "" || f.KeyFile != "" {
-		pair, err := tls.LoadX509KeyPair(f.CertFile, f.KeyFile)
+		pair, err := readPair(f.CertFile, f.KeyFile)
 		if err != nil {
 			return nil, fmt.Errorf("got %q and %q, want a certificate and its key: %w", f.CertFile, f.KeyFile, err)
 		}
@@ -146,7 +156,7 @@ func (f Files) HTTPClient(host string) (*tls.Config, error) {
 	if f.CAFile == "" {
 		return c, nil
 	}
-	text, err := os.ReadFile(f.CAFile)
+	text, err := smallfile.Read(f.CAFile)
 	if err != nil {
 		return nil, err
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/x509"
 	"fmt"
-	"os"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/internal/base/filewatch"
+	"kvferry/internal/base/smallfile"
 )
 
 const (
@@ -59,7 +59,7 @@ func Load(f Files, policy Policy) (*Store, error) {
 	}
 	var contents [][]byte
 	for _, path := range f.paths() {
-		b, err := os.ReadFile(path)
+		b, err := smallfile.Read(path)
 		if err != nil {
 			return nil, err
 		}

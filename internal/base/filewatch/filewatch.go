@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"kvferry/internal/base/smallfile"
 )
 
 // pollEvery is the interval between two reads. A change counts when two reads in a row agree, because a
@@ -96,7 +98,7 @@ func read(paths ...string) (contents [][]byte, err error) {
 		return nil, err
 	}
 	for _, path := range paths {
-		b, err := os.ReadFile(path)
+		b, err := smallfile.Read(path)
 		if err != nil {
 			return nil, err
 		}

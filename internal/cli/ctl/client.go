@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"kvferry/internal/base/printable"
+	"kvferry/internal/base/smallfile"
 	"kvferry/internal/observe/status"
 )
 
@@ -75,7 +76,7 @@ func (c *client) readToken(setting, file string) error {
 	if file == "" {
 		return nil
 	}
-	text, err := os.ReadFile(file)
+	text, err := smallfile.Read(file)
 	if err != nil {
 		return fmt.Errorf("%s: %w", setting, err)
 	}

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"syscall"
 
+	"kvferry/internal/base/smallfile"
 	"kvferry/internal/observe/status"
 )
 
@@ -79,7 +80,7 @@ func readNodeFile(path string) string {
 		return ""
 	}
 	defer file.Close()
-	text, _ := io.ReadAll(file)
+	text, _ := io.ReadAll(io.LimitReader(file, smallfile.BytesMost))
 	fields := strings.Fields(string(text))
 	if len(fields) < 2 || syscall.Flock(int(file.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) == nil {
 		return ""

@@ -15,6 +15,7 @@ import (
 
 	"kvferry/cluster"
 	"kvferry/internal/base/certs"
+	"kvferry/internal/base/smallfile"
 	"kvferry/node"
 	"kvferry/transport/rdma/verbs"
 )
@@ -169,7 +170,7 @@ func (s *Settings) checkTLS(prefix string, t node.TLS, policy certs.Policy) *nod
 			piped = true // it can be read only once, which is left to the node
 			return nil, false
 		}
-		pem, err := os.ReadFile(path)
+		pem, err := smallfile.Read(path)
 		if path == "" {
 			err = fmt.Errorf("got none, want a file: TLS needs %[1]s-ca, %[1]s-cert and %[1]s-key", prefix)
 		}
