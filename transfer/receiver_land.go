@@ -210,7 +210,7 @@ func (r *Receiver) onDone(w *writer, d *messages.Done) {
 	}
 	if r.config.Own && w.value {
 		if n := len(d.GetValue()); n > r.config.ValueBytes || n < r.config.ValueBytes && !r.config.ValuesVary {
-			r.fail(r.causeOf(messages.CauseKind_CAUSE_PROTOCOL, "writer %s sent a value of %d bytes, want %d", w.engine, len(d.GetValue()), r.config.ValueBytes))
+			r.fail(r.causeOf(messages.CauseKind_CAUSE_PROTOCOL, "writer %s sent a value of %d bytes, want %d, which is decode's value_bytes", w.engine, len(d.GetValue()), r.config.ValueBytes))
 			return
 		}
 		r.value = string(d.GetValue())

@@ -38,7 +38,7 @@ func (m *Machine) onNamedChunk(q *request, c Chunk) error {
 	case m.config.Naming.Layers > 0 && c.Layers >= m.config.Naming.Layers:
 		return fmt.Errorf("layers is %d: want 0 for all layers, or a count below %d", c.Layers, m.config.Naming.Layers)
 	case c.Last && c.Layers == 0 && len(c.Value) != m.config.Naming.ValueBytes:
-		return fmt.Errorf("the value has %d bytes, want the %d declared at attach", len(c.Value), m.config.Naming.ValueBytes)
+		return fmt.Errorf("the value has %d bytes, want exactly the %d of value_bytes at attach", len(c.Value), m.config.Naming.ValueBytes)
 	}
 	for _, t := range c.Pages {
 		if err := m.extend(q, t); err != nil {

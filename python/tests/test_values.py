@@ -37,3 +37,11 @@ def test_sizes_may_differ_only_with_a_fact_in_their_place(pair, facts, sent, acc
         assert room.state is State.FAILED and failure in room.cause.text, room
     else:
         assert (room.state, room.value) == (State.COMPLETE, b"v" * sent), room
+
+
+@pytest.mark.parametrize("size", [0, 2, 4])
+def test_a_value_has_exactly_the_size_that_prefill_declared(pair, size):
+    engine = pair.prefill.engine
+    room = engine.open(next(pair.numbers), length=1, hash=b"h")
+    engine.chunk(room, 1, [Pages([1])], last=True, value=b"v" * size)
+    assert room.wait(30) and f"the value has {size} bytes, want exactly the 3 of value_bytes" in room.cause.text
