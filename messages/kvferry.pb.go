@@ -1105,6 +1105,7 @@ type Ping struct {
 	Generation    *Generation            `protobuf:"bytes,2,opt,name=generation,proto3" json:"generation,omitempty"`                    // the sender's current generation; zero if it has none
 	NumberSeen    uint64                 `protobuf:"varint,3,opt,name=number_seen,json=numberSeen,proto3" json:"number_seen,omitempty"` // as in Hello
 	Idle          bool                   `protobuf:"varint,4,opt,name=idle,proto3" json:"idle,omitempty"`                               // the sender offers to end the generation, because no room needs it
+	Renew         bool                   `protobuf:"varint,5,opt,name=renew,proto3" json:"renew,omitempty"`                             // the sender asks to end the generation, although it works, and to begin another if one is needed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1163,6 +1164,13 @@ func (x *Ping) GetNumberSeen() uint64 {
 func (x *Ping) GetIdle() bool {
 	if x != nil {
 		return x.Idle
+	}
+	return false
+}
+
+func (x *Ping) GetRenew() bool {
+	if x != nil {
+		return x.Renew
 	}
 	return false
 }
@@ -5242,7 +5250,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\tendpoints\x18\x04 \x03(\v2\x14.kvferry.v1.EndpointR\tendpoints\x12\x1a\n" +
 	"\bprovider\x18\x05 \x01(\tR\bprovider\x12\x1f\n" +
 	"\vnumber_seen\x18\x06 \x01(\x04R\n" +
-	"numberSeen\"\x8f\x01\n" +
+	"numberSeen\"\xa5\x01\n" +
 	"\x04Ping\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x126\n" +
 	"\n" +
@@ -5250,7 +5258,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"generation\x12\x1f\n" +
 	"\vnumber_seen\x18\x03 \x01(\x04R\n" +
 	"numberSeen\x12\x12\n" +
-	"\x04idle\x18\x04 \x01(\bR\x04idle\"Z\n" +
+	"\x04idle\x18\x04 \x01(\bR\x04idle\x12\x14\n" +
+	"\x05renew\x18\x05 \x01(\bR\x05renew\"Z\n" +
 	"\x04Pong\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x126\n" +
 	"\n" +

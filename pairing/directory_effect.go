@@ -94,6 +94,7 @@ type (
 		Node       messages.Node
 		Generation rdma.Generation
 		Reason     string
+		Kind       FenceKind
 	}
 
 	// Ignored reports rejected input from a peer, for logs and metrics.

@@ -69,6 +69,9 @@
 //     up for RedialReset. A provider that fails to connect has the lowest priority until ProviderRetry has passed.
 //     Each reason for such a failure is reported once. A mismatch of cluster label, version or providers is
 //     reported once on both sides and retried at the longest delay.
+//   - G9. Ending a working generation on purpose does not lengthen the delay. To stop a failed room's writes, a node
+//     fences at once and redials within RedialMin. For a replaced engine, it asks the peer with Ping.renew, and both
+//     go idle and wake at once. Without the peer's consent it does so alone, after PingEvery at most.
 //
 // # Liveness
 //

@@ -77,7 +77,7 @@ func (n *node) order(e DirectoryEffect) {
 	case OpenLink:
 		n.w.after(0, func() { n.step(e.Node, Open{}) })
 	case FenceNode:
-		n.w.after(0, func() { n.step(e.Node, FenceWanted{Generation: e.Generation, Reason: e.Reason}) })
+		n.w.after(0, func() { n.step(e.Node, FenceWanted{Generation: e.Generation, Reason: e.Reason, Kind: e.Kind}) })
 	case Attached:
 		n.attached[place{e.Engine.Instance, e.Engine.Rank}] = e.Engine
 	case Refused:

@@ -23,7 +23,7 @@ type Limits struct {
 	ResendMin, ResendMax time.Duration
 	// RedialMin is the delay between the end of a generation and the next proposal. It
 	// doubles up to RedialMax, with jitter. It is reset once a generation has stayed up
-	// for RedialReset.
+	// for RedialReset. Only failures count: see FenceKind.
 	RedialMin, RedialMax, RedialReset time.Duration
 	// ConnectTimeout limits three waits: for the peer to confirm a HelloAck, for the session of an
 	// agreed generation to connect, and for an idle link to come up again.

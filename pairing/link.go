@@ -77,6 +77,8 @@ type generation struct {
 	upSince   time.Time
 	firstPing uint64 // sequence of the first ping in this generation
 	confirmed bool   // a pong shows that the peer has received a ping of this generation
+
+	renewal
 }
 
 // NewLink returns the Link to one incarnation of a peer. The first Tick is due
@@ -200,6 +202,9 @@ func (l *Link) onTick() {
 			l.onLimit()
 		}
 	}
+	if due(l.renewBy) {
+		l.drop(l.cause(messages.CauseKind_CAUSE_EXPIRED, "did not agree to a new generation in time"))
+	}
 	if due(l.wakeBy) {
 		l.failWake(l.cause(messages.CauseKind_CAUSE_EXPIRED, "the idle link did not come up in time"))
 	}
@@ -252,7 +257,7 @@ func (l *Link) Deadline() time.Time {
 	if l.watching() {
 		d = earlier(earlier(d, l.pingAt), l.wakeBy)
 	}
-	d = earlier(d, l.probeAt)
+	d = earlier(earlier(d, l.probeAt), l.renewBy)
 	if !l.leaveAt.IsZero() {
 		d = earlier(earlier(d, l.leaveAt), l.resend.at)
 	}

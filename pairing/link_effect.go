@@ -56,7 +56,7 @@ type (
 
 	// Idle reports that a generation that this node did not need has ended. If the peer still
 	// needs one, the peer redials. FencedHere follows. The Link still carries messages, but no
-	// longer watches the peer.
+	// longer watches the peer. A renewal (see FenceRenewal) also ends with Idle, and the Link then wakes at once.
 	Idle struct{ Generation rdma.Generation }
 
 	// SuspectChanged reports that the peer has stopped answering or has recovered.

@@ -40,6 +40,7 @@ type (
 	FenceWanted struct {
 		Generation rdma.Generation
 		Reason     string
+		Kind       FenceKind
 	}
 
 	// Progress reports traffic on the data path, which proves that the peer is alive.

@@ -33,7 +33,7 @@ func (l *Link) ping() {
 	if l.mayIdle() {
 		l.offer = l.pings
 	}
-	l.transmit(l.c.Peer, &messages.Ping{Sequence: l.pings, Generation: messages.GenerationWire(l.gen), NumberSeen: l.taken, Idle: l.mayIdle()})
+	l.transmit(l.c.Peer, &messages.Ping{Sequence: l.pings, Generation: messages.GenerationWire(l.gen), NumberSeen: l.taken, Idle: l.mayIdle(), Renew: l.renewing()})
 }
 
 // onPingDue ends an interval. It pings the peer if no traffic has arrived, if the link is
@@ -97,6 +97,9 @@ func (l *Link) onPing(p *messages.Ping) {
 	if p.GetIdle() && l.mayIdle() {
 		l.goIdle()
 	}
+	if p.GetRenew() && l.working() {
+		l.renew()
+	}
 	l.transmit(l.c.Peer, &messages.Pong{Sequence: p.GetSequence(), Generation: messages.GenerationWire(l.gen)})
 }
 
@@ -106,6 +109,9 @@ func (l *Link) onPong(p *messages.Pong) {
 	}
 	if l.agreed() && p.GetSequence() >= l.firstPing && p.GetGeneration().Rdma() != l.gen {
 		l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "the peer gave up the generation"))
+	}
+	if l.renewing() && p.GetSequence() >= l.renewPing {
+		l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "this node needs a new generation"))
 	}
 	l.confirmed = l.confirmed || l.agreed() && p.GetSequence() >= l.firstPing
 	if p.GetSequence() >= l.offer {

@@ -83,6 +83,10 @@ func (l *Link) drop(cause *messages.Cause) {
 		l.goIdle()
 		return
 	}
+	if l.renewing() && l.working() {
+		l.renew()
+		return
+	}
 	if l.phase == up && !l.needed() { // if the peer needs a generation, it redials
 		l.setSuspect(false)
 		l.goIdle()
@@ -98,9 +102,7 @@ func (l *Link) fail(cause *messages.Cause) {
 		l.failWake(cause)
 	}
 	if l.phase == up {
-		if l.now.Sub(l.upSince) >= l.c.Limits.RedialReset {
-			l.attempts = 0
-		}
+		l.attempts = l.failures()
 		l.emit(Down{Generation: l.gen, Cause: cause})
 	}
 	if l.opened {
@@ -141,7 +143,7 @@ func (l *Link) onFenceWanted(ev FenceWanted) {
 	whichever := ev.Generation == rdma.Generation{}
 	switch {
 	case l.opened && (whichever || ev.Generation == l.gen):
-		l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "fenced: "+ev.Reason))
+		l.endGeneration(ev)
 		return
 	case whichever && len(l.fences) > 0, slices.Contains(l.fences, ev.Generation):
 		return // the fence in progress answers this request too

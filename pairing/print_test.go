@@ -72,6 +72,9 @@ func printEnvelope(e *messages.Envelope) string {
 		if b.Ping.GetIdle() {
 			s += "idle-"
 		}
+		if b.Ping.GetRenew() {
+			s += "renew-"
+		}
 		return s + fmt.Sprintf("ping %d %s seen %d", b.Ping.GetSequence(), b.Ping.GetGeneration().Rdma(), b.Ping.GetNumberSeen())
 	case *messages.Envelope_Pong:
 		return s + fmt.Sprintf("pong %d %s", b.Pong.GetSequence(), b.Pong.GetGeneration().Rdma())

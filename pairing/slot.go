@@ -268,7 +268,7 @@ func (d *Directory) enrol(s *slot) {
 		u := &s.unfenced[i]
 		if n := d.remotes[u.node]; n != nil && !u.asked {
 			u.asked = true
-			d.emit(FenceNode{Node: u.node, Generation: u.generation, Reason: fmt.Sprintf("engine %s replaces an earlier attachment", c.Engine)})
+			d.emit(FenceNode{Node: u.node, Generation: u.generation, Reason: fmt.Sprintf("engine %s replaces an earlier attachment", c.Engine), Kind: FenceRenewal})
 		}
 	}
 	if c.local {

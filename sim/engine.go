@@ -81,7 +81,7 @@ func (e *attachment) carry(effect engine.Effect) {
 	case *engine.UseLink:
 		p.toLink(f.Node, pairing.Use{})
 	case *engine.FenceLink:
-		p.fenceLink(f.Node, f.Generation, f.Reason)
+		p.toLink(f.Node, pairing.FenceWanted{Generation: f.Generation, Reason: f.Reason, Kind: f.Kind})
 	case engine.Quiesce:
 		p.nic.inbox.put(func() { p.nic.quiesce(e, f) })
 	case engine.Revoke:

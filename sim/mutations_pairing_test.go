@@ -90,7 +90,7 @@ var linkMutations = []mutation{
 	},
 	{
 		name: "fence-not-wanted", rule: "draining: a room that wants a fence gets none",
-		edits: []edit{{"pairing/link_session.go", "case l.opened && (whichever || ev.Generation == l.gen):\n\t\tl.drop", "case l.opened && (whichever || ev.Generation == l.gen):\n\t\treturn\n\tcase l.closed:\n\t\tl.drop"}},
+		edits: []edit{{"pairing/link_session.go", "case l.opened && (whichever || ev.Generation == l.gen):\n\t\tl.endGeneration", "case l.opened && (whichever || ev.Generation == l.gen):\n\t\treturn\n\tcase l.closed:\n\t\tl.endGeneration"}},
 	},
 	{
 		name: "fence-by-old-word", rule: "pairing: one finished fence ends the wait for all fences",

@@ -204,7 +204,7 @@ func (p *process) carryDirectory(effect pairing.DirectoryEffect) {
 			p.toDirectory(pairing.NodeProbed{Node: e.Node})
 		}
 	case pairing.FenceNode:
-		p.fenceLink(e.Node, e.Generation, e.Reason)
+		p.toLink(e.Node, pairing.FenceWanted{Generation: e.Generation, Reason: e.Reason, Kind: e.Kind})
 	case pairing.Ignored:
 	default:
 		panic(fmt.Sprintf("directory: unknown effect %T", effect))

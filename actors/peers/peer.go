@@ -94,7 +94,7 @@ func (p *peer) Receive(c actor.Context) {
 	case *actors.DataMoved:
 		p.onDataMoved(c, m)
 	case *actors.FenceLink:
-		p.step(c, pairing.FenceWanted{Generation: m.Generation, Reason: m.Reason})
+		p.step(c, pairing.FenceWanted{Generation: m.Generation, Reason: m.Reason, Kind: m.Kind})
 	case *pairing.OpenLink:
 		p.step(c, pairing.Open{Afresh: m.Afresh})
 	case *actors.UseLink:

@@ -213,7 +213,7 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 		case pairing.OpenLink:
 			c.Send(a.config.Peer(e.Node), &e)
 		case pairing.FenceNode:
-			c.Send(a.config.Peer(e.Node), &actors.FenceLink{Node: e.Node, Generation: e.Generation, Reason: e.Reason})
+			c.Send(a.config.Peer(e.Node), &actors.FenceLink{Node: e.Node, Generation: e.Generation, Reason: e.Reason, Kind: e.Kind})
 		case pairing.Ignored:
 			a.ignore(e)
 		default:

@@ -8,6 +8,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
+	"kvferry/pairing"
 	"kvferry/transport/rdma"
 )
 
@@ -131,7 +132,7 @@ func (a *Actor) onTick(c actor.Context) {
 	}
 	for _, peer := range slices.Sorted(maps.Keys(fence)) {
 		if s := a.sessions[peer]; s != nil {
-			c.Send(s.reply, &actors.FenceLink{Node: s.node, Reason: "an engine is gone, and a revoke left its grants open"})
+			c.Send(s.reply, &actors.FenceLink{Node: s.node, Reason: "an engine is gone, and a revoke left its grants open", Kind: pairing.FenceCleanup})
 		}
 	}
 	a.timer.At(next)

@@ -12,6 +12,7 @@ import (
 	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/pairing"
 	"kvferry/transport/rdma"
 )
 
@@ -100,7 +101,11 @@ func (a *Actor) carryRing(c actor.Context, effect ring.Effect) {
 		c.Send(a.sessions[e.Node.String()].reply, &actors.ToPeer{Node: e.Node, Body: e.Message})
 	case ring.Fence:
 		if s := a.sessionOf(rdma.SessionID{Peer: e.Node.String(), Generation: e.Generation}); s != nil {
-			c.Send(s.reply, &actors.FenceLink{Node: e.Node, Generation: e.Generation, Reason: e.Reason})
+			fence := &actors.FenceLink{Node: e.Node, Generation: e.Generation, Reason: e.Reason}
+			if e.Cleanup {
+				fence.Kind = pairing.FenceCleanup
+			}
+			c.Send(s.reply, fence)
 		}
 	case ring.Pass:
 		err := a.begin(c, a.sessions[e.Node.String()], &actors.PostWrite{

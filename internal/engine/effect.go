@@ -25,6 +25,7 @@ type (
 		Node       messages.Node
 		Generation rdma.Generation
 		Reason     string
+		Kind       pairing.FenceKind
 	}
 	// Post starts a write. WriteDone or WriteNotTaken answers it.
 	Post struct {

@@ -8,6 +8,7 @@ import (
 
 	"kvferry/internal/paths"
 	"kvferry/messages"
+	"kvferry/pairing"
 	"kvferry/transfer"
 	"kvferry/transport/rdma"
 )
@@ -261,7 +262,7 @@ func (r *Room) send(e transfer.Send) {
 
 // FenceFor converts a room's Fence effect into a FenceLink. The FenceLink names the node of the engine f.Peer.
 func FenceFor(id messages.RoomID, p *messages.Pairing, f transfer.Fence) *FenceLink {
-	return &FenceLink{Node: mustMember(id, p, f.Peer).Node, Generation: f.Generation, Reason: fmt.Sprintf("room %s cannot end without a fence", id)}
+	return &FenceLink{Node: mustMember(id, p, f.Peer).Node, Generation: f.Generation, Reason: fmt.Sprintf("room %s cannot end without a fence", id), Kind: pairing.FenceCleanup}
 }
 
 func mustMember(id messages.RoomID, p *messages.Pairing, e messages.Engine) messages.Member {

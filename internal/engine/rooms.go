@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvferry/messages"
+	"kvferry/pairing"
 	"kvferry/transfer"
 	"kvferry/transport/rdma"
 )
@@ -247,7 +248,7 @@ func (m *Machine) onRevoked(ev *GrantRevoked) {
 		return // onRoomExited revokes any grant that is still open
 	}
 	if open := r.exited.revoked(ev); open != nil {
-		m.emit(&FenceLink{Node: open.writer.Node, Reason: fmt.Sprintf("the actor of room %s failed", r.ID)})
+		m.emit(&FenceLink{Node: open.writer.Node, Reason: fmt.Sprintf("the actor of room %s failed", r.ID), Kind: pairing.FenceCleanup})
 	} else if len(r.exited.grants) == 0 {
 		m.retire(r)
 	}

@@ -88,6 +88,7 @@ type (
 		Node       messages.Node
 		Generation rdma.Generation
 		Reason     string
+		Cleanup    bool // nothing suggests that the session is broken
 	}
 )
 

@@ -111,7 +111,7 @@ func (m *Machine) onProbeMoved(p *part, ev Moved) {
 	var invalid *rdma.RangeError
 	switch {
 	case ev.Outcome == rdma.Unknown:
-		m.emit(Fence{f.Node, f.lane.link.generation, "a probe has an unknown outcome"})
+		m.emit(Fence{Node: f.Node, Generation: f.lane.link.generation, Reason: "a probe has an unknown outcome"})
 		m.blame(f.lane, fmt.Sprintf("the link broke under the probe: %v", ev.Err), false)
 		m.endProbe(p)
 	case f.outcome != 0:

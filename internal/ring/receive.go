@@ -244,7 +244,7 @@ func (m *Machine) tickInlets() {
 		if !m.now.Before(in.fenceAt) {
 			in.fenceAt = m.now.Add(m.limits.Drain)
 			if k := m.linkOf(in.link.node); k == in.link {
-				m.emit(Fence{k.node, k.generation, "a revoke left a slot of a ring open"})
+				m.emit(Fence{Node: k.node, Generation: k.generation, Reason: "a revoke left a slot of a ring open", Cleanup: true})
 			}
 		}
 		m.wakeBy(in.fenceAt)

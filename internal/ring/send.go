@@ -175,7 +175,7 @@ func (m *Machine) onMoved(ev Moved) {
 			ev.Arrivals = nil
 		}
 		// Bytes may still land, and the room posts its writes again only in the next generation.
-		m.emit(Fence{k.node, k.generation, "a write of a ring has an unknown outcome"})
+		m.emit(Fence{Node: k.node, Generation: k.generation, Reason: "a write of a ring has an unknown outcome"})
 		m.endPart(p, rdma.Unknown, ev.Err, ev.Arrivals)
 		m.endFlow(f, rdma.NotPosted, ev.Err)
 	case ev.Outcome == rdma.Refused, errors.As(ev.Err, &invalid):

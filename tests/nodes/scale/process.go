@@ -166,7 +166,7 @@ func (p *process) carryDirectory(effect pairing.DirectoryEffect) {
 	case pairing.ProbeNode:
 		p.toLink(e.Node, pairing.Probe{})
 	case pairing.FenceNode:
-		p.toLink(e.Node, pairing.FenceWanted{Generation: e.Generation, Reason: e.Reason})
+		p.toLink(e.Node, pairing.FenceWanted{Generation: e.Generation, Reason: e.Reason, Kind: e.Kind})
 	case pairing.Attached:
 		p.toEngine(engine.Attached{})
 	case pairing.PairUp:
