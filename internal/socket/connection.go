@@ -63,21 +63,49 @@ func (c *connection) run(ctx context.Context) {
 		return
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	var writing sync.WaitGroup
-	writing.Go(func() { c.write(ctx) })
+	earlier := c.server.earlier(c)
+	written := make(chan struct{})
+	go func() {
+		defer close(written)
+		c.write(ctx)
+	}()
 	why := c.read(reader)
 	cancel(why)
 	detached := c.detach(why)
 	close(c.ended)
-	_ = c.conn.SetWriteDeadline(time.Now().Add(refusalWait))
 	_ = c.outbox.Put(refused(why)) // the engine may be gone
+	var releasing sync.WaitGroup
+	releasing.Go(func() {
+		<-detached
+		c.unmap()
+		c.server.release(c)
+	})
+	if errors.Is(why, errEngineClosed) { // for any other reason, the engine waits for the end of the connection to attach again
+		c.reportRelease(append(earlier, c.quiet), written)
+	}
+	_ = c.conn.SetWriteDeadline(time.Now().Add(refusalWait))
 	c.outbox.Close()
-	writing.Wait()
+	<-written
 	_ = c.conn.Close()
 	c.server.forget(c)
-	<-detached
-	c.unmap()
-	c.server.release(c)
+	releasing.Wait()
+}
+
+var errEngineClosed = errors.New("the engine closed its connection, or its process ended")
+
+// reportRelease sends Released once the given attachments are quiet. An engine that has shut down only its sending
+// side waits for that. If it has closed both sides, the write of Refused fails, and so written is closed.
+func (c *connection) reportRelease(quiet []<-chan struct{}, written <-chan struct{}) {
+	for _, q := range quiet {
+		select {
+		case <-q:
+		case <-written:
+			return
+		case <-c.server.stop.Done():
+			return
+		}
+	}
+	_ = c.outbox.Put(&api.ToEngine{Body: &api.ToEngine_Released{Released: &api.Released{}}})
 }
 
 // greet reads the first message.
@@ -212,7 +240,7 @@ func (c *connection) read(r *FrameReader) error {
 			return c.why
 		}
 		if errors.Is(err, io.EOF) || errors.Is(err, unix.ECONNRESET) { // a reset means that the engine left messages unread
-			err = errors.New("the engine closed its connection, or its process ended")
+			err = errEngineClosed
 		}
 		c.why = err
 		return err

@@ -227,17 +227,22 @@ func TestASecondAttachEndsTheConnection(t *testing.T) {
 	attachTwice(t, 0, "a second attach")
 }
 
+// smallAttach returns the attachment of a decode engine with one region.
+func smallAttach(bytes uint64) *api.ToNode {
+	return &api.ToNode{Body: &api.ToNode_Attach{Attach: &api.Attach{
+		Version: 1, Role: api.Role_ROLE_DECODE, Instance: "d0", Size: &api.Rank{Dp: 1, Pp: 1, Cp: 1, Tp: 1}, Regions: []uint64{bytes},
+		Model:   &api.Model{Components: []*api.Component{{Name: "k", Layers: []uint32{0}, Heads: 1, HeadBytes: 16, Dtype: "bf16"}}},
+		Tensors: []*api.Tensor{{Component: "k", HeadHigh: 1, PageTokens: 1, PageStride: 16, RowStride: 16, HeadStride: 16, Layers: []*api.Layer{{Pages: 8}}}},
+	}}}
+}
+
 // attachTwice sends a second attach with a number of descriptors, and checks why the engine is detached.
 func attachTwice(t *testing.T, descriptors int, want string) {
 	h := newHost()
 	path, s := listen(t, h)
 	conn := rawDial(t, path)
 	memory := newMemory(t, 64<<10)
-	attach := &api.ToNode{Body: &api.ToNode_Attach{Attach: &api.Attach{
-		Version: 1, Role: api.Role_ROLE_DECODE, Instance: "d0", Size: &api.Rank{Dp: 1, Pp: 1, Cp: 1, Tp: 1}, Regions: []uint64{memory.Len()},
-		Model:   &api.Model{Components: []*api.Component{{Name: "k", Layers: []uint32{0}, Heads: 1, HeadBytes: 16, Dtype: "bf16"}}},
-		Tensors: []*api.Tensor{{Component: "k", HeadHigh: 1, PageTokens: 1, PageStride: 16, RowStride: 16, HeadStride: 16, Layers: []*api.Layer{{Pages: 8}}}},
-	}}}
+	attach := smallAttach(memory.Len())
 	for _, n := range []int{1, descriptors} {
 		if err := socket.WriteFrame(conn, attach, []*os.File{memory.File()}[:n]...); err != nil {
 			t.Fatal(err)

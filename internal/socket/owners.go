@@ -102,6 +102,16 @@ func (s *Server) tryClaim(c *connection) (over <-chan struct{}, err error) {
 	return nil, nil
 }
 
+// earlier returns the quiet channels of the attachments whose rooms c has inherited.
+func (s *Server) earlier(c *connection) (quiet []<-chan struct{}) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, b := range c.before {
+		quiet = append(quiet, b.from.quiet)
+	}
+	return quiet
+}
+
 // continues reports whether c is the same engine as o, so that their page numbers refer to the same bytes.
 func (c *connection) continues(o *connection) bool {
 	return c.Role == o.Role && c.Instance == o.Instance && c.Rank == o.Rank && slices.Equal(c.cacheFiles(), o.cacheFiles()) &&

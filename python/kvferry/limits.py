@@ -28,13 +28,20 @@ REGIONS = 1024
 RETRY_SECONDS = 0.2
 
 # The node ends a room within three times its limit: the room may wait up to one limit each for the other side, the data
-# and the other ranks. A frozen node ends no room, so the client fails the room GRACE_SECONDS after that time, and no
-# scheduler waits forever.
+# and the other ranks. If a node answers but does not end a room, the client fails the room GRACE_SECONDS after that
+# time, so that no scheduler waits forever.
 LIMITS_OF_A_ROOM = 3
 GRACE_SECONDS = 5.0
 
-# Interval at which the client checks for overdue rooms.
+# Interval at which the client checks for overdue rooms, and whether its node answers.
 LOOK_SECONDS = 1.0
+
+# After this many looks without an answer, an engine fails its rooms. By then the node's peers have given it up too.
+SILENT_LOOKS = 4
+
+# A server kills its own node after this many looks in which the node has neither answered nor used a CPU. Failed requests
+# may wait for that, because they keep their pages until then. It is far above the pauses of a swapping or throttled host.
+FROZEN_LOOKS = 15
 
 # Rooms that fail while no node is connected are reported through the next node. The client queues this many reports:
 # enough for a busy rank during a restart, which takes about one second. If the queue overflows, the oldest report is

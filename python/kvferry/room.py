@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import enum
+import math
+import numbers
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -83,6 +85,13 @@ class Held:
     pages: tuple[Pages, ...]
 
 
+def seconds(field: str, got: object) -> float:
+    """Returns an argument that is a duration. Raises TypeError."""
+    if not isinstance(got, numbers.Real) or not math.isfinite(got):
+        raise TypeError(f"{field}: got {got!r}, want a finite number of seconds")
+    return float(got)
+
+
 class Room:
     """One transfer. The client's thread sets its fields, which may be polled at any rate.
 
@@ -126,3 +135,9 @@ class Room:
 
     def __repr__(self) -> str:
         return f"<Room {self.number} {self.state.name}{' quiet' * self.quiet}{f': {self.cause}' if self.cause else ''}>"
+
+
+def start_limit(room: Room, limit: float) -> None:
+    """Gives a room this many seconds from now. Raises TypeError."""
+    room.limit = seconds("limit", limit)
+    room.deadline = time.monotonic() + room.limit

@@ -253,3 +253,17 @@ def test_node_names_are_valid_and_distinct() -> None:
     long = [node.name_of("a" * 200 + str(i), 1) for i in range(2)]
     assert long[0] != long[1]
     assert all(re.fullmatch("[A-Za-z0-9._-]{1,64}", name) for name in [*long, node.name_of("::1", 30000)])
+
+
+def test_a_node_that_stays_frozen_is_replaced(start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys.modules[__name__], "RANK", "from kvferry import limits\nlimits.LOOK_SECONDS = 0.1\n" + RANK)
+    rank = start("127.0.0.1", 30000)
+    rank.socket()
+    rank.await_starts(1)
+    time.sleep(2)  # an idle node uses no CPU either
+    assert "frozen" not in rank.output()
+    first = pid(tmp_path, node.name_of("127.0.0.1", 30000))
+    assert first is not None
+    os.kill(first, signal.SIGSTOP)
+    rank.await_starts(2)
+    assert "has been frozen" in rank.output()

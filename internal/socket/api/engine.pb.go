@@ -288,6 +288,7 @@ type ToEngine struct {
 	//	*ToEngine_Shared
 	//	*ToEngine_Offered
 	//	*ToEngine_Order
+	//	*ToEngine_Released
 	Body          isToEngine_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -429,6 +430,15 @@ func (x *ToEngine) GetOrder() *Order {
 	return nil
 }
 
+func (x *ToEngine) GetReleased() *Released {
+	if x != nil {
+		if x, ok := x.Body.(*ToEngine_Released); ok {
+			return x.Released
+		}
+	}
+	return nil
+}
+
 type isToEngine_Body interface {
 	isToEngine_Body()
 }
@@ -477,6 +487,10 @@ type ToEngine_Order struct {
 	Order *Order `protobuf:"bytes,11,opt,name=order,proto3,oneof"`
 }
 
+type ToEngine_Released struct {
+	Released *Released `protobuf:"bytes,12,opt,name=released,proto3,oneof"`
+}
+
 func (*ToEngine_Attached) isToEngine_Body() {}
 
 func (*ToEngine_Refused) isToEngine_Body() {}
@@ -498,6 +512,8 @@ func (*ToEngine_Shared) isToEngine_Body() {}
 func (*ToEngine_Offered) isToEngine_Body() {}
 
 func (*ToEngine_Order) isToEngine_Body() {}
+
+func (*ToEngine_Released) isToEngine_Body() {}
 
 // Rank holds an engine's position in its instance, or the instance's parallel sizes.
 type Rank struct {
@@ -2916,6 +2932,45 @@ func (x *Quiet) GetHandle() uint64 {
 	return 0
 }
 
+// Released answers an engine that has shut down only its sending side while it had rooms. All its rooms, those
+// in Attached.held too, are quiet, and the node has let go of its memory. It follows Refused and is the last
+// message. Until then Shared may still arrive. A node from before this message closes the connection at once.
+type Released struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Released) Reset() {
+	*x = Released{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Released) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Released) ProtoMessage() {}
+
+func (x *Released) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Released.ProtoReflect.Descriptor instead.
+func (*Released) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
+}
+
 // Offered reports that prefill has begun a request. The engine may receive it into spare pages
 // before the router's request arrives. Offers are best effort, and are sent only if this is the
 // only decode instance paired with that prefill instance. (decode)
@@ -2932,7 +2987,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2944,7 +2999,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2957,7 +3012,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -3008,7 +3063,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3020,7 +3075,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3033,7 +3088,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Shared) GetNode() string {
@@ -3058,7 +3113,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\astarved\x18\a \x01(\v2\x1a.kvferry.engine.v1.StarvedH\x00R\astarved\x12-\n" +
 	"\x04done\x18\b \x01(\v2\x17.kvferry.engine.v1.DoneH\x00R\x04done\x120\n" +
 	"\x05reach\x18\t \x01(\v2\x18.kvferry.engine.v1.ReachH\x00R\x05reachB\x06\n" +
-	"\x04body\"\xe5\x04\n" +
+	"\x04body\"\xa0\x05\n" +
 	"\bToEngine\x129\n" +
 	"\battached\x18\x01 \x01(\v2\x1b.kvferry.engine.v1.AttachedH\x00R\battached\x126\n" +
 	"\arefused\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.RefusedH\x00R\arefused\x12-\n" +
@@ -3071,7 +3126,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x06shared\x18\t \x01(\v2\x19.kvferry.engine.v1.SharedH\x00R\x06shared\x126\n" +
 	"\aoffered\x18\n" +
 	" \x01(\v2\x1a.kvferry.engine.v1.OfferedH\x00R\aoffered\x120\n" +
-	"\x05order\x18\v \x01(\v2\x18.kvferry.engine.v1.OrderH\x00R\x05orderB\x06\n" +
+	"\x05order\x18\v \x01(\v2\x18.kvferry.engine.v1.OrderH\x00R\x05order\x129\n" +
+	"\breleased\x18\f \x01(\v2\x1b.kvferry.engine.v1.ReleasedH\x00R\breleasedB\x06\n" +
 	"\x04body\"F\n" +
 	"\x04Rank\x12\x0e\n" +
 	"\x02dp\x18\x01 \x01(\rR\x02dp\x12\x0e\n" +
@@ -3273,7 +3329,9 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x04text\x18\x03 \x01(\tR\x04text\x12\x16\n" +
 	"\x06origin\x18\x04 \x01(\tR\x06origin\"\x1f\n" +
 	"\x05Quiet\x12\x16\n" +
-	"\x06handle\x18\x01 \x01(\x04R\x06handle\"\x9e\x01\n" +
+	"\x06handle\x18\x01 \x01(\x04R\x06handle\"\n" +
+	"\n" +
+	"\bReleased\"\x9e\x01\n" +
 	"\aOffered\x12\x12\n" +
 	"\x04room\x18\x01 \x01(\x04R\x04room\x124\n" +
 	"\aprefill\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\x12\x16\n" +
@@ -3301,7 +3359,7 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(Role)(0),          // 0: kvferry.engine.v1.Role
 	(*ToNode)(nil),     // 1: kvferry.engine.v1.ToNode
@@ -3337,8 +3395,9 @@ var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(*Complete)(nil),   // 31: kvferry.engine.v1.Complete
 	(*Failed)(nil),     // 32: kvferry.engine.v1.Failed
 	(*Quiet)(nil),      // 33: kvferry.engine.v1.Quiet
-	(*Offered)(nil),    // 34: kvferry.engine.v1.Offered
-	(*Shared)(nil),     // 35: kvferry.engine.v1.Shared
+	(*Released)(nil),   // 34: kvferry.engine.v1.Released
+	(*Offered)(nil),    // 35: kvferry.engine.v1.Offered
+	(*Shared)(nil),     // 36: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
@@ -3358,34 +3417,35 @@ var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	31, // 14: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
 	32, // 15: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
 	33, // 16: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	35, // 17: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	34, // 18: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	36, // 17: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	35, // 18: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
 	6,  // 19: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
-	0,  // 20: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
-	3,  // 21: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
-	3,  // 22: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
-	9,  // 23: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	12, // 24: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
-	8,  // 25: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
-	5,  // 26: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
-	10, // 27: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	11, // 28: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	13, // 29: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	14, // 30: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	17, // 31: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	14, // 32: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	17, // 33: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
-	17, // 34: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	24, // 35: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	14, // 36: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	26, // 37: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	28, // 38: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	17, // 39: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	40, // [40:40] is the sub-list for method output_type
-	40, // [40:40] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	34, // 20: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
+	0,  // 21: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
+	3,  // 22: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
+	3,  // 23: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
+	9,  // 24: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
+	12, // 25: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	8,  // 26: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
+	5,  // 27: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
+	10, // 28: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	11, // 29: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	13, // 30: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	14, // 31: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	17, // 32: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	14, // 33: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	17, // 34: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	17, // 35: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	24, // 36: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	14, // 37: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	26, // 38: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	28, // 39: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	17, // 40: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	41, // [41:41] is the sub-list for method output_type
+	41, // [41:41] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -3416,6 +3476,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToEngine_Shared)(nil),
 		(*ToEngine_Offered)(nil),
 		(*ToEngine_Order)(nil),
+		(*ToEngine_Released)(nil),
 	}
 	file_kvferry_engine_v1_engine_proto_msgTypes[16].OneofWrappers = []any{}
 	type x struct{}
@@ -3424,7 +3485,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   35,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

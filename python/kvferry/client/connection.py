@@ -39,6 +39,7 @@ class Connection:
         self._writing = False  # whether the writer holds a frame that it took off the queue
         self._changed = threading.Condition()
         self._ended = False
+        self._finished = False  # no further frame is accepted
         self._writer = threading.Thread(target=self._write, name="kvferry-writer", daemon=True)
         self._writer.start()
 
@@ -85,7 +86,7 @@ class Connection:
 
     def _put(self, frame: memoryview) -> None:
         with self._changed:
-            if self._ended:
+            if self._ended or self._finished:
                 return
             if not self._waiting and not self._writing:
                 # The socket buffer usually has space. Sending directly avoids waiting for the writer thread to get the GIL.
@@ -116,9 +117,13 @@ class Connection:
         while True:
             with self._changed:
                 self._writing = False
-                while not self._waiting and not self._ended:
+                while not self._waiting and not self._ended and not self._finished:
                     self._changed.wait()
                 if self._ended:
+                    return
+                if not self._waiting:
+                    with contextlib.suppress(OSError):  # the node may have closed it already
+                        self._sock.shutdown(socket.SHUT_WR)
                     return
                 frame = self._waiting.popleft()
                 self._writing = True
@@ -162,6 +167,12 @@ class Connection:
             descriptor = self._descriptors.popleft() if message.HasField("shared") and self._descriptors else None
             yield message, descriptor
         del self._arrived[:at]
+
+    def finish(self) -> None:
+        """Shuts the sending side down after the queued frames. The node then detaches the engine, and `read` goes on."""
+        with self._changed:
+            self._finished = True
+            self._changed.notify()
 
     def end(self, reason: str) -> None:
         """Ends the connection; `read` raises once all that has arrived is read."""

@@ -10,7 +10,7 @@ from typing import Any
 from .. import limits
 from ..description import Model, Rank, Size, Tensor
 from ..memory import Exported, Private, Region
-from ..room import Label, Pages, Prefill
+from ..room import Label, Pages, Prefill, seconds
 from .messages import ToNode
 
 VERSION = 1
@@ -239,7 +239,11 @@ def _label(text: object) -> bytes:
 
 
 def _whole(field: str, got: int, low: int, high: int) -> int:
-    if not low <= got <= high:
+    try:
+        fits = low <= got <= high
+    except TypeError:
+        raise TypeError(f"{field}: got {got!r}, want a whole number from {low} to {high}") from None
+    if not fits:
         raise ValueError(f"{field}: got {got}, want {low} to {high}")
     return got
 
@@ -259,7 +263,7 @@ def _tokens(field: str, got: int) -> int:
 
 
 def _milliseconds(limit: float, field: str = "limit") -> int:
-    return _whole(f"{field} in ms", int(limit * 1000), 1, _U32)
+    return _whole(f"{field} in ms", int(seconds(field, limit) * 1000), 1, _U32)
 
 
 def _prefill(prefill: Prefill) -> dict[str, Any]:

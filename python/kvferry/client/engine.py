@@ -16,14 +16,13 @@ import contextlib
 import itertools
 import logging
 import secrets
-import time
 from collections.abc import Callable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Literal
 
 from ..description import Model, Rank, Size, Tensor
 from ..pair import Pair
-from ..room import NO_LABEL, Cause, Held, Label, Offer, Pages, Prefill, Room, State
+from ..room import NO_LABEL, Cause, Held, Label, Offer, Pages, Prefill, Room, State, start_limit
 from . import encoding
 from .link import Link
 
@@ -39,7 +38,7 @@ class AttachError(RuntimeError):
 class Engine:
     """One rank of an engine, attached to a node.
 
-    When the connection ends, all open rooms fail with that cause, and the client attaches
+    When the connection ends or the node freezes, all open rooms fail with that cause, and the client attaches
     again by itself; until then new rooms fail at once.
     """
 
@@ -68,7 +67,7 @@ class Engine:
 
     @property
     def connected(self) -> bool:
-        """Whether the engine is attached. If not, new rooms fail at once."""
+        """Whether the engine is attached to a node that answers. If not, new rooms fail at once."""
         return self._link.connected
 
     @property
@@ -191,13 +190,13 @@ class Engine:
         layers: only the layers below this number are computed; 0 means all layers. A chunk may be split over several calls
             with the same `tokens` and `last`, and with increasing `layers`, ending with 0.
         last: marks the final chunk, without which no room completes. The final chunk need not add tokens.
-        value: the room's extra bytes (see `value_bytes` in `attach`), given with the last chunk.
+        value: exactly the `value_bytes` that this engine has attached with, given with the last chunk.
         after: a CUDA event that completes when the chunk is computed, or `device.COMPUTED`. For GPU caches only: see `DeviceEngine`.
         """
         if room.state >= State.COMPLETE:
             return
         if last:
-            room.deadline = time.monotonic() + room.limit
+            start_limit(room, room.limit)
         try:
             self._send_chunk(encoding.chunk(room.handle, tokens, pages, slot, layers, last, value), after)
         except Exception as e:
@@ -265,7 +264,7 @@ class Engine:
         self._link.offered = take
 
     def close(self) -> None:
-        """Ends the attachment. Open rooms fail; their memory stays mapped at the node until they are quiet there."""
+        """Ends the attachment without waiting. Open rooms fail, and become quiet when nothing can touch their pages any more."""
         self._link.close()
 
     def __enter__(self) -> Engine:
@@ -290,9 +289,10 @@ class Engine:
         missed: Callable[[str], Sequence[Any]],
         send: Callable[[Room, Any], None] | None = None,
     ) -> Room:
-        room = self._room(number, next(self._handles), limit)
+        room = self._room(number, next(self._handles), 0.0)
         room.missed = missed
         try:
+            start_limit(room, limit)
             (send or self._link.begin)(room, message(room.handle))
         except Exception as e:
             room.quiet = True  # the node never saw the room

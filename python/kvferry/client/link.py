@@ -6,7 +6,6 @@ import contextlib
 import functools
 import logging
 import os
-import select
 import threading
 import time
 import weakref
@@ -17,8 +16,9 @@ from typing import Any
 from .. import exits, limits
 from ..memory import DmaBuf, Exported, Private, Region
 from ..pair import Pair, Reason
-from ..room import Cause, Held, Offer, Pages, Prefill, Room, State
-from . import encoding
+from ..pulse import Pulse
+from ..room import Cause, Held, Offer, Prefill, Room, State
+from . import encoding, quiet
 from .connection import Connection
 from .quiet import Tenure
 
@@ -32,7 +32,7 @@ class Link:
         self.name = ""
         self.node = ""
         self.gossip = ""
-        self.connected = False
+        self.connected = False  # attached, and the node answers
         self.pairs: Mapping[str, Pair] = {}
         self.held: tuple[Held, ...] = ()
         self.refused = ""  # the node's latest reason for refusing or detaching the engine
@@ -55,6 +55,8 @@ class Link:
         # recorded here, or fails at once.
         self._lock = threading.Lock()
         self._connection: Connection | None = None
+        self._attached = False  # the node has accepted the connection
+        self._pairs: Mapping[str, Pair] = {}  # kept while the node is silent
         self._tenure = Tenure("", None)  # the current or most recent node
         self._past: list[Tenure] = []  # earlier nodes that still have rooms
         # Failure notices to send through the next node, so that the other side does not wait for those rooms.
@@ -62,6 +64,7 @@ class Link:
         self._starved = False  # as the node was told
         self._reach: Any = None  # the message that each attachment begins with
         self._looked = time.monotonic()  # time of the last check for overdue rooms
+        self._pulse = Pulse(path)  # of the current attachment
         _links.add(self)
         exits.start("kvferry-reader", self._run, self._is_ending)
 
@@ -88,9 +91,9 @@ class Link:
         room.fail(self.why_not)
 
     def send(self, message: Any, also_later: bool = False) -> None:
-        """Sends a message if a node is connected. Otherwise drops it or, with also_later, queues it for the next node."""
+        """Sends a message if the engine is attached. Otherwise drops it or, with also_later, queues it for the next node."""
         with self._lock:
-            connection = self._connection if self.connected else None
+            connection = self._connection if self._attached else None
             if connection is None and also_later:
                 self._missed.append(lambda: (message,))
         if connection is not None:
@@ -104,7 +107,7 @@ class Link:
     def starved(self, now: bool) -> None:
         """Tells the current attachment whether the engine lacks pages, unless it knows."""
         with self._lock:
-            if now != self._starved and self._connection is not None and self.connected and "expect" in self.features:
+            if now != self._starved and self._connection is not None and self._attached and "expect" in self.features:
                 self._starved = now
                 self._connection.send(encoding.starved(now))
 
@@ -117,7 +120,7 @@ class Link:
             self._send_reach()
 
     def _send_reach(self) -> None:
-        if self._reach is not None and self._connection is not None and self.connected and "contact" in self.features:
+        if self._reach is not None and self._connection is not None and self._attached and "contact" in self.features:
             self._connection.send(self._reach)
 
     def close(self) -> None:
@@ -128,7 +131,7 @@ class Link:
                 os.eventfd_write(self._wake, 1)
 
     def _is_ending(self) -> bool:
-        return self.closed
+        return self.closed and not (self.ended.is_set() and self._may_end_rooms())
 
     # Called from the link's thread.
 
@@ -139,15 +142,32 @@ class Link:
             if reason != logged and not self.closed:
                 log.warning("%s: %s; trying again", self.name or "attaching", reason)
                 logged = reason
-            self._wait(None, limits.RETRY_SECONDS)
-        self.changed()  # a final call, in which the callback sees `closed`
+            if not self.closed:
+                self._wait(None, limits.RETRY_SECONDS)
+        self._let_go()
+        while self._may_end_rooms():
+            self._wait(None, limits.LOOK_SECONDS)
         for tenure in (self._tenure, *self._past):
             tenure.close()
+
+    def _may_end_rooms(self) -> bool:
+        """Reports whether the exit of some process may still make a room quiet."""
+        return any(tenure.rooms and tenure.processes() for tenure in (self._tenure, *self._past))
+
+    def _let_go(self) -> None:
+        """Drops every reference to the engine and its memory. Those in cycles would keep gigabytes until a garbage collection."""
+        self.changed()  # a final call, in which the callback sees `closed`
+        self.changed, self.offered = lambda: None, lambda offer: None
+        self._missed.clear()
+        for tenure in (self._tenure, *self._past):
+            for room in tenure.rooms.values():
+                room.missed = lambda reason: ()
         if self._ring is not None:
             self._ring.close()
-        for file in self._files:
-            if isinstance(file, DmaBuf):
-                file.close()
+        while self._files:
+            if isinstance(self._files[-1], DmaBuf):
+                self._files[-1].close()
+            self._files.pop()
         with self._lock:
             os.close(self._wake)
         self.ended.set()
@@ -175,28 +195,86 @@ class Link:
             while not self.closed:
                 if self._wait(connection, limits.LOOK_SECONDS):
                     for message, descriptor in connection.read():
+                        self._pulse.missed = 0
+                        self._follow_pulse(connection)
                         self._handle(connection, message, descriptor)
+                else:
+                    self._follow_pulse(connection)
             reason = "the engine has ended its attachment"
         except ConnectionError as e:
             reason = str(e)
         except Exception as e:  # any error must fail the rooms, or they would wait forever
             log.exception("%s: failed to handle a message from the node", self.name)
             reason = repr(e)
-        with self._lock:
-            attached, self._connection, self.connected = self.connected, None, False
-            self.why_not = Cause("node-lost", f"the KVFerry node is lost: {reason}", self.node)
-        self.pairs = {}
-        for room in self._tenure.rooms.values():
-            if room.state < State.COMPLETE:
-                self._miss(room, self.why_not)
-            room.fail(self.why_not)
-        connection.close()
+        self._pulse.stop()
+        attached = self._attached
+        self._disconnect(Cause("node-lost", f"the KVFerry node is lost: {reason}", self.node), attached=False)
+        if lingers := bool(self.closed and attached and self._files and self._tenure.rooms):
+            connection.finish()
+        else:
+            connection.close()
         if attached and self._ring is not None:
             with contextlib.suppress(RuntimeError):  # the GPU is broken, and copies nothing more
                 self._ring.retire()
             if not self._files:  # only the orders have touched the pages
                 self._tenure.free()
+        if lingers:
+            self._await_release(connection)
         return reason
+
+    def _await_release(self, connection: Connection) -> None:
+        """Reads until the node says that nothing can touch the memory of the closed engine, or until the connection ends."""
+        with contextlib.closing(connection), contextlib.suppress(ConnectionError):
+            while self._tenure.rooms:
+                for message, descriptor in connection.read() if self._wait(connection, limits.LOOK_SECONDS) else ():
+                    if message.HasField("released"):
+                        self._tenure.free()
+                    elif message.HasField("shared"):
+                        self._handle(connection, message, descriptor)
+
+    def _follow_pulse(self, connection: Connection) -> None:
+        """Fails the rooms when the node stops answering, and accepts new ones when it answers again.
+
+        The connection stays: only the node can say when the rooms are quiet, and a new attachment would make a node
+        that is merely overloaded register the whole cache again.
+        """
+        answers = self._pulse.missed < limits.SILENT_LOOKS
+        if not self._attached or answers == self.connected:
+            return
+        if answers:
+            log.info("%s: the KVFerry node answers again", self.name)
+            self._connect(connection)
+            return
+        text = f"the KVFerry node has not answered for {limits.SILENT_LOOKS * limits.LOOK_SECONDS:g} s"
+        for room in self._disconnect(Cause("node-silent", text, self.node), attached=True):
+            connection.send(encoding.abort(room.handle, text))
+        if not self._files:  # the node reaches only the ring, so the rooms are quiet as soon as the attachment has ended
+            raise ConnectionError(text)
+        log.warning("%s: %s; rooms fail, and keep their pages until it resumes or exits", self.name, text)
+
+    def _connect(self, connection: Connection) -> None:
+        """Accepts new rooms, and tells the other side of those that have failed meanwhile."""
+        self.pairs = self._pairs
+        with self._lock:  # switch atomically, so that no notice is lost
+            self.connected = True
+            missed, self._missed = self._missed, deque(maxlen=limits.MISSED_ROOMS)
+        for messages in missed:
+            with contextlib.suppress(Exception):  # the missed call may have had invalid arguments
+                for message in messages():
+                    connection.send(message)
+
+    def _disconnect(self, cause: Cause, attached: bool) -> list[Room]:
+        """Refuses new rooms. Fails the open ones, and returns them."""
+        with self._lock:
+            self.connected, self._attached, self.why_not = False, attached, cause
+            if not attached:
+                self._connection, self._pairs = None, {}
+        self.pairs = {}
+        rooms = [room for room in self._tenure.rooms.values() if room.state < State.COMPLETE]
+        for room in rooms:
+            self._miss(room, cause)
+            room.fail(cause)
+        return rooms
 
     def _miss(self, room: Room, cause: Cause) -> None:
         """Queues a room's failure notice for the next node."""
@@ -208,30 +286,16 @@ class Link:
         Also releases the rooms of exited nodes and fails overdue rooms.
         """
         self.changed()
-        gone = self._past if self.connected else [*self._past, self._tenure]
-        poll = select.poll()
-        poll.register(self._wake, select.POLLIN)
+        files = [] if self.closed else [self._wake]
         if connection is not None:
-            poll.register(connection.fileno(), select.POLLIN)
-        for tenure in gone:
-            if tenure.rooms:
-                for process in tenure.processes():
-                    poll.register(process, select.POLLIN)
-        ready = {descriptor for descriptor, _ in poll.poll(1000 * seconds)}
-        for tenure in gone:
-            if tenure.rooms:
-                tenure.end_rooms()
-        if self.connected and time.monotonic() >= self._looked + limits.LOOK_SECONDS:
-            self._fail_overdue()
-        return connection is not None and connection.fileno() in ready
-
-    def _fail_overdue(self) -> None:
-        self._looked = time.monotonic()
-        for room in list(self._tenure.rooms.values()):
-            latest = room.deadline + (limits.LIMITS_OF_A_ROOM - 1) * room.limit + limits.GRACE_SECONDS
-            if room.state < State.COMPLETE and self._looked >= latest:
-                room.fail(Cause("node-silent", "the room's limit has passed, and the KVFerry node is not responding", self.node))
+            files.append(connection.fileno())
+        ready = quiet.wait(self._past if self._attached else [*self._past, self._tenure], files, seconds)
+        if self.connected and (now := time.monotonic()) >= self._looked + limits.LOOK_SECONDS:
+            self._looked = now
+            for room in self._tenure.overdue(now):
+                room.fail(Cause("node-silent", "the room's limit has passed, and the KVFerry node has not ended it", self.node))
                 self.send(encoding.abort(room.handle, "its limit has passed"))
+        return connection is not None and connection.fileno() in ready
 
     def _handle(self, connection: Connection, message: Any, descriptor: int | None) -> None:
         kind = message.WhichOneof("body")
@@ -255,7 +319,7 @@ class Link:
             other = body.decode if prefill else body.prefill
             if pair != self.pairs.get(other):
                 log.log(*pair.line())
-            self.pairs = {**self.pairs, other: pair}
+            self.pairs = self._pairs = {**self.pairs, other: pair}
         elif kind == "order" and self._ring is not None:
             self._ring.put(body, connection.send)
         elif kind == "offered":
@@ -282,61 +346,30 @@ class Link:
             if process is None:
                 log.warning("cannot watch node %s (no pidfd); if it exits, the pages of its open rooms stay blocked", body.node)
             self._tenure = Tenure(body.node, process)
-        rooms = self._tenure.rooms
-        held = {h.handle: h for h in body.held}
-        for handle in list(rooms):
-            if handle not in held:
-                rooms.pop(handle).quiet = True
-        inherited = []  # rooms of an earlier Engine with the same memory
-        for handle, h in held.items():
-            if handle not in rooms:
-                rooms[handle] = room = Room(0, handle, 0.0)
-                room.fail(Cause("node-lost", "its attachment has ended", body.node))
-                inherited.append(Held(room, tuple(Pages(encoding.unpack(p.pages), p.first_token, p.window, p.group) for p in h.pages)))
-        self.held = tuple(inherited)
+        self.held = self._tenure.inherit(body.held)
+        self._pulse = Pulse(self._path)
+        self._pulse.start()
         self.name, self.node, self.gossip, self.refused = body.engine, body.node, body.gossip, ""
         self.features = frozenset(body.features)
-        with self._lock:  # switch atomically, so that no notice is lost
-            self.connected, self._starved = True, False
+        with self._lock:
+            self._attached, self._starved = True, False
             self._send_reach()
-            missed, self._missed = self._missed, deque(maxlen=limits.MISSED_ROOMS)
-        for messages in missed:
-            with contextlib.suppress(Exception):  # the missed call may have had invalid arguments
-                for message in messages():
-                    connection.send(message)
+        self._connect(connection)
         self.answered.set()
 
     def _handle_room(self, kind: str, body: Any) -> None:
-        room = self._tenure.rooms.get(body.handle)
-        if room is None:
-            return
-        if kind == "granted":
-            if room.state is State.OPEN:
-                room.state = State.GRANTED
-        elif kind == "sources":
-            room.sources = body.tokens
-        elif kind == "failed":
-            room.fail(Cause(body.kind, body.text, body.origin))
-        elif kind in ("complete", "quiet"):
-            del self._tenure.rooms[body.handle]
-            show = functools.partial(_end, room, body if kind == "complete" else None)
+        if (room := self._tenure.update(kind, body)) is not None:
+            show = functools.partial(quiet.end, room, body if kind == "complete" else None)
             show() if self._ring is None else self._ring.after(room.number, show)
 
     def forked(self) -> None:
         """Closes the connection in a forked child. Otherwise the node would not notice when the parent exits."""
-        connection, self._connection, self.connected, self.closed = self._connection, None, False, True
+        connection, self._connection, self.closed = self._connection, None, True
+        self.connected = self._attached = False
         self._lock = threading.Lock()  # another thread may have held it during the fork
         self.why_not = Cause("forked", "this process was forked from the one that is attached")
         if connection is not None:
             connection.forked()
-
-
-def _end(room: Room, complete: Any) -> None:
-    """Gives a room's pages back to the engine. complete: the node's message if the room is complete, or None."""
-    room.quiet = True
-    if complete is not None and room.state < State.COMPLETE:
-        room.moved, room.value = complete.bytes, complete.value
-        room.state = State.COMPLETE
 
 
 _links: weakref.WeakSet[Link] = weakref.WeakSet()

@@ -1,4 +1,4 @@
-"""Decides when the pages of a room are free after its node has exited.
+"""Follows the rooms of a node until they are quiet, even after that node has exited.
 
 The engine's node shares the engine's memory with peer nodes. These peers write into it directly, and
 may continue after the node exits. A page is therefore free only when the node has exited and each
@@ -9,8 +9,12 @@ from __future__ import annotations
 
 import os
 import select
+from collections.abc import Sequence
+from typing import Any
 
-from ..room import Room
+from .. import limits
+from ..room import Cause, Held, Pages, Room, State
+from . import encoding
 
 
 class Tenure:
@@ -21,6 +25,44 @@ class Tenure:
         self.node = node
         self.rooms: dict[int, Room] = {}  # rooms that are not quiet, by handle
         self._processes = {node: process}  # pidfds; with None, the exit cannot be detected
+
+    def inherit(self, held: Sequence[Any]) -> tuple[Held, ...]:
+        """Takes a new attachment's list of rooms that are not quiet. Returns those of an earlier Engine with the same memory."""
+        listed = {h.handle: h for h in held}
+        for handle in list(self.rooms):
+            if handle not in listed:
+                self.rooms.pop(handle).quiet = True
+        inherited = []
+        for handle, h in listed.items():
+            if handle not in self.rooms:
+                self.rooms[handle] = room = Room(0, handle, 0.0)
+                room.fail(Cause("node-lost", "its attachment has ended", self.node))
+                inherited.append(Held(room, tuple(Pages(encoding.unpack(p.pages), p.first_token, p.window, p.group) for p in h.pages)))
+        return tuple(inherited)
+
+    def update(self, kind: str, body: Any) -> Room | None:
+        """Applies a message of the node to its room. Returns the room if the node is done with it; the caller must `end` it."""
+        room = self.rooms.get(body.handle)
+        if room is None:
+            return None
+        if kind == "granted":
+            if room.state is State.OPEN:
+                room.state = State.GRANTED
+        elif kind == "sources":
+            room.sources = body.tokens
+        elif kind == "failed":
+            room.fail(Cause(body.kind, body.text, body.origin))
+        elif kind in ("complete", "quiet"):
+            return self.rooms.pop(body.handle)
+        return None
+
+    def overdue(self, now: float) -> list[Room]:
+        """Returns the open rooms that the node should have ended by now."""
+        return [
+            room
+            for room in list(self.rooms.values())
+            if room.state < State.COMPLETE and now >= room.deadline + (limits.LIMITS_OF_A_ROOM - 1) * room.limit + limits.GRACE_SECONDS
+        ]
 
     def share(self, node: str, process: int | None) -> None:
         """Adds the process of another node, which may copy into the memory from now on."""
@@ -70,3 +112,26 @@ class Tenure:
         ended = {process for process, _ in poll.poll(0)}
         for node in [node for node, process in self._processes.items() if process in ended]:
             self._drop(node)
+
+
+def end(room: Room, complete: Any) -> None:
+    """Gives a room's pages back to the engine. complete: the node's message if the room is complete, or None."""
+    room.quiet = True
+    if complete is not None and room.state < State.COMPLETE:
+        room.moved, room.value = complete.bytes, complete.value
+        room.state = State.COMPLETE
+
+
+def wait(ended: Sequence[Tenure], files: Sequence[int], seconds: float) -> set[int]:
+    """Waits up to `seconds` for one of the files to become readable, and returns those that are.
+
+    ended: tenures without a connection. The exit of one of their processes ends the wait too, and may make their rooms quiet.
+    """
+    waiting = [tenure for tenure in ended if tenure.rooms]
+    poll = select.poll()
+    for file in (*files, *(process for tenure in waiting for process in tenure.processes())):
+        poll.register(file, select.POLLIN)
+    ready = {file for file, _ in poll.poll(1000 * seconds)}
+    for tenure in waiting:
+        tenure.end_rooms()
+    return ready

@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from .. import limits
+from ..pulse import Pulse
 from . import program
 
 log = logging.getLogger("kvferry")
@@ -35,7 +36,7 @@ class NodeError(RuntimeError):
 
 
 class Keeper:
-    """Runs a node when no other rank does, and restarts it whenever it exits."""
+    """Runs a node when no other rank does, and restarts it whenever it exits or stays frozen."""
 
     def __init__(self, folder: Path, name: str, host: str, port: int, settings: Mapping[str, Any], defaults: Mapping[str, str]) -> None:
         """Starts the keeper thread. The node listens on host, an IP address, on consecutive ports from port; 0 picks free ports.
@@ -77,21 +78,30 @@ class Keeper:
                     log.warning(
                         "any host that reaches %s can join the KVFerry node of this server: set KVFERRY_GOSSIP_KEY_FILE", self._host
                     )
+                pulse = Pulse(self.socket)
+                pulse.start()
                 while True:
-                    self._wait_for_end(process, file)
+                    self._wait_for_end(process, file, pulse)
                     log.warning("the KVFerry node %s has ended with exit code %s; starting it again", self._name, process.returncode)
                     process = self._restart(file)
         except (OSError, NodeError) as e:
             self._error = f"the KVFerry node {self._name} cannot be started: {e}"
             log.error("%s", self._error)
 
-    def _wait_for_end(self, process: subprocess.Popen[bytes], file: int) -> None:
-        """Waits for the node to exit. Touches the lock file periodically, so that /tmp cleanup does not remove it."""
+    def _wait_for_end(self, process: subprocess.Popen[bytes], file: int, pulse: Pulse) -> None:
+        """Waits for the node to exit, and kills it if it stays frozen. Touches the lock file, so that /tmp cleanup does not remove it."""
+        touched, used, still = time.monotonic(), None, 0
         while True:
-            try:
-                process.wait(limits.TOUCH_SECONDS)
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                process.wait(limits.LOOK_SECONDS)
                 return
-            except subprocess.TimeoutExpired:
+            before, used = used, _cpu_time(process.pid) if pulse.missed else None
+            still = still + 1 if used is not None and used == before else 0
+            if still == limits.FROZEN_LOOKS:
+                log.error("the KVFerry node %s has been frozen for %g s; killing it", self._name, still * limits.LOOK_SECONDS)
+                process.kill()
+            if time.monotonic() >= touched + limits.TOUCH_SECONDS:
+                touched = time.monotonic()
                 os.utime(file)
 
     def _restart(self, file: int) -> subprocess.Popen[bytes]:
@@ -177,6 +187,15 @@ def _socket_path(folder: Path, name: str) -> str:
         if len(os.fsencode(path := folder / f"{stem}.sock")) <= limits.SOCKET_PATH_BYTES:
             return str(path)
     raise NodeError(f"TMPDIR: got {folder.parent}, want a shorter path: a socket in it may have {limits.SOCKET_PATH_BYTES} bytes")
+
+
+def _cpu_time(pid: int) -> int:
+    """Returns the clock ticks that a process has used, or 0 if they are unknown."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return 0
+    return sum(map(int, fields[11:13]))  # utime and stime
 
 
 def _address(host: str, port: int) -> str:

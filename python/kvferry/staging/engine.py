@@ -11,7 +11,7 @@ from typing import Any
 
 from ..client import Engine, encoding
 from ..device.copier import Copier, Copy
-from ..room import NO_LABEL, Cause, Label, Pages, Prefill, Room, State
+from ..room import NO_LABEL, Cause, Label, Pages, Prefill, Room, State, start_limit
 from .pool import Pool
 from .receiving import Receiving
 from .reservations import Reservations, TooLongError
@@ -118,13 +118,14 @@ class StagedEngine(Engine):
         The pages are written after the work queued on this thread's current stream and on `streams`, which may
         still use them for another request.
         """
-        room = StagedRoom(number, next(self._handles), limit)
+        room = StagedRoom(number, next(self._handles), 0.0)
         if not self.connected:
             room.missed = lambda reason: (encoding.decline(next(self._handles), number, prefill, reason),)
             self._link.miss(room)
             return room
         with self._lock:
             try:
+                start_limit(room, limit)
                 self._transfers[room.handle] = Receiving(
                     self._resources, room, prefill, length, prefix, pages, slot, hash, label, self._copier.now()
                 )
