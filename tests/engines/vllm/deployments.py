@@ -10,7 +10,7 @@ from ..models import WIDE_HEADS, prompts
 from ..requests import Answer
 from . import routers
 from .lab import Lab
-from .servers import KVFERRY, Pair, Role
+from .servers import KVFERRY, STAGES_ON_CPU, Pair, Role
 from .tiny_pairs import check_moved, fresh
 from .traffic import LENGTHS, all_moved, base, check, check_free, together
 
@@ -35,8 +35,7 @@ def two_to_one(lab: Lab) -> str:
 
 def stages(lab: Lab) -> str:
     """Two pipeline stages send a cache of several groups to one. Each stage has the layers of only one group."""
-    # On CPUs, a later stage gets its input buffers only in a warm-up, which needs a compiling mode. Nothing is compiled.
-    options = ("--pipeline-parallel-size", "2", "--no-enforce-eager", "--compilation-config", '{"mode": 1, "backend": "eager"}')
+    options = ("--pipeline-parallel-size", "2", *STAGES_ON_CPU)
     settings = {"VLLM_CPU_OMP_THREADS_BIND": f"0|{1 % (os.cpu_count() or 1)}", "TORCHDYNAMO_DISABLE": "1"}
     prefill = lab.tiny_role("windows", options=options, environment=settings)
     asked = fresh()

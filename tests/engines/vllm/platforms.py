@@ -15,7 +15,7 @@ from ..pods import IP, Pods
 from . import OF_DYNAMO
 from .getting_started import named_vllm
 from .lab import Lab
-from .servers import ON_CPU, ROLES
+from .servers import ON_CPU, ROLES, STAGES_ON_CPU
 
 EXAMPLE = ROOT / "examples" / "deploy" / "kubernetes"
 
@@ -60,8 +60,10 @@ def first_contact(lab: Lab, spread: bool = False) -> str:
     lab.stop()
     model = lab.model(WIDE_HEADS)
     serve = {side: f"vllm serve {model} {_flags('gpu/vllm/base', side)}" for side in IP}
-    serve["prefill"] += f" --pipeline-parallel-size 2 --nnodes 2 --master-addr {IP['prefill']}" * spread
-    with pods.pods(lab, model, pods.from_wheel(lab, _variables(lab) | {"GLOO_SOCKET_IFNAME": "eth0"})) as cluster:
+    serve["prefill"] += f" --pipeline-parallel-size 2 --nnodes 2 --master-addr {IP['prefill']} {shlex.join(STAGES_ON_CPU)}" * spread
+    with pods.pods(
+        lab, model, pods.from_wheel(lab, _variables(lab) | {"GLOO_SOCKET_IFNAME": "eth0", "TORCHDYNAMO_DISABLE": "1"})
+    ) as cluster:
         for side in IP:
             cluster.start(side, f"{serve[side]} --port 8100")
         if spread:

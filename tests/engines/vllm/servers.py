@@ -33,6 +33,8 @@ ON_CPU = (
     "--dtype", "float32", "--enforce-eager", "--max-model-len", str(LONGEST), "--block-size", str(BLOCK), "--max-num-seqs", "8",
     "--max-num-batched-tokens", str(CHUNK), "--kv-cache-memory-bytes", str(CACHE_BYTES),
 )  # fmt: skip
+# On CPUs, a later stage gets its input buffers only in a warm-up, which needs a compiling mode. TORCHDYNAMO_DISABLE=1 skips the work.
+STAGES_ON_CPU = "--no-enforce-eager", "--compilation-config", '{"mode": 1, "backend": "eager"}'
 # The oracle's sampling parameters.
 GREEDY: dict[str, object] = {
     "model": "m", "temperature": 0, "max_tokens": ANSWER_TOKENS, "ignore_eos": True, "return_token_ids": True,
