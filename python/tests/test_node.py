@@ -237,6 +237,12 @@ def test_a_long_temporary_folder_works_or_is_named(length: int, start: Start, sh
     assert bool(rank.socket()) == (length == 70) == ("TMPDIR: got" not in rank.output())
 
 
+@pytest.mark.parametrize("choice", [(), ("--node", "mine")])
+def test_commands_find_a_node_that_the_user_has_named(choice: tuple[str, ...], start: Start, tmp_path: Path) -> None:
+    start("127.0.0.1", 30000, KVFERRY_NAME="mine").await_starts(1)
+    assert "mine" in subprocess.check_output([program.path(), "drain", *choice], env=os.environ | {"TMPDIR": str(tmp_path)}, text=True)
+
+
 def test_an_existing_node_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KVFERRY_ENGINE_SOCKET", "/run/kvferry.sock")
     assert node.for_server("127.0.0.1", 1) == "/run/kvferry.sock"

@@ -65,7 +65,8 @@ func (h host) engineNodes() (nodes []localNode) {
 	for _, file := range files {
 		if name, ok := strings.CutSuffix(file.Name(), ".node"); ok {
 			if address := readNodeFile(filepath.Join(h.folder, file.Name())); address != "" {
-				nodes = append(nodes, localNode{name, address})
+				given, _ := smallfile.Read(filepath.Join(h.folder, name+".name")) // older servers write none
+				nodes = append(nodes, localNode{cmp.Or(string(given), name), address})
 			}
 		}
 	}

@@ -68,6 +68,7 @@ class Keeper:
         try:
             with _locked(self._file) as file:  # blocks while another rank holds the lock
                 os.ftruncate(file, 0)
+                self._file.with_suffix(".name").write_text(self._settings.get("name", self._name))  # for the commands
                 while self._listener() is not None:  # the node of an earlier server with this name is shutting down
                     time.sleep(0.1)
                 process = self._start(file)
