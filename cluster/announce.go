@@ -20,7 +20,20 @@ type Engines struct {
 	Prefill, Decode bool     // the node has an engine of this role
 	Instances       []string // sorted
 	More            bool     // some instances are not listed, for lack of space
+	End             End
 }
+
+// End says what it would mean if a node went now, in whatever way.
+type End uint8
+
+const (
+	// Untold means that only the way in which the node goes tells.
+	Untold End = iota
+	// Planned means that the node is drained, or that its engines have said goodbye. Servers kill their own nodes.
+	Planned
+	// Lost means that the node's engines are lost. A server's own node then leaves in order.
+	Lost
+)
 
 // Announced reports a member's engines. It follows each Up of a member that has announced any, and is
 // repeated when the engines change.
@@ -44,7 +57,7 @@ func (a announcement) event(m Member) Event {
 }
 
 func (e Engines) equal(o Engines) bool {
-	return e.Prefill == o.Prefill && e.Decode == o.Decode && e.More == o.More && slices.Equal(e.Instances, o.Instances)
+	return e.Prefill == o.Prefill && e.Decode == o.Decode && e.More == o.More && e.End == o.End && slices.Equal(e.Instances, o.Instances)
 }
 
 // Announce publishes this node's engines. It also publishes their instances, so Serve need not be
@@ -61,7 +74,7 @@ func (g *Gossip) Serve(instances []string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if own := g.mu.own; own.sequence > 0 {
-		g.announceLocked(Engines{Prefill: own.Prefill, Decode: own.Decode, Instances: instances})
+		g.announceLocked(Engines{Prefill: own.Prefill, Decode: own.Decode, End: own.End, Instances: instances})
 		return
 	}
 	if meta := appendInstances(g.identity, instances); !g.mu.closing && !bytes.Equal(meta, *g.meta.Swap(&meta)) {

@@ -161,11 +161,14 @@ const (
 	flagMore
 )
 
+// The two bits after those flags hold Engines.End.
+const endShift, endMask = 3, 3
+
 // appendAnnouncement adds the instances to metadata in the format of appendInstances, and then the flags and
 // the sequence number. It sets flagMore if it skips a name.
 func appendAnnouncement(meta []byte, a announcement) []byte {
 	b := appendNames(meta, a.Instances, MetaMax-announcementSize)
-	var flags byte
+	flags := byte(a.End) << endShift
 	if a.Prefill {
 		flags |= flagPrefill
 	}
@@ -187,7 +190,10 @@ func announcementOf(meta []byte) announcement {
 	}
 	slices.Sort(names)
 	return announcement{
-		Engines{Prefill: rest[0]&flagPrefill != 0, Decode: rest[0]&flagDecode != 0, More: rest[0]&flagMore != 0, Instances: slices.Compact(names)},
+		Engines{
+			Prefill: rest[0]&flagPrefill != 0, Decode: rest[0]&flagDecode != 0, More: rest[0]&flagMore != 0, Instances: slices.Compact(names),
+			End: End(rest[0] >> endShift & endMask),
+		},
 		binary.BigEndian.Uint64(rest[1:]),
 	}
 }

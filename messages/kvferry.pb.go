@@ -218,7 +218,7 @@ func (x Inquire_Queue) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Inquire_Queue.Descriptor instead.
 func (Inquire_Queue) EnumDescriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{50, 0}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{51, 0}
 }
 
 // Expectation is set if the request waits in the decode engine's own queue, without pages. Older nodes
@@ -269,7 +269,7 @@ func (x Inquire_Expectation) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Inquire_Expectation.Descriptor instead.
 func (Inquire_Expectation) EnumDescriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{50, 1}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{51, 1}
 }
 
 // NodeRef identifies one incarnation of a node. Each restart begins a new incarnation.
@@ -1384,9 +1384,10 @@ type Catalog struct {
 	Part          uint32                 `protobuf:"varint,2,opt,name=part,proto3" json:"part,omitempty"`       // 0-based
 	Parts         uint32                 `protobuf:"varint,3,opt,name=parts,proto3" json:"parts,omitempty"`
 	Engines       []*EngineDescription   `protobuf:"bytes,4,rep,name=engines,proto3" json:"engines,omitempty"`
-	Have          uint64                 `protobuf:"varint,5,opt,name=have,proto3" json:"have,omitempty"`   // version of the receiver's catalog that the sender holds; 0 requests a resend
-	Kept          []*EngineRef           `protobuf:"bytes,6,rep,name=kept,proto3" json:"kept,omitempty"`    // further engines, whose descriptions the receiver has acknowledged before
-	Epoch         uint64                 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"` // changes whenever the sending node drops its state about the receiving node; 0 from older nodes
+	Have          uint64                 `protobuf:"varint,5,opt,name=have,proto3" json:"have,omitempty"`      // version of the receiver's catalog that the sender holds; 0 requests a resend
+	Kept          []*EngineRef           `protobuf:"bytes,6,rep,name=kept,proto3" json:"kept,omitempty"`       // further engines, whose descriptions the receiver has acknowledged before
+	Epoch         uint64                 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"`    // changes whenever the sending node drops its state about the receiving node; 0 from older nodes
+	Endings       []*Ending              `protobuf:"bytes,8,rep,name=endings,proto3" json:"endings,omitempty"` // of the node's present and recent engines. They travel in parts of their own
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1470,6 +1471,67 @@ func (x *Catalog) GetEpoch() uint64 {
 	return 0
 }
 
+func (x *Catalog) GetEndings() []*Ending {
+	if x != nil {
+		return x.Endings
+	}
+	return nil
+}
+
+// Ending says how an engine ends, so that a peer can tell a crash from a rollout. Without one, an engine counts as
+// lost only if its node dies.
+type Ending struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Engine        *EngineRef             `protobuf:"bytes,1,opt,name=engine,proto3" json:"engine,omitempty"`
+	Lost          bool                   `protobuf:"varint,2,opt,name=lost,proto3" json:"lost,omitempty"` // it went without the goodbye that it had promised. Otherwise it has said goodbye
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Ending) Reset() {
+	*x = Ending{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Ending) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Ending) ProtoMessage() {}
+
+func (x *Ending) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Ending.ProtoReflect.Descriptor instead.
+func (*Ending) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *Ending) GetEngine() *EngineRef {
+	if x != nil {
+		return x.Engine
+	}
+	return nil
+}
+
+func (x *Ending) GetLost() bool {
+	if x != nil {
+		return x.Lost
+	}
+	return false
+}
+
 type CatalogAck struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Version       uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
@@ -1482,7 +1544,7 @@ type CatalogAck struct {
 
 func (x *CatalogAck) Reset() {
 	*x = CatalogAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[14]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1494,7 +1556,7 @@ func (x *CatalogAck) String() string {
 func (*CatalogAck) ProtoMessage() {}
 
 func (x *CatalogAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[14]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1507,7 +1569,7 @@ func (x *CatalogAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CatalogAck.ProtoReflect.Descriptor instead.
 func (*CatalogAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{14}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CatalogAck) GetVersion() uint64 {
@@ -1561,7 +1623,7 @@ type EngineDescription struct {
 
 func (x *EngineDescription) Reset() {
 	*x = EngineDescription{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[15]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1573,7 +1635,7 @@ func (x *EngineDescription) String() string {
 func (*EngineDescription) ProtoMessage() {}
 
 func (x *EngineDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[15]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1586,7 +1648,7 @@ func (x *EngineDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EngineDescription.ProtoReflect.Descriptor instead.
 func (*EngineDescription) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{15}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *EngineDescription) GetEngine() *EngineRef {
@@ -1697,7 +1759,7 @@ type Region struct {
 
 func (x *Region) Reset() {
 	*x = Region{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[16]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1709,7 +1771,7 @@ func (x *Region) String() string {
 func (*Region) ProtoMessage() {}
 
 func (x *Region) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[16]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1722,7 +1784,7 @@ func (x *Region) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Region.ProtoReflect.Descriptor instead.
 func (*Region) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{16}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Region) GetBytes() uint64 {
@@ -1778,7 +1840,7 @@ type RegionKey struct {
 
 func (x *RegionKey) Reset() {
 	*x = RegionKey{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[17]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1790,7 +1852,7 @@ func (x *RegionKey) String() string {
 func (*RegionKey) ProtoMessage() {}
 
 func (x *RegionKey) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[17]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1803,7 +1865,7 @@ func (x *RegionKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionKey.ProtoReflect.Descriptor instead.
 func (*RegionKey) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{17}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RegionKey) GetProvider() string {
@@ -1839,7 +1901,7 @@ type Model struct {
 
 func (x *Model) Reset() {
 	*x = Model{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[18]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1851,7 +1913,7 @@ func (x *Model) String() string {
 func (*Model) ProtoMessage() {}
 
 func (x *Model) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[18]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1864,7 +1926,7 @@ func (x *Model) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Model.ProtoReflect.Descriptor instead.
 func (*Model) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{18}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Model) GetId() string {
@@ -1906,7 +1968,7 @@ type Fact struct {
 
 func (x *Fact) Reset() {
 	*x = Fact{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[19]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1918,7 +1980,7 @@ func (x *Fact) String() string {
 func (*Fact) ProtoMessage() {}
 
 func (x *Fact) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[19]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1931,7 +1993,7 @@ func (x *Fact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fact.ProtoReflect.Descriptor instead.
 func (*Fact) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{19}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Fact) GetName() string {
@@ -1972,7 +2034,7 @@ type Component struct {
 
 func (x *Component) Reset() {
 	*x = Component{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[20]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1984,7 +2046,7 @@ func (x *Component) String() string {
 func (*Component) ProtoMessage() {}
 
 func (x *Component) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[20]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1997,7 +2059,7 @@ func (x *Component) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Component.ProtoReflect.Descriptor instead.
 func (*Component) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{20}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Component) GetName() string {
@@ -2110,7 +2172,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[21]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2122,7 +2184,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[21]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2135,7 +2197,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{21}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Span) GetFirst() uint32 {
@@ -2175,7 +2237,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[22]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2187,7 +2249,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[22]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2200,7 +2262,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Shard) GetComponent() string {
@@ -2271,7 +2333,7 @@ type LayerTensor struct {
 
 func (x *LayerTensor) Reset() {
 	*x = LayerTensor{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[23]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2283,7 +2345,7 @@ func (x *LayerTensor) String() string {
 func (*LayerTensor) ProtoMessage() {}
 
 func (x *LayerTensor) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[23]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2296,7 +2358,7 @@ func (x *LayerTensor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerTensor.ProtoReflect.Descriptor instead.
 func (*LayerTensor) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{23}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LayerTensor) GetLayer() uint32 {
@@ -2339,7 +2401,7 @@ type MetaRows struct {
 
 func (x *MetaRows) Reset() {
 	*x = MetaRows{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[24]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2351,7 +2413,7 @@ func (x *MetaRows) String() string {
 func (*MetaRows) ProtoMessage() {}
 
 func (x *MetaRows) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[24]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2364,7 +2426,7 @@ func (x *MetaRows) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRows.ProtoReflect.Descriptor instead.
 func (*MetaRows) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{24}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MetaRows) GetRegion() uint32 {
@@ -2413,7 +2475,7 @@ type Readiness struct {
 
 func (x *Readiness) Reset() {
 	*x = Readiness{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[25]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2425,7 +2487,7 @@ func (x *Readiness) String() string {
 func (*Readiness) ProtoMessage() {}
 
 func (x *Readiness) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[25]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2438,7 +2500,7 @@ func (x *Readiness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Readiness.ProtoReflect.Descriptor instead.
 func (*Readiness) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{25}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Readiness) GetPrefill() string {
@@ -2508,7 +2570,7 @@ type ReadinessAck struct {
 
 func (x *ReadinessAck) Reset() {
 	*x = ReadinessAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[26]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2520,7 +2582,7 @@ func (x *ReadinessAck) String() string {
 func (*ReadinessAck) ProtoMessage() {}
 
 func (x *ReadinessAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[26]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2533,7 +2595,7 @@ func (x *ReadinessAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadinessAck.ProtoReflect.Descriptor instead.
 func (*ReadinessAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{26}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReadinessAck) GetPrefill() string {
@@ -2570,7 +2632,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[27]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2582,7 +2644,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[27]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2595,7 +2657,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{27}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Reason) GetField() string {
@@ -2675,7 +2737,7 @@ type Room struct {
 
 func (x *Room) Reset() {
 	*x = Room{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[28]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2687,7 +2749,7 @@ func (x *Room) String() string {
 func (*Room) ProtoMessage() {}
 
 func (x *Room) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[28]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2700,7 +2762,7 @@ func (x *Room) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Room.ProtoReflect.Descriptor instead.
 func (*Room) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{28}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Room) GetRoom() uint64 {
@@ -3150,7 +3212,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[29]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3162,7 +3224,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[29]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3175,7 +3237,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{29}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Grant) GetId() []byte {
@@ -3296,7 +3358,7 @@ type WindowPages struct {
 
 func (x *WindowPages) Reset() {
 	*x = WindowPages{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[30]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3308,7 +3370,7 @@ func (x *WindowPages) String() string {
 func (*WindowPages) ProtoMessage() {}
 
 func (x *WindowPages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[30]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3321,7 +3383,7 @@ func (x *WindowPages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WindowPages.ProtoReflect.Descriptor instead.
 func (*WindowPages) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{30}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *WindowPages) GetWindow() uint64 {
@@ -3368,7 +3430,7 @@ type GrantAck struct {
 
 func (x *GrantAck) Reset() {
 	*x = GrantAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[31]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3380,7 +3442,7 @@ func (x *GrantAck) String() string {
 func (*GrantAck) ProtoMessage() {}
 
 func (x *GrantAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[31]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3393,7 +3455,7 @@ func (x *GrantAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantAck.ProtoReflect.Descriptor instead.
 func (*GrantAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{31}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GrantAck) GetId() []byte {
@@ -3447,7 +3509,7 @@ type Known struct {
 
 func (x *Known) Reset() {
 	*x = Known{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[32]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3459,7 +3521,7 @@ func (x *Known) String() string {
 func (*Known) ProtoMessage() {}
 
 func (x *Known) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[32]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3472,7 +3534,7 @@ func (x *Known) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Known.ProtoReflect.Descriptor instead.
 func (*Known) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{32}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{33}
 }
 
 type KnownAck struct {
@@ -3483,7 +3545,7 @@ type KnownAck struct {
 
 func (x *KnownAck) Reset() {
 	*x = KnownAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[33]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3495,7 +3557,7 @@ func (x *KnownAck) String() string {
 func (*KnownAck) ProtoMessage() {}
 
 func (x *KnownAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[33]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3508,7 +3570,7 @@ func (x *KnownAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownAck.ProtoReflect.Descriptor instead.
 func (*KnownAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{34}
 }
 
 // Excused reports that the receiver needs nothing from this engine (receiver -> writer).
@@ -3525,7 +3587,7 @@ type Excused struct {
 
 func (x *Excused) Reset() {
 	*x = Excused{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[34]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3537,7 +3599,7 @@ func (x *Excused) String() string {
 func (*Excused) ProtoMessage() {}
 
 func (x *Excused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[34]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3550,7 +3612,7 @@ func (x *Excused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Excused.ProtoReflect.Descriptor instead.
 func (*Excused) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{34}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Excused) GetPrefillRoster() []byte {
@@ -3598,7 +3660,7 @@ type ExcusedAck struct {
 
 func (x *ExcusedAck) Reset() {
 	*x = ExcusedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[35]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3610,7 +3672,7 @@ func (x *ExcusedAck) String() string {
 func (*ExcusedAck) ProtoMessage() {}
 
 func (x *ExcusedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[35]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3623,7 +3685,7 @@ func (x *ExcusedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExcusedAck.ProtoReflect.Descriptor instead.
 func (*ExcusedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{35}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ExcusedAck) GetKnown() bool {
@@ -3651,7 +3713,7 @@ type Declined struct {
 
 func (x *Declined) Reset() {
 	*x = Declined{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[36]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3663,7 +3725,7 @@ func (x *Declined) String() string {
 func (*Declined) ProtoMessage() {}
 
 func (x *Declined) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[36]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3676,7 +3738,7 @@ func (x *Declined) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Declined.ProtoReflect.Descriptor instead.
 func (*Declined) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{36}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Declined) GetCause() *Cause {
@@ -3695,7 +3757,7 @@ type DeclinedAck struct {
 
 func (x *DeclinedAck) Reset() {
 	*x = DeclinedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[37]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3707,7 +3769,7 @@ func (x *DeclinedAck) String() string {
 func (*DeclinedAck) ProtoMessage() {}
 
 func (x *DeclinedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[37]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3720,7 +3782,7 @@ func (x *DeclinedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclinedAck.ProtoReflect.Descriptor instead.
 func (*DeclinedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{37}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DeclinedAck) GetUnknown() []*Generation {
@@ -3744,7 +3806,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[38]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3756,7 +3818,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[38]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3769,7 +3831,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{38}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Done) GetGrant() []byte {
@@ -3814,7 +3876,7 @@ type Arrivals struct {
 
 func (x *Arrivals) Reset() {
 	*x = Arrivals{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[39]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3826,7 +3888,7 @@ func (x *Arrivals) String() string {
 func (*Arrivals) ProtoMessage() {}
 
 func (x *Arrivals) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[39]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3839,7 +3901,7 @@ func (x *Arrivals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Arrivals.ProtoReflect.Descriptor instead.
 func (*Arrivals) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{39}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Arrivals) GetGeneration() *Generation {
@@ -3875,7 +3937,7 @@ type Missing struct {
 
 func (x *Missing) Reset() {
 	*x = Missing{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3887,7 +3949,7 @@ func (x *Missing) String() string {
 func (*Missing) ProtoMessage() {}
 
 func (x *Missing) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3900,7 +3962,7 @@ func (x *Missing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Missing.ProtoReflect.Descriptor instead.
 func (*Missing) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{40}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Missing) GetGrant() []byte {
@@ -3925,7 +3987,7 @@ type MissingAck struct {
 
 func (x *MissingAck) Reset() {
 	*x = MissingAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3937,7 +3999,7 @@ func (x *MissingAck) String() string {
 func (*MissingAck) ProtoMessage() {}
 
 func (x *MissingAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3950,7 +4012,7 @@ func (x *MissingAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingAck.ProtoReflect.Descriptor instead.
 func (*MissingAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{41}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{42}
 }
 
 // Landed is a receiver's vote (receiver -> decider). LandedAck or Outcome acknowledges
@@ -3967,7 +4029,7 @@ type Landed struct {
 
 func (x *Landed) Reset() {
 	*x = Landed{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3979,7 +4041,7 @@ func (x *Landed) String() string {
 func (*Landed) ProtoMessage() {}
 
 func (x *Landed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3992,7 +4054,7 @@ func (x *Landed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Landed.ProtoReflect.Descriptor instead.
 func (*Landed) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{42}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Landed) GetLength() uint64 {
@@ -4031,7 +4093,7 @@ type LandedAck struct {
 
 func (x *LandedAck) Reset() {
 	*x = LandedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4043,7 +4105,7 @@ func (x *LandedAck) String() string {
 func (*LandedAck) ProtoMessage() {}
 
 func (x *LandedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4056,7 +4118,7 @@ func (x *LandedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LandedAck.ProtoReflect.Descriptor instead.
 func (*LandedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{43}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{44}
 }
 
 // Failed reports a failure (participant -> decider). If voted is true, the participant
@@ -4071,7 +4133,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4083,7 +4145,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4096,7 +4158,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{44}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Failed) GetCause() *Cause {
@@ -4121,7 +4183,7 @@ type FailedAck struct {
 
 func (x *FailedAck) Reset() {
 	*x = FailedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4133,7 +4195,7 @@ func (x *FailedAck) String() string {
 func (*FailedAck) ProtoMessage() {}
 
 func (x *FailedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4146,7 +4208,7 @@ func (x *FailedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedAck.ProtoReflect.Descriptor instead.
 func (*FailedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{45}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{46}
 }
 
 // Outcome reports how the room ended (decider -> every participant).
@@ -4160,7 +4222,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4172,7 +4234,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4185,7 +4247,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{46}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Outcome) GetComplete() bool {
@@ -4210,7 +4272,7 @@ type OutcomeAck struct {
 
 func (x *OutcomeAck) Reset() {
 	*x = OutcomeAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4222,7 +4284,7 @@ func (x *OutcomeAck) String() string {
 func (*OutcomeAck) ProtoMessage() {}
 
 func (x *OutcomeAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4235,7 +4297,7 @@ func (x *OutcomeAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeAck.ProtoReflect.Descriptor instead.
 func (*OutcomeAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{47}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{48}
 }
 
 // Quiet reports that the writer's writes for this room have stopped (writer -> each
@@ -4249,7 +4311,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4261,7 +4323,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4274,7 +4336,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{48}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Quiet) GetUnknown() []*Generation {
@@ -4292,7 +4354,7 @@ type QuietAck struct {
 
 func (x *QuietAck) Reset() {
 	*x = QuietAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4304,7 +4366,7 @@ func (x *QuietAck) String() string {
 func (*QuietAck) ProtoMessage() {}
 
 func (x *QuietAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4317,7 +4379,7 @@ func (x *QuietAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuietAck.ProtoReflect.Descriptor instead.
 func (*QuietAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{49}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{50}
 }
 
 // Inquire reports that a request waits at a decode engine, and asks for its state at a prefill
@@ -4335,7 +4397,7 @@ type Inquire struct {
 
 func (x *Inquire) Reset() {
 	*x = Inquire{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4347,7 +4409,7 @@ func (x *Inquire) String() string {
 func (*Inquire) ProtoMessage() {}
 
 func (x *Inquire) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4360,7 +4422,7 @@ func (x *Inquire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inquire.ProtoReflect.Descriptor instead.
 func (*Inquire) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{50}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Inquire) GetQueue() Inquire_Queue {
@@ -4397,7 +4459,7 @@ type Inquired struct {
 
 func (x *Inquired) Reset() {
 	*x = Inquired{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4409,7 +4471,7 @@ func (x *Inquired) String() string {
 func (*Inquired) ProtoMessage() {}
 
 func (x *Inquired) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4422,7 +4484,7 @@ func (x *Inquired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inquired.ProtoReflect.Descriptor instead.
 func (*Inquired) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{51}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Inquired) GetKnown() bool {
@@ -4472,7 +4534,7 @@ type Dropped struct {
 
 func (x *Dropped) Reset() {
 	*x = Dropped{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4484,7 +4546,7 @@ func (x *Dropped) String() string {
 func (*Dropped) ProtoMessage() {}
 
 func (x *Dropped) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4497,7 +4559,7 @@ func (x *Dropped) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dropped.ProtoReflect.Descriptor instead.
 func (*Dropped) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{52}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Dropped) GetCause() *Cause {
@@ -4515,7 +4577,7 @@ type DroppedAck struct {
 
 func (x *DroppedAck) Reset() {
 	*x = DroppedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4527,7 +4589,7 @@ func (x *DroppedAck) String() string {
 func (*DroppedAck) ProtoMessage() {}
 
 func (x *DroppedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4540,7 +4602,7 @@ func (x *DroppedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedAck.ProtoReflect.Descriptor instead.
 func (*DroppedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{53}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{54}
 }
 
 // Offered reports that prefill has begun a request, so that decode can open the room
@@ -4558,7 +4620,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4570,7 +4632,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4583,7 +4645,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{54}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Offered) GetLength() uint64 {
@@ -4620,7 +4682,7 @@ type Answer struct {
 
 func (x *Answer) Reset() {
 	*x = Answer{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4632,7 +4694,7 @@ func (x *Answer) String() string {
 func (*Answer) ProtoMessage() {}
 
 func (x *Answer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4645,7 +4707,7 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answer.ProtoReflect.Descriptor instead.
 func (*Answer) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{55}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Answer) GetField() string {
@@ -4688,7 +4750,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[56]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4700,7 +4762,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[56]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4713,7 +4775,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{56}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Cause) GetKind() CauseKind {
@@ -4758,7 +4820,7 @@ type Ring struct {
 
 func (x *Ring) Reset() {
 	*x = Ring{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[57]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4770,7 +4832,7 @@ func (x *Ring) String() string {
 func (*Ring) ProtoMessage() {}
 
 func (x *Ring) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[57]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4783,7 +4845,7 @@ func (x *Ring) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ring.ProtoReflect.Descriptor instead.
 func (*Ring) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{57}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Ring) GetGeneration() *Generation {
@@ -4903,7 +4965,7 @@ type RingAsk struct {
 
 func (x *RingAsk) Reset() {
 	*x = RingAsk{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[58]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4915,7 +4977,7 @@ func (x *RingAsk) String() string {
 func (*RingAsk) ProtoMessage() {}
 
 func (x *RingAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[58]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4928,7 +4990,7 @@ func (x *RingAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingAsk.ProtoReflect.Descriptor instead.
 func (*RingAsk) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{58}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RingAsk) GetProbe() bool {
@@ -4950,7 +5012,7 @@ type RingSlot struct {
 
 func (x *RingSlot) Reset() {
 	*x = RingSlot{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[59]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4962,7 +5024,7 @@ func (x *RingSlot) String() string {
 func (*RingSlot) ProtoMessage() {}
 
 func (x *RingSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[59]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4975,7 +5037,7 @@ func (x *RingSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingSlot.ProtoReflect.Descriptor instead.
 func (*RingSlot) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{59}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RingSlot) GetGrant() []byte {
@@ -5012,7 +5074,7 @@ type RingFilled struct {
 
 func (x *RingFilled) Reset() {
 	*x = RingFilled{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5024,7 +5086,7 @@ func (x *RingFilled) String() string {
 func (*RingFilled) ProtoMessage() {}
 
 func (x *RingFilled) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5037,7 +5099,7 @@ func (x *RingFilled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingFilled.ProtoReflect.Descriptor instead.
 func (*RingFilled) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{60}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RingFilled) GetPieces() []byte {
@@ -5078,7 +5140,7 @@ type RingScattered struct {
 
 func (x *RingScattered) Reset() {
 	*x = RingScattered{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5090,7 +5152,7 @@ func (x *RingScattered) String() string {
 func (*RingScattered) ProtoMessage() {}
 
 func (x *RingScattered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5103,7 +5165,7 @@ func (x *RingScattered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingScattered.ProtoReflect.Descriptor instead.
 func (*RingScattered) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{61}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RingScattered) GetError() string {
@@ -5125,7 +5187,7 @@ type RingProbed struct {
 
 func (x *RingProbed) Reset() {
 	*x = RingProbed{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5137,7 +5199,7 @@ func (x *RingProbed) String() string {
 func (*RingProbed) ProtoMessage() {}
 
 func (x *RingProbed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5150,7 +5212,7 @@ func (x *RingProbed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingProbed.ProtoReflect.Descriptor instead.
 func (*RingProbed) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{62}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RingProbed) GetIntact() bool {
@@ -5272,7 +5334,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05field\x18\x02 \x01(\tR\x05field\x12\x10\n" +
 	"\x03got\x18\x03 \x01(\tR\x03got\x12\x12\n" +
-	"\x04want\x18\x04 \x01(\tR\x04want\"\xdb\x01\n" +
+	"\x04want\x18\x04 \x01(\tR\x04want\"\x89\x02\n" +
 	"\aCatalog\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x12\n" +
 	"\x04part\x18\x02 \x01(\rR\x04part\x12\x14\n" +
@@ -5280,7 +5342,11 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\aengines\x18\x04 \x03(\v2\x1d.kvferry.v1.EngineDescriptionR\aengines\x12\x12\n" +
 	"\x04have\x18\x05 \x01(\x04R\x04have\x12)\n" +
 	"\x04kept\x18\x06 \x03(\v2\x15.kvferry.v1.EngineRefR\x04kept\x12\x14\n" +
-	"\x05epoch\x18\a \x01(\x04R\x05epoch\"l\n" +
+	"\x05epoch\x18\a \x01(\x04R\x05epoch\x12,\n" +
+	"\aendings\x18\b \x03(\v2\x12.kvferry.v1.EndingR\aendings\"K\n" +
+	"\x06Ending\x12-\n" +
+	"\x06engine\x18\x01 \x01(\v2\x15.kvferry.v1.EngineRefR\x06engine\x12\x12\n" +
+	"\x04lost\x18\x02 \x01(\bR\x04lost\"l\n" +
 	"\n" +
 	"CatalogAck\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x18\n" +
@@ -5621,7 +5687,7 @@ func file_kvferry_v1_kvferry_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
+var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(Role)(0),                 // 0: kvferry.v1.Role
 	(CauseKind)(0),            // 1: kvferry.v1.CauseKind
@@ -5641,55 +5707,56 @@ var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(*ByeAck)(nil),            // 15: kvferry.v1.ByeAck
 	(*NotFit)(nil),            // 16: kvferry.v1.NotFit
 	(*Catalog)(nil),           // 17: kvferry.v1.Catalog
-	(*CatalogAck)(nil),        // 18: kvferry.v1.CatalogAck
-	(*EngineDescription)(nil), // 19: kvferry.v1.EngineDescription
-	(*Region)(nil),            // 20: kvferry.v1.Region
-	(*RegionKey)(nil),         // 21: kvferry.v1.RegionKey
-	(*Model)(nil),             // 22: kvferry.v1.Model
-	(*Fact)(nil),              // 23: kvferry.v1.Fact
-	(*Component)(nil),         // 24: kvferry.v1.Component
-	(*Span)(nil),              // 25: kvferry.v1.Span
-	(*Shard)(nil),             // 26: kvferry.v1.Shard
-	(*LayerTensor)(nil),       // 27: kvferry.v1.LayerTensor
-	(*MetaRows)(nil),          // 28: kvferry.v1.MetaRows
-	(*Readiness)(nil),         // 29: kvferry.v1.Readiness
-	(*ReadinessAck)(nil),      // 30: kvferry.v1.ReadinessAck
-	(*Reason)(nil),            // 31: kvferry.v1.Reason
-	(*Room)(nil),              // 32: kvferry.v1.Room
-	(*Grant)(nil),             // 33: kvferry.v1.Grant
-	(*WindowPages)(nil),       // 34: kvferry.v1.WindowPages
-	(*GrantAck)(nil),          // 35: kvferry.v1.GrantAck
-	(*Known)(nil),             // 36: kvferry.v1.Known
-	(*KnownAck)(nil),          // 37: kvferry.v1.KnownAck
-	(*Excused)(nil),           // 38: kvferry.v1.Excused
-	(*ExcusedAck)(nil),        // 39: kvferry.v1.ExcusedAck
-	(*Declined)(nil),          // 40: kvferry.v1.Declined
-	(*DeclinedAck)(nil),       // 41: kvferry.v1.DeclinedAck
-	(*Done)(nil),              // 42: kvferry.v1.Done
-	(*Arrivals)(nil),          // 43: kvferry.v1.Arrivals
-	(*Missing)(nil),           // 44: kvferry.v1.Missing
-	(*MissingAck)(nil),        // 45: kvferry.v1.MissingAck
-	(*Landed)(nil),            // 46: kvferry.v1.Landed
-	(*LandedAck)(nil),         // 47: kvferry.v1.LandedAck
-	(*Failed)(nil),            // 48: kvferry.v1.Failed
-	(*FailedAck)(nil),         // 49: kvferry.v1.FailedAck
-	(*Outcome)(nil),           // 50: kvferry.v1.Outcome
-	(*OutcomeAck)(nil),        // 51: kvferry.v1.OutcomeAck
-	(*Quiet)(nil),             // 52: kvferry.v1.Quiet
-	(*QuietAck)(nil),          // 53: kvferry.v1.QuietAck
-	(*Inquire)(nil),           // 54: kvferry.v1.Inquire
-	(*Inquired)(nil),          // 55: kvferry.v1.Inquired
-	(*Dropped)(nil),           // 56: kvferry.v1.Dropped
-	(*DroppedAck)(nil),        // 57: kvferry.v1.DroppedAck
-	(*Offered)(nil),           // 58: kvferry.v1.Offered
-	(*Answer)(nil),            // 59: kvferry.v1.Answer
-	(*Cause)(nil),             // 60: kvferry.v1.Cause
-	(*Ring)(nil),              // 61: kvferry.v1.Ring
-	(*RingAsk)(nil),           // 62: kvferry.v1.RingAsk
-	(*RingSlot)(nil),          // 63: kvferry.v1.RingSlot
-	(*RingFilled)(nil),        // 64: kvferry.v1.RingFilled
-	(*RingScattered)(nil),     // 65: kvferry.v1.RingScattered
-	(*RingProbed)(nil),        // 66: kvferry.v1.RingProbed
+	(*Ending)(nil),            // 18: kvferry.v1.Ending
+	(*CatalogAck)(nil),        // 19: kvferry.v1.CatalogAck
+	(*EngineDescription)(nil), // 20: kvferry.v1.EngineDescription
+	(*Region)(nil),            // 21: kvferry.v1.Region
+	(*RegionKey)(nil),         // 22: kvferry.v1.RegionKey
+	(*Model)(nil),             // 23: kvferry.v1.Model
+	(*Fact)(nil),              // 24: kvferry.v1.Fact
+	(*Component)(nil),         // 25: kvferry.v1.Component
+	(*Span)(nil),              // 26: kvferry.v1.Span
+	(*Shard)(nil),             // 27: kvferry.v1.Shard
+	(*LayerTensor)(nil),       // 28: kvferry.v1.LayerTensor
+	(*MetaRows)(nil),          // 29: kvferry.v1.MetaRows
+	(*Readiness)(nil),         // 30: kvferry.v1.Readiness
+	(*ReadinessAck)(nil),      // 31: kvferry.v1.ReadinessAck
+	(*Reason)(nil),            // 32: kvferry.v1.Reason
+	(*Room)(nil),              // 33: kvferry.v1.Room
+	(*Grant)(nil),             // 34: kvferry.v1.Grant
+	(*WindowPages)(nil),       // 35: kvferry.v1.WindowPages
+	(*GrantAck)(nil),          // 36: kvferry.v1.GrantAck
+	(*Known)(nil),             // 37: kvferry.v1.Known
+	(*KnownAck)(nil),          // 38: kvferry.v1.KnownAck
+	(*Excused)(nil),           // 39: kvferry.v1.Excused
+	(*ExcusedAck)(nil),        // 40: kvferry.v1.ExcusedAck
+	(*Declined)(nil),          // 41: kvferry.v1.Declined
+	(*DeclinedAck)(nil),       // 42: kvferry.v1.DeclinedAck
+	(*Done)(nil),              // 43: kvferry.v1.Done
+	(*Arrivals)(nil),          // 44: kvferry.v1.Arrivals
+	(*Missing)(nil),           // 45: kvferry.v1.Missing
+	(*MissingAck)(nil),        // 46: kvferry.v1.MissingAck
+	(*Landed)(nil),            // 47: kvferry.v1.Landed
+	(*LandedAck)(nil),         // 48: kvferry.v1.LandedAck
+	(*Failed)(nil),            // 49: kvferry.v1.Failed
+	(*FailedAck)(nil),         // 50: kvferry.v1.FailedAck
+	(*Outcome)(nil),           // 51: kvferry.v1.Outcome
+	(*OutcomeAck)(nil),        // 52: kvferry.v1.OutcomeAck
+	(*Quiet)(nil),             // 53: kvferry.v1.Quiet
+	(*QuietAck)(nil),          // 54: kvferry.v1.QuietAck
+	(*Inquire)(nil),           // 55: kvferry.v1.Inquire
+	(*Inquired)(nil),          // 56: kvferry.v1.Inquired
+	(*Dropped)(nil),           // 57: kvferry.v1.Dropped
+	(*DroppedAck)(nil),        // 58: kvferry.v1.DroppedAck
+	(*Offered)(nil),           // 59: kvferry.v1.Offered
+	(*Answer)(nil),            // 60: kvferry.v1.Answer
+	(*Cause)(nil),             // 61: kvferry.v1.Cause
+	(*Ring)(nil),              // 62: kvferry.v1.Ring
+	(*RingAsk)(nil),           // 63: kvferry.v1.RingAsk
+	(*RingSlot)(nil),          // 64: kvferry.v1.RingSlot
+	(*RingFilled)(nil),        // 65: kvferry.v1.RingFilled
+	(*RingScattered)(nil),     // 66: kvferry.v1.RingScattered
+	(*RingProbed)(nil),        // 67: kvferry.v1.RingProbed
 }
 var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
 	4,  // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
@@ -5702,90 +5769,92 @@ var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
 	15, // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
 	16, // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
 	17, // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
-	18, // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
-	29, // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
-	30, // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
-	32, // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
-	61, // 14: kvferry.v1.Envelope.ring:type_name -> kvferry.v1.Ring
+	19, // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
+	30, // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
+	31, // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
+	33, // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
+	62, // 14: kvferry.v1.Envelope.ring:type_name -> kvferry.v1.Ring
 	8,  // 15: kvferry.v1.Envelope.query:type_name -> kvferry.v1.QueryPart
 	9,  // 16: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
 	6,  // 17: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
 	9,  // 18: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
 	6,  // 19: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
 	6,  // 20: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
-	19, // 21: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
+	20, // 21: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
 	5,  // 22: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
-	5,  // 23: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
-	0,  // 24: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
-	22, // 25: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
-	26, // 26: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
-	28, // 27: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
-	20, // 28: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
-	21, // 29: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
-	24, // 30: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
-	23, // 31: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
-	25, // 32: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
-	27, // 33: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
-	31, // 34: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
-	5,  // 35: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
-	5,  // 36: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
-	33, // 37: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
-	35, // 38: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
-	36, // 39: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
-	37, // 40: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
-	38, // 41: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
-	39, // 42: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
-	40, // 43: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
-	41, // 44: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
-	42, // 45: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
-	44, // 46: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
-	45, // 47: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
-	46, // 48: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
-	47, // 49: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
-	48, // 50: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
-	49, // 51: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
-	50, // 52: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
-	51, // 53: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
-	52, // 54: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
-	53, // 55: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
-	59, // 56: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
-	54, // 57: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
-	55, // 58: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
-	56, // 59: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
-	57, // 60: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
-	58, // 61: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
-	25, // 62: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
-	34, // 63: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
-	25, // 64: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
-	60, // 65: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
-	60, // 66: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
-	60, // 67: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
-	6,  // 68: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
-	43, // 69: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
-	6,  // 70: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
-	6,  // 71: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
-	60, // 72: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
-	60, // 73: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
-	6,  // 74: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
-	2,  // 75: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
-	3,  // 76: kvferry.v1.Inquire.expected:type_name -> kvferry.v1.Inquire.Expectation
-	60, // 77: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
-	60, // 78: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
-	50, // 79: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
-	1,  // 80: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
-	6,  // 81: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
-	62, // 82: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
-	63, // 83: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
-	64, // 84: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
-	65, // 85: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
-	66, // 86: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
-	20, // 87: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
-	43, // 88: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
-	89, // [89:89] is the sub-list for method output_type
-	89, // [89:89] is the sub-list for method input_type
-	89, // [89:89] is the sub-list for extension type_name
-	89, // [89:89] is the sub-list for extension extendee
-	0,  // [0:89] is the sub-list for field type_name
+	18, // 23: kvferry.v1.Catalog.endings:type_name -> kvferry.v1.Ending
+	5,  // 24: kvferry.v1.Ending.engine:type_name -> kvferry.v1.EngineRef
+	5,  // 25: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
+	0,  // 26: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
+	23, // 27: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
+	27, // 28: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
+	29, // 29: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
+	21, // 30: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
+	22, // 31: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
+	25, // 32: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
+	24, // 33: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
+	26, // 34: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
+	28, // 35: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
+	32, // 36: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
+	5,  // 37: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
+	5,  // 38: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
+	34, // 39: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
+	36, // 40: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
+	37, // 41: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
+	38, // 42: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
+	39, // 43: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
+	40, // 44: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
+	41, // 45: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
+	42, // 46: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
+	43, // 47: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
+	45, // 48: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
+	46, // 49: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
+	47, // 50: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
+	48, // 51: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
+	49, // 52: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
+	50, // 53: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
+	51, // 54: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
+	52, // 55: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
+	53, // 56: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
+	54, // 57: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
+	60, // 58: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
+	55, // 59: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
+	56, // 60: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
+	57, // 61: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
+	58, // 62: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
+	59, // 63: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
+	26, // 64: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
+	35, // 65: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
+	26, // 66: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
+	61, // 67: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
+	61, // 68: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
+	61, // 69: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
+	6,  // 70: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
+	44, // 71: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
+	6,  // 72: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
+	6,  // 73: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
+	61, // 74: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
+	61, // 75: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
+	6,  // 76: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
+	2,  // 77: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
+	3,  // 78: kvferry.v1.Inquire.expected:type_name -> kvferry.v1.Inquire.Expectation
+	61, // 79: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
+	61, // 80: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
+	51, // 81: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
+	1,  // 82: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
+	6,  // 83: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
+	63, // 84: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
+	64, // 85: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
+	65, // 86: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
+	66, // 87: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
+	67, // 88: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
+	21, // 89: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
+	44, // 90: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
+	91, // [91:91] is the sub-list for method output_type
+	91, // [91:91] is the sub-list for method input_type
+	91, // [91:91] is the sub-list for extension type_name
+	91, // [91:91] is the sub-list for extension extendee
+	0,  // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_v1_kvferry_proto_init() }
@@ -5808,7 +5877,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 		(*Envelope_Room)(nil),
 		(*Envelope_Ring)(nil),
 	}
-	file_kvferry_v1_kvferry_proto_msgTypes[28].OneofWrappers = []any{
+	file_kvferry_v1_kvferry_proto_msgTypes[29].OneofWrappers = []any{
 		(*Room_Grant)(nil),
 		(*Room_GrantAck)(nil),
 		(*Room_Known)(nil),
@@ -5835,7 +5904,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 		(*Room_DroppedAck)(nil),
 		(*Room_Offered)(nil),
 	}
-	file_kvferry_v1_kvferry_proto_msgTypes[57].OneofWrappers = []any{
+	file_kvferry_v1_kvferry_proto_msgTypes[58].OneofWrappers = []any{
 		(*Ring_Ask)(nil),
 		(*Ring_Slot)(nil),
 		(*Ring_Filled)(nil),
@@ -5848,7 +5917,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_v1_kvferry_proto_rawDesc), len(file_kvferry_v1_kvferry_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   63,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -28,7 +28,9 @@ func (n *Node) Close(ctx context.Context) error {
 func (n *Node) close(ctx context.Context) error {
 	var errs []error
 	if n.Err() == nil {
-		errs = append(errs, n.drain(ctx), n.leavePeers(ctx))
+		errs = append(errs, n.drain(ctx))
+		n.awaitEndingsHeard(ctx)
+		errs = append(errs, n.leavePeers(ctx))
 	}
 	errs = append(errs, n.release(ctx))
 	n.end.Do(func() {

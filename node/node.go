@@ -30,6 +30,7 @@ import (
 	"kvferry/node/internal/contact"
 	"kvferry/node/internal/relay"
 	"kvferry/node/remoting"
+	"kvferry/pairing"
 )
 
 // Node is a running node.
@@ -55,6 +56,7 @@ type Node struct {
 		sync.Mutex
 		engines map[messages.Engine]*engine       // the engines with a running actor
 		roles   map[messages.Engine]messages.Role // all local engines in the registry, even custom ones (actors/custom_engine.go)
+		endings endings
 	}
 
 	unfenced error    // matches ErrUnfenced, or is nil; read it only after stopped is closed
@@ -90,6 +92,7 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 	n := &Node{config: c, events: events, departure: newDeparture(), joined: make(chan struct{}), done: make(chan struct{})}
 	n.contacts = n.newContacts()
 	n.serving.engines = map[messages.Engine]*engine{}
+	n.serving.endings.told = map[messages.Engine]cluster.End{}
 	n.serving.roles, n.onServing = map[messages.Engine]messages.Role{}, n.setRole
 	_ = n.Reload(c) // resolve has validated c
 	n.started = c.Embed.Clock.Now()
@@ -273,7 +276,17 @@ func (n *Node) setRole(id messages.Engine, role messages.Role) {
 	defer n.serving.Unlock()
 	if n.serving.roles[id] = role; role == 0 {
 		delete(n.serving.roles, id)
+		if n.serving.endings.gone(time.Now(), id) {
+			time.AfterFunc(pairing.EndSpan, func() { n.setRole(messages.Engine{}, 0) }) // the node has outlived that engine
+		}
+	} else {
+		n.serving.endings.lastAt = time.Time{}
 	}
+	n.announceLocked()
+}
+
+// announceLocked publishes the local engines. The caller holds n.serving.
+func (n *Node) announceLocked() {
 	instances := map[string]bool{}
 	roles := map[messages.Role]bool{}
 	for id, role := range n.serving.roles {
@@ -283,6 +296,7 @@ func (n *Node) setRole(id messages.Engine, role messages.Role) {
 	if g := n.gossip.Load(); g != nil {
 		g.Announce(cluster.Engines{
 			Prefill: roles[messages.Role_ROLE_PREFILL], Decode: roles[messages.Role_ROLE_DECODE], Instances: slices.Sorted(maps.Keys(instances)),
+			End: n.serving.endings.end(time.Now(), len(n.serving.roles)),
 		})
 	}
 }

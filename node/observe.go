@@ -11,11 +11,13 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
+	"kvferry/actors/registry"
 	decide "kvferry/internal/engine"
 	"kvferry/internal/observe"
 	"kvferry/internal/observe/metrics"
 	"kvferry/internal/observe/status"
 	"kvferry/internal/observe/tracing"
+	"kvferry/pairing"
 )
 
 // startObserving creates the recorder that the actors report to, with its log, metrics and traces.
@@ -107,7 +109,12 @@ func (n *Node) localStatus(ctx context.Context) (status.Node, error) {
 	if err != nil {
 		return status.Node{}, err
 	}
+	losses, err := ask(ctx, n, n.registry, func(reply func([]pairing.Loss)) any { return &registry.Losses{Reply: reply} })
+	if err != nil {
+		return status.Node{}, err
+	}
 	s := n.env.Recorder.Node(n.env.Clock.Now(), known.Pairs, known.Engines, engines)
+	n.env.Recorder.AddLosses(n.env.Clock.Now(), &s, losses, known.Engines)
 	s.Incarnation, s.Started, s.Build = n.self.Incarnation, n.started, n.build
 	s.Counters = n.counters()
 	return s, nil

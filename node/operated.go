@@ -64,7 +64,9 @@ func (o operated) Status(ctx context.Context) (status.Node, error) {
 }
 
 func (o operated) Drain(timeout time.Duration, leave bool) <-chan struct{} {
-	o.n.beginDrain(timeout, leave)
+	if o.n.beginDrain(timeout, leave); !leave {
+		o.n.retire()
+	}
 	return o.n.departure.drained
 }
 
@@ -96,5 +98,5 @@ func (o operated) Preflight(ctx context.Context, bytes uint64, report func(statu
 	if err != nil {
 		return err
 	}
-	return o.n.checker.Run(ctx, preflight.Plan(slices.Sorted(maps.Keys(nodes)), routes, engines), nodes, bytes, report)
+	return o.n.checker.Run(ctx, preflight.Plan(slices.Sorted(maps.Keys(nodes)), routes, engines, o.n.survey.Dead()), nodes, bytes, report)
 }

@@ -194,6 +194,7 @@ func (t *tree) onGossip(e cluster.Event) {
 	case cluster.Announced:
 		t.env.System.Root.Send(t.peers, &pairing.NodeListed{
 			Node: nodeOf(e.Member), Prefill: e.Engines.Prefill, Decode: e.Engines.Decode, Instances: e.Engines.Instances, More: e.Engines.More,
+			Leaving: e.Engines.End == cluster.Planned,
 		})
 	case cluster.Unreached:
 		t.env.System.Root.Send(t.registry, &registry.Unreached{Node: nodeOf(e.Member), Instances: e.Instances, Why: e.Why, Over: e.Over})

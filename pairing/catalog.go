@@ -18,10 +18,11 @@ type assembly struct {
 }
 
 // Upper bounds on the encoding overhead of a Catalog, in bytes: per message and per
-// engine.
+// engine. endingBytes bounds a whole Ending.
 const (
-	partHeader = 64
-	partEntry  = 8
+	partHeader  = 64
+	partEntry   = 8
+	endingBytes = 128
 )
 
 // partSize returns the bytes that one engine adds to a catalog part.
@@ -59,8 +60,12 @@ func (d *Directory) changed() {
 // descriptions.
 func (d *Directory) sendCatalog(n *remoteNode) {
 	brief := n.keeps && n.refusedBy == "" && n.catalog.sent != d.version
+	endings := d.endingsFor(n)
+	newPart := func(i int) *messages.Catalog {
+		return &messages.Catalog{Version: d.version, Part: uint32(i), Parts: uint32(len(d.parts) + len(endings)), Have: n.version, Epoch: n.epoch}
+	}
 	for i, claims := range d.parts {
-		part := &messages.Catalog{Version: d.version, Part: uint32(i), Parts: uint32(len(d.parts)), Have: n.version, Epoch: n.epoch}
+		part := newPart(i)
 		for _, c := range claims {
 			if brief && c.version <= n.catalog.acked {
 				part.Kept = append(part.Kept, c.wire.GetEngine())
@@ -68,6 +73,11 @@ func (d *Directory) sendCatalog(n *remoteNode) {
 				part.Engines = append(part.Engines, c.wire)
 			}
 		}
+		d.emit(SendTo{Node: n.node, Body: part})
+	}
+	for i, some := range endings {
+		part := newPart(len(d.parts) + i)
+		part.Endings = some
 		d.emit(SendTo{Node: n.node, Body: part})
 	}
 }
@@ -162,7 +172,7 @@ func (n *remoteNode) repeatReports() {
 // expand returns a catalog part in which the kept engines are described too. It reports whether
 // all of them are known.
 func (n *remoteNode) expand(c *messages.Catalog) (*messages.Catalog, bool) {
-	full := &messages.Catalog{Version: c.GetVersion(), Part: c.GetPart(), Parts: c.GetParts(), Engines: slices.Clip(c.GetEngines())}
+	full := &messages.Catalog{Version: c.GetVersion(), Part: c.GetPart(), Parts: c.GetParts(), Engines: slices.Clip(c.GetEngines()), Endings: c.GetEndings()}
 	for _, kept := range c.GetKept() {
 		i := slices.IndexFunc(n.claims, func(o *claim) bool { return o.Engine == kept.Engine() })
 		if i < 0 {
@@ -234,9 +244,12 @@ func (d *Directory) serve(n *remoteNode) {
 			claims = append(claims, c)
 		}
 	}
+	parts := n.assembly.parts
 	n.version, n.refused, n.assembly = version, "", assembly{}
 	d.ackCatalog(n)
+	n.noteEndings(parts) // of the engines that go
 	d.apply(n, claims)
+	n.noteEndings(parts) // of those that come
 	d.planCheck(n)
 }
 

@@ -54,6 +54,7 @@ func (d *Directory) onNodeListed(ev NodeListed) {
 		return
 	}
 	n := d.remoteNode(ev.Node)
+	d.arriveElsewhere(&ev, n.listed)
 	n.listed = &ev
 	d.planContact(n)
 	d.planCheck(n)

@@ -51,6 +51,9 @@ type Directory struct {
 	unsettled []*slot // sorted by place; includes every slot that is not settled
 	reaches   []reach // scratch buffer for updateReport
 
+	departures []departure // oldest first
+	endings    []ending    // oldest first
+
 	touched []string                   // instances whose pairs the current step must review
 	stale   map[string]bool            // instances whose roster must be rebuilt
 	causes  map[string]*messages.Cause // why each instance last lost an engine
@@ -69,13 +72,14 @@ func (p place) compare(o place) int {
 func (p place) String() string { return fmt.Sprintf("%s(%s)", p.instance, p.rank) }
 
 // claim is an engine as its node describes it. It is immutable, except for the cached
-// fields model and like, and for version.
+// fields model and like, and for version and fate.
 type claim struct {
 	Described
 	node    messages.Node
 	local   bool
 	since   time.Time // when the engine attached; local engines only
 	version uint64    // the first version of the local catalog that lists it; local engines only
+	fate    fate
 	wire    *messages.EngineDescription
 	model   []byte // the encoded model from wire
 	like    *claim // a claim of the same instance that is known to agree with this one
@@ -125,6 +129,8 @@ func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
 		d.onAttach(ev.Description)
 	case Detach:
 		d.onDetach(ev)
+	case Ending:
+		d.onEnding(ev)
 	case LinkUp:
 		d.onLinkUp(ev)
 	case NodeListed:

@@ -68,6 +68,9 @@ type (
 		Cause  *messages.Cause
 	}
 
+	// InstanceLost reports the first lost engine of an instance, for the log. See Directory.Losses.
+	InstanceLost struct{ Loss Loss }
+
 	// Seen reports each change of a prefill instance, paired or not. Members is empty if
 	// the instance is gone. Without DirectoryConfig.SeeAll, it covers only instances
 	// whose engines choose their own pages (see kv.FactPages).
@@ -106,17 +109,18 @@ type (
 	}
 )
 
-func (SendTo) directoryEffect()      {}
-func (Attached) directoryEffect()    {}
-func (Refused) directoryEffect()     {}
-func (PairUp) directoryEffect()      {}
-func (PairWaiting) directoryEffect() {}
-func (PairUnfit) directoryEffect()   {}
-func (PairDown) directoryEffect()    {}
-func (EngineLost) directoryEffect()  {}
-func (PathsFound) directoryEffect()  {}
-func (Seen) directoryEffect()        {}
-func (ProbeNode) directoryEffect()   {}
-func (FenceNode) directoryEffect()   {}
-func (Ignored) directoryEffect()     {}
-func (OpenLink) directoryEffect()    {}
+func (SendTo) directoryEffect()       {}
+func (Attached) directoryEffect()     {}
+func (Refused) directoryEffect()      {}
+func (PairUp) directoryEffect()       {}
+func (PairWaiting) directoryEffect()  {}
+func (PairUnfit) directoryEffect()    {}
+func (PairDown) directoryEffect()     {}
+func (EngineLost) directoryEffect()   {}
+func (PathsFound) directoryEffect()   {}
+func (Seen) directoryEffect()         {}
+func (ProbeNode) directoryEffect()    {}
+func (FenceNode) directoryEffect()    {}
+func (Ignored) directoryEffect()      {}
+func (OpenLink) directoryEffect()     {}
+func (InstanceLost) directoryEffect() {}

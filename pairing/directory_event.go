@@ -20,6 +20,12 @@ type (
 		Cause  *messages.Cause
 	}
 
+	// Ending says how a local engine ends: lost, or else as planned. It comes before Detach. A planned end stays planned.
+	Ending struct {
+		Engine messages.Engine
+		Lost   bool
+	}
+
 	// LinkUp reports that a generation with Node is up. Address is the node's actor
 	// address. Two incarnations with the same address cannot both be alive.
 	LinkUp struct {
@@ -36,6 +42,7 @@ type (
 		Prefill, Decode bool // the node has an engine of this role
 		Instances       []string
 		More            bool // Instances is incomplete
+		Leaving         bool // the node's end would be a planned one
 	}
 
 	// NodeFound reports that a new on-demand Link to a node exists. If the Directory has lost an earlier
@@ -63,6 +70,7 @@ type (
 	LinkLost struct {
 		Node  messages.Node
 		Cause *messages.Cause
+		Died  bool // the node went without leaving
 	}
 
 	// LinkFenced forwards a Link's FencedHere. It answers FenceNode. It also arrives after
@@ -123,3 +131,4 @@ func (LinkRequested) directoryEvent()     {}
 func (NodeFound) directoryEvent()         {}
 func (PathProbed) directoryEvent()        {}
 func (LinkIdle) directoryEvent()          {}
+func (Ending) directoryEvent()            {}

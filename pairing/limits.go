@@ -74,6 +74,20 @@ type Limits struct {
 // message. A larger part could never be sent and would be retried forever.
 const partBytesMost = 252 << 10
 
+const (
+	// LossShown is how long a lost engine or a dead node stays listed: long enough for a person to follow an alert.
+	// LossesMost bounds each of the two lists.
+	LossShown  = 30 * time.Minute
+	LossesMost = 1024
+
+	// EndSpan is how far apart the ends of a server's ranks and of its node may be, and still count as one end.
+	// SGLang gives its ranks up to a minute to exit.
+	EndSpan = time.Minute
+
+	// endingsMost limits the endings that catalogs carry. It is enough for all engines of a large host, several times.
+	endingsMost = 256
+)
+
 // firstResendMost limits how much a slow handshake delays the first resend of a catalog. A slow
 // handshake need not mean a slow peer: the peer may have been waiting to learn of this node from gossip,
 // or waiting for a permit to answer (see schedule.go).

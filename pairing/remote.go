@@ -137,6 +137,11 @@ func (d *Directory) onLinkLost(ev LinkLost) {
 	if n == nil {
 		return
 	}
+	if ev.Died && (n.listed == nil || !n.listed.Leaving) {
+		for _, c := range n.claims {
+			c.fate = max(c.fate, nodeDied)
+		}
+	}
 	d.withdraw(n, n.claims, ev.Cause)
 	if n.address != "" {
 		d.markForgotten(n.node)

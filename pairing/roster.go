@@ -66,7 +66,9 @@ func (d *Directory) rebuild() {
 		after := d.rosters[instance]
 		regroup = regroup || before == nil || after == nil || before.role != after.role || before.local != after.local
 		d.touch(instance)
-		d.see(before, after)
+		if d.see(before, after); after != nil {
+			d.arrive(before, after)
+		}
 	}
 	clear(d.stale)
 	if regroup {

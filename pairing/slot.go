@@ -302,7 +302,9 @@ func (d *Directory) vacate(s *slot, cause *messages.Cause) {
 // leave removes a holder or a contender from a slot. The caller must then call settle.
 func (d *Directory) leave(s *slot, c *claim, cause *messages.Cause) {
 	if d.unsettle(s); s.holder == c {
-		d.vacate(s, cause)
+		if d.vacate(s, cause); len(s.contenders) == 0 {
+			d.depart(c)
+		}
 		return
 	}
 	s.contenders = slices.DeleteFunc(slices.Clone(s.contenders), func(o *claim) bool { return o == c })

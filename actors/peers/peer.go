@@ -292,7 +292,7 @@ func (p *peer) announce(c actor.Context, effect pairing.LinkEffect) {
 		if p.view.opened() {
 			log.Log(p.level(true), "link lost", peer, zap.String("cause", e.Cause.GetText()))
 		}
-		m = &actors.LinkLost{Node: p.node, Cause: e.Cause}
+		m = &actors.LinkLost{Node: p.node, Cause: e.Cause, Died: !p.parting}
 	default:
 		panic(fmt.Sprintf("peers: link with %s asked for %T", p.node, effect))
 	}

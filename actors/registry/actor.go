@@ -38,6 +38,9 @@ type Status struct {
 	Reply func(pairs []pairing.PairStatus, engines []pairing.EngineStatus)
 }
 
+// Losses asks the registry for the engines that are lost.
+type Losses struct{ Reply func([]pairing.Loss) }
+
 // AwaitPair waits until two instances are paired. Ready is called at most once.
 type AwaitPair struct {
 	Prefill, Decode string
@@ -46,7 +49,7 @@ type AwaitPair struct {
 }
 
 // AwaitHeard waits until a local engine is known to all reachable nodes that work with it. Reply is called
-// at most once, with an error if the engine is lost first.
+// at most once, with an error if the engine is lost first. Without Engine, it waits for the present catalog.
 type AwaitHeard struct {
 	Engine messages.Engine
 	Reply  func(error)
@@ -124,6 +127,10 @@ func (a *Actor) Receive(c actor.Context) {
 		a.step(c, *m)
 	case *pairing.PathProbed:
 		a.step(c, *m)
+	case *pairing.Ending:
+		a.step(c, *m)
+	case *Losses:
+		m.Reply(a.directory.Losses(a.config.Env.Clock.Now()))
 	case *AwaitPair:
 		a.awaiting = append(a.awaiting, m)
 		a.answerPaired()
@@ -208,6 +215,9 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 		case pairing.EngineLost:
 			a.answerLost(e)
 			c.Send(a.config.Engines, &e)
+		case pairing.InstanceLost:
+			a.config.Env.Log.Warn("server lost", zap.String("instance", e.Loss.Engine.Instance), zap.String("rank", e.Loss.Engine.ShortRank()),
+				zap.String("on", e.Loss.Node.Name), zap.String("why", e.Loss.Why))
 		case pairing.ProbeNode:
 			c.Send(a.config.Peer(e.Node), &e)
 		case pairing.OpenLink:
@@ -228,7 +238,7 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 
 func (a *Actor) onAwaitHeard(m *AwaitHeard) {
 	why, attached := a.attached[m.Engine]
-	if !attached {
+	if !attached && m.Engine != (messages.Engine{}) {
 		why = fmt.Sprintf("engine %s is detached", m.Engine)
 	}
 	if why != "" { // the engine was lost after EngineAttached

@@ -10,6 +10,15 @@ groups:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
           runbook: docs/reference.md#kvferrynodedown
 
+      # The nodes that worked with the server report this, so it fires although the server's own node is gone.
+      - alert: KVFerryServerLost
+        expr: max by (job, role, engine) (kvferry_engine_lost_ranks) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The {{ $labels.role }} server {{ $labels.engine }} has crashed or is cut off, and nothing has replaced it."
+          runbook: docs/reference.md#kvferryserverlost
+
       - alert: KVFerryNodeStuck
         expr: kvferry_node_responsive == 0
         for: 2m

@@ -12,6 +12,15 @@ tests:
         eval_time: 30m
         exp_samples: [{labels: '{alertname="KVFerryNodeDown",job="kvferry"}', value: 1}]
 
+  - name: KVFerryServerLost
+    interval: 1m
+    input_series:
+      - {series: 'kvferry_engine_lost_ranks{job="kvferry",role="decode",engine="d"}', values: 1x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="KVFerryServerLost",job="kvferry"}', value: 1}]
+
   - name: KVFerryNodeStuck
     interval: 1m
     input_series:

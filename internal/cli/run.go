@@ -61,6 +61,8 @@ Two nodes use the first of --providers that can connect them:
   tcp    in all other cases
 The log shows which provider was chosen and why. "kvferry doctor" shows the RDMA devices.
 
+On SIGUSR1 the node stops, and reports as lost the engines that have not said goodbye. A node
+that a server has started gets it when that server ends.
 On SIGHUP the node reads its file again. An invalid file changes nothing.
 On SIGINT or SIGTERM the node rejects new rooms, waits for the open ones, notifies its peers
 and exits. A second signal, at least two seconds after the first, ends it immediately.`,
@@ -90,6 +92,8 @@ and exits. A second signal, at least two seconds after the first, ends it immedi
 func run(c *cobra.Command, f driveFlags) error {
 	ctx, stop := signal.NotifyContext(c.Context(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+	ctx, release := untilOrphaned(ctx)
+	defer release()
 	environ, hangups := os.Environ(), make(chan os.Signal, 1)
 	if f.drive {
 		environ = []string{"KVFERRY_HTTP=off"} // the user's variables are meant for real nodes

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"os/signal"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
@@ -24,6 +26,16 @@ type service struct {
 	load     func() *settings.Settings
 }
 
+var errOrphaned = fmt.Errorf("the process that started this node has ended: %w", context.Canceled)
+
+// untilOrphaned returns a context that ends at SIGUSR1. A server's own node gets it from python/kvferry/node/leash.py.
+func untilOrphaned(ctx context.Context) (_ context.Context, release func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	signaled, stop := signal.NotifyContext(ctx, syscall.SIGUSR1)
+	context.AfterFunc(signaled, func() { cancel(errOrphaned) })
+	return ctx, stop
+}
+
 // run reloads on every hangup until the node has to stop, and then shuts it down. It returns an error
 // only if the node has failed, so that a supervisor does not restart a node that was asked to leave.
 func (s *service) run(ctx context.Context, hangups <-chan os.Signal) error {
@@ -36,6 +48,9 @@ func (s *service) run(ctx context.Context, hangups <-chan os.Signal) error {
 	for s.awaitHangup(ctx, hangups) {
 		s.notify(daemon.SdNotifyReloading, daemon.SdNotifyMonotonicUsec())
 		s.notify(daemon.SdNotifyReady, "STATUS="+s.reload())
+	}
+	if errors.Is(context.Cause(ctx), errOrphaned) {
+		n.Orphan()
 	}
 	s.notify(daemon.SdNotifyStopping, "STATUS=draining")
 	err := shutDown(n)

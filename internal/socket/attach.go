@@ -36,6 +36,7 @@ func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 		ValueBytes: int(a.GetValueBytes()),
 		Hashes:     a.GetHashes(),
 		Offers:     a.GetOffers(),
+		Goodbye:    a.GetGoodbye(),
 		Awaited:    a.GetAwaited(),
 		BothRoles:  slices.Contains(a.GetFeatures(), FeatureBothRoles),
 	}

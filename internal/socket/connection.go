@@ -33,6 +33,7 @@ type connection struct {
 	calls *callReader
 
 	reached bool // read has taken a Reach
+	parting bool // read has taken a Goodbye
 
 	// Guarded by server.mu.
 	before   []inherited             // earlier attachments that are not quiet yet
@@ -200,6 +201,7 @@ func (c *connection) write(ctx context.Context) {
 		c.refuse(err)
 	} else {
 		err = c.outbox.Run()
+		c.awaitGoodbye(ctx, err)
 	}
 	if err != nil {
 		c.end(err)
@@ -255,6 +257,9 @@ func (c *connection) detach(why error) <-chan struct{} {
 		return detached
 	}
 	c.server.log.Info("engine of another process detached", zap.Stringer("engine", c.engine.ID()), zap.String("reason", why.Error()))
+	if c.Goodbye && !c.parting && !errors.Is(why, errStopped) {
+		c.engine.End(true, nil)
+	}
 	c.engine.Detach(why.Error(), sync.OnceFunc(func() { close(detached) }))
 	return detached
 }

@@ -20,6 +20,10 @@ func (c *connection) take(m *api.ToNode) error {
 		c.engine.Send(call)
 		return nil
 	}
+	if m.GetGoodbye() != nil {
+		c.goodbye()
+		return nil
+	}
 	if r := m.GetReach(); r != nil {
 		return c.reach(engine.Reach{Join: r.GetJoin(), Listen: r.GetListen()})
 	}

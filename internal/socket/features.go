@@ -17,10 +17,11 @@ const (
 	FeatureRing      = "ring"
 	FeatureRows      = "rows"
 	FeatureContact   = "contact"
+	FeatureGoodbye   = "goodbye"
 )
 
 // features lists those of this build. A released feature stays.
-var features = []string{FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing, FeatureRows, FeatureContact}
+var features = []string{FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing, FeatureRows, FeatureContact, FeatureGoodbye}
 
 // features checks that the node has what an engine needs.
 func (r *refusal) features(needed []string) {

@@ -36,6 +36,10 @@ type Engine interface {
 	// Send forwards a call whose page numbers are in range. It does not block.
 	Send(engine.Call)
 
+	// End tells the cluster how the engine ends: lost, or else as planned. A planned end stays planned. heard, unless nil,
+	// is called when the other nodes know. Neither blocks.
+	End(lost bool, heard func())
+
 	// Detach ends the engine's rooms, and calls quiet once when no transfer can access its memory. That takes
 	// milliseconds, unless a process that may write to the memory is suspended. The memory must stay mapped
 	// until quiet is called.
@@ -61,6 +65,7 @@ type Attachment struct {
 	ValueBytes int  // size of each room's inline value
 	Hashes     bool // rooms carry a hash of their prompt
 	Offers     bool // decode is notified when prefill begins a request
+	Goodbye    bool // the engine announces a planned end
 	BothRoles  bool // an attachment of the other role that sets this too may have the same memory
 
 	// Awaited is set if the engine has outlived its previous node. It lists the other nodes that may still be

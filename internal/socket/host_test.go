@@ -57,6 +57,8 @@ func (e *attached) ID() messages.Engine {
 	return messages.Engine{Instance: e.Instance, Rank: e.Rank, Incarnation: 9}
 }
 func (e *attached) Send(c engine.Call) { e.calls <- c }
+func (e *attached) End(bool, func())   {}
+
 func (e *attached) Detach(reason string, quiet func()) {
 	e.quiet = quiet
 	e.detached <- reason

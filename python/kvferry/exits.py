@@ -6,6 +6,8 @@ Python ends a daemon thread where it next takes the GIL. Inside torch, as in a c
 from __future__ import annotations
 
 import atexit
+import multiprocessing
+import sys
 import threading
 import time
 import weakref
@@ -21,6 +23,12 @@ def start(name: str, run: Callable[[], None], stop: Callable[[], bool]) -> None:
     thread = threading.Thread(target=run, name=name, daemon=True)
     _threads[thread] = weakref.WeakMethod(stop)
     thread.start()
+
+
+def is_planned() -> bool:
+    """Reports whether this process, which is about to exit, was meant to. A server's child cannot tell, unless it got a signal."""
+    error = sys.exc_info()[1] or getattr(sys, "last_value", None)
+    return multiprocessing.parent_process() is None if error is None else not isinstance(error, Exception)
 
 
 @atexit.register

@@ -192,6 +192,9 @@ POOL_DEPTH = 7
 # How long the exit of a process waits for the threads that still copy or free a cache. A GPU that hangs must not keep the process.
 EXIT_SECONDS = 2.0
 
+# How long a server that stops waits for the other nodes to hear its goodbye. That takes milliseconds unless one of them hangs.
+GOODBYE_SECONDS = 2.0
+
 # A decode server warns when this many requests in a row have got no cache, and repeats that at this interval.
 # Single rooms fail for many reasons.
 DROUGHT_REQUESTS = 3

@@ -65,6 +65,10 @@ func drawEngines(s *screen, c status.Cluster) {
 		if e.OldestSeconds > 0 {
 			oldest = duration(e.OldestSeconds)
 		}
+		if e.State == status.Lost {
+			t.add(e.Instance+"/"+e.Rank, e.Role, e.State, "", "", "", e.Node, "", e.Model, "", "since "+e.LostAt.Local().Format(time.TimeOnly)+": "+e.Why)
+			continue
+		}
 		t.add(e.Instance+"/"+e.Rank, e.Role, e.State, e.Rooms, e.Queued, fmt.Sprintf("%d/%d", e.PagesHeld, e.PagesTotal), e.Node, oldest, e.Model,
 			e.Software, joinDistinct("; ", e.Why, space, quarantined(e.Load)))
 	}

@@ -1,6 +1,7 @@
 package metrics_test
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -11,6 +12,8 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"kvferry/internal/observe/metrics"
+	"kvferry/internal/observe/status"
 	"kvferry/tests/support/harness"
 )
 
@@ -33,6 +36,12 @@ type vocabulary map[[3]string]bool
 // decodeScrape returns what a real decode node exports before its first room.
 func decodeScrape(t *testing.T) (e exposition) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) { e = scrape(t, harness.NewOne(w).B.Metrics()) })
+	lost := metrics.State{Node: status.Node{Lost: []status.Engine{{Role: status.Decode, Instance: "d"}}}}
+	for line := range strings.Lines(string(scrape(t, metrics.Handler(metrics.NewRooms(), func(context.Context) metrics.State { return lost })))) {
+		if strings.Contains(line, "kvferry_engine_lost_ranks") { // a healthy node has no such series
+			e += exposition(line)
+		}
+	}
 	return e
 }
 

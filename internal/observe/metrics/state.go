@@ -24,6 +24,7 @@ func (read stateCollector) Collect(out chan<- prometheus.Metric) {
 	s.node(state)
 	s.counters(state.Counters)
 	s.links(state.Links)
+	s.lost(state.Lost)
 	roles := s.engines(state.Engines)
 	for _, p := range state.Pairs {
 		if roles[p.Decode] == status.Decode {
@@ -128,6 +129,17 @@ func (s series) engines(engines []status.Engine) (roles map[string]string) {
 		s.send("kvferry_engine_quarantined_pages", float64(e.PagesQuarantined), "Pages of failed rooms that a peer may still write.")
 	}
 	return roles
+}
+
+// lost counts the lost ranks of each instance.
+func (s series) lost(engines []status.Engine) {
+	ranks := map[[2]string]float64{}
+	for _, e := range engines {
+		ranks[[2]string{e.Role, e.Instance}]++
+	}
+	for key, n := range ranks {
+		s.with("role", key[0]).with("engine", key[1]).send("kvferry_engine_lost_ranks", n, "Ranks of an instance that went without warning, and that nothing has replaced.")
+	}
 }
 
 func enrolled(e status.Engine) bool { return e.State == pairing.Enrolled.String() }

@@ -9,8 +9,9 @@ type Node struct {
 	Started     time.Time `json:"started"`
 	Build       Build     `json:"build,omitzero"`
 	Draining    bool      `json:"draining"`
-	Engines     []Engine  `json:"engines"` // attached to this node
-	Pairs       []Pair    `json:"pairs"`   // with an engine on this node; the figures cover those engines
+	Engines     []Engine  `json:"engines"`        // attached to this node
+	Lost        []Engine  `json:"lost,omitempty"` // of this node, and of those that it works with
+	Pairs       []Pair    `json:"pairs"`          // with an engine on this node; the figures cover those engines
 	Links       []Link    `json:"links"`
 	Counters    Counters  `json:"counters"`
 }
@@ -31,17 +32,21 @@ const (
 	RDMANotBuilt = "not-built"
 )
 
+// Lost is the state of an engine that went without warning and that nothing has replaced, and of its pairs.
+const Lost = "lost"
+
 // Engine is one rank of an instance.
 type Engine struct {
-	Node          string `json:"node"`
-	Role          string `json:"role"`
-	Instance      string `json:"instance"`
-	Rank          string `json:"rank"`
-	Model         string `json:"model"`
-	ModelRevision string `json:"model_revision,omitempty"`
-	Software      string `json:"software,omitempty"` // such as "sglang 1.0.1"
-	State         string `json:"state"`              // a pairing.EngineState
-	Why           string `json:"why,omitempty"`      // why it is not in service
+	Node          string    `json:"node"`
+	Role          string    `json:"role"`
+	Instance      string    `json:"instance"`
+	Rank          string    `json:"rank"`
+	Model         string    `json:"model"`
+	ModelRevision string    `json:"model_revision,omitempty"`
+	Software      string    `json:"software,omitempty"` // such as "sglang 1.0.1"
+	State         string    `json:"state"`              // a pairing.EngineState, or Lost
+	Why           string    `json:"why,omitempty"`      // why it is not in service
+	LostAt        time.Time `json:"lost_at,omitzero"`
 	// Addresses are the host:port pairs by which requests name the instance, if the engine gave any.
 	Addresses []string `json:"addresses,omitempty"`
 	Load
@@ -65,7 +70,7 @@ type Pair struct {
 	Prefill        string   `json:"prefill"`
 	Decode         string   `json:"decode"`
 	Ready          bool     `json:"ready"`
-	State          string   `json:"state"` // a pairing.PairState, "draining" or "unreachable"
+	State          string   `json:"state"` // a pairing.PairState, "draining", "unreachable" or Lost
 	Why            []string `json:"why,omitempty"`
 	PrefillEngines Count    `json:"prefill_engines"`
 	DecodeEngines  Count    `json:"decode_engines"`

@@ -92,6 +92,7 @@ type ToNode struct {
 	//	*ToNode_Starved
 	//	*ToNode_Done
 	//	*ToNode_Reach
+	//	*ToNode_Goodbye
 	Body          isToNode_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -215,6 +216,15 @@ func (x *ToNode) GetReach() *Reach {
 	return nil
 }
 
+func (x *ToNode) GetGoodbye() *Goodbye {
+	if x != nil {
+		if x, ok := x.Body.(*ToNode_Goodbye); ok {
+			return x.Goodbye
+		}
+	}
+	return nil
+}
+
 type isToNode_Body interface {
 	isToNode_Body()
 }
@@ -255,6 +265,10 @@ type ToNode_Reach struct {
 	Reach *Reach `protobuf:"bytes,9,opt,name=reach,proto3,oneof"`
 }
 
+type ToNode_Goodbye struct {
+	Goodbye *Goodbye `protobuf:"bytes,10,opt,name=goodbye,proto3,oneof"`
+}
+
 func (*ToNode_Attach) isToNode_Body() {}
 
 func (*ToNode_Open) isToNode_Body() {}
@@ -273,6 +287,8 @@ func (*ToNode_Done) isToNode_Body() {}
 
 func (*ToNode_Reach) isToNode_Body() {}
 
+func (*ToNode_Goodbye) isToNode_Body() {}
+
 type ToEngine struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Body:
@@ -289,6 +305,7 @@ type ToEngine struct {
 	//	*ToEngine_Offered
 	//	*ToEngine_Order
 	//	*ToEngine_Released
+	//	*ToEngine_Goodbye
 	Body          isToEngine_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -439,6 +456,15 @@ func (x *ToEngine) GetReleased() *Released {
 	return nil
 }
 
+func (x *ToEngine) GetGoodbye() *Goodbye {
+	if x != nil {
+		if x, ok := x.Body.(*ToEngine_Goodbye); ok {
+			return x.Goodbye
+		}
+	}
+	return nil
+}
+
 type isToEngine_Body interface {
 	isToEngine_Body()
 }
@@ -491,6 +517,10 @@ type ToEngine_Released struct {
 	Released *Released `protobuf:"bytes,12,opt,name=released,proto3,oneof"`
 }
 
+type ToEngine_Goodbye struct {
+	Goodbye *Goodbye `protobuf:"bytes,13,opt,name=goodbye,proto3,oneof"`
+}
+
 func (*ToEngine_Attached) isToEngine_Body() {}
 
 func (*ToEngine_Refused) isToEngine_Body() {}
@@ -514,6 +544,8 @@ func (*ToEngine_Offered) isToEngine_Body() {}
 func (*ToEngine_Order) isToEngine_Body() {}
 
 func (*ToEngine_Released) isToEngine_Body() {}
+
+func (*ToEngine_Goodbye) isToEngine_Body() {}
 
 // Rank holds an engine's position in its instance, or the instance's parallel sizes.
 type Rank struct {
@@ -625,10 +657,12 @@ type Attach struct {
 	//	expect:     Expect, Starved and the leases of Open. An engine that can do without them need not list
 	//	            this, but sends those messages only to a node that has it.
 	//	contact:    Prefill.contact, Reach and Attached.gossip. As with expect, an engine need not list this.
+	//	goodbye:    Attach.goodbye and Goodbye. As with expect, an engine need not list this.
 	//	ring:       Attach.ring, Order and Done.
 	//	rows:       Component.open_row, chunked and unsplit.
 	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
-	Ring          *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"` // set if the node cannot map the cache
+	Ring          *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"`        // set if the node cannot map the cache
+	Goodbye       bool     `protobuf:"varint,19,opt,name=goodbye,proto3" json:"goodbye,omitempty"` // the engine sends Goodbye before a planned end, so any other end is shown as a loss
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -789,6 +823,51 @@ func (x *Attach) GetRing() *Ring {
 	return nil
 }
 
+func (x *Attach) GetGoodbye() bool {
+	if x != nil {
+		return x.Goodbye
+	}
+	return false
+}
+
+// Goodbye says that the engine's end, whenever it comes, is planned. Its rooms go on. The node sends one back when its
+// peers know; from then on the node too may be killed without an alarm. Only a connection's first Goodbye counts.
+type Goodbye struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Goodbye) Reset() {
+	*x = Goodbye{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Goodbye) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Goodbye) ProtoMessage() {}
+
+func (x *Goodbye) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Goodbye.ProtoReflect.Descriptor instead.
+func (*Goodbye) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{4}
+}
+
 // Ring describes host memory through which the engine itself copies its cache, as the node orders. Its
 // descriptor is the last one that accompanies Attach: a memfd that is sealed against shrinking. Each
 // attachment needs a new ring, and the orders of an earlier attachment must have ended.
@@ -808,7 +887,7 @@ type Ring struct {
 
 func (x *Ring) Reset() {
 	*x = Ring{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[4]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -820,7 +899,7 @@ func (x *Ring) String() string {
 func (*Ring) ProtoMessage() {}
 
 func (x *Ring) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[4]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -833,7 +912,7 @@ func (x *Ring) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ring.ProtoReflect.Descriptor instead.
 func (*Ring) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{4}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Ring) GetSlotBytes() uint64 {
@@ -882,7 +961,7 @@ type Order struct {
 
 func (x *Order) Reset() {
 	*x = Order{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -894,7 +973,7 @@ func (x *Order) String() string {
 func (*Order) ProtoMessage() {}
 
 func (x *Order) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -907,7 +986,7 @@ func (x *Order) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Order.ProtoReflect.Descriptor instead.
 func (*Order) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{5}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Order) GetId() uint64 {
@@ -970,7 +1049,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -982,7 +1061,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -995,7 +1074,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{6}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Done) GetOrders() []uint64 {
@@ -1025,7 +1104,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1037,7 +1116,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1050,7 +1129,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{7}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Device) GetRegion() uint32 {
@@ -1094,7 +1173,7 @@ type Model struct {
 
 func (x *Model) Reset() {
 	*x = Model{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1106,7 +1185,7 @@ func (x *Model) String() string {
 func (*Model) ProtoMessage() {}
 
 func (x *Model) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1119,7 +1198,7 @@ func (x *Model) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Model.ProtoReflect.Descriptor instead.
 func (*Model) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{8}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Model) GetId() string {
@@ -1162,7 +1241,7 @@ type Fact struct {
 
 func (x *Fact) Reset() {
 	*x = Fact{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1174,7 +1253,7 @@ func (x *Fact) String() string {
 func (*Fact) ProtoMessage() {}
 
 func (x *Fact) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1187,7 +1266,7 @@ func (x *Fact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fact.ProtoReflect.Descriptor instead.
 func (*Fact) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{9}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Fact) GetName() string {
@@ -1234,7 +1313,7 @@ type Component struct {
 
 func (x *Component) Reset() {
 	*x = Component{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1246,7 +1325,7 @@ func (x *Component) String() string {
 func (*Component) ProtoMessage() {}
 
 func (x *Component) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1259,7 +1338,7 @@ func (x *Component) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Component.ProtoReflect.Descriptor instead.
 func (*Component) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{10}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Component) GetName() string {
@@ -1379,7 +1458,7 @@ type Tensor struct {
 
 func (x *Tensor) Reset() {
 	*x = Tensor{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1391,7 +1470,7 @@ func (x *Tensor) String() string {
 func (*Tensor) ProtoMessage() {}
 
 func (x *Tensor) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1404,7 +1483,7 @@ func (x *Tensor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tensor.ProtoReflect.Descriptor instead.
 func (*Tensor) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{11}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Tensor) GetComponent() string {
@@ -1475,7 +1554,7 @@ type Layer struct {
 
 func (x *Layer) Reset() {
 	*x = Layer{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1487,7 +1566,7 @@ func (x *Layer) String() string {
 func (*Layer) ProtoMessage() {}
 
 func (x *Layer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1500,7 +1579,7 @@ func (x *Layer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layer.ProtoReflect.Descriptor instead.
 func (*Layer) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{12}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Layer) GetLayer() uint32 {
@@ -1544,7 +1623,7 @@ type Pages struct {
 
 func (x *Pages) Reset() {
 	*x = Pages{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1556,7 +1635,7 @@ func (x *Pages) String() string {
 func (*Pages) ProtoMessage() {}
 
 func (x *Pages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1569,7 +1648,7 @@ func (x *Pages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pages.ProtoReflect.Descriptor instead.
 func (*Pages) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{13}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Pages) GetWindow() uint64 {
@@ -1622,7 +1701,7 @@ type Open struct {
 
 func (x *Open) Reset() {
 	*x = Open{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1634,7 +1713,7 @@ func (x *Open) String() string {
 func (*Open) ProtoMessage() {}
 
 func (x *Open) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1647,7 +1726,7 @@ func (x *Open) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Open.ProtoReflect.Descriptor instead.
 func (*Open) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{14}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Open) GetHandle() uint64 {
@@ -1733,7 +1812,7 @@ type Chunk struct {
 
 func (x *Chunk) Reset() {
 	*x = Chunk{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1745,7 +1824,7 @@ func (x *Chunk) String() string {
 func (*Chunk) ProtoMessage() {}
 
 func (x *Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1758,7 +1837,7 @@ func (x *Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
 func (*Chunk) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{15}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Chunk) GetHandle() uint64 {
@@ -1827,7 +1906,7 @@ type Prefill struct {
 
 func (x *Prefill) Reset() {
 	*x = Prefill{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1839,7 +1918,7 @@ func (x *Prefill) String() string {
 func (*Prefill) ProtoMessage() {}
 
 func (x *Prefill) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1852,7 +1931,7 @@ func (x *Prefill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prefill.ProtoReflect.Descriptor instead.
 func (*Prefill) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{16}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Prefill) GetInstance() string {
@@ -1895,7 +1974,7 @@ type Reach struct {
 
 func (x *Reach) Reset() {
 	*x = Reach{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1907,7 +1986,7 @@ func (x *Reach) String() string {
 func (*Reach) ProtoMessage() {}
 
 func (x *Reach) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1920,7 +1999,7 @@ func (x *Reach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reach.ProtoReflect.Descriptor instead.
 func (*Reach) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Reach) GetJoin() string {
@@ -1960,7 +2039,7 @@ type Receive struct {
 
 func (x *Receive) Reset() {
 	*x = Receive{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1972,7 +2051,7 @@ func (x *Receive) String() string {
 func (*Receive) ProtoMessage() {}
 
 func (x *Receive) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1985,7 +2064,7 @@ func (x *Receive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receive.ProtoReflect.Descriptor instead.
 func (*Receive) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Receive) GetHandle() uint64 {
@@ -2086,7 +2165,7 @@ type Expect struct {
 
 func (x *Expect) Reset() {
 	*x = Expect{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2098,7 +2177,7 @@ func (x *Expect) String() string {
 func (*Expect) ProtoMessage() {}
 
 func (x *Expect) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2111,7 +2190,7 @@ func (x *Expect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expect.ProtoReflect.Descriptor instead.
 func (*Expect) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Expect) GetRoom() uint64 {
@@ -2146,7 +2225,7 @@ type Starved struct {
 
 func (x *Starved) Reset() {
 	*x = Starved{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2158,7 +2237,7 @@ func (x *Starved) String() string {
 func (*Starved) ProtoMessage() {}
 
 func (x *Starved) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2171,7 +2250,7 @@ func (x *Starved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Starved.ProtoReflect.Descriptor instead.
 func (*Starved) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Starved) GetStarved() bool {
@@ -2196,7 +2275,7 @@ type Abort struct {
 
 func (x *Abort) Reset() {
 	*x = Abort{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2208,7 +2287,7 @@ func (x *Abort) String() string {
 func (*Abort) ProtoMessage() {}
 
 func (x *Abort) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2221,7 +2300,7 @@ func (x *Abort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Abort.ProtoReflect.Descriptor instead.
 func (*Abort) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Abort) GetHandle() uint64 {
@@ -2269,7 +2348,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2281,7 +2360,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2294,7 +2373,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Attached) GetVersion() uint32 {
@@ -2349,7 +2428,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2361,7 +2440,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2374,7 +2453,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Held) GetHandle() uint64 {
@@ -2402,7 +2481,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2414,7 +2493,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2427,7 +2506,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Refused) GetReasons() []*Reason {
@@ -2456,7 +2535,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2468,7 +2547,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2481,7 +2560,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Reason) GetField() string {
@@ -2526,7 +2605,7 @@ type Pair struct {
 
 func (x *Pair) Reset() {
 	*x = Pair{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2538,7 +2617,7 @@ func (x *Pair) String() string {
 func (*Pair) ProtoMessage() {}
 
 func (x *Pair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2551,7 +2630,7 @@ func (x *Pair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pair.ProtoReflect.Descriptor instead.
 func (*Pair) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Pair) GetPrefill() string {
@@ -2595,7 +2674,7 @@ type PairReason struct {
 
 func (x *PairReason) Reset() {
 	*x = PairReason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2607,7 +2686,7 @@ func (x *PairReason) String() string {
 func (*PairReason) ProtoMessage() {}
 
 func (x *PairReason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2620,7 +2699,7 @@ func (x *PairReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PairReason.ProtoReflect.Descriptor instead.
 func (*PairReason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PairReason) GetField() string {
@@ -2668,7 +2747,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2680,7 +2759,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2693,7 +2772,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Granted) GetHandle() uint64 {
@@ -2715,7 +2794,7 @@ type Sources struct {
 
 func (x *Sources) Reset() {
 	*x = Sources{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2727,7 +2806,7 @@ func (x *Sources) String() string {
 func (*Sources) ProtoMessage() {}
 
 func (x *Sources) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2740,7 +2819,7 @@ func (x *Sources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sources.ProtoReflect.Descriptor instead.
 func (*Sources) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Sources) GetHandle() uint64 {
@@ -2769,7 +2848,7 @@ type Complete struct {
 
 func (x *Complete) Reset() {
 	*x = Complete{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2781,7 +2860,7 @@ func (x *Complete) String() string {
 func (*Complete) ProtoMessage() {}
 
 func (x *Complete) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2794,7 +2873,7 @@ func (x *Complete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Complete.ProtoReflect.Descriptor instead.
 func (*Complete) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Complete) GetHandle() uint64 {
@@ -2831,7 +2910,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2843,7 +2922,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2856,7 +2935,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Failed) GetHandle() uint64 {
@@ -2897,7 +2976,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2909,7 +2988,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2922,7 +3001,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Quiet) GetHandle() uint64 {
@@ -2943,7 +3022,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2955,7 +3034,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2968,7 +3047,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
 }
 
 // Offered reports that prefill has begun a request. The engine may receive it into spare pages
@@ -2987,7 +3066,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2999,7 +3078,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3012,7 +3091,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -3063,7 +3142,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3075,7 +3154,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3088,7 +3167,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Shared) GetNode() string {
@@ -3102,7 +3181,7 @@ var File_kvferry_engine_v1_engine_proto protoreflect.FileDescriptor
 
 const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
-	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xde\x03\n" +
+	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\x96\x04\n" +
 	"\x06ToNode\x123\n" +
 	"\x06attach\x18\x01 \x01(\v2\x19.kvferry.engine.v1.AttachH\x00R\x06attach\x12-\n" +
 	"\x04open\x18\x02 \x01(\v2\x17.kvferry.engine.v1.OpenH\x00R\x04open\x120\n" +
@@ -3112,8 +3191,10 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x06expect\x18\x06 \x01(\v2\x19.kvferry.engine.v1.ExpectH\x00R\x06expect\x126\n" +
 	"\astarved\x18\a \x01(\v2\x1a.kvferry.engine.v1.StarvedH\x00R\astarved\x12-\n" +
 	"\x04done\x18\b \x01(\v2\x17.kvferry.engine.v1.DoneH\x00R\x04done\x120\n" +
-	"\x05reach\x18\t \x01(\v2\x18.kvferry.engine.v1.ReachH\x00R\x05reachB\x06\n" +
-	"\x04body\"\xa0\x05\n" +
+	"\x05reach\x18\t \x01(\v2\x18.kvferry.engine.v1.ReachH\x00R\x05reach\x126\n" +
+	"\agoodbye\x18\n" +
+	" \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbyeB\x06\n" +
+	"\x04body\"\xd8\x05\n" +
 	"\bToEngine\x129\n" +
 	"\battached\x18\x01 \x01(\v2\x1b.kvferry.engine.v1.AttachedH\x00R\battached\x126\n" +
 	"\arefused\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.RefusedH\x00R\arefused\x12-\n" +
@@ -3127,13 +3208,14 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\aoffered\x18\n" +
 	" \x01(\v2\x1a.kvferry.engine.v1.OfferedH\x00R\aoffered\x120\n" +
 	"\x05order\x18\v \x01(\v2\x18.kvferry.engine.v1.OrderH\x00R\x05order\x129\n" +
-	"\breleased\x18\f \x01(\v2\x1b.kvferry.engine.v1.ReleasedH\x00R\breleasedB\x06\n" +
+	"\breleased\x18\f \x01(\v2\x1b.kvferry.engine.v1.ReleasedH\x00R\breleased\x126\n" +
+	"\agoodbye\x18\r \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbyeB\x06\n" +
 	"\x04body\"F\n" +
 	"\x04Rank\x12\x0e\n" +
 	"\x02dp\x18\x01 \x01(\rR\x02dp\x12\x0e\n" +
 	"\x02pp\x18\x02 \x01(\rR\x02pp\x12\x0e\n" +
 	"\x02cp\x18\x03 \x01(\rR\x02cp\x12\x0e\n" +
-	"\x02tp\x18\x04 \x01(\rR\x02tp\"\x82\x05\n" +
+	"\x02tp\x18\x04 \x01(\rR\x02tp\"\x9c\x05\n" +
 	"\x06Attach\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x1a\n" +
 	"\bsoftware\x18\x02 \x01(\tR\bsoftware\x12+\n" +
@@ -3154,7 +3236,9 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\adevices\x18\x0f \x03(\v2\x19.kvferry.engine.v1.DeviceR\adevices\x12\x18\n" +
 	"\aawaited\x18\x10 \x03(\tR\aawaited\x12\x1a\n" +
 	"\bfeatures\x18\x11 \x03(\tR\bfeatures\x12+\n" +
-	"\x04ring\x18\x12 \x01(\v2\x17.kvferry.engine.v1.RingR\x04ring\"[\n" +
+	"\x04ring\x18\x12 \x01(\v2\x17.kvferry.engine.v1.RingR\x04ring\x12\x18\n" +
+	"\agoodbye\x18\x13 \x01(\bR\agoodbye\"\t\n" +
+	"\aGoodbye\"[\n" +
 	"\x04Ring\x12\x1d\n" +
 	"\n" +
 	"slot_bytes\x18\x01 \x01(\x04R\tslotBytes\x12\x14\n" +
@@ -3359,93 +3443,96 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(Role)(0),          // 0: kvferry.engine.v1.Role
 	(*ToNode)(nil),     // 1: kvferry.engine.v1.ToNode
 	(*ToEngine)(nil),   // 2: kvferry.engine.v1.ToEngine
 	(*Rank)(nil),       // 3: kvferry.engine.v1.Rank
 	(*Attach)(nil),     // 4: kvferry.engine.v1.Attach
-	(*Ring)(nil),       // 5: kvferry.engine.v1.Ring
-	(*Order)(nil),      // 6: kvferry.engine.v1.Order
-	(*Done)(nil),       // 7: kvferry.engine.v1.Done
-	(*Device)(nil),     // 8: kvferry.engine.v1.Device
-	(*Model)(nil),      // 9: kvferry.engine.v1.Model
-	(*Fact)(nil),       // 10: kvferry.engine.v1.Fact
-	(*Component)(nil),  // 11: kvferry.engine.v1.Component
-	(*Tensor)(nil),     // 12: kvferry.engine.v1.Tensor
-	(*Layer)(nil),      // 13: kvferry.engine.v1.Layer
-	(*Pages)(nil),      // 14: kvferry.engine.v1.Pages
-	(*Open)(nil),       // 15: kvferry.engine.v1.Open
-	(*Chunk)(nil),      // 16: kvferry.engine.v1.Chunk
-	(*Prefill)(nil),    // 17: kvferry.engine.v1.Prefill
-	(*Reach)(nil),      // 18: kvferry.engine.v1.Reach
-	(*Receive)(nil),    // 19: kvferry.engine.v1.Receive
-	(*Expect)(nil),     // 20: kvferry.engine.v1.Expect
-	(*Starved)(nil),    // 21: kvferry.engine.v1.Starved
-	(*Abort)(nil),      // 22: kvferry.engine.v1.Abort
-	(*Attached)(nil),   // 23: kvferry.engine.v1.Attached
-	(*Held)(nil),       // 24: kvferry.engine.v1.Held
-	(*Refused)(nil),    // 25: kvferry.engine.v1.Refused
-	(*Reason)(nil),     // 26: kvferry.engine.v1.Reason
-	(*Pair)(nil),       // 27: kvferry.engine.v1.Pair
-	(*PairReason)(nil), // 28: kvferry.engine.v1.PairReason
-	(*Granted)(nil),    // 29: kvferry.engine.v1.Granted
-	(*Sources)(nil),    // 30: kvferry.engine.v1.Sources
-	(*Complete)(nil),   // 31: kvferry.engine.v1.Complete
-	(*Failed)(nil),     // 32: kvferry.engine.v1.Failed
-	(*Quiet)(nil),      // 33: kvferry.engine.v1.Quiet
-	(*Released)(nil),   // 34: kvferry.engine.v1.Released
-	(*Offered)(nil),    // 35: kvferry.engine.v1.Offered
-	(*Shared)(nil),     // 36: kvferry.engine.v1.Shared
+	(*Goodbye)(nil),    // 5: kvferry.engine.v1.Goodbye
+	(*Ring)(nil),       // 6: kvferry.engine.v1.Ring
+	(*Order)(nil),      // 7: kvferry.engine.v1.Order
+	(*Done)(nil),       // 8: kvferry.engine.v1.Done
+	(*Device)(nil),     // 9: kvferry.engine.v1.Device
+	(*Model)(nil),      // 10: kvferry.engine.v1.Model
+	(*Fact)(nil),       // 11: kvferry.engine.v1.Fact
+	(*Component)(nil),  // 12: kvferry.engine.v1.Component
+	(*Tensor)(nil),     // 13: kvferry.engine.v1.Tensor
+	(*Layer)(nil),      // 14: kvferry.engine.v1.Layer
+	(*Pages)(nil),      // 15: kvferry.engine.v1.Pages
+	(*Open)(nil),       // 16: kvferry.engine.v1.Open
+	(*Chunk)(nil),      // 17: kvferry.engine.v1.Chunk
+	(*Prefill)(nil),    // 18: kvferry.engine.v1.Prefill
+	(*Reach)(nil),      // 19: kvferry.engine.v1.Reach
+	(*Receive)(nil),    // 20: kvferry.engine.v1.Receive
+	(*Expect)(nil),     // 21: kvferry.engine.v1.Expect
+	(*Starved)(nil),    // 22: kvferry.engine.v1.Starved
+	(*Abort)(nil),      // 23: kvferry.engine.v1.Abort
+	(*Attached)(nil),   // 24: kvferry.engine.v1.Attached
+	(*Held)(nil),       // 25: kvferry.engine.v1.Held
+	(*Refused)(nil),    // 26: kvferry.engine.v1.Refused
+	(*Reason)(nil),     // 27: kvferry.engine.v1.Reason
+	(*Pair)(nil),       // 28: kvferry.engine.v1.Pair
+	(*PairReason)(nil), // 29: kvferry.engine.v1.PairReason
+	(*Granted)(nil),    // 30: kvferry.engine.v1.Granted
+	(*Sources)(nil),    // 31: kvferry.engine.v1.Sources
+	(*Complete)(nil),   // 32: kvferry.engine.v1.Complete
+	(*Failed)(nil),     // 33: kvferry.engine.v1.Failed
+	(*Quiet)(nil),      // 34: kvferry.engine.v1.Quiet
+	(*Released)(nil),   // 35: kvferry.engine.v1.Released
+	(*Offered)(nil),    // 36: kvferry.engine.v1.Offered
+	(*Shared)(nil),     // 37: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
-	15, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
-	16, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
-	19, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
-	22, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
-	20, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
-	21, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
-	7,  // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
-	18, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
-	23, // 9: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
-	25, // 10: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
-	27, // 11: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
-	29, // 12: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
-	30, // 13: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
-	31, // 14: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
-	32, // 15: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
-	33, // 16: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	36, // 17: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	35, // 18: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
-	6,  // 19: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
-	34, // 20: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
-	0,  // 21: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
-	3,  // 22: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
-	3,  // 23: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
-	9,  // 24: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	12, // 25: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
-	8,  // 26: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
-	5,  // 27: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
-	10, // 28: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	11, // 29: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	13, // 30: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	14, // 31: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	17, // 32: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	14, // 33: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	17, // 34: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
-	17, // 35: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	24, // 36: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	14, // 37: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	26, // 38: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	28, // 39: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	17, // 40: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	41, // [41:41] is the sub-list for method output_type
-	41, // [41:41] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	16, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
+	17, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
+	20, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
+	23, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
+	21, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
+	22, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
+	8,  // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
+	19, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
+	5,  // 9: kvferry.engine.v1.ToNode.goodbye:type_name -> kvferry.engine.v1.Goodbye
+	24, // 10: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
+	26, // 11: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
+	28, // 12: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
+	30, // 13: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
+	31, // 14: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
+	32, // 15: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
+	33, // 16: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
+	34, // 17: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
+	37, // 18: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	36, // 19: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	7,  // 20: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
+	35, // 21: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
+	5,  // 22: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
+	0,  // 23: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
+	3,  // 24: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
+	3,  // 25: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
+	10, // 26: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
+	13, // 27: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	9,  // 28: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
+	6,  // 29: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
+	11, // 30: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	12, // 31: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	14, // 32: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	15, // 33: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	18, // 34: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	15, // 35: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	18, // 36: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	18, // 37: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	25, // 38: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	15, // 39: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	27, // 40: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	29, // 41: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	18, // 42: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	43, // [43:43] is the sub-list for method output_type
+	43, // [43:43] is the sub-list for method input_type
+	43, // [43:43] is the sub-list for extension type_name
+	43, // [43:43] is the sub-list for extension extendee
+	0,  // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -3463,6 +3550,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToNode_Starved)(nil),
 		(*ToNode_Done)(nil),
 		(*ToNode_Reach)(nil),
+		(*ToNode_Goodbye)(nil),
 	}
 	file_kvferry_engine_v1_engine_proto_msgTypes[1].OneofWrappers = []any{
 		(*ToEngine_Attached)(nil),
@@ -3477,15 +3565,16 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToEngine_Offered)(nil),
 		(*ToEngine_Order)(nil),
 		(*ToEngine_Released)(nil),
+		(*ToEngine_Goodbye)(nil),
 	}
-	file_kvferry_engine_v1_engine_proto_msgTypes[16].OneofWrappers = []any{}
+	file_kvferry_engine_v1_engine_proto_msgTypes[17].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   36,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

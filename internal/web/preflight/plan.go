@@ -11,8 +11,8 @@ import (
 )
 
 // Plan lists the checks of a preflight. The data checks come last and have no result yet. nodes must be sorted.
-func Plan(nodes []string, routes status.Routes, engines []status.Engine) []status.Check {
-	checks := nodeChecks(nodes, routes.Missing, engines)
+func Plan(nodes []string, routes status.Routes, engines []status.Engine, dead []status.Member) []status.Check {
+	checks := nodeChecks(nodes, routes.Missing, engines, dead)
 	fits, paths := fitChecks(routes)
 	answering := slices.DeleteFunc(slices.Clone(nodes), func(node string) bool {
 		return slices.ContainsFunc(routes.Missing, func(m status.Missing) bool { return m.Node == node })
@@ -27,8 +27,11 @@ func Plan(nodes []string, routes status.Routes, engines []status.Engine) []statu
 	return checks
 }
 
-func nodeChecks(nodes []string, missing []status.Missing, engines []status.Engine) (checks []status.Check) {
+func nodeChecks(nodes []string, missing []status.Missing, engines []status.Engine, dead []status.Member) (checks []status.Check) {
 	faults := map[string][]string{}
+	for _, m := range dead {
+		faults[m.Name] = append(faults[m.Name], "it is dead")
+	}
 	for _, m := range missing {
 		faults[m.Node] = append(faults[m.Node], m.Why)
 	}
@@ -37,7 +40,7 @@ func nodeChecks(nodes []string, missing []status.Missing, engines []status.Engin
 			faults[e.Node] = append(faults[e.Node], fmt.Sprintf("engine %s %s is %s: %s", e.Instance, e.Rank, e.State, e.Why))
 		}
 	}
-	for _, node := range nodes {
+	for _, node := range slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(slices.Clone(nodes), maps.Keys(faults))))) {
 		checks = append(checks, status.Check{Kind: "node", From: node, OK: len(faults[node]) == 0, Why: strings.Join(faults[node], "; ")})
 	}
 	if len(checks) == 1 && checks[0].OK {

@@ -127,7 +127,11 @@ func withinLimit(n status.Node, limit int) Answer {
 
 // readiness reduces a status to what routers need.
 func readiness(n status.Node, knownDigest string) Answer {
-	a := Answer{Node: status.Node{Draining: n.Draining, Engines: n.Engines}, Routes: routesOf(n.Pairs)}
+	a := Answer{Node: status.Node{Draining: n.Draining, Engines: n.Engines, Lost: n.Lost}, Routes: routesOf(n.Pairs)}
+	// Routers look up a pair's instances, so they do not get the pairs of one that has no rank left.
+	a.Routes = slices.DeleteFunc(a.Routes, func(r status.Route) bool {
+		return r.State == status.Lost && min(r.PrefillEngines.Have, r.DecodeEngines.Have) == 0
+	})
 	engines := slices.Clone(n.Engines)
 	for i := range engines {
 		engines[i].Load = status.Load{}

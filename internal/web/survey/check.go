@@ -3,6 +3,8 @@ package survey
 import (
 	"encoding/json"
 	"fmt"
+
+	"kvferry/pairing"
 )
 
 // UnmarshalJSON refuses an answer with too many list entries. An entry can take two bytes in JSON and
@@ -43,6 +45,9 @@ func countElements(text []byte) (n int) {
 func (a *Answer) check(node string) error {
 	if n := len(a.Node.Engines); n > enginesMost {
 		return fmt.Errorf("answer: got %d engines, want at most %d", n, enginesMost)
+	}
+	if n := len(a.Node.Lost); n > pairing.LossesMost {
+		return fmt.Errorf("answer: got %d lost engines, want at most %d", n, pairing.LossesMost)
 	}
 	authors := []string{a.Node.Name}
 	for _, e := range a.Node.Engines {

@@ -1,41 +1,101 @@
 package survey
 
 import (
+	"cmp"
 	"slices"
 	"sync"
 	"time"
 
 	"kvferry/cluster"
 	"kvferry/internal/observe/status"
+	"kvferry/pairing"
 )
 
-// deaths lists the nodes that gossip has declared dead, oldest first. Gossip forgets them at once, and
-// a cluster that has lost a node must not look healthy.
+// deaths lists the nodes that have died. Gossip forgets them at once, and a cluster that has lost a node must not look healthy.
 type deaths struct {
-	mu   sync.Mutex
-	list []status.Member
+	mu      sync.Mutex
+	list    []death             // oldest first
+	members map[string]lifetime // by name
+}
+
+// lifetime is what a member has announced.
+type lifetime struct {
+	roles    [2]bool // prefill, decode: of its latest engines
+	end      cluster.End
+	returned bool // it has the name of a dead node, and replaces no other
+}
+
+type death struct {
+	status.Member
+	roles [2]bool
 }
 
 // OnGossip notes a change of the members. It does not block.
 func (s *Survey) OnGossip(event cluster.Event) {
 	s.dead.mu.Lock()
 	defer s.dead.mu.Unlock()
+	s.dead.step(time.Now(), event)
+}
+
+// step lists a node that has died, unless it had announced its end, and one that left because its engines were lost. A node
+// ends the death of its namesake. With its first engines it ends the oldest death of a node with the same roles, as a new pod does.
+func (d *deaths) step(now time.Time, event cluster.Event) {
+	if d.members == nil {
+		d.members = map[string]lifetime{}
+	}
 	switch e := event.(type) {
 	case cluster.Up:
-		s.dead.list = slices.DeleteFunc(s.dead.list, func(m status.Member) bool { return m.Name == e.Member.Name })
+		before := len(d.list)
+		d.list = slices.DeleteFunc(d.list, func(m death) bool { return m.Name == e.Member.Name })
+		d.members[e.Member.Name] = lifetime{returned: len(d.list) < before}
+	case cluster.Announced:
+		life, roles := d.members[e.Member.Name], [2]bool{e.Engines.Prefill, e.Engines.Decode}
+		i := slices.IndexFunc(d.list, func(m death) bool { return m.roles == roles && now.Sub(m.Died) < pairing.LossShown })
+		if none := [2]bool{}; i >= 0 && roles != none && life.roles == none && !life.returned {
+			d.list = slices.Delete(d.list, i, i+1)
+		}
+		life.roles, life.end = cmp.Or(roles, life.roles), e.Engines.End
+		d.members[e.Member.Name] = life
 	case cluster.Down:
-		if m := e.Member; e.Reason == cluster.Dead {
-			dead := status.Member{Name: m.Name, Gossip: m.Gossip, State: "dead", Died: time.Now(), Protocol: m.VersionMax}
-			s.dead.list = lastOf(append(s.dead.list, dead), deadMost)
+		m, life := e.Member, d.members[e.Member.Name]
+		delete(d.members, m.Name)
+		if e.Reason == cluster.Dead && life.end != cluster.Planned || e.Reason == cluster.Left && life.end == cluster.Lost {
+			dead := status.Member{Name: m.Name, Gossip: m.Gossip, State: "dead", Died: now, Protocol: m.VersionMax}
+			d.list = lastOf(append(d.list, death{dead, life.roles}), pairing.LossesMost)
 		}
 	}
 }
 
-// recent returns the nodes that died within deadShown and are not among the members.
-func (d *deaths) recent(now time.Time, members []status.Member) []status.Member {
+// recent returns the nodes that died within pairing.LossShown and are not among the members.
+func (d *deaths) recent(now time.Time, members []status.Member) (list []status.Member) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(d.list), func(dead status.Member) bool {
-		return now.Sub(dead.Died) > deadShown || slices.ContainsFunc(members, func(m status.Member) bool { return m.Name == dead.Name })
-	})
+	for _, dead := range d.list {
+		if now.Sub(dead.Died) <= pairing.LossShown && !slices.ContainsFunc(members, func(m status.Member) bool { return m.Name == dead.Name }) {
+			list = append(list, dead.Member)
+		}
+	}
+	return list
+}
+
+// Dead returns the nodes that have died recently.
+func (s *Survey) Dead() []status.Member { return s.dead.recent(time.Now(), nil) }
+
+// lostEngines returns each rank that some node reports as lost, once, unless it is attached to a node that answers.
+func lostEngines(all []result) (lost []status.Engine) {
+	listed := map[[2]string]bool{}
+	for _, r := range all {
+		for _, e := range r.Node.Engines {
+			listed[[2]string{e.Instance, e.Rank}] = true
+		}
+	}
+	for _, r := range all {
+		for _, e := range r.Node.Lost {
+			if key := [2]string{e.Instance, e.Rank}; !listed[key] {
+				listed[key], e.State = true, status.Lost
+				lost = append(lost, e)
+			}
+		}
+	}
+	return lost
 }

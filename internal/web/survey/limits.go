@@ -41,11 +41,6 @@ const (
 	enginesMost   = 1024
 	addressesMost = 64
 
-	// deadShown is how long a dead node stays listed: long enough for a person to follow an alert.
-	// deadMost bounds that list.
-	deadShown = 30 * time.Minute
-	deadMost  = 1024
-
 	// reasonsMost limits the reasons that are listed for one pair.
 	reasonsMost = 256
 )

@@ -29,6 +29,7 @@ func enginesOf(all []result) []status.Engine {
 	for _, r := range all {
 		engines = append(engines, r.Node.Engines...)
 	}
+	engines = append(engines, lostEngines(all)...)
 	slices.SortStableFunc(engines, func(a, b status.Engine) int { return cmp.Compare(a.Instance, b.Instance) })
 	return engines
 }

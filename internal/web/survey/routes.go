@@ -13,7 +13,7 @@ import (
 type pairName struct{ prefill, decode string }
 
 // states lists the states of a pair. If several apply, the later one is shown.
-var states = []string{"ready", "waiting", "gathering", "unreachable", "draining", "mismatched"}
+var states = []string{"ready", "waiting", "gathering", "unreachable", "draining", "mismatched", status.Lost}
 
 func routesOf(pairs []status.Pair) []status.Route {
 	routes := make([]status.Route, len(pairs))

@@ -59,6 +59,7 @@ def attach(
         attach={
             "version": VERSION,
             "software": software,
+            "goodbye": True,
             "role": ROLES[role],
             "instance": instance,
             "rank": vars(rank),
@@ -204,6 +205,10 @@ def receive(
 
 def expect(room: int, prefill: Prefill, limit: float) -> Any:
     return ToNode(expect={"room": _room(room), "prefill": _prefill(prefill), "limit_ms": _milliseconds(limit)})
+
+
+def goodbye() -> Any:
+    return ToNode(goodbye={})
 
 
 def starved(now: bool) -> Any:

@@ -264,13 +264,17 @@ class Engine:
         self._link.offered = take
 
     def close(self) -> None:
-        """Ends the attachment without waiting. Open rooms fail, and become quiet when nothing can touch their pages any more."""
+        """Ends the attachment without waiting. Open rooms fail, and become quiet when nothing can touch their pages any more.
+
+        An engine counts as lost if its process is killed, or ends with an exception, before this call.
+        """
         self._link.close()
 
     def __enter__(self) -> Engine:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        self._link.goodbye.withheld = isinstance(error, Exception)
         self.close()
 
     def _send_chunk(self, message: Any, after: Any) -> None:

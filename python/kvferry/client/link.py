@@ -20,6 +20,7 @@ from ..pulse import Pulse
 from ..room import Cause, Held, Offer, Prefill, Room, State
 from . import encoding, quiet
 from .connection import Connection
+from .goodbye import Goodbye
 from .quiet import Tenure
 
 log = logging.getLogger("kvferry")
@@ -39,6 +40,7 @@ class Link:
         self.answered = threading.Event()  # the node has accepted or refused the engine
         self.why_not = Cause("no-node", f"there is no KVFerry node at {path}")  # while not connected
         self.closed = False
+        self.goodbye = Goodbye(self._send_goodbye)
         self.ended = threading.Event()  # after `close`, the link has let go of the engine's memory
         self.features: frozenset[str] = frozenset()  # of the node
         # Called by the thread after rooms may have changed, and at least every LOOK_SECONDS. It must neither wait nor raise.
@@ -123,8 +125,17 @@ class Link:
         if self._reach is not None and self._connection is not None and self._attached and "contact" in self.features:
             self._connection.send(self._reach)
 
+    def _send_goodbye(self) -> bool:
+        with self._lock:
+            connection = self._connection if self._attached and "goodbye" in self.features and self.goodbye.said else None
+        if connection is not None:
+            connection.send(encoding.goodbye())
+        return connection is not None
+
     def close(self) -> None:
         """Ends the attachment permanently."""
+        self.goodbye.say()
+        self.goodbye.heard.set()  # a closed link reads no answer
         with self._lock:
             if not self.closed:
                 self.closed = True
@@ -324,6 +335,8 @@ class Link:
             self._ring.put(body, connection.send)
         elif kind == "offered":
             self.offered(Offer(body.room, Prefill(body.prefill.instance, dp=body.prefill.dp), body.length, body.hash, body.request_id))
+        elif kind == "goodbye":
+            self.goodbye.heard.set()
         elif kind == "shared":
             self._tenure.share(body.node, descriptor)
             for tenure in self._past:
@@ -354,6 +367,7 @@ class Link:
         with self._lock:
             self._attached, self._starved = True, False
             self._send_reach()
+        self._send_goodbye()
         self._connect(connection)
         self.answered.set()
 

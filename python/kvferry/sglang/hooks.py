@@ -12,7 +12,7 @@ from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
 from ..unsupported import UnsupportedError
-from . import adapters, pool, recompute, refusals, release, updates, versions
+from . import adapters, pool, recompute, refusals, release, stops, updates, versions
 from .manager import BootstrapServer, Manager
 from .names import BACKEND
 from .prompt import describe
@@ -52,6 +52,8 @@ def table() -> dict[str, Callable[..., Any]]:
         "managers.scheduler.Scheduler.handle_update_weight_version": updates.relabel,
         "managers.scheduler.Scheduler._maybe_namespace_elastic_radix_cache": updates.name_request,
         "managers.scheduler.Scheduler._add_request_to_queue": updates.queue_request,
+        "managers.scheduler.Scheduler.run_event_loop": stops.run_event_loop,
+        f"{dialect.processes}.kill_process_tree": stops.kill_process_tree,
         "lora.lora_manager.LoRAManager.load_lora_weights": adapters.from_files,
         "lora.lora_manager.LoRAManager.load_lora_weights_from_tensors": adapters.from_tensors,
     }

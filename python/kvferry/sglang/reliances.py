@@ -21,7 +21,8 @@ _MESSAGES = "sglang.srt.managers.io_struct"
 _START = [
     *defines("sglang.srt.runtime_context", "publish get_device get_parallel get_platform"),
     *takes("sglang.srt.runtime_context", "publish", "server_args role"),
-    *uses(SCHEDULER, "run_scheduler_process", "load_plugins publish"),
+    *uses(SCHEDULER, "run_scheduler_process", "load_plugins publish run_event_loop"),
+    *members(SCHEDULER, "Scheduler", "run_event_loop"),
     *members("sglang.srt.server_args", "ServerArgs", "check_server_args"),
     *defines("sglang.srt.arg_groups.choices", "DISAGG_TRANSFER_BACKEND_CHOICES add_disagg_transfer_backend_choices"),
     *defines("sglang.srt.arg_groups.resolution_hooks", "register_resolution_hook"),

@@ -40,6 +40,8 @@ class Dialect:
     splits_index: Callable[[], bool]
     # Reports whether a strategy of context parallelism stores only some pages on each rank.
     pads_shards: Callable[[], bool]
+    # The module under sglang.srt that defines kill_process_tree.
+    processes: str
     reliances: Sequence[Reliance]
 
 
@@ -133,6 +135,7 @@ _SINCE_0_5_23 = [
 _IN_0_5 = [
     *request("sglang.srt.managers.schedule_batch", "sglang.srt.managers.schedule_batch"),
     *members(SCHEDULER, "Scheduler", "enable_overlap"),
+    *takes("sglang.srt.utils.common", "kill_process_tree", "parent_pid include_parent"),
     *takes(UTILS, "poll_and_all_reduce_attn_cp_tp_group", "pollers attn_cp_cpu_group attn_tp_cpu_group"),
     *uses(PREFILL, f"{_PREFILL_LOOP}.process_disagg_prefill_inflight_queue", "poll_and_all_reduce_attn_cp_tp_group"),
     *uses(PREFILL, f"{_PREFILL_LOOP}.maybe_send_cached_prefix_chunk", "_early_send_wait_event"),
@@ -153,6 +156,7 @@ _V0_5_21 = Dialect(
     no_host_receive=0,
     splits_index=lambda: False,
     pads_shards=lambda: False,
+    processes="utils.common",
     reliances=[
         *COMMON,
         *_IN_0_5,
@@ -178,11 +182,13 @@ _V1_0_1 = Dialect(
     no_host_receive=1,
     splits_index=_splits_index,
     pads_shards=_pads_shards,
+    processes="utils.process",
     reliances=[
         *COMMON,
         *_SINCE_0_5_23,
         *request("sglang.srt.managers.req", "sglang.srt.managers.req_types"),
         *defines("sglang.srt.runtime_context", "get_schedule"),
+        *takes("sglang.srt.utils.process", "kill_process_tree", "parent_pid include_parent"),
         *members(f"{ARGUMENTS}.schedule", "Schedule", "launches_before_result"),
         *members(SCHEDULER, "Scheduler", "token_to_kv_pool_allocator"),
         *defines("sglang.srt.mem_cache.static_kv_storage", "kv_storage_of StaticKVStorage.retained_window_lengths"),

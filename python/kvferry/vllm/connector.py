@@ -22,6 +22,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
 )
 from vllm.distributed.kv_transfer.kv_connector.v1.metrics import KVConnectorStats
 
+from .. import exits
 from . import setup, stats, versions
 from .calls import Call, News
 from .scheduler import owners
@@ -262,7 +263,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def shutdown(self) -> None:
         if self._worker:
-            self._worker.close()
+            self._worker.close(crashed=not exits.is_planned())
 
 
 def _execute(_: Any, calls: Sequence[Call]) -> None:

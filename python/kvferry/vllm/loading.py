@@ -6,7 +6,7 @@ import functools
 import logging
 from typing import Any
 
-from . import host, setup, versions
+from . import host, setup, stops, versions
 from .callers import caller
 
 log = logging.getLogger("kvferry")
@@ -34,6 +34,7 @@ def _loaded() -> Any:
 
     from .connector import KVFerryConnector
 
+    stops.install()
     # MultiConnector passes statistics on under the name of their connector's class, and looks that name up in the registry.
     name = KVFerryConnector.__name__
     if name not in KVConnectorFactory._registry:

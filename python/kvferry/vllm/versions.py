@@ -251,6 +251,8 @@ def _scheduling() -> list[Reliance]:
         *uses(_CORE, "EngineCore.step_with_batch_queue", "update_from_output"),
         *members("vllm.v1.engine", "EngineCoreOutput", "request_id new_token_ids finish_reason"),
         *members("vllm.v1.engine", "EngineCoreOutputs", "outputs"),
+        *members("vllm.v1.engine.utils", "CoreEngineProcManager", "manager_stopped finished_procs"),
+        *takes("vllm.v1.engine.utils", "CoreEngineProcManager.shutdown", "timeout"),
     ]
 
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
+import signal
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from importlib.machinery import PathFinder
 from pathlib import Path
 
-from .. import quick_start
+from .. import quick_start, stops
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
 from . import deployments, nodes, pauses, platforms, refusals, traffic, updates
@@ -82,6 +83,14 @@ def one_host(lab: Lab) -> str:
     return quick_start.run(lab, "sglang", lab.model(FOUR_LAYERS), lab.environment() | role_environment(Role()), flags)
 
 
+def stopped(lab: Lab) -> str:
+    """A server that is stopped leaves no trace, and one that is killed is shown as lost."""
+    lab.stop()  # earlier tests have killed nodes
+    summary = stops.run(lab.revived, (signal.SIGTERM, signal.SIGINT))
+    lab.stop()
+    return summary
+
+
 # Tests that share a server are adjacent, so that it keeps running.
 CHECKS = (
     Check("reliances", refusals.reliances, quick=True),
@@ -105,6 +114,7 @@ CHECKS = (
     Check("router", traffic.router),
     Check("crowd", traffic.crowd),
     Check("leaving", traffic.leaving),
+    Check("stopped", stopped),
     Check("tp-1-to-2", deployments.one_to_two),
     Check("mismatch", deployments.mismatch),
     Check("prefixes", deployments.prefixes),

@@ -98,6 +98,7 @@ CHECKS = (
     Check("params", faults.params),
     Check("leaving", faults.leaving),
     Check("killed", faults.killed),
+    Check("stopped", faults.stopped),
     Check("restarted", faults.restarted),
     Check("tp-1-to-2", deployments.one_to_two),
     Check("tp-2-to-1", deployments.two_to_one),

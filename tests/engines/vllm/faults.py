@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import signal
 import time
 import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 
+from .. import stops
 from ..models import WIDE_HEADS, prompts
 from ..requests import NO_ANSWER
 from . import routers
@@ -49,6 +51,14 @@ def killed(lab: Lab) -> str:
         wait_until_moving(servers)
         check_free(servers)
     return f"all tokens are right; answered after the death of {', '.join(took)}"
+
+
+def stopped(lab: Lab) -> str:
+    """A server that is stopped leaves no trace, although vLLM kills its workers. One that is killed is shown as lost."""
+    lab.stop()  # earlier tests have killed nodes
+    summary = stops.run(lambda: base(lab), (signal.SIGTERM,))
+    lab.stop()
+    return summary
 
 
 def restarted(lab: Lab) -> str:

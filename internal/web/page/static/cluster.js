@@ -1,7 +1,7 @@
 // The summary, and the tables of pages, pairs and nodes.
 import {limits} from './api.js';
 import {h} from './dom.js';
-import {badge, byName, clock, count, distinct, duration, empty, engineOf, groups, meter, number, omitted, rate, roomID, roomLink, sum, table} from './parts.js';
+import {badge, byName, clock, count, distinct, duration, empty, engineOf, groups, isLost, meter, number, omitted, rate, roomID, roomLink, sum, table} from './parts.js';
 import {groupRooms, roles} from './rooms.js';
 
 export const throughputOf = cluster => sum(cluster.pairs, pair => pair.bytes_per_second);
@@ -14,17 +14,18 @@ function sparkline(samples) {
 
 export function summary({cluster, live}, samples) {
   const tile = (name, value, note) => h('div', h('dt', name), h('dd.value', value), h('dd.muted', note));
-  const share = (name, all, isFine, fine, problem) => {
+  const share = (name, all, isFine, fine, problem, alarm) => {
     const n = all.filter(isFine).length;
-    return tile(name, `${n} of ${all.length}`, n < all.length ? badge(`${all.length - n} ${problem}`) : n ? badge(fine, 'good') : 'none yet');
+    return tile(name, `${n} of ${all.length}`, alarm || (n < all.length ? badge(`${all.length - n} ${problem}`) : n ? badge(fine, 'good') : 'none yet'));
   };
+  const lost = distinct(cluster.engines.filter(isLost).map(e => e.instance)).length;
   const rooms = groupRooms(live.rooms);
   const [held, total, quarantined] = ['held', 'total', 'quarantined'].map(kind => sum(cluster.engines, e => e[`pages_${kind}`]));
   return [
     tile('Throughput', rate(throughputOf(cluster)), sparkline(samples)),
     tile('Live rooms', `${rooms.length}${live.omitted ? '+' : ''}`, rooms.length ? `oldest ${duration(rooms[0].seconds)}, in ${rooms[0].lead.stage}` : 'nothing waits'),
     tile('Pages held', number(held), quarantined ? badge(`${number(quarantined)} quarantined`, 'bad') : `of ${number(total)}`),
-    share('Pairs ready', cluster.pairs, pair => pair.ready, 'all ready', 'not ready'),
+    share('Pairs ready', cluster.pairs, pair => pair.ready, 'all ready', 'not ready', lost && badge(`${count(lost, 'server')} lost`, 'bad')),
     share('Nodes alive', cluster.members, m => m.state === 'alive', 'all alive', 'out of service'),
   ];
 }
@@ -78,7 +79,7 @@ export function nodes({cluster}) {
     const [held, total] = [sum(engines, e => e.pages_held), sum(engines, e => e.pages_total)];
     return [m.name, m.name, badge(m.state), m.gossip, m.died ? `until ${clock(Date.parse(m.died))}` : !['unreachable', 'old'].includes(m.state) && duration(m.uptime_seconds),
       total > 0 && [`${number(held)} of ${number(total)}`, meter(held, total)],
-      [groups(engines, e => e.instance).map(ranks => `${ranks[0].instance} (${ranks[0].model}, ${count(ranks.length, 'rank')})`).join(', '),
+      [groups(engines.filter(e => !isLost(e)), e => e.instance).map(ranks => `${ranks[0].instance} (${ranks[0].model}, ${count(ranks.length, 'rank')})`).join(', '),
         engines.filter(e => e.why).map(e => h('p', badge(e.state), ` ${engineOf(e)}: ${e.why}`))]];
   };
   return table(['Node', 'State', 'Gossip', 'Uptime', 'Pages held', 'Engines'],

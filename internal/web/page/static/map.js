@@ -1,7 +1,7 @@
 // The drawing of instances and pairs.
 import {limits} from './api.js';
 import {h} from './dom.js';
-import {badge, byName, count, distinct, empty, meter, most, percent, rate, sum, symbols, toneOf} from './parts.js';
+import {badge, byName, count, distinct, empty, isLost, meter, most, percent, rate, sum, symbols, toneOf} from './parts.js';
 import {roles} from './rooms.js';
 
 export function map({cluster}) {
@@ -19,10 +19,12 @@ const describe = pair => `${pair.prefill} to ${pair.decode}: ${pair.state}, ${ra
 function instance(name, role, cluster) {
   const engines = cluster.engines.filter(e => e.instance === name);
   const [held, total] = [sum(engines, e => e.pages_held), sum(engines, e => e.pages_total)];
+  const lost = engines.filter(isLost).length;
   const where = `${count(engines.length, 'rank')} on ${distinct(engines.map(e => e.node)).join(', ')}`;
   return h('li', {key: name}, h('div.instance', {title: `${name}: ${where}`},
     h('span.role', role), h('strong', name),
-    engines.length ? [h('small', where), meter(held, total), h('small', `${Math.round(100 * held / (total || 1))}% of pages held`)] : badge('unreachable')));
+    lost ? [h('small', where), badge(lost < engines.length ? `${count(lost, 'rank')} lost` : 'lost', 'bad')]
+    : engines.length ? [h('small', where), meter(held, total), h('small', `${Math.round(100 * held / (total || 1))}% of pages held`)] : badge('unreachable')));
 }
 
 // lines connects two columns of instances. The drawing between them is 100 by 100 units.

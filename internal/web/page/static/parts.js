@@ -35,7 +35,7 @@ export function duration(seconds) {
 export const symbols = {good: '✓', busy: '●', warn: '!', bad: '✕'};
 const tones = {
   ready: 'good', alive: 'good', complete: 'good', live: 'busy', room: 'busy',
-  failed: 'bad', dead: 'bad', unreachable: 'bad', mismatched: 'bad', quarantine: 'bad',
+  failed: 'bad', dead: 'bad', lost: 'bad', unreachable: 'bad', mismatched: 'bad', quarantine: 'bad',
 };
 export const toneOf = state => tones[state] ?? 'warn';
 export const badge = (text, tone = toneOf(text)) => h('span.badge', {class: tone}, h('span', {'aria-hidden': true}, symbols[tone]), text);
@@ -48,6 +48,11 @@ export const empty = (title, ...hint) => h('div.empty', h('strong', title), h('p
 export const omitted = (n, what, command) => n > 0 && h('p.more', `${what} not shown: ${number(n)}. See `, h('code', command), '.');
 export const missingNotices = missing => groups(missing, m => m.why).map(same =>
   h('p.notice', h('strong', `Incomplete: no data from ${distinct(same.map(m => m.node)).join(', ')}. `), same[0].why));
+
+export const isLost = engine => engine.state === 'lost';
+export const lostNotices = engines => groups(engines.filter(isLost), e => e.instance).map(ranks => h('p.notice.bad',
+  h('strong', `The ${ranks[0].role} server ${ranks[0].instance} is lost. `),
+  `At ${clock(ranks[0].lost_at)}, ${count(ranks.length, 'rank')} on ${distinct(ranks.map(e => e.node)).join(', ')}: ${ranks[0].why}.`));
 
 // table takes each row as [key, ...cells].
 export function table(titles, rows) {

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Literal
 
-from ... import limits
+from ... import limits, stopping
 from ...client import AttachError, Engine
 from ...description import Rank
 from ...device import DeviceEngine, gpu
@@ -49,6 +49,7 @@ class Worker:
         mark = functools.partial(gpu.after_queued, self._device) if described.drafts and self._device is not None else None
         self.sender = Sender(self._attach("prefill"), tables, self.numbers, settings.prefill_limit, mark) if settings.sends else None
         self.receiver = Receiver(self._attach("decode"), tables, self.numbers, settings, is_first) if settings.receives else None
+        stopping.listen()
         self._acts: dict[type, Callable[[Any], None]] = {Join: self._join}
         if sender := self.sender:
             self._acts |= {Open: sender.open, Send: sender.send, Abort: sender.abort}
@@ -123,9 +124,10 @@ class Worker:
                     raise
             time.sleep(limits.RETRY_SECONDS)
 
-    def close(self) -> None:
-        """Ends the attachments."""
+    def close(self, crashed: bool = False) -> None:
+        """Ends the attachments. vLLM shuts its workers down in order after a crash too, and then they say no goodbye."""
         for engine in self._engines():
+            engine._link.goodbye.withheld = crashed
             engine.close()
 
     def _engines(self) -> list[Engine]:

@@ -1,0 +1,44 @@
+package socket
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"kvferry/internal/socket/api"
+)
+
+// goodbye passes on a connection's first Goodbye, and answers it.
+func (c *connection) goodbye() {
+	if c.parting {
+		return
+	}
+	c.parting = true
+	c.engine.End(false, func() {
+		_ = c.outbox.Put(&api.ToEngine{Body: &api.ToEngine_Goodbye{Goodbye: &api.Goodbye{}}}) // the engine need not wait
+	})
+}
+
+// awaitGoodbye lets read go on after a write to a closed socket, because the engine's last calls may be unread. ctx ends with read.
+func (c *connection) awaitGoodbye(ctx context.Context, written error) {
+	if c.Goodbye && (errors.Is(written, unix.EPIPE) || errors.Is(written, unix.ECONNRESET)) {
+		select {
+		case <-ctx.Done():
+		case <-time.After(refusalWait):
+		}
+	}
+}
+
+// Orphan reports as lost the engines that owe a goodbye, because their server has ended. Their connections do not show
+// that in time: the kernel closes a process's files only after it has freed its memory, which can take seconds.
+func (s *Server) Orphan() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.connections {
+		if c.welcomed && c.Goodbye {
+			c.engine.End(true, nil)
+		}
+	}
+}

@@ -1,0 +1,105 @@
+package node
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"kvferry/actors/registry"
+	"kvferry/cluster"
+	"kvferry/messages"
+	"kvferry/pairing"
+)
+
+// endings holds what the node knows about how its engines end. Node.serving guards it.
+type endings struct {
+	told    map[messages.Engine]cluster.End // of the engines in the registry
+	last    cluster.End                     // of the first of the engines that went last: the other ranks only follow it
+	lastAt  time.Time
+	retired bool // an operator has drained the node
+}
+
+// end returns what the node's own end would mean now, if it has so many engines.
+func (e *endings) end(now time.Time, engines int) cluster.End {
+	switch {
+	case e.retired:
+		return cluster.Planned
+	case len(e.told) < engines:
+		return cluster.Untold
+	case now.Sub(e.lastAt) < pairing.EndSpan:
+		return e.last
+	case slices.Contains(slices.Collect(maps.Values(e.told)), cluster.Planned):
+		return cluster.Planned
+	case engines > 0:
+		return cluster.Lost
+	}
+	return cluster.Untold
+}
+
+// gone notes that an engine has left the registry, and reports whether its end was told.
+func (e *endings) gone(now time.Time, id messages.Engine) bool {
+	end, told := e.told[id]
+	if delete(e.told, id); told {
+		if now.Sub(e.lastAt) >= pairing.EndSpan {
+			e.last = end
+		}
+		e.lastAt = now
+	}
+	return told
+}
+
+// Orphan tells a node that belongs to one server that the process which started it has ended. The engines that have not
+// said goodbye by then count as lost, although the node itself leaves in order. Call Close next.
+func (n *Node) Orphan() {
+	if s := n.sockets.Load(); s != nil {
+		s.Orphan()
+	}
+}
+
+// End implements socket.Engine.
+func (a *attached) End(lost bool, heard func()) {
+	n := a.node
+	if lost && n.draining() {
+		return // the engine was out of service
+	}
+	n.serving.Lock()
+	if _, listed := n.serving.roles[a.id]; listed && !lost {
+		n.serving.endings.told[a.id] = cluster.Planned
+	} else if listed && n.serving.endings.told[a.id] == cluster.Untold {
+		n.serving.endings.told[a.id] = cluster.Lost
+	}
+	n.announceLocked()
+	n.serving.Unlock()
+	n.env.System.Root.Send(n.registry, &pairing.Ending{Engine: a.id, Lost: lost})
+	if heard != nil {
+		n.env.System.Root.Send(n.registry, n.whenHeard(heard))
+	}
+}
+
+// whenHeard returns a request to call heard when the other nodes have the local catalog, and gossip has had time to send.
+func (n *Node) whenHeard(heard func()) *registry.AwaitHeard {
+	return &registry.AwaitHeard{Reply: func(error) { heard() }, NotBefore: n.env.Clock.Now().Add(announceWait)}
+}
+
+// retire tells the other nodes that neither this node nor its engines will be missed.
+func (n *Node) retire() {
+	n.serving.Lock()
+	defer n.serving.Unlock()
+	n.serving.endings.retired = true
+	n.announceLocked()
+}
+
+// awaitEndingsHeard keeps a node from leaving before its peers know which of its engines were lost.
+func (n *Node) awaitEndingsHeard(ctx context.Context) {
+	n.serving.Lock()
+	e := &n.serving.endings
+	news := len(e.told) > 0 || time.Since(e.lastAt) < pairing.EndSpan
+	n.serving.Unlock()
+	if news {
+		ctx, cancel := context.WithTimeout(ctx, n.config.Links.Resolve().LeaveTimeout)
+		defer cancel()
+		// A peer that does not answer in time only misses the loss.
+		_, _ = ask(ctx, n, n.registry, func(reply func(struct{})) any { return n.whenHeard(func() { reply(struct{}{}) }) })
+	}
+}

@@ -1,0 +1,190 @@
+package pairing
+
+import (
+	"slices"
+	"time"
+
+	"kvferry/messages"
+)
+
+// Loss is an engine that went without warning, and that nothing has replaced.
+type Loss struct {
+	Engine          messages.Engine
+	Role            messages.Role
+	Node            messages.Node
+	Model, Revision string
+	Ranks           int // of its instance
+	At              time.Time
+	Why             string
+}
+
+// fate says how an engine ends. Of two fates, the later in this list counts.
+type fate uint8
+
+const (
+	untold   fate = iota // as of an engine or a node too old to tell. It raises no alarm
+	nodeDied             // its node went without leaving
+	processDied
+	planned
+)
+
+var whyLost = map[fate]string{
+	nodeDied:    "its node has died, or cannot be reached",
+	processDied: "its process ended without a goodbye",
+}
+
+// departure is an engine that has left its slot. Why is empty unless it was lost.
+type departure struct {
+	Loss
+	fate fate
+}
+
+// Losses returns the engines that are lost, oldest first. A loss ends after LossShown, when the rank is back, or when an
+// instance with a new name takes over the role and the model, as a pod does. Only engines that this node knew are listed.
+func (d *Directory) Losses(now time.Time) (all []Loss) {
+	for _, gone := range d.departures {
+		if gone.Why != "" && now.Sub(gone.At) < LossShown {
+			all = append(all, gone.Loss)
+		}
+	}
+	return all
+}
+
+// depart records the end of a slot's holder.
+func (d *Directory) depart(c *claim) {
+	gone := departure{fate: c.fate, Loss: Loss{
+		Engine: c.Engine, Role: c.Role, Node: c.node, Model: c.Model.ID, Revision: c.Model.Revision,
+		Ranks: c.DP * c.PP * c.CP * c.TP, At: d.now, Why: whyLost[c.fate],
+	}}
+	if d.stops(c.Engine.Instance) {
+		gone.Why = ""
+	}
+	if gone.Why != "" && !slices.ContainsFunc(d.Losses(d.now), func(l Loss) bool { return l.Engine.Instance == c.Engine.Instance }) {
+		d.emit(InstanceLost{gone.Loss})
+	}
+	d.remember(gone)
+}
+
+// remember keeps a departure. If there are too many, planned ones are forgotten before losses.
+func (d *Directory) remember(gone departure) {
+	d.departures = slices.DeleteFunc(d.departures, func(o departure) bool { return d.now.Sub(o.At) >= LossShown })
+	if d.departures = append(d.departures, gone); len(d.departures) > LossesMost {
+		i := max(0, slices.IndexFunc(d.departures, func(o departure) bool { return o.Why == "" }))
+		d.departures = slices.Delete(d.departures, i, i+1)
+	}
+}
+
+// stops reports whether some rank of an instance has just said goodbye. Servers kill the ranks that are slow to follow.
+func (d *Directory) stops(instance string) bool {
+	return slices.ContainsFunc(d.heldSlots(instance), func(s *slot) bool { return s.holder.fate == planned }) ||
+		slices.ContainsFunc(d.departures, func(o departure) bool {
+			return o.Engine.Instance == instance && o.fate == planned && d.now.Sub(o.At) < EndSpan
+		})
+}
+
+// arrive ends the losses that an instance makes good. before is its previous roster, or nil.
+func (d *Directory) arrive(before, r *roster) {
+	if first := r.claims[0]; before == nil {
+		d.succeed(r.instance, func(l Loss) bool { return l.Role == r.role && l.Model == first.Model.ID })
+	}
+	complete := len(r.claims) >= r.want // possibly with fewer ranks than it had
+	d.departures = slices.DeleteFunc(d.departures, func(o departure) bool {
+		return o.Engine.Instance == r.instance &&
+			(complete || slices.ContainsFunc(r.claims, func(c *claim) bool { return c.Engine.Rank == o.Engine.Rank }))
+	})
+}
+
+// arriveElsewhere is like arrive for the instances that are new in a node's list. It serves a node that has no engine
+// of the other role, and so gets no catalog of a successor.
+func (d *Directory) arriveElsewhere(listed *NodeListed, before *NodeListed) {
+	unseen := func(l Loss) bool {
+		has := l.Role == messages.Role_ROLE_PREFILL && listed.Prefill || l.Role == messages.Role_ROLE_DECODE && listed.Decode
+		return has && !slices.ContainsFunc(d.local, func(c *claim) bool { return c.Role != l.Role })
+	}
+	for _, instance := range listed.Instances {
+		if d.rosters[instance] != nil || before != nil && slices.Contains(before.Instances, instance) {
+			continue
+		}
+		d.succeed(instance, unseen)
+		for i, o := range d.departures {
+			if o.Engine.Instance == instance && unseen(o.Loss) {
+				d.departures[i].Why = ""
+			}
+		}
+	}
+}
+
+// succeed lets an instance with a new name replace the oldest lost one that fits and has no rank left.
+func (d *Directory) succeed(instance string, fits func(Loss) bool) {
+	if slices.ContainsFunc(d.departures, func(o departure) bool { return o.Engine.Instance == instance }) {
+		return // it has restarted, and replaces only itself
+	}
+	losses := d.Losses(d.now)
+	i := slices.IndexFunc(losses, func(l Loss) bool { return fits(l) && len(d.heldSlots(l.Engine.Instance)) == 0 })
+	if i < 0 {
+		return
+	}
+	for k, o := range d.departures {
+		if o.Engine.Instance == losses[i].Engine.Instance {
+			d.departures[k].Why = ""
+		}
+	}
+	d.remember(departure{Loss: Loss{Engine: messages.Engine{Instance: instance}, At: d.now}}) // it replaces no second one
+}
+
+// ending is the fate of a local engine, which catalogs carry from the given version on.
+type ending struct {
+	wire    *messages.Ending
+	version uint64
+	at      time.Time
+}
+
+// onEnding publishes the fate of a local engine.
+func (d *Directory) onEnding(ev Ending) {
+	i := slices.IndexFunc(d.local, func(c *claim) bool { return c.Engine == ev.Engine })
+	if i < 0 || d.local[i].fate >= fateOf(ev.Lost) {
+		return
+	}
+	d.local[i].fate = fateOf(ev.Lost)
+	d.endings = slices.DeleteFunc(d.endings, func(e ending) bool {
+		return d.now.Sub(e.at) >= LossShown || e.wire.GetEngine().Engine() == ev.Engine
+	})
+	d.endings = append(d.endings, ending{&messages.Ending{Engine: d.local[i].wire.GetEngine(), Lost: ev.Lost}, d.version + 1, d.now})
+	d.endings = d.endings[max(0, len(d.endings)-endingsMost):]
+	d.changed()
+}
+
+func fateOf(lost bool) fate {
+	if lost {
+		return processDied
+	}
+	return planned
+}
+
+// endingsFor returns the catalog parts that carry the endings which a node has not acknowledged. Their number
+// depends only on the catalog's version, so that the parts of a resend fit those of the first attempt.
+func (d *Directory) endingsFor(n *remoteNode) [][]*messages.Ending {
+	var parts [][]*messages.Ending
+	each := max(1, (d.c.Limits.PartBytes-partHeader)/endingBytes)
+	for some := range slices.Chunk(d.endings, each) {
+		var part []*messages.Ending
+		for _, e := range some {
+			if e.version > n.catalog.acked {
+				part = append(part, e.wire)
+			}
+		}
+		parts = append(parts, part)
+	}
+	return parts[:min(len(parts), max(0, d.c.Limits.Parts-len(d.parts)))]
+}
+
+// noteEndings gives a node's engines the fates that its catalog lists.
+func (n *remoteNode) noteEndings(parts []*messages.Catalog) {
+	for _, part := range parts {
+		for _, e := range part.GetEndings() {
+			if i := slices.IndexFunc(n.claims, func(c *claim) bool { return c.Engine == e.GetEngine().Engine() }); i >= 0 {
+				n.claims[i].fate = max(n.claims[i].fate, fateOf(e.GetLost()))
+			}
+		}
+	}
+}

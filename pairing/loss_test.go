@@ -1,0 +1,179 @@
+package pairing
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"kvferry/messages"
+)
+
+// witnesses are the directory of a prefill node, and that of a decode node whose catalogs it gets.
+type witnesses struct {
+	t          *testing.T
+	now        time.Time
+	peer, host *Directory
+	engines    map[string]messages.Engine
+	starts     uint64
+	warnings   int // of the peer
+	held       bool
+}
+
+var peerNode, hostNode = messages.Node{Name: "peer", Incarnation: 1}, messages.Node{Name: "host", Incarnation: 1}
+
+func newWitnesses(t *testing.T) *witnesses {
+	w := &witnesses{t: t, now: epoch, engines: map[string]messages.Engine{}}
+	w.peer, w.host = NewDirectory(DirectoryConfig{Self: peerNode}), NewDirectory(DirectoryConfig{Self: hostNode})
+	w.peer.Step(epoch, Attach{Description: alone("p", messages.Role_ROLE_PREFILL, 1)})
+	return w
+}
+
+func (w *witnesses) atPeer(ev DirectoryEvent) {
+	for _, e := range w.peer.Step(w.now, ev) {
+		if _, lost := e.(InstanceLost); lost {
+			w.warnings++
+		}
+	}
+}
+
+// atHost steps the host, and gives the peer its catalog unless that is held back.
+func (w *witnesses) atHost(ev DirectoryEvent) {
+	if w.host.Step(w.now, ev); w.held {
+		return
+	}
+	w.host.out = nil
+	w.host.sendCatalog(&remoteNode{node: peerNode})
+	for _, e := range w.host.out {
+		part := e.(SendTo).Body.(*messages.Catalog)
+		if size := proto.Size(part); size > w.host.c.Limits.PartBytes {
+			w.t.Fatalf("a part has %d bytes", size)
+		}
+		w.atPeer(CatalogReceived{From: hostNode, Catalog: part})
+	}
+}
+
+// do takes steps such as "start d", "start d/1of2" for a rank, and "start d:other" for another model.
+func (w *witnesses) do(step string) {
+	verb, name, _ := strings.Cut(step, " ")
+	e := w.engines[name]
+	switch verb {
+	case "start":
+		instance, model, _ := strings.Cut(name, ":")
+		instance, rank, _ := strings.Cut(instance, "/")
+		w.starts++
+		d := alone(instance, messages.Role_ROLE_DECODE, w.starts)
+		_, _ = fmt.Sscanf(rank, "%dof%d", &d.Engine.Tp, &d.TpSize)
+		d.Model.Id += model
+		w.engines[name] = d.Engine.Engine()
+		w.atHost(Attach{Description: d})
+	case "goodbye", "orphan":
+		w.atHost(Ending{Engine: e, Lost: verb == "orphan"})
+	case "kill":
+		w.atHost(Ending{Engine: e, Lost: true})
+		w.atHost(Detach{Engine: e})
+	case "detach":
+		w.atHost(Detach{Engine: e})
+	case "hold", "deliver":
+		w.held = verb == "hold"
+		w.atHost(Tick{})
+	case "drain":
+		w.atPeer(NodeListed{Node: hostNode, Decode: true, More: true, Leaving: true})
+	case "node-dies", "node-leaves":
+		w.atPeer(LinkLost{Node: hostNode, Died: verb == "node-dies"})
+	case "elsewhere":
+		w.atHost(NodeListed{Node: messages.Node{Name: "new", Incarnation: 1}, Decode: true, Instances: []string{name}})
+	case "wait":
+		pause, _ := time.ParseDuration(name)
+		w.now = w.now.Add(pause)
+	default:
+		w.t.Fatalf("unknown step %q", step)
+	}
+}
+
+func (w *witnesses) lost(d *Directory) string {
+	var names []string
+	for _, l := range d.Losses(w.now) {
+		names = append(names, l.Engine.Instance+"/"+l.Engine.ShortRank())
+	}
+	slices.Sort(names)
+	return strings.Join(names, " ")
+}
+
+func TestWhatCountsAsLost(t *testing.T) {
+	const two = "start d/0of2, start d/1of2, "
+	for _, c := range []struct {
+		steps, lost string
+		warnings    int
+	}{
+		{"start d, kill d", "d/tp0", 1},
+		{"start d, hold, kill d, deliver", "d/tp0", 1},
+		{"start d, node-dies", "d/tp0", 1},
+		{"start d, orphan d, node-leaves", "d/tp0", 1},
+		{two + "kill d/1of2", "d/tp1", 1},
+		{two + "node-dies", "d/tp0 d/tp1", 1},
+		{two + "kill d/1of2, goodbye d/0of2, detach d/0of2", "d/tp1", 1},
+
+		{"start d, detach d", "", 0}, // an old client
+		{"start d, goodbye d, detach d", "", 0},
+		{"start d, goodbye d, wait 20m, node-dies", "", 0},
+		{"hold, start d, goodbye d, deliver, node-dies", "", 0},
+		{"start d, orphan d, goodbye d, node-leaves", "", 0},
+		{"start d, goodbye d, orphan d, node-leaves", "", 0},
+		{"start d, node-leaves", "", 0},
+		{"start d, drain, node-dies", "", 0},
+		{two + "goodbye d/0of2, kill d/1of2", "", 0},
+		{two + "goodbye d/0of2, detach d/0of2, kill d/1of2", "", 0},
+		{two + "goodbye d/0of2, detach d/0of2, wait 2m, kill d/1of2", "d/tp1", 1},
+		{"start d, goodbye d, detach d, start d, kill d", "d/tp0", 1},
+
+		{"start d, kill d, wait 29m", "d/tp0", 1},
+		{"start d, kill d, wait 30m", "", 1},
+		{"start d, kill d, start d", "", 1},
+		{two + "kill d/0of2, kill d/1of2, start d/0of2", "d/tp1", 1},
+		{two + "kill d/0of2, kill d/1of2, start d", "", 1},
+		{"start d, kill d, start pod", "", 1},
+		{"start d, start e, kill d, kill e, start pod/0of2, start pod/1of2", "e/tp0", 2},
+		{"start d, kill d, start pod:other", "d/tp0", 1},
+		{two + "kill d/1of2, start pod", "d/tp1", 1},
+		{"start d, start e, kill d, goodbye e, detach e, start e", "d/tp0", 1},
+	} {
+		w := newWitnesses(t)
+		for step := range strings.SplitSeq(c.steps, ", ") {
+			w.do(step)
+		}
+		if got := w.lost(w.peer); got != c.lost || w.warnings != c.warnings {
+			t.Errorf("%s: got %q and %d warnings, want %q and %d", c.steps, got, w.warnings, c.lost, c.warnings)
+		}
+	}
+}
+
+// A node with only decode engines gets no catalog of another decode node.
+func TestTheNodeOfALostEngineHearsOfItsSuccessorByGossip(t *testing.T) {
+	for _, successor := range []string{"d", "pod"} {
+		w := newWitnesses(t)
+		for _, step := range []string{"start d", "start e", "kill d", "kill e", "elsewhere " + successor, "elsewhere " + successor} {
+			w.do(step)
+		}
+		if got := w.lost(w.host); got != "e/tp0" {
+			t.Errorf("after %s has started elsewhere: got %q, want e/tp0", successor, got)
+		}
+	}
+}
+
+func TestLossesAndEndingsAreBounded(t *testing.T) {
+	w := newWitnesses(t)
+	w.host.c.Limits.PartBytes, w.held = 2048, true
+	for i := range LossesMost + 10 {
+		name := fmt.Sprintf("%060d:%d", i, i) // with a model of its own, so that it replaces nothing
+		w.do("start " + name)
+		w.do("kill " + name)
+	}
+	w.do("deliver")
+	if losses, endings := len(w.host.departures), len(w.host.endings); losses != LossesMost || endings != endingsMost {
+		t.Errorf("got %d losses and %d endings, want %d and %d", losses, endings, LossesMost, endingsMost)
+	}
+}
