@@ -47,7 +47,8 @@ type Node struct {
 
 	events        *observe.Events
 	metrics       http.Handler
-	stopObserving func() // nil until startObserving
+	lossyLog      lossyLog // may be nil
+	stopObserving func()   // nil until startObserving
 
 	security security
 	peerDown func(address string) // closes the remoting connection to a node; may be nil
@@ -88,9 +89,11 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 		return nil, fmt.Errorf("node: %w", err)
 	}
 	events := observe.NewEvents(c.Name)
+	lossy, _ := c.Log.Core().(lossyLog)
 	c.Log = events.Tee(c.Log).With(zap.String("node", c.Name))
 	n := &Node{config: c, events: events, departure: newDeparture(), joined: make(chan struct{}), done: make(chan struct{})}
 	n.contacts = n.newContacts()
+	n.lossyLog = lossy
 	n.serving.engines = map[messages.Engine]*engine{}
 	n.serving.endings.told = map[messages.Engine]cluster.End{}
 	n.serving.roles, n.onServing = map[messages.Engine]messages.Role{}, n.setRole

@@ -61,8 +61,14 @@ func (n *Node) metricsState(ctx context.Context) metrics.State {
 	return state
 }
 
+// lossyLog is the core of a log that drops lines rather than block, as that of "kvferry run" does.
+type lossyLog interface{ LostLines() uint64 }
+
 func (n *Node) counters() status.Counters {
 	c := n.env.Recorder.Counters()
+	if n.lossyLog != nil {
+		c.LostLogLines = n.lossyLog.LostLines()
+	}
 	if n.remote != nil {
 		c.ForgedMessages = uint64(n.remote.Dropped())
 	}

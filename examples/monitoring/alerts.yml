@@ -126,8 +126,8 @@ groups:
           runbook: docs/reference.md#kvferrybug
 
       - alert: KVFerryReportsLost
-        expr: increase(kvferry_lost_reports_total[15m]) > 0
+        expr: increase(kvferry_lost_log_lines_total[15m]) > 0 or increase(kvferry_lost_reports_total[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "Logs, metrics and traces of {{ $labels.instance }} miss rooms."
+          summary: "The log of {{ $labels.instance }} has blocked, and lines or reports of rooms were dropped."
           runbook: docs/reference.md#kvferryreportslost

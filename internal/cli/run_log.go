@@ -61,6 +61,9 @@ func (c *logCore) reload(s settings.Log) {
 	c.rooms.Store(s.Rooms)
 }
 
+// LostLines returns how many lines a blocked log has dropped. The node exports it as a metric.
+func (c *logCore) LostLines() uint64 { return c.output.lost.Load() }
+
 func (c *logCore) With(fields []zap.Field) zapcore.Core {
 	return &logCore{c.Core.With(fields), c.level, c.rooms, c.output}
 }
@@ -156,16 +159,19 @@ func (b *logBuffer) flush() error {
 // logOutput keeps a blocked log from stopping the node. Calls of Write must not overlap.
 type logOutput struct {
 	out     io.Writer
-	last    chan error   // receives the result of the latest write, and is then closed
-	pending atomic.Int64 // writes
-	dropped atomic.Int64 // lines
+	last    chan error    // receives the result of the latest write, and is then closed
+	pending atomic.Int64  // writes
+	dropped atomic.Int64  // lines, since the last warning
+	lost    atomic.Uint64 // lines, in all
 }
 
 // Write waits at most logWait. If an earlier write has not finished, Write queues the lines and returns at
 // once. It drops them if the queue is full.
 func (o *logOutput) Write(lines []byte) (int, error) {
 	if o.pending.Load() == logWritesMost {
-		o.dropped.Add(int64(bytes.Count(lines, []byte("\n"))))
+		n := bytes.Count(lines, []byte("\n"))
+		o.dropped.Add(int64(n))
+		o.lost.Add(uint64(n))
 		return len(lines), nil
 	}
 	queued, previous, done := o.pending.Add(1) > 1, o.last, make(chan error, 1)

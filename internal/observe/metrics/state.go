@@ -85,6 +85,7 @@ func (s series) counters(c status.Counters) {
 	s.send("kvferry_ignored_messages_total", float64(c.IgnoredMessages), "Messages that were not from or for a known engine.")
 	s.send("kvferry_forged_messages_total", float64(c.ForgedMessages), "Messages at the actor port that no node would send.")
 	s.send("kvferry_lost_reports_total", float64(c.LostReports), "Ended rooms that logs, metrics and traces missed, counted once for each rank.")
+	s.send("kvferry_lost_log_lines_total", float64(c.LostLogLines), "Lines that were dropped because the log blocked.")
 	for path, n := range map[string]uint64{"direct": c.DirectBytes, "ring": c.RingBytes} {
 		s.with("path", path).send("kvferry_path_bytes_total", float64(n), "Bytes sent on each path, for pairs in which an engine has a ring.")
 	}

@@ -133,6 +133,7 @@ type Counters struct {
 	IgnoredMessages uint64 `json:"ignored_messages"` // valid in form, but not from or for a known engine
 	ForgedMessages  uint64 `json:"forged_messages"`  // dropped by remoting's firewall
 	LostReports     uint64 `json:"lost_reports"`     // ended rooms that logs, metrics and traces missed
+	LostLogLines    uint64 `json:"lost_log_lines"`   // dropped because the log blocked
 	// What the node has sent on each path, for pairs in which an engine has a ring.
 	DirectBytes uint64 `json:"direct_bytes"`
 	RingBytes   uint64 `json:"ring_bytes"`

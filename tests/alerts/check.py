@@ -1,0 +1,135 @@
+"""Runs the faults side by side under one Prometheus. `run` starts it in a network namespace, with a scratch folder."""
+
+import json
+import logging
+import re
+import subprocess
+import sys
+import threading
+import time
+import traceback
+import urllib.request
+from pathlib import Path
+
+from cluster import Cluster, processes, start, until
+from faults import FAULTS
+
+RULES = Path(__file__).parents[2] / "examples/monitoring/alerts.yml"
+# What every window and every `for` of the rules is divided by. A window must still span several reconnections of a link.
+FASTER = {"[": 10, "for: ": 20}
+# A scrape of a stuck node takes 2 s.
+SCRAPE_S = 3
+# Longer than the longest `for`, so that every rule has had the time to fire.
+HEALTHY_S = 15 * 60 // FASTER["for: "] + 2 * SCRAPE_S
+FIRING_S = 180
+PROMETHEUS = "127.0.0.1:9090"
+# The job of a cluster whose only event is that a server starts and stops.
+ROLLOUT = "rollout"
+
+
+def shrunk(rules):
+    def divide(match):
+        return f"{match[1]}{int(match[2]) * {'s': 1000, 'm': 60_000}[match[3]] // FASTER[match[1]]}ms"
+
+    return re.sub(r"(\[|for: )(\d+)([sm])\b", divide, rules)
+
+
+def job_of(alert):
+    return "kvferry" if alert == "KVFerryNodeDown" else alert  # that rule names its job
+
+
+def ask(path):
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{PROMETHEUS}/api/v1/{path}", timeout=30) as answer:
+        return json.load(answer)["data"]
+
+
+def firing():
+    """Returns the alerts that have ever fired, with their jobs."""
+    series = ask('query?query=count_over_time(ALERTS{alertstate="firing"}[1h])')["result"]
+    return {(one["metric"]["alertname"], one["metric"]["job"]) for one in series}
+
+
+def scraped():
+    try:
+        return sum(target["health"] == "up" for target in ask("targets")["activeTargets"])
+    except OSError:
+        return 0
+
+
+def start_prometheus(folder, clusters):
+    (folder / "alerts.yml").write_text(shrunk(RULES.read_text()))
+    every = f"{SCRAPE_S}s"
+    config = {
+        "global": {"scrape_interval": every, "scrape_timeout": every, "evaluation_interval": "1s"},
+        "rule_files": ["alerts.yml"],
+        "scrape_configs": [{"job_name": job, "static_configs": [{"targets": [c.p.http, c.d.http]}]} for job, c in clusters.items()],
+    }
+    (folder / "prometheus.yml").write_text(json.dumps(config))
+    flags = [f"--config.file={folder}/prometheus.yml", f"--storage.tsdb.path={folder}/data", f"--web.listen-address={PROMETHEUS}"]
+    start(["prometheus", *flags, "--log.level=error"])
+    until(lambda: scraped() == 2 * len(clusters))
+
+
+def repeat(action, cluster, once, over):
+    """Runs an action on a thread, once or until over() is true."""
+
+    def run():
+        try:
+            action(cluster)
+            while not once and not over():
+                time.sleep(0.5)
+                action(cluster)
+        except Exception:
+            if not over():
+                errors.append(traceback.format_exc())
+
+    threading.Thread(target=run, daemon=True).start()
+
+
+def rollout(c):
+    server = c.server(f"pod-{time.monotonic_ns()}")
+    c.request()
+    server.communicate()
+    time.sleep(5)
+
+
+def main(folder):
+    alerts = re.findall(r"alert: (\w+)", RULES.read_text())
+    assert sorted(alerts) == sorted(FAULTS), f"want one fault for each rule: {set(alerts) ^ set(FAULTS)}"
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    clusters = {job_of(alert): Cluster(folder, alert, **options) for alert, (_, _, options) in FAULTS.items()}
+    clusters[ROLLOUT] = Cluster(folder, ROLLOUT)
+    start_prometheus(folder, clusters)
+
+    print(f"{len(clusters)} healthy clusters serve requests for {HEALTHY_S} s", flush=True)
+    fired, end = set(), time.monotonic() + HEALTHY_S
+    repeat(rollout, clusters.pop(ROLLOUT), False, lambda: len(fired) == len(alerts))
+    while time.monotonic() < end:
+        for job, c in clusters.items():
+            assert (room := c.request()).state.name == "COMPLETE", f"{job}: {room.cause}"
+        time.sleep(1)
+    assert not firing(), f"healthy clusters raise {firing()}"
+
+    began = time.monotonic()
+    for alert, (action, once, _) in FAULTS.items():
+        repeat(action, clusters[job_of(alert)], once, lambda alert=alert: alert in fired)
+    while len(fired) < len(alerts) and not errors and time.monotonic() < began + FIRING_S:
+        for alert in sorted({alert for alert, job in firing() if job == job_of(alert)} - fired):
+            print(f"{alert} fires after {time.monotonic() - began:.0f} s: {FAULTS[alert][0].__name__.replace('_', ' ')}", flush=True)
+            fired.add(alert)
+        time.sleep(1)
+    assert not errors, "\n".join(errors)
+    assert fired == set(alerts), f"silent after {FIRING_S} s: {sorted(set(alerts) - fired)}"
+    assert not (raised := [alert for alert, job in firing() if job == ROLLOUT]), f"a rollout raises {raised}"
+    print(f"all {len(alerts)} rules have fired, and a rollout has raised none")
+
+
+errors = []
+
+if __name__ == "__main__":
+    logging.getLogger("kvferry").setLevel(logging.CRITICAL)
+    try:
+        main(Path(sys.argv[1]))
+    finally:
+        for process in processes:
+            process.kill()

@@ -1,0 +1,148 @@
+"""One fault for each alert. Each has a cluster of its own, and unless it lasts, it is repeated until its alert fires."""
+
+import contextlib
+import os
+import random
+import signal
+import socket
+import subprocess
+import time
+
+from cluster import PAGES, TOKENS, attach, until
+
+from kvferry import Pages, Size, State
+
+FAULTS = {}  # by alert: the function, whether once is enough, and the options of its cluster
+
+
+def fault(alert, once=False, **options):
+    def register(function):
+        FAULTS[alert] = function, once, options
+        return function
+
+    return register
+
+
+def _filter(table, rule):
+    """Adds a rule to the firewall of the test's own network namespace."""
+    rules = f"table inet {table} {{ chain in {{ type filter hook input priority 0; {rule}; }}; }}"
+    subprocess.run(["nft", "-f", "-"], input=rules, text=True, check=True)
+
+
+def _block_log(node):
+    """Stops the reader of a node's log, and fills the pipe."""
+    node.reader.send_signal(signal.SIGSTOP)
+    with open(os.open(f"/proc/self/fd/{node.pipe}", os.O_WRONLY | os.O_NONBLOCK), "wb", buffering=0) as pipe:
+        while pipe.write(b"\n"):
+            pass
+
+
+@fault("KVFerryNodeDown", once=True)
+def killed_node(c):
+    c.d.process.kill()
+
+
+@fault("KVFerryServerLost", once=True)
+def killed_server(c):
+    c.server("doomed").kill()
+
+
+@fault("KVFerryNodeStuck", once=True, embedded=True)
+def blocked_logger(c):
+    """The program that embeds decode's node has a log that blocks, and the node has a new pair to report."""
+    _block_log(c.d)
+    c.other = attach(c.p.socket, "prefill", "other")
+
+
+@fault("KVFerryNoCachesArrive")
+@fault("KVFerryRequestsMismatched")
+def unlike_prompts(c):
+    c.request(hash=b"b")
+
+
+@fault("KVFerryTransfersFailing")
+def prefill_restarts_during_requests(c):
+    sent = c.send(computed=False)
+    received = c.receive(sent)
+    until(lambda: sent.state >= State.GRANTED)
+    c.prefill.close()
+    until(lambda: received.quiet)
+    time.sleep(1)
+    c.prefill = attach(c.p.socket, "prefill", "p")
+    c.await_pair("d")
+
+
+@fault("KVFerryRequestsLate")
+def router_forgets_decode(c):
+    c.send(computed=False, limit=1)
+
+
+@fault("KVFerryOutOfCapacity")
+def pool_full_of_caches_that_nobody_fetches(c):
+    """With a second decode server, prefill drops such caches beyond stalled-share."""
+    if not hasattr(c, "second"):
+        c.second = c.server("second")
+    rooms = [c.send(pages=(page,), limit=3) for page in range(PAGES)]
+    until(lambda: all(room.quiet for room in rooms))
+
+
+@fault("KVFerryPairNotReady", once=True)
+def rank_never_starts(c):
+    c.half = attach(c.d.socket, "decode", "half", size=Size(dp=2))
+
+
+@fault("KVFerryPagesQuarantined", once=True, head_bytes=128 << 10)
+def sender_stopped_in_a_copy(c):
+    """Prefill's node gets SIGSTOP while it copies 64 MiB through shared memory, and decode aborts. A miss is tried again."""
+    pages = range(PAGES)
+    while True:
+        sent = c.send(pages, computed=False)
+        received = c.receive(sent, pages)
+        until(lambda sent=sent: sent.state >= State.GRANTED)
+        c.prefill.chunk(sent, TOKENS * PAGES, [Pages(pages)], last=True)
+        time.sleep(random.uniform(0, 0.02))
+        c.p.process.send_signal(signal.SIGSTOP)
+        c.decode.abort(received, "the client has left")
+        time.sleep(1)
+        if not received.quiet and received.state is State.FAILED:
+            return
+        c.p.process.send_signal(signal.SIGCONT)
+        until(lambda sent=sent, received=received: sent.quiet and received.quiet)
+
+
+@fault("KVFerryLinksFlapping", flags=["--providers=tcp"])
+def data_connections_reset(c):
+    """The firewall resets the data connections for a moment during each request."""
+    _filter("flap", f"tcp dport {{ {c.p.port + 2}, {c.d.port + 2} }} reject with tcp reset")
+    sent = c.send()
+    received = c.receive(sent)
+    time.sleep(0.2)
+    subprocess.run(["nft", "delete", "table", "inet", "flap"], check=True)
+    until(lambda: sent.quiet and received.quiet)
+
+
+@fault("KVFerryGossipUnhealthy", once=True)
+def gossip_port_closed(c):
+    _filter("gossip", f"meta l4proto {{ tcp, udp }} th dport {c.d.port} drop")
+
+
+@fault("KVFerryUnexpectedTraffic")
+def health_check_at_the_data_port(c):
+    with socket.create_connection(("127.0.0.1", c.d.port + 2), timeout=10) as s, contextlib.suppress(OSError):
+        s.sendall(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nUser-Agent: a load balancer\r\nAccept: */*\r\n\r\n")
+        s.recv(1)
+
+
+@fault("KVFerryBug", once=True)
+def engine_repeats_a_room_number(c):
+    sent = c.send(computed=False)
+    c.prefill.open(sent.number, length=TOKENS, hash=b"a")
+
+
+@fault("KVFerryReportsLost", once=True)
+def log_not_read(c):
+    """Nothing reads the log of prefill's node while 400 rooms fail."""
+    _block_log(c.p)
+    for _ in range(400):
+        c.prefill.abort(c.send(computed=False), "the client has left")
+        time.sleep(0.01)
