@@ -135,7 +135,7 @@ func TestALateSideIsNoNetworkFault(t *testing.T) {
 	})
 }
 
-func TestADeathIsOneWarningAndLeavingIsNone(t *testing.T) {
+func TestADeathIsOneWarningForTheNodeAndItsServerAndLeavingIsNone(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		logs := observeLog(w)
 		o := deploy(w, 2, "leaves", "dies")
@@ -154,8 +154,8 @@ func TestADeathIsOneWarningAndLeavingIsNone(t *testing.T) {
 			go move(o[1], room+1, 100, prefillOnly, 0)
 		}
 		w.Crash(w.Nodes["10.0.0.3"])
-		if got := warnings(); len(got) != 1 {
-			t.Errorf("after a node has died: got %v, want one warning", got)
+		if got := warnings(); len(got) != 2 || got[0].Message != "link lost" || got[1].Message != "server lost" {
+			t.Errorf("after a node has died: got %v, want one warning for the node, and one for its server", got)
 		}
 	})
 }
