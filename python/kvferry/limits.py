@@ -204,7 +204,7 @@ DROUGHT_WARNING_SECONDS = 60.0
 # Probes and short prompts come without.
 VLLM_UNROUTED_REQUESTS = 20
 
-# An SGLang prefill server that has never met a decode server fails a request after this time, instead of SGLang's five minutes.
+# An SGLang prefill server without any decode server fails a request after this time, instead of SGLang's five minutes.
 # Decode makes contact as soon as it has the request, and once in SGLANG_GREET_SECONDS for each address.
 SGLANG_ALONE_SECONDS = 20.0
 SGLANG_GREET_SECONDS = 1.0

@@ -34,3 +34,8 @@ class Pair:
         if all(reason.field in ("roster", "link") for reason in self.reasons):  # an instance has exited or is unreachable
             return logging.INFO, f"prefill {self.prefill} and decode {self.decode} are disconnected: {why}"
         return logging.WARNING, f"prefill {self.prefill} and decode {self.decode} do not work together: {why}"
+
+
+def is_gone(pair: Pair) -> bool:
+    """Whether the other instance has lost an engine."""
+    return not pair.ready and all(reason.field == "roster" for reason in pair.reasons)

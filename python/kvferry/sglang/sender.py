@@ -13,6 +13,7 @@ from sglang.srt.disaggregation.base.conn import BaseKVSender, KVPoll, KVTransfer
 
 from .. import limits
 from ..device.copier import Copy
+from ..pair import is_gone
 from ..room import Room, State
 from . import versions
 from .manager import Manager
@@ -22,8 +23,8 @@ from .side import Side, guarded
 log = logging.getLogger("kvferry")
 
 _ALONE = (
-    "no decode server has ever joined this prefill server: give all servers the same KVFERRY_GOSSIP_KEY_FILE, "
-    "and look for the reason in decode's log"
+    "this prefill server has no decode server: if one runs, give all servers the same KVFERRY_GOSSIP_KEY_FILE, "
+    "and look for the reason in its log"
 )
 
 
@@ -58,13 +59,16 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
         state = room.state
         if state is State.COMPLETE:
             return int(KVPoll.Success)
-        if state is State.OPEN and not self.kv_mgr.engine.pairs and time.monotonic() > self._opened + limits.SGLANG_ALONE_SECONDS:
-            self.give_up(_ALONE)  # the router waits for both servers, and a decode server that cannot join cannot say so
+        if state is State.OPEN and time.monotonic() > self._opened + limits.SGLANG_ALONE_SECONDS and self._is_alone():
+            self.give_up(_ALONE)  # the router waits for both servers, and a decode server that is dead or cannot join cannot say so
         if state is State.FAILED and not self.holds_pages:
             return int(KVPoll.Failed)
         if self._row >= 0:  # after `init`, SGLang treats Bootstrapping as an error
             return int(KVPoll.Transferring)
         return int(KVPoll.WaitingForInput if state is State.GRANTED else KVPoll.Bootstrapping)
+
+    def _is_alone(self) -> bool:
+        return all(is_gone(pair) for pair in self.kv_mgr.engine.pairs.values())
 
     @property
     def holds_pages(self) -> bool:

@@ -36,7 +36,7 @@ from sglang.srt.observability.req_time_stats import SchedulerReqTimeStats
 from sglang.srt.observability.trace import TraceReqContext
 from sglang.srt.server_args import ServerArgs
 
-from kvferry import Label, NodeError, drought, limits
+from kvferry import Label, NodeError, Pair, Reason, drought, limits
 from kvferry.sglang import adapters, hooks, network, prompt, recompute, versions
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
@@ -111,14 +111,19 @@ class Calls:
         assert warning.call_args.args[1] == 3
 
     def alone(self, room: int) -> None:
-        """A prefill server gives up early only if it has never met a decode server."""
-        sender = self.prefill.side(Sender, self.prefill.request(room))
-        with mock.patch.object(limits, "SGLANG_ALONE_SECONDS", 0):
-            assert sender.poll() == KVPoll.Bootstrapping
-            with mock.patch.object(self.prefill.manager.engine._link, "pairs", {}):
-                until(sender, KVPoll.Failed)
-        assert "KVFERRY_GOSSIP_KEY_FILE" in why(sender)
-        sender.clear()
+        """A prefill server gives up early only if it has never met a decode server, or has lost all."""
+        link = self.prefill.manager.engine._link
+        gone, silent = ({"d": Pair("p", "d", False, (Reason(field, "", "", "", ""),))} for field in ("roster", "link"))
+        for number, pairs in ((room, {}), (room + 2, gone)):
+            sender = self.prefill.side(Sender, self.prefill.request(number))
+            with mock.patch.object(limits, "SGLANG_ALONE_SECONDS", 0):
+                assert sender.poll() == KVPoll.Bootstrapping
+                with mock.patch.object(link, "pairs", silent):
+                    assert sender.poll() == KVPoll.Bootstrapping and not sender.given_up
+                with mock.patch.object(link, "pairs", pairs):
+                    until(sender, KVPoll.Failed)
+            assert "KVFERRY_GOSSIP_KEY_FILE" in why(sender)
+            sender.clear()
 
     def behind_a_proxy(self, room: int) -> None:
         """A server on loopback gets a node on all addresses if it has a key, or other hosts."""

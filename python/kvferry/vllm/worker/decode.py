@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from ... import limits
 from ...client import Engine
 from ...drought import Drought
+from ...pair import is_gone
 from ...room import Cause, Prefill, Room, State
 from ..cache.tables import Tables
 from ..calls import Decline, Drop, Expect, Receive
@@ -100,8 +101,7 @@ class Receiver:
     def _why_not(self, prefill: Prefill) -> str:
         """Returns why no prefill instance can supply the cache, or "" if one can."""
         pairs, instance = self.engine.pairs, prefill.instance
-        is_absent = instance not in pairs or all(reason.field == "roster" for reason in pairs[instance].reasons)
-        if is_absent and prefill.contact and self.engine.gossip:
+        if (instance not in pairs or is_gone(pairs[instance])) and prefill.contact and self.engine.gossip:
             return ""  # the node joins it, or soon fails the room
         if instance and instance in pairs and not pairs[instance].ready:
             return pairs[instance].line()[1]
