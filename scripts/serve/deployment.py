@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -46,9 +47,10 @@ class Deployment:
         """Starts programs at once, and waits until all of them serve."""
         for program in programs:
             log = self._logs / f"{program.name.split()[-1]}.log"
-            log.unlink(missing_ok=True)
-            command = [str(self._python), *program.arguments]
-            self._processes.append(Process(program.name, command, {**self._variables, **program.variables}, log))
+            command, variables = [str(self._python), *program.arguments], {**self._variables, **program.variables}
+            own = [f"{name}={value}" for name, value in variables.items() if os.environ.get(name) != value]
+            log.write_text(f"{shlex.join(['env', *own, *command])}\n")  # for those who want to run it themselves
+            self._processes.append(Process(program.name, command, variables, log))
         starting = list(zip(programs, self._processes[-len(programs) :], strict=True))
         until = time.monotonic() + START_S
 
