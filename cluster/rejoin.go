@@ -57,7 +57,11 @@ func (g *Gossip) rejoin(ctx context.Context) {
 		}
 		switch now := len(targets) > 0 && joined == 0 && g.list.NumMembers() == 1; {
 		case now && !alone && ctx.Err() == nil:
-			g.log.Log(g.aloneLevel(), "no seed lets this node join yet; still trying", zap.Strings("tried", reasons),
+			text := "no seed lets this node join yet; still trying"
+			if g.lostMember.Load() {
+				text = "no other node answers any more; still trying"
+			}
+			g.log.Log(g.aloneLevel(), text, zap.Strings("tried", reasons),
 				zap.Duration("every", g.config.Timing.Rejoin))
 			alone = true
 		case !now:

@@ -59,7 +59,7 @@ func (n *Node) drain(ctx context.Context) error {
 // leavePeers notifies the peers of the shutdown, so that they do not treat it as a crash.
 func (n *Node) leavePeers(ctx context.Context) error {
 	_, err := ask(ctx, n, n.peers, func(reply func(struct{})) any {
-		return &actors.LeavePeers{Reason: "the node is leaving", Done: func() { reply(struct{}{}) }}
+		return &actors.LeavePeers{Reason: n.whyLeaving(), Done: func() { reply(struct{}{}) }}
 	})
 	return err
 }

@@ -52,6 +52,7 @@ func (e *endings) gone(now time.Time, id messages.Engine) bool {
 // Orphan tells a node that belongs to one server that the process which started it has ended. The engines that have not
 // said goodbye by then count as lost, although the node itself leaves in order. Call Close next.
 func (n *Node) Orphan() {
+	n.config.Log.Info("the server that started this node has ended, so the node stops")
 	if s := n.sockets.Load(); s != nil {
 		s.Orphan()
 	}
@@ -80,6 +81,16 @@ func (a *attached) End(lost bool, heard func()) {
 // whenHeard returns a request to call heard when the other nodes have the local catalog, and gossip has had time to send.
 func (n *Node) whenHeard(heard func()) *registry.AwaitHeard {
 	return &registry.AwaitHeard{Reply: func(error) { heard() }, NotBefore: n.env.Clock.Now().Add(announceWait)}
+}
+
+// whyLeaving returns what the peers log about this node's departure.
+func (n *Node) whyLeaving() string {
+	n.serving.Lock()
+	defer n.serving.Unlock()
+	if n.serving.endings.end(time.Now(), len(n.serving.roles)) == cluster.Lost {
+		return "its server has crashed or was killed"
+	}
+	return "the node is leaving"
 }
 
 // retire tells the other nodes that neither this node nor its engines will be missed.

@@ -72,6 +72,8 @@ func (s *Sender) WaitsFor() string {
 		}
 	}
 	switch unanswered := s.unanswered(); {
+	case !s.lastChunk() && len(s.targets) == 0: // some engines compute nothing before a grant
+		return "a decode engine to ask for the request, and for this engine to compute it"
 	case !s.lastChunk():
 		return "this engine to compute the next chunk"
 	case len(unanswered) > 0:

@@ -94,7 +94,7 @@ func poolsOf(all []status.Pool, entries []status.Room) []status.Pool {
 
 func (d RoomDetail) draw(s *screen, id string) {
 	if len(d.Rooms) == 0 {
-		s.printf("No room matches %s. Nodes remember only their live and most recent rooms.", id)
+		s.printf("No room matches %s. Nodes remember only their live and most recent rooms, and a dead node none.", id)
 	}
 	for _, sides := range groupRooms(d.Rooms) {
 		drawRoom(s, sides, d.Pools)
