@@ -12,7 +12,7 @@ import pytest
 
 import test_staging
 from conftest import until
-from kvferry import Pages, Prefill, Room, State
+from kvferry import Pages, Prefill, Room, State, limits
 from kvferry.staging import Cache, Pool, PoolError
 from test_staging import (
     MODEL,
@@ -196,27 +196,31 @@ def test_a_stopped_node_does_not_block_a_scheduler(own_pair: Pair) -> None:
     until(lambda: not a.engine._transfers)
 
 
-@pytest.mark.parametrize("way", ["abort", "limit"])
-def test_decode_goes_on_while_its_node_is_stopped(own_pair: Pair, way: str) -> None:
+@pytest.mark.parametrize("way", ["abort", "limit", "silence"])
+def test_decode_goes_on_while_its_node_is_stopped(own_pair: Pair, way: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The engine's own pages are free at once, and the staging pages when the node runs again."""
+    if way != "silence":
+        monkeypatch.setattr(limits, "SILENT_LOOKS", 1000)  # or the silence may end the room first
     a, b = own_pair.sides(separate(64, 4), separate(64, 4), tokens=64)
     number = next(own_pair.numbers)
     sent = a.engine.open(number, length=64)
-    got = b.engine.receive(number, Prefill(), length=64, pages=[Pages(range(16))], limit=60.0 if way == "abort" else 2.0)
+    got = b.engine.receive(number, Prefill(), length=64, pages=[Pages(range(16))], limit=2.0 if way == "limit" else 60.0)
     until(lambda: sent.state is State.GRANTED)
     process = own_pair.nodes[1].process
     process.send_signal(signal.SIGSTOP)
+    os.waitpid(process.pid, os.WUNTRACED)  # its threads run until then
     a.engine.chunk(sent, 32, [Pages(range(8))])
     if way == "abort":
         b.engine.abort(got, "given up")
         assert (got.state, got.quiet) == (State.FAILED, True)
     else:
-        until(lambda: got.state is State.FAILED, 5)
+        until(lambda: got.state is State.FAILED, 15)
         assert got.quiet
         assert got.cause is not None
-        assert got.cause.kind == "expired"
+        assert got.cause.kind == ("expired" if way == "limit" else "node-silent")
     assert got.handle in b.engine._transfers, "a node may still write the staging pages"
     process.send_signal(signal.SIGCONT)
     ended(sent)
+    until(lambda: b.engine.connected and any(pair.ready for pair in b.engine.pairs.values()))
     check_no_leak(own_pair, a, b)
     assert got.state is State.FAILED
