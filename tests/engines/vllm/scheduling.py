@@ -14,13 +14,11 @@ from pathlib import Path
 from unittest import mock
 
 import vllm
-from vllm.config import KVTransferConfig
-from vllm.engine.arg_utils import EngineArgs
 
 from kvferry import limits
 
 from . import withheld
-from .bare import CHUNK, LONGEST, start_alone
+from .bare import CHUNK, LONGEST, EngineArgs, KVTransferConfig, start_alone  # vLLM's, imported after the platform is set
 from .both import FROM_PREFILL, TO_PREFILL, Both
 from .caches import BLOCK, BLOCKS, FULL, HALF, PAGE, SEVERAL, STATE, STATE_AND_WINDOWS, WINDOW, Places
 from .chance import Chance
