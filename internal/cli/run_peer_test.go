@@ -64,7 +64,7 @@ func TestAFailedPeerCausesOneWarningAndALeavingPeerNone(t *testing.T) {
 				}
 			}
 			noError(t, a.Process.Signal(tc.signal))
-			b.log.await(t, "no seed lets")
+			b.log.await(t, "no other node answers any more")
 			b.log.await(t, "link lost")
 			if got := append(a.warnings(t, "a"), b.warnings(t, "b")...); len(got) != tc.warnings {
 				t.Errorf("got %d warnings, want %d: %s", len(got), tc.warnings, got)
