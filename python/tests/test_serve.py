@@ -207,6 +207,19 @@ def test_a_server_that_dies_or_never_serves_is_reported_with_its_log(tmp_path, m
         running.stop()
 
 
+def test_the_command_in_a_log_works_after_the_run(tmp_path):
+    temporary = tmp_path / "temporary"
+    temporary.mkdir()
+    code = "import os, sys; print(os.environ['OWN']); sys.exit(not os.path.isdir(os.environ.get('TMPDIR', '/')))"
+    running = deployment.Deployment(Path(sys.executable), deployment.variables_for(os.environ, Path(sys.executable), temporary), tmp_path)
+    with pytest.raises(Failure):
+        running.start([sglang.Program("decode", ["-c", code], {"OWN": "a b"}, "http://127.0.0.1:0")])
+    running.stop()
+    temporary.rmdir()
+    command = (tmp_path / "decode.log").read_text().splitlines()[0]
+    assert subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=True).stdout == "a b\n"
+
+
 # Has the real main of `make serve` run a step whose child leaves the session and ignores SIGTERM, as a draining node does.
 STUBBORN = """
 import pathlib, sys

@@ -36,6 +36,12 @@ def variables_for(user: Mapping[str, str], python: Path, temporary: Path) -> dic
     }
 
 
+def _by_hand(command: Sequence[str], variables: Mapping[str, str], user: Mapping[str, str]) -> str:
+    """Returns a shell command with which the user can run a program later, when the run's temporary folder is gone."""
+    own = [f"{name}={value}" for name, value in variables.items() if user.get(name) != value and name != "TMPDIR"]
+    return shlex.join(["env", *own, *command])
+
+
 class Deployment:
     """The running programs."""
 
@@ -48,8 +54,7 @@ class Deployment:
         for program in programs:
             log = self._logs / f"{program.name.split()[-1]}.log"
             command, variables = [str(self._python), *program.arguments], {**self._variables, **program.variables}
-            own = [f"{name}={value}" for name, value in variables.items() if os.environ.get(name) != value]
-            log.write_text(f"{shlex.join(['env', *own, *command])}\n")  # for those who want to run it themselves
+            log.write_text(f"{_by_hand(command, variables, os.environ)}\n")
             self._processes.append(Process(program.name, command, variables, log))
         starting = list(zip(programs, self._processes[-len(programs) :], strict=True))
         until = time.monotonic() + START_S
