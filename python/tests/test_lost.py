@@ -16,6 +16,7 @@ import pytest
 from conftest import Node, Side, until
 from kvferry import stopping
 from kvferry.node import program
+from kvferry.pair import is_gone
 
 # Arguments: socket or "own", instance, rank, ranks. It executes the lines of its input.
 RANK = """
@@ -143,8 +144,22 @@ def test_a_killed_server_with_its_own_node_is_lost_until_a_new_pod_comes(cluster
     cluster.start("d", own=True)[0].kill()
     cluster.expect({"members": ["dead"], "engines": ["lost"], "pairs": ["lost"]}, 1)
     assert cluster.command("preflight").returncode == 2
+    until(lambda: "left: its server has crashed or was killed" in cluster.asked.log.read_text())
     cluster.start("pod", own=True)
     cluster.expect({"members": ["alive"], "engines": ["enrolled"], "pairs": ["ready"]}, 1)
+
+
+@pytest.mark.parametrize("victim", ["engine", "server", "node"])
+def test_prefill_knows_that_it_has_no_decode_left(cluster, victim):
+    """SGLang's prefill fails its requests early for that reason."""
+    engine = cluster.prefill.engine
+    (process,) = cluster.start("d", own=victim == "server")
+    until(lambda: "d" in engine.pairs and engine.pairs["d"].ready)
+    assert not is_gone(engine.pairs["d"])
+    (cluster.host if victim == "node" else process).kill()
+    until(lambda: is_gone(engine.pairs["d"]), 30)
+    engine.open(7, length=4)
+    until(lambda: "a decode engine to ask for the request" in cluster.get("/v1/rooms"))
 
 
 def test_a_killed_node(cluster):
