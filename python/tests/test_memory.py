@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import gc
 import math
@@ -39,10 +40,11 @@ def test_a_region_lives_as_long_as_its_tensors() -> None:
     gc.collect()
     array[:] = 5
     assert os.pread(descriptor, 8, 0) == b"\x05" * 8
+    file = os.fstat(descriptor)
     del array
     gc.collect()
-    with pytest.raises(OSError, match="Bad file descriptor"):
-        os.fstat(descriptor)
+    with contextlib.suppress(OSError):  # the number is free, or another thread has it by now
+        assert not os.path.samestat(os.fstat(descriptor), file)
 
 
 def test_a_torch_tensor_uses_the_memory_of_its_region() -> None:
