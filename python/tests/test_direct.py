@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import mmap
 import os
 import threading
@@ -69,11 +70,12 @@ def test_ranges_that_share_no_page_are_exported_separately() -> None:
 
 
 def test_descriptors_are_closed_with_their_tensor_descriptions(cache: list[Any]) -> None:
-    before = len(os.listdir("/proc/self/fd"))
     tensors = described(cache, Driver())
-    assert len(os.listdir("/proc/self/fd")) == before + 1
+    (descriptor,) = {layer.region.fd for tensor in tensors for layer in tensor.layers}
+    file = os.fstat(descriptor)
     del tensors
-    assert len(os.listdir("/proc/self/fd")) == before
+    with contextlib.suppress(OSError):  # the number is free, or another thread has it by now
+        assert not os.path.samestat(os.fstat(descriptor), file)
 
 
 def test_a_node_without_gpu_access_names_the_required_provider(cache: list[Any], pair: Pair) -> None:
