@@ -6,7 +6,7 @@ import os
 import re
 import signal
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
 from .requests import get
@@ -15,19 +15,44 @@ from .requests import get
 GONE_S = 90
 
 
-def run(pair: Callable[[], Any], planned: Sequence[signal.Signals]) -> str:
-    """Sends each signal to the first process of a decode server, and then kills a rank. pair: starts the servers that do not run."""
-    for number in planned:
+def run(pair: Callable[[], Any], ranks: int) -> str:
+    """Stops a decode server in each planned way, and then kills each of its ranks. pair: starts the servers that do not run."""
+    for way, stop in _PLANNED.items():
         servers = pair()
-        os.kill(servers.decode.process.pid, number)
+        stop(servers.decode)
         states = _states_without_decode(servers)
-        assert states == {"members": ["alive"], "engines": ["enrolled"], "pairs": []}, f"after {number.name}: {states}"
-        assert "server lost" not in servers.prefill.process.log.read_text(), f"prefill's node warns after {number.name}"
-    servers = pair()
-    servers.decode.node().parent().kill()  # the rank that has started the node
-    states = _states_without_decode(servers)
-    assert states == {"members": ["alive", "dead"], "engines": ["enrolled", "lost"], "pairs": ["lost"]}, f"after SIGKILL: {states}"
-    return f"no trace after {' and '.join(number.name for number in planned)}; lost after SIGKILL of a rank"
+        assert states == {"members": ["alive"], "engines": ["enrolled"], "pairs": []}, f"after {way}: {states}"
+        assert "server lost" not in servers.prefill.process.log.read_text(), f"prefill's node warns after {way}"
+    for at in range(ranks):
+        servers = pair()
+        _ranks(servers.decode)[at].kill()
+        states = _states_without_decode(servers)
+        assert "lost" in states["engines"] and states["pairs"] == ["lost"], f"after SIGKILL: {states}"
+        # A rank that survives starts the node again, which then leaves in order.
+        assert ranks > 1 or states["members"] == ["alive", "dead"], f"after SIGKILL: {states}"
+        assert servers.prefill.process.log.read_text().count("server lost") == at + 1, "prefill's node does not warn once of each loss"
+    return f"no trace after {', '.join(_PLANNED)}; lost after SIGKILL of any rank"
+
+
+def _terminate_all(server: Any) -> None:
+    node = server.node()  # it has a session of its own
+    os.killpg(server.process.pid, signal.SIGTERM)
+    node.terminate()
+
+
+_PLANNED: dict[str, Callable[[Any], None]] = {
+    "SIGTERM": lambda server: os.kill(server.process.pid, signal.SIGTERM),  # as Kubernetes sends it
+    "SIGINT": lambda server: os.kill(server.process.pid, signal.SIGINT),
+    "Ctrl-C": lambda server: os.killpg(server.process.pid, signal.SIGINT),
+    "SIGTERM for every process": _terminate_all,  # as systemd and Slurm send it
+}
+
+
+def _ranks(server: Any) -> list[Any]:
+    """Returns the processes of a server's ranks, first the one that has started the node. Their titles differ only in numbers."""
+    first = server.node().parent()
+    title = re.sub(r"\d+", r"\\d+", re.escape(first.name()))
+    return [first, *(other for other in first.parent().children() if other != first and re.fullmatch(title, other.name()))]
 
 
 def _states_without_decode(servers: Any) -> dict[str, list[str]]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import signal
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -86,7 +85,8 @@ def one_host(lab: Lab) -> str:
 def stopped(lab: Lab) -> str:
     """A server that is stopped leaves no trace, and one that is killed is shown as lost."""
     lab.stop()  # earlier tests have killed nodes
-    summary = stops.run(lab.revived, (signal.SIGTERM, signal.SIGINT))
+    deployment = replace(lab.usual(), decode=replace(lab.usual().decode, tensor_parallel=2))
+    summary = stops.run(lambda: lab.revived(deployment), ranks=2)
     lab.stop()
     return summary
 

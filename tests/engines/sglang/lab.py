@@ -61,12 +61,12 @@ class Lab(Workplace):
             self._pair = start(deployment, self.environment(), logs, self._running)
         return self._pair
 
-    def revived(self) -> Pair:
-        """Returns the usual servers, after starting again those that have ended."""
+    def revived(self, deployment: Deployment) -> Pair:
+        """Is `pair`, after starting again those that have ended."""
         for name in [name for name, server in self._running.items() if not server.process.alive()]:
             self._running.pop(name).process.stop()
             self._pair = None
-        return self.pair(self.usual())
+        return self.pair(deployment)
 
     def run(self, test: Callable[[Lab], str]) -> str:
         """Runs a test, which fails too if it leaves a dead server behind."""

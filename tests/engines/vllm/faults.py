@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import time
 import uuid
 from collections.abc import Callable
@@ -56,7 +55,8 @@ def killed(lab: Lab) -> str:
 def stopped(lab: Lab) -> str:
     """A server that is stopped leaves no trace, although vLLM kills its workers. One that is killed is shown as lost."""
     lab.stop()  # earlier tests have killed nodes
-    summary = stops.run(lambda: base(lab), (signal.SIGTERM,))
+    model = lab.model(WIDE_HEADS)
+    summary = stops.run(lambda: lab.pair(Role(model), Role(model, tensor_parallel=2)), ranks=2)
     lab.stop()
     return summary
 

@@ -34,6 +34,7 @@ CHECKS = (
     Check("killed", faults.killed, quick=True),
     Check("weights", lambda lab: updates.weights(lab, lab.tiny_pair())),
     Check("control", answers.control, quick=True),
+    Check("stopped", faults.stopped),
     Check("tp-2-to-1", answers.two_to_one),
     Check("microbatches", answers.microbatches),
     Check("seeded", answers.seeded),

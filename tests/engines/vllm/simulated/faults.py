@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 
+from ... import stops
 from ...requests import Answer
 from .. import routers
 from ..servers import Pair, Server
@@ -46,6 +47,14 @@ def killed(lab: Lab) -> str:
         check_moved(lab.tiny("llama"), servers, [prompt])
         check_free(servers)
     return f"decode answers {statuses[0]} after the death of prefill's node, and {statuses[1]} after that of its own"
+
+
+def stopped(lab: Lab) -> str:
+    """A stop is told from a crash also with one rank on a GPU, where the worker runs in the engine core's process."""
+    lab.stop()  # earlier tests have killed nodes
+    summary = stops.run(lab.tiny_pair, ranks=1)
+    lab.stop()
+    return summary
 
 
 def check_free(servers: Pair) -> None:
