@@ -156,6 +156,12 @@ func TestMakeServeAnswersFromATransferredCacheAndLeavesNoProcess(t *testing.T) {
 	if rest := first.end(t); !strings.Contains(rest, "stopping") || strings.Contains(rest, "Error") {
 		t.Errorf("after Ctrl-C: got\n%s\nwant an orderly end", rest)
 	}
+	for _, name := range []string{"prefill.log", "decode.log"} {
+		log, err := os.ReadFile(filepath.Join("..", first.find(t, `Logs: +(.*)`), name))
+		if alarm := regexp.MustCompile(`(?m)^.*(server|link) lost.*`).Find(log); err != nil || alarm != nil {
+			t.Errorf("%s after Ctrl-C: got %s, %v, want no loss", name, alarm, err)
+		}
+	}
 
 	second := makeServe(t, port)
 	if again := regexp.MustCompile(`installing|building`).FindString(second.printed); again != "" {

@@ -115,6 +115,16 @@ def adopt_orphans() -> None:
     _libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
+def freeze_descendants() -> None:
+    """Suspends every descendant of this process, until it is killed."""
+    living, family = list(_living()), [os.getpid()]
+    for pid in family:
+        family += [child for child, parent, _ in living if parent == pid]
+    for pid in family[1:]:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGSTOP)
+
+
 def end_orphans() -> None:
     """Kills the children of this process, and those that it adopts from them, and waits until they have ended."""
     until = time.monotonic() + END_S

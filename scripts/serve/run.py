@@ -62,6 +62,7 @@ def serve(model: str, port: str, wanted_device: str, cleanup: contextlib.ExitSta
     variables = variables_for(os.environ, python, temporary)
     deployment = Deployment(python, variables, folder)
     cleanup.callback(deployment.stop)
+    cleanup.callback(processes.freeze_descendants)  # runs first, or the nodes would log that the servers are lost
     *servers, router = sglang.programs(device, model, files, ports, site, len(os.sched_getaffinity(0)))
     deployment.start(servers)
     deployment.start([router])
