@@ -26,6 +26,7 @@ var mayImport = map[string]string{
 	// Vocabulary.
 	"internal/base":           "",
 	"internal/observe/status": "",
+	"internal/succession":     "",
 	"kv":                      "",
 	"kv/kvfile":               "kv internal/base",
 	"transport/rdma":          "internal/base transport/rdma/internal/memfd",
@@ -35,7 +36,7 @@ var mayImport = map[string]string{
 	// Deciding.
 	"messages":        "kv transport/rdma",
 	"internal/paths":  "messages",
-	"pairing":         "internal/paths",
+	"pairing":         "internal/paths internal/succession",
 	"transfer":        "internal/paths",
 	"internal/ring":   "internal/paths",
 	"internal/engine": "pairing transfer internal/ring",

@@ -29,7 +29,7 @@ import (
 // timed lists the packages whose durations apply to a node.
 var timed = []string{
 	"actors", "actors/decode", "actors/peers", "actors/prefill", "actors/registry", "actors/transport", "cluster", "internal/engine", "internal/ring", "transport/rdma/internal/provider", "internal/socket", "kv", "messages", "node",
-	"internal/web/preflight", "node/internal/relay", "internal/web/survey", "internal/web", "internal/base/filewatch",
+	"internal/succession", "internal/web/preflight", "node/internal/relay", "internal/web/survey", "internal/web", "internal/base/filewatch",
 	"node/remoting", "pairing", "transfer", "transport/rdma", "transport/rdma/memcopy", "transport/rdma/shm", "transport/rdma/tcp", "transport/rdma/verbs",
 }
 
