@@ -36,6 +36,14 @@ func mayHave(listed *NodeListed, instance string) bool {
 	return listed != nil && (listed.More || slices.Contains(listed.Instances, instance))
 }
 
+// instances returns the names that gossip lists for the node.
+func (c *contact) instances() []string {
+	if c.listed == nil {
+		return nil
+	}
+	return c.listed.Instances
+}
+
 // wants reports whether this node must exchange catalogs with a remote node.
 func (d *Directory) wants(n *remoteNode) bool {
 	if d.c.Limits.AllEngines && n.listed != nil && (n.listed.Prefill || n.listed.Decode) {
@@ -54,9 +62,10 @@ func (d *Directory) onNodeListed(ev NodeListed) {
 		return
 	}
 	n := d.remoteNode(ev.Node)
-	d.arriveElsewhere(&ev, n.listed)
+	before := n.instances()
 	n.listed = &ev
 	d.planContact(n)
+	d.noteListed(n, before)
 	d.planCheck(n)
 }
 

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"kvferry/internal/paths"
+	"kvferry/internal/succession"
 	"kvferry/kv"
 	"kvferry/messages"
 )
@@ -51,8 +52,9 @@ type Directory struct {
 	unsettled []*slot // sorted by place; includes every slot that is not settled
 	reaches   []reach // scratch buffer for updateReport
 
-	departures []departure // oldest first
-	endings    []ending    // oldest first
+	departures []departure        // oldest first
+	endings    []ending           // oldest first
+	servers    *succession.Ledger // the instances, by name
 
 	touched []string                   // instances whose pairs the current step must review
 	stale   map[string]bool            // instances whose roster must be rebuilt
@@ -117,6 +119,7 @@ func NewDirectory(c DirectoryConfig) *Directory {
 		stale:        map[string]bool{},
 		failedProbes: map[enginePair]string{},
 		causes:       map[string]*messages.Cause{},
+		servers:      succession.New(LossShown, LossesMost),
 	}
 }
 

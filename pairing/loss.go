@@ -39,15 +39,22 @@ type departure struct {
 	fate fate
 }
 
-// Losses returns the engines that are lost, oldest first. A loss ends after LossShown, when the rank is back, or when an
-// instance with a new name takes over the role and the model, as a pod does. Only engines that this node knew are listed.
+func (o departure) lost(now time.Time) bool { return o.Why != "" && now.Sub(o.At) < LossShown }
+
+// Losses returns the engines that are lost, oldest first. A loss ends after LossShown, when the rank is back, or when its
+// instance has no rank left and a new one has taken its place, as a pod does. Only engines that this node knew are listed.
 func (d *Directory) Losses(now time.Time) (all []Loss) {
 	for _, gone := range d.departures {
-		if gone.Why != "" && now.Sub(gone.At) < LossShown {
+		if name := gone.Engine.Instance; gone.lost(now) && !(d.servers.Replaced(name) && d.rosters[name] == nil) {
 			all = append(all, gone.Loss)
 		}
 	}
 	return all
+}
+
+// lacksRank reports whether an instance has lost a rank that is not back, even if the instance has been replaced.
+func (d *Directory) lacksRank(instance string) bool {
+	return slices.ContainsFunc(d.departures, func(o departure) bool { return o.Engine.Instance == instance && o.lost(d.now) })
 }
 
 // depart records the end of a slot's holder.
@@ -59,8 +66,11 @@ func (d *Directory) depart(c *claim) {
 	if d.stops(c.Engine.Instance) {
 		gone.Why = ""
 	}
-	if gone.Why != "" && !slices.ContainsFunc(d.Losses(d.now), func(l Loss) bool { return l.Engine.Instance == c.Engine.Instance }) {
-		d.emit(InstanceLost{gone.Loss})
+	if gone.Why != "" {
+		if !d.lacksRank(c.Engine.Instance) {
+			d.emit(InstanceLost{gone.Loss})
+		}
+		d.servers.Lose(d.now, c.Engine.Instance, kindClaimed(c))
 	}
 	d.remember(gone)
 }
@@ -80,56 +90,6 @@ func (d *Directory) stops(instance string) bool {
 		slices.ContainsFunc(d.departures, func(o departure) bool {
 			return o.Engine.Instance == instance && o.fate == planned && d.now.Sub(o.At) < EndSpan
 		})
-}
-
-// arrive ends the losses that an instance makes good. before is its previous roster, or nil.
-func (d *Directory) arrive(before, r *roster) {
-	if first := r.claims[0]; before == nil {
-		d.succeed(r.instance, func(l Loss) bool { return l.Role == r.role && l.Model == first.Model.ID })
-	}
-	complete := len(r.claims) >= r.want // possibly with fewer ranks than it had
-	d.departures = slices.DeleteFunc(d.departures, func(o departure) bool {
-		return o.Engine.Instance == r.instance &&
-			(complete || slices.ContainsFunc(r.claims, func(c *claim) bool { return c.Engine.Rank == o.Engine.Rank }))
-	})
-}
-
-// arriveElsewhere is like arrive for the instances that are new in a node's list. It serves a node that has no engine
-// of the other role, and so gets no catalog of a successor.
-func (d *Directory) arriveElsewhere(listed *NodeListed, before *NodeListed) {
-	unseen := func(l Loss) bool {
-		has := l.Role == messages.Role_ROLE_PREFILL && listed.Prefill || l.Role == messages.Role_ROLE_DECODE && listed.Decode
-		return has && !slices.ContainsFunc(d.local, func(c *claim) bool { return c.Role != l.Role })
-	}
-	for _, instance := range listed.Instances {
-		if d.rosters[instance] != nil || before != nil && slices.Contains(before.Instances, instance) {
-			continue
-		}
-		d.succeed(instance, unseen)
-		for i, o := range d.departures {
-			if o.Engine.Instance == instance && unseen(o.Loss) {
-				d.departures[i].Why = ""
-			}
-		}
-	}
-}
-
-// succeed lets an instance with a new name replace the oldest lost one that fits and has no rank left.
-func (d *Directory) succeed(instance string, fits func(Loss) bool) {
-	if slices.ContainsFunc(d.departures, func(o departure) bool { return o.Engine.Instance == instance }) {
-		return // it has restarted, and replaces only itself
-	}
-	losses := d.Losses(d.now)
-	i := slices.IndexFunc(losses, func(l Loss) bool { return fits(l) && len(d.heldSlots(l.Engine.Instance)) == 0 })
-	if i < 0 {
-		return
-	}
-	for k, o := range d.departures {
-		if o.Engine.Instance == losses[i].Engine.Instance {
-			d.departures[k].Why = ""
-		}
-	}
-	d.remember(departure{Loss: Loss{Engine: messages.Engine{Instance: instance}, At: d.now}}) // it replaces no second one
 }
 
 // ending is the fate of a local engine, which catalogs carry from the given version on.

@@ -62,19 +62,15 @@ func (w *witnesses) do(step string) {
 	e := w.engines[name]
 	switch verb {
 	case "start":
-		instance, model, _ := strings.Cut(name, ":")
-		instance, rank, _ := strings.Cut(instance, "/")
-		w.starts++
-		d := alone(instance, messages.Role_ROLE_DECODE, w.starts)
-		_, _ = fmt.Sscanf(rank, "%dof%d", &d.Engine.Tp, &d.TpSize)
-		d.Model.Id += model
-		w.engines[name] = d.Engine.Engine()
-		w.atHost(Attach{Description: d})
+		w.atHost(Attach{Description: w.describe(name)})
 	case "goodbye", "orphan":
 		w.atHost(Ending{Engine: e, Lost: verb == "orphan"})
 	case "kill":
 		w.atHost(Ending{Engine: e, Lost: true})
 		w.atHost(Detach{Engine: e})
+	case "stop":
+		w.do("goodbye " + name)
+		w.do("detach " + name)
 	case "detach":
 		w.atHost(Detach{Engine: e})
 	case "hold", "deliver":
@@ -86,12 +82,38 @@ func (w *witnesses) do(step string) {
 		w.atPeer(LinkLost{Node: hostNode, Died: verb == "node-dies"})
 	case "elsewhere":
 		w.atHost(NodeListed{Node: messages.Node{Name: "new", Incarnation: 1}, Decode: true, Instances: []string{name}})
+	case "lists": // the host hears by gossip of a node's instances, as in "lists c#1 d e"
+		words := strings.Fields(name)
+		w.atHost(NodeListed{Node: nodeNamed(words[0]), Decode: len(words) > 1, Instances: words[1:]})
+	case "gone":
+		w.atHost(LinkLost{Node: nodeNamed(name)})
+	case "tells": // the host gets a catalog, as in "tells c#1 d:other"
+		node, engine, _ := strings.Cut(name, " ")
+		w.atHost(CatalogReceived{From: nodeNamed(node), Catalog: &messages.Catalog{Version: 1, Parts: 1, Engines: []*messages.EngineDescription{w.describe(engine)}}})
+	case "prefill":
+		w.atHost(Attach{Description: alone("q", messages.Role_ROLE_PREFILL, 1)})
 	case "wait":
 		pause, _ := time.ParseDuration(name)
 		w.now = w.now.Add(pause)
 	default:
 		w.t.Fatalf("unknown step %q", step)
 	}
+}
+
+func (w *witnesses) describe(name string) *messages.EngineDescription {
+	instance, model, _ := strings.Cut(name, ":")
+	instance, rank, _ := strings.Cut(instance, "/")
+	w.starts++
+	d := alone(instance, messages.Role_ROLE_DECODE, w.starts)
+	_, _ = fmt.Sscanf(rank, "%dof%d", &d.Engine.Tp, &d.TpSize)
+	d.Model.Id += model
+	w.engines[name] = d.Engine.Engine()
+	return d
+}
+
+func nodeNamed(text string) messages.Node {
+	name, incarnation, _ := strings.Cut(text, "#")
+	return messages.Node{Name: name, Incarnation: uint64(incarnation[0] - '0')}
 }
 
 func (w *witnesses) lost(d *Directory) string {
@@ -140,6 +162,27 @@ func TestWhatCountsAsLost(t *testing.T) {
 		{"start d, kill d, start pod:other", "d/tp0", 1},
 		{two + "kill d/1of2, start pod", "d/tp1", 1},
 		{"start d, start e, kill d, goodbye e, detach e, start e", "d/tp0", 1},
+
+		// A healthy server restarts under a new name.
+		{"start d, start e, kill d, stop e, start e2", "d/tp0", 1},
+		{"start d, start e, kill d, start e2, stop e", "d/tp0", 1},
+		{"start d, start e, stop e, kill d, start e2", "d/tp0", 1},
+		{"start d, start e, kill d, stop e, start e2, start pod", "", 1},
+		{"start d, start e, kill d, start pod, wait 4m, stop e", "", 1},
+		{"start d, start e:other, kill d, stop e:other, start pod", "", 1},
+
+		// The successor comes before the last rank has gone.
+		{two + "kill d/1of2, start pod, stop d/0of2", "", 1},
+		{two + "kill d/1of2, start pod, kill d/0of2", "", 1},
+		{two + "kill d/1of2, start pod, start d/1of2, kill d/1of2", "d/tp1", 2},
+		{two + "kill d/0of2, kill d/1of2, start pod, start d/0of2", "", 1},
+		{two + "start e, kill d/0of2, kill d/1of2, kill e, start d/0of2, start d/1of2", "e/tp0", 2},
+
+		// A goodbye does not cover the next start.
+		{two + "stop d/0of2, stop d/1of2, start d/0of2, kill d/0of2", "d/tp0", 1},
+		{two + "stop d/0of2, detach d/1of2, start d/1of2, kill d/1of2", "d/tp1", 1},
+		{"start d/0of2, stop d/0of2, start d/1of2, kill d/1of2", "d/tp1", 1},
+		{two + "stop d/0of2, stop d/1of2, start d/0of2, stop d/0of2", "", 0},
 	} {
 		w := newWitnesses(t)
 		for step := range strings.SplitSeq(c.steps, ", ") {
@@ -160,6 +203,37 @@ func TestTheNodeOfALostEngineHearsOfItsSuccessorByGossip(t *testing.T) {
 		}
 		if got := w.lost(w.host); got != "e/tp0" {
 			t.Errorf("after %s has started elsewhere: got %q, want e/tp0", successor, got)
+		}
+	}
+}
+
+func TestOnlyANewServerElsewhereEndsALoss(t *testing.T) {
+	const lost = "start d, lists c#1 e, kill d, "
+	for steps, want := range map[string]string{
+		lost + "gone c#1, lists c#2 e":                      "d/tp0",
+		lost + "lists c#2 e, gone c#1":                      "d/tp0",
+		lost + "lists c#1, lists c#1 e":                     "d/tp0",
+		lost + "gone c#1, lists x#1 e2":                     "d/tp0",
+		lost + "lists x#1 e2, gone c#1":                     "d/tp0",
+		lost + "lists c#1 e2":                               "d/tp0",
+		lost + "prefill, tells c#1 e":                       "d/tp0",
+		lost + "prefill, lists x#1 pod, tells x#1 pod:else": "d/tp0",
+		lost + "lists x#1 pod, tells x#1 pod:else":          "d/tp0",
+		lost + "prefill, lists x#1 pod, tells x#1 pod":      "",
+		lost + "gone c#1, lists c#2 e pod":                  "",
+		lost + "lists c#2 e, gone c#1, lists x#1 pod":       "",
+		lost + "gone c#1, lists x#1 e2, lists y#1 pod":      "",
+
+		"start d/0of2, start d/1of2, kill d/1of2, lists x#1 pod, stop d/0of2":             "",
+		"start d/0of2, lists c#1 d, tells c#1 d/1of2, kill d/0of2, gone c#1, lists c#2 d": "d/tp0",
+	} {
+		w := newWitnesses(t)
+		w.held = true
+		for step := range strings.SplitSeq(steps, ", ") {
+			w.do(step)
+		}
+		if got := w.lost(w.host); got != want {
+			t.Errorf("%s: got %q, want %q", steps, got, want)
 		}
 	}
 }

@@ -68,6 +68,8 @@ func (d *Directory) rebuild() {
 		d.touch(instance)
 		if d.see(before, after); after != nil {
 			d.arrive(before, after)
+		} else {
+			d.noteGone(instance)
 		}
 	}
 	clear(d.stale)
