@@ -2,12 +2,14 @@ package survey
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
 
 	"kvferry/cluster"
 	"kvferry/internal/observe/status"
+	"kvferry/internal/succession"
 	"kvferry/pairing"
 )
 
@@ -16,19 +18,22 @@ type deaths struct {
 	mu      sync.Mutex
 	list    []death             // oldest first
 	members map[string]lifetime // by name
+	nodes   *succession.Ledger  // of the members that have engines
 }
 
 // lifetime is what a member has announced.
 type lifetime struct {
-	roles    [2]bool // prefill, decode: of its latest engines
-	end      cluster.End
-	returned bool // it has the name of a dead node, and replaces no other
+	roles [2]bool // prefill, decode: of its latest engines
+	end   cluster.End
 }
 
 type death struct {
 	status.Member
 	roles [2]bool
 }
+
+// kindOf returns the kind of a node with the given roles. Gossip tells no models.
+func kindOf(roles [2]bool) succession.Kind { return succession.Kind{Role: fmt.Sprint(roles)} }
 
 // OnGossip notes a change of the members. It does not block.
 func (s *Survey) OnGossip(event cluster.Event) {
@@ -38,40 +43,48 @@ func (s *Survey) OnGossip(event cluster.Event) {
 }
 
 // step lists a node that has died, unless it had announced its end, and one that left because its engines were lost. A node
-// ends the death of its namesake. With its first engines it ends the oldest death of a node with the same roles, as a new pod does.
+// ends the death of its namesake. With its first engines it may replace a node that had the same roles, as a new pod does.
 func (d *deaths) step(now time.Time, event cluster.Event) {
 	if d.members == nil {
 		d.members = map[string]lifetime{}
+		d.nodes = succession.New(pairing.LossShown, pairing.LossesMost)
 	}
+	d.list = slices.DeleteFunc(d.list, func(m death) bool { return now.Sub(m.Died) >= pairing.LossShown })
 	switch e := event.(type) {
 	case cluster.Up:
-		before := len(d.list)
-		d.list = slices.DeleteFunc(d.list, func(m death) bool { return m.Name == e.Member.Name })
-		d.members[e.Member.Name] = lifetime{returned: len(d.list) < before}
-	case cluster.Announced:
-		life, roles := d.members[e.Member.Name], [2]bool{e.Engines.Prefill, e.Engines.Decode}
-		i := slices.IndexFunc(d.list, func(m death) bool { return m.roles == roles && now.Sub(m.Died) < pairing.LossShown })
-		if none := [2]bool{}; i >= 0 && roles != none && life.roles == none && !life.returned {
+		if i := slices.IndexFunc(d.list, func(m death) bool { return m.Name == e.Member.Name }); i >= 0 {
+			d.nodes.Run(now, e.Member.Name, kindOf(d.list[i].roles))
 			d.list = slices.Delete(d.list, i, i+1)
 		}
-		life.roles, life.end = cmp.Or(roles, life.roles), e.Engines.End
-		d.members[e.Member.Name] = life
+		d.members[e.Member.Name] = lifetime{}
+	case cluster.Announced:
+		life, roles := d.members[e.Member.Name], [2]bool{e.Engines.Prefill, e.Engines.Decode}
+		if roles != [2]bool{} {
+			d.nodes.Run(now, e.Member.Name, kindOf(roles))
+		} else if e.Engines.End == cluster.Planned {
+			d.nodes.Stop(now, e.Member.Name)
+		}
+		d.members[e.Member.Name] = lifetime{cmp.Or(roles, life.roles), e.Engines.End}
 	case cluster.Down:
 		m, life := e.Member, d.members[e.Member.Name]
 		delete(d.members, m.Name)
 		if e.Reason == cluster.Dead && life.end != cluster.Planned || e.Reason == cluster.Left && life.end == cluster.Lost {
 			dead := status.Member{Name: m.Name, Gossip: m.Gossip, State: "dead", Died: now, Protocol: m.VersionMax}
 			d.list = lastOf(append(d.list, death{dead, life.roles}), pairing.LossesMost)
+			d.nodes.Lose(now, m.Name, kindOf(life.roles))
+		} else {
+			d.nodes.Stop(now, m.Name)
 		}
 	}
 }
 
-// recent returns the nodes that died within pairing.LossShown and are not among the members.
+// recent returns the nodes that died within pairing.LossShown, have not been replaced, and are not among the members.
 func (d *deaths) recent(now time.Time, members []status.Member) (list []status.Member) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, dead := range d.list {
-		if now.Sub(dead.Died) <= pairing.LossShown && !slices.ContainsFunc(members, func(m status.Member) bool { return m.Name == dead.Name }) {
+		if now.Sub(dead.Died) < pairing.LossShown && !d.nodes.Replaced(dead.Name) &&
+			!slices.ContainsFunc(members, func(m status.Member) bool { return m.Name == dead.Name }) {
 			list = append(list, dead.Member)
 		}
 	}

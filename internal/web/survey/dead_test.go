@@ -1,6 +1,7 @@
 package survey
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -50,6 +51,50 @@ func TestWhichEndsOfANodeAreDeaths(t *testing.T) {
 		}
 		if got := d.recent(time.Time{}, nil); len(got) != c.dead {
 			t.Errorf("%s: got %v, want %d dead", name, got, c.dead)
+		}
+	}
+}
+
+func TestOnlyAnAddedNodeEndsADeath(t *testing.T) {
+	const dead = "up a, decode a, up b, decode b, dies a, "
+	for steps, want := range map[string]string{
+		dead + "leaves b, up b2, decode b2":                                  "a",
+		dead + "up b2, decode b2, leaves b":                                  "a",
+		dead + "up b2, decode b2, idle b":                                    "a",
+		dead + "leaves b, up b, decode b":                                    "a",
+		dead + "restarts b, up b, decode b":                                  "a",
+		dead + "idle b, decode b":                                            "a",
+		dead + "dies b, up b, decode b":                                      "a",
+		dead + "dies b, up a, up pod, decode pod":                            "",
+		dead + "leaves b, up b2, decode b2, up pod, decode pod":              "",
+		dead + "up pod, decode pod, wait 4m, leaves b":                       "",
+		dead + "up pod, decode pod, leaves pod":                              "",
+		dead + "up pod, decode pod, dies pod":                                "pod",
+		dead + "up pod, decode pod, up a, decode a, dies a":                  "a",
+		"up a, decode a, up b, decode b, leaves b, dies a, up b2, decode b2": "a",
+	} {
+		var d deaths
+		var now time.Time
+		for step := range strings.SplitSeq(steps, ", ") {
+			verb, name, _ := strings.Cut(step, " ")
+			m := cluster.Member{Name: name}
+			pause, _ := time.ParseDuration(name)
+			now = now.Add(pause)
+			d.step(now, map[string]cluster.Event{
+				"up":       cluster.Up{Member: m},
+				"decode":   cluster.Announced{Member: m, Engines: cluster.Engines{Decode: true}},
+				"idle":     cluster.Announced{Member: m, Engines: cluster.Engines{End: cluster.Planned}},
+				"dies":     cluster.Down{Member: m, Reason: cluster.Dead},
+				"leaves":   cluster.Down{Member: m, Reason: cluster.Left},
+				"restarts": cluster.Down{Member: m, Reason: cluster.Replaced},
+			}[verb])
+		}
+		var names []string
+		for _, m := range d.recent(now, nil) {
+			names = append(names, m.Name)
+		}
+		if got := strings.Join(names, " "); got != want {
+			t.Errorf("%s: got %q dead, want %q", steps, got, want)
 		}
 	}
 }
