@@ -125,7 +125,7 @@ def _first_token(pair: Pair, prompt: list[int], answer: int) -> float:
         response = connection.getresponse()
         first, seconds = response.readline(), time.perf_counter() - began
         assert response.status == HTTPStatus.OK and b'"token_ids"' in first, first
-        assert b'"error"' not in (rest := response.read()), rest
+        assert b'"error":' not in (rest := response.read()), rest  # as a key: the model may say the word
     return seconds
 
 
