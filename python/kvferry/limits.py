@@ -14,6 +14,9 @@ QUEUE_BYTES = 64 << 20
 # to this length: a frame that is too long would end the attachment.
 LABEL_BYTES = 128
 
+# The node keeps this many bytes of the reason for an abort. It is cut to as many characters, as a label is.
+REASON_CHARACTERS = 1 << 10
+
 # The node keeps this much of the error of an order.
 ERROR_BYTES = 512
 
@@ -47,6 +50,10 @@ FROZEN_LOOKS = 15
 # enough for a busy rank during a restart, which takes about one second. If the queue overflows, the oldest report is
 # dropped, and the other side waits until that room times out.
 MISSED_ROOMS = 4096
+
+# Instances that have gone and are still listed in `Engine.pairs`. Pods get a new name at each start, so the list would grow
+# for ever. This covers a rollout of a large fleet, during which requests may still name the old instances.
+GONE_PAIRS = 256
 
 # Names of nodes and instances: the node's own bound.
 NAME_BYTES = 64

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 from dataclasses import dataclass
+
+from . import limits
 
 
 @dataclass(frozen=True)
@@ -39,3 +42,11 @@ class Pair:
 def is_gone(pair: Pair) -> bool:
     """Whether the other instance has lost an engine."""
     return not pair.ready and all(reason.field == "roster" for reason in pair.reasons)
+
+
+def updated(pairs: Mapping[str, Pair], instance: str, pair: Pair) -> dict[str, Pair]:
+    """Returns the pairs with an instance's new status, and without those that went longest ago."""
+    now = {name: known for name, known in pairs.items() if name != instance} | {instance: pair}
+    for name in [name for name, known in now.items() if is_gone(known)][: -limits.GONE_PAIRS]:
+        del now[name]
+    return now

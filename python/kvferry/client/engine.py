@@ -16,12 +16,14 @@ import contextlib
 import itertools
 import logging
 import secrets
+import time
 from collections.abc import Callable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Literal
 
 from ..description import Model, Rank, Size, Tensor
 from ..pair import Pair
+from ..printable import printable
 from ..room import NO_LABEL, Cause, Held, Label, Offer, Pages, Prefill, Room, State, start_limit
 from . import encoding
 from .link import Link
@@ -72,7 +74,7 @@ class Engine:
 
     @property
     def pairs(self) -> Mapping[str, Pair]:
-        """The pairing status of each instance on the other side, by instance name."""
+        """The pairing status of each instance on the other side, by instance name. Of those that have gone, it keeps the latest."""
         return self._link.pairs
 
     @property
@@ -113,7 +115,8 @@ class Engine:
         offers: prefill announces requests to decode, for routers that contact decode only after the prompt is computed.
             Decode handles the offers with `on_offer`.
         both_roles: the same tensors are also attached in the other role, under another instance name. Both must say so.
-        timeout: seconds to wait for the node and its answer.
+        timeout: seconds to wait for the node and its answer. If an earlier Engine had this memory and its node has died, this also
+            waits until that Engine's rooms are quiet.
 
         Raises AttachError.
         """
@@ -123,11 +126,15 @@ class Engine:
             )
         except (TypeError, ValueError) as e:
             raise AttachError(f"attach: {e}") from e
-        link = Link(socket, message, regions)
+        link, until = Link(socket, message, regions), time.monotonic() + timeout
         link.answered.wait(timeout)
-        if not link.connected:
+        if link.connected:
+            why_not = link.await_memory(until)
+        else:
+            why_not = link.refused or f"the node has not answered within {timeout:g} s: {link.why_not.text}"
+        if why_not:
             link.close()
-            raise AttachError(link.refused or f"the node has not answered within {timeout:g} s: {link.why_not.text}")
+            raise AttachError(printable(why_not))
         return cls(link)
 
     def reach(self, *, join: str = "", listen: str = "") -> None:

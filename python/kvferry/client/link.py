@@ -15,13 +15,13 @@ from typing import Any
 
 from .. import exits, limits
 from ..memory import DmaBuf, Exported, Private, Region
-from ..pair import Pair, Reason
+from ..pair import Pair, Reason, updated
 from ..pulse import Pulse
 from ..room import Cause, Held, Offer, Prefill, Room, State
 from . import encoding, quiet
 from .connection import Connection
 from .goodbye import Goodbye
-from .quiet import Tenure
+from .quiet import Owner, Tenure
 
 log = logging.getLogger("kvferry")
 
@@ -51,6 +51,8 @@ class Link:
         self._path, self._attach = path, attach
         files = [region.dmabuf if isinstance(region, Private) else region for region in regions]
         self._files = [file for file in files if file is not None]  # the memory that the node and its peers can reach
+        memory = frozenset((s.st_dev, s.st_ino) for s in (os.fstat(file.fd) for file in files if isinstance(file, Region)))
+        self._owner = Owner(path, memory, attach.attach.role, "both-roles" in attach.attach.features)
         self._ring = next((region.ring for region in regions if isinstance(region, Private)), None)
         self._wake = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         # Held while beginning a room or ending the connection, so that a room is either sent to a live node and
@@ -61,6 +63,8 @@ class Link:
         self._pairs: Mapping[str, Pair] = {}  # kept while the node is silent
         self._tenure = Tenure("", None)  # the current or most recent node
         self._past: list[Tenure] = []  # earlier nodes that still have rooms
+        self._earlier: list[Tenure] = []  # of any engine at this socket: those that had rooms before the connection began
+        self._lingers = False  # closed, and still reading
         # Failure notices to send through the next node, so that the other side does not wait for those rooms.
         self._missed: deque[Callable[[], Sequence[Any]]] = deque(maxlen=limits.MISSED_ROOMS)
         self._starved = False  # as the node was told
@@ -70,7 +74,7 @@ class Link:
         _links.add(self)
         exits.start("kvferry-reader", self._run, self._is_ending)
 
-    # Called from the engine's threads. None of these blocks.
+    # Called from the engine's threads. Only await_memory blocks.
 
     def begin(self, room: Room, message: Any) -> None:
         """Sends a new room to the node, or fails the room if no node is connected."""
@@ -141,6 +145,18 @@ class Link:
                 self.closed = True
                 os.eventfd_write(self._wake, 1)
 
+    def await_memory(self, until: float) -> str:
+        """Waits for the rooms that an earlier Engine left in the memory and that the node does not know. Returns what is left, or ""."""
+        while left := quiet.unknown_to(self.node, self._owner):
+            if time.monotonic() >= until:
+                nodes = sorted({node for tenure in left for node in tenure.awaited() or [tenure.node]})
+                return (
+                    f"tensors: got memory that {sum(len(tenure.rooms) for tenure in left)} rooms of an earlier Engine may still touch, "
+                    f"want other memory, or the exit or reconnection of the nodes {', '.join(nodes)}"
+                )
+            time.sleep(limits.RETRY_SECONDS)
+        return ""
+
     def _is_ending(self) -> bool:
         return self.closed and not (self.ended.is_set() and self._may_end_rooms())
 
@@ -190,6 +206,7 @@ class Link:
         except (MemoryError, OSError, RuntimeError) as e:
             self.why_not = Cause("no-node", f"cannot attach without a new ring: {e}")
             return self.why_not.text
+        self._earlier = [tenure for tenure in quiet.unquiet() if tenure.owner.socket == self._path]
         try:
             connection = Connection.to(self._path)
         except OSError as e:
@@ -199,7 +216,7 @@ class Link:
             self.why_not = Cause("no-node", f"the KVFerry node at {self._path} cannot be reached: {e}")
             return self.why_not.text
         self.why_not = Cause("no-node", f"the KVFerry node at {self._path} has not answered yet")
-        self._attach.attach.awaited[:] = sorted({node for tenure in (*self._past, self._tenure) for node in tenure.awaited()})
+        self._attach.attach.awaited[:] = sorted({node for tenure in self._earlier for node in tenure.awaited()})
         connection.attach(self._attach, [file.fd for file in files])
         self._connection = connection
         try:
@@ -220,7 +237,8 @@ class Link:
         self._pulse.stop()
         attached = self._attached
         self._disconnect(Cause("node-lost", f"the KVFerry node is lost: {reason}", self.node), attached=False)
-        if lingers := bool(self.closed and attached and self._files and self._tenure.rooms):
+        self._lingers = bool(self.closed and attached and self._files and self._tenure.rooms)
+        if self._lingers:
             connection.finish()
         else:
             connection.close()
@@ -229,8 +247,9 @@ class Link:
                 self._ring.retire()
             if not self._files:  # only the orders have touched the pages
                 self._tenure.free()
-        if lingers:
+        if self._lingers:
             self._await_release(connection)
+            self._lingers = False
         return reason
 
     def _await_release(self, connection: Connection) -> None:
@@ -300,7 +319,8 @@ class Link:
         files = [] if self.closed else [self._wake]
         if connection is not None:
             files.append(connection.fileno())
-        ready = quiet.wait(self._past if self._attached else [*self._past, self._tenure], files, seconds)
+        # An unread message may name a further process, so the current node's rooms wait for the end of the connection.
+        ready = quiet.wait(self._past if self._attached or self._lingers else [*self._past, self._tenure], files, seconds)
         if self.connected and (now := time.monotonic()) >= self._looked + limits.LOOK_SECONDS:
             self._looked = now
             for room in self._tenure.overdue(now):
@@ -330,7 +350,7 @@ class Link:
             other = body.decode if prefill else body.prefill
             if pair != self.pairs.get(other):
                 log.log(*pair.line())
-            self.pairs = self._pairs = {**self.pairs, other: pair}
+            self.pairs = self._pairs = updated(self._pairs, other, pair)
         elif kind == "order" and self._ring is not None:
             self._ring.put(body, connection.send)
         elif kind == "offered":
@@ -339,8 +359,9 @@ class Link:
             self.goodbye.heard.set()
         elif kind == "shared":
             self._tenure.share(body.node, descriptor)
-            for tenure in self._past:
-                tenure.renew(body.node)
+            for tenure in self._earlier:
+                if tenure.node != self.node:
+                    tenure.renew(body.node)
         else:
             self._handle_room(kind, body)
 
@@ -358,8 +379,8 @@ class Link:
             process = connection.process()
             if process is None:
                 log.warning("cannot watch node %s (no pidfd); if it exits, the pages of its open rooms stay blocked", body.node)
-            self._tenure = Tenure(body.node, process)
-        self.held = self._tenure.inherit(body.held)
+            self._tenure = Tenure(body.node, process, self._owner)
+        self.held += self._tenure.inherit(body.held)
         self._pulse = Pulse(self._path)
         self._pulse.start()
         self.name, self.node, self.gossip, self.refused = body.engine, body.node, body.gossip, ""

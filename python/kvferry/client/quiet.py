@@ -3,6 +3,8 @@
 The engine's node shares the engine's memory with peer nodes. These peers write into it directly, and
 may continue after the node exits. A page is therefore free only when the node has exited and each
 peer has either exited or reconnected to the restarted node. A timeout never frees a page.
+
+A restarted node knows nothing of its predecessor's rooms. So the attachments of this process share what they know of them.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from __future__ import annotations
 import os
 import select
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from .. import limits
@@ -17,14 +20,30 @@ from ..room import Cause, Held, Pages, Room, State
 from . import encoding
 
 
+@dataclass(frozen=True)
+class Owner:
+    """The attachment to which rooms belong."""
+
+    socket: str = ""
+    memory: frozenset[tuple[int, int]] = frozenset()  # the device and inode of each shared region
+    role: int = 0
+    both_roles: bool = False
+
+    def clashes(self, other: Owner) -> bool:
+        """Reports whether the two have the same pages. A server with both roles keeps their pages apart itself."""
+        return bool(self.memory & other.memory) and not (self.both_roles and other.both_roles and self.role != other.role)
+
+
 class Tenure:
     """The rooms of one node incarnation, and the processes that may access their pages."""
 
-    def __init__(self, node: str, process: int | None) -> None:
+    def __init__(self, node: str, process: int | None, owner: Owner = Owner()) -> None:
         """process is a pidfd of the node, or None if there is none."""
-        self.node = node
+        self.node, self.owner = node, owner
         self.rooms: dict[int, Room] = {}  # rooms that are not quiet, by handle
         self._processes = {node: process}  # pidfds; with None, the exit cannot be detected
+        self._renewed: set[str] = set()
+        _tenures.add(self)
 
     def inherit(self, held: Sequence[Any]) -> tuple[Held, ...]:
         """Takes a new attachment's list of rooms that are not quiet. Returns those of an earlier Engine with the same memory."""
@@ -71,13 +90,13 @@ class Tenure:
         self._processes[node] = process
 
     def renew(self, node: str) -> None:
-        """Records that a remote node has reconnected to a later incarnation of this node."""
+        """Records that a remote node has reconnected to a later incarnation of this node. Any thread may call it."""
         if node != self.node:
-            self._drop(node)
+            self._renewed.add(node)
 
     def awaited(self) -> list[str]:
-        """Returns the other nodes that keep rooms from becoming quiet."""
-        return [node for node in self._processes if node != self.node] if self.rooms else []
+        """Returns the other nodes that keep rooms from becoming quiet. Any thread may call it."""
+        return [node for node in list(self._processes) if node != self.node] if self.rooms else []
 
     def processes(self) -> list[int]:
         """Returns the pidfds to watch. Each becomes readable when its process exits."""
@@ -86,6 +105,8 @@ class Tenure:
     def end_rooms(self) -> None:
         """Makes the rooms quiet if no process can touch their pages any more. Only for a node whose connection has ended."""
         self._drop_ended()
+        for node in list(self._renewed):
+            self._drop(node)
         if not self._processes:
             self.free()
 
@@ -99,6 +120,8 @@ class Tenure:
         """Closes the pidfds. This does not make the rooms quiet."""
         for node in list(self._processes):
             self._drop(node)
+        if not self.rooms:
+            _tenures.discard(self)
 
     def _drop(self, node: str) -> None:
         process = self._processes.pop(node, None)
@@ -112,6 +135,19 @@ class Tenure:
         ended = {process for process, _ in poll.poll(0)}
         for node in [node for node, process in self._processes.items() if process in ended]:
             self._drop(node)
+
+
+_tenures: set[Tenure] = set()  # of this process. One whose rooms never become quiet stays
+
+
+def unquiet() -> list[Tenure]:
+    """Returns the tenures of this process that have rooms, also those of closed engines."""
+    return [tenure for tenure in list(_tenures) if tenure.rooms]
+
+
+def unknown_to(node: str, owner: Owner) -> list[Tenure]:
+    """Returns the tenures whose rooms may touch an attachment's memory, although its node does not know them."""
+    return [t for t in unquiet() if t.owner is not owner and t.node != node and t.owner.clashes(owner)]
 
 
 def end(room: Room, complete: Any) -> None:
