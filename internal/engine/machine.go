@@ -218,7 +218,10 @@ func (m *Machine) onPeers(ev Event) {
 		if ev.Found != nil {
 			pair.Reasons = ev.Found.Reasons
 		}
-		if ev.Cause != nil {
+		if ev.Cause == nil {
+			pair.Reasons = []*messages.Reason{{Field: "roster", Text: "an instance has changed or gone"}}
+		}
+		if peer, _ := m.peerIn(ev.Prefill, ev.Decode); ev.Cause != nil || m.Pairs[peer] == nil {
 			m.onPair(pair)
 		}
 	case *pairing.Seen:
