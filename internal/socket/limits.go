@@ -68,6 +68,9 @@ const (
 	// acceptPause is the delay before the next accept when the process has run out of descriptors.
 	acceptPause = 50 * time.Millisecond
 
+	// signPause is the time between signs of life while accepts fail. Engines give a silent node up after 4 s.
+	signPause = time.Second
+
 	// refsTries and refsPause control the retries after ETOOMANYREFS. The kernel limits a user's descriptors
 	// in flight, and receivers normally read them within milliseconds.
 	refsTries = 100

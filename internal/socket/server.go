@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"kvferry/internal/socket/api"
 )
 
 // Server is the engine socket of a node. Each connection is one attachment of one engine.
@@ -49,15 +51,24 @@ func Listen(path string, group int, host Host, log *zap.Logger) (*Server, error)
 
 // accept accepts connections until the listener is closed.
 func (s *Server) accept() {
+	var signed time.Time // of the last sign of life; zero while accepting works
 	for {
 		conn, err := s.listener.AcceptUnix()
 		switch {
 		case errors.Is(err, net.ErrClosed):
 			return
 		case err != nil: // most likely out of descriptors
+			if signed.IsZero() {
+				s.log.Error("the engine socket cannot accept connections; check the limit of open files", zap.Error(err))
+			}
+			if time.Since(signed) >= signPause {
+				signed = time.Now()
+				s.signOfLife()
+			}
 			time.Sleep(acceptPause)
 			continue
 		}
+		signed = time.Time{}
 		c := &connection{
 			server: s, conn: conn, outbox: NewOutbox(conn), name: "unknown engine",
 			ended: make(chan struct{}), quiet: make(chan struct{}), ready: make(chan struct{}),
@@ -65,6 +76,17 @@ func (s *Server) accept() {
 		if err := s.serve(c); err != nil {
 			c.refuse(err) // does not block: a new socket's buffer is empty
 			_ = conn.Close()
+		}
+	}
+}
+
+// signOfLife sends each engine an empty message. An engine that can neither connect nor read takes the node for frozen.
+func (s *Server) signOfLife() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.connections {
+		if c.welcomed {
+			_ = c.outbox.Put(&api.ToEngine{}) // a full outbox has messages enough
 		}
 	}
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -121,6 +122,21 @@ def test_a_slow_node_is_not_given_up(quick, short_path):
                 node.process.send_signal(signal.SIGCONT)
                 until(lambda: not engine._link._pulse.missed)
             assert room.state is State.OPEN and "refused" not in node.log.read_text()
+    finally:
+        node.kill()
+
+
+def test_a_node_without_free_descriptors_is_not_given_up(short_path):
+    node = Node(short_path, "n", [])
+    try:
+        with Side(node, "prefill", "p").engine as engine:
+            room = engine.open(7, length=4)
+            _, most = resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE)
+            resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (3, most))
+            assert not room.wait((limits.SILENT_LOOKS + 3) * limits.LOOK_SECONDS) and room.state is State.OPEN and engine.connected
+            resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (most, most))
+            Side(node, "prefill", "later").engine.close()
+            assert sum("engine socket" in line and "too many open files" in line for line in node.log.read_text().splitlines()) == 1
     finally:
         node.kill()
 

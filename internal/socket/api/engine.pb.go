@@ -289,6 +289,7 @@ func (*ToNode_Reach) isToNode_Body() {}
 
 func (*ToNode_Goodbye) isToNode_Body() {}
 
+// An engine ignores a ToEngine whose body it does not know. One without a body is a sign of life.
 type ToEngine struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Body:
