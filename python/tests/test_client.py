@@ -100,6 +100,17 @@ def test_decode_may_take_what_prefill_offers(tmp_path: Path) -> None:
     pair.close()
 
 
+@pytest.mark.parametrize("call", ["abort", "decline"])
+def test_a_reason_of_any_length_ends_only_its_room(own_pair: Pair, call: str) -> None:
+    prefill, decode, reason = own_pair.prefill.engine, own_pair.decode.engine, "é" * 5_000_000
+    sent, other = prefill.open(7, length=4), decode.receive(8, Prefill("prefill"), length=4, pages=[Pages([4])])
+    if call == "abort":
+        decode.abort(decode.receive(7, Prefill("prefill"), length=4, pages=[Pages([3])]), reason)
+    else:
+        decode.decline(7, Prefill("prefill"), reason)
+    assert sent.wait(30) and "ééé" in str(sent.cause) and other.state is State.OPEN
+
+
 def test_a_decline_fails_the_room_at_prefill(pair: Pair) -> None:
     number = next(pair.numbers)
     prefill = pair.prefill.engine.open(number, length=4, hash=b"h")
@@ -245,6 +256,12 @@ def test_attach_names_every_reason(pair: Pair) -> None:
     with pytest.raises(AttachError, match="role: got 'both'"):
         Engine.attach("", role="both", instance="a", model=model, tensors=[], software="test")  # type: ignore[arg-type]
     del region
+
+
+def test_a_refusal_is_printable(pair: Pair) -> None:
+    with pytest.raises(AttachError) as refusal:
+        Side(pair.nodes[0], "prefill", "a\nb\x1b[2J")
+    assert str(refusal.value).isprintable()
 
 
 def test_a_refusal_is_kept_while_the_client_retries(own_pair: Pair) -> None:

@@ -229,7 +229,7 @@ def decline(handle: int, room: int, prefill: Prefill, reason: str) -> Any:
 
 def _text(reason: object) -> str:
     """Converts a reason to valid UTF-8 text. Engines may pass any object, such as an exception."""
-    return str(reason).encode(errors="replace").decode()
+    return str(reason)[: limits.REASON_CHARACTERS].encode(errors="replace").decode()
 
 
 def _address(field: str, got: str) -> str:
