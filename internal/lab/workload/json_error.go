@@ -9,6 +9,7 @@ import (
 
 var (
 	notFinite = regexp.MustCompile(`^(?i:NaN|Inf(?:inity)?)\b`)
+	pythonic  = regexp.MustCompile(`^(?:None|True|False)\b`)
 	lastKey   = regexp.MustCompile(`(?s)^.*"(\w{1,40})"\s*:`)
 )
 
@@ -28,6 +29,8 @@ func explainJSON(err error, before, after []byte, array bool) error {
 		return fmt.Errorf("got a trailing comma before %q, which JSON does not allow: remove it", after[0])
 	case begins(",") && len(before) == 0 && !array:
 		return errors.New("got a comma after a request: remove it, or put all requests between [ and ]")
+	case pythonic.Match(after):
+		return fmt.Errorf("got %s, as Python prints it, want JSON: write the file with json.dumps", pythonic.Find(after))
 	case begins("'"):
 		return errors.New("got a single quote, as Python prints it, want double quotes: write the file with json.dumps")
 	case begins("//"), begins("/*"), begins("#"):

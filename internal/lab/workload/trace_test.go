@@ -65,6 +65,8 @@ func TestTraceErrorsNameLineAndField(t *testing.T) {
 		good + `{"timestamp": NaN, "input_length": 1}`:                   "line 2: timestamp is NaN",
 		good + `{"timestamp": 8, "input_length": -Infinity}`:             "line 2: input_length is Infinity",
 		good + `{"timestamp": 8, "hash_ids": [1, NaN]}`:                  "line 2: hash_ids is NaN",
+		good + `{"timestamp": None, "input_length": 1}`:                  "line 2: got None, as Python prints it",
+		good + `{"timestamp": 8, "stream": True}`:                        "line 2: got True, as Python prints it",
 		good + `{"timestamp": null, "input_length": 1}`:                  "line 2: timestamp is null",
 		good + `{"timestamp": 8, "input_length": null}`:                  "line 2: input_length is null",
 		good + `{"timestamp": 8, "input_length": 1, "hash_ids": [null]}`: `line 2: entry 1 of hash_ids is "null"`,
