@@ -37,6 +37,21 @@ func (e *endings) end(now time.Time, engines int) cluster.End {
 	return cluster.Untold
 }
 
+// tell notes how an engine ends. A rank's goodbye covers the ranks of its instance that are lost afterwards: the node
+// may be orphaned before the slower ones have said theirs.
+func (e *endings) tell(id messages.Engine, lost bool) {
+	if !lost {
+		e.told[id] = cluster.Planned
+	} else if e.told[id] == cluster.Untold {
+		e.told[id] = cluster.Lost
+		for other, end := range e.told {
+			if other.Instance == id.Instance && end == cluster.Planned {
+				e.told[id] = cluster.Planned
+			}
+		}
+	}
+}
+
 // gone notes that an engine has left the registry, and reports whether its end was told.
 func (e *endings) gone(now time.Time, id messages.Engine) bool {
 	end, told := e.told[id]
@@ -65,10 +80,8 @@ func (a *attached) End(lost bool, heard func()) {
 		return // the engine was out of service
 	}
 	n.serving.Lock()
-	if _, listed := n.serving.roles[a.id]; listed && !lost {
-		n.serving.endings.told[a.id] = cluster.Planned
-	} else if listed && n.serving.endings.told[a.id] == cluster.Untold {
-		n.serving.endings.told[a.id] = cluster.Lost
+	if _, listed := n.serving.roles[a.id]; listed {
+		n.serving.endings.tell(a.id, lost)
 	}
 	n.announceLocked()
 	n.serving.Unlock()
