@@ -258,6 +258,11 @@ def test_attach_names_every_reason(pair: Pair) -> None:
     del region
 
 
+def test_attach_may_wait_without_a_limit(own_pair: Pair) -> None:
+    with Side(own_pair.nodes[1], "decode", "patient", timeout=None).engine as engine:
+        assert engine.connected
+
+
 def test_a_refusal_is_printable(pair: Pair) -> None:
     with pytest.raises(AttachError) as refusal:
         Side(pair.nodes[0], "prefill", "a\nb\x1b[2J")

@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import logging
+import math
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -126,7 +127,8 @@ class Engine:
             )
         except (TypeError, ValueError) as e:
             raise AttachError(f"attach: {e}") from e
-        link, until = Link(socket, message, regions), time.monotonic() + timeout
+        until = math.inf if timeout is None else time.monotonic() + timeout
+        link = Link(socket, message, regions)
         link.answered.wait(timeout)
         if link.connected:
             why_not = link.await_memory(until)
