@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kvferry/internal/observe/status"
+	"kvferry/tests/support/freeze"
 )
 
 // warnings returns the lines above level info, and checks that every line names the node once.
@@ -45,11 +46,11 @@ func link(t *testing.T, a, b *supervised) {
 // Each node runs in its own process, so that the test also sees what libraries write to standard error.
 func TestAFailedPeerCausesOneWarningAndALeavingPeerNone(t *testing.T) {
 	for _, tc := range []struct {
-		signal           os.Signal
+		signal           os.Signal // nil freezes the peer
 		keepOpen         bool
 		warnings, fences int
 	}{
-		{syscall.SIGTERM, true, 0, 0}, {syscall.SIGKILL, true, 1, 1}, {syscall.SIGSTOP, true, 1, 1},
+		{syscall.SIGTERM, true, 0, 0}, {syscall.SIGKILL, true, 1, 1}, {nil, true, 1, 1},
 		{syscall.SIGTERM, false, 0, 0}, {syscall.SIGKILL, false, 1, 0},
 	} {
 		t.Run(fmt.Sprint(tc.signal, ", keep open: ", tc.keepOpen), func(t *testing.T) {
@@ -63,7 +64,11 @@ func TestAFailedPeerCausesOneWarningAndALeavingPeerNone(t *testing.T) {
 					t.Fatal("the link does not go idle")
 				}
 			}
-			noError(t, a.Process.Signal(tc.signal))
+			if tc.signal == nil {
+				freeze.Process(t, a.Process.Pid)
+			} else {
+				noError(t, a.Process.Signal(tc.signal))
+			}
 			b.log.await(t, "no other node answers any more")
 			b.log.await(t, "link lost")
 			if got := append(a.warnings(t, "a"), b.warnings(t, "b")...); len(got) != tc.warnings {

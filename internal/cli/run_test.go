@@ -18,6 +18,7 @@ import (
 	"kvferry/internal/socket/client"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/tests/support/freeze"
 	"kvferry/transport/rdma"
 )
 
@@ -165,7 +166,7 @@ func TestAFrozenPeerDoesNotFailAShutdown(t *testing.T) {
 	a := supervise(t, "", nil, "run", "--bind", "127.0.0.1:0")
 	b := supervise(t, "", nil, "run", "--bind", "127.0.0.1:0", "--drain-timeout", "100ms", "--link-keep-open", "--join", a.log.await(t, `"gossip": "(.*?)"`))
 	link(t, a, b)
-	noError(t, a.Process.Signal(syscall.SIGSTOP))
+	freeze.Process(t, a.Process.Pid)
 	noError(t, b.Process.Signal(syscall.SIGTERM))
 	b.awaitSuccess(t)
 }

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"kvferry/messages"
+	"kvferry/tests/support/freeze"
 )
 
 const echo = "kvferry/peers/echo"
@@ -190,7 +191,7 @@ func TestPeerDownEndsWatchesOfAPeerThatHangs(t *testing.T) {
 	a.do("watch %s %s", b.address, echo)
 	a.do("send %s %s 1", b.address, echo)
 	a.expect("got 1001")
-	b.signal(syscall.SIGSTOP)
+	freeze.Process(t, b.cmd.Process.Pid)
 	a.do("peerdown %s", b.address)
 	a.expect("terminated " + b.address)
 	b.signal(syscall.SIGCONT)
@@ -203,8 +204,8 @@ func TestCloseReturnsWhileAPeerHangsOrIsDialed(t *testing.T) {
 	a, b, c := start(t, "127.0.0.1:0", ""), start(t, "127.0.0.1:0", ""), start(t, "127.0.0.1:0", "")
 	a.do("send %s %s 1", b.address, echo)
 	a.expect("got 1001")
-	b.signal(syscall.SIGSTOP)
-	c.signal(syscall.SIGSTOP)
+	freeze.Process(t, b.cmd.Process.Pid)
+	freeze.Process(t, c.cmd.Process.Pid)
 	a.do("send %s %s 2", b.address, echo)
 	a.do("send %s %s 3", c.address, echo) // connects, and gets no answer
 	a.do("send 127.0.0.1:9 %s 4", echo)   // refused

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import mmap
 import os
+import signal
 import subprocess
 import tempfile
 import time
@@ -84,6 +85,19 @@ def until(condition: Any, seconds: float = 30.0) -> None:
     while not condition():
         assert time.monotonic() < end, "timed out waiting for the condition"
         time.sleep(0.002)
+
+
+def freeze(pid: int) -> None:
+    """Suspends a process until SIGCONT, and waits until none of its threads runs. The signal alone lets them run on for a moment."""
+
+    def stopped(thread: Path) -> bool:
+        try:
+            return (thread / "stat").read_text().rpartition(")")[2].split()[0] == "T"
+        except (FileNotFoundError, ProcessLookupError):  # the thread has just ended
+            return False
+
+    os.kill(pid, signal.SIGSTOP)
+    until(lambda: all(map(stopped, Path(f"/proc/{pid}/task").iterdir())))
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from conftest import Pair, Side, until
+from conftest import Pair, Side, freeze, until
 from kvferry import AttachError, Engine, Held, Pages, Prefill, Room, State
 
 
@@ -27,13 +27,13 @@ def close_beside_a_dead_node(pair: Pair, order: str):
     """Returns an open room of a closed decode engine whose node was restarted. Prefill's node, which may write, is stopped."""
     sent, received = pair.prefill.engine.open(7, length=4), pair.decode.engine.receive(7, Prefill(), length=4, pages=[Pages([3])])
     until(lambda: sent.state is State.GRANTED)
-    pair.prefill.node.process.send_signal(signal.SIGSTOP)
+    freeze(pair.prefill.node.process.pid)
     node = pair.decode.node
     steps = {
         "kill": node.kill,
         "close": pair.decode.engine.close,
         "start": node.start,
-        "freeze": lambda: node.process.send_signal(signal.SIGSTOP),
+        "freeze": lambda: freeze(node.process.pid),
         "reattach": lambda old=pair.decode.engine.node: until(lambda: pair.decode.engine.node != old),
     }
     for step in order.split(", "):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import time
 from pathlib import Path
 from typing import Any
@@ -11,7 +10,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from conftest import LAYERS, MODEL, PAGES, TOKENS, Node, Pair, Side, until
+from conftest import LAYERS, MODEL, PAGES, TOKENS, Node, Pair, Side, freeze, until
 from kvferry import AttachError, Component, Engine, Model, Offer, Pages, Prefill, Rank, Region, Size, State, Tensor
 from kvferry.client import encoding
 from kvferry.client.link import Link
@@ -201,8 +200,7 @@ def test_rooms_that_fail_without_a_node_are_reported_to_the_other_side(own_pair:
         lambda number: decode.receive(number, Prefill(), length=4, pages=[Pages([number])]),
     ]
     # If the node passed the first room on before it died, the other side would fail that room with a cause of its own.
-    own_pair.nodes[lost].process.send_signal(signal.SIGSTOP)
-    os.waitpid(own_pair.nodes[lost].process.pid, os.WUNTRACED)
+    freeze(own_pair.nodes[lost].process.pid)
     before = starts[lost](1)
     own_pair.nodes[lost].kill()
     until(lambda: before.state is State.FAILED)
@@ -220,7 +218,7 @@ def test_pages_stay_blocked_while_another_process_may_write(own_pair: Pair) -> N
     prefill, decode = own_pair.prefill.engine, own_pair.decode.engine
     rooms = [prefill.open(7, length=4), decode.receive(7, Prefill(), length=4, pages=[Pages([3])])]
     until(lambda: rooms[0].state is State.GRANTED)
-    own_pair.nodes[0].process.send_signal(signal.SIGSTOP)
+    freeze(own_pair.nodes[0].process.pid)
     own_pair.nodes[1].kill()
     until(lambda: rooms[1].state is State.FAILED, 1)
     time.sleep(0.5)
@@ -231,7 +229,7 @@ def test_pages_stay_blocked_while_another_process_may_write(own_pair: Pair) -> N
 
 def test_a_stopped_node_does_not_block_a_scheduler(own_pair: Pair) -> None:
     engine = own_pair.prefill.engine
-    own_pair.nodes[0].process.send_signal(signal.SIGSTOP)
+    freeze(own_pair.nodes[0].process.pid)
     room = engine.open(7, length=1, limit=0.1)
     longest = 0.0
     for number in range(100, 1100):
@@ -273,7 +271,7 @@ def test_a_refusal_is_kept_while_the_client_retries(own_pair: Pair) -> None:
     node = own_pair.nodes[0]
     link = Link(node.socket, *encoding.attach("decode", "a b", MODEL, [], "test", Rank(), Size(), "copies", (), 0, False, False))
     until(lambda: "is lost" in link.why_not.text)
-    node.process.send_signal(signal.SIGSTOP)
+    freeze(node.process.pid)
     until(lambda: "has not answered yet" in link.why_not.text)
     assert "instance" in link.refused
     link.close()

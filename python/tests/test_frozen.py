@@ -15,7 +15,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from conftest import ELEMENTS, HEADS, LAYERS, MODEL, PAGES, TOKENS, Node, Side, until
+from conftest import ELEMENTS, HEADS, LAYERS, MODEL, PAGES, TOKENS, Node, Side, freeze, until
 from kvferry import Engine, Pages, Prefill, State, limits
 from kvferry.device import Cache, DeviceEngine
 
@@ -43,7 +43,7 @@ def completes(pair, number):
 def test_rooms_fail_while_the_own_node_is_frozen_and_keep_their_pages(quick, own_pair, side, then):
     node, engine = own_pair.nodes[side], (own_pair.prefill, own_pair.decode)[side].engine
     room = granted(own_pair)[side]
-    node.process.send_signal(signal.SIGSTOP)
+    freeze(node.process.pid)
     until(lambda: room.state is State.FAILED)  # its limit is five minutes
     assert (room.cause.kind, engine.connected, engine.pairs) == ("node-silent", False, {})
     late = engine.receive(8, Prefill(), length=4, pages=[Pages([4])]) if side else engine.open(8, length=4)
@@ -67,7 +67,7 @@ def test_pages_that_only_orders_touch_are_free_while_the_node_is_frozen(quick, s
     cache = Cache.of("k", {layer: np.zeros((PAGES, TOKENS, HEADS, ELEMENTS), np.float32) for layer in range(LAYERS)})
     try:
         with DeviceEngine.of(node.socket, [cache], role="decode", instance="d", model=MODEL, software="t", ring_bytes=8 << 20) as engine:
-            node.process.send_signal(signal.SIGSTOP)
+            freeze(node.process.pid)
             room = engine.receive(7, Prefill(), length=4, pages=[Pages([3])])
             assert room.wait(30) and room.cause.kind == "node-silent" and not engine.connected
             node.process.send_signal(signal.SIGCONT)
@@ -98,9 +98,9 @@ def test_an_engine_that_was_paused_with_its_node_does_not_blame_it(short_path, p
     engine = subprocess.Popen(command, env=os.environ | {"PYTHONPATH": path}, stdin=pipe, stdout=pipe, text=True, bufsize=1)
     try:
         engine.stdout.readline()
-        node.process.send_signal(signal.SIGSTOP)
+        freeze(node.process.pid)
         if pause == "stop":
-            engine.send_signal(signal.SIGSTOP)
+            freeze(engine.pid)
         engine.stdin.write(pause + "\n")
         time.sleep(2)
         node.process.send_signal(signal.SIGCONT)
@@ -117,7 +117,7 @@ def test_a_slow_node_is_not_given_up(quick, short_path):
         with Side(node, "prefill", "p").engine as engine:
             room = engine.open(7, length=4)
             for _ in range(5):
-                node.process.send_signal(signal.SIGSTOP)
+                freeze(node.process.pid)
                 time.sleep(0.4)
                 node.process.send_signal(signal.SIGCONT)
                 until(lambda: not engine._link._pulse.missed)
@@ -161,8 +161,8 @@ def test_closing_frees_no_page_that_a_peer_may_still_write(own_pair, then):
     sent, room = granted(own_pair)
     writer, engine = own_pair.nodes[0], own_pair.decode.engine
     own_pair.prefill.engine.chunk(sent, 4, [Pages([1])])
-    own_pair.nodes[1].process.send_signal(signal.SIGSTOP)  # so the grant stays open
-    writer.process.send_signal(signal.SIGSTOP)
+    freeze(own_pair.nodes[1].process.pid)  # so the grant stays open
+    freeze(writer.process.pid)
     engine.close()
     until(lambda: room.state is State.FAILED)
     assert not room.wait(0.5)

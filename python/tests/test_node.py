@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import until
+from conftest import freeze, until
 from kvferry import NodeError, node
 from kvferry.node import program
 
@@ -270,6 +270,6 @@ def test_a_node_that_stays_frozen_is_replaced(start: Start, tmp_path: Path, monk
     assert "frozen" not in rank.output()
     first = pid(tmp_path, node.name_of("127.0.0.1", 30000))
     assert first is not None
-    os.kill(first, signal.SIGSTOP)
+    freeze(first)
     rank.await_starts(2)
     assert "has been frozen" in rank.output()

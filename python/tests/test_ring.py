@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import itertools
 import mmap
-import signal
 import socket
 import threading
 import weakref
@@ -14,7 +13,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from conftest import Node, until
+from conftest import Node, freeze, until
 from kvferry import AttachError, Component, Engine, Model, Pages, Prefill, Rank, Region, Size, State, Tensor, limits, linux
 from kvferry.device import Cache, DeviceEngine, export, indexed
 from kvferry.device.layout import Memory
@@ -213,7 +212,7 @@ def test_the_pages_of_an_exported_cache_are_free_only_when_its_lost_node_has_exi
         move(prefill, decode, 20)  # by ring: these nodes have no card
         engine = decode[0].engine
         room = engine.receive(next(numbers), Prefill(prefill[0].instance), length=4, pages=[Pages([1])])
-        own[1].process.send_signal(signal.SIGSTOP)
+        freeze(own[1].process.pid)
         engine._link._connection._sock.shutdown(socket.SHUT_RDWR)
         until(lambda: room.state is State.FAILED)
         assert room.wait(0.5 if exported else 30) != exported

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 import test_staging
-from conftest import until
+from conftest import freeze, until
 from kvferry import Pages, Prefill, Room, State, limits
 from kvferry.staging import Cache, Pool, PoolError
 from test_staging import (
@@ -186,7 +186,7 @@ def test_an_invalid_pool_is_rejected() -> None:
 
 def test_a_stopped_node_does_not_block_a_scheduler(own_pair: Pair) -> None:
     a, _ = own_pair.sides(separate(64, 4), separate(64, 4), tokens=64)
-    own_pair.nodes[0].process.send_signal(signal.SIGSTOP)
+    freeze(own_pair.nodes[0].process.pid)
     rooms = [a.engine.open(number, length=64) for number in range(1, 200)]
     for room in rooms:
         a.engine.chunk(room, 32, [Pages(range(8))])
@@ -207,8 +207,7 @@ def test_decode_goes_on_while_its_node_is_stopped(own_pair: Pair, way: str, monk
     got = b.engine.receive(number, Prefill(), length=64, pages=[Pages(range(16))], limit=2.0 if way == "limit" else 60.0)
     until(lambda: sent.state is State.GRANTED)
     process = own_pair.nodes[1].process
-    process.send_signal(signal.SIGSTOP)
-    os.waitpid(process.pid, os.WUNTRACED)  # its threads run until then
+    freeze(process.pid)
     a.engine.chunk(sent, 32, [Pages(range(8))])
     if way == "abort":
         b.engine.abort(got, "given up")

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"kvferry/internal/lab/agent"
+	"kvferry/tests/support/freeze"
 	"kvferry/tests/support/harness"
 )
 
@@ -242,9 +243,7 @@ func TestALaterSignalEndsANodeAtOnce(t *testing.T) {
 	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0", "--link-keep-open")
 	b := run(t, nil, "--name", "b", "--bind", "127.0.0.1:0", "--join", a.address)
 	link(t, nil, b.logged, 1)
-	if err := a.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	freeze.Process(t, a.cmd.Process.Pid)
 	since, ended := time.Now(), make(chan error, 1)
 	go func() { ended <- b.cmd.Wait() }()
 	for {
@@ -271,9 +270,7 @@ func TestAFrozenProcessLosesItsLinkAndReconnects(t *testing.T) {
 			a := serve(t, nil, agent.Prefill, "a", "--bind", "127.0.0.1:0", flag)
 			b := serve(t, nil, agent.Decode, "b", "--bind", "127.0.0.1:0", "--join", a.address)
 			awaitLog(t, a.logged, "link up")
-			if err := b.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
-				t.Fatal(err)
-			}
+			freeze.Process(t, b.cmd.Process.Pid)
 			awaitLog(t, a.logged, "link lost")
 			if err := b.cmd.Process.Signal(syscall.SIGCONT); err != nil {
 				t.Fatal(err)

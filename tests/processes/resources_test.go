@@ -12,6 +12,7 @@ import (
 	"kvferry/internal/lab/agent"
 	"kvferry/kv"
 	"kvferry/node"
+	"kvferry/tests/support/freeze"
 	"kvferry/tests/support/harness"
 )
 
@@ -145,7 +146,7 @@ func TestASignalEndsAProcessInTime(t *testing.T) {
 	again()
 	stop(b, 2)
 	again()
-	_ = a.cmd.Process.Signal(syscall.SIGSTOP)
+	freeze.Process(t, a.cmd.Process.Pid)
 	stop(b, 1)
 	_ = a.cmd.Process.Signal(syscall.SIGCONT)
 	stop(a, 1)

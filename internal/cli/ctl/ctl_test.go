@@ -11,7 +11,6 @@ import (
 	"os"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 	"unicode"
@@ -20,6 +19,7 @@ import (
 
 	"kvferry/internal/base/release"
 	"kvferry/node"
+	"kvferry/tests/support/freeze"
 	"kvferry/tests/support/harness"
 	"kvferry/tests/support/incident"
 )
@@ -198,9 +198,7 @@ func TestCommandsNameAFrozenNode(t *testing.T) {
 	c.Pair(p, d)
 	room := c.Receive(p, d, 7, "")
 	s.soon("engines", 0, "prefill-b")
-	if err := process.Signal(syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	freeze.Process(t, process.PID)
 	s.soon("rooms", 3, "Incomplete: node gpu-3 is missing")
 	c.Wait(room)
 	s.want("room 7 --node gpu-2", 0, "cause .*gpu-3.*class peer", "PREFILL prefill-b: no engine reports")

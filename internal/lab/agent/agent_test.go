@@ -15,13 +15,13 @@ import (
 
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/sys/unix"
 
 	"kvferry/cluster"
 	"kvferry/internal/engine"
 	"kvferry/internal/lab/named"
 	"kvferry/kv"
 	"kvferry/node"
+	"kvferry/tests/support/freeze"
 )
 
 // asNode makes the test binary serve a loneHost on its standard input and output.
@@ -126,12 +126,7 @@ func TestAKilledChildIsReapedAndReportedWithItsLog(t *testing.T) {
 		},
 	} {
 		n := startChild(t, nil)
-		if err := n.Signal(syscall.SIGSTOP); err != nil {
-			t.Fatal(err)
-		}
-		if err := unix.Waitid(unix.P_PID, n.PID, nil, unix.WSTOPPED, nil); err != nil {
-			t.Fatal(err)
-		}
+		freeze.Process(t, n.PID)
 		kill(n)
 		if _, err := n.Ask(t.Context(), Command{Op: Usage}); fmt.Sprint(err) != "child died: signal: killed\nthe log of a node" {
 			t.Errorf("%s: got %v", name, err)

@@ -10,12 +10,12 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"kvferry/node"
 	"kvferry/tests/support/browser"
+	"kvferry/tests/support/freeze"
 	"kvferry/tests/support/harness"
 	"kvferry/tests/support/incident"
 )
@@ -175,9 +175,7 @@ func TestPageExplainsFaults(t *testing.T) {
 
 	lost := c.Receive(doomed, decode, 4712, "")
 	p.WaitText("#live", "4712")
-	if err := process.Signal(syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	freeze.Process(t, process.PID)
 	p.WaitText("#notices", "Incomplete: no data from gpu-4")
 	c.Wait(lost)
 	p.WaitText("#failures", "peer 4712", "gpu-4")

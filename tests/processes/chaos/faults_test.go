@@ -3,6 +3,8 @@ package chaos
 import (
 	"syscall"
 	"time"
+
+	"kvferry/tests/support/freeze"
 )
 
 // fault is a temporary failure.
@@ -25,7 +27,7 @@ func pairsWithoutVictim(victim, prefill, decode int) bool {
 func pairsInOnePartition(_, prefill, decode int) bool { return prefill%2 == decode%2 }
 func kill(c *cluster, victim int)                     { c.down(victim) }
 func restart(c *cluster, victim int)                  { c.up(victim) }
-func stop(c *cluster, victim int)                     { c.nodes[victim].signal(c.t, syscall.SIGSTOP) }
+func stop(c *cluster, victim int)                     { freeze.Process(c.t, c.nodes[victim].PID) }
 func resume(c *cluster, victim int)                   { c.nodes[victim].signal(c.t, syscall.SIGCONT) }
 func connect(c *cluster, _ int)                       { c.net.dropNothing() }
 func losing(rule string) func(c *cluster, _ int)      { return func(c *cluster, _ int) { c.net.drop(rule) } }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/tests/support/freeze"
 	"kvferry/tests/support/harness"
 )
 
@@ -71,7 +72,7 @@ func TestPagesAreQuietWhenTheCopyingProcessIsAnnouncedAgain(t *testing.T) {
 		time.Sleep(time.Duration(rng.IntN(8000)) * time.Microsecond)
 		stop := i%2 == 1
 		if stop {
-			p.signal(syscall.SIGSTOP)
+			freeze.Process(t, p.cmd.Process.Pid)
 		}
 		d.kill()
 		d = d.restart(p)

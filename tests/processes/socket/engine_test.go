@@ -11,6 +11,7 @@ import (
 	"kvferry/internal/engine"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/tests/support/freeze"
 	"kvferry/transport/rdma"
 )
 
@@ -147,7 +148,7 @@ func (e *engineProcess) ended(h engine.Handle) roomState {
 	return r
 }
 
-func (e *engineProcess) stop()         { e.t.Helper(); e.signal(syscall.SIGSTOP) }
+func (e *engineProcess) stop()         { e.t.Helper(); freeze.Process(e.t, e.cmd.Process.Pid) }
 func (e *engineProcess) resume()       { e.t.Helper(); e.signal(syscall.SIGCONT) }
 func (e *engineProcess) pages() uint32 { return e.Layout.Engines[0].Shards[0].Layers[0].Pages }
 

@@ -9,7 +9,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"syscall"
 	"testing"
@@ -282,31 +281,5 @@ func (f *childProcess) signal(s syscall.Signal) {
 	f.t.Helper()
 	if err := f.cmd.Process.Signal(s); err != nil {
 		f.t.Fatal(err)
-	}
-}
-
-// stopped waits until all threads of the child have stopped.
-func (f *childProcess) stopped() {
-	f.t.Helper()
-	for end := time.Now().Add(waitLimit); ; time.Sleep(time.Millisecond) {
-		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", f.cmd.Process.Pid))
-		if err != nil || len(threads) == 0 {
-			f.t.Fatal("the child process does not exist")
-		}
-		running := 0
-		for _, path := range threads {
-			stat, err := os.ReadFile(path)
-			var pid int
-			var name, state string
-			if _, e := fmt.Sscan(string(stat), &pid, &name, &state); err != nil || e != nil || state != "T" {
-				running++
-			}
-		}
-		if running == 0 {
-			return
-		}
-		if time.Now().After(end) {
-			f.t.Fatalf("%d of %d threads of the child did not stop", running, len(threads))
-		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/tests/support/freeze"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
 )
@@ -65,8 +66,7 @@ func TestAProcessStoppedOutsideACopyHoldsNothing(t *testing.T) {
 	if got := r.outcome(r.post(id, poolBytes)); got != rdma.Landed.String() {
 		t.Fatalf("got %s", got)
 	}
-	r.signal(syscall.SIGSTOP)
-	r.stopped()
+	freeze.Process(t, r.cmd.Process.Pid)
 	start := time.Now()
 	if !r.revoke(id) {
 		t.Error("the grant is open")
@@ -89,7 +89,7 @@ func stoppedInside(t *testing.T) (r *receiver, held, free rdma.GrantID) {
 	r.grant(held, wholeOf(r.region, poolBytes))
 	r.grant(free, wholeOf(r.region, poolBytes))
 	r.post(held, poolBytes)
-	r.stopped()
+	freeze.Await(t, r.cmd.Process.Pid)
 	return r, held, free
 }
 

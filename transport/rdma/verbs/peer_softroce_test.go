@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/tests/support/freeze"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
 )
@@ -147,7 +148,7 @@ func (g *guest) stopInTheMiddle(peer *process, from rdmatest.Region) []*rdma.Wri
 	first := []*rdma.Write{g.write(1, peerGrant, from, 0, peer.memory, 0, 8)}
 	g.post("b", 1, first)
 	g.land(first) // ensures that the grant was announced
-	peer.signal(syscall.SIGSTOP)
+	freeze.Process(g.t, peer.run.Process.Pid)
 	ws := g.all(1, peerGrant, from, peer.memory, 64)
 	for _, w := range ws[32:] {
 		w.Tag = 2
