@@ -129,7 +129,16 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     @guarded(lambda: (0, False))
     def get_num_new_matched_tokens(self, request: Any, num_computed_tokens: int) -> tuple[int | None, bool]:
         tokens = self._scheduler.match(request.request_id, num_computed_tokens)
+        if tokens is None:
+            # After a failed load, 0.36 would take None for 0. The request would stay ahead of those that hold the blocks it needs.
+            request.has_failed_kv_load = False
         return tokens, bool(tokens)
+
+    def get_external_cache_hit_sources(self, request: Any, num_external_tokens: int) -> dict[Any, int]:
+        """Names prefill as the source of a load. With enable_kv_checksum, vLLM verifies only such loads."""
+        from vllm.v1.metrics.cache_hit_source import CacheHitSource
+
+        return {CacheHitSource.P2P: num_external_tokens} if num_external_tokens else {}
 
     @guarded(tuple)
     def get_loaded_kv_cache_group_ids(self, request: Any) -> tuple[int, ...]:

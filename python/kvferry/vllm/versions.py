@@ -16,11 +16,12 @@ from .cache.groups import Group
 # The methods of vLLM's workers that leave the weights alone. A call of any other one counts as an update: see updates.py.
 KEEP_WEIGHTS = frozenset({
     "check_health", "checkpoint_prepare", "checkpoint_restore", "compile_or_warm_up_model", "compute_weight_checksums",
-    "execute_dummy_batch", "get_compilation_match_table", "get_encoder_timing_stats", "get_kv_cache_layer_configs", "get_kv_cache_spec",
-    "get_kv_connector_handshake_metadata", "get_model_inspection", "get_supported_tasks", "has_incomplete_weight_update",
-    "init_weight_transfer_engine", "list_loras", "notify_kv_cache_ready", "pin_lora", "probe_forward", "profile",
-    "release_late_interaction_query_cache", "reset_encoder_cache", "reset_mm_cache", "save_sharded_state", "save_tensorized_model",
-    "shutdown_weight_transfer_engine", "supports_draft_weight_updates", "synchronize_device", "update_max_model_len", "wake_up",
+    "execute_dummy_batch", "flush_aux_output", "get_compilation_match_table", "get_encoder_timing_stats", "get_kv_cache_layer_configs",
+    "get_kv_cache_spec", "get_kv_connector_handshake_metadata", "get_model_inspection", "get_supported_tasks",
+    "has_incomplete_weight_update", "init_weight_transfer_engine", "list_loras", "notify_kv_cache_ready", "pin_lora", "probe_forward",
+    "profile", "release_late_interaction_query_cache", "reset_encoder_cache", "reset_mm_cache", "save_sharded_state",
+    "save_tensorized_model", "shutdown_weight_transfer_engine", "supports_draft_weight_updates", "synchronize_device",
+    "update_max_model_len", "wake_up",
 })  # fmt: skip
 
 
@@ -311,8 +312,8 @@ def _layers() -> list[Reliance]:
 _ALL = [*_interface(), *_configuration(), *_scheduling(), *_updates(), *_layers()]
 _SINCE_0_32 = [
     *members(_BASE, "KVConnectorBase_V1", "get_loaded_kv_cache_group_ids"),
-    *uses(_SCHEDULER, "Scheduler", "get_loaded_kv_cache_group_ids"),
     *members(_WORKER, "Worker", "reset_weights"),
+    *defines("vllm.v1.metrics.cache_hit_source", "CacheHitSource.P2P"),
     *takes("vllm.v1.worker.gpu.model_runner", "GPUModelRunner.reload_weights", "weights_iterator weights_path"),
 ]
 _UNTIL_0_32 = [
@@ -330,6 +331,22 @@ CONTRACT = Contract(
     "vLLM",
     "vllm",
     {
+        "0.36.0": [
+            *_ALL,
+            *_SINCE_0_32,
+            *members(_CACHE, "KVCacheGroup", "layer_names kv_cache_specs block_size manager_config manager_cls"),
+            *members(_CACHE, "KVCacheGroup", "dcp_sharded host_resident prefix_cacheable"),
+            *defines(_CACHE, "ManagerConfig.params AttentionSpec.kv_head_major_slots"),
+            *defines(_MANAGERS, "FullAttentionManager CircularBufferManager MambaManager.Params.num_speculative_blocks"),
+            *members(_MANAGERS, "SlidingWindowManager.Params", "sliding_window extra_retained_tokens"),
+            *defines(_MANAGERS, "ChunkedLocalAttentionManager.Params.attention_chunk_size"),
+            *members("vllm.config.kv_transfer", "KVCacheAccess", "REGISTERS EXPORTS_FABRIC"),
+            *members(_BASE, "KVConnectorBase_V1", "on_kv_cache_ready kv_cache_access"),
+            *uses("vllm.v1.worker.worker_base", "WorkerBase.notify_kv_cache_ready", "on_kv_cache_ready"),
+            *uses(_WORKER, "Worker", "unregister_kv_caches restore_kv_caches"),
+            *uses("vllm.v1.worker.gpu.kv_connector", "ActiveKVConnector", "supports_transfer_polling"),
+            *uses(f"{_CONNECTORS}.utils", "get_transferred_mrope_position_delta", "MROPE_POSITION_DELTA_KEY"),
+        ],
         "0.35.0": [
             *_ALL,
             *_SINCE_0_32,

@@ -5,6 +5,7 @@ vLLM's own code calls the hooks, and only its Python files are needed.
 
 from __future__ import annotations
 
+import inspect
 import tempfile
 import time
 from collections import Counter, deque
@@ -92,7 +93,7 @@ class Engine:
         hasher = get_hash_fn_by_name("sha256")
         init_none_hash(hasher)
         self._hasher = get_request_block_hasher(BLOCK, hasher)
-        groups = KVCacheConfig(num_blocks=BLOCKS, kv_cache_tensors=[], kv_cache_groups=caches.groups(places))
+        groups = _planned(places)
         self.scheduler = (AsyncScheduler if ahead else Scheduler)(
             vllm_config=config, kv_cache_config=groups, structured_output_manager=StructuredOutputManager(config),
             block_size=BLOCK, hash_block_size=BLOCK,
@@ -101,7 +102,10 @@ class Engine:
         self.worker = KVConnectorFactory.create_connector(config, KVConnectorRole.WORKER, groups)
         # ActiveKVConnector, which calls the worker's hooks, takes its connector from this global variable of vLLM.
         kv_transfer_state._KV_CONNECTOR_AGENT = self.worker
-        self._driver: Any = ActiveKVConnector(config, {name: layer.tensor for name, layer in self._layers.items()})
+        tensors = {name: layer.tensor for name, layer in self._layers.items()}
+        self._driver: Any = _create(
+            ActiveKVConnector, vllm_config=config, kv_cache_config=groups, kv_caches_dict=tensors, output_copy_stream=None
+        )
         if versions.announces_ready_cache():
             self.worker.on_kv_cache_ready()
         # Whether each step ends by overwriting all free blocks. That also empties the prefix cache.
@@ -200,12 +204,8 @@ class Engine:
         """Returns a token for each request whose prompt is computed."""
         requests = [self.scheduler.requests[name] for name in scheduled]
         tokens = [[TOKEN] if request.num_computed_tokens >= request.num_tokens else [] for request in requests]
-        # 0.35 derives the index of each request itself.
-        places = {"req_id_to_index": {name: at for at, name in enumerate(scheduled)}}
-        known = ModelRunnerOutput.__dataclass_fields__
-        return ModelRunnerOutput(
-            req_ids=list(scheduled), sampled_token_ids=tokens, **{name: value for name, value in places.items() if name in known}
-        )
+        places = {name: at for at, name in enumerate(scheduled)}
+        return _create(ModelRunnerOutput, req_ids=list(scheduled), sampled_token_ids=tokens, req_id_to_index=places)
 
     def _measure(self, half: Any) -> None:
         for name in dir(type(half)):
@@ -223,6 +223,21 @@ class Engine:
                 self.took[name] = max(self.took.get(name, 0), time.thread_time() - began)
 
         return call
+
+
+def _create(kind: type, **arguments: Any) -> Any:
+    """Returns an instance of a class of vLLM. It leaves out the arguments that this version does not take."""
+    known = inspect.signature(kind).parameters
+    return kind(**{name: value for name, value in arguments.items() if name in known})
+
+
+def _planned(places: Places) -> Any:
+    """Returns the KVCacheConfig that vLLM's planning would give."""
+    groups = caches.groups(places)
+    cache = _create(KVCacheConfig, num_blocks=BLOCKS, kv_cache_tensors=[], kv_cache_groups=groups, global_kv_cache_groups=tuple(groups))
+    if "needs_kv_cache_zeroing" in vars(cache):  # before 0.36 it is derived
+        cache.needs_kv_cache_zeroing = cache.has_mamba_layers or cache.has_mixed_precision_kv_cache
+    return cache
 
 
 def start_alone() -> None:

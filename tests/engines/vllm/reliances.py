@@ -38,7 +38,7 @@ def refused(lab: Lab) -> str:
     finally:
         process.stop()
     log = process.log.read_text()
-    assert f"{MODULE}.{NAME}" in log and "It works with vLLM 0.35.0, 0.32.0" in log, f"the server was not refused: {process.tail()}"
+    assert f"{MODULE}.{NAME}" in log and "It works with vLLM 0.36.0, 0.35.0" in log, f"the server was not refused: {process.tail()}"
     assert "Initializing a V1 LLM engine" not in log, "the refusal came after the engine had begun to start"
     return f"a vLLM without {NAME} is refused before its engine starts"
 

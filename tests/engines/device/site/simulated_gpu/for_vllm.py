@@ -12,6 +12,7 @@ HOOKS = {
     "vllm.v1.attention.backends.flash_attn": "vllm_attention.flash_attention",
     "vllm.v1.attention.backends.mla.triton_mla": "vllm_latents.install",
     "vllm.v1.worker.gpu.ubatch_utils": "for_vllm.without_cublas",
+    "vllm.v1.sample.ops.topk_topp_triton": "for_vllm.sampling_in_torch",
     "vllm.v1.kv_offload.cpu.gpu_worker": "vllm_offloading.install",
 }
 
@@ -28,6 +29,11 @@ def install(platforms: ModuleType) -> None:
     os.environ |= {"VLLM_USE_FLASHINFER_SAMPLER": "0", "VLLM_DISABLE_PYNCCL": "1", "VLLM_ALLREDUCE_USE_SYMM_MEM": "0"}
     sys.modules["vllm.cumem_allocator"] = None  # type: ignore[assignment]  # for sleep mode; it needs more of the driver
     vars(platforms)["resolve_current_platform_cls_qualname"] = _cuda
+
+
+def sampling_in_torch(kernels: ModuleType) -> None:
+    """Makes vLLM apply top-k and top-p with torch. Its Triton kernel for them cannot be interpreted."""
+    vars(kernels)["is_supported"] = lambda vocabulary: False
 
 
 def without_cublas(microbatches: ModuleType) -> None:
