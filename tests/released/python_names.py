@@ -29,6 +29,14 @@ INTERNAL = {
 }
 # The self-test only passes variables on to its nodes.
 PASSES_VARIABLES_ON = "kvferry.selftest"
+# The engines' own variables that the plug-ins are documented to obey.
+ENGINE_VARIABLES = (
+    "SGLANG_DISAGGREGATION_BOOTSTRAP_TIMEOUT",
+    "SGLANG_DISAGGREGATION_WAITING_TIMEOUT",
+    "SGLANG_HOST_IP",
+    "VLLM_HOST_IP",
+    "VLLM_NIXL_SIDE_CHANNEL_HOST",
+)
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -261,15 +269,56 @@ def commands(package: Package) -> Iterator[Name]:
             yield from (Name(command, flag, kind, Known=hidden) for argument in call.args for flag in strings(argument))
 
 
+def own_variables(tree: ast.Module) -> list[str]:
+    """Returns the KVFERRY_ variables that a module spells out."""
+    return [text for text in strings(tree) if re.fullmatch("KVFERRY_[A-Z0-9_]+", text)]
+
+
+def engine_variables(tree: ast.Module) -> list[str]:
+    """Returns those of ENGINE_VARIABLES that a module reads, from the environment or as an attribute of the engine's settings."""
+    read = [text for call in calls(tree, "get|getenv|getattr") for text in strings(call)]
+    read += [node.attr for node in ast.walk(tree) if isinstance(node, ast.Attribute)]
+    return [name for name in ENGINE_VARIABLES if name in read]
+
+
 def settings(package: Package) -> Iterator[Name]:
     """Yields the variables that the package reads, and what users write in an engine's own settings."""
     for module, tree in package.trees.items():
         if not module.startswith(PASSES_VARIABLES_ON):
-            yield from (Name("variables", text, "variable") for text in strings(tree) if re.fullmatch("KVFERRY_[A-Z0-9_]+", text))
+            yield from (Name("variables", name, "variable") for name in own_variables(tree))
+            yield from (Name("variables of the engines", name, "variable") for name in engine_variables(tree))
         for call in calls(tree, "get_from_extra_config"):
             yield from (Name("vLLM's kv_connector_extra_config", key, "key") for key in strings(call.args[0]))
         if backend := package.find(module, "BACKEND"):
             yield from (Name("SGLang's --disaggregation-transfer-backend", name, "value") for name in strings(backend.node))
+
+
+def transfer_params(package: Package) -> Iterator[Name]:
+    """Yields the keys of kv_transfer_params that the vLLM plug-in reads in a request, and those that it writes in prefill's answer."""
+    for tree in [tree for module, tree in package.trees.items() if module.startswith("kvferry.vllm")]:
+        for call in calls(tree):
+            match call:
+                case (
+                    ast.Call(func=ast.Attribute(value=ast.Name(id="params"), attr="get"), args=[ast.Constant(value=str(key)), *_])
+                    | ast.Call(args=[ast.Name(id="params"), ast.Constant(value=str(key))])
+                ):
+                    yield Name("vLLM's kv_transfer_params in a request", key, "key")
+        written = [node for node in ast.walk(tree) if isinstance(node, ast.Dict)]
+        for keys in [[key.value for key in node.keys if isinstance(key, ast.Constant)] for node in written]:
+            if "remote_engine_id" in keys or "tp_size" in keys:  # the answer, and the sizes that it includes
+                yield from (Name("vLLM's kv_transfer_params in prefill's answer", str(key), "key") for key in keys)
+
+
+def causes(package: Package) -> Iterator[Name]:
+    """Yields the kinds of the causes that the package makes itself. They are also the values of a label of vLLM's metrics."""
+    for call in [call for tree in package.trees.values() for call in calls(tree, "Cause") if call.args]:
+        yield from (Name("kinds of causes", kind, "value") for kind in strings(call.args[0]))
+
+
+def build_variables(folder: Path) -> Iterator[Name]:
+    """Yields the variables that `pip install` obeys."""
+    for path in folder.glob("*.py"):
+        yield from (Name("variables of the build", name, "variable") for name in own_variables(ast.parse(path.read_text(encoding="utf-8"))))
 
 
 def metrics(package: Package) -> Iterator[Name]:
@@ -299,6 +348,7 @@ def main() -> None:
     package = Package(project / "python" / "kvferry")
     names = [name for module in MODULES if module in package.trees for name in Interface(package, module).names()]
     names += [*commands(package), *settings(package), *metrics(package), *installed(package, (project / "pyproject.toml").read_text())]
+    names += [*transfer_params(package), *causes(package), *build_variables(project / "python" / "wheel")]
     json.dump([asdict(name) for name in names], sys.stdout)
 
 

@@ -20,7 +20,7 @@ func pythonNames(t *testing.T, project string) (names []Name) {
 		t.Skip("needs python3")
 	}
 	// go test caches a result until a file changes that the test process itself has looked at.
-	for _, input := range []string{"python_names.py", filepath.Join(project, "pyproject.toml"), filepath.Join(project, "python", "kvferry")} {
+	for _, input := range []string{"python_names.py", filepath.Join(project, "pyproject.toml"), filepath.Join(project, "python", "kvferry"), filepath.Join(project, "python", "wheel")} {
 		if err := filepath.Walk(input, func(_ string, _ os.FileInfo, err error) error { return err }); err != nil {
 			t.Fatal(err)
 		}
@@ -74,6 +74,13 @@ def __getattr__(name):
 class Connector: ...
 counter(name="vllm:kvferry_failures", labelnames=[*labels, "cause"])
 transfer.get_from_extra_config("limit", 1)
+environment.get("VLLM_HOST_IP"), envs.SGLANG_DISAGGREGATION_WAITING_TIMEOUT
+members("Envs", "SGLANG_DISAGGREGATION_WAITING_TIMEOUT")
+params.get("remote_host"), _flag(params, "do_remote_decode")
+answer = {"remote_engine_id": name, "remote_host": host, **{"tp_size": 1, "pp_size": 1}}
+Cause("no-node", "there is none")
+-- python/wheel/build.py
+WITHOUT = "KVFERRY_BUILD_WITHOUT_RDMA"
 -- python/kvferry/selftest/__main__.py
 argparse.ArgumentParser().add_argument("--device", default="shared")
 `
@@ -120,6 +127,14 @@ func TestChangesOfPythonNamesAreJudged(t *testing.T) {
 		{"KVFERRY_STAGING", "KVFERRY_STAGE", "KVFERRY_STAGING is gone"},
 		{`BACKEND = "kvferry"`, `BACKEND = "ferry"`, "backend: kvferry is gone"},
 		{`config("limit"`, `config("seconds"`, "limit is gone"},
+		{"VLLM_HOST_IP", "VLLM_IP", "VLLM_HOST_IP is gone"},
+		{"envs.SGLANG_DISAGGREGATION_WAITING_TIMEOUT", "300", "SGLANG_DISAGGREGATION_WAITING_TIMEOUT is gone"},
+		{"BUILD_WITHOUT", "BUILD_NO", "KVFERRY_BUILD_WITHOUT_RDMA is gone"},
+		{`get("remote_host")`, `get("host")`, "in a request: remote_host is gone"},
+		{`"do_remote_decode"`, `"sends"`, "in a request: do_remote_decode is gone"},
+		{`"remote_host": host, `, ``, "in prefill's answer: remote_host is gone"},
+		{`, "pp_size": 1`, ``, "in prefill's answer: pp_size is gone"},
+		{"no-node", "nodeless", "kinds of causes: no-node is gone"},
 		{"vllm:kvferry_failures", "vllm:kvferry_errors", "vllm:kvferry_failures is gone"},
 		{`"cause"`, `"kind"`, "{cause} is gone"},
 		{`"--device"`, `"--where"`, "python -m kvferry.selftest: --device is gone"},
