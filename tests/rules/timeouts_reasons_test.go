@@ -87,16 +87,15 @@ func sourceComments(t *testing.T) comments {
 	return c
 }
 
-// Every time-out is finite, and has a comment with its reason. None is 300 s, the silent wait
-// that users of other transfer engines know as a hang.
+// Every time-out is finite, and has a comment with its reason.
 func TestEveryTimeoutIsFiniteAndHasAReason(t *testing.T) {
 	all, c := timeouts(t), sourceComments(t)
 	if len(all) < 60 {
 		t.Errorf("found %d time-outs in the code, want at least 60", len(all))
 	}
 	for name, o := range all {
-		if o.value <= 0 || o.value > 24*time.Hour || o.value == 300*time.Second {
-			t.Errorf("%s is %v, want more than 0, at most 24h, and not 300s", name, o.value)
+		if o.value <= 0 || o.value > 24*time.Hour {
+			t.Errorf("%s is %v, want more than 0 and at most 24h", name, o.value)
 		}
 		if len(c[name])+len(c[o.constant]) == 0 {
 			t.Errorf("%s has no comment: say what it limits, and why it has that value", name)

@@ -198,7 +198,7 @@ func timeouts(t *testing.T) map[string]timeout {
 		}
 		for _, file := range outside {
 			if nameless[file] == "" {
-				t.Errorf("%s has an unnamed duration: make it a constant with a comment, so that %s lists it", file, timeoutsPage)
+				t.Errorf("%s has an unnamed duration: make it a constant with a comment that gives its reason", file)
 			}
 		}
 	}

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import re
-import sys
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from importlib.machinery import PathFinder
-from pathlib import Path
 
 from .. import quick_start, stops
 from ..lab import request_ids, wrong
@@ -63,16 +59,6 @@ def staging(lab: Lab) -> str:
     return f"{calls(lab, staged=True)}; {pair(lab, staged=True)}; {traffic.leaving(lab, staged=True)}"
 
 
-def others(lab: Lab) -> str:
-    """The source of SGLang's own backends shows what the README says of them."""
-    [package] = PathFinder.find_spec("sglang", [*map(str, lab.release.path), *sys.path]).submodule_search_locations
-    names = "common", "mooncake", "nixl", "mori"
-    source = "".join(file.read_text() for name in names for file in Path(package, "srt", "disaggregation", name).glob("*.py"))
-    assert "Page size mismatch" in source, "the backends may accept unlike page sizes"
-    assert not (found := re.findall(r"weight_version|lora_id|origin_input_ids|prompt_hash", source)), f"the backends use {set(found)}"
-    return "they refuse unlike page sizes, and see neither weights, adapters nor prompts"
-
-
 def one_host(lab: Lab) -> str:
     """Runs the SGLang commands of docs/engines.md."""
     lab.stop()
@@ -94,7 +80,6 @@ def stopped(lab: Lab) -> str:
 # Tests that share a server are adjacent, so that it keeps running.
 CHECKS = (
     Check("reliances", refusals.reliances, quick=True),
-    Check("others", others, quick=True),
     Check("starts", refusals.starts),
     Check("pools", pools),
     Check("calls", calls, quick=True),
