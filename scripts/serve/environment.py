@@ -72,7 +72,7 @@ def make(needs: Needs) -> Path:
     folder = cache_folder() / f"{needs.engine}-{hashlib.sha256(parts).hexdigest()[:_DIGITS]}"
     if not (folder / "ready").exists():
         folder.parent.mkdir(parents=True, exist_ok=True)
-        with _locked(folder.parent / f"{needs.engine}.lock"):
+        with locked(folder.parent / f"{needs.engine}.lock"):
             if not (folder / "ready").exists():
                 _install(folder, needs)
                 _remove_others(needs.engine, folder)
@@ -100,7 +100,7 @@ def overlay(requirements: Sequence[str]) -> list[Path]:
     folder = Path(sys.prefix).parent
     targets = [folder / "overlays" / requirement for requirement in requirements]
     for requirement, target in zip(requirements, targets, strict=True):
-        with _locked(folder / "overlays.lock"):
+        with locked(folder / "overlays.lock"):
             if not target.exists():
                 partial = folder / "partial"
                 shutil.rmtree(partial, ignore_errors=True)
@@ -116,7 +116,7 @@ def python_of(folder: Path) -> Path:
 
 
 @contextlib.contextmanager
-def _locked(path: Path) -> Iterator[None]:
+def locked(path: Path) -> Iterator[None]:
     """Holds an exclusive file lock, so that concurrent runs install only once."""
     with path.open("w") as file:
         try:

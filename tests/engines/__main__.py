@@ -6,12 +6,13 @@ import argparse
 import functools
 import importlib
 import os
+import shutil
 import sys
 import tempfile
 from pathlib import Path
 from typing import NoReturn
 
-from serve import environment
+from serve import environment, prepare
 
 from .report import Report
 
@@ -32,6 +33,7 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="only what every change has to pass")
     parser.add_argument("--device", choices=DEVICES, default="cpu", help="the CPU, or a simulated GPU")
     parser.add_argument("--direct", action="store_true", help="the simulated GPU's tests that serve requests, by the direct path alone")
+    parser.add_argument("--install", action="store_true", help="only install the engine, and run no test")
     parser.add_argument("--version", help="of the engine; by default the newest that runs on the device")
     arguments = parser.parse_intermixed_args()
     if arguments.direct and arguments.device != "simulated":
@@ -45,6 +47,8 @@ def main() -> int:
         environment.use(Path(inside))
         print(f"{arguments.engine} {version}, device: {arguments.device}", flush=True)
         release = environment.Release(version, tuple(environment.overlay(releases[version])))
+        if arguments.install:
+            return 0
         return run(f".{arguments.engine}.{DEVICES[arguments.device]}", release, arguments.tests, arguments.quick, arguments.direct)
     try:
         folder = environment.make(needs)
@@ -72,7 +76,7 @@ def run(module: str, release: environment.Release, names: list[str], quick: bool
     report = Report()
     with tempfile.TemporaryDirectory(prefix="kvferry-engines-") as folder:
         site = Path(folder) / "site"
-        environment.install(Path(sys.executable), ROOT, site)
+        copy_package(site)
         lab = checks.Lab(Path(folder), site, release)
         if by_direct:
             from .device import direct
@@ -89,6 +93,15 @@ def run(module: str, release: environment.Release, names: list[str], quick: bool
         if report.failed:
             print(f"the servers' whole logs are in {keep_logs(Path(folder))}")
     return report.finish()
+
+
+def copy_package(site: Path) -> None:
+    """Gives a run its own copy of the installed package, which tests may change. Builds it only if a file of the clone has changed."""
+    # The package's command names the interpreter that has installed it, so each engine has its own build.
+    builds = ROOT / ".cache" / "engines" / Path(os.environ[INSIDE]).name
+    builds.mkdir(parents=True, exist_ok=True)
+    with environment.locked(builds / "lock"):
+        shutil.copytree(prepare.install_project(Path(sys.executable), ROOT, builds), site)
 
 
 def keep_logs(folder: Path) -> Path:
