@@ -79,7 +79,7 @@ def stopped(lab: Lab) -> str:
 
 # Tests that share a server are adjacent, so that it keeps running.
 CHECKS = (
-    Check("reliances", refusals.reliances, quick=True),
+    Check("reliances", refusals.reliances),
     Check("starts", refusals.starts),
     Check("pools", pools),
     Check("calls", calls, quick=True),
@@ -89,11 +89,11 @@ CHECKS = (
     Check("hosts", lambda lab: platforms.first_contact(lab, spread=True)),
     Check("dynamo", platforms.dynamo),
     Check("llm-d", platforms.llm_d),
-    Check("pair", pair, quick=True),
-    Check("control", nodes.control, quick=True),
-    Check("node", nodes.killed, quick=True),
-    Check("refused", refusals.requests, quick=True),
-    Check("weights", updates.from_disk, quick=True),
+    Check("pair", pair),
+    Check("control", nodes.control),
+    Check("node", nodes.killed),
+    Check("refused", refusals.requests),
+    Check("weights", updates.from_disk),
     Check("retract", pauses.retract),
     Check("client-errors", refusals.client_errors),
     Check("router", traffic.router),

@@ -76,11 +76,11 @@ def with_adapters(lab: Lab) -> Pair:
 
 
 CHECKS = (
-    Check("reliances", reliances.renamed, quick=True),
+    Check("reliances", reliances.renamed),
     Check("tensors", tensors, quick=True),
     Check("scheduler", scheduler, quick=True),
     Check("newest", newest, quick=True),
-    Check("offline", offline, quick=True),
+    Check("offline", offline),
     Check("getting-started", walk),
     Check("quick-start", one_host),
     Check("first-contact", platforms.first_contact),

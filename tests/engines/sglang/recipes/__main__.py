@@ -26,6 +26,7 @@ from kvferry.unsupported import UnsupportedError
 
 from ... import recipes
 from ...processes import free_ports
+from ...turns import in_turn
 from ..calls import wait, why
 from . import cards, cases, families, ranks, tree
 from .cases import Case
@@ -116,7 +117,8 @@ def main(program: str, names: Sequence[str]) -> None:
     sockets = [node.for_server("127.0.0.1", port) for port in free_ports(2)]
     gc.freeze()  # or each collection visits all of SGLang
     chosen = [
-        [case for case in some if not names or case.recipe.id in names] for some in (map(cases.scaled, recipes.read("sglang")), cases.OWN)
+        [case for case in some if case.recipe.id in names] if names else in_turn(some)
+        for some in ([*map(cases.scaled, recipes.read("sglang"))], cases.OWN)
     ]
     problems, compared = [], 0
     with tempfile.TemporaryDirectory() as folder:

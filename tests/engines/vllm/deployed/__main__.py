@@ -25,6 +25,7 @@ from kvferry.unsupported import UnsupportedError
 
 from ... import recipes
 from ...recipes import Recipe
+from ...turns import in_turn
 from . import oracle
 from .cases import CASES, FP8, GLM, LLAMA, QWEN
 from .oracle import Side
@@ -141,15 +142,15 @@ def control() -> None:
 
 def main(program: str, names: Sequence[str]) -> None:
     torch.set_num_threads(1)
-    public, own = (
-        [one for one in some if one.gpus[0] in pretend.CARDS and (one.id in names or not names)] for some in (recipes.read("vllm"), CASES)
-    )
+    of_maker = ([one for one in some if one.gpus[0] in pretend.CARDS] for some in (recipes.read("vllm"), CASES))
+    public, own = ([one for one in some if one.id in names] if names else in_turn(some) for some in of_maker)
 
     def judged(recipe: Recipe) -> None:
         assert not (wrong := recipes.disagreement(program, recipe, verdict(recipe))), wrong
 
     tests = {recipe.id: lambda recipe=recipe: judged(recipe) for recipe in sorted([*public, *own], key=lambda recipe: recipe.gpus)}
-    tests |= {} if pretend.AMD else {"unlike-scales": unlike_scales, "unknown": unknown, "control": control}
+    others = [] if pretend.AMD else [("unlike-scales", unlike_scales), ("unknown", unknown), ("control", control)]
+    tests |= dict(others if names else in_turn(others))
     failed = []
     for name in names or tests:
         print(time.strftime("%T"), name, file=sys.stderr, flush=True)

@@ -21,7 +21,7 @@ def deployed(lab: Lab) -> str:
 
 
 CHECKS = (
-    Check("reliances", reliances.renamed, quick=True),
+    Check("reliances", reliances.renamed),
     Check("refused", reliances.refused),
     Check("deployed", deployed, quick=True),
     Check("rooms", device.rooms),
@@ -33,7 +33,7 @@ CHECKS = (
     Check("reset", lambda lab: updates.reset(lab, lab.tiny_pair())),
     Check("killed", faults.killed, quick=True),
     Check("weights", lambda lab: updates.weights(lab, lab.tiny_pair())),
-    Check("control", answers.control, quick=True),
+    Check("control", answers.control),
     Check("stopped", faults.stopped),
     Check("tp-2-to-1", answers.two_to_one),
     Check("microbatches", answers.microbatches),
