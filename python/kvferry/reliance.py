@@ -1,19 +1,11 @@
-"""What a plug-in relies on in its engine, and the check that the installed engine still provides it.
-
-The check reads the engine's source and imports none of it. It therefore needs no GPU, and also sees attributes that
-exist only on instances, and names that the engine sets or calls on the plug-in's objects.
-"""
+"""The terms in which a plug-in lists what it relies on in its engine. contract.py checks such lists."""
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 
 from .source import Source, parameters
-from .unsupported import UnsupportedError
-
-log = logging.getLogger("kvferry")
 
 
 @dataclass(frozen=True)
@@ -24,11 +16,15 @@ class Reliance:
     path: str  # a name that the module defines or imports, or Class.member. Members may be inherited or set on `self`
     takes: str = ""  # a parameter that the function must have
     uses: str = ""  # an identifier or string that the function or class must contain, such as a method of ours that it calls
+    # A module or package that must call this member of a base class, directly or through another of the class's methods.
+    caller: str = ""
 
     def __str__(self) -> str:
         place = f"{self.module}.{self.path}"
         if self.takes:
             return f"the parameter {self.takes} of {place}"
+        if self.caller:
+            return f"the call of {place} in {self.caller}"
         return f"the use of {self.uses} in {place}" if self.uses else place
 
     def holds(self, source: Source) -> bool:
@@ -36,7 +32,49 @@ class Reliance:
         found = source.find(self.module, self.path)
         if found is None:
             return False
+        if self.caller:
+            return self._is_called(source)
         return (not self.takes or self.takes in parameters(found.node)) and (not self.uses or source.mentions(found.node, self.uses))
+
+    def _is_called(self, source: Source) -> bool:
+        owner, _, hook = self.path.rpartition(".")
+        if source.reader(self.caller, hook):
+            return True
+        methods = source.members(source.find(self.module, owner))
+        return any(source.reads(method.node, hook) and source.reader(self.caller, name) for name, method in methods.items())
+
+
+@dataclass(frozen=True)
+class Absent:
+    """Holds if the engine lacks a name."""
+
+    reliance: Reliance
+
+    def holds(self, source: Source) -> bool:
+        return not self.reliance.holds(source)
+
+
+@dataclass(frozen=True)
+class Either:
+    """Holds if one of several lists does. The first such list is the way that the plug-in takes."""
+
+    ways: tuple[tuple[Need, ...], ...]
+
+
+Need = Reliance | Absent | Either
+
+
+@dataclass(frozen=True, eq=False)
+class Feature:
+    """Something that a server may use, and what the plug-in needs for it.
+
+    The names by which the plug-in learns that a server uses a feature belong to the core: without them it would refuse nothing.
+    """
+
+    name: str  # for people: sliding windows
+    needs: Sequence[Need]
+    # Makes the feature a comfort: without it servers start, and warn with this text. It says what they lose.
+    otherwise: str = ""
 
 
 def defines(module: str, paths: str) -> list[Reliance]:
@@ -59,53 +97,28 @@ def uses(module: str, path: str, names: str) -> list[Reliance]:
     return [Reliance(module, path, uses=name) for name in names.split()]
 
 
-@dataclass(frozen=True)
-class Verdict:
-    """The result of checking one installed engine."""
-
-    like: str  # the tested version whose reliances fit best
-    missing: Sequence[Reliance]
-    tested: bool
-    text: str  # for people
-
-    def enforce(self) -> None:
-        """Raises UnsupportedError if a reliance does not hold. Logs a warning if the version is untested."""
-        if self.missing:
-            raise UnsupportedError(self.text)
-        if not self.tested:
-            log.warning("%s", self.text)
+def calls(caller: str, hooks: Iterable[Reliance]) -> list[Reliance]:
+    """Returns reliances on the calls of a base class's methods. A hook that the engine stops calling would fail silently."""
+    return [replace(hook, caller=caller) for hook in hooks]
 
 
-@dataclass(frozen=True)
-class Contract:
-    """All that a plug-in relies on."""
+def either(*ways: Iterable[Need]) -> Either:
+    """Returns alternatives, the preferred one first."""
+    return Either(tuple(map(tuple, ways)))
 
-    engine: str  # as people write it: SGLang
-    package: str  # as Python imports it: sglang
-    versions: Mapping[str, Sequence[Reliance]]  # the tested ones, newest first
 
-    def check(self, version: str, source: Source | None = None) -> Verdict:
-        """Checks an engine, by default the installed one.
+def since(marks: Iterable[Reliance], *needs: Need) -> Either:
+    """Returns needs that do not apply to an engine before some release.
 
-        A tested version must meet its own list. Any other version must meet the whole list of some tested version.
-        """
-        source = source or Source.installed(self.package)
-        version = version.partition("+")[0]  # builds for other devices have a suffix
-        tested = version in self.versions
-        missing: dict[str, list[Reliance]] = {}
-        for like in [version] if tested else self.versions:
-            missing[like] = [reliance for reliance in self.versions[like] if not reliance.holds(source)]
-            if not missing[like]:
-                break
-        like = min(missing, key=lambda like: len(missing[like]))
-        return Verdict(like, missing[like], tested, self._text(version, like, missing[like]))
+    marks: names that came with that release. The engine is older only if it lacks them all, so a renamed one does not hide the needs.
+    """
+    return either(needs, map(Absent, marks))
 
-    def _text(self, version: str, like: str, missing: Sequence[Reliance]) -> str:
-        this, working = f"{self.engine} {version}", ", ".join(self.versions)
-        if missing:
-            names = "".join(f"\n  {reliance}" for reliance in missing)
-            return f"KVFerry does not work with this {this}. It works with {self.engine} {working}. This one lacks:{names}"
-        found = f"has all {len(self.versions[like])} names that KVFerry relies on"
-        if version == like:
-            return f"{this} is tested, and {found}"
-        return f"{this} is not tested with KVFerry, but {found} in {like}. The tested versions are {working}"
+
+def names(needs: Iterable[Need]) -> Iterator[Reliance]:
+    """Yields the reliances of all alternatives."""
+    for need in needs:
+        if isinstance(need, Either):
+            yield from names(one for way in need.ways for one in way)
+        elif isinstance(need, Reliance):
+            yield need

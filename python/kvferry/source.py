@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import ast
+import functools
 import importlib.util
+import os
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,11 +27,13 @@ class Definition:
 
 
 class Source:
-    """The Python files of one package. Lookups follow imports and base classes within it."""
+    """The Python files of one package. Lookups follow imports, base classes and classes that have moved within it."""
 
     def __init__(self, folder: Path) -> None:
         """folder: the package's own, which has its name."""
         self.folder = folder
+        self._texts: dict[str, dict[str, bytes]] = {}
+        self._members: dict[ast.AST, dict[str, Definition]] = {}
         self._trees: dict[str, ast.Module | None] = {}
         self._words: dict[ast.AST, list[tuple[ast.AST, str]]] = {}
 
@@ -47,10 +52,50 @@ class Source:
         files = [place / "__init__.py", place.with_suffix(".py")] if package == self.folder.name else []
         return next((file for file in files if file.is_file()), None)
 
+    def modules(self, package: str, containing: str = "") -> list[str]:
+        """Returns a module, or the modules under a package, whose text matches a regular expression. The shortest come first."""
+        pattern, texts = re.compile(containing.encode()), self._texts_of(package)
+        return sorted((module for module, text in texts.items() if pattern.search(text)), key=lambda module: (len(texts[module]), module))
+
     def find(self, module: str, path: str) -> Definition | None:
-        """Returns the definition of a dotted name in a module, or None."""
+        """Returns the definition of a dotted name in a module, or None. The name may begin with a class that has left the module."""
+        first, *others = path.split(".")
+        found = self._top(module, first) or self._moved(module, first)
+        return found and self._descend(found, others, ())
+
+    def members(self, owner: Definition | None, trail: tuple[object, ...] = ()) -> dict[str, Definition]:
+        """Returns the members of a class, with those that it inherits or sets on `self`. trail: as for `_descend`."""
+        if owner is None or not isinstance(owner.node, ast.ClassDef) or owner.node in trail:
+            return {}
+        module, node, trail = owner.module, owner.node, (*trail, owner.node)
+        if node not in self._members:
+            found: dict[str, Definition] = {}
+            for base in reversed(node.bases):
+                path = ast.unparse(base.value if isinstance(base, ast.Subscript) else base).split(".")
+                found |= self.members(self._descend(Definition(module, self._tree(module) or base), path, trail), trail)
+            found |= {child.attr: Definition(module, child) for child in reversed(self._set_on_self(node))}
+            found |= {name: Definition(module, one) for one in reversed(list(_statements(node))) for name in _bound(one)}
+            self._members[node] = found
+        return self._members[node]
+
+    def attributes(self, module: str) -> list[ast.Attribute]:
+        """Returns each place where a module reads or sets an attribute."""
         tree = self._tree(module)
-        return None if tree is None else self._descend(Definition(module, tree), path.split("."), ())
+        return [child for child, _ in self._words_in(tree) if isinstance(child, ast.Attribute)] if tree else []
+
+    def calls(self, module: str) -> list[ast.Call]:
+        """Returns each call in a module."""
+        tree = self._tree(module)
+        return [child for child in ast.walk(tree) if isinstance(child, ast.Call)] if tree else []
+
+    def reader(self, package: str, attribute: str) -> str:
+        """Returns a module, or one under a package, that uses an attribute of any object, or ""."""
+        found = self.modules(package, containing=rf"\.{attribute}\b")
+        return next((module for module in found if any(one.attr == attribute for one in self.attributes(module))), "")
+
+    def reads(self, node: ast.AST, attribute: str) -> bool:
+        """Reports whether a piece of code uses an attribute of any object."""
+        return any(isinstance(child, ast.Attribute) and child.attr == attribute for child, _ in self._words_in(node))
 
     def mentions(self, node: ast.AST, name: str) -> bool:
         """Reports whether a piece of code has a name as a variable, attribute, keyword or string."""
@@ -67,6 +112,44 @@ class Source:
             self._trees[module] = None if file is None else ast.parse(file.read_bytes(), str(file))
         return self._trees[module]
 
+    def _top(self, module: str, name: str) -> Definition | None:
+        tree = self._tree(module)
+        return None if tree is None else self._descend(Definition(module, tree), [name], ())
+
+    def _moved(self, module: str, name: str) -> Definition | None:
+        """Returns the only class of a name that is nearest to a module. It must share a subpackage with it, as vllm.v1."""
+        if not name.lstrip("_")[:1].isupper():
+            return None
+        nearness = {other: _shared(module, other) for other in self._classes.get(name, ())}
+        nearest = [other for other, shared in nearness.items() if shared == max(2, *nearness.values())]
+        return self._top(nearest[0], name) if len(nearest) == 1 else None
+
+    @functools.cached_property
+    def _classes(self) -> dict[str, set[str]]:
+        """The modules that define a class, by its name. Parsing all files would take half a minute."""
+        found: dict[str, set[str]] = {}
+        for module, text in self._texts_of(self.folder.name).items():
+            for name in re.findall(rb"\nclass (\w+)", b"\n" + text):
+                found.setdefault(name.decode(), set()).add(module)
+        return found
+
+    def _texts_of(self, package: str) -> dict[str, bytes]:
+        """Returns the text of a module, or of each one under a package."""
+        if package not in self._texts:
+            # Unlike Path.rglob, this follows links to folders.
+            walked = os.walk(self.folder.joinpath(*package.split(".")[1:]), followlinks=True)
+            files = [Path(parent, name) for parent, _, names in walked for name in names if name.endswith(".py")]
+            self._texts[package] = {
+                ".".join(file.relative_to(self.folder.parent).with_suffix("").parts).removesuffix(".__init__"): file.read_bytes()
+                for file in files or filter(None, [self.file(package)])
+                if file.is_file()
+            }
+        return self._texts[package]
+
+    def _set_on_self(self, owner: ast.ClassDef) -> list[ast.Attribute]:
+        stored = (child for child, _ in self._words_in(owner) if isinstance(child, ast.Attribute) and isinstance(child.ctx, ast.Store))
+        return [child for child in stored if isinstance(child.value, ast.Name) and child.value.id == "self"]
+
     def _descend(self, scope: Definition, names: Sequence[str], trail: tuple[object, ...]) -> Definition | None:
         """trail: the lookups that led here. It ends circular imports."""
         found: Definition | None = scope
@@ -79,11 +162,11 @@ class Source:
     def _member(self, scope: Definition, name: str, trail: tuple[object, ...]) -> Definition | None:
         if isinstance(scope.node, ast.Module):
             return self._in_module(scope.module, scope.node, name, trail)
-        return self._in_class(scope.module, scope.node, name, trail) if isinstance(scope.node, ast.ClassDef) else None
+        return self.members(scope, trail).get(name)
 
     def _in_module(self, module: str, tree: ast.Module, name: str, trail: tuple[object, ...]) -> Definition | None:
         for statement in _statements(tree):
-            if _binds(statement, name):
+            if name in _bound(statement):
                 return Definition(module, statement)
             if isinstance(statement, ast.ImportFrom):
                 for alias in statement.names:
@@ -101,24 +184,15 @@ class Source:
         tree = self._tree(origin) or ast.Module([], [])  # a folder without __init__.py still has modules
         return self._descend(Definition(origin, tree), [name], trail)
 
-    def _in_class(self, module: str, node: ast.ClassDef, name: str, trail: tuple[object, ...]) -> Definition | None:
-        for statement in _statements(node):
-            if _binds(statement, name):
-                return Definition(module, statement)
-        for child, _ in self._words_in(node):
-            is_set = isinstance(child, ast.Attribute) and child.attr == name and isinstance(child.ctx, ast.Store)
-            if is_set and ast.unparse(child) == f"self.{name}":
-                return Definition(module, child)
-        for base in node.bases:
-            path = ast.unparse(base.value if isinstance(base, ast.Subscript) else base).split(".")
-            if found := self._descend(Definition(module, self._tree(module) or node), [*path, name], trail):
-                return found
-        return None
-
 
 def parameters(node: ast.AST) -> list[str]:
     """Returns the names of a function's parameters."""
     return [child.arg for child in ast.walk(node.args) if isinstance(child, ast.arg)] if isinstance(node, _Function) else []
+
+
+def _shared(one: str, other: str) -> int:
+    """Returns the number of parts with which the names of two modules both begin."""
+    return len(Path(os.path.commonpath([one.replace(".", "/"), other.replace(".", "/")])).parts)
 
 
 def _statements(scope: ast.AST) -> Iterator[ast.stmt]:
@@ -130,8 +204,9 @@ def _statements(scope: ast.AST) -> Iterator[ast.stmt]:
             yield from _statements(child)
 
 
-def _binds(statement: ast.stmt, name: str) -> bool:
+def _bound(statement: ast.stmt) -> list[str]:
+    """Returns the names that a statement defines."""
     if isinstance(statement, (*_Function, ast.ClassDef)):
-        return statement.name == name
+        return [statement.name]
     targets = statement.targets if isinstance(statement, ast.Assign) else [statement.target] if isinstance(statement, ast.AnnAssign) else []
-    return any(isinstance(child, ast.Name) and child.id == name for target in targets for child in ast.walk(target))
+    return [child.id for target in targets for child in ast.walk(target) if isinstance(child, ast.Name)]

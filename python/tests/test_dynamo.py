@@ -32,7 +32,7 @@ def test_workers_of_one_host_get_different_ports():
 def test_the_vllm_of_dynamo_refuses_caches_that_need_a_later_hook(monkeypatch, zeroing, replayed, refusal):
     base = SimpleNamespace()
     monkeypatch.setitem(sys.modules, "vllm", SimpleNamespace(__version__="0.31.0"))
-    monkeypatch.setitem(sys.modules, "vllm.distributed.kv_transfer.kv_connector.v1.base", SimpleNamespace(KVConnectorBase_V1=base))
+    monkeypatch.setattr(versions.features, "verdict", lambda: SimpleNamespace(load=lambda name: base))
     cache, groups = SimpleNamespace(needs_kv_cache_zeroing=zeroing), [Group(16), Group(16, replayed=replayed)]
     if refusal:
         with pytest.raises(UnsupportedError, match=rf"got 0\.31\.0, want 0\.32 or later for .*{refusal}"):

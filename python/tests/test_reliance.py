@@ -1,14 +1,18 @@
 """The check of what a plug-in relies on, against small engines."""
 
 import os
+import re
 import subprocess
 import sys
 
 import pytest
 
-from kvferry.reliance import Contract, Reliance, defines, members, uses
+from kvferry.contract import Contract
+from kvferry.gaps import Counterpart
+from kvferry.reliance import Feature, Reliance, calls, defines, either, members, since, uses
 from kvferry.source import Source
 from kvferry.unsupported import UnsupportedError
+from kvferry.vllm import news
 
 FILES = {
     "__init__.py": "raise ImportError('the check must import nothing')",
@@ -33,8 +37,30 @@ class Queue(moved.Renamed[int]):
     def other(self):
         local = self.only_read
 """,
+    "queues/hooks.py": """
+class Hooks:
+    limit = 0
+    @abstractmethod
+    def begin(self): ...
+    def forwarded(self): ...
+    def newer(self):
+        return self.forwarded()
+    def dead(self): ...
+    def uncalled(self):
+        return self.dead()
+
+class Theirs(Hooks):
+    limit = 1
+    def begin(self): ...
+    def dead(self): ...
+    def private(self): ...
+""",
+    "queues/loop/step.py": "def step(self):  # hooks.dead\n    self.hooks.begin(), self.hooks.newer(), self.hooks.extra, other.foreign",
+    "queues/a.py": "class Twin: ...",
+    "queues/b.py": "class Twin: ...",
+    "far/queue.py": "class Queue: ...\nclass Stranger: ...",
 }
-MAIN, MOVED = "engine.queues.main", "engine.queues.moved"
+MAIN, MOVED, HOOKS, LOOP = (f"engine.queues.{name}" for name in ("main", "moved", "hooks", "loop"))
 
 
 @pytest.fixture
@@ -52,10 +78,14 @@ def source(tmp_path):
         *members(MAIN, "Queue", "add field made"),
         *uses(MAIN, "Queue.add", "event optional send last"),
         Reliance(MAIN, "Queue.add", takes="retracted"),
+        *members("engine.queues.gone", "Queue", "add field"),
+        *members(HOOKS, "Queue", "add"),
+        *calls(LOOP, members(HOOKS, "Hooks", "begin forwarded")),
+        *calls(f"{LOOP}.step", members(HOOKS, "Hooks", "begin")),
     ],
     ids=str,
 )
-def test_names_are_found_through_imports_and_base_classes(source, reliance):
+def test_names_are_found_through_imports_base_classes_and_moves(source, reliance):
     assert reliance.holds(source)
 
 
@@ -69,6 +99,9 @@ def test_names_are_found_through_imports_and_base_classes(source, reliance):
         *uses(MAIN, "Queue.other", "event"),
         Reliance(MAIN, "Queue.add", takes="last"),
         Reliance(MAIN, "Queue", takes="request"),
+        *defines(MAIN, "Twin Stranger step"),
+        *calls(LOOP, members(HOOKS, "Hooks", "dead extra")),
+        *calls(MAIN, members(HOOKS, "Hooks", "begin")),
     ],
     ids=str,
 )
@@ -76,28 +109,95 @@ def test_a_name_that_is_only_nearby_is_not_found(source, reliance):
     assert not reliance.holds(source)
 
 
-def contract(new, old):
-    return Contract("Engine", "engine", {"2.0": members(MAIN, "Queue", new), "1.0": members(MAIN, "Queue", old)})
+def queue(names):
+    return members(MAIN, "Queue", names)
 
 
-def test_a_tested_version_must_meet_its_own_list(source, caplog):
-    contract("add gone", "add").check("1.0+cpu", source).enforce()
+def check(source, core, *features, version="2.0"):
+    return Contract("Engine", "engine", ["2.0", "1.0"], Feature("every server", core), features).check(version, source)
+
+
+def test_a_missing_name_of_the_core_stops_every_server(source, caplog):
+    check(source, queue("add"), version="1.0+cpu").enforce()
     assert not caplog.text
     with pytest.raises(UnsupportedError, match=rf"this Engine 2.0. It works with Engine 2.0, 1.0. This one lacks:\n  {MAIN}.Queue.gone$"):
-        contract("add gone", "add").check("2.0", source).enforce()
+        check(source, queue("add gone")).enforce()
 
 
-def test_an_untested_version_runs_with_a_warning_like_the_newest_whose_list_it_meets(source, caplog):
-    assert contract("add", "add").check("3.0", source).like == "2.0"
-    verdict = contract("add gone", "add").check("1.5", source)
+def test_a_missing_name_of_a_feature_stops_only_the_servers_that_use_it(source, caplog):
+    drafts, windows, state = Feature("drafts", queue("add gone")), Feature("windows", queue("made")), Feature("state", queue("lost"))
+    verdict = check(source, queue("add"), drafts, windows, state)
     verdict.enforce()
-    assert verdict.like == "1.0"
-    assert "Engine 1.5 is not tested with KVFerry" in caplog.text
+    verdict.require(windows)
+    assert not caplog.text
+    with pytest.raises(UnsupportedError, match=r"(?s)cannot serve drafts .* has --draft\..*Queue.gone\n.*cannot serve state .*Queue.lost$"):
+        verdict.require_all([(drafts, "--draft"), (windows, ""), (state, "")])
 
 
-def test_an_untested_version_may_not_mix_two_lists(source):
-    with pytest.raises(UnsupportedError, match=r"Queue\.gone$"):
-        contract("add gone", "made lost absent").check("3.0", source).enforce()
+def test_a_missing_comfort_costs_a_warning(source, caplog):
+    check(source, queue("add"), Feature("metrics", queue("gone"), otherwise="nothing is counted")).enforce()
+    assert f"runs without metrics: nothing is counted. This Engine 2.0 lacks {MAIN}.Queue.gone" in caplog.text
+
+
+def test_the_warning_about_an_untested_version_names_the_selftest(source, caplog):
+    check(source, queue("add"), version="3.0").enforce()
+    assert "Engine 3.0 is not tested" in caplog.text and "python -m kvferry.selftest --engine engine" in caplog.text
+
+
+def test_the_first_alternative_that_holds_is_taken_and_none_is_mixed_with_another(source):
+    verdict = check(source, [either(queue("add gone"), queue("made"), queue("field"))])
+    assert not verdict.missing
+    assert [verdict.takes(queue(way)) for way in ("add gone", "add", "made", "field")] == [False, False, True, False]
+    with pytest.raises(UnsupportedError, match=r"lacks:\n  \S+Queue\.gone$"):
+        check(source, [either(queue("made lost absent"), queue("add gone"))]).enforce()
+
+
+def test_newer_names_are_needed_unless_all_marks_of_their_release_are_absent(source):
+    assert not check(source, [since(queue("gone lost"), *queue("gone absent"))]).missing
+    with pytest.raises(UnsupportedError, match=r"lacks:\n  \S+Queue\.gone\n  \S+Queue\.absent$"):
+        check(source, [since(queue("gone add"), *queue("gone absent"))]).enforce()
+
+
+def test_a_class_is_located_where_it_has_moved(source):
+    verdict = check(
+        source, [*members("engine.queues.gone", "Queue", "add"), *defines("engine.queues.a", "Twin"), *defines("engine.queues.b", "Twin")]
+    )
+    assert verdict.locate("Queue.add") == f"{MAIN}.Queue.add"
+    for name in ("Twin", "Hooks"):
+        with pytest.raises(LookupError, match=f"define {name}"):
+            verdict.locate(name)
+
+
+@pytest.mark.parametrize(
+    ("ours", "theirs", "want"),
+    [
+        ("pass", "Theirs", {"begin": "is abstract", "limit": "is overridden by Theirs", "extra": f"is used at {LOOP}.step:2"}),
+        ("begin = limit = extra = 0", "Theirs", {}),
+        ("begin = extra = 0", "Gone", {"*": f"cannot be compared with {HOOKS}.Gone, which is gone"}),
+    ],
+)
+def test_what_the_engine_overrides_or_calls_and_the_plugin_lacks_is_new(source, tmp_path, ours, theirs, want):
+    (tmp_path / "plugin").mkdir()
+    (tmp_path / "plugin" / "own.py").write_text(f"class Ours:\n    {ours}")
+    part = Counterpart(("plugin.own", "Ours"), (HOOKS, "Hooks"), (HOOKS, theirs), [LOOP], "hooks", {"dead": "nobody calls it"})
+    assert {gap.name: gap.evidence for gap in part.gaps(source, Source(tmp_path / "plugin")) if not gap.reason} == want
+
+
+@pytest.mark.parametrize(
+    ("call", "want"),
+    [
+        ("self.collective_rpc('flush_aux_output')", ""),
+        ("client.collective_rpc(method='reload_weights')", ""),
+        ("self.model_executor.collective_rpc('init_device')", ""),
+        ("self.collective_rpc('flush_more')", "counts as an update"),
+        ("client.collective_rpc_async(method='flush_more')", "counts as an update"),
+        ("self.model_executor.collective_rpc('swap_weights')", "is not seen"),
+    ],
+)
+def test_an_unknown_call_on_the_workers_of_vllm_is_new(tmp_path, call, want):
+    (tmp_path / "vllm").mkdir()
+    (tmp_path / "vllm" / "core.py").write_text(call)
+    assert [want in line for line in news.unknown_calls(Source(tmp_path / "vllm"))] == [True] * bool(want)
 
 
 @pytest.mark.parametrize("engine", ["sglang", "vllm"])
@@ -110,6 +210,7 @@ def test_the_command_refuses_an_engine_that_lacks_names(tmp_path, engine):
     assert done.returncode == 1, done.stderr
     assert "9.9. It works with" in done.stdout
     assert f"\n  {engine}." in done.stdout
+    assert re.search(r"^every server +\d+  no server starts$", done.stdout, re.MULTILINE)
 
 
 def test_the_command_says_if_no_engine_is_installed():

@@ -1,7 +1,8 @@
-"""Checks a plug-in's list of reliances against its real engine: python -m engines.renamed sglang|vllm
+"""Checks a plug-in's list of reliances against its real engine: python -m engines.renamed sglang|vllm [--each]
 
-For each name in the list, a copy of the engine in which that name is changed must be refused by that name.
-With the further arguments NAME FOLDER, it only writes a copy of the engine in which that name is changed.
+The engine must have all names and nothing new, and the list must have all that the plug-in imports.
+With --each, a change of any one name must cost the features that list it.
+With the arguments NAME FOLDER instead, it only writes a copy of the engine in which that name is changed.
 """
 
 from __future__ import annotations
@@ -11,13 +12,14 @@ import contextlib
 import importlib
 import re
 import sys
-import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 
-from kvferry.reliance import Contract, Reliance
+from kvferry import compatibility
+from kvferry.contract import Contract, Verdict
+from kvferry.reliance import Either, Feature, Need, Reliance, names
 from kvferry.source import Source
-from kvferry.unsupported import UnsupportedError
 
 # The fields in which Python's syntax tree holds identifiers and strings.
 NAMES = ("id", "attr", "name", "arg", "value")
@@ -47,22 +49,32 @@ class Renamer:
 
     @contextlib.contextmanager
     def renamed(self, reliance: Reliance) -> Iterator[list[str]]:
-        """Renames a name throughout each module that defines it, such as a class's and its base's. Yields these modules."""
+        """Renames a name throughout each module that defines it, such as a class's and its base's. Yields these modules.
+
+        A hook is renamed where it is called instead.
+        """
         old, modules = old_name(reliance), []
-        while (found := self._source.find(reliance.module, reliance.path)) and found.module not in modules and reliance.holds(self._source):
-            modules.append(found.module)
-            self._set(found.module, old, f"{old}_renamed")
+        while reliance.holds(self._source) and (module := self._next(reliance)) not in modules:
+            if modules and "." not in reliance.path and not reliance.caller:
+                break  # it is a namesake, which the check has taken for a class that has moved
+            modules.append(module)
+            self._set(module, old, f"{old}_renamed")
         try:
             yield modules
         finally:
             for module in modules:
                 self._set(module, old, old)
 
+    def _next(self, reliance: Reliance) -> str:
+        caller = reliance.caller and self._source.reader(reliance.caller, old_name(reliance))
+        return caller or self._source.find(reliance.module, reliance.path).module
+
     def _set(self, module: str, old: str, new: str) -> None:
         if module not in self._sites:
             self._sites[module] = sites(self._source._tree(module))
         for node, field in self._sites[module].get(old, ()):
             setattr(node, field, new)
+        self._source._members.clear()
 
 
 def copy_with(package: str, reliance: Reliance, folder: Path) -> None:
@@ -73,11 +85,21 @@ def copy_with(package: str, reliance: Reliance, folder: Path) -> None:
     _link(source.folder, folder / package, changed)
 
 
-def copy_renaming(package: str, name: str, folder: Path) -> None:
-    """Writes a copy like `copy_with`, but changes a name in every file, so that the engine itself still works."""
-    word, original = re.compile(rf"\b{name}\b"), Source.installed(package).folder
-    texts = {file: file.read_text() for file in original.rglob("*.py")}
-    _link(original, folder / package, {file: word.sub(f"{name}_renamed", text) for file, text in texts.items() if name in text})
+def copy_renaming(package: str, words: Iterable[str], folder: Path, moved: Mapping[str, str] | None = None) -> None:
+    """Writes a copy like `copy_with`, but changes names in every file, so that the engine itself still works.
+
+    moved: modules, each with its new name in the same package.
+    """
+    source, new = Source.installed(package), {word: f"{word}_renamed" for word in words} | dict(moved or {})
+    pattern, changed = re.compile(rf"\b({'|'.join(map(re.escape, new))})\b"), {}
+    for file in source.folder.rglob("*.py"):
+        text, count = pattern.subn(lambda found: new[found[0]], file.read_text())
+        if count or any(file == source.file(module) for module in moved or ()):
+            changed[file] = text
+    _link(source.folder, folder / package, changed)
+    for module, name in (moved or {}).items():
+        file = Source(folder / package).file(module)
+        file.rename(file.with_stem(name.rpartition(".")[2]))
 
 
 def _link(original: Path, copy: Path, changed: dict[Path, str]) -> None:
@@ -92,63 +114,67 @@ def _link(original: Path, copy: Path, changed: dict[Path, str]) -> None:
         copy.symlink_to(original)
 
 
-def check_each(contract: Contract, version: str) -> int:
-    """Raises unless the engine passes, and is refused after any one change. Returns the number of names."""
-    source = Source.installed(contract.package)
-    verdict = contract.check(version, source)
-    assert verdict.tested and not verdict.missing, verdict.text
-    reliances, renamer = contract.versions[verdict.like], Renamer(source)
-    for reliance in reliances:
-        # Checking the whole list for each name would take quadratic time.
-        related = [other for other in reliances if old_name(other) == old_name(reliance)]
+def check_each(verdict: Verdict, source: Source) -> int:
+    """Raises unless a change of any one name costs each feature that lists it, or makes it take an alternative. Returns their number."""
+    every, renamer, unnoticed = {one: None for held in verdict.held.values() for one in held}, Renamer(source), []
+    for reliance in every:
         with renamer.renamed(reliance):
-            _assert_refused(Contract(contract.engine, contract.package, {verdict.like: related}), version, source, reliance)
-    # A later release is refused too, although it may meet the list of any tested version.
-    with tempfile.TemporaryDirectory() as folder:
-        assert not contract.check("99.0", source).missing
-        copy_with(contract.package, reliances[0], Path(folder))
-        _assert_refused(contract, "99.0", Source(Path(folder) / contract.package), reliances[0])
-    return len(reliances)
+            for feature in (feature for feature, held in verdict.held.items() if reliance in held):
+                # Checking the whole list for each name would take quadratic time.
+                part = Feature(feature.name, [need for need in feature.needs if reliance in names([need])])
+                found = replace(verdict.contract, core=part, features=()).check(verdict.version, source)
+                if found.has(part) and (found.takes([reliance]) or not _has_way_without(part.needs, reliance)):
+                    unnoticed.append(f"{feature.name}: {reliance}")
+    assert not unnoticed, "a change of these costs nothing:\n" + "\n".join(unnoticed)
+    return len(every)
 
 
-def _assert_refused(contract: Contract, version: str, source: Source, reliance: Reliance) -> None:
-    try:
-        contract.check(version, source).enforce()
-    except UnsupportedError as error:
-        assert str(reliance) in str(error) and all(tested in str(error) for tested in contract.versions), error
-    else:
-        raise AssertionError(f"an engine without {reliance} is not refused")
+def _has_way_without(needs: Iterable[Need], reliance: Reliance) -> bool:
+    """Reports whether a reliance has an alternative with names of its own. One that only says "an older engine" would fail open."""
+    choices = [need.ways for need in needs if isinstance(need, Either) and reliance in names([need])]
+    return any((own := list(names(way))) and (reliance not in own or _has_way_without(way, reliance)) for ways in choices for way in ways)
 
 
 def unlisted(contract: Contract) -> list[str]:
-    """Returns what the plug-in imports from its engine, or reads with a default value, and no version's list has."""
-    listed = [reliance for reliances in contract.versions.values() for reliance in reliances]
+    """Returns what the plug-in imports from its engine, or reads with a default value, and no feature lists.
+
+    A class must be loaded through the verdict, which finds it after a move.
+    """
+    listed = list(names(need for feature in (contract.core, *contract.features) for need in feature.needs))
     roots = {(reliance.module, reliance.path.partition(".")[0]) for reliance in listed}
     roots |= {tuple(reliance.module.rsplit(".", 1)) for reliance in listed}
-    names = {name for reliance in listed for name in (*reliance.path.split("."), reliance.takes, reliance.uses)}
+    words = {name for reliance in listed for name in (*reliance.path.split("."), reliance.takes, reliance.uses)}
     found = []
     for file in sorted((Source.installed("kvferry").folder / contract.package).rglob("*.py")):
         for node in ast.walk(ast.parse(file.read_text())):
             if isinstance(node, ast.ImportFrom) and not node.level and (node.module or "").partition(".")[0] == contract.package:
-                found += [f"{file.name}: {node.module}.{alias.name}" for alias in node.names if (node.module, alias.name) not in roots]
+                wrong = (one.name for one in node.names if (node.module, one.name) not in roots or re.match("[A-Z].*[a-z]", one.name))
+                found += [f"{file.name}: {node.module}.{name}" for name in wrong]
+            elif isinstance(node, ast.Call) and ast.unparse(node.func).endswith((".load", ".locate")) and node.args:
+                if isinstance(name := node.args[0], ast.Constant) and not words.issuperset(name.value.split(".")):
+                    found.append(f"{file.name}: {ast.unparse(node)}")
             elif isinstance(node, ast.Call) and ast.unparse(node.func) in ("getattr", "hasattr"):
                 owner, name = node.args[:2]
                 # A model's configuration belongs to transformers or to the model, and differs between models.
                 is_models = ast.unparse(owner).endswith(("hf_config", "hf_text_config"))
-                if isinstance(name, ast.Constant) and name.value not in names and not is_models:
+                if isinstance(name, ast.Constant) and name.value not in words and not is_models:
                     found.append(f"{file.name}: {ast.unparse(node)}")
     return found
 
 
-def main(package: str) -> None:
-    contract = importlib.import_module(f"kvferry.{package}.versions").CONTRACT
-    assert not (names := unlisted(contract)), "the plug-in relies on names that it does not list:\n" + "\n".join(names)
-    version = str(importlib.import_module(package).__version__)
-    print(f"each of {check_each(contract, version)} changed names is refused")
+def main(package: str, each: bool) -> None:
+    contract, source = compatibility._CONTRACTS[package], Source.installed(package)
+    assert not (found := unlisted(contract)), "the plug-in relies on names that it does not list:\n" + "\n".join(found)
+    verdict = contract.check(str(importlib.import_module(package).__version__), source)
+    assert not verdict.missing and not verdict.warnings(), "\n".join(compatibility._table(verdict, lists=False))
+    first, *others = compatibility._news(contract, source, lists=False)
+    assert first.endswith("nothing"), "\n".join([first, *others])
+    summary = f"every server needs {len(verdict.held[contract.core])} names, and nothing is new"
+    print(summary + (f"; each of {check_each(verdict, source)} changed names costs its features" if each else ""))
 
 
 if __name__ == "__main__":
-    if len(sys.argv) > 2:
-        copy_renaming(sys.argv[1], sys.argv[2], Path(sys.argv[3]))
+    if len(sys.argv) > 3:
+        copy_renaming(sys.argv[1], [sys.argv[2]], Path(sys.argv[3]))
     else:
-        main(sys.argv[1])
+        main(sys.argv[1], "--each" in sys.argv)

@@ -7,7 +7,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ..reliance import Contract, Reliance, Verdict, defines, members, takes, uses
+from ..contract import Contract, Verdict
+from ..reliance import Feature, Reliance, defines, either, members, takes, uses
 from .reliances import ARGUMENTS, BASE, COMMON, DECODE, POOLS, PREFILL, SCHEDULER, TOKENIZER, UPDATER, UTILS, request
 
 # The agreed polls, which a hook may change in place; their senders; and the groups of ranks that agreed.
@@ -215,7 +216,9 @@ _V1_0_1 = Dialect(
 )
 
 _DIALECTS = {"1.0.1": _V1_0_1, "0.5.23": _V0_5_23, "0.5.21": _V0_5_21}
-CONTRACT = Contract("SGLang", "sglang", {version: dialect.reliances for version, dialect in _DIALECTS.items()})
+CONTRACT = Contract(
+    "SGLang", "sglang", list(_DIALECTS), Feature("every server", [either(*(one.reliances for one in _DIALECTS.values()))]), ()
+)
 
 
 def number() -> str:
@@ -231,8 +234,9 @@ def verdict() -> Verdict:
     return CONTRACT.check(number())
 
 
+@functools.cache
 def installed() -> Dialect:
     """Returns the dialect of the installed SGLang. Raises UnsupportedError if KVFerry does not work with it."""
     if verdict().missing:
         verdict().enforce()
-    return _DIALECTS[verdict().like]
+    return next(dialect for dialect in _DIALECTS.values() if verdict().takes(dialect.reliances))

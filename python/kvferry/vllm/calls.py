@@ -76,14 +76,7 @@ class Decline:
     reason: str
 
 
-@dataclass(frozen=True)
-class Join:
-    """The workers of the server have several nodes, which join the first."""
-
-    gossip: str
-
-
-Call = Open | Send | Abort | Expect | Receive | Drop | Decline | Join
+Call = Open | Send | Abort | Expect | Receive | Drop | Decline
 
 
 @dataclass

@@ -7,23 +7,14 @@ from __future__ import annotations
 
 import functools
 import logging
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 
-from vllm.distributed.kv_transfer import get_kv_transfer_group
-from vllm.distributed.kv_transfer.kv_connector.v1.base import (
-    KVConnectorBase_V1,
-    KVConnectorMetadata,
-    KVConnectorRole,
-    KVConnectorTransferResults,
-    KVConnectorWorkerMetadata,
-    SupportsHMA,
-)
-from vllm.distributed.kv_transfer.kv_connector.v1.metrics import KVConnectorStats
-
 from .. import exits
-from . import setup, stats, versions
+from . import features, setup, stats, usage, versions
+from .callers import caller
 from .calls import Call, News
 from .scheduler import owners
 from .scheduler.core import Scheduler
@@ -33,11 +24,19 @@ from .worker.core import Worker
 
 log = logging.getLogger("kvferry")
 
+VLLM = features.verdict()
+KVConnectorBase_V1 = VLLM.load("KVConnectorBase_V1")
+KVConnectorMetadata = VLLM.load("KVConnectorMetadata")
+KVConnectorTransferResults = VLLM.load("KVConnectorTransferResults")
+KVConnectorWorkerMetadata = VLLM.load("KVConnectorWorkerMetadata")
+SupportsHMA = VLLM.load("SupportsHMA")
+KVConnectorHandshakeMetadata = VLLM.load("KVConnectorHandshakeMetadata") if VLLM.has(features.CONTACT) else object
+
 Hook = TypeVar("Hook", bound=Callable[..., Any])
 
 
 @dataclass
-class Step(KVConnectorMetadata):  # type: ignore[misc]
+class Step(KVConnectorMetadata):  # type: ignore[misc, valid-type]
     """The workers' calls for one step."""
 
     calls: list[Call] = field(default_factory=list)
@@ -46,7 +45,7 @@ class Step(KVConnectorMetadata):  # type: ignore[misc]
 
 
 @dataclass
-class Progress(News, KVConnectorWorkerMetadata):  # type: ignore[misc]
+class Progress(News, KVConnectorWorkerMetadata):  # type: ignore[misc, valid-type]
     """The news of workers, in the form that vLLM collects."""
 
     def aggregate(self, other: Progress) -> Progress:
@@ -54,21 +53,11 @@ class Progress(News, KVConnectorWorkerMetadata):  # type: ignore[misc]
         return Progress(self.granted + other.granted, self.failed + other.failed)
 
 
-class Stats(KVConnectorStats):  # type: ignore[misc]
-    """Statistics of ended rooms, in the form that vLLM collects."""
+@dataclass
+class Contact(KVConnectorHandshakeMetadata):  # type: ignore[misc, valid-type]
+    """The address of a worker's node, in the form that vLLM hands to the scheduler."""
 
-    def reset(self) -> None:
-        self.data = stats.empty()
-
-    def aggregate(self, other: KVConnectorStats) -> KVConnectorStats:
-        stats.add(self.data, other.data)
-        return self
-
-    def reduce(self) -> dict[str, int | float]:
-        return stats.summary(self.data)
-
-    def is_empty(self) -> bool:
-        return not self.data or stats.is_empty(self.data)
+    gossip: str
 
 
 def guarded(answer: Callable[[], Any]) -> Callable[[Hook], Hook]:
@@ -88,27 +77,37 @@ def guarded(answer: Callable[[], Any]) -> Callable[[Hook], Hook]:
     return wrap
 
 
-class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
+class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, valid-type]
     """Moves the KV cache of requests between vLLM servers through KVFerry."""
 
-    def __init__(self, vllm_config: Any, role: KVConnectorRole, kv_cache_config: Any) -> None:
+    def __init__(self, vllm_config: Any, role: Any, kv_cache_config: Any) -> None:
         super().__init__(vllm_config, role, kv_cache_config)
+        self._is_nested = caller(KVConnectorBase_V1, but=self) is not None
+        if self._is_nested:
+            VLLM.require(features.MULTI, "KVFerry inside another connector")
+        self._config, self._cache = vllm_config, kv_cache_config
         self._setup = setup.read(vllm_config, kv_cache_config)
         self._tensors: dict[str, Any] = {}
         self._worker: Worker | None = None  # once the cache is ready
-        if role == KVConnectorRole.SCHEDULER:
+        if role.name == "SCHEDULER":
+            usage.check_updates(vllm_config, sys.argv)
             updates = Updates(Checkpoint.of(vllm_config))
             updates.weights.log()
-            self._setup = replace(self._setup, gossip=owners.join_nodes(_gossip, _execute))
-            self._scheduler = Scheduler(self._setup, updates.weights, owners.VllmScheduler())
+            self._owner = owners.VllmScheduler()
+            self._scheduler = Scheduler(self._setup, updates.weights, self._owner)
             owners.watch_core(self._scheduler, updates, _execute)
+            if self._is_nested:
+                self._scheduler.gossip = owners.ask_first_worker(_gossip)
 
     # While vLLM plans its cache.
 
     @classmethod
     def kv_cache_access(cls, kv_transfer_config: Any) -> Any:
         """Asks for memory that RDMA cards can register, as NixlConnector does."""
-        return versions.registered_access()
+        if not VLLM.has(features.DIRECT):
+            return super().kv_cache_access(kv_transfer_config)
+        access = VLLM.load("KVCacheAccess")
+        return access.REGISTERS | access.EXPORTS_FABRIC
 
     @classmethod
     def get_required_kvcache_layout(cls, vllm_config: Any) -> str | None:
@@ -122,8 +121,18 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         """Whether a request that was preempted must be computed again before it finishes, because decode takes its blocks."""
         return self._setup.sends
 
+    def bind_kv_cache_manager(self, kv_cache_manager: Any) -> None:
+        super().bind_kv_cache_manager(kv_cache_manager)
+        self._owner.manager = kv_cache_manager
+
+    def set_xfer_handshake_metadata_pp_aware(self, metadata: Mapping[tuple[int, int], Any]) -> None:
+        """Takes the address of the first worker's node. Inside MultiConnector, the metadata may be another connector's."""
+        if metadata and isinstance(first := metadata[min(metadata)], Contact):
+            self._scheduler.gossip = first.gossip
+
     @guarded(lambda: None)
     def on_new_request(self, request: Any) -> None:
+        self._owner.requests.add(request)
         self._scheduler.begin(request)
 
     @guarded(lambda: (0, False))
@@ -136,9 +145,9 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def get_external_cache_hit_sources(self, request: Any, num_external_tokens: int) -> dict[Any, int]:
         """Names prefill as the source of a load. With enable_kv_checksum, vLLM verifies only such loads."""
-        from vllm.v1.metrics.cache_hit_source import CacheHitSource
-
-        return {CacheHitSource.P2P: num_external_tokens} if num_external_tokens else {}
+        if num_external_tokens and VLLM.has(features.CHECKSUMS):
+            return {VLLM.load("CacheHitSource").P2P: num_external_tokens}
+        return dict(super().get_external_cache_hit_sources(request, num_external_tokens))
 
     @guarded(tuple)
     def get_loaded_kv_cache_group_ids(self, request: Any) -> tuple[int, ...]:
@@ -148,7 +157,9 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         load, which does not write the rows after the prompt. Replayed windows move as whole pages, and unless they are named
         here, vLLM does not take them for loaded.
         """
-        config = self._kv_cache_config
+        if not VLLM.has(features.LOADED):  # then this cache is neither zeroed nor replayed
+            return tuple(super().get_loaded_kv_cache_group_ids(request))
+        config = self._cache
         groups = zip(config.transfer_group_ids, self._setup.groups, strict=True)
         return tuple(number for number, group in groups if group.replayed or not config.needs_kv_cache_zeroing)
 
@@ -157,7 +168,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._scheduler.allocate(request.request_id, num_external_tokens, lambda: self._transferred(blocks.get_block_ids()))
 
     @guarded(lambda: Step())
-    def build_connector_meta(self, scheduler_output: Any) -> KVConnectorMetadata:
+    def build_connector_meta(self, scheduler_output: Any) -> Step:
         cached = scheduler_output.scheduled_cached_reqs
         first = {new.req_id: new.num_computed_tokens for new in scheduler_output.scheduled_new_reqs}
         first.update(zip(cached.req_ids, cached.num_computed_tokens, strict=True))
@@ -185,7 +196,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def _transferred(self, blocks: Any) -> Any:
         """Returns the blocks of the cache groups that move."""
-        return self._kv_cache_config.select_transfer_block_ids(blocks)
+        return self._cache.select_transfer_block_ids(blocks)
 
     # In the workers, on the thread that runs the model.
 
@@ -201,8 +212,16 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def on_kv_cache_ready(self) -> None:
         """Attaches the worker. An error propagates, and the server fails to start."""
-        found = described.read(self._vllm_config, self._setup, self._tensors, self._kv_cache_config)
-        self._worker = Worker(self._vllm_config, self._setup, found)
+        found = described.read(self._config, self._setup, self._tensors, self._cache)
+        with described.together(self._config) as addresses:
+            self._worker = Worker(self._config, self._setup, found)
+            addresses.append(self._worker.gossip)
+        if addresses[0] and len(set(addresses)) > 1:  # the server has several hosts
+            self._worker.join(addresses[0])
+
+    def get_handshake_metadata(self) -> Contact | None:
+        """Returns the address of this worker's node. Before 0.36, MultiConnector would give it to its other connectors too."""
+        return Contact(self._worker.gossip) if self._worker and not self._is_nested else None
 
     def unregister_kv_caches(self) -> None:
         if self._worker:
@@ -235,7 +254,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         """Does nothing: vLLM keeps the blocks until they are sent."""
 
     @guarded(KVConnectorTransferResults)
-    def get_transfer_results(self, finished_req_ids: set[str]) -> KVConnectorTransferResults:
+    def get_transfer_results(self, finished_req_ids: set[str]) -> Any:
         worker, results = self._worker, KVConnectorTransferResults()
         if worker and worker.sender:
             results.finished_sending = worker.sender.finished()
@@ -248,7 +267,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return results.finished_sending, results.finished_recving
 
     @guarded(lambda: None)
-    def build_connector_worker_meta(self) -> KVConnectorWorkerMetadata | None:
+    def build_connector_worker_meta(self) -> Progress | None:
         if not (self._worker and self._worker.sender):
             return None
         news = self._worker.sender.news()
@@ -256,19 +275,25 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     # Statistics and shutdown, in both the scheduler and the workers.
 
-    def get_kv_connector_stats(self) -> KVConnectorStats | None:
+    def get_kv_connector_stats(self) -> Any:
         data = self._worker.numbers.take() if self._worker else None
-        return Stats(data) if data else None
+        return self.build_kv_connector_stats(data) if data else None
 
     @classmethod
-    def build_kv_connector_stats(cls, data: dict[str, Any] | None = None) -> KVConnectorStats | None:
+    def build_kv_connector_stats(cls, data: dict[str, Any] | None = None) -> Any:
+        if not VLLM.has(features.METRICS):
+            return None
+        from .metrics import Stats
+
         return Stats(data or stats.empty())
 
     @classmethod
-    def build_prom_metrics(cls, vllm_config: Any, metric_types: Any, labelnames: list[str], per_engine_labelvalues: Any) -> Any:
+    def build_prom_metrics(cls, *args: Any, **options: Any) -> Any:
+        if not VLLM.has(features.METRICS):
+            return None
         from .metrics import Metrics
 
-        return Metrics(vllm_config, metric_types, labelnames, per_engine_labelvalues)
+        return Metrics(*args, **options)
 
     def shutdown(self) -> None:
         if self._worker:
@@ -277,18 +302,21 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
 def _execute(_: Any, calls: Sequence[Call]) -> None:
     """Executes calls between steps, in a worker's process."""
-    for connector in _own(get_kv_transfer_group()):
+    for connector in _own():
         if connector._worker:
             connector._worker.execute(calls)
 
 
 def _gossip(_: Any) -> str:
     """Returns the address of a worker's node, in its process."""
-    return next((connector._worker.gossip for connector in _own(get_kv_transfer_group()) if connector._worker), "")
+    return next((connector._worker.gossip for connector in _own() if connector._worker), "")
 
 
-def _own(connector: Any) -> Iterator[KVFerryConnector]:
-    """Yields KVFerry's connectors, also those inside a MultiConnector."""
+def _own(connector: Any = None) -> Iterator[KVFerryConnector]:
+    """Yields KVFerry's connectors in a worker's process, also those inside a MultiConnector."""
+    from vllm.distributed.kv_transfer import get_kv_transfer_group
+
+    connector = connector or get_kv_transfer_group()
     if isinstance(connector, KVFerryConnector):
         yield connector
     for inner in getattr(connector, "sub_connectors", ()):

@@ -72,7 +72,12 @@ def choose(command: Sequence[str], environment: Mapping[str, str], spreads: bool
 
 def _serves(command: Sequence[str]) -> bool:
     """Reports whether a command runs a server, and not a program that uses vLLM as a library."""
-    return "serve" in command[1:2] or _program(command).name == "api_server.py" or _is_dynamo(command)
+    return is_vllms_own(command) or _is_dynamo(command)
+
+
+def is_vllms_own(command: Sequence[str]) -> bool:
+    """Reports whether a command runs vLLM's own HTTP server."""
+    return "serve" in command[1:2] or _program(command).name == "api_server.py"
 
 
 def _is_dynamo(command: Sequence[str]) -> bool:

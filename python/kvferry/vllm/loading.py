@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import logging
+import sys
 from typing import Any
 
-from . import host, setup, stops, versions
+from . import features, host, setup, stops, usage
 from .callers import caller
 
 log = logging.getLogger("kvferry")
@@ -15,30 +17,28 @@ log = logging.getLogger("kvferry")
 def connector_class() -> Any:
     """Returns the connector's class. Raises UnsupportedError if this vLLM, or the configuration that it builds, cannot work."""
     found = _loaded()
-    from vllm.config import VllmConfig
-
     # No hook gets the configuration before the model is loaded.
-    if (config := caller(VllmConfig)) is not None:
+    if (config := caller(features.verdict().load("VllmConfig"))) is not None:
         setup.check(config)
+        usage.check_updates(config, sys.argv)
         host.name_server(config)
     return found
 
 
 @functools.cache
 def _loaded() -> Any:
-    version = versions.installed()
+    verdict = features.verdict()
     _log_with_vllm()
-    versions.CONTRACT.check(version).enforce()
-    # These imports could fail in a vLLM that the check refuses.
-    from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
+    verdict.enforce()
+    from .connector import KVFerryConnector  # this could fail in a vLLM that the check refuses
 
-    from .connector import KVFerryConnector
-
-    stops.install()
-    # MultiConnector passes statistics on under the name of their connector's class, and looks that name up in the registry.
-    name = KVFerryConnector.__name__
-    if name not in KVConnectorFactory._registry:
-        KVConnectorFactory.register_connector(name, __package__, name)
+    if verdict.has(features.GOODBYE):
+        stops.install()
+    if verdict.has(features.MULTI):
+        # MultiConnector passes statistics on under the name of their connector's class, and looks that name up in the registry.
+        name = KVFerryConnector.__name__
+        with contextlib.suppress(ValueError):  # the user has registered it
+            verdict.load("KVConnectorFactory").register_connector(name, __package__, name)
     return KVFerryConnector
 
 

@@ -1,16 +1,37 @@
-"""Exports room statistics through vLLM's Prometheus metrics."""
+"""Exports room statistics through vLLM's log and its Prometheus metrics."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from prometheus_client import Counter, Histogram
-from vllm.distributed.kv_transfer.kv_connector.v1.metrics import KVConnectorPromMetrics
+
+from . import features, stats
+
+KVConnectorStats = features.verdict().load("KVConnectorStats")
+KVConnectorPromMetrics = features.verdict().load("KVConnectorPromMetrics")
 
 SECONDS = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0)
 
 
-class Metrics(KVConnectorPromMetrics):  # type: ignore[misc]
+class Stats(KVConnectorStats):  # type: ignore[misc, valid-type]
+    """Statistics of ended rooms, in the form that vLLM collects."""
+
+    def reset(self) -> None:
+        self.data = stats.empty()
+
+    def aggregate(self, other: Stats) -> Stats:
+        stats.add(self.data, other.data)
+        return self
+
+    def reduce(self) -> dict[str, int | float]:
+        return stats.summary(self.data)
+
+    def is_empty(self) -> bool:
+        return not self.data or stats.is_empty(self.data)
+
+
+class Metrics(KVConnectorPromMetrics):  # type: ignore[misc, valid-type]
     """The statistics from `Numbers`, labeled by engine."""
 
     def __init__(self, vllm_config: Any, metric_types: Any, labelnames: list[str], per_engine_labelvalues: dict[int, list[object]]) -> None:

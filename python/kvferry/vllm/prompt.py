@@ -47,8 +47,8 @@ def describe(request: Any, media: str = "", left: int = 0) -> Description:
     tokens = identity.digest(array.array("q", request.prompt_token_ids or ()).tobytes(), embeddings)
     is_mixed = request.prompt_token_ids is not None and request.prompt_embeds is not None  # vLLM cannot shorten these
     # The request needs output for every prompt token, such as log-probabilities, so vLLM loads nothing at decode.
-    is_whole = (request.sampling_params or request.pooling_params).skip_reading_prefix_cache
-    length = 0 if left and (is_mixed or is_whole) else max(0, request.num_prompt_tokens - left)
+    is_whole = left and (request.sampling_params or request.pooling_params).skip_reading_prefix_cache
+    length = 0 if is_whole or (left and is_mixed) else max(0, request.num_prompt_tokens - left)
     label = Label(request.request_id, (request.trace_headers or {}).get("traceparent", ""))
     return Description(length, tokens, request.cache_salt or "", media, label)
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from .. import limits
 from ..unsupported import UnsupportedError
-from . import media, versions
+from . import features, media, usage, versions
 from .cache.groups import Group
 from .cache.part import EIGHT_BITS, UNQUANTIZED
 from .params import instance_of
@@ -31,10 +31,9 @@ class Setup:
     adapters: int = 1  # the number of LoRA adapters that a worker holds
     numbers_prompts: bool = True  # the name of a request tells which prompt of a list it has
     media_support: media.Support = field(default_factory=media.Support)
-    running: int = 0  # the most tokens in steps that have not ended
+    running: int = 0  # the most tokens in steps that have not ended; it matters only with windows or state
     lookahead: int = 0  # the tokens after its own that a draft model reads for a row of its cache
     vocabulary: int = 0
-    gossip: str = ""  # the address of the first worker's node; only the scheduler knows it
 
     @property
     def left(self) -> int:
@@ -53,6 +52,7 @@ class Setup:
 
 def check(config: Any) -> None:
     """Raises UnsupportedError for what a server's flags already rule out. config: VllmConfig."""
+    usage.check(config)
     parallel, model = config.parallel_config, config.model_config
     if (got := parallel.prefill_context_parallel_size) > 1:
         raise UnsupportedError(f"--prefill-context-parallel-size: got {got}, want 1: KVFerry does not move the cache of such ranks")
@@ -91,7 +91,10 @@ def read(config: Any, cache: Any) -> Setup:
     transfer, parallel = config.kv_transfer_config, config.parallel_config
     limit, dcp = _seconds(transfer.get_from_extra_config("limit", None)), parallel.decode_context_parallel_size
     groups = [versions.group(group, dcp) for group in cache.transfer_groups]
+    if cache.needs_kv_cache_zeroing or any(group.replayed for group in groups):
+        features.verdict().require(features.LOADED, "such a cache")
     versions.check_loads(cache, groups)
+    is_partial, drafts = any(group.window != 0 for group in groups), config.speculative_config is not None
     return Setup(
         instance=instance_of(transfer.engine_id),
         sends=transfer.is_kv_producer,
@@ -106,9 +109,9 @@ def read(config: Any, cache: Any) -> Setup:
         adapters=config.lora_config.max_cpu_loras if config.lora_config else 1,
         numbers_prompts=not vllm.envs.VLLM_USE_RUST_FRONTEND,
         media_support=media.Support.of(config.model_config),
-        running=config.scheduler_config.max_num_batched_tokens * config.max_concurrent_batches,
-        lookahead=config.num_prefill_lookahead_tokens,
-        vocabulary=config.model_config.get_vocab_size(),
+        running=config.scheduler_config.max_num_batched_tokens * config.max_concurrent_batches if is_partial else 0,
+        lookahead=config.num_prefill_lookahead_tokens if drafts else 0,
+        vocabulary=config.model_config.get_vocab_size() if drafts else 0,
     )
 
 

@@ -6,13 +6,13 @@ import functools
 from typing import Any
 
 from .. import stopping
+from . import features
 
 
 def install() -> None:
     """Lets the workers say goodbye before the server ends its engine cores. By default it kills them without a pause."""
-    from vllm.v1.engine.utils import CoreEngineProcManager
-
-    original = CoreEngineProcManager.shutdown
+    managers = features.verdict().load("CoreEngineProcManager")
+    original = managers.shutdown
 
     @functools.wraps(original)
     def shutdown(manager: Any, timeout: float | None = None) -> Any:
@@ -21,4 +21,4 @@ def install() -> None:
             stopping.announce()
         return original(manager, timeout)
 
-    CoreEngineProcManager.shutdown = shutdown
+    managers.shutdown = shutdown

@@ -52,15 +52,20 @@ def _block_bytes(spec: Any) -> int:
 
 def _layer(config: Any, name: str, module: Any, spec: Any, tensor: Any) -> Layer:
     model, speculation, (_, number) = config.model_config, config.speculative_config, parted(name)
-    count = model.get_total_num_hidden_layers()
+
+    def is_extra() -> bool:
+        return bool(number >= config.model_config.get_total_num_hidden_layers())
+
     # The older model runner does not mark the layers of a draft. Some models give their state layers the highest numbers.
     is_draft = speculation is not None and (
-        getattr(module, "is_draft_layer", False) or name.startswith("draft_model.") or (number >= count and not hasattr(spec, "shapes"))
+        getattr(module, "is_draft_layer", False) or name.startswith("draft_model.") or (is_extra() and not hasattr(spec, "shapes"))
     )
     if is_draft:
         model = speculation.draft_model_config or model
-    counts = versions.head_counts(model, None if is_draft or number >= count else number, module)
     here, ranks = getattr(spec, "num_kv_heads", 1), config.parallel_config.tensor_parallel_size
-    # One head on each rank may be a copy of a neighbor's. In doubt the larger count is safe: it takes copies for distinct heads.
-    heads = here * ranks if here > 1 else max((count for count in counts if ranks % count == 0), default=ranks)
+    heads = here * ranks
+    if here == 1 and ranks > 1:
+        # One head on each rank may be a copy of a neighbor's. In doubt the larger count is safe: it takes copies for distinct heads.
+        counts = versions.head_counts(model, None if is_draft or is_extra() else number, module)
+        heads = max((count for count in counts if ranks % count == 0), default=ranks)
     return Layer(name, module, spec, tensor, heads, bool(is_draft))

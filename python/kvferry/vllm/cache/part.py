@@ -6,7 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from ...contract import Verdict
 from ...description import Component
+from ..features import CONTRACT
 
 # The element types that KVFerry has names for.
 DTYPES = {
@@ -33,6 +35,7 @@ class Server:
     inputs_first: bool = False  # a convolution's state has the axes (block, past input, channel); False: the last two are swapped
     head_groups: int = 0  # groups of heads that share inputs (Mamba 2); 0: unknown
     build: Mapping[str, str] = field(default_factory=dict)  # what else may change an unknown layout: the version, the GPU, ...
+    vllm: Verdict = field(default_factory=lambda: Verdict(CONTRACT, ""))  # which features work; by default all
 
 
 @dataclass(frozen=True)

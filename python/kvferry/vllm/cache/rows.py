@@ -12,6 +12,7 @@ from typing import Any
 
 from ... import opaque
 from ...description import Component
+from .. import features
 from .part import DTYPES, EIGHT_BITS, UNQUANTIZED, Layer, Part, Server, first_head
 
 # The values that the backend writes. Each is exact in all element types, also after a scale has been applied and removed.
@@ -30,8 +31,10 @@ def describe(layer: Layer, server: Server) -> list[Part]:
             pages = opaque.rows(layer.name, tensor)
             return [Part(replace(opaque.pages("latent", (), pages.shape[3], tensor.shape[2], 1), dtype=DTYPES[str(dtype)]), pages)]
         arrays, heads, low = {"latent": tensor.transpose(1, 2)}, 1, 0
-    else:
+    elif server.vllm.has(features.ROWS):
         arrays, heads, low = _keys_and_values(tensor, module, dtype), layer.heads, first_head(layer, server)
+    else:
+        return []
     return [
         Part(Component(name, (), heads, array.shape[3] * array.element_size(), DTYPES[str(dtype)]), array, low)
         for name, array in arrays.items()

@@ -8,6 +8,7 @@ from typing import Any
 
 from ... import opaque
 from ...description import Component
+from .. import features
 from . import rows, state, unknown
 from .groups import Group
 from .part import UNQUANTIZED, Layer, Part, Server, parted
@@ -49,6 +50,8 @@ def describe(layers: Sequence[Sequence[Layer]], groups: Sequence[Group], server:
     for at, (own, group) in enumerate(zip(layers, groups, strict=True)):
         for layer in own:
             family, number = parted(layer.name)
+            if _is_quantized(layer):  # a checkpoint may choose that without a flag
+                server.vllm.require(features.QUANTIZED, f"one in {layer.name}")
             for part in _known(layer, group, server) or unknown.describe(layer, group, server):
                 name = "draft." * layer.is_draft + "swa." * bool(group.window and not part.layout) + part.component.name
                 unsplit = splits and group.ranks == 1 and group.window is not None
@@ -67,10 +70,14 @@ def _known(layer: Layer, group: Group, server: Server) -> list[Part]:
     return [] if group.replayed else rows.describe(layer, server)
 
 
+def _is_quantized(layer: Layer) -> bool:
+    return getattr(layer.module, "kv_cache_dtype", "auto") not in UNQUANTIZED
+
+
 def _scales(layer: Layer, part: Part) -> list[tuple[int, tuple[float, ...]]]:
     """Returns the scales of a quantized layer for each head of a part. A scale is one number, or one for each head."""
     module, heads = layer.module, part.array.shape[2]
-    if getattr(module, "kv_cache_dtype", "auto") in UNQUANTIZED:
+    if not _is_quantized(layer):
         return []
     given: list[Any] = [getattr(module, name, None) for name in ("_k_scale", "_v_scale")]
     scales = [scale.flatten().tolist() for scale in given if scale is not None]

@@ -7,13 +7,14 @@ from typing import Any
 
 from ... import opaque
 from ...unsupported import UnsupportedError
-from .. import versions
+from .. import features, versions
 from .groups import Group
 from .part import Layer, Part, Server, first_head, parted
 
 
 def describe(layer: Layer, group: Group, server: Server) -> list[Part]:
     """Returns opaque parts whose rows are the pages of the layer's kernels. Raises UnsupportedError."""
+    server.vllm.require(features.WHOLE_PAGES, f"one in {layer.name}")
     tensor, spec = layer.tensor, layer.spec
     in_block = len(tensor) // server.blocks
     if tensor.dim() != 4 or not in_block or len(tensor) % server.blocks or group.block_tokens % in_block:

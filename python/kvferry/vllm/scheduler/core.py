@@ -55,6 +55,7 @@ class Scheduler:
     def __init__(self, setup: Setup, weights: Weights, owner: Owner, clock: Callable[[], float] = time.monotonic) -> None:
         self._setup, self._weights, self._owner, self._clock = setup, weights, owner, clock
         self.adapters = Adapters(setup.adapters, self._renew_adapter)
+        self.gossip = ""  # the address of the first worker's node, once it is known
         self.steps = 0  # the number of the latest step
         self._requests: dict[str, _Request] = {}
         # Requests whose media only prefill has, each with the first token that decode may compute.
@@ -216,5 +217,5 @@ class Scheduler:
         if transfer is None:
             return keeps, None
         return keeps, params.answer(
-            self._setup.instance, transfer, blocks, request.num_prompt_tokens, self._setup.sizes, known.media, self._setup.gossip
+            self._setup.instance, transfer, blocks, request.num_prompt_tokens, self._setup.sizes, known.media, self.gossip
         )

@@ -9,85 +9,88 @@ import functools
 import inspect
 import logging
 import time
+import weakref
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Any
 
-from vllm.v1.core.sched.interface import PauseState, SchedulerInterface
-from vllm.v1.engine import EngineCoreOutput, EngineCoreOutputs
-from vllm.v1.engine.core import EngineCore, EngineCoreProc
-from vllm.v1.request import RequestStatus
-
 from ... import limits
 from ...unsupported import UnsupportedError
+from .. import features
 from ..callers import caller
-from ..calls import Call, Join
+from ..calls import Call
 from .core import Scheduler
 from .updates import Updates
 
 log = logging.getLogger("kvferry")
+
+VLLM = features.verdict()
 
 
 class VllmScheduler:
     """Implements `core.Owner` for the scheduler of vLLM that is creating a connector."""
 
     def __init__(self) -> None:
-        self._scheduler = caller(SchedulerInterface)
-        if self._scheduler is None:
-            raise UnsupportedError("KVFerry's connector with the role SCHEDULER must be created by vLLM's scheduler")
+        self.manager: Any = None  # vLLM's KVCacheManager, once it is bound
+        self.requests: weakref.WeakSet[Any] = weakref.WeakSet()  # all that vLLM still has
+        self._scheduler: Any = None  # only features that fail or unload requests need it
+        if VLLM.takes(features.FAILING):
+            self._scheduler = caller(VLLM.load("SchedulerInterface"))
+            if self._scheduler is None:
+                raise UnsupportedError("KVFerry's connector with the role SCHEDULER must be created by vLLM's scheduler")
         self._failing: set[str] = set()
-        self._update = self._scheduler.update_from_output
-        self._scheduler.update_from_output = self._fail_and_update
+        self._is_patched = False
 
     def fail(self, name: str, reason: str) -> None:
+        if self._scheduler is None:  # the model takes only text, so the request can be computed
+            return
         log.warning("request %s fails: %s", name, reason)
         self._failing.add(name)
+        if not self._is_patched:
+            self._is_patched = True
+            self._scheduler.update_from_output = functools.partial(self._fail_and_update, self._scheduler.update_from_output)
 
     def unload(self, name: str, reason: str) -> None:
-        scheduler = self._scheduler
+        scheduler, statuses = self._scheduler, VLLM.load("RequestStatus")
         request = scheduler.requests[name]
-        if request.status in (RequestStatus.WAITING, RequestStatus.PREEMPTED) and request.num_computed_tokens:
+        if request.status in (statuses.WAITING, statuses.PREEMPTED) and request.num_computed_tokens:
             # vLLM has accepted the load. This is the state just before that.
-            request.status = RequestStatus.WAITING_FOR_REMOTE_KVS
+            request.status = statuses.WAITING_FOR_REMOTE_KVS
             scheduler.finished_recving_kv_req_ids.add(name)
-        if request.status == RequestStatus.WAITING_FOR_REMOTE_KVS:
+        if request.status == statuses.WAITING_FOR_REMOTE_KVS:
             request.num_computed_tokens = 0
             scheduler.failed_recving_kv_req_ids.add(name)
             if not scheduler.recompute_kv_load_failures:
                 self.fail(name, reason)
 
     def runs(self) -> bool:
-        return bool(self._scheduler.running)
+        return any(request.status.name == "RUNNING" for request in self.requests)
 
     def empty_prefix_cache(self) -> None:
         # Unlike vLLM's reset, eviction also works while requests hold blocks.
-        manager = self._scheduler.kv_cache_manager
-        manager.evict_blocks(set(range(len(manager.block_pool.blocks))))
+        self.manager.evict_blocks(set(range(len(self.manager.block_pool.blocks))))
 
-    def _fail_and_update(self, *args: Any, **kwargs: Any) -> Any:
+    def _fail_and_update(self, update: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         """Ends the failing requests before vLLM reads a step's result, so that it discards their tokens."""
         if not self._failing:
-            return self._update(*args, **kwargs)
+            return update(*args, **kwargs)
         names, self._failing = self._failing, set()
-        failed = self._scheduler.finish_requests(names, RequestStatus.FINISHED_ERROR)
-        outputs = self._update(*args, **kwargs)
+        failed = self._scheduler.finish_requests(names, VLLM.load("RequestStatus").FINISHED_ERROR)
+        outputs = update(*args, **kwargs)
+        one, several = VLLM.load("EngineCoreOutput"), VLLM.load("EngineCoreOutputs")
         for request in failed:
-            output = EngineCoreOutput(request_id=request.request_id, new_token_ids=[], finish_reason=request.get_finished_reason())
-            outputs.setdefault(request.client_index, EngineCoreOutputs()).outputs.append(output)
+            output = one(request_id=request.request_id, new_token_ids=[], finish_reason=request.get_finished_reason())
+            outputs.setdefault(request.client_index, several()).outputs.append(output)
         return outputs
 
 
-def join_nodes(gossip: Callable[[Any], str], execute: Callable[[Any, Sequence[Call]], None]) -> str:
-    """Connects the nodes of the workers of the engine core that is creating a connector. Returns the first one's address, or "".
+def ask_first_worker(question: Callable[[Any], str]) -> str:
+    """Returns the answer of the first worker of the engine core that is creating a connector, or "".
 
-    gossip, execute: run on each worker, with vLLM's worker as the first argument.
+    question: runs on each worker, with vLLM's worker as its argument.
     """
-    if (core := caller(EngineCore)) is None:
-        return ""
-    first, *others = core.model_executor.collective_rpc(gossip)
-    if first and any(other != first for other in others):
-        core.model_executor.collective_rpc(execute, args=([Join(first)],))
-    return str(first)
+    core = caller(VLLM.load("EngineCore"))
+    return "" if core is None else str(core.model_executor.collective_rpc(question)[0])
 
 
 def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, Sequence[Call]], None]) -> None:
@@ -96,7 +99,9 @@ def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, S
     All updates of a server pass through its core, between steps and on the scheduler's thread.
     execute: runs on each worker, with vLLM's worker as its first argument.
     """
-    core = caller(EngineCore)
+    if not any(map(VLLM.has, (features.WEIGHTS, features.ADAPTERS, features.RESETS))):
+        return
+    core = caller(VLLM.load("EngineCore"))
     if core is None:
         log.warning("KVFerry cannot see updates of the weights, because this scheduler does not belong to an EngineCore of vLLM")
         return
@@ -127,11 +132,11 @@ def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, S
 
     def before_reset(call: dict[str, Any]) -> None:
         """vLLM resets no cache while blocks are in use, and only a step frees those of rooms that have ended."""
-        drops, has_loop, state = call["reset_connector"], isinstance(core, EngineCoreProc), core.scheduler.pause_state
+        drops, has_loop, state = call["reset_connector"], isinstance(core, VLLM.load("EngineCoreProc")), core.scheduler.pause_state
         if drops:
             scheduler.release("the server's caches were reset", lasts=True)
         if pauses := scheduler.holds and drops and has_loop and call["reset_running_requests"]:
-            core.scheduler.set_pause_state(PauseState.PAUSED_ALL)
+            core.scheduler.set_pause_state(VLLM.load("PauseState").PAUSED_ALL)
         until = time.monotonic() + limits.QUIET_WARNING_SECONDS * drops
         while scheduler.holds and not core.scheduler.has_unfinished_requests():
             core._process_engine_step() if has_loop else core.step_fn()
@@ -142,15 +147,22 @@ def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, S
         if drops:
             scheduler.keep()
 
-    watch("collective_rpc", lambda call, ok: updates.note(call["method"], call["args"], call["kwargs"], ok))
-    watch("sleep", lambda call, ok: updates.note("sleep", [call["level"]], ok=ok))
-    watch("set_weight_version", lambda call, ok: updates.label(call["weight_version"]) if ok else None)
-    watch("add_lora", lambda call, ok: scheduler.adapters.load(call["lora_request"]) if ok else None)
-    watch("remove_lora", lambda call, ok: scheduler.adapters.remove(call["lora_id"]))
-    watch("pause_scheduler", lambda call, ok: scheduler.keep(), before_pause)
-    watch("reset_prefix_cache", lambda call, ok: None, before_reset)
-    if not isinstance(core, EngineCoreProc):  # a core in its caller's process makes no step after the last request has finished
-        core.post_step = _observed(core.post_step, None, lambda call, ok: deliver(ok and not core.scheduler.has_unfinished_requests()))
+    def after_step(call: dict[str, Any], ok: bool) -> None:
+        """A core in its caller's process makes no step after the last request has finished."""
+        deliver(ok and not core.scheduler.has_unfinished_requests())
+
+    if VLLM.has(features.WEIGHTS):
+        watch("collective_rpc", lambda call, ok: updates.note(call["method"], call["args"], call["kwargs"], ok))
+        watch("sleep", lambda call, ok: updates.note("sleep", [call["level"]], ok=ok))
+        watch("set_weight_version", lambda call, ok: updates.label(call["weight_version"]) if ok else None)
+    if VLLM.has(features.ADAPTERS):
+        watch("add_lora", lambda call, ok: scheduler.adapters.load(call["lora_request"]) if ok else None)
+        watch("remove_lora", lambda call, ok: scheduler.adapters.remove(call["lora_id"]))
+    if VLLM.has(features.RESETS):
+        watch("pause_scheduler", lambda call, ok: scheduler.keep(), before_pause)
+        watch("reset_prefix_cache", lambda call, ok: None, before_reset)
+        if not isinstance(core, VLLM.load("EngineCoreProc")):
+            core.post_step = _observed(core.post_step, None, after_step)
 
 
 def _observed(

@@ -9,9 +9,24 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ...weights import Weights, of_files
-from ..versions import KEEP_WEIGHTS
 
 log = logging.getLogger("kvferry")
+
+# The methods of vLLM's workers that leave the weights alone. A call of any other one counts as an update.
+KEEP_WEIGHTS = frozenset({
+    "check_health", "checkpoint_prepare", "checkpoint_restore", "compile_or_warm_up_model", "compute_weight_checksums",
+    "elastic_ep_execute", "execute_dummy_batch", "flush_aux_output", "get_compilation_match_table", "get_encoder_timing_stats",
+    "get_kv_cache_layer_configs", "get_kv_cache_spec", "get_kv_connector_handshake_metadata", "get_model_inspection",
+    "get_supported_tasks", "has_incomplete_weight_update", "init_weight_transfer_engine", "list_loras", "notify_kv_cache_ready",
+    "pin_lora", "probe_forward", "profile", "release_late_interaction_query_cache", "reset_encoder_cache", "reset_mm_cache",
+    "save_sharded_state", "save_tensorized_model", "shutdown_weight_transfer_engine", "supports_draft_weight_updates",
+    "synchronize_device", "update_max_model_len", "wake_up",
+})  # fmt: skip
+# The others that vLLM itself calls.
+CHANGE_WEIGHTS = frozenset({
+    "apply_model", "finish_weight_update", "reload_weights", "reset_weights", "sleep", "start_draft_weight_update", "start_weight_update",
+    "update_config", "update_weights",
+})  # fmt: skip
 
 
 @dataclass(frozen=True)

@@ -14,8 +14,8 @@ from ...client import AttachError, Engine
 from ...description import Rank
 from ...device import DeviceEngine, gpu
 from ...device.cache import device
-from .. import host, setup, versions
-from ..calls import Abort, Call, Decline, Drop, Expect, Join, Open, Receive, Send
+from .. import features, host, setup, versions
+from ..calls import Abort, Call, Decline, Drop, Expect, Open, Receive, Send
 from ..params import instance_of
 from ..stats import Numbers
 from .decode import Receiver
@@ -37,7 +37,7 @@ class Worker:
         self.numbers = Numbers()
         self._config, self._setup, self._described = config, settings, described
         # RDMA cards would keep the memory that sleep replaces. To attach anew would cost the pairs at each sleep.
-        self._is_replaceable = config.model_config.enable_sleep_mode
+        self._is_replaceable = config.model_config.enable_sleep_mode or not features.verdict().has(features.DIRECT)
         self._is_attached = True
         self._first_node = ""  # of a server on several hosts
         if is_first := described.rank == Rank():
@@ -50,7 +50,7 @@ class Worker:
         self.sender = Sender(self._attach("prefill"), tables, self.numbers, settings.prefill_limit, mark) if settings.sends else None
         self.receiver = Receiver(self._attach("decode"), tables, self.numbers, settings, is_first) if settings.receives else None
         stopping.listen()
-        self._acts: dict[type, Callable[[Any], None]] = {Join: self._join}
+        self._acts: dict[type, Callable[[Any], None]] = {}
         if sender := self.sender:
             self._acts |= {Open: sender.open, Send: sender.send, Abort: sender.abort}
         if receiver := self.receiver:
@@ -82,10 +82,11 @@ class Worker:
         """The address of this worker's node."""
         return self._engines()[0].gossip
 
-    def _join(self, call: Join) -> None:
-        self._first_node = call.gossip
+    def join(self, gossip: str) -> None:
+        """Connects this worker's node to the one of the server's first host."""
+        self._first_node = gossip
         for engine in self._engines():
-            engine.reach(join=call.gossip)
+            engine.reach(join=gossip)
 
     def execute(self, calls: Sequence[Call]) -> None:
         """Executes calls. A failed call is logged and does not affect the others."""

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+import contextlib
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any
 
 from ... import identity, weights
 from ...description import Model, Rank, Size
 from ...unsupported import UnsupportedError
-from .. import versions
+from .. import features, versions
 from ..cache import layout, listed, share
 from ..cache.part import Server
 from ..setup import Setup
@@ -33,28 +34,22 @@ def read(config: Any, setup: Setup, tensors: Mapping[str, Any], cache: Any) -> D
     tensors: by the names of layers.
     cache: vLLM's KVCacheConfig.
     """
-    from vllm.distributed.parallel_state import get_pp_group, get_tp_group
-
-    model, parallel, ranks, stages = config.model_config, config.parallel_config, get_tp_group(), get_pp_group()
+    model, parallel = config.model_config, config.parallel_config
+    rank, stage = [group.rank_in_group for group in _groups(config)] or (0, 0)
     cp = parallel.decode_context_parallel_size  # these are neighbors among the ranks of tensor parallelism
-    try:
+    with together(config) as entries:
         layers = listed.layers(config, cache, tensors)
-        held = list(share.describe(layers, setup.groups, _server(config, setup, ranks.rank_in_group), cp > 1))
+        held = list(share.describe(layers, setup.groups, _server(config, setup, rank), cp > 1))
         listed.check(layers, held, setup.blocks)
-    except Exception as error:  # the other workers would wait for this one
-        _gather(_gather([str(error)], ranks), stages)
-        raise
-    entries = _gather(_gather([one.entry for one in held], ranks), stages)
-    if errors := [entry for entry in entries if isinstance(entry, str)]:
-        raise UnsupportedError(f"another worker cannot describe its cache: {errors[0]}")
-    found = layout.describe(held, entries, setup.groups, setup.blocks, parallel.cp_kv_cache_interleave_size)
+        entries += [one.entry for one in held]
+    found = layout.describe(held, entries, setup.groups, setup.blocks, parallel.cp_kv_cache_interleave_size if cp > 1 else 1)
     facts = {**identity.facts(model.hf_text_config), **found.facts}
     if setup.left:
         facts["last prompt tokens that prefill leaves to decode"] = str(setup.left)
     if any(entry.kind.is_draft for entry in entries):
         facts["draft model of --speculative-config"] = _draft(config)
     return Described(
-        Rank(pp=stages.rank_in_group, cp=ranks.rank_in_group % cp, tp=ranks.rank_in_group // cp),
+        Rank(pp=stage, cp=rank % cp, tp=rank // cp),
         Size(pp=parallel.pipeline_parallel_size, cp=cp, tp=parallel.tensor_parallel_size // cp),
         Model(identity.model_name(model.served_model_name, model.model), found.components, model.revision or "", facts),
         found,
@@ -62,31 +57,63 @@ def read(config: Any, setup: Setup, tensors: Mapping[str, Any], cache: Any) -> D
     )
 
 
-def _server(config: Any, setup: Setup, rank: int) -> Server:
-    from vllm.model_executor.layers.mamba.mamba_utils import is_conv_state_dim_first
-    from vllm.platforms import current_platform
+@contextlib.contextmanager
+def together(config: Any) -> Iterator[list[Any]]:
+    """Runs a block on all workers of a server. It yields a list, which afterwards has the items of all workers, in their order.
 
-    text = config.model_config.hf_text_config
-    return Server(
+    If the block raises on one worker, the others raise UnsupportedError instead of waiting for that one.
+    """
+    items: list[Any] = []
+    try:
+        yield items
+    except Exception as error:
+        _gather([UnsupportedError(f"another worker cannot attach its cache: {error}")], config)
+        raise
+    items[:] = _gather(items, config)
+    for item in items:
+        if isinstance(item, UnsupportedError):
+            raise item
+
+
+def _server(config: Any, setup: Setup, rank: int) -> Server:
+    verdict, text = features.verdict(), config.model_config.hf_text_config
+    server = Server(
         ranks=config.parallel_config.tensor_parallel_size,
         rank=rank,
         blocks=setup.blocks,
-        fp8=current_platform.fp8_dtype(),
-        inputs_first=not is_conv_state_dim_first(),
         head_groups=next((getattr(text, name) for name in ("mamba_n_groups", "n_groups", "mamba_ngroups") if hasattr(text, name)), 0),
-        build=versions.build(),
+        build=versions.build() if verdict.has(features.WHOLE_PAGES) else {},
+        vllm=verdict,
     )
+    if verdict.has(features.QUANTIZED):
+        from vllm.platforms import current_platform
+
+        server = replace(server, fp8=current_platform.fp8_dtype())
+    if verdict.has(features.STATE):
+        server = replace(server, inputs_first=not verdict.load("is_conv_state_dim_first")())
+    return server
 
 
-def _gather(own: Sequence[Any], group: Any) -> list[Any]:
-    """Returns the items of all ranks of one of vLLM's groups, in the order of the ranks."""
-    if group.world_size == 1:
-        return list(own)
+def _groups(config: Any) -> list[Any]:
+    """Returns vLLM's groups of the ranks and of the stages, or none for a single worker."""
+    if config.parallel_config.world_size == 1:
+        return []
+    from vllm.distributed.parallel_state import get_pp_group, get_tp_group
+
+    return [get_tp_group(), get_pp_group()]
+
+
+def _gather(own: Sequence[Any], config: Any) -> list[Any]:
+    """Returns the items of all workers, in the order of the stages and their ranks."""
     import torch.distributed
 
-    every: list[Any] = [None] * group.world_size
-    torch.distributed.all_gather_object(every, own, group=group.cpu_group)
-    return [item for items in every for item in items]
+    items = list(own)
+    for group in _groups(config):
+        if group.world_size > 1:
+            every: list[Any] = [None] * group.world_size
+            torch.distributed.all_gather_object(every, items, group=group.cpu_group)
+            items = [item for theirs in every for item in theirs]
+    return items
 
 
 def _draft(config: Any) -> str:

@@ -1,0 +1,405 @@
+"""Every name in vLLM that the connector relies on, by the feature that needs it. This module imports neither vLLM nor torch."""
+
+from __future__ import annotations
+
+import functools
+
+from ..contract import Contract, Verdict
+from ..reliance import Absent, Feature, Need, Reliance, calls, defines, either, members, since, takes, uses
+from . import news
+
+_CONFIG = "vllm.config"
+_CONNECTORS = "vllm.distributed.kv_transfer.kv_connector"
+_BASE = f"{_CONNECTORS}.v1.base"
+_METRICS = f"{_CONNECTORS}.v1.metrics"
+_MULTI = f"{_CONNECTORS}.v1.multi_connector"
+_TRANSFER_STATE = "vllm.distributed.kv_transfer.kv_transfer_state"
+_SCHEDULING = "vllm.v1.core.sched"
+_SCHEDULER = f"{_SCHEDULING}.scheduler"
+_REQUEST = "vllm.v1.request"
+_CORE = "vllm.v1.engine.core"
+_CACHE = "vllm.v1.kv_cache_interface"
+_MANAGERS = "vllm.v1.core.single_type_kv_cache_manager"
+_WORKERS = "vllm.v1.worker"
+_WORKER = f"{_WORKERS}.gpu_worker"
+_ATTENTION = "vllm.model_executor.layers.attention"
+_MAMBA = "vllm.model_executor.layers.mamba"
+_SOURCES = "vllm.v1.metrics.cache_hit_source"
+
+
+def _base(names: str) -> list[Reliance]:
+    return members(_BASE, "KVConnectorBase_V1", names)
+
+
+# Names that came with a release.
+_0_32 = [*_base("get_loaded_kv_cache_group_ids get_external_cache_hit_sources"), *members(_WORKER, "Worker", "reset_weights")]
+_0_34 = [*_base("kv_cache_access"), *defines("vllm.config.kv_transfer", "KVCacheAccess")]
+_0_35 = [*_base("on_kv_cache_ready supports_transfer_polling"), *defines(_CACHE, "ManagerConfig")]
+_0_36 = [*_base("has_unordered_loads"), *members(_CONFIG, "KVTransferConfig", "enable_kv_checksum")]
+
+# Since 0.35 a cache group has a manager. Before, its spec said how it keeps its blocks.
+_BY_MANAGERS = defines(_CACHE, "KVCacheGroup.manager_config")
+_BY_SPECS = defines(_CACHE, "KVCacheGroupSpec.kv_cache_spec")
+
+
+def _groups(managers: list[Reliance], specs: list[Reliance]) -> Need:
+    return either([*_BY_MANAGERS, *managers], [*_BY_SPECS, *specs])
+
+
+_STEP_HOOKS = "bind_connector_metadata get_transfer_results build_connector_worker_meta"
+
+_INTERFACE: list[Need] = [
+    *defines(_BASE, "KVConnectorMetadata KVConnectorWorkerMetadata.aggregate KVConnectorRole.SCHEDULER"),
+    *members(_BASE, "KVConnectorTransferResults", "finished_sending finished_recving failed_recving"),
+    *takes(_BASE, "KVConnectorBase_V1.__init__", "vllm_config role kv_cache_config"),
+    *takes(_BASE, "KVConnectorBase_V1.get_num_new_matched_tokens", "request num_computed_tokens"),
+    *takes(_BASE, "KVConnectorBase_V1.update_state_after_alloc", "request blocks num_external_tokens"),
+    *calls(_SCHEDULING, _base("requires_kv_delivery on_new_request get_num_new_matched_tokens update_state_after_alloc")),
+    *calls(_SCHEDULING, _base("build_connector_meta update_connector_output has_pending_push_work")),
+    *calls(_SCHEDULING, defines(_BASE, "SupportsHMA.request_finished_all_groups")),
+    *calls(_WORKERS, _base(f"register_kv_caches {_STEP_HOOKS}")),
+    since(_0_35, *calls(_WORKERS, _base("on_kv_cache_ready"))),
+    *calls(_SCHEDULING, members("vllm.v1.outputs", "KVConnectorOutput", "finished_sending failed_recving")),
+    *members("vllm.v1.outputs", "KVConnectorOutput", "kv_connector_worker_meta"),
+]
+
+_REQUESTS: list[Need] = [
+    *members(_REQUEST, "Request", "request_id status kv_transfer_params trace_headers num_prompt_tokens num_computed_tokens"),
+    *members(_REQUEST, "Request", "prompt_token_ids prompt_embeds mm_features lora_request cache_salt"),
+    since(_0_36, *members(_REQUEST, "Request", "has_failed_kv_load")),
+    *members(_REQUEST, "RequestStatus", "RUNNING FINISHED_STOPPED FINISHED_LENGTH_CAPPED FINISHED_REPETITION"),
+    *members(f"{_SCHEDULING}.output", "SchedulerOutput", "scheduled_new_reqs scheduled_cached_reqs"),
+    *members(f"{_SCHEDULING}.output", "NewRequestData", "req_id num_computed_tokens"),
+    *members(f"{_SCHEDULING}.output", "CachedRequestData", "req_ids num_computed_tokens"),
+    *defines("vllm.v1.core.kv_cache_manager", "KVCacheBlocks.get_block_ids"),
+]
+
+_SETTINGS = [
+    *members(_CONFIG, "VllmConfig", "kv_transfer_config parallel_config model_config load_config compilation_config"),
+    *members(_CONFIG, "KVTransferConfig", "engine_id is_kv_producer is_kv_consumer get_from_extra_config"),
+    *members(_CONFIG, "ParallelConfig", "tensor_parallel_size pipeline_parallel_size world_size nnodes distributed_executor_backend"),
+    *members(_CONFIG, "ModelConfig", "model model_weights revision served_model_name max_model_len hf_text_config"),
+    *members(_CONFIG, "LoadConfig", "download_dir load_format"),
+    *defines(_CONFIG, "CompilationConfig.static_forward_context"),
+    *defines("vllm.envs", "VLLM_USE_RUST_FRONTEND"),
+]
+
+_LAYERS: list[Need] = [
+    *members(_CACHE, "KVCacheConfig", "num_blocks kv_cache_groups transfer_groups select_transfer_block_ids"),
+    *defines(_CACHE, "KVCacheSpec.block_size AttentionSpec.unpadded_page_size_bytes AttentionSpec.num_kv_heads"),
+    _groups(
+        [
+            *members(_CACHE, "KVCacheGroup", "layer_names kv_cache_specs block_size manager_cls host_resident"),
+            *defines(_CACHE, "ManagerConfig.params"),
+            *defines(_MANAGERS, "FullAttentionManager"),
+        ],
+        defines(
+            _CACHE, "KVCacheGroupSpec.layer_names KVCacheGroupSpec.host_resident UniformTypeKVCacheSpecs.kv_cache_specs FullAttentionSpec"
+        ),
+    ),
+    *members(f"{_ATTENTION}.attention", "Attention", "kv_sharing_target_layer_name"),
+]
+
+# How the connector learns that a server uses a feature, or one that it refuses.
+_SIGNS = [
+    *members(_CONFIG, "VllmConfig", "speculative_config lora_config attention_config cache_config"),
+    *defines(_CONFIG, "AttentionConfig.hisparse_config CacheConfig.cache_dtype KVTransferConfig.kv_connector"),
+    *members(_CONFIG, "ParallelConfig", "decode_context_parallel_size prefill_context_parallel_size"),
+    *members(_CONFIG, "ModelConfig", "multimodal_config use_mla is_encoder_decoder enable_sleep_mode"),
+    *members(_CACHE, "KVCacheConfig", "needs_kv_cache_zeroing"),
+    *members(f"{_ATTENTION}.attention", "Attention", "kv_cache_dtype"),
+]
+# What allows updates and resets in a server. The connector asks only if it cannot follow them.
+_SWITCHES = [*defines("vllm.envs", "VLLM_SERVER_DEV_MODE"), *members(_CONFIG, "VllmConfig", "weight_transfer_config")]
+
+# Prefill leaves the last tokens of a prompt to decode.
+_SHORTENING = [
+    *members(_REQUEST, "Request", "max_tokens _all_token_ids block_hashes update_block_hashes sampling_params pooling_params"),
+    *members("vllm.sampling_params", "SamplingParams", "skip_reading_prefix_cache"),
+    *members("vllm.pooling_params", "PoolingParams", "skip_reading_prefix_cache"),
+]
+# A request has more blocks while its steps have not ended.
+_RUNNING = defines(_CONFIG, "VllmConfig.scheduler_config VllmConfig.max_concurrent_batches SchedulerConfig.max_num_batched_tokens")
+# The connector says which loaded blocks vLLM must not fill with zeros.
+_LOADED = either(
+    [*calls(_SCHEDULING, _base("get_loaded_kv_cache_group_ids")), *members(_CACHE, "KVCacheConfig", "transfer_group_ids")],
+    [*map(Absent, _0_32), *members(_SCHEDULER, "Scheduler", "_skip_zero_block_ids")],
+)
+# No hook fails a request.
+FAILING = [
+    *defines(f"{_SCHEDULING}.interface", "SchedulerInterface"),
+    *members(_SCHEDULER, "Scheduler", "finish_requests update_from_output"),
+    *uses(_CORE, "EngineCore", "update_from_output"),
+    *members(_REQUEST, "Request", "client_index get_finished_reason"),
+    *members(_REQUEST, "RequestStatus", "FINISHED_ERROR"),
+    *members("vllm.v1.engine", "EngineCoreOutput", "request_id new_token_ids finish_reason"),
+    *members("vllm.v1.engine", "EngineCoreOutputs", "outputs"),
+]
+# No hook takes back a load, or empties the prefix cache.
+_UNLOADING = [
+    *FAILING,
+    *members(_SCHEDULER, "Scheduler", "requests recompute_kv_load_failures failed_recving_kv_req_ids finished_recving_kv_req_ids"),
+    *uses(_SCHEDULER, "Scheduler._update_waiting_for_remote_kv", "failed_recving_kv_req_ids finished_recving_kv_req_ids"),
+    *members(_REQUEST, "RequestStatus", "WAITING WAITING_FOR_REMOTE_KVS PREEMPTED"),
+    *calls(_SCHEDULING, _base("bind_kv_cache_manager")),
+    *members("vllm.v1.core.kv_cache_manager", "KVCacheManager", "evict_blocks block_pool"),
+    *members("vllm.v1.core.block_pool", "BlockPool", "blocks"),
+]
+# No hook reaches the workers between steps.
+_CALLING_WORKERS = [
+    *members(_CORE, "EngineCore", "model_executor"),
+    *uses(_CORE, "EngineCore", "get_scheduler_cls"),
+    *takes("vllm.v1.executor.abstract", "Executor.collective_rpc", "args"),
+    *defines("vllm.distributed.kv_transfer", "get_kv_transfer_group"),
+]
+
+RANKS = Feature(
+    "several ranks",
+    [
+        *defines("vllm.distributed.parallel_state", "get_pp_group get_tp_group"),
+        *members("vllm.distributed.parallel_state", "GroupCoordinator", "rank_in_group world_size cpu_group"),
+        *uses(f"{_CONNECTORS}.utils", "KVOutputAggregator", "kv_connector_worker_meta failed_recving finished_sending"),
+        *uses(_TRANSFER_STATE, "ensure_kv_transfer_initialized", "_sync_engine_id_across_tp"),
+        *members(_CONFIG, "ModelConfig", "get_total_num_hidden_layers get_total_num_kv_heads model_arch_config"),
+        *members("vllm.config.model_arch", "ModelArchitectureConfig", "per_layer_overrides total_num_kv_heads"),
+        *members(f"{_ATTENTION}.attention", "Attention", "sliding_window"),
+    ],
+)
+LATENTS = Feature(
+    "latents", members(f"{_ATTENTION}.mla_attention", "MLAAttention", "kv_lora_rank qk_rope_head_dim kv_cache_dtype use_sparse")
+)
+QUANTIZED = Feature(
+    "quantized caches",
+    [
+        *uses(f"{_ATTENTION}.attention", "set_default_quant_scales", "_k_scale _v_scale"),
+        *defines("vllm.platforms", "current_platform"),
+        *members("vllm.platforms.interface", "Platform", "fp8_dtype"),
+    ],
+)
+LOADED = Feature("mixed precision and replayed windows", [_LOADED])
+WINDOWS = Feature(
+    "sliding windows and chunked attention",
+    [
+        _groups(
+            [
+                *members(_MANAGERS, "SlidingWindowManager.Params", "sliding_window extra_retained_tokens"),
+                *defines(_MANAGERS, "ChunkedLocalAttentionManager.Params.attention_chunk_size"),
+                *members(_CACHE, "KVCacheGroup", "prefix_cacheable"),
+            ],
+            [
+                *members(_CACHE, "SlidingWindowSpec", "sliding_window extra_retained_tokens prefix_cacheable"),
+                *defines(_CACHE, "ChunkedLocalAttentionSpec.attention_chunk_size"),
+            ],
+        ),
+        *_SHORTENING,
+        *_RUNNING,
+    ],
+)
+STATE = Feature(
+    "models with state",
+    [
+        _groups(
+            defines(_MANAGERS, "MambaManager.Params.num_speculative_blocks CircularBufferManager"),
+            defines(_CACHE, "MambaSpec.num_speculative_blocks CircularBufferSpec"),
+        ),
+        *members(_CACHE, "MambaSpec", "shapes dtypes"),
+        *members(f"{_MAMBA}.abstract", "MambaBase", "mamba_type kv_cache is_kv_cache_tp_replicated"),
+        *members(f"{_MAMBA}.mamba_mixer2", "MambaMixer2", "num_spec"),
+        *defines(f"{_MAMBA}.mamba_utils", "is_conv_state_dim_first"),
+        *members("vllm.v1.attention.backends.registry", "MambaAttentionBackendEnum", "MAMBA2 GDN_ATTN SHORT_CONV LINEAR"),
+        *_SHORTENING,
+        *_RUNNING,
+        _LOADED,
+    ],
+)
+WHOLE_PAGES = Feature(
+    "caches that move as whole pages",
+    [
+        *defines(_CACHE, "KVCacheSpec.page_size_bytes MambaSpec.tp_replicated KVQuantMode.is_nvfp4"),
+        *defines(_CACHE, "MLAAttentionSpec.cache_dtype_str"),
+        _groups([], defines(_CACHE, "SlidingWindowMLASpec")),
+        *members(_CACHE, "AttentionSpec", "num_head_slots max_tp_shards kv_quant_mode dtype head_size_v"),
+        since(_0_35, *members(_CACHE, "AttentionSpec", "kv_head_major_slots")),
+        *members(f"{_ATTENTION}_layer_base", "AttentionLayerBase", "get_attn_backend"),
+        *uses("vllm.v1.attention.backends.cpu_attn", "CPUAttentionBackendImpl", "isa"),
+        *defines("vllm.envs", "VLLM_ROCM_USE_AITER VLLM_ROCM_SHUFFLE_KV_CACHE_LAYOUT"),
+        *defines("vllm.platforms", "current_platform"),
+        *members("vllm.platforms.interface", "Platform", "device_name get_device_capability is_rocm"),
+    ],
+)
+DRAFTS = Feature(
+    "speculative decoding",
+    [
+        *members(_CONFIG, "SpeculativeConfig", "method draft_model_config"),
+        *defines(_CONFIG, "VllmConfig.num_prefill_lookahead_tokens ModelConfig.get_vocab_size ModelConfig.get_total_num_hidden_layers"),
+        *members(f"{_ATTENTION}_layer_base", "AttentionLayerBase", "is_draft_layer"),
+        *members("vllm.sampling_params", "SamplingParams", "allowed_token_ids structured_outputs min_tokens bad_words"),
+        *_SHORTENING,
+    ],
+)
+TURNS = Feature(
+    "decode context parallelism",
+    [
+        *members(_CONFIG, "ParallelConfig", "cp_kv_cache_interleave_size dcp_kv_cache_interleave_size"),
+        _groups(defines(_CACHE, "KVCacheGroup.dcp_sharded"), defines(_CACHE, "KVCacheSpec.dcp_sharded")),
+    ],
+)
+MEDIA = Feature(
+    "models that take images, video or sound",
+    [
+        *members(_CONFIG, "ModelConfig", "hf_config uses_mrope"),
+        *defines(_CONFIG, "MultiModalConfig.get_limit_per_prompt"),
+        *members("vllm.multimodal.inputs", "MultiModalFeatureSpec", "modality identifier mm_position"),
+        *members("vllm.multimodal.inputs", "PlaceholderRange", "offset length"),
+        since(_0_35, *uses(f"{_CONNECTORS}.utils", "get_transferred_mrope_position_delta", "MROPE_POSITION_DELTA_KEY")),
+        *members(_REQUEST, "Request", "block_hashes update_block_hashes"),
+        *uses("vllm.v1.core.kv_cache_utils", "generate_block_hash_extra_keys", "cache_salt"),
+        *FAILING,
+    ],
+)
+ADAPTERS = Feature(
+    "LoRA adapters",
+    [
+        *defines(_CONFIG, "LoRAConfig.max_cpu_loras"),
+        *members("vllm.lora.request", "LoRARequest", "lora_name lora_int_id lora_path load_inplace"),
+        *takes(_CORE, "EngineCore.add_lora", "lora_request"),
+        *takes(_CORE, "EngineCore.remove_lora", "lora_id"),
+        *uses("vllm.lora.worker_manager", "LRUCacheWorkerLoRAManager.add_adapter", "lora_int_id load_inplace"),
+        *_UNLOADING,
+        *_CALLING_WORKERS,
+    ],
+)
+WEIGHTS = Feature(
+    "updates of the weights",
+    [
+        *takes(_CORE, "EngineCore.collective_rpc", "method args kwargs"),
+        *takes(_CORE, "EngineCore.sleep", "level"),
+        *takes(_CORE, "EngineCore.set_weight_version", "weight_version"),
+        *members(_WORKER, "Worker", "reload_weights start_weight_update start_draft_weight_update update_weights finish_weight_update"),
+        *takes(_WORKER, "Worker.update_config", "overrides"),
+        since(_0_32, *members(_WORKER, "Worker", "reset_weights")),
+        since(_0_32, *takes(f"{_WORKERS}.gpu.model_runner", "GPUModelRunner.reload_weights", "weights_iterator weights_path")),
+        *uses("vllm.v1.engine.async_llm", "AsyncLLM.update_weights", "collective_rpc"),
+        *uses("vllm.v1.engine.async_llm", "AsyncLLM.finish_weight_update", "collective_rpc"),
+        *_UNLOADING,
+        *_CALLING_WORKERS,
+    ],
+)
+RESETS = Feature(
+    "pauses, resets and sleep",
+    [
+        *calls(_SCHEDULING, _base("reset_cache")),
+        *members(_CORE, "EngineCore", "scheduler step_fn post_step"),
+        *defines(_CORE, "EngineCoreProc._process_engine_step"),
+        *members(_SCHEDULER, "Scheduler", "has_unfinished_requests pause_state set_pause_state"),
+        *defines(f"{_SCHEDULING}.interface", "PauseState.PAUSED_ALL"),
+        *uses("vllm.v1.engine.core_client", "InprocClient.get_output", "post_step"),
+        *takes(_CORE, "EngineCore.reset_prefix_cache", "reset_running_requests reset_connector"),
+        *takes(_CORE, "EngineCoreProc.pause_scheduler", "mode clear_cache"),
+        *uses(_CORE, "EngineCore._reset_caches", "reset_prefix_cache reset_connector"),
+        *_CALLING_WORKERS,
+    ],
+)
+MULTI = Feature(
+    "MultiConnector",
+    [
+        *members(_MULTI, "MultiConnector", "sub_connectors"),
+        *calls(_MULTI, _base(f"on_new_request reset_cache has_pending_push_work bind_kv_cache_manager {_STEP_HOOKS}")),
+        *members(f"{_CONNECTORS}.factory", "KVConnectorFactory", "register_connector"),
+        *_CALLING_WORKERS,
+    ],
+)
+CHECKSUMS = Feature(
+    "vLLM's checksums",
+    [
+        since(_0_32, *calls("vllm.v1", _base("get_external_cache_hit_sources")), *defines(_SOURCES, "CacheHitSource.P2P")),
+        since(_0_36, *calls("vllm.distributed.kv_transfer.kv_checksum", _base("get_external_cache_hit_sources"))),
+    ],
+)
+
+ROWS = Feature(
+    "unlike layouts",
+    [
+        *members(f"{_ATTENTION}.attention", "Attention", "impl num_kv_heads head_size head_size_v dtype"),
+        *takes("vllm.v1.attention.backends.flash_attn", "FlashAttentionImpl.do_kv_cache_update", "layer key value kv_cache slot_mapping"),
+    ],
+    otherwise="keys and values move as whole pages, so both sides need the same vLLM, block size, attention backend and kind of GPU",
+)
+DIRECT = Feature(
+    "the direct path",
+    [
+        since(
+            _0_34,
+            *_base("kv_cache_access"),
+            *members("vllm.config.kv_transfer", "KVCacheAccess", "REGISTERS EXPORTS_FABRIC"),
+            *calls(_WORKERS, _base("unregister_kv_caches restore_kv_caches")),
+        )
+    ],
+    otherwise="a GPU's cache passes through host memory",
+)
+POLLING = Feature(
+    "polls between steps",
+    [since(_0_35, *calls(_WORKERS, _base("supports_transfer_polling")))],
+    otherwise="a loaded request may begin one step later",
+)
+CONTACT = Feature(
+    "first contact",
+    [
+        *defines(_BASE, "KVConnectorHandshakeMetadata"),
+        *calls(_WORKERS, _base("get_handshake_metadata")),
+        *calls("vllm.v1.engine", _base("set_xfer_handshake_metadata_pp_aware")),
+    ],
+    otherwise="prefill's answers do not name its node, so servers on different hosts need KVFERRY_JOIN",
+)
+METRICS = Feature(
+    "metrics",
+    [
+        *members(_METRICS, "KVConnectorStats", "data reset aggregate reduce is_empty"),
+        *members(_METRICS, "KVConnectorPromMetrics", "per_engine_labelvalues observe"),
+        *calls(_WORKERS, _base("get_kv_connector_stats")),
+        *calls(_METRICS, _base("build_kv_connector_stats build_prom_metrics")),
+    ],
+    otherwise="vLLM shows no transfers, and only the node's own metrics do",
+)
+GOODBYE = Feature(
+    "a clean goodbye",
+    [
+        *members("vllm.v1.engine.utils", "CoreEngineProcManager", "manager_stopped finished_procs"),
+        *takes("vllm.v1.engine.utils", "CoreEngineProcManager.shutdown", "timeout"),
+        *calls(_TRANSFER_STATE, _base("shutdown")),
+    ],
+    otherwise="a server that is stopped may be shown as lost",
+)
+
+# A guard must work, or the connector must be able to tell that the server needs none.
+_GUARDS = [
+    either(_SWITCHES, [*WEIGHTS.needs, *RESETS.needs]),
+    since(_0_36, either(members(_CONFIG, "KVTransferConfig", "enable_kv_checksum"), CHECKSUMS.needs)),
+]
+CORE = Feature("every server", [*_INTERFACE, *_REQUESTS, *_SETTINGS, *_LAYERS, *_SIGNS, *_GUARDS])
+
+CONTRACT = Contract(
+    "vLLM",
+    "vllm",
+    tested=("0.36.0", "0.35.0", "0.32.0", "0.31.0"),
+    core=CORE,
+    features=(
+        RANKS, LATENTS, QUANTIZED, LOADED, WINDOWS, STATE, WHOLE_PAGES, DRAFTS, TURNS, MEDIA, ADAPTERS, WEIGHTS, RESETS, MULTI, CHECKSUMS,
+        ROWS, DIRECT, POLLING, CONTACT, METRICS, GOODBYE,
+    ),
+    counterparts=[news.CONNECTOR],
+    unknown=news.unknown_calls,
+)  # fmt: skip
+
+
+def installed() -> str:
+    """Returns vLLM's version, without the suffix of a build for another device."""
+    import vllm
+
+    return str(vllm.__version__).partition("+")[0]
+
+
+@functools.cache
+def verdict() -> Verdict:
+    """Checks the installed vLLM, once."""
+    return CONTRACT.check(installed())

@@ -1,0 +1,57 @@
+"""Tells from a server's settings which features it uses, so that it is refused before its model loads if vLLM lacks their names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from ..reliance import Feature
+from . import features, host
+from .cache.part import UNQUANTIZED
+
+
+def check(config: Any) -> None:
+    """Raises UnsupportedError if flags ask for features that do not work. config: VllmConfig."""
+    features.verdict().require_all(_of_flags(config))
+
+
+def check_updates(config: Any, command: Sequence[str]) -> None:
+    """Raises UnsupportedError if the server allows updates or resets, and the connector cannot follow them."""
+    verdict, guards = features.verdict(), (features.WEIGHTS, features.RESETS)
+    if not all(map(verdict.has, guards)) and (because := _allows_updates(config, command)):
+        verdict.require_all((feature, because) for feature in guards)
+
+
+def _of_flags(config: Any) -> Iterator[tuple[Feature, str]]:
+    parallel, model, transfer = config.parallel_config, config.model_config, config.kv_transfer_config
+    if parallel.world_size > 1:
+        yield features.RANKS, f"{parallel.world_size} ranks"
+    if parallel.decode_context_parallel_size > 1:
+        yield features.TURNS, "--decode-context-parallel-size"
+    if config.cache_config.cache_dtype not in UNQUANTIZED:
+        yield features.QUANTIZED, f"--kv-cache-dtype {config.cache_config.cache_dtype}"
+    if config.speculative_config is not None:
+        yield features.DRAFTS, "--speculative-config"
+    if config.lora_config is not None:
+        yield features.ADAPTERS, "--enable-lora"
+    if transfer is not None and transfer.kv_connector == "MultiConnector":
+        yield features.MULTI, "it in --kv-transfer-config"
+    if getattr(transfer, "enable_kv_checksum", False):
+        yield features.CHECKSUMS, "enable_kv_checksum"
+    if model is not None and model.use_mla:
+        yield features.LATENTS, "a model with latent attention"
+    if model is not None and model.multimodal_config is not None:
+        yield features.MEDIA, "such a model"
+
+
+def _allows_updates(config: Any, command: Sequence[str]) -> str:
+    """Returns what lets a client or a program change the weights or reset the caches, or ""."""
+    import vllm.envs
+
+    if vllm.envs.VLLM_SERVER_DEV_MODE:
+        return "VLLM_SERVER_DEV_MODE, which allows them"
+    if config.weight_transfer_config is not None:
+        return "--weight-transfer-config, which allows them"
+    if config.model_config is not None and config.model_config.enable_sleep_mode:
+        return "--enable-sleep-mode, which allows them"
+    return "" if host.is_vllms_own(command) else "a program other than `vllm serve` around it, which may make them at any time"
