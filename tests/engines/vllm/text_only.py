@@ -29,7 +29,7 @@ TEMPLATE = "<image> What is this?"
 def images(lab: Lab) -> str:
     """Decode gives the answer for each image, or an error. It may recompute, which would turn the image into text."""
     model = lab.scratch()
-    _make(model)
+    make(model)
     options = ("--max-num-batched-tokens", "256")
     servers = lab.pair(Role(model, options=options), Role(model, options=(*options, "--language-model-only"), core=1))
     answers = []
@@ -58,7 +58,7 @@ def _chat(server: Server, color: str, **fields: object) -> Any:
     return server.command("/v1/chat/completions", server.sampling | {"messages": [{"role": "user", "content": [image]}]} | fields)
 
 
-def _make(folder: Path) -> None:
+def make(folder: Path) -> None:
     """Writes a LLaVA with random weights."""
     tokenizer = AutoTokenizer.from_pretrained(TOKENIZER)
     tokenizer.add_special_tokens({"additional_special_tokens": ["<image>"]})

@@ -7,7 +7,7 @@ from functools import partial
 from ...device import checks as device
 from .. import reliances, updates
 from ..checks import Check
-from . import answers, faults, formats, mutants
+from . import answers, checksums, faults, features, formats, mutants
 from .lab import Lab
 
 __all__ = ["CHECKS", "DIRECT", "Lab"]
@@ -43,6 +43,10 @@ CHECKS = (
     Check("unlike-blocks", formats.unlike_blocks),
     Check("fp8", formats.fp8),
     Check("draft", formats.draft),
+    Check("checksums", partial(checksums.verified, kind="llama", prefill_ranks=2)),
+    *(Check(f"checksums-{kind}", partial(checksums.verified, kind=kind)) for kind in ("windows", "state")),
+    Check("features", features.plain),
+    Check("features-refused", features.refused),
 )
 # The tests that --direct runs.
 DIRECT = (
