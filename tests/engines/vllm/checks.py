@@ -76,7 +76,8 @@ def with_adapters(lab: Lab) -> Pair:
 
 
 CHECKS = (
-    Check("reliances", reliances.renamed),
+    Check("reliances", reliances.listed, quick=True),
+    Check("renames", reliances.renamed),
     Check("tensors", tensors, quick=True),
     Check("scheduler", scheduler, quick=True),
     Check("newest", newest, quick=True),

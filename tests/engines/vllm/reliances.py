@@ -1,4 +1,4 @@
-"""Tests that a vLLM without a name that the connector relies on is refused.
+"""Tests the check of names against real releases, and that a vLLM without a name that every server needs is refused.
 
 As a program it writes such a vLLM: python -m engines.vllm.reliances FOLDER
 """
@@ -10,6 +10,8 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from serve import environment
+
 from ..servers import START_S
 
 if TYPE_CHECKING:
@@ -17,11 +19,26 @@ if TYPE_CHECKING:
 
 # The connector imports this class, so a check that came after its imports would be too late.
 MODULE, NAME = "vllm.distributed.kv_transfer.kv_connector.v1.base", "KVConnectorTransferResults"
+UNTESTED = ("0.33.0", "0.34.0")
+
+
+def listed(lab: Lab) -> str:
+    """This vLLM has all names, and nothing new. In particular it makes no unknown call on its workers."""
+    return lab.program("engines.renamed", "vllm", base=lab.host_environment())
 
 
 def renamed(lab: Lab) -> str:
-    """The list of reliances is complete, and a change of any name in it is refused."""
-    return lab.program("engines.renamed", "vllm")
+    """A change of any listed name costs the features that list it."""
+    return lab.program("engines.renamed", "vllm", "--each", base=lab.host_environment())
+
+
+def untested(lab: Lab) -> str:
+    """The releases between the tested ones pass the check, with a warning that names the selftest."""
+    for version in UNTESTED:
+        path = environment.overlay([f"vllm=={version}"])
+        table = lab.program("kvferry.compatibility", "--engine", "vllm", path=path, base=lab.host_environment())
+        assert f"vLLM {version} is not tested" in table and "kvferry.selftest --engine vllm" in table, table
+    return f"every feature works with {' and '.join(UNTESTED)}"
 
 
 def refused(lab: Lab) -> str:

@@ -21,7 +21,9 @@ def deployed(lab: Lab) -> str:
 
 
 CHECKS = (
-    Check("reliances", reliances.renamed),
+    Check("reliances", reliances.listed, quick=True),
+    Check("renames", reliances.renamed),
+    Check("untested", reliances.untested),
     Check("refused", reliances.refused),
     Check("deployed", deployed, quick=True),
     Check("rooms", device.rooms),

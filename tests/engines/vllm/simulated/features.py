@@ -25,6 +25,7 @@ from .lab import Lab
 
 # The module that defines the connector's base classes moves too.
 MOVED = {"vllm.distributed.kv_transfer.kv_connector.v1.base": "vllm.distributed.kv_transfer.kv_connector.v1.interface"}
+LENGTHS = (5, 33, 70)
 NOT_ADMINISTERED = {"VLLM_SERVER_DEV_MODE": "0"}
 
 
@@ -34,9 +35,9 @@ def plain(lab: Lab) -> str:
     for which in ("refusing", "comforts"):
         variables, changed = _copy(lab, which)
         role = lab.tiny_role("llama", environment=variables)
-        servers, asked = lab.pair(role, role), fresh(5, 33, 70)
+        servers, asked = lab.pair(role, role), fresh(*LENGTHS)
         check(lab.tiny("llama"), asked, [routers.nixl(servers, prompt) for prompt in asked])
-        wait(lambda log=servers.decode.log, want=len(asked): len(request_ids(log(), "decode")) == want, "decode's node to log each cache")
+        wait(lambda log=servers.decode.log: len(request_ids(log(), "decode")) == len(LENGTHS), "decode's node to log each cache")
         warned = set(re.findall("KVFerry runs without ([^:]+):", servers.decode.log()))
         assert warned == set(changed["comforts"]), f"want warnings about {changed['comforts']}, got {warned}"
         summaries.append(f"{changed['names']} changed names of {len(changed[which])} {which.replace('refusing', 'features')}")
@@ -95,7 +96,7 @@ def _log_of_refused(lab: Lab, role: Role) -> str:
         until = time.monotonic() + START_S
         while server.process.alive():
             if server.ready() or time.monotonic() > until:
-                return f"it still runs: {server.process.tail()}".replace("cannot serve", "")
+                return f"it still runs: {server.process.tail()}"
             time.sleep(0.2)
     finally:
         server.process.stop()
