@@ -95,7 +95,8 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
             updates.weights.log()
             self._owner = owners.VllmScheduler()
             self._scheduler = Scheduler(self._setup, updates.weights, self._owner)
-            owners.watch_core(self._scheduler, updates, _execute)
+            if not owners.watch_core(self._scheduler, updates, _execute):
+                usage.check_without_core(vllm_config, sys.argv)
             if self._is_nested:
                 self._scheduler.gossip = owners.ask_first_worker(_gossip)
 
@@ -132,7 +133,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
 
     @guarded(lambda: None)
     def on_new_request(self, request: Any) -> None:
-        self._owner.requests.add(request)
+        self._owner.requests[request.request_id] = request
         self._scheduler.begin(request)
 
     @guarded(lambda: (0, False))
@@ -180,6 +181,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
 
     def request_finished_all_groups(self, request: Any, block_ids: tuple[list[int], ...]) -> tuple[bool, dict[str, Any] | None]:
         """Is not guarded: after an error, neither keeping the blocks nor freeing them is known to be safe."""
+        self._owner.requests.pop(request.request_id, None)
         return self._scheduler.finish(request, self._transferred(block_ids))
 
     def request_finished(self, request: Any, block_ids: list[int]) -> tuple[bool, dict[str, Any] | None]:

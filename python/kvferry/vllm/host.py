@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import multiprocessing
 import os
 import re
@@ -36,7 +37,7 @@ def engine_id(present: str, command: Sequence[str]) -> str:
     drawn, configured = _UUID.fullmatch(present), _configured(command)
     if drawn is None or not _serves(command) or configured is None or present in f"{command} {configured}":
         return present
-    has_port = not _is_dynamo(command) and "--headless" not in command and not _flag(command, "--uds")
+    has_port = not is_dynamo(command) and "--headless" not in command and not _flag(command, "--uds")
     port = _flag(command, "--port") or configured.get("port") or _DEFAULT_PORT
     return node.name_of("", f"{port}_{drawn[1]}" if has_port else drawn[1])
 
@@ -72,15 +73,17 @@ def choose(command: Sequence[str], environment: Mapping[str, str], spreads: bool
 
 def _serves(command: Sequence[str]) -> bool:
     """Reports whether a command runs a server, and not a program that uses vLLM as a library."""
-    return is_vllms_own(command) or _is_dynamo(command)
+    return "serve" in command[1:2] or _program(command).name == "api_server.py" or is_dynamo(command)
 
 
 def is_vllms_own(command: Sequence[str]) -> bool:
-    """Reports whether a command runs vLLM's own HTTP server."""
-    return "serve" in command[1:2] or _program(command).name == "api_server.py"
+    """Reports whether a command runs vLLM's own server. Other programs have a subcommand `serve` too."""
+    program = _program(command)
+    return _serves(command) and (program.name == "vllm" or ("vllm", "entrypoints") in itertools.pairwise(program.parts))
 
 
-def _is_dynamo(command: Sequence[str]) -> bool:
+def is_dynamo(command: Sequence[str]) -> bool:
+    """Reports whether a command runs Dynamo's worker for vLLM."""
     return _program(command).parts[-3:] == ("dynamo", "vllm", "__main__.py")
 
 

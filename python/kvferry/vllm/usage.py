@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 from ..reliance import Feature
+from ..unsupported import UnsupportedError
 from . import features, host
 from .cache.part import UNQUANTIZED
+
+log = logging.getLogger("kvferry")
 
 
 def check(config: Any) -> None:
@@ -18,8 +22,18 @@ def check(config: Any) -> None:
 def check_updates(config: Any, command: Sequence[str]) -> None:
     """Raises UnsupportedError if the server allows updates or resets, and the connector cannot follow them."""
     verdict, guards = features.verdict(), (features.WEIGHTS, features.RESETS)
-    if not all(map(verdict.has, guards)) and (because := _allows_updates(config, command)):
-        verdict.require_all((feature, because) for feature in guards)
+    if all(map(verdict.has, guards)):
+        return
+    if because := _switch(config) or ("" if host.is_vllms_own(command) else "a program other than `vllm serve` around it"):
+        verdict.require_all((feature, f"{because}, which allows them") for feature in guards)
+
+
+def check_without_core(config: Any, command: Sequence[str]) -> None:
+    """Does what `check_updates` does, for a scheduler whose engine core was not found. A program that has no core gets a warning."""
+    why = "KVFerry cannot see updates of the weights or adapters, because this scheduler does not belong to an EngineCore of vLLM"
+    if because := _switch(config) or ("--enable-lora" if config.lora_config else "Dynamo around it" if host.is_dynamo(command) else ""):
+        raise UnsupportedError(f"{why}. This server has {because}, which allows them")
+    log.warning(why)
 
 
 def _of_flags(config: Any) -> Iterator[tuple[Feature, str]]:
@@ -44,14 +58,12 @@ def _of_flags(config: Any) -> Iterator[tuple[Feature, str]]:
         yield features.MEDIA, "such a model"
 
 
-def _allows_updates(config: Any, command: Sequence[str]) -> str:
-    """Returns what lets a client or a program change the weights or reset the caches, or ""."""
+def _switch(config: Any) -> str:
+    """Returns a setting that lets clients change the weights or reset the caches, or ""."""
     import vllm.envs
 
     if vllm.envs.VLLM_SERVER_DEV_MODE:
-        return "VLLM_SERVER_DEV_MODE, which allows them"
+        return "VLLM_SERVER_DEV_MODE"
     if config.weight_transfer_config is not None:
-        return "--weight-transfer-config, which allows them"
-    if config.model_config is not None and config.model_config.enable_sleep_mode:
-        return "--enable-sleep-mode, which allows them"
-    return "" if host.is_vllms_own(command) else "a program other than `vllm serve` around it, which may make them at any time"
+        return "--weight-transfer-config"
+    return "--enable-sleep-mode" if config.model_config is not None and config.model_config.enable_sleep_mode else ""

@@ -9,7 +9,6 @@ import functools
 import inspect
 import logging
 import time
-import weakref
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Any
@@ -32,7 +31,7 @@ class VllmScheduler:
 
     def __init__(self) -> None:
         self.manager: Any = None  # vLLM's KVCacheManager, once it is bound
-        self.requests: weakref.WeakSet[Any] = weakref.WeakSet()  # all that vLLM still has
+        self.requests: dict[str, Any] = {}  # the unfinished ones, by name
         self._scheduler: Any = None  # only features that fail or unload requests need it
         if VLLM.takes(features.FAILING):
             self._scheduler = caller(VLLM.load("SchedulerInterface"))
@@ -64,7 +63,7 @@ class VllmScheduler:
                 self.fail(name, reason)
 
     def runs(self) -> bool:
-        return any(request.status.name == "RUNNING" for request in self.requests)
+        return any(request.status.name == "RUNNING" for request in self.requests.values())
 
     def empty_prefix_cache(self) -> None:
         # Unlike vLLM's reset, eviction also works while requests hold blocks.
@@ -93,18 +92,17 @@ def ask_first_worker(question: Callable[[Any], str]) -> str:
     return "" if core is None else str(core.model_executor.collective_rpc(question)[0])
 
 
-def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, Sequence[Call]], None]) -> None:
+def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, Sequence[Call]], None]) -> bool:
     """Makes the scheduler follow the weights, adapters and resets of the engine core that is creating a connector.
 
+    It leaves out what this vLLM lacks the names for. It returns False if it has found no core.
     All updates of a server pass through its core, between steps and on the scheduler's thread.
     execute: runs on each worker, with vLLM's worker as its first argument.
     """
     if not any(map(VLLM.has, (features.WEIGHTS, features.ADAPTERS, features.RESETS))):
-        return
-    core = caller(VLLM.load("EngineCore"))
-    if core is None:
-        log.warning("KVFerry cannot see updates of the weights, because this scheduler does not belong to an EngineCore of vLLM")
-        return
+        return True
+    if (core := caller(VLLM.load("EngineCore"))) is None:
+        return False
 
     def deliver(ok: bool) -> None:
         """Sends calls without a step. vLLM makes none while it pauses, and refuses to release memory while calls are pending."""
@@ -163,6 +161,7 @@ def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, S
         watch("reset_prefix_cache", lambda call, ok: None, before_reset)
         if not isinstance(core, VLLM.load("EngineCoreProc")):
             core.post_step = _observed(core.post_step, None, after_step)
+    return True
 
 
 def _observed(
