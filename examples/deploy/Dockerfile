@@ -2,7 +2,7 @@
 #
 #   make wheels
 #   docker build -f examples/deploy/Dockerfile --build-arg BASE=lmsysorg/sglang:v1.0.1 -t sglang-kvferry .
-#   docker build -f examples/deploy/Dockerfile --build-arg BASE=vllm/vllm-openai:v0.35.0 -t vllm-kvferry .
+#   docker build -f examples/deploy/Dockerfile --build-arg BASE=vllm/vllm-openai:v0.36.0 -t vllm-kvferry .
 #
 # The image keeps its entry point. A node in a container of its own runs the command "kvferry run" of the same image,
 # or, without RDMA, of one with BASE=python:3.13-slim.
