@@ -163,12 +163,13 @@ class Pair:
     decode: Server
 
 
-def launch(name: str, side: str, role: Role, options: Sequence[str], common: Mapping[str, str], logs: Path) -> Server:
+def launch(name: str, side: str, role: Role, options: Sequence[str], common: Mapping[str, str], logs: Path, port: int = 0) -> Server:
     """Starts a server that logs into the folder logs. side is "prefill" or "decode".
 
-    options and common are the options and variables of all servers on a device.
+    options and common are the options and variables of all servers on a device. port: of its HTTP API; 0 picks a free one.
     """
-    port, side_channel, node_port = free_ports(3)
+    free, side_channel, node_port = free_ports(3)
+    port = port or free
     command = [
         sys.executable, "-m", "vllm.entrypoints.openai.api_server", "--host", "127.0.0.1", "--port", str(port),
         "--model", str(role.model), "--served-model-name", "m", "--tensor-parallel-size", str(role.tensor_parallel), *options,

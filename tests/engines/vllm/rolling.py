@@ -1,0 +1,48 @@
+"""A rolling update of vLLM servers, behind vllm-router."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping, Sequence
+
+from .. import rolling, servers
+from ..models import WIDE_HEADS
+from ..processes import free_ports
+from .lab import Lab
+from .servers import GREEDY, KVFERRY, Role, Server, launch
+
+
+def update(lab: Lab) -> str:
+    """Servers with the last release's package and with this one work together, both ways."""
+    lab.stop()
+    return rolling.run(lab, _VLLM(lab))
+
+
+class _VLLM:
+    """Implements `rolling.Engine`. A running vllm-router takes no more servers, so it gets the addresses of the new ones at its start."""
+
+    route = "/v1/completions"
+
+    def __init__(self, lab: Lab) -> None:
+        self._lab, self.model = lab, lab.model(WIDE_HEADS)
+        self._new_ports = dict(zip(rolling.ROLES, free_ports(2), strict=True))
+
+    def start(self, age: str, variables: Mapping[str, str], running: dict[str, Server]) -> None:
+        def one(side: str) -> Server:
+            role = Role(self.model, connector=KVFERRY | {"kv_load_failure_policy": "fail"}, core=rolling.ROLES.index(side))
+            port = self._new_ports[side] if age == "new" else 0
+            return launch(f"{age} {side}", side, role, self._lab.options(), variables, self._lab.scratch(), port)
+
+        servers.start({side: functools.partial(one, side) for side in rolling.ROLES}, running)
+
+    def router(self, old: Mapping[str, Server]) -> Sequence[str]:
+        flags = []
+        for side in rolling.ROLES:
+            flags += [f"--{side}", old[side].url, f"--{side}", f"http://127.0.0.1:{self._new_ports[side]}"]
+        return ["vllm_router.launch_router", "--vllm-pd-disaggregation", "--kv-connector", "nixl", *flags]
+
+    def announce(self, router: str, role: str, server: Server) -> None:
+        """Does nothing: the router's health checks find the server."""
+
+    def body(self, prompt: Sequence[int]) -> Mapping[str, object]:
+        return GREEDY | {"prompt": list(prompt)}
