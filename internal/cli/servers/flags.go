@@ -36,7 +36,7 @@ type flag struct {
 func (f flag) name() string { return strings.Fields(f.names)[0] }
 
 // values holds what a command sets: flags by their first names, keys of JSON as NAME.KEY, and variables of the
-// environment as $NAME. The names of flags and keys have dashes for underscores.
+// environment as $NAME. The names of flags and keys have dashes for underscores. "launcher" is the word after which the flags begin.
 type values map[string]string
 
 func (v values) on(name string) bool { return v[name] == "1" || strings.EqualFold(v[name], "true") }
@@ -94,6 +94,7 @@ func (e *engine) parse(text string) (values, error) {
 				return nil, fmt.Errorf("%q starts %s, but --engine is %s", command, other.name, e.name)
 			}
 		}
+		v["launcher"] = words[at]
 		if words = words[at+1:]; len(words) > 0 && !isFlag(words[0]) {
 			v["model"] = words[0]
 		}

@@ -18,7 +18,7 @@ func TestEverySpellingOfACommandMeansTheSame(t *testing.T) {
 			`vllm serve org/m -tp 4 --kv-cache-dtype fp8 --speculative-config.method mtp -sc.num_speculative_tokens=3`,
 			"$ vllm serve org/m \\\r\n\t-tp\u00a04 \\ \n  # --block-size 0, it's wrong\n  --kv-cache-dtype fp8\\\n --speculative-config '{\n \"method\": \"mtp\",\n \"num_speculative_tokens\": 3}'\n",
 			`docker run -p 80:80 -n x image vllm serve org/m -tp 2 --tensor-parallel 4 --kv-cache-dtype fp8 --seed -1 -O3 --spec-method mtp --spec-tokens 3`,
-			`python3 -m vllm.entrypoints.openai.api_server --model org/m -tp 4 --no-enable-prefix-caching --kv-cache-dtype fp8 -dpl 2 -sc ` + spec,
+			`python3 -m vllm.entrypoints.openai.api_server --model org/m -tp 4 --no-enable-chunked-prefill --kv-cache-dtype fp8 -dpl 2 -sc ` + spec,
 			`["--model", "org/m", "-tp", "4", "--kv-cache-dtype", "fp8", "--spec-method=mtp", "--spec-tokens=3"]`,
 			"- --model\n- org/m\n- -tp\n- \"4\"\n- --kv-cache-dtype=fp8\n- -sc\n- '" + spec + "'",
 		},
@@ -32,7 +32,9 @@ func TestEverySpellingOfACommandMeansTheSame(t *testing.T) {
 	} {
 		want, _ := e.parse(commands[0])
 		for _, command := range commands {
-			if got, err := e.parse(command); err != nil || len(got) != 5 || !maps.Equal(got, want) {
+			got, err := e.parse(command)
+			delete(got, "launcher")
+			if err != nil || len(got) != 5 || !maps.Equal(got, want) {
 				t.Errorf("%s:\n got %v, %v\nwant %v", command, got, err, want)
 			}
 		}

@@ -97,6 +97,7 @@ func Judge(engineName, model string, prefill, decode Command) (*Verdict, error) 
 	}
 	v := &Verdict{}
 	for _, s := range []*server{p, d} {
+		s.values["launcher"] = cmp.Or(s.values["launcher"], p.values["launcher"], d.values["launcher"]) // a side may be only flags
 		e.settle(s)
 		v.Reasons = append(v.Reasons, e.refuse(s)...)
 	}

@@ -9,6 +9,8 @@ import (
 // pair is two servers, and the field of their only reason; "" if they work together. Flags may begin with a card and a colon.
 type pair struct{ model, prefill, decode, field string }
 
+const dynamo = "python3 -m dynamo.vllm "
+
 var pairs = map[*engine][]pair{
 	&sglang: {
 		{"qwen3-32b", "--tp 2 --pp 2 --page-size 16", "mi300x:--tp 16 --dp 2 --enable-dp-attention --kv-cache-dtype bf16", ""},
@@ -115,6 +117,21 @@ var pairs = map[*engine][]pair{
 		{"llama-4-maverick", "--block-size 32", "", ""},
 		{"deepseek-r1", "", "--spec-method ngram", ""},
 		{"deepseek-r1", "python -m dynamo.vllm --disaggregation-mode prefill", "python -m dynamo.vllm --disaggregation-mode decode", ""},
+		{"qwen3.5-122b", dynamo + "--kv-cache-dtype fp8", dynamo + "--kv-cache-dtype fp8 --mamba-cache-mode all", ""},
+		{"deepseek-v4-pro", dynamo, dynamo, ""},
+		{"glm-5.3-flash", dynamo, dynamo, ""},
+		{"deepseek-v4.1", "vllm serve", "vllm serve", ""},
+		{"deepseek-v4.1", dynamo, dynamo, "--swa-bounded-replay"},
+		{"deepseek-v4.1", dynamo + "--no-swa-bounded-replay", "", "--swa-bounded-replay"},
+		{"deepseek-v4.1", dynamo + "--no-swa-bounded-replay", dynamo + "--no-swa-bounded-replay", ""},
+		{"deepseek-v4.1", dynamo + "--no-swa-bounded-replay", dynamo + "--no-swa-bounded-replay -tp 2", "--tensor-parallel-size, for this model in Dynamo's vLLM 0.31"},
+		{"deepseek-v4.1", "VLLM_USE_V2_MODEL_RUNNER=0 " + dynamo, "VLLM_USE_V2_MODEL_RUNNER=0 " + dynamo, ""},
+		{"deepseek-v4.1", "mi355x:" + dynamo, dynamo, ""},
+		{"nemotron-3-super", dynamo, dynamo + "--mamba-cache-mode align", ""},
+		{"nemotron-3-super", dynamo, dynamo + "--mamba-cache-mode all", "--mamba-cache-mode"},
+		{"nemotron-3-super", dynamo, dynamo + "--mamba-cache-mode all --no-enable-prefix-caching", ""},
+		{"gpt-oss-20b", dynamo + "--block-size 16", dynamo, ""},
+		{"gpt-oss-20b", dynamo + "--block-size 64", dynamo, "--block-size, for a model with windows"},
 		{"glm-5", "b200:--kv-cache-dtype fp8", "", ""},
 		{"glm-5", "b200:--kv-cache-dtype bfloat16", "", "the cache's type"},
 		{"qwen4", "", "--spec-method ngram --spec-tokens 3", "num_speculative_tokens, for an indexer with a ring of keys"},

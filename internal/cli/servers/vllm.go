@@ -37,6 +37,9 @@ var vllm = engine{
 		{names: "kv-cache-dtype-skip-layers", kind: list},
 		{names: "mamba-cache-dtype", choices: "auto float32 float16 bfloat16"},
 		{names: "mamba-ssm-cache-dtype", choices: "auto float32 float16 bfloat16"},
+		{names: "mamba-cache-mode"},
+		{names: "enable-prefix-caching", kind: toggle},
+		{names: "swa-bounded-replay", kind: toggle},
 		{names: "attention-config ac", kind: object},
 		{names: "attention-backend attention-config.backend"},
 		{names: "attention-config.indexer-kv-dtype"},
@@ -61,6 +64,10 @@ var vllm = engine{
 		{"cp-kv-cache-interleave-size", func(s *server) bool { return s.dcp > 1 && !vllmOpaque(s) && bits.OnesCount(uint(interleave(s))) != 1 }, "a power of two"},
 		{"attention-config.hisparse-config", func(s *server) bool { return s.summary("attention-config.hisparse-config") != "" },
 			"none: KVFerry does not move a cache that lies in two memories"},
+		{"swa-bounded-replay", func(s *server) bool { return ofDynamo(s) && replaysWindows(s) },
+			"--no-swa-bounded-replay: Dynamo's vLLM 0.31 would compute a loaded window again"},
+		{"mamba-cache-mode", func(s *server) bool { return ofDynamo(s) && cachesAllStates(s) },
+			"align: the prefix cache of Dynamo's vLLM 0.31 would offer states that a load does not bring"},
 	},
 	facts: []fact{
 		{"--kv-cache-dtype-skip-layers", func(s *server) string { return s.given("kv-cache-dtype-skip-layers", "none") }},
@@ -76,6 +83,9 @@ var vllm = engine{
 		{"the kind of card, for a cache that moves in whole blocks", func(s *server) string { return only(vllmOpaque(s), s.gpu) }},
 		{"--tensor-parallel-size, for these blocks", func(s *server) string { // with state, it decides the size of a block
 			return only(vllmOpaque(s) && s.state || strings.HasPrefix(s.format, "nvfp4") && !s.latent && !s.compressed || shuffled(s) && !s.latent, s.tp)
+		}},
+		{"--tensor-parallel-size, for this model in Dynamo's vLLM 0.31", func(s *server) string { // it does not mark the compressor's ring as replicated
+			return only(ofDynamo(s) && strings.HasPrefix(s.model.ID, "deepseek-v4.1"), s.tp)
 		}},
 		{"VLLM_ROCM_SHUFFLE_KV_CACHE_LAYOUT", func(s *server) string { return only(s.gpu.amd(), shuffled(s)) }},
 		{"VLLM_ROCM_USE_AITER, for a cache that moves in whole blocks", func(s *server) string {
@@ -115,6 +125,23 @@ func settleVLLM(s *server) {
 	}
 }
 
+// ofDynamo reports whether the server is a worker of Dynamo, which pins vLLM 0.31.
+func ofDynamo(s *server) bool { return s.values["launcher"] == "dynamo.vllm" }
+
+// replaysWindows reports whether vLLM 0.31 keeps the model's windows out of its prefix cache.
+func replaysWindows(s *server) bool {
+	return strings.HasPrefix(s.model.ID, "deepseek-v4.1") && s.values["swa-bounded-replay"] != "false" &&
+		!s.gpu.amd() && s.values["$VLLM_USE_V2_MODEL_RUNNER"] != "0"
+}
+
+// withMamba matches the models for which vLLM 0.31 can keep a state in every block. For others, it falls back to align.
+var withMamba = regexp.MustCompile(`^(nemotron|falcon-h1|jamba|mamba)`)
+
+// cachesAllStates reports whether vLLM 0.31 keeps a state in every block.
+func cachesAllStates(s *server) bool {
+	return s.values["mamba-cache-mode"] == "all" && s.values["enable-prefix-caching"] != "false" && withMamba.MatchString(s.model.ID)
+}
+
 func shuffled(s *server) bool { return s.gpu.amd() && s.on("$VLLM_ROCM_SHUFFLE_KV_CACHE_LAYOUT") }
 
 func interleave(s *server) int { return s.count("cp-kv-cache-interleave-size") }
@@ -139,6 +166,8 @@ func vllmBlock(s *server) int {
 		return 256
 	case s.index && !s.latent:
 		return 128
+	case ofDynamo(s) && !s.latent:
+		return 16
 	}
 	return 64
 }

@@ -16,7 +16,7 @@ from .. import exits
 from . import features, setup, stats, usage, versions
 from .callers import caller
 from .calls import Call, News
-from .scheduler import owners
+from .scheduler import owners, zeroing
 from .scheduler.core import Scheduler
 from .scheduler.updates import Checkpoint, Updates
 from .worker import described
@@ -125,6 +125,8 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
     def bind_kv_cache_manager(self, kv_cache_manager: Any) -> None:
         super().bind_kv_cache_manager(kv_cache_manager)
         self._owner.manager = kv_cache_manager
+        if self._cache.needs_kv_cache_zeroing and not versions.asks_for_loaded_groups():
+            zeroing.include_loads(kv_cache_manager, self._scheduler.is_loading)
 
     def set_xfer_handshake_metadata_pp_aware(self, metadata: Mapping[tuple[int, int], Any]) -> None:
         """Takes the address of the first worker's node. Inside MultiConnector, the metadata may be another connector's."""

@@ -123,7 +123,13 @@ _RUNNING = defines(_CONFIG, "VllmConfig.scheduler_config VllmConfig.max_concurre
 # The connector says which loaded blocks vLLM must not fill with zeros.
 _LOADED = either(
     [*calls(_SCHEDULING, _base("get_loaded_kv_cache_group_ids")), *members(_CACHE, "KVCacheConfig", "transfer_group_ids")],
-    [*map(Absent, _0_32), *members(_SCHEDULER, "Scheduler", "_skip_zero_block_ids")],
+    [
+        *map(Absent, _0_32),
+        *calls(_SCHEDULING, _base("bind_kv_cache_manager")),
+        *uses(_SCHEDULER, "Scheduler.schedule", "get_zeroing_block_ids_in_range"),
+        *takes("vllm.v1.core.kv_cache_manager", "KVCacheManager.get_zeroing_block_ids_in_range", "request_id start_token end_token"),
+        *members(_CONFIG, "CacheConfig", "block_size mamba_block_size mamba_cache_mode"),
+    ],
 )
 # No hook fails a request.
 FAILING = [

@@ -93,7 +93,7 @@ def read(config: Any, cache: Any) -> Setup:
     groups = [versions.group(group, dcp) for group in cache.transfer_groups]
     if cache.needs_kv_cache_zeroing or any(group.replayed for group in groups):
         features.verdict().require(features.LOADED, "such a cache")
-    versions.check_loads(cache, groups)
+        versions.check_loads(config, groups)
     is_partial, drafts = any(group.window != 0 for group in groups), config.speculative_config is not None
     return Setup(
         instance=instance_of(transfer.engine_id),

@@ -23,17 +23,28 @@ def announces_ready_cache() -> bool:
     return hasattr(features.verdict().load("KVConnectorBase_V1"), "on_kv_cache_ready")
 
 
-def check_loads(cache: Any, groups: Sequence[Group]) -> None:
-    """Raises UnsupportedError if a cache needs the hook get_loaded_kv_cache_group_ids, which 0.31 lacks. cache: KVCacheConfig."""
-    if not cache.needs_kv_cache_zeroing and not any(group.replayed for group in groups):
+def asks_for_loaded_groups() -> bool:
+    """Reports whether vLLM has the hook get_loaded_kv_cache_group_ids. 0.31 does not."""
+    return hasattr(features.verdict().load("KVConnectorBase_V1"), "get_loaded_kv_cache_group_ids")
+
+
+def check_loads(config: Any, groups: Sequence[Group]) -> None:
+    """Raises UnsupportedError for a cache that vLLM 0.31 would use wrongly after a load. config: VllmConfig."""
+    if asks_for_loaded_groups():
         return
-    if hasattr(features.verdict().load("KVConnectorBase_V1"), "get_loaded_kv_cache_group_ids"):
-        return
-    if cache.needs_kv_cache_zeroing:
-        why = "a cache with state or mixed precision: this vLLM would leave stale bytes, possibly NaNs, after a loaded prompt"
+    cache, has_state = config.cache_config, any(group.window is None for group in groups)
+    # The core lowers block_size to that of the smallest group. Only a worker in the core's process sees that.
+    shares_config = config.parallel_config.distributed_executor_backend not in ("mp", "ray")
+    if any(group.replayed for group in groups):
+        wrong, why = "--swa-bounded-replay: got it on, want --no-swa-bounded-replay", "it would compute a loaded window again"
+    elif has_state and cache.mamba_cache_mode == "all":
+        wrong, why = "--mamba-cache-mode: got all, want align", "its prefix cache would offer states that a load does not bring"
+    elif cache.mamba_cache_mode == "align" and shares_config and cache.block_size < (cache.mamba_block_size or 0):
+        wrong = f"--distributed-executor-backend: got {config.parallel_config.distributed_executor_backend}, want mp"
+        why = "it would look for a loaded state in the wrong block, because some layers have smaller blocks than the state"
     else:
-        why = "windows that it replays: this vLLM would compute them again after a load"
-    raise UnsupportedError(f"vLLM: got {installed()}, want 0.32 or later for {why}")
+        return
+    raise UnsupportedError(f"{wrong} with vLLM {installed()}: {why}")
 
 
 def group(given: Any, ranks: int) -> Group:
@@ -53,7 +64,7 @@ def group(given: Any, ranks: int) -> Group:
             features.verdict().require(feature, f"a cache group of vLLM's {policy.__name__}")
     if "Mamba" in kinds:
         return Group(blocks.block_size, None, scratch=rule.num_speculative_blocks)
-    if "CircularBuffer" in kinds:
+    if kinds & {"CircularBuffer", "KpoolTail"}:  # 0.31 derives the second, also a ring, from a sliding window
         return Group(blocks.block_size, None)
     if "SlidingWindow" in kinds:  # decode computes the last token of the window itself
         return replace(found, window=max(1, rule.sliding_window - 1 + rule.extra_retained_tokens), replayed=not blocks.prefix_cacheable)

@@ -26,8 +26,6 @@ from .params import WRONG
 
 # Hooks that run only once. The summary names the slowest of the others.
 ONCE = ("register_kv_caches", "on_kv_cache_ready", "shutdown")
-# The cases with a cache whose new blocks vLLM clears. The connector refuses those in vLLM 0.31.
-WITH_ZEROING = ("poisoned", "state", "planned_ahead", "at_random")
 # How long a node stays suspended.
 SUSPENDED_S = 2
 # These evict requests that never reach decode, or that block others. Otherwise the random test would take minutes.
@@ -299,17 +297,13 @@ def main(model: str, names: Sequence[str]) -> None:
         cases.node_killed, cases.moves, cases.withheld_tokens, cases.named,
     ]  # fmt: skip
     asked = [getattr(cases, name) for name in names] or every
-    refused = WITH_ZEROING if vllm.__version__.startswith("0.31.") else ()
     failed = []
     for case in asked:
         print(case.__name__, time.strftime("%T"), file=sys.stderr, flush=True)
         try:
             case()
             cases.check_free()
-            assert case.__name__ not in refused, "the cache is not refused"
         except Exception as error:  # Keep running the other cases.
-            if case.__name__ in refused and "want 0.32 or later" in str(error):
-                continue
             traceback.print_exc()
             failed.append(f"{case.__name__}: {error}")
     hooks = [(most, name) for engine in (cases.prefill, cases.decode) for name, most in engine.took.items() if name not in ONCE]

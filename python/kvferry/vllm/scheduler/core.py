@@ -142,6 +142,10 @@ class Scheduler:
         self._sends.allocate(name)
         self._receives.allocate(name, loaded, blocks)
 
+    def is_loading(self, name: str) -> bool:
+        """Reports whether a request has got blocks for a load, and has not moved on."""
+        return self._receives.is_loading(name)
+
     def step(self, first: Mapping[str, int]) -> tuple[list[Call], bool]:
         """Returns what the workers have to do in the next step, and whether prefill lacks the blocks that it keeps.
 

@@ -58,6 +58,10 @@ class Receives:
         """Whether prefill keeps a cache for a request in the queue."""
         return any(not room.used for room in self._rooms.values())
 
+    def is_loading(self, name: str) -> bool:
+        """Reports whether a request has got blocks for a load, and has not moved on."""
+        return name in self._requests and self._requests[name].state is _State.LOADS
+
     def begin(self, name: str, wish: params.Receive, prompt: Prompt) -> None:
         """Registers a new request."""
         if (room := self._rooms.get(wish.room)) is None:

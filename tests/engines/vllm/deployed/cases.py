@@ -60,3 +60,22 @@ CASES = (
     _case("indexer-by-tokens", GLM, FP8, f"{FP8} {DCP}", B200, "--cp-kv-cache-interleave-size"),
     _case("prefill-context", V3, "-pcp 2", "", refused="--prefill-context-parallel-size"),
 )  # fmt: skip
+
+V41, NEMOTRON = f"{FP8} --language-model-only", "Nemotron-3-Super-120B-A12B"
+NO_REPLAY = f"{V41} --no-swa-bounded-replay"
+# For the vLLM that Dynamo pins: see dynamo.py.
+OF_DYNAMO = (
+    _case("state-with-draft", QWEN, _draft("mtp", 1), _draft("mtp", 3)),
+    _case("state-without-prefix-cache", QWEN, "--no-enable-prefix-caching", "--no-enable-prefix-caching"),
+    _case("state-with-latents", "Kimi-Linear-48B-A3B", "-tp 2", "-tp 2"),
+    _case("state-of-mamba", NEMOTRON, "-tp 2", "-tp 2"),
+    _case("state-in-all-blocks", NEMOTRON, "", "--mamba-cache-mode all", refused="--mamba-cache-mode"),
+    _case("state-that-falls-back", QWEN, "", "--mamba-cache-mode all"),
+    _case("mixed-precision", "gpt-oss-120b", *[f"{FP8} --kv-cache-dtype-skip-layers sliding_window"] * 2),
+    _case("ring-of-keys", "Qwen4", "", ""),
+    _case("ring-as-a-window", "GLM-5.3-Flash", "", "", B200),
+    _case("replayed-windows", "DeepSeek-V4.1", V41, V41, B200, "--no-swa-bounded-replay"),
+    _case("windows-without-replay", "DeepSeek-V4.1", f"{NO_REPLAY} -tp 2", f"{NO_REPLAY} -tp 2", B200),
+    _case("ring-with-unlike-tp", "DeepSeek-V4.1", NO_REPLAY, f"{NO_REPLAY} -tp 2", B200, "layout of"),
+    _case("windows-with-a-default", "gpt-oss-120b", "--block-size 16", ""),
+)

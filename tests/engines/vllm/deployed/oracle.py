@@ -68,7 +68,8 @@ def _pieces(
             yield got, candidates
         return
     first = max(prefix * group.prefix_cacheable, manager.coordinator.single_type_managers[at].get_num_skipped_tokens(length))
-    in_rows = type(layer) in (Attention, MLAAttention) or hasattr(layer, "attention_chunk_size")
+    is_of_kimi = type(layer).__name__ == "MultiHeadLatentAttention"
+    in_rows = type(layer) in (Attention, MLAAttention) or is_of_kimi or hasattr(layer, "attention_chunk_size")
     in_rows = in_rows and layer.kv_cache_dtype in IN_ROWS and not getattr(layer, "use_sparse", False)
     tokens = torch.arange(first, length)
     tokens = tokens[_holds(decode, rank, name, tokens)]

@@ -47,13 +47,15 @@ def together(parallel: Any, work: Callable[[int, int], Any]) -> Sequence[Any]:
 
     def gather(every: list[Any], own: Any, group: Any) -> None:
         barrier, items = group.meeting
-        items[group.rank()] = own
+        items[group.rank()], groups = own, dict(vars(parallel_state))
         turn.release()
         try:
             barrier.wait(_MEET_S)
+            every[:] = items
+            barrier.wait(_MEET_S)  # the next collective overwrites the items
         finally:
             turn.acquire()
-        every[:] = items
+            vars(parallel_state).update(groups)  # other ranks have set their own
 
     def run(place: tuple[int, int]) -> Any:
         with turn:

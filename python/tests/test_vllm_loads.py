@@ -1,0 +1,48 @@
+"""What the connector does about loads in vLLM 0.31. The checks `nans`, `stale` and `dynamo-deployed` run that vLLM itself."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from kvferry.unsupported import UnsupportedError
+from kvferry.vllm import versions
+from kvferry.vllm.cache.groups import Group
+from kvferry.vllm.scheduler import zeroing
+
+ROWS, STATE = Group(16), Group(64, None)
+
+
+def test_only_the_loads_of_other_connectors_stay_exempt_from_zeroing():
+    manager = SimpleNamespace(get_zeroing_block_ids_in_range=lambda name, start, end: list(range(start // 16, end // 16)))
+    zeroing.include_loads(manager, lambda name: name == "ours")
+    assert manager.get_zeroing_block_ids_in_range("ours", 16, 48) == []
+    assert manager.get_zeroing_block_ids_in_range("theirs", 16, 48) == [1, 2]
+
+
+@pytest.mark.parametrize(
+    ("groups", "mode", "block", "executor", "refusal"),
+    [
+        ([ROWS, STATE], "align", 64, "uni", ""),
+        ([ROWS, STATE], "none", 16, "uni", ""),
+        ([ROWS, STATE], "align", 16, "mp", ""),
+        ([ROWS, STATE], "align", 16, "uni", "--distributed-executor-backend: got uni, want mp"),
+        ([ROWS, STATE], "all", 64, "mp", "--mamba-cache-mode: got all, want align"),
+        ([ROWS, ROWS], "all", 64, "mp", ""),
+        ([ROWS, Group(16, 127, replayed=True)], "none", 16, "mp", "want --no-swa-bounded-replay"),
+    ],
+)
+def test_only_0_31_refuses_the_caches_that_it_would_use_wrongly(monkeypatch, groups, mode, block, executor, refusal):
+    config = SimpleNamespace(
+        cache_config=SimpleNamespace(mamba_cache_mode=mode, block_size=block, mamba_block_size=STATE.block_tokens),
+        parallel_config=SimpleNamespace(distributed_executor_backend=executor),
+    )
+    base = SimpleNamespace()
+    monkeypatch.setattr(versions, "installed", lambda: "0.31.0")
+    monkeypatch.setattr(versions.features, "verdict", lambda: SimpleNamespace(load=lambda name: base))
+    if refusal:
+        with pytest.raises(UnsupportedError, match=rf"{refusal} with vLLM 0\.31\.0"):
+            versions.check_loads(config, groups)
+        base.get_loaded_kv_cache_group_ids = None
+    versions.check_loads(config, groups)
