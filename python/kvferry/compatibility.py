@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 from .contract import Contract, Verdict
 from .reliance import Feature
-from .sglang.versions import CONTRACT as SGLANG
+from .sglang.features import CONTRACT as SGLANG
 from .source import Source
 from .vllm.features import CONTRACT as VLLM
 

@@ -150,14 +150,14 @@ def unlisted(contract: Contract) -> list[str]:
             if isinstance(node, ast.ImportFrom) and not node.level and (node.module or "").partition(".")[0] == contract.package:
                 wrong = (one.name for one in node.names if (node.module, one.name) not in roots or re.match("[A-Z].*[a-z]", one.name))
                 found += [f"{file.name}: {node.module}.{name}" for name in wrong]
-            elif isinstance(node, ast.Call) and ast.unparse(node.func).endswith((".load", ".locate")) and node.args:
+            elif isinstance(node, ast.Call) and ast.unparse(node.func).endswith((".load", ".locate", ".is_a")) and node.args:
                 if isinstance(name := node.args[0], ast.Constant) and not words.issuperset(name.value.split(".")):
                     found.append(f"{file.name}: {ast.unparse(node)}")
             elif isinstance(node, ast.Call) and ast.unparse(node.func) in ("getattr", "hasattr"):
                 owner, name = node.args[:2]
                 # A model's configuration belongs to transformers or to the model, and differs between models.
                 is_models = ast.unparse(owner).endswith(("hf_config", "hf_text_config"))
-                if isinstance(name, ast.Constant) and name.value not in words and not is_models:
+                if isinstance(name, ast.Constant) and name.value not in words and not is_models and not name.value.startswith("__"):
                     found.append(f"{file.name}: {ast.unparse(node)}")
     return found
 

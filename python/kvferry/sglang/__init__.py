@@ -15,10 +15,10 @@ def activate() -> None:
 
     If a plug-in raises, SGLang logs the exception, continues, and rejects `kvferry` as an invalid choice.
     """
-    from . import startup, versions
+    from . import features, startup
 
     try:
         startup.register()
     except Exception:
-        versions.verdict().enforce()  # names what this SGLang lacks
+        features.verdict().enforce()  # names what this SGLang lacks
         raise

@@ -6,7 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 from ..unsupported import UnsupportedError
-from . import versions
+from . import features, versions
+from .names import BACKEND
 
 _OFF = {
     "enable_amd_monokernel": "its kernels need the whole GPU, and can hang beside a copy",
@@ -27,7 +28,7 @@ def as_own_backend(arguments: Any, step: Callable[[Any], None]) -> None:
     try:
         step(arguments)
     finally:
-        arguments._resolved_overrides[:] = [declared for declared in arguments._resolved_overrides if declared[0] != __name__]
+        declare_resolution(arguments, __name__, disaggregation_transfer_backend=BACKEND)  # the last declaration counts
 
 
 def check(arguments: Any) -> None:
@@ -41,7 +42,7 @@ def check(arguments: Any) -> None:
             raise UnsupportedError(f"--{name.replace('_', '-')}: got it with KVFerry, want it off: {why}")
     if getattr(given, "disaggregation_decode_allocation_policy", "") == "prefill_complete":
         raise UnsupportedError("--disaggregation-decode-allocation-policy: got prefill_complete with KVFerry, want the default")
-    if (threshold := given.disaggregation_decode_host_receive_threshold) != (off := versions.installed().no_host_receive):
+    if (threshold := given.disaggregation_decode_host_receive_threshold) != (off := versions.no_host_receive()):
         raise UnsupportedError(f"--disaggregation-decode-host-receive-threshold: got {threshold} with KVFerry, want {off}")
     if envs.SGLANG_DISAGG_STAGING_BUFFER.get():
         raise UnsupportedError("SGLANG_DISAGG_STAGING_BUFFER: got it with KVFerry, want it unset: KVFerry has its own ring")
@@ -55,7 +56,7 @@ def check_with_model(arguments: Any) -> None:
     if given.dcp_size > 1 and (why := _whole_pages(model_config_of(arguments), given)):
         raise UnsupportedError(f"--dcp-size: got {given.dcp_size} with {why}, want 1: KVFerry cannot divide its pages among ranks")
     keeps_prefixes = given.disaggregation_mode == "decode" and given.disaggregation_decode_enable_radix_cache
-    if keeps_prefixes and (given.page_size == 1 or not versions.installed().trims_windows) and model_config_of(arguments).is_hybrid_swa:
+    if keeps_prefixes and model_config_of(arguments).is_hybrid_swa and (given.page_size == 1 or not versions.trims_windows()):
         raise prefixes_with_gaps()
 
 
@@ -70,14 +71,17 @@ def prefixes_with_gaps() -> UnsupportedError:
 
 def _whole_pages(config: Any, given: Any) -> str:
     """Returns what keeps ranks from taking turns with the tokens of a model, or ""."""
-    from sglang.srt.configs.model_config import AttentionArch, get_dsa_index_kpool, is_deepseek_dsa, is_deepseek_v4
+    from sglang.srt.configs.model_config import is_deepseek_dsa, is_deepseek_v4
 
     from .cache import attention
 
     if is_deepseek_v4(config.hf_config):
         return "a compressed cache"
-    if config.attention_arch != AttentionArch.MLA or config.is_hybrid_swa:
+    if config.attention_arch != features.verdict().load("AttentionArch").MLA or config.is_hybrid_swa:
         return "a model that has other caches than latents of all tokens"
-    if is_deepseek_dsa(config.hf_config) and (get_dsa_index_kpool(config.hf_config) > 1 or attention.shuffles_index()):
-        return "an indexer that pools or interleaves its keys"
+    if is_deepseek_dsa(config.hf_config):
+        from sglang.srt.configs.model_config import get_dsa_index_kpool
+
+        if get_dsa_index_kpool(config.hf_config) > 1 or attention.shuffles_index():
+            return "an indexer that pools or interleaves its keys"
     return f"--attn-cp-size {given.attn_cp_size}" if given.attn_cp_size > 1 else ""

@@ -5,14 +5,15 @@ from __future__ import annotations
 import functools
 import logging
 import math
+import pkgutil
 from collections.abc import Callable
 from typing import Any
 
 from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
-from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
+from ..reliance import Feature
 from ..unsupported import UnsupportedError
-from . import adapters, pool, recompute, refusals, release, stops, updates, versions
+from . import adapters, features, guard, pool, recompute, refusals, release, stops, updates, versions
 from .manager import BootstrapServer, Manager
 from .names import BACKEND
 from .prompt import describe
@@ -21,54 +22,75 @@ from .sender import Sender
 
 log = logging.getLogger("kvferry")
 
+Hook = Callable[..., Any]
 
-def table() -> dict[str, Callable[..., Any]]:
-    """Returns the hooks for the installed SGLang, by their targets under sglang.srt."""
-    dialect = versions.installed()
-    prefill, decode = "disaggregation.prefill.PrefillBootstrapQueue", "disaggregation.decode.DecodePreallocQueue"
-    updater = "managers.scheduler_components.weight_updater.SchedulerWeightUpdaterManager"
-    tokenizer = "managers.tokenizer_manager.TokenizerManager"
-    pools = "MHATokenToKVPool", "MLATokenToKVPool", "DSATokenToKVPool", "MambaPool"
-    return {
-        "disaggregation.utils.get_kv_class": get_kv_class,
-        f"{prefill}._init_kv_manager": init_kv_manager,
-        f"{decode}._init_kv_manager": init_kv_manager,
-        f"{prefill}.add": add_to_prefill,
-        f"{decode}.add": add_to_decode,
-        f"{decode}._create_receiver_and_enqueue": recompute.create_receiver,
-        **({f"{decode}._keep_insert_boundary": keep_insert_boundary} if dialect.trims_windows else {}),
-        **{f"mem_cache.memory_pool.{name}.__init__": pool.make_shared for name in pools},
-        f"disaggregation.utils.{dialect.release_poll}": release.hold_failed,
-        f"{tokenizer}.generate_request": refusals.generate_request,
-        **({} if dialect.refuses_samples else {f"{tokenizer}._handle_batch_request": refusals.handle_batch}),
-        "entrypoints.openai.serving_base.OpenAIServingBase.handle_request": refusals.handle_request,
-        "managers.scheduler.Scheduler.abort_request": refusals.abort_request,
-        "disaggregation.utils.prepare_abort": refusals.prepare_abort,
-        f"{updater}.update_weights_from_disk": updates.from_disk,
-        **{f"{updater}.{name}": updates.from_memory for name in dialect.updates_from_memory},
-        f"{updater}.record_weight_version_after_update": updates.succeeded,
-        f"{updater}.begin_weight_update": updates.begin_session,
-        f"{updater}.end_weight_update": updates.end_session,
-        "managers.scheduler.Scheduler.handle_update_weight_version": updates.relabel,
-        "managers.scheduler.Scheduler._maybe_namespace_elastic_radix_cache": updates.name_request,
-        "managers.scheduler.Scheduler._add_request_to_queue": updates.queue_request,
-        "managers.scheduler.Scheduler.run_event_loop": stops.run_event_loop,
-        f"{dialect.processes}.kill_process_tree": stops.kill_process_tree,
-        "lora.lora_manager.LoRAManager.load_lora_weights": adapters.from_files,
-        "lora.lora_manager.LoRAManager.load_lora_weights_from_tensors": adapters.from_tensors,
+
+def table() -> dict[str, Hook]:
+    """Returns the hooks of the features that work with the installed SGLang, by their targets."""
+    verdict = features.verdict()
+    prefill, decode, updater = "PrefillBootstrapQueue", "DecodePreallocQueue", "SchedulerWeightUpdaterManager"
+    from_memory = ["update_weights_from_tensor", "update_weights_from_distributed", "update_weights_from_ipc"]
+    from_memory += ["plugin_weight_update"] * verdict.takes(features.PLUGIN_UPDATES)
+    pools = {
+        "MHATokenToKVPool": features.CORE,
+        "MLATokenToKVPool": features.LATENTS,
+        "DSATokenToKVPool": features.INDEXERS,
+        "MambaPool": features.STATE,
     }
+    by_feature: dict[Feature, dict[str, Hook]] = {
+        features.CORE: {
+            "get_kv_class": get_kv_class,
+            f"{prefill}._init_kv_manager": init_kv_manager,
+            f"{decode}._init_kv_manager": init_kv_manager,
+            f"{prefill}.add": add_to_prefill,
+            f"{decode}.add": add_to_decode,
+            versions.release_poll(): release.hold_failed,
+            **({"TypeBasedDispatcher.__init__": guard.init_dispatcher} if verdict.takes(features.DISPATCHER) else {}),
+        },
+        features.WINDOWS: {f"{decode}._keep_insert_boundary": keep_insert_boundary} if versions.trims_windows() else {},
+        features.ADAPTERS: {
+            "LoRAManager.load_lora_weights": adapters.from_files,
+            "LoRAManager.load_lora_weights_from_tensors": adapters.from_tensors,
+        },
+        features.WEIGHTS: {
+            f"{updater}.update_weights_from_disk": updates.from_disk,
+            **{f"{updater}.{name}": updates.from_memory for name in from_memory},
+            f"{updater}.record_weight_version_after_update": updates.succeeded,
+            f"{updater}.begin_weight_update": updates.begin_session,
+            f"{updater}.end_weight_update": updates.end_session,
+            "Scheduler.handle_update_weight_version": updates.relabel,
+            "Scheduler._maybe_namespace_elastic_radix_cache": updates.name_request,
+            "Scheduler._add_request_to_queue": updates.queue_request,
+        },
+        features.RECOMPUTING: {f"{decode}._create_receiver_and_enqueue": recompute.create_receiver},
+        features.REFUSALS: {
+            "TokenizerManager.generate_request": refusals.generate_request,
+            "OpenAIServingBase.handle_request": refusals.handle_request,
+            "Scheduler.abort_request": refusals.abort_request,
+            "prepare_abort": refusals.prepare_abort,
+        },
+        features.SAMPLES: {}
+        if verdict.takes(features.OWN_SAMPLES_CHECK)
+        else {"TokenizerManager._handle_batch_request": refusals.handle_batch},
+        features.SHARED: {f"{name}.__init__": pool.make_shared for name, feature in pools.items() if verdict.has(feature)},
+        features.GOODBYE: {"Scheduler.run_event_loop": stops.run_event_loop, "kill_process_tree": stops.kill_process_tree},
+    }
+    return {target: hook for feature, hooks in by_feature.items() if verdict.has(feature) for target, hook in hooks.items()}
 
 
 @functools.cache
 def install() -> None:
     """Applies the hooks, once. Raises UnsupportedError if one fails, which SGLang itself would only log."""
-    hooks = {f"sglang.srt.{target}": hook for target, hook in table().items()}
-    for target, hook in hooks.items():
-        HookRegistry._patched.discard(target)  # another plug-in may have hooked it already
-        HookRegistry._hooks.pop(target, None)  # and must not be applied twice
-        HookRegistry.register(target, hook, HookType.AROUND)
-    HookRegistry.apply_hooks()
-    if failed := sorted(hooks.keys() - HookRegistry._patched):
+    verdict, unhooked = features.verdict(), {}
+    registry = verdict.load("HookRegistry")
+    for target, hook in table().items():
+        # SGLang applies the hooks of a target only once, and has applied those of other plug-ins. A name with a colon,
+        # which Python resolves to the same function, counts as another target.
+        module, (owner, _, name) = verdict.locate(target).removesuffix(f".{target}"), target.rpartition(".")
+        registry.register(f"{module}:{owner}.{name}", hook, verdict.load("HookType").AROUND)
+        unhooked[f"{module}:{target}"] = pkgutil.resolve_name(f"{module}:{target}")
+    registry.apply_hooks()
+    if failed := [target for target, function in unhooked.items() if pkgutil.resolve_name(target) is function]:
         raise UnsupportedError(f"SGLang did not apply KVFerry's hooks to {', '.join(failed)}: its log has the reason")
 
 
@@ -120,7 +142,8 @@ def _bind(queue: Any, request: Any, side: Any) -> None:
         return
     try:
         if side is None:
-            queue.kv_manager.refuse(refusals.of_request(request))
+            if features.verdict().has(features.REFUSALS):
+                queue.kv_manager.refuse(refusals.of_request(request))
         elif side.retracted and (obstacle := recompute.obstacle(request)):
             side.give_up(obstacle)
         else:

@@ -7,11 +7,8 @@ import weakref
 from typing import TYPE_CHECKING, Any, Literal
 
 from sglang.srt.configs.model_config import is_deepseek_dsa
-from sglang.srt.disaggregation.base.conn import BaseKVBootstrapServer, BaseKVManager
-from sglang.srt.disaggregation.utils import DisaggregationMode
 from sglang.srt.environ import envs
 from sglang.srt.runtime_context import get_parallel
-from sglang.srt.utils.network import NetworkAddress
 
 from .. import identity, limits, weights
 from ..client import Engine
@@ -20,12 +17,13 @@ from ..device.copier import Copier
 from ..drought import Drought
 from ..room import Prefill
 from ..unsupported import UnsupportedError
-from . import flags, network, reach, recompute, versions
+from . import features, flags, network, reach, recompute, usage, versions
 from .cache import kinds, layout, listed
 from .cache.pages import Places
 from .cache.part import Part, Pools
 from .cache.place import Place
 from .cache.rows import Rows
+from .interface import BaseKVBootstrapServer, BaseKVManager, DisaggregationMode, NetworkAddress
 from .refusals import Refusal
 
 if TYPE_CHECKING:
@@ -48,6 +46,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
     waiter: Copier | None = None  # the thread that waits for page numbers, if SGLang may pass them while it copies them from the GPU
 
     def __init__(self, args: Any, disaggregation_mode: Any, server_args: Any, is_mla_backend: bool | None = False) -> None:
+        usage.check(server_args)  # a program may have started this process without the check of the flags
         self.kv_args = args
         self.server_args = server_args
         self._states = [str(state.value) for state in args.state_types]
@@ -90,7 +89,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         # A forward pass may still write pages that SGLang hands over: at decode for finished requests, and at prefill for this one.
         # With overlap scheduling, prefill hands over a last chunk after its pass, and that chunk need not wait for the next pass.
         self._forward = scheduler.forward_stream if any(part.device.type != "cpu" for part in held) else None
-        self._overlaps = self.prefill and versions.installed().overlaps(scheduler)
+        self._overlaps = self.prefill and versions.overlaps(scheduler)
         # With stages, SGLang would also send the last chunk before its metadata exists.
         if self._overlaps and self._forward is not None and size.pp == 1:
             self.waiter = Copier(held[0].device, (), lambda copy, error: copy.end(error))
@@ -104,7 +103,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             role=self.role,
             instance=self.instance,
             model=model,
-            software=f"sglang {versions.number()}",
+            software=f"sglang {features.installed()}",
             rank=rank,
             size=size,
             cp_split="tokens" if place.turns else "copies",
@@ -117,20 +116,23 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
 
     def _describe(self, queue: Any, place: Place) -> tuple[Model, list[Part]]:
         """Returns the model, and the parts of it that this rank holds. Sets `places`."""
-        scheduler, config, dialect = queue.scheduler, queue.scheduler.model_config, versions.installed()
-        if dialect.pads_shards():
+        scheduler, config, verdict = queue.scheduler, queue.scheduler.model_config, features.verdict()
+        if place.size.cp > 1 and not place.turns and versions.pads_shards():
             raise UnsupportedError("--cp-strategy: got one that spreads the pages of the cache over ranks, want one that copies them")
         requests, draft = scheduler.req_to_token_pool, queue.draft_token_to_kv_pool
+        if draft is not None:
+            verdict.require(features.DRAFTS, "one")
+        whole = verdict.has(features.WHOLE_PAGES)
         pools = Pools(
             queue.token_to_kv_pool,
             getattr(requests, "mamba_pool", None),
             draft,
             None if draft is None else scheduler.draft_worker._draft_model_runners()[0].model_config,
-            len(requests.req_to_token),
+            len(requests.req_to_token) if whole else 0,
             scheduler.tp_worker.model_runner.model if is_deepseek_dsa(config.hf_config) else None,
-            getattr(self.kv_args, "kv_layout", None) or "",
+            (whole and getattr(self.kv_args, "kv_layout", None)) or "",
         )
-        buffers, window = listed.buffers(self.kv_args), dialect.window(scheduler)
+        buffers, window = listed.buffers(self.kv_args), versions.window(scheduler)
         gather = get_parallel().pp_group.all_gather_object if place.size.pp > 1 else lambda own: [own]
         parts, facts = layout.describe(pools, buffers, config, window, place, gather)
         held = [part for part in parts if part.arrays]
@@ -183,7 +185,9 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
 
     def submit_prefill_recompute(self, receiver: Receiver, payload: Any) -> None:
         """Asks prefill for the cache of a retracted request. All ranks call this, and one asks."""
-        if self._first:
+        if not features.verdict().has(features.RECOMPUTING):
+            receiver.give_up("the request was retracted, and KVFerry cannot have its cache computed again in this SGLang")
+        elif self._first:
             receiver.recompute(payload)
 
 

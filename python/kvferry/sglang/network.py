@@ -6,14 +6,14 @@ import os
 import socket
 from typing import Any
 
-from sglang.srt.distributed.device_communicators.mooncake_transfer_engine import parse_ib_device_config
 from sglang.srt.runtime_context import get_parallel
-from sglang.srt.utils.network import NetworkAddress, get_local_ip_auto
+from sglang.srt.utils.network import get_local_ip_auto
 
 from .. import node
 from ..client import Engine
 from ..node import hosts
 from ..room import Prefill
+from .interface import NetworkAddress
 
 
 def node_socket(arguments: Any, ib_device: str | None) -> str:
@@ -33,6 +33,10 @@ def node_host(arguments: Any) -> str:
 
 def rdma_devices(ib_device: str | None) -> str:
     """Returns the node's devices. Of a mapping by GPU it takes all, and the node uses for each GPU those nearest to it."""
+    if not ib_device:
+        return ""
+    from sglang.srt.distributed.device_communicators.mooncake_transfer_engine import parse_ib_device_config
+
     given = parse_ib_device_config(ib_device) or ""
     lists = [given] if isinstance(given, str) else given.values()
     return ",".join(dict.fromkeys(name.strip() for names in lists for name in names.split(",") if name.strip()))

@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
-from sglang.srt.runtime_context import get_device
 from torch.overrides import TorchFunctionMode
 
 from ..memory import Region
@@ -15,6 +14,8 @@ from ..memory import Region
 
 def make_shared(original: Callable[..., None], pool: Any, *args: Any, **options: Any) -> None:
     """Wraps a pool's constructor, so that a pool on the CPU allocates its tensors in shared memory."""
+    from sglang.srt.runtime_context import get_device
+
     if get_device().device != "cpu":
         original(pool, *args, **options)
         return

@@ -6,10 +6,9 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any
 
-from sglang.srt.disaggregation.base.conn import BaseKVReceiver, KVPoll
-
 from ..room import State
 from . import network, recompute
+from .interface import BaseKVReceiver, KVPoll
 from .manager import Manager
 from .prompt import Prompt
 from .side import Side, guarded

@@ -17,9 +17,9 @@ from http import HTTPStatus
 from typing import Any
 
 from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
-from sglang.srt.managers.io_struct import AbortReq
 
 from .. import limits
+from . import features
 
 log = logging.getLogger("kvferry")
 
@@ -107,7 +107,7 @@ def _report(tokenizer: Any, body: Any, status: Any, message: str) -> None:
     try:
         if refusals := of_body(body, int(status), message):
             text = json.dumps([dataclasses.asdict(refusal) for refusal in refusals])
-            tokenizer._dispatch_to_scheduler(AbortReq(rid=_NO_REQUEST, abort_message=text))
+            tokenizer._dispatch_to_scheduler(features.verdict().load("AbortReq")(rid=_NO_REQUEST, abort_message=text))
     except Exception:  # the client must get the original error
         log.exception("failed to notify the other side of a refused request")
 

@@ -6,9 +6,9 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
-from sglang.srt.disaggregation.base.conn import KVPoll
 
 from . import versions
+from .interface import KVPoll
 from .sender import Sender
 
 
@@ -19,7 +19,7 @@ def hold_failed(original: Callable[..., Any], *args: Any, **options: Any) -> Any
     may still read that room's pages. Such a request stays in transfer.
     """
     result = original(*args, **options)
-    polls, pollers, groups = versions.installed().read_release_poll(result, args, options)
+    polls, pollers, groups = versions.read_release_poll(result, args, options)
     _hold(polls, pollers, groups)
     return result
 

@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from typing import Any
 
 import numpy
-from sglang.srt.disaggregation.base.conn import BaseKVSender, KVPoll, KVTransferMetric
 
 from .. import limits
 from ..device.copier import Copy
 from ..pair import is_gone
 from ..room import Room, State
 from . import versions
+from .interface import BaseKVSender, KVPoll, KVTransferMetric
 from .manager import Manager
 from .prompt import Prompt
 from .side import Side, guarded
@@ -150,5 +150,5 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
                 log.warning("the scheduler waits until the node no longer reads the pages of the failed room %s", self.number)
                 self.room.wait()
 
-    def get_transfer_metric(self) -> KVTransferMetric:
+    def get_transfer_metric(self) -> Any:
         return KVTransferMetric(transfer_total_bytes=self.room.moved if self.room is not None else 0)

@@ -11,10 +11,9 @@ import logging
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
-from sglang.srt.disaggregation.base.conn import KVPoll
-
 from ..room import Room, State
 from . import causes
+from .interface import KVPoll
 from .manager import Manager
 
 log = logging.getLogger("kvferry")

@@ -8,22 +8,23 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from . import flags, versions
-from .names import BACKEND, BY_NAME
+from . import features, flags, usage
+from .names import BACKEND
 
 
 def register() -> None:
-    """Makes SGLang accept the backend's name, and call `check` and `publish`. Either refuses a version that lacks the other."""
+    """Makes SGLang accept the backend's name, and call `check` and `publish`."""
     from sglang.srt.arg_groups.choices import DISAGG_TRANSFER_BACKEND_CHOICES, add_disagg_transfer_backend_choices
-    from sglang.srt.arg_groups.resolution_hooks import register_resolution_hook
-    from sglang.srt.disaggregation.utils import TransferBackend
-    from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
-    HookRegistry.register("sglang.srt.server_args.ServerArgs.check_server_args", check, HookType.AROUND)
-    HookRegistry.register("sglang.srt.runtime_context.publish", publish, HookType.AROUND)
-    for step in BY_NAME:
-        register_resolution_hook(step)(admit)
-    _add_member(TransferBackend, BACKEND.upper(), BACKEND)
+    start = features.at_start()
+    start.require(start.contract.core)
+    registry, around = start.load("HookRegistry"), start.load("HookType").AROUND
+    registry.register(start.locate("ServerArgs.check_server_args"), check, around)
+    registry.register(start.locate("publish"), publish, around)
+    for step, needs in features.STEPS.items():
+        if start.takes(needs):
+            start.load("register_resolution_hook")(step)(admit)
+    _add_member(start.load("TransferBackend"), BACKEND.upper(), BACKEND)
     if BACKEND not in DISAGG_TRANSFER_BACKEND_CHOICES:  # last, so that the flag is rejected if a step above fails
         add_disagg_transfer_backend_choices([BACKEND])
 
@@ -31,8 +32,9 @@ def register() -> None:
 def check(original: Callable[..., Any], arguments: Any, *args: Any, **options: Any) -> Any:
     """Refuses an unsupported version or flag in the process that launches the server."""
     if _moves(arguments):
-        versions.verdict().enforce()
+        features.verdict().enforce()
         flags.check(arguments)
+        usage.check(arguments)
         flags.check_with_model(arguments)
     return original(arguments, *args, **options)
 
@@ -40,7 +42,7 @@ def check(original: Callable[..., Any], arguments: Any, *args: Any, **options: A
 def admit(arguments: Any, step: Callable[[Any], None]) -> None:
     """Wraps a step of SGLang's handling of flags that would refuse a feature because of the backend's name."""
     if _moves(arguments):
-        versions.installed()  # raises before anything else can fail
+        features.verdict().require(features.CORE)  # raises before anything else can fail
         flags.as_own_backend(arguments, step)
     else:
         step(arguments)
@@ -50,7 +52,7 @@ def publish(original: Callable[..., Any], server_args: Any, *args: Any, **option
     """Installs the hooks. SGLang publishes its arguments at the start of each process."""
     moves = _moves(server_args) and options.get("role") != "detokenizer"
     if moves:
-        versions.installed()  # raises before anything else can fail
+        features.verdict().require(features.CORE)  # raises before anything else can fail
     context = original(server_args, *args, **options)
     if moves:
         from . import hooks

@@ -14,7 +14,7 @@ from typing import Any
 from .. import weights
 from ..weights import Weights
 
-_REASON = "the weights were updated while the request waited for its cache to move"
+REASON = "the weights were updated while the request waited for its cache to move"
 _NAMESPACE = re.compile(r"\|kvferry_weights=[0-9a-f.]+\|")
 
 
@@ -32,7 +32,7 @@ def from_memory(original: Callable[..., Any], updater: Any, recv_req: Any) -> An
 
 def _update(original: Callable[..., Any], updater: Any, request: Any, path: str | None) -> Any:
     manager = updater.scheduler.kvferry
-    manager.fail_all(_REASON)
+    manager.fail_all(REASON)
     manager.update_succeeded = False
     try:
         return original(updater, request)
@@ -60,7 +60,7 @@ def begin_session(original: Callable[..., Any], updater: Any, recv_req: Any) -> 
     if result.success and recv_req.selector != "draft":
         manager = updater.scheduler.kvferry
         manager.session = manager.weights
-        manager.fail_all(_REASON)
+        manager.fail_all(REASON)
     return result
 
 
@@ -69,7 +69,7 @@ def end_session(original: Callable[..., Any], updater: Any, recv_req: Any) -> An
     result, manager = original(updater, recv_req), updater.scheduler.kvferry
     began, manager.session = manager.session, None
     if began is not None:
-        manager.fail_all(_REASON)
+        manager.fail_all(REASON)
         manager.weights = after_session(began, manager.weights) if result.success else manager.weights.failed(secrets.token_hex())
         manager.weights.log()
     return result
@@ -89,7 +89,7 @@ def relabel(original: Callable[..., Any], scheduler: Any, recv_req: Any) -> Any:
     manager = scheduler.kvferry
     labelled = manager.weights.labelled(recv_req.new_version)
     if labelled.identity != manager.weights.identity:
-        manager.fail_all(_REASON)
+        manager.fail_all(REASON)
         manager.weights = replace(labelled, epoch=labelled.epoch + 1)
         manager.weights.log()
     return original(scheduler, recv_req)

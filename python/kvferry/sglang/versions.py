@@ -1,49 +1,13 @@
-"""All that differs between the supported versions of SGLang. It imports SGLang only inside functions."""
+"""Reads what differs between versions of SGLang. features.py lists the names that this takes, and each difference is decided by them."""
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ..contract import Contract, Verdict
-from ..reliance import Feature, Reliance, defines, either, members, takes, uses
-from .reliances import ARGUMENTS, BASE, COMMON, DECODE, POOLS, PREFILL, SCHEDULER, TOKENIZER, UPDATER, UTILS, request
-
-# The agreed polls, which a hook may change in place; their senders; and the groups of ranks that agreed.
-ReleasePoll = tuple[list[int], Sequence[Any], Sequence[Any]]
-
-
-@dataclass(frozen=True)
-class Dialect:
-    """How one version does what others do differently."""
-
-    # The function of disaggregation.utils by which prefill's ranks agree on the transfers that have ended.
-    release_poll: str
-    # Takes that function's result, and its positional and keyword arguments.
-    read_release_poll: Callable[[Any, Sequence[Any], Mapping[str, Any]], ReleasePoll]
-    # The methods of SchedulerWeightUpdaterManager that update weights without files.
-    updates_from_memory: Sequence[str]
-    # Takes the scheduler. Reports whether it launches a forward pass before it handles the result of the previous one.
-    overlaps: Callable[[Any], bool]
-    # Takes the scheduler. Returns the tokens that layers with a sliding window keep, or 0.
-    window: Callable[[Any], int]
-    # Takes SGLang's parallel context. Returns the number of data-parallel ranks.
-    dp_ranks: Callable[[Any], int]
-    # Whether SGLang itself refuses a request for several samples.
-    refuses_samples: bool
-    # Whether a hook can make decode bind only those pages of a window that prefill sends, although it has a prefix cache.
-    trims_windows: bool
-    # The value of --disaggregation-decode-host-receive-threshold with which no cache is received in host memory.
-    no_host_receive: float
-    # Reports whether ranks that take turns with the tokens do so with the keys of an indexer too.
-    splits_index: Callable[[], bool]
-    # Reports whether a strategy of context parallelism stores only some pages on each rank.
-    pads_shards: Callable[[], bool]
-    # The module under sglang.srt that defines kill_process_tree.
-    processes: str
-    reliances: Sequence[Reliance]
+from . import features
+from .features import verdict
 
 
 class ManagerExtras:
@@ -85,158 +49,76 @@ class SenderExtras:
 _GROUPS = "attn_cp_cpu_group", "attn_tp_cpu_group"
 
 
-def _arguments(names: Sequence[str], args: Sequence[Any], options: Mapping[str, Any]) -> tuple[Any, list[Any]]:
-    """Returns the senders and the groups among the arguments of a poll. names: its parameters, in order."""
-    given = {**dict(zip(names, args, strict=False)), **options}
-    return given["pollers"], [given[group] for group in _GROUPS]
+@functools.cache  # the scheduler asks in each step
+def _agrees() -> bool:
+    return verdict().takes(features.AGREED_RELEASE)
 
 
-def _launches_before_result(scheduler: Any) -> bool:
+def release_poll() -> str:
+    """Returns the name of the function by which prefill's ranks agree on the transfers that have ended."""
+    return "_agree_transfer_release" if _agrees() else "poll_and_all_reduce_attn_cp_tp_group"
+
+
+def read_release_poll(result: Any, args: Sequence[Any], options: Mapping[str, Any]) -> tuple[list[int], Any, list[Any]]:
+    """Returns the agreed polls of a call of `release_poll`, their senders, and the groups of ranks that agreed."""
+    polls, first = (result[0], ("local_polls", "pollers")) if _agrees() else (result, ("pollers",))
+    given = {**dict(zip((*first, *_GROUPS), args, strict=False)), **options}
+    return polls, given["pollers"], [given[group] for group in _GROUPS]
+
+
+def overlaps(scheduler: Any) -> bool:
+    """Reports whether a scheduler launches a forward pass before it handles the result of the previous one."""
+    if not verdict().takes(features.LAUNCH_ORDER):
+        return bool(scheduler.enable_overlap)
     from sglang.srt.runtime_context import get_schedule
 
     return bool(get_schedule().launches_before_result)
 
 
-def _retained_window(scheduler: Any) -> int:
-    """Returns the model's window, or the longer one that a draft model reads."""
-    from sglang.srt.mem_cache.static_kv_storage import kv_storage_of
-
+def window(scheduler: Any) -> int:
+    """Returns the tokens that layers with a sliding window keep, or 0. A draft model may read further back than the model."""
     if not scheduler.sliding_window_size:
         return 0
+    verdict().require(features.WINDOWS, f"one of {scheduler.sliding_window_size} tokens")
+    if not verdict().takes(features.RETAINED_WINDOWS):
+        return int(scheduler.sliding_window_size)
+    from sglang.srt.mem_cache.static_kv_storage import kv_storage_of
+
     retained = kv_storage_of(scheduler.req_to_token_pool, scheduler.token_to_kv_pool_allocator).retained_window_lengths()
     return int(max([scheduler.sliding_window_size, *retained.values()]))
 
 
-def _splits_index() -> bool:
+def trims_windows() -> bool:
+    """Reports whether a hook can make decode bind only those pages of a window that prefill sends, although it has a prefix cache."""
+    return verdict().has(features.WINDOWS) and verdict().takes(features.TRIMMED_WINDOWS)
+
+
+def dp_ranks(parallel: Any) -> int:
+    """Returns the number of data-parallel ranks in SGLang's parallel context."""
+    return int(parallel.num_dp_ranks if verdict().takes(features.DP_RANKS) else parallel.dp_size)
+
+
+def no_host_receive() -> int:
+    """Returns the value of --disaggregation-decode-host-receive-threshold with which no cache is received in host memory.
+
+    No name tells. It changed in the release that added `features.LATER_FLAGS`.
+    """
+    return 1 if verdict().takes(features.LATER_FLAGS) else 0
+
+
+def splits_index() -> bool:
+    """Reports whether ranks that take turns with the tokens do so with the keys of an indexer too."""
+    if not verdict().takes(features.SPLIT_INDEX):
+        return False
     from sglang.srt.layers.dcp.layout import dsa_shards_index_k
 
     return bool(dsa_shards_index_k())
 
 
-def _pads_shards() -> bool:
+def pads_shards() -> bool:
+    """Reports whether the strategy of context parallelism stores only some pages on each rank."""
+    if not verdict().takes(features.PADDED_SHARDS):
+        return False
     from sglang.srt.layers.cp.base import is_cp_sharded_padded
 
     return bool(is_cp_sharded_padded())
-
-
-_UPDATES = "update_weights_from_tensor", "update_weights_from_distributed", "update_weights_from_ipc"
-_PREFILL_LOOP = "SchedulerDisaggregationPrefillMixin"
-
-_SINCE_0_5_23 = [
-    *members(f"{ARGUMENTS}.parallel", "Parallel", "num_dp_ranks enable_kv_cache_sharding enable_cp_tp_group_sharing"),
-    *members(f"{ARGUMENTS}.disagg", "Disagg", "disaggregation_decode_allocation_policy"),
-    *members(BASE, "KVArgs", "kv_layout"),
-    *members(f"{ARGUMENTS}.exec_", "ExecKernel", "enable_amd_monokernel"),
-    *members(POOLS, "MLATokenToKVPool", "kv_scale_buffer"),
-    *members(POOLS, "DSATokenToKVPool", "index_page_size"),
-    *uses(UTILS, "_poll_with_failure_injection_pp", "poll_pp_consensus"),
-    *uses(PREFILL, _PREFILL_LOOP, "supports_host_tensor_indices indices_event enable_all_cp_ranks_for_transfer"),
-]
-
-_IN_0_5 = [
-    *request("sglang.srt.managers.schedule_batch", "sglang.srt.managers.schedule_batch"),
-    *members(SCHEDULER, "Scheduler", "enable_overlap"),
-    *takes("sglang.srt.utils.common", "kill_process_tree", "parent_pid include_parent"),
-    *takes(UTILS, "poll_and_all_reduce_attn_cp_tp_group", "pollers attn_cp_cpu_group attn_tp_cpu_group"),
-    *uses(PREFILL, f"{_PREFILL_LOOP}.process_disagg_prefill_inflight_queue", "poll_and_all_reduce_attn_cp_tp_group"),
-    *uses(PREFILL, f"{_PREFILL_LOOP}.maybe_send_cached_prefix_chunk", "_early_send_wait_event"),
-    *uses(PREFILL, _PREFILL_LOOP, "should_send_kv_chunk"),
-    *members(TOKENIZER, "TokenizerManager", "_handle_batch_request"),
-    *uses(TOKENIZER, "TokenizerManager._handle_batch_request", "parallel_sample_num"),
-]
-
-_V0_5_21 = Dialect(
-    release_poll="poll_and_all_reduce_attn_cp_tp_group",
-    read_release_poll=lambda polls, args, options: (polls, *_arguments(("pollers", *_GROUPS), args, options)),
-    updates_from_memory=_UPDATES,
-    overlaps=lambda scheduler: bool(scheduler.enable_overlap),
-    window=lambda scheduler: scheduler.sliding_window_size or 0,
-    dp_ranks=lambda parallel: int(parallel.dp_size),
-    refuses_samples=False,
-    trims_windows=False,
-    no_host_receive=0,
-    splits_index=lambda: False,
-    pads_shards=lambda: False,
-    processes="utils.common",
-    reliances=[
-        *COMMON,
-        *_IN_0_5,
-        *members(f"{ARGUMENTS}.parallel", "Parallel", "dp_size"),
-        # Later versions count the ranks of data-parallel attention apart from dp_size, and no longer pass these.
-        *takes(BASE, "BaseKVSender.__init__", "dest_tp_ranks pp_rank"),
-    ],
-)
-
-_V0_5_23 = replace(
-    _V0_5_21, dp_ranks=lambda parallel: int(parallel.num_dp_ranks), no_host_receive=1, reliances=[*COMMON, *_IN_0_5, *_SINCE_0_5_23]
-)
-
-_V1_0_1 = Dialect(
-    release_poll="_agree_transfer_release",
-    read_release_poll=lambda result, args, options: (result[0], *_arguments(("local_polls", "pollers", *_GROUPS), args, options)),
-    updates_from_memory=(*_UPDATES, "plugin_weight_update"),
-    overlaps=_launches_before_result,
-    window=_retained_window,
-    dp_ranks=_V0_5_23.dp_ranks,
-    refuses_samples=True,
-    trims_windows=True,
-    no_host_receive=1,
-    splits_index=_splits_index,
-    pads_shards=_pads_shards,
-    processes="utils.process",
-    reliances=[
-        *COMMON,
-        *_SINCE_0_5_23,
-        *request("sglang.srt.managers.req", "sglang.srt.managers.req_types"),
-        *defines("sglang.srt.runtime_context", "get_schedule"),
-        *takes("sglang.srt.utils.process", "kill_process_tree", "parent_pid include_parent"),
-        *members(f"{ARGUMENTS}.schedule", "Schedule", "launches_before_result"),
-        *members(SCHEDULER, "Scheduler", "token_to_kv_pool_allocator"),
-        *defines("sglang.srt.mem_cache.static_kv_storage", "kv_storage_of StaticKVStorage.retained_window_lengths"),
-        *members(POOLS, "DSATokenToKVPool", "use_fp4_indexer index_k_fp4"),
-        *members(POOLS, "KVCache", "rows_are_dcp_collapsed follows_target_swa_ids"),
-        *defines("sglang.srt.layers.dcp.layout", "dsa_shards_index_k"),
-        *defines("sglang.srt.layers.cp.base", "is_cp_sharded_padded"),
-        *members(UPDATER, "SchedulerWeightUpdaterManager", "plugin_weight_update"),
-        *takes(UTILS, "_agree_transfer_release", "local_polls pollers attn_cp_cpu_group attn_tp_cpu_group"),
-        *uses(UTILS, "_agree_transfer_release", "failed_by_requested_abort"),
-        *uses(UTILS, "poll_and_all_reduce_transfer_release", "_agree_transfer_release"),
-        *uses(UTILS, "poll_and_all_reduce_transfer_release_pp", "_agree_transfer_release"),
-        *uses(UTILS, "_poll_with_failure_injection_pp", "poll_pp_release"),
-        *uses(PREFILL, f"{_PREFILL_LOOP}.process_disagg_prefill_transfer_queue", "poll_and_all_reduce_transfer_release"),
-        *uses(PREFILL, f"{_PREFILL_LOOP}.process_disagg_prefill_transfer_queue", "poll_and_all_reduce_transfer_release_pp"),
-        *uses(PREFILL, f"{_PREFILL_LOOP}.maybe_send_cached_prefix", "_next_send_wait_event"),
-        *uses(PREFILL, "PrefillBootstrapQueue.add", "deferred_bootstrap"),
-        *uses(DECODE, "DecodePreallocQueue", "conclude_state"),
-        *members(DECODE, "DecodePreallocQueue", "_keep_insert_boundary"),
-        *uses(DECODE, "DecodePreallocQueue._window_tails", "_keep_insert_boundary"),
-        *uses(PREFILL, _PREFILL_LOOP, "kv_shard_size"),
-        *uses(TOKENIZER, "TokenizerManager.generate_request", "_shares_kv_handshake_room"),
-    ],
-)
-
-_DIALECTS = {"1.0.1": _V1_0_1, "0.5.23": _V0_5_23, "0.5.21": _V0_5_21}
-CONTRACT = Contract(
-    "SGLang", "sglang", list(_DIALECTS), Feature("every server", [either(*(one.reliances for one in _DIALECTS.values()))]), ()
-)
-
-
-def number() -> str:
-    """Returns the version of the installed SGLang."""
-    import sglang
-
-    return str(sglang.__version__)
-
-
-@functools.cache
-def verdict() -> Verdict:
-    """Checks the installed SGLang, once."""
-    return CONTRACT.check(number())
-
-
-@functools.cache
-def installed() -> Dialect:
-    """Returns the dialect of the installed SGLang. Raises UnsupportedError if KVFerry does not work with it."""
-    if verdict().missing:
-        verdict().enforce()
-    return next(dialect for dialect in _DIALECTS.values() if verdict().takes(dialect.reliances))

@@ -37,7 +37,7 @@ from sglang.srt.observability.trace import TraceReqContext
 from sglang.srt.server_args import ServerArgs
 
 from kvferry import Label, NodeError, Pair, Reason, drought, limits
-from kvferry.sglang import adapters, hooks, network, prompt, recompute, versions
+from kvferry.sglang import adapters, features, hooks, network, prompt, recompute
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
 from kvferry.unsupported import UnsupportedError
@@ -342,7 +342,7 @@ class Calls:
 
     def monokernel(self, room: int) -> None:
         """SGLang's check of the arguments refuses kernels that can hang beside a copy."""
-        if versions.number() == "0.5.21":  # it has no such flag
+        if features.installed() == "0.5.21":  # it has no such flag
             return
         moving = {"disaggregation_mode": "decode", "disaggregation_transfer_backend": "kvferry"}
         with pytest.raises(UnsupportedError, match="--enable-amd-monokernel: got it with KVFerry"):

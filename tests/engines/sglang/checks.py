@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from .. import quick_start, stops
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
-from . import deployments, nodes, pauses, platforms, refusals, traffic, updates
+from . import deployments, features, nodes, pauses, platforms, refusals, traffic, updates
 from .lab import Lab
 from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Role, role_environment
 
@@ -79,8 +79,10 @@ def stopped(lab: Lab) -> str:
 
 # Tests that share a server are adjacent, so that it keeps running.
 CHECKS = (
-    Check("reliances", refusals.reliances),
+    Check("reliances", refusals.reliances, quick=True),
+    Check("renames", refusals.each_reliance),
     Check("starts", refusals.starts),
+    Check("features", features.plain),
     Check("pools", pools),
     Check("calls", calls, quick=True),
     Check("latency", latency),

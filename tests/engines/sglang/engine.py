@@ -19,10 +19,10 @@ from sglang.srt.mem_cache.swa_memory_pool import SWAKVPool
 from sglang.srt.plugins.hook_registry import HookRegistry
 from sglang.srt.server_args import prepare_server_args
 
-from kvferry.sglang import activate, versions
+from kvferry.sglang import activate, features
 from kvferry.sglang.pool import InRegions
 
-IS_0_5 = versions.number().startswith("0.5.")
+IS_0_5 = features.installed().startswith("0.5.")
 # The parameter of a request pool for the tokens of a request.
 ROW_WIDTH = "max_context_len" if IS_0_5 else "row_width"
 FINISH_ABORT = importlib.import_module(f"sglang.srt.managers.{'schedule_batch' if IS_0_5 else 'req_types'}").FINISH_ABORT

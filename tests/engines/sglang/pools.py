@@ -256,7 +256,7 @@ def check_retained_window() -> None:
     scheduler = SimpleNamespace(sliding_window_size=WINDOW, req_to_token_pool=requests, token_to_kv_pool_allocator=allocator)
     for reach in (0, 2 * WINDOW):
         kv_storage_of(requests, allocator).bind_window_retention(WINDOW, dict.fromkeys(allocator.window_pool_names(), reach))
-        assert versions.installed().window(scheduler) == max(WINDOW, reach)
+        assert versions.window(scheduler) == max(WINDOW, reach)
 
 
 if __name__ == "__main__":

@@ -81,12 +81,17 @@ def too_long(lab: Lab, servers: Pair, tokens: int) -> str:
 
 
 def reliances(lab: Lab) -> str:
-    """An SGLang in which any one name of the plug-in's list is changed is refused by that name."""
+    """SGLang has every name that the plug-in lists, and nothing new. The list has all that the plug-in imports."""
     return lab.program("engines.renamed", "sglang")
 
 
+def each_reliance(lab: Lab) -> str:
+    """A change of any one name costs the features that list it."""
+    return lab.program("engines.renamed", "sglang", "--each")
+
+
 def starts(lab: Lab) -> str:
-    """Such a server exits before it loads the model, also if the name is one by which the check itself is reached."""
+    """A server exits before it loads the model if a name of the core is changed, also one by which the check itself is reached."""
     lab.stop()
     event = "_next_send_wait_event" if lab.release.version == "1.0.1" else "_early_send_wait_event"
     names = event, "check_server_args", "add_disagg_transfer_backend_choices"
@@ -94,7 +99,7 @@ def starts(lab: Lab) -> str:
     def renamed(name: str) -> None:
         folder = lab.scratch()
         lab.program("engines.renamed", "sglang", name, str(folder))
-        output = _refused(lab, [folder])
+        output = refused(lab, [folder])
         assert "It works with SGLang 1.0.1, 0.5.23, 0.5.21" in output and name in output.partition("This one lacks")[2], output
 
     with ThreadPoolExecutor(len(names)) as threads:
@@ -102,13 +107,13 @@ def starts(lab: Lab) -> str:
     return f"{len(names)} changed engines are refused; {lab.program('kvferry.compatibility')}"
 
 
-def _refused(lab: Lab, path: Sequence[Path]) -> str:
+def refused(lab: Lab, path: Sequence[Path], *flags: str) -> str:
     """Starts a server that must exit before it loads the model. Returns its output."""
     environment = lab.environment() | role_environment(Role())
     environment["PYTHONPATH"] = ":".join([*map(str, path), environment["PYTHONPATH"]])
     command = [
         sys.executable, "-m", "sglang.launch_server", "--model-path", str(lab.usual().model), *ON_A_CPU.split(),
-        "--host", "127.0.0.1", "--disaggregation-mode", "prefill", "--disaggregation-transfer-backend", "kvferry",
+        "--host", "127.0.0.1", "--disaggregation-mode", "prefill", "--disaggregation-transfer-backend", "kvferry", *flags,
     ]  # fmt: skip
     done = subprocess.run(
         command, env=environment, check=False, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=START_S

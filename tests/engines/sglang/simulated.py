@@ -21,7 +21,7 @@ from ..device import direct
 from ..device.mutants import Mutant, mutated
 from ..lab import request_ids, wrong
 from ..requests import Answer
-from . import eagle, nodes, router, traffic, updates
+from . import eagle, features, nodes, router, traffic, updates
 from . import lab as cpu
 from .checks import Check
 from .deployments import CACHING
@@ -127,7 +127,7 @@ def kind(lab: Lab, name: str, order: str) -> str:
 
 def whole_pages(lab: Lab) -> str:
     """With the plug-in's knowledge of keys and values removed, they move as whole pages, also those of a window."""
-    known = "return isinstance(pool, (MHATokenToKVPool, MLATokenToKVPool))"
+    known = 'return (_has_heads(pool) or usage.is_a("MLATokenToKVPool", pool, features.LATENTS))'
     with mutated(lab.site, "sglang/cache/attention.py", known, "return False") as folder:
         path = {"PYTHONPATH": f"{folder}:{gpu_environment(lab.environment(), device.LATE)['PYTHONPATH']}"}
         deployment = Deployment(lab.tiny("windows").folder, decode=Role(options=(CACHING,)), environment=path, order=device.LATE)
@@ -245,6 +245,7 @@ CHECKS = (
     Check("whole-pages", whole_pages),
     Check("fp8", fp8),
     Check("draft", draft),
+    Check("features-refused", features.refused),
     Check("waits", waits),
     Check("counts", device_checks.counts),
     Check("selftest", device_checks.selftest),

@@ -17,7 +17,7 @@ from sglang.srt.mem_cache.memory_pool import HybridLinearKVPool, HybridReqToToke
 from sglang.srt.runtime_context import get_parallel
 
 from kvferry import Engine, Model, Pages, Prefill, Rank, Size, State
-from kvferry.sglang import reach, versions
+from kvferry.sglang import features, reach
 from kvferry.sglang.cache import layout, listed
 from kvferry.sglang.cache.part import Pools
 from kvferry.sglang.cache.place import Place
@@ -130,7 +130,7 @@ class Server:
 
 def widths(ranks: int) -> dict[str, int]:
     """Returns the parallel sizes that SGLang's configurations read."""
-    sharing = {} if versions.number() == "0.5.21" else {"enable_cp_tp_group_sharing": False}
+    sharing = {} if features.installed() == "0.5.21" else {"enable_cp_tp_group_sharing": False}
     return {"tp_size": ranks, "attn_tp_size": ranks, "attn_dp_size": 1, "attn_cp_size": 1, **sharing}
 
 

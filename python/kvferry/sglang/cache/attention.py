@@ -10,7 +10,7 @@ import torch
 
 from ...description import Component
 from ...unsupported import UnsupportedError
-from .. import versions
+from .. import features, usage, versions
 from .kinds import UNSPLIT_GROUP
 from .part import DTYPES, Layers, Part, dtype_name
 from .place import Place, Share
@@ -36,14 +36,29 @@ class Heads:
 
 def knows(pool: Any) -> bool:
     """Reports whether a pool's rows can be described one by one. Raises UnsupportedError if not even whole pages can move."""
-    from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool, MLATokenToKVPool
-
-    if getattr(pool, "native_k_scale_buffer", None) is not None:  # SGLang does not list them
+    if _is_quantized(pool) and getattr(pool, "native_k_scale_buffer", None) is not None:  # SGLang does not list them
         raise UnsupportedError(
             f"scales of SGLang's {type(pool).__name__}: got them in the order of one kind of GPU, "
             "want another --attention-backend or --kv-cache-dtype"
         )
-    return isinstance(pool, (MHATokenToKVPool, MLATokenToKVPool)) and getattr(pool, "kv_cache_layout", "nhd") == "nhd"
+    return (_has_heads(pool) or usage.is_a("MLATokenToKVPool", pool, features.LATENTS)) and getattr(pool, "kv_cache_layout", "nhd") == "nhd"
+
+
+def has_index(pool: Any) -> bool:
+    """Reports whether a pool has the keys of an indexer beside its latents."""
+    return usage.is_a("DSATokenToKVPool", pool, features.INDEXERS)
+
+
+def _has_heads(pool: Any) -> bool:
+    return isinstance(pool, features.verdict().load("MHATokenToKVPool"))
+
+
+def _is_quantized(pool: Any) -> bool:
+    """Reports whether a pool may have scales. Raises UnsupportedError if it may, and the plug-in would not find them."""
+    found = getattr(pool, "store_dtype", None) not in (torch.bfloat16, torch.float16, torch.float32)
+    if found:
+        features.verdict().require(features.QUANTIZED, f"such a {type(pool).__name__}")
+    return found
 
 
 def describe(
@@ -56,22 +71,20 @@ def describe(
     indexed: layers of the model that have keys of an indexer.
     page: the rows of a page on this rank, by default the pool's. A pool with longer pages has the tokens of all ranks that take turns.
     """
-    from sglang.srt.mem_cache.memory_pool import DSATokenToKVPool, MHATokenToKVPool
-
     if not layers.model or not knows(pool):
         return []
-    page = page or pool.page_size
-    if isinstance(pool, MHATokenToKVPool):
+    page, scaled = page or pool.page_size, _is_quantized(pool)
+    if _has_heads(pool):
         kinds = {
-            "k": _rows(pool, pool.k_buffer, pool.k_scale_buffer, pool.head_dim, layers, page),
-            "v": _rows(pool, pool.v_buffer, pool.v_scale_buffer, pool.v_head_dim, layers, page),
+            "k": _rows(pool, pool.k_buffer, pool.k_scale_buffer if scaled else None, pool.head_dim, layers, page),
+            "v": _rows(pool, pool.v_buffer, pool.v_scale_buffer if scaled else None, pool.v_head_dim, layers, page),
         }
     else:
-        heads = Heads(1, heads.share)
-        kinds = {"latent": _rows(pool, pool.kv_buffer, getattr(pool, "kv_scale_buffer", None), pool.kv_cache_dim, layers, page)}
+        heads, scales = Heads(1, heads.share), getattr(pool, "kv_scale_buffer", None) if scaled else None
+        kinds = {"latent": _rows(pool, pool.kv_buffer, scales, pool.kv_cache_dim, layers, page)}
     found = {name + suffix: rows for name, parts in kinds.items() for suffix, rows in parts.items()}
     whole = pool.page_size > page and not getattr(pool, "rows_are_dcp_collapsed", False)
-    if isinstance(pool, DSATokenToKVPool) and pool.page_size == page and _knows_index(pool, place):
+    if has_index(pool) and pool.page_size == page and _knows_index(pool, place):
         found |= _index(pool, layers, indexed)
     more: dict[str, Any] = {"unsplit": True, "group": UNSPLIT_GROUP} if whole else {}
     low = heads.share.first(heads.count)
@@ -97,10 +110,10 @@ def platform() -> str:
 
 def facts(pool: Any) -> dict[str, str]:
     """Returns the settings that affect the content of rows but not their size."""
+    if not _is_quantized(pool) or getattr(getattr(pool, "quant_method", None), "name", "") != "nvfp4":
+        return {}
     from sglang.srt.runtime_context import get_platform
 
-    if getattr(getattr(pool, "quant_method", None), "name", "") != "nvfp4":
-        return {}
     # The scales on SM100 differ from those on other GPUs by a factor.
     return {"GPU of the nvfp4 cache": "SM100" if get_platform().is_sm100 else "another than SM100"}
 
@@ -139,11 +152,7 @@ def _scales(pool: Any, buffer: torch.Tensor, heads: int, page: int) -> torch.Ten
 def _knows_index(pool: Any, place: Place) -> bool:
     """Reports whether a page of an indexer has a key for each token of the pool's page, and then a scale for each."""
     plain = pool.index_kpool == 1 and not getattr(pool, "index_k_fp4", False) and not shuffles_index()
-    return (
-        plain
-        and getattr(pool, "index_page_size", pool.page_size) == pool.page_size
-        and (not place.turns or versions.installed().splits_index())
-    )
+    return plain and getattr(pool, "index_page_size", pool.page_size) == pool.page_size and (not place.turns or versions.splits_index())
 
 
 def _index(pool: Any, layers: Layers, indexed: Collection[int]) -> dict[str, Rows]:

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from ...unsupported import UnsupportedError
+from .. import features, usage
 from . import attention, listed, rotation, state, unknown
 from .attention import Heads
 from .part import Layers, Part, Pools
@@ -45,11 +46,8 @@ def describe(
 
 def _tokens(pool: Any, config: Any, linear: Any, window: int, place: Place) -> list[Part]:
     """Describes what KVFerry knows of the pool for the model's tokens."""
-    from sglang.srt.mem_cache.memory_pool import HybridLinearKVPool
-    from sglang.srt.mem_cache.swa_memory_pool import SWAKVPool
-
     inner, heads = _inner(pool), Heads(config.get_total_num_kv_heads(), place.attention)
-    if isinstance(pool, SWAKVPool):
+    if _has_windows(pool):
         here: tuple[list[int], list[int]] = ([], [])
         for layer, (_, keeps_window) in pool.layers_mapping.items():
             here[keeps_window].append(layer)
@@ -60,7 +58,7 @@ def _tokens(pool: Any, config: Any, linear: Any, window: int, place: Place) -> l
         ]
     if not attention.knows(inner):
         return []
-    if isinstance(pool, HybridLinearKVPool):
+    if _has_state(pool):
         layers = Layers(linear.full_attention_layer_ids, list(pool.full_attention_layer_id_mapping))
     else:
         layers = Layers(range(config.num_hidden_layers), range(inner.start_layer, inner.start_layer + inner.layer_num))
@@ -69,19 +67,28 @@ def _tokens(pool: Any, config: Any, linear: Any, window: int, place: Place) -> l
 
 def _inner(pool: Any) -> Any:
     """Returns the pool that keeps all tokens: that one itself, or the one that it wraps."""
-    from sglang.srt.mem_cache.memory_pool import HybridLinearKVPool, MiniMaxSparseKVPool
-    from sglang.srt.mem_cache.swa_memory_pool import SWAKVPool
-
-    if isinstance(pool, (HybridLinearKVPool, SWAKVPool)):
+    if _has_state(pool) or _has_windows(pool):
         return pool.full_kv_pool
-    return pool.main_pool if type(pool) is MiniMaxSparseKVPool else pool
+    # Its subclasses have other caches.
+    is_minimax = usage.is_a("MiniMaxSparseKVPool", pool, features.WHOLE_PAGES) and type(pool).__name__ == "MiniMaxSparseKVPool"
+    return pool.main_pool if is_minimax else pool
+
+
+def _has_state(pool: Any) -> bool:
+    return usage.is_a("HybridLinearKVPool", pool, features.STATE)
+
+
+def _has_windows(pool: Any) -> bool:
+    return usage.is_a("SWAKVPool", pool, features.WINDOWS)
 
 
 def _indexed(pool: Any, config: Any, layers: Layers) -> list[int]:
     """Returns the model layers that have indexer keys. The other layers reuse an earlier layer's result."""
+    if not attention.has_index(pool) or not pool.use_dsa:
+        return []
     from sglang.srt.configs.model_config import dsa_layer_skips_topk
 
-    return [layer for layer in layers.model if not dsa_layer_skips_topk(config.hf_config, layer)] if getattr(pool, "use_dsa", False) else []
+    return [layer for layer in layers.model if not dsa_layer_skips_topk(config.hf_config, layer)]
 
 
 def _draft(pools: Pools, first: int, window: int, place: Place) -> list[Part]:

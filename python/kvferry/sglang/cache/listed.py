@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ...unsupported import UnsupportedError
+from .. import features
 from .part import Part
 
 
@@ -33,10 +34,13 @@ class Buffer:
 
 def buffers(kv_args: Any) -> list[Buffer]:
     """Returns the non-empty buffers in SGLang's KVArgs."""
-    lists: list[Any] = [("kv", kv_args.kv_data_ptrs, kv_args.kv_data_lens, kv_args.kv_item_lens, kv_args.kv_layer_ids, [])]
     kinds = [str(state.value) for state in kv_args.state_types]
-    columns = kv_args.state_data_ptrs, kv_args.state_data_lens, kv_args.state_item_lens
-    lists += zip(kinds, *columns, kv_args.state_layer_ids, kv_args.state_dim_per_tensor, strict=True)
+    # Only whole pages need the layers of the buffers, and how ranks divide them.
+    unknown: list[list[int]] = [[]] * len(kinds)
+    whole = features.verdict().has(features.WHOLE_PAGES)
+    own, *states = (kv_args.kv_layer_ids, kv_args.state_layer_ids, kv_args.state_dim_per_tensor) if whole else ([], unknown, unknown)
+    lists: list[Any] = [("kv", kv_args.kv_data_ptrs, kv_args.kv_data_lens, kv_args.kv_item_lens, own, [])]
+    lists += zip(kinds, kv_args.state_data_ptrs, kv_args.state_data_lens, kv_args.state_item_lens, *states, strict=True)
     return [
         Buffer(
             kind, number, *fields, layers[number] if len(layers) == len(items) else None, len(sliced) == len(items) and not sliced[number]

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ...description import Rank, Size
-from .. import versions
+from .. import features, versions
 
 
 @dataclass(frozen=True)
@@ -22,9 +22,13 @@ class Place:
     def of(cls, parallel: Any) -> Place:
         """Returns the place of this process. Attention may have fewer tensor-parallel ranks than the rest of the model."""
         rank = Rank(parallel.dp_rank or 0, parallel.pp_rank, parallel.attn_cp_rank, parallel.attn_tp_rank)
-        size = Size(versions.installed().dp_ranks(parallel), parallel.pp_size, parallel.attn_cp_size, parallel.attn_tp_size)
+        size = Size(versions.dp_ranks(parallel), parallel.pp_size, parallel.attn_cp_size, parallel.attn_tp_size)
         if (turns := parallel.attn_dcp_size) > 1:  # adjacent tensor-parallel ranks take turns
+            features.verdict().require(features.TURNS, f"{turns} ranks that take turns")
             return cls(replace(rank, cp=rank.tp % turns, tp=rank.tp // turns), replace(size, cp=turns, tp=size.tp // turns), True, True)
+        if size.cp == 1:
+            return cls(rank, size)
+        features.verdict().require(features.COPIES, f"{size.cp} such ranks")
         return cls(rank, size, shared_state=getattr(parallel, "enable_cp_tp_group_sharing", False))
 
     @property

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from .. import features
+
 
 def of(model: Any) -> dict[int, bool]:
     """Returns, for each layer of this rank that has an indexer, whether it caches keys after a Hadamard rotation."""
-    from sglang.srt.layers.attention.dsa.dsa_indexer import Indexer
-
-    return {module.layer_id: _rotates(module) for module in model.modules() if isinstance(module, Indexer)}
+    indexer = features.verdict().load("Indexer")
+    return {module.layer_id: _rotates(module) for module in model.modules() if isinstance(module, indexer)}
 
 
 def facts(layers: Mapping[int, bool]) -> dict[str, str]:

@@ -10,7 +10,9 @@ from typing import Any
 import torch
 
 from ...description import Component
+from ...reliance import Feature
 from ...unsupported import UnsupportedError
+from .. import features
 from .part import Layers, Part, dtype_name
 from .place import Share
 
@@ -64,26 +66,23 @@ def _recurrent(tensor: torch.Tensor, heads: int, layers: Layers, share: Share) -
 
 def _sections(config: Any, shape: Any, share: Share) -> list[Section]:
     """Returns the sections of a model's convolution channels, or an empty list if the sharding is unknown."""
-    from sglang.srt.configs.falcon_h1 import FalconH1Config
-    from sglang.srt.configs.granitemoehybrid import GraniteMoeHybridConfig
-    from sglang.srt.configs.lfm2 import Lfm2Config
-    from sglang.srt.configs.lfm2_moe import Lfm2MoeConfig
-    from sglang.srt.configs.lfm2_vl import Lfm2VlConfig
-    from sglang.srt.configs.mamba import FalconMambaConfig, MambaConfig
-    from sglang.srt.configs.mamba2 import Mamba2Config
-    from sglang.srt.configs.nemotron_h import NemotronHConfig
-
     if shape.conv_shard_groups:
         return [_section(channels, shape.num_heads, share) for channels in shape.conv_shard_groups]
-    if isinstance(config, (FalconH1Config, GraniteMoeHybridConfig, Mamba2Config, NemotronHConfig)):
+    if _is_among(config, features.MAMBA_2, "FalconH1Config GraniteMoeHybridConfig Mamba2Config NemotronHConfig"):
         groups = getattr(config, "n_groups", None) or config.mamba_n_groups
         values, group = _section(shape.intermediate_size, shape.num_heads, share), groups * shape.ssm_state_size
         # In Mamba 2, the heads of a group share inputs. Each rank holds the groups that its heads belong to.
         # If the model has only one group, all ranks hold a copy.
         return [values, *2 * [Section(group, 1, 0, 1) if groups == 1 else _section(group, shape.num_heads, share)]]
-    if isinstance(config, (FalconMambaConfig, Lfm2Config, Lfm2MoeConfig, Lfm2VlConfig, MambaConfig)):
+    if _is_among(config, features.MAMBA_1, "FalconMambaConfig Lfm2Config Lfm2MoeConfig Lfm2VlConfig MambaConfig"):
         return [_section(shape.conv_dim, shape.conv_dim, share)]
     return []
+
+
+def _is_among(config: Any, feature: Feature, classes: str) -> bool:
+    """Reports whether a feature works, and a model's configuration is of one of its classes, which are separated by spaces."""
+    verdict = features.verdict()
+    return verdict.has(feature) and isinstance(config, tuple(map(verdict.load, classes.split())))
 
 
 def _section(channels: int, heads: int, share: Share) -> Section:

@@ -18,7 +18,7 @@ import torch
 from ... import opaque
 from ...description import Component
 from ...unsupported import UnsupportedError
-from .. import versions
+from .. import features
 from . import attention, kinds, owners
 from .kinds import Addressing
 from .listed import Buffer
@@ -56,6 +56,7 @@ def find(buffers: Sequence[Buffer], pools: Pools, window: int, place: Place) -> 
     """Returns the tensor and the name of each buffer. Raises UnsupportedError."""
     if not buffers:
         return []
+    features.verdict().require(features.WHOLE_PAGES, f"SGLang's {buffers[0].name}, whose rows KVFerry does not know")
     target, draft = owners.of(pools.tokens, pools.mamba), owners.of(pools.draft)
     located = []
     for buffer in buffers:
@@ -106,7 +107,7 @@ def facts(everywhere: Sequence[Found], pools: Pools) -> dict[str, str]:
     same: dict[str, str] = {}
     for kind in {found.kind for found in everywhere if not found.draft}:
         members = [found for found in everywhere if found.kind == kind and not found.draft]
-        layout: dict[str, Any] = {"SGLang": versions.number(), "on": attention.platform()}
+        layout: dict[str, Any] = {"SGLang": features.installed(), "on": attention.platform()}
         if tokens := max(found.addressing.page_tokens for found in members):
             layout["page size"] = tokens
         if (shares := max(found.shares for found in members)) > 1:

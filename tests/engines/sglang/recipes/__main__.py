@@ -109,13 +109,19 @@ def verdict(program: str, case: Case, refusal: str) -> str:
     return recipes.disagreement(program, case.recipe, refusal)
 
 
-def main(program: str, names: Sequence[str]) -> None:
+def prepare() -> list[str]:
+    """Installs the hooks, and starts the nodes of prefill and decode. Returns their sockets."""
     os.environ.update(KVFERRY_STAGING="1", KVFERRY_RING_MIB="8")
     activate()
     HookRegistry.apply_hooks()
     hooks.install()
     sockets = [node.for_server("127.0.0.1", port) for port in free_ports(2)]
     gc.freeze()  # or each collection visits all of SGLang
+    return sockets
+
+
+def main(program: str, names: Sequence[str]) -> None:
+    sockets = prepare()
     chosen = [
         [case for case in some if case.recipe.id in names] if names else in_turn(some)
         for some in ([*map(cases.scaled, recipes.read("sglang"))], cases.OWN)
