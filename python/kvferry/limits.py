@@ -220,3 +220,27 @@ SGLANG_GREET_SECONDS = 1.0
 # With DP attention, SGLang derives fewer ports than that from --port.
 DYNAMO_FIRST_PORT = 30000
 DYNAMO_PORT_STEP = 20
+
+# How long the selftest waits for torch to count the GPUs. Importing it from a network file system can take a minute.
+SELFTEST_GPUS_SECONDS = 180.0
+
+# How long the selftest waits for an engine's servers to start, and for the answers to its prompts. On a GPU, both may compile kernels.
+SELFTEST_START_SECONDS = 1200.0
+SELFTEST_ANSWER_SECONDS = 600.0
+
+# Its other waits, which take a few seconds once the servers have answered. This is less than the engines' limits and vLLM's lease,
+# which would otherwise free a page that is held for no request.
+SELFTEST_WAIT_SECONDS = 60.0
+
+# A server or a node that takes longer for its metrics, or pauses longer within an answer, hangs.
+SELFTEST_HTTP_SECONDS = 20.0
+
+# The selftest looks at its servers at this interval. A node's counters lag by half of it.
+SELFTEST_POLL_SECONDS = 0.2
+
+# A long wait of the selftest prints a line at this interval.
+SELFTEST_PROGRESS_SECONDS = 15.0
+
+# Log-probabilities of the selftest's model that differ by no more than this count as equal. Rounding to bfloat16 changes them by
+# up to a fifth, and a missing cache by several units.
+SELFTEST_TIE = 0.5

@@ -7,20 +7,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from .environment import Needs
+from .sglang_cpu import CPU_DECODE_FLAGS, CPU_FLAGS, CPU_VARIABLES, STAND_IN
 
 _HERE = Path(__file__).parent
 NEEDS = {
     "cpu": Needs("sglang", _HERE / "cpu.txt", disk_gb=10, cost="1 to 5 minutes, 3.4 GB of downloads"),
     "gpu": Needs("sglang-gpu", _HERE / "gpu.txt", disk_gb=20, cost="some minutes, more than 4 GB of downloads", resolve=True),
-}
-# PyPI has SGLang's kernels only for GPUs. With this folder on the import path and these settings, torch computes everything.
-STAND_IN = _HERE / "standin"
-CPU_FLAGS = "--device cpu --dtype float32 --attention-backend torch_native"
-CPU_DECODE_FLAGS = "--disaggregation-decode-retraction-backup cpu_tensor"
-CPU_VARIABLES = {
-    "SGLANG_USE_CPU_ENGINE": "1",
-    # Otherwise the first cached prefix creates a CUDA event, which crashes the server.
-    "SGLANG_DISAGG_PREFILL_EARLY_SEND_CACHED_PREFIX": "0",
 }
 # Both servers hold the weights in float32, which is twice the size of the usual checkpoint.
 CPU_WEIGHT_COPIES = 4

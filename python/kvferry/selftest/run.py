@@ -31,12 +31,17 @@ class Run:
     rate: float = 0.0  # GB/s that decode has received
 
 
+def isolated(user: Mapping[str, str], folder: Path) -> dict[str, str]:
+    """Returns the user's variables, changed so that new nodes meet only each other. The nodes of one host meet through folder."""
+    kept = {name: value for name, value in user.items() if not name.startswith("KVFERRY_") or name.startswith(SETTINGS)}
+    return kept | {"TMPDIR": str(folder), "KVFERRY_CLUSTER": f"selftest-{os.getpid()}"}
+
+
 def run(device: str, load: str, settings: Mapping[str, str]) -> Run:
     """Runs both sides. settings: variables that replace the user's."""
     found = Run()
     with tempfile.TemporaryDirectory(prefix="kvferry-") as folder:
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("KVFERRY_") or name.startswith(SETTINGS)}
-        environment |= {"TMPDIR": folder, "KVFERRY_CLUSTER": f"selftest-{os.getpid()}", **settings}
+        environment = isolated(os.environ, Path(folder)) | dict(settings)
         sides = {}
         for side in ("prefill", "decode"):
             with Path(folder, side).open("w") as log:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from .. import quick_start, stops
+from .. import quick_start, selftest, stops
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
 from . import deployments, features, nodes, pauses, platforms, refusals, traffic, updates
@@ -108,4 +108,5 @@ CHECKS = (
     Check("tp-2-to-1", deployments.two_to_one),
     Check("stages", deployments.stages),
     Check("staging", staging),
+    Check("selftest-engine", lambda lab: selftest.on_cpu(lab, "sglang")),
 )

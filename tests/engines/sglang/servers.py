@@ -17,7 +17,7 @@ from pathlib import Path
 
 import psutil
 
-from serve.sglang import CPU_DECODE_FLAGS, CPU_FLAGS, CPU_VARIABLES, STAND_IN
+from serve.sglang_cpu import CPU_DECODE_FLAGS, CPU_FLAGS, CPU_VARIABLES, STAND_IN
 
 from .. import device, servers, tiny
 from ..models import ANSWER_TOKENS

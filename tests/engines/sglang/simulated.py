@@ -21,7 +21,7 @@ from ..device import direct
 from ..device.mutants import Mutant, mutated
 from ..lab import request_ids, wrong
 from ..requests import Answer
-from . import eagle, features, nodes, router, traffic, updates
+from . import eagle, features, nodes, router, selftest, traffic, updates
 from . import lab as cpu
 from .checks import Check
 from .deployments import CACHING
@@ -249,6 +249,7 @@ CHECKS = (
     Check("waits", waits),
     Check("counts", device_checks.counts),
     Check("selftest", device_checks.selftest),
+    Check("selftest-engine", selftest.run),
 )
 # The tests that --direct runs.
 DIRECT = ("llama", "node", "leaving", "weights", "tp-2-to-1", "windows", "state", "latents")

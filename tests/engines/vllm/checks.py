@@ -9,6 +9,7 @@ from typing import Any
 
 from serve import environment
 
+from .. import selftest
 from ..fault import build_without_copying
 from ..lab import ROOT, request_ids
 from ..models import WIDE_HEADS
@@ -115,4 +116,5 @@ CHECKS = (
     Check("adapters", lambda lab: updates.adapters(lab, with_adapters(lab))),
     Check("text-only", text_only.images),
     Check("compare", compare),
+    Check("selftest-engine", lambda lab: selftest.on_cpu(lab, "vllm")),
 )

@@ -62,6 +62,7 @@ var commandRules = []rule{
 
 	{match: `pip install \.( \w+-router)?$`, ci: "scripts/python-checks"},
 	{match: `python -m kvferry.compatibility`, ci: "scripts/engines sglang starts"},
+	{match: `python -m kvferry.selftest --engine vllm$`, ci: "scripts/engines vllm selftest-engine"},
 	{match: `python -m kvferry.selftest --device cuda$`, ci: "scripts/engines sglang --device simulated selftest"},
 	{page: "docs/engines.md", match: `python -m sglang`, ci: "scripts/engines sglang quick-start"},
 	{page: "docs/engines.md", match: `(\w+=\S+ )?vllm`, ci: "scripts/engines vllm quick-start"},

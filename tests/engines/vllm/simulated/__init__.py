@@ -7,7 +7,7 @@ from functools import partial
 from ...device import checks as device
 from .. import reliances, updates
 from ..checks import Check
-from . import answers, checksums, faults, features, formats, mutants
+from . import answers, checksums, faults, features, formats, mutants, selftest
 from .lab import Lab
 
 __all__ = ["CHECKS", "DIRECT", "Lab"]
@@ -49,6 +49,7 @@ CHECKS = (
     *(Check(f"checksums-{kind}", partial(checksums.verified, kind=kind)) for kind in ("windows", "state")),
     Check("features", features.plain),
     Check("features-refused", features.refused),
+    Check("selftest-engine", selftest.run),
 )
 # The tests that --direct runs.
 DIRECT = (

@@ -1,0 +1,1 @@
+../../python/kvferry/selftest/engines/sglang_cpu.py
