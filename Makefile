@@ -12,7 +12,7 @@ serve:
 	@command -v '$(PYTHON)' >/dev/null || { echo 'make serve: Python: got no $(PYTHON) on PATH: apt install python3-venv' >&2; exit 1; }
 	@PYTHONPATH=scripts exec '$(PYTHON)' -m serve --model='$(MODEL)' --port='$(PORT)' --device='$(DEVICE)'
 
-# The Go tests that take seconds, and the tests of the installed Python package.
+# The Go tests that -short keeps, and the tests of the installed Python package. docs/testing.md says how long they take.
 test:
 	scripts/test
 

@@ -16,14 +16,15 @@ func fakeCI(t *testing.T) func() project {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return func() project {
-		p := newProject(t, ".ci/run", ".ci/raced", "Makefile", "scripts/results.sh", "scripts/test")
+		p := newProject(t, ".ci/run", ".ci/raced", "Makefile", "scripts/results.sh", "scripts/goflags.sh", "scripts/test")
 		p.fake("", "apt-get", "cc", "gofmt", "npm", "python3", "scripts/protoc.sh", "scripts/engines", "scripts/fuzz.sh", "scripts/vulncheck", "tests/processes/softroce/run", "tests/wheels/run", "tests/alerts/run")
 		p.fake("exit 1", "dpkg")
 		p.fake("echo 0", "id")
 		p.fake(`if [ "$1" = --tests ]; then echo '<testsuites/>' >"${2#*=}"; fi`, "scripts/python-checks")
 		p.fake(`case $* in
 			build*testsummary) ln -s `+testsummary+` "$3" ;;
-			test*) echo '{"Action":"pass","Package":"kvferry/p","Test":"T","Output":"a.go:1: -short: less"}' ;;
+			test*) echo "turn=$KVFERRY_TEST_TURN go $*" >>"$PROJECT/turns"
+				echo '{"Action":"pass","Package":"kvferry/p","Test":"T","Output":"a.go:1: -short: less"}' ;;
 			esac`, "go")
 		return p
 	}
@@ -36,10 +37,11 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 		arguments  string
 		runs, omit []string
 	}{
-		{"", []string{"go test -json -short ./...", "-run=^(T)$ kvferry/p", "gofmt -l", "go vet ./...", "staticcheck", "--lint", "--tests", "./tests/nodes/seeded",
-			engines + "sglang --quick", engines + "vllm --quick", "sglang --device simulated --quick", "vllm --device simulated --quick"},
-			[]string{"TestChaos", "TestMakeServe", "softroce", "./sim ", "--version"}},
+		{"", []string{"go test -json -short ./...", "-run=^(T)$ kvferry/p", "gofmt -l", "go vet ./...", "staticcheck", "--lint", "--tests", "go test -json -race",
+			engines + "vllm --install --device simulated", "go list -race", "sim --seed", engines + "sglang --quick", engines + "vllm --quick", "sglang --device simulated --quick", "vllm --device simulated --quick"},
+			[]string{"TestChaos", "TestMakeServe", "softroce", "./sim ", "--version", "go vet ./transport"}},
 		{"--full", []string{"go test -json -short ./...", "TestMakeServe -v -count=1 -timeout=40m -serve", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",
+			"staticcheck", "--lint", "go vet ./transport",
 			"sglang --device simulated\n", "vllm --device simulated\n", "--version 0.5.23\n", "--version 0.5.21 calls pair",
 			"sglang --device simulated --direct\n", "vllm --device simulated --direct\n"}, []string{"--quick"}},
 		{"chaos vllm", []string{"TestChaos", "vllm --quick"}, []string{"sglang", "simulated", "-short"}},
@@ -58,6 +60,53 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 	}
 	if out, ok := create().run("", ".ci/run chaso"); ok || !strings.Contains(out, "got chaso, want one of: packages") {
 		t.Errorf("a misspelled step: got success %v and %s", ok, out)
+	}
+}
+
+func TestTheBackgroundRunsBesideTheEnginesAndEndsBeforeTheTests(t *testing.T) {
+	create := fakeCI(t)
+	p := create()
+	// The background cannot finish before the last step of the engines has begun, and then it is still slow.
+	p.fake(`case $* in
+		"vllm --install") for _ in {1..600}; do [ -e begun ] || sleep 0.1; done; sleep 0.5; [ -e begun ] ;;
+		"vllm --device simulated --quick") touch begun ;;
+		esac`, "scripts/engines")
+	out, ok := p.run("", ".ci/run")
+	if before, _, _ := strings.Cut(p.read("calls"), "go test"); !ok || !strings.Contains(before, "sim --seed") {
+		t.Errorf("got success %v, the calls\n%s\nand\n%s", ok, p.read("calls"), out)
+	}
+	for command, step := range map[string]string{"sglang --install$": "install", "^go list -race": "race-build", "sim --seed": "simulation"} {
+		out, ok := create().run(command, ".ci/run")
+		if ok || strings.Count(out, "\n== "+step+" (") != 1 || !strings.Contains(out, "; FAILED steps: "+step+"\n") {
+			t.Errorf("%s fails: got success %v and\n%s", command, ok, out)
+		}
+	}
+}
+
+func TestThePrintedCommandRepeatsTheTurnsAndFullTakesNone(t *testing.T) {
+	create := fakeCI(t)
+	turns := func(command string) (calls, out string) {
+		p := create()
+		out, _ = p.run("", command)
+		return p.read("turns"), out
+	}
+	first, out := turns(".ci/run long race")
+	_, command, _ := strings.Cut(out, "to repeat this run: ")
+	command, _, _ = strings.Cut(command, "\n")
+	if again, _ := turns(command); again != first || strings.Contains(first, "turn= ") {
+		t.Errorf("%s: got\n%swant the same calls as at first, each with a turn:\n%s", command, again, first)
+	}
+	one, _ := turns("KVFERRY_TEST_TURN=0 .ci/run race")
+	other, _ := turns("KVFERRY_TEST_TURN=4 .ci/run race")
+	for _, name := range []string{" ./actors ", " ./actors/decode ", " ./node ", " ./tests/nodes/failures "} {
+		if strings.Contains(one, name) == strings.Contains(other, name) {
+			t.Errorf("want%sin exactly one of\n%s%s", name, one, other)
+		}
+	}
+	for _, command := range []string{".ci/run --full", ".ci/run chaos"} {
+		if calls, _ := turns("KVFERRY_TEST_TURN=7 " + command); strings.Count(calls, "turn= ") != strings.Count(calls, "\n") {
+			t.Errorf("%s: want no turn in\n%s", command, calls)
+		}
 	}
 }
 
@@ -91,12 +140,12 @@ func TestAFailedCommandFailsCIAndIsNotRepeated(t *testing.T) {
 		"0\\.5\\.23":                 "sglang-older",
 	} {
 		p := create()
-		out, ok := p.run(command, ".ci/run --full vllm "+step)
+		out, ok := p.run(command, ".ci/run --full serve "+step)
 		if ok || !strings.Contains(out, "; FAILED steps: "+step+"\n") {
 			t.Errorf("%s: got success %v and\n%s", command, ok, out)
 		}
 		calls := p.read("calls")
-		if n := len(regexp.MustCompile("(?m)"+command).FindAllString(calls, -1)); n != 1 || !strings.HasSuffix(calls, "scripts/engines vllm\n") {
+		if n := len(regexp.MustCompile("(?m)"+command).FindAllString(calls, -1)); n != 1 || !strings.HasSuffix(calls, " -serve\n") {
 			t.Errorf("%s: want it once, and then the next step, in\n%s", command, calls)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 )
 
 func TestBenchClusterPrintsItsKeysAndKeepsLogs(t *testing.T) {
+	measures(t)
 	dir := t.TempDir()
 	code, out, text := kvferry(strings.Fields("bench cluster --nodes 4 --ranks 2 --engines with --settle 0s --used-before 1ms --seconds 0.1 -o json --logs " + dir + " -- --providers tcp")...)
 	if code != 0 || !strings.Contains(text, "4 nodes, 4 engines: idling") || !strings.Contains(text, "using the pairs") {

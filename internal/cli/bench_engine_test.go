@@ -11,6 +11,7 @@ import (
 )
 
 func TestBenchEngineComparesSocketAndInProcessEngines(t *testing.T) {
+	measures(t)
 	var out bytes.Buffer
 	c := newRootCommand()
 	c.SetOut(&out)

@@ -32,6 +32,7 @@ func benchRooms(t *testing.T, args ...string) *roombench.Result {
 }
 
 func TestBenchRoomsComparesSmallRoomsWithRemoting(t *testing.T) {
+	measures(t)
 	profiles := t.TempDir()
 	r := benchRooms(t, "--in-flight", "1,16", "--messages", "--profile", profiles)
 	if r.Provider != "tcp" || r.Model != "bench" || r.Tokens != roombench.DefaultPage || r.RoomBytes != 16<<10 || r.RemotingRTTUS <= 0 || len(r.InFlight) != 2 {
@@ -54,6 +55,7 @@ func TestBenchRoomsComparesSmallRoomsWithRemoting(t *testing.T) {
 }
 
 func TestBenchRoomsPlotsManyRoomsOverSharedMemory(t *testing.T) {
+	measures(t)
 	picture := filepath.Join(t.TempDir(), "rooms.svg")
 	r := benchRooms(t, "--provider", "shm", "--in-flight", "1,1024", "--plot", picture)
 	if r.Provider != "shm" || len(r.InFlight) != 2 || r.InFlight[1].RoomsPerS <= 0 || r.InFlight[1].P99US <= 0 {
@@ -67,6 +69,7 @@ func TestBenchRoomsPlotsManyRoomsOverSharedMemory(t *testing.T) {
 }
 
 func TestBenchMonitoringMeasuresEveryCase(t *testing.T) {
+	measures(t)
 	out, err := runBench(t, "monitoring", "--seconds", "0.1", "--rounds", "1", "-o", "json")
 	if err != nil {
 		t.Fatal(err)
@@ -84,6 +87,7 @@ func TestBenchMonitoringMeasuresEveryCase(t *testing.T) {
 }
 
 func TestBenchRoomsComparesLargeRoomsWithTheTransport(t *testing.T) {
+	measures(t)
 	r := benchRooms(t, "--bytes", "10MiB", "--pool", "64MiB")
 	if r.Model != roombench.LargeModel || r.RoomBytes != 12<<20 || len(r.InFlight) != 1 { // whole pages of 4 MiB
 		t.Fatalf("%+v", r)

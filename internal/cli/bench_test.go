@@ -23,10 +23,19 @@ func runBench(t *testing.T, args ...string) (out string, err error) {
 	return b.String(), err
 }
 
+// measures skips a test that runs a benchmark under -short.
+func measures(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("-short: runs a benchmark")
+	}
+}
+
 // benchSmall holds the flags for a minimal measurement.
 var benchSmall = []string{"--seconds", "0.1", "--rounds", "1", "--pool", "64MiB"}
 
 func TestBenchTransport(t *testing.T) {
+	measures(t)
 	for _, args := range [][]string{
 		{"--provider", "tcp"}, {"--provider", "tcp", "--rows", "strided", "--block", "2KiB"},
 		{"--provider", "tcp", "--block", "4KiB,64KiB", "--tls"},
@@ -62,6 +71,7 @@ func TestBenchTransport(t *testing.T) {
 }
 
 func TestBenchTransportText(t *testing.T) {
+	measures(t)
 	picture := filepath.Join(t.TempDir(), "mem.svg")
 	out, err := runBench(t, append([]string{"transport", "--provider", "mem", "--block", "4KiB,64KiB", "--plot", picture}, benchSmall...)...)
 	if err != nil {
@@ -86,6 +96,7 @@ func TestBenchTransportText(t *testing.T) {
 }
 
 func TestBenchLimits(t *testing.T) {
+	measures(t)
 	picture := filepath.Join(t.TempDir(), "limits.svg")
 	out, err := runBench(t, append([]string{"limits", "--blocks", "64KiB", "-o", "json", "--plot", picture}, benchSmall...)...)
 	if err != nil {

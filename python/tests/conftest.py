@@ -23,6 +23,16 @@ from kvferry.node.keeper import _free_ports
 LAYERS, PAGES, TOKENS, HEADS, ELEMENTS = 2, 32, 4, 2, 8
 MODEL = Model("test", [Component("k", range(LAYERS), HEADS, 4 * ELEMENTS, "f32")])
 
+# The slow files that take turns in .ci/run: with KVFERRY_TEST_TURN, only one of these groups runs.
+TURNS = (
+    ("test_node.py",),
+    ("test_lost.py",),
+    ("test_upgrade.py",),
+    ("test_build.py", "test_staging_cost.py", "test_staging_failures.py"),
+)
+if _turn := os.environ.get("KVFERRY_TEST_TURN"):
+    collect_ignore = [name for at, group in enumerate(TURNS) if at != int(_turn) % len(TURNS) for name in group]
+
 
 class Node:
     """A node of a test, which can be killed and started again."""

@@ -17,7 +17,10 @@ import (
 	"strings"
 )
 
-const resultsVariable = "KVFERRY_TEST_RESULTS"
+const (
+	resultsVariable = "KVFERRY_TEST_RESULTS"
+	turnVariable    = "KVFERRY_TEST_TURN" // makes left-out print only a part of the tests
+)
 
 func main() {
 	if err := command(os.Args[1:]); err != nil {
@@ -45,7 +48,7 @@ func command(args []string) error {
 		results, err := readJUnit(args[1])
 		return errors.Join(err, writeResults(file, results))
 	case slices.Equal(args, []string{"left-out"}):
-		arguments, err := leftOut(earlier)
+		arguments, err := leftOut(earlier, os.Getenv(turnVariable))
 		fmt.Println(arguments)
 		return err
 	case slices.Equal(args, []string{"summary"}):

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -83,18 +84,37 @@ func failure(results []result) error {
 	return nil
 }
 
+// turns is the number of parts into which a turn divides the slow tests.
+const turns = 4
+
 // leftOut returns the go test arguments that run the tests which -short has skipped or shortened.
-func leftOut(results []result) (string, error) {
-	var tests, packages []string
+// If turn is not empty, it is a number that chooses one part of them.
+func leftOut(results []result, turn string) (string, error) {
+	var all []string
 	for _, r := range results {
 		if r.outcome == shortened {
-			tests, packages = append(tests, r.test), append(packages, r.suite)
+			all = append(all, r.id.String())
 		}
 	}
-	if len(tests) == 0 {
+	if len(all) == 0 {
 		return "", errors.New("-short has skipped nothing")
 	}
-	slices.Sort(tests)
-	slices.Sort(packages)
-	return fmt.Sprintf("-run=^(%s)$ %s", strings.Join(slices.Compact(tests), "|"), strings.Join(slices.Compact(packages), " ")), nil
+	slices.Sort(all)
+	all = slices.Compact(all)
+	first, step := 0, 1
+	if turn != "" {
+		number, err := strconv.ParseUint(turn, 10, 63)
+		if err != nil {
+			return "", fmt.Errorf("%s: got %q, want a whole number", turnVariable, turn)
+		}
+		// The number's remainder chooses the modes of a test. The part must not depend on it, or a test would always get one mode.
+		step = min(turns, len(all))
+		first = int(number / turns % uint64(step))
+	}
+	var tests, packages []string
+	for i := first; i < len(all); i += step {
+		suite, test, _ := strings.Cut(all[i], " ")
+		tests, packages = append(tests, test), append(packages, suite)
+	}
+	return fmt.Sprintf("-run=^(%s)$ %s", strings.Join(tests, "|"), strings.Join(slices.Compact(packages), " ")), nil
 }

@@ -152,7 +152,7 @@ func TestTheOutputOfARealGoTestIsUnderstood(t *testing.T) {
 		if got := summary(results); !strings.HasSuffix(got, want) || !strings.Contains(got, "skipped "+processes+" TestOther: -short: slow\n") {
 			t.Errorf("%s: got\n%swant %s", more, got, want)
 		}
-		if got, err := leftOut(results); got != "-run=^(TestOther)$ "+processes {
+		if got, err := leftOut(results, ""); got != "-run=^(TestOther)$ "+processes {
 			t.Errorf("%s: got the left-out tests %q and error %v", more, got, err)
 		}
 	}

@@ -100,7 +100,7 @@ func TestAnotherModuleCanImportThisOneAsDocumented(t *testing.T) {
 		script := "go mod init host\n" + strings.ReplaceAll(recipe[1], "../kvferry", `"$CHECKOUT"`) + "go test -v -vet=off -timeout=2m"
 		cmd := exec.CommandContext(t.Context(), "sh", "-ec", script)
 		// The tests of dependencies may need modules that are unavailable. With -e, go mod tidy continues anyway.
-		cmd.Dir, cmd.Env = dir, append(os.Environ(), "CHECKOUT="+root, "GOFLAGS=-e", "GOWORK=")
+		cmd.Dir, cmd.Env = dir, append(os.Environ(), "CHECKOUT="+root, "GOFLAGS=-e "+os.Getenv("GOFLAGS"), "GOWORK=")
 		if out, err := cmd.CombinedOutput(); err != nil || strings.Count(string(out), "--- PASS") != 2 {
 			t.Errorf("%s: %v\n%s", script, err, out)
 		}
