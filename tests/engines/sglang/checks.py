@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from .. import quick_start, selftest, stops
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
-from . import deployments, features, nodes, pauses, platforms, refusals, traffic, updates
+from . import deployments, features, nodes, pauses, platforms, refusals, rolling, traffic, updates
 from .lab import Lab
 from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Role, role_environment
 
@@ -91,6 +91,7 @@ CHECKS = (
     Check("hosts", lambda lab: platforms.first_contact(lab, spread=True)),
     Check("dynamo", platforms.dynamo),
     Check("llm-d", platforms.llm_d),
+    Check("rolling", rolling.update),
     Check("pair", pair),
     Check("control", nodes.control),
     Check("node", nodes.killed),

@@ -13,7 +13,7 @@ from .. import selftest
 from ..fault import build_without_copying
 from ..lab import ROOT, request_ids
 from ..models import WIDE_HEADS
-from . import NEWEST, deployments, faults, multi, platforms, reliances, text_only, traffic, updates
+from . import NEWEST, deployments, faults, multi, platforms, reliances, rolling, text_only, traffic, updates
 from .compare import compare
 from .getting_started import one_host, walk
 from .lab import Lab
@@ -90,6 +90,7 @@ CHECKS = (
     Check("kubernetes", platforms.kubernetes),
     Check("dynamo", platforms.dynamo),
     Check("llm-d", platforms.llm_d),
+    Check("rolling", rolling.update),
     Check("hybrids", hybrids),
     Check("router", traffic.router),
     Check("control", traffic.control),
