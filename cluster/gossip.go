@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -204,6 +205,14 @@ func (g *Gossip) Members() []Member {
 	return g.mu.view.members()
 }
 
+// liveNodes returns the nodes that memberlist considers alive, by gossip name. memberlist's own Members returns
+// records that it keeps writing.
+func (g *Gossip) liveNodes() map[string]liveNode {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return maps.Clone(g.mu.live.nodes)
+}
+
 // send sends a packet to a node, without any guarantee of delivery.
 func (g *Gossip) send(name, address string, packet []byte) {
 	if err := g.list.SendToAddress(memberlist.Address{Addr: address, Name: name}, packet); err != nil {
@@ -249,12 +258,9 @@ func (g *Gossip) Leave(ctx context.Context) error {
 		return fmt.Errorf("cluster: leave: %w", cmp.Or(context.Cause(ctx), context.DeadlineExceeded))
 	}
 	g.cancel()
-	for _, node := range g.list.Members() {
-		if node.Name == gossipName(g.self) {
-			continue
-		}
-		if err := g.list.SendBestEffort(node, []byte(goodbye+gossipName(g.self))); err != nil {
-			g.log.Debug("cannot send the leave message", zap.String("to", node.Name), zap.Error(err))
+	for name, node := range g.liveNodes() {
+		if name != gossipName(g.self) {
+			g.send(name, node.address, []byte(goodbye+gossipName(g.self)))
 		}
 	}
 	done := make(chan error, 1)

@@ -2,10 +2,12 @@ package cluster
 
 import (
 	"encoding/json"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/hashicorp/memberlist"
 	"go.uber.org/zap"
 
 	"kvferry/internal/base/certs"
@@ -144,13 +146,13 @@ func (g *Gossip) reportUnreachable(m Member, setting, address, why string) {
 	if err != nil {
 		return // strings can always be encoded
 	}
-	for _, node := range g.list.Members() {
-		if node.Name != gossipName(m) {
-			continue
-		}
-		if err := g.list.SendReliable(node, append([]byte(notReached), text...)); err != nil {
-			g.log.Debug("cannot notify a node that its address is unreachable", zap.Stringer("member", m), zap.Error(err))
-		}
+	at, err := netip.ParseAddrPort(g.liveNodes()[gossipName(m)].address)
+	if err != nil {
+		return // the node has gone
+	}
+	node := &memberlist.Node{Name: gossipName(m), Addr: at.Addr().AsSlice(), Port: at.Port()}
+	if err := g.list.SendReliable(node, append([]byte(notReached), text...)); err != nil {
+		g.log.Debug("cannot notify a node that its address is unreachable", zap.Stringer("member", m), zap.Error(err))
 	}
 }
 
