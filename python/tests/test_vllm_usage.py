@@ -39,6 +39,7 @@ SWITCHES = [
     ("settings", "command", "because"),
     [
         *((settings, SERVE, because) for settings, because in SWITCHES),
+        ({}, [*SERVE, "--grpc-port", "1"], "--grpc-port"),
         *(({}, command, "a program other than") for command in (DYNAMO, ["train.py"], ["/vllm/own.py", "serve"], ["api_server.py"], [])),
     ],
 )
