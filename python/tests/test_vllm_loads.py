@@ -1,13 +1,14 @@
-"""What the connector does about loads in vLLM 0.31. The checks `nans`, `stale` and `dynamo-deployed` run that vLLM itself."""
+"""Which loads the connector has zeroed, and which it refuses. The checks `nans` and `stale` run vLLM itself."""
 
 from __future__ import annotations
 
+import contextlib
 from types import SimpleNamespace
 
 import pytest
 
 from kvferry.unsupported import UnsupportedError
-from kvferry.vllm import versions
+from kvferry.vllm import setup, versions
 from kvferry.vllm.cache.groups import Group
 from kvferry.vllm.scheduler import zeroing
 
@@ -46,3 +47,13 @@ def test_only_0_31_refuses_the_caches_that_it_would_use_wrongly(monkeypatch, gro
             versions.check_loads(config, groups)
         base.get_loaded_kv_cache_group_ids = None
     versions.check_loads(config, groups)
+
+
+@pytest.mark.parametrize("checksums", [False, True])
+@pytest.mark.parametrize("drafts", [None, "mtp"])
+@pytest.mark.parametrize("groups", [[ROWS], [ROWS, STATE]])
+def test_checksums_are_refused_where_they_would_fail_right_loads(checksums, drafts, groups):
+    config = SimpleNamespace(kv_transfer_config=SimpleNamespace(enable_kv_checksum=checksums), speculative_config=drafts)
+    refused = checksums and drafts and STATE in groups
+    with pytest.raises(UnsupportedError, match="enable_kv_checksum: got true") if refused else contextlib.nullcontext():
+        setup.check_checksums(config, groups)

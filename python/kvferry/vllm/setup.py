@@ -79,6 +79,16 @@ def _check_turns(config: Any) -> None:
         raise UnsupportedError(f"--cp-kv-cache-interleave-size: got {turn}, want a power of two")
 
 
+def check_checksums(config: Any, groups: Sequence[Group]) -> None:
+    """Raises UnsupportedError if vLLM's checksums would cover bytes that no load brings. config: VllmConfig."""
+    has_state = any(group.window is None for group in groups)
+    if getattr(config.kv_transfer_config, "enable_kv_checksum", False) and has_state and config.speculative_config is not None:
+        raise UnsupportedError(
+            "enable_kv_checksum: got true for a model with state and --speculative-config, want false: "
+            "vLLM also sums the state's rows for draft tokens, which KVFerry does not move"
+        )
+
+
 def read(config: Any, cache: Any) -> Setup:
     """Returns the setup of a server. Raises UnsupportedError.
 
@@ -94,6 +104,7 @@ def read(config: Any, cache: Any) -> Setup:
     if cache.needs_kv_cache_zeroing or any(group.replayed for group in groups):
         features.verdict().require(features.LOADED, "such a cache")
         versions.check_loads(config, groups)
+    check_checksums(config, groups)
     is_partial, drafts = any(group.window != 0 for group in groups), config.speculative_config is not None
     return Setup(
         instance=instance_of(transfer.engine_id),
