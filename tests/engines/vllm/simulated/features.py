@@ -125,7 +125,8 @@ def main(folder: Path, which: list[str]) -> None:
         models = Path(transformers.__file__).parent
         files = [*(TESTS / "engines" / "device" / "site").rglob("*.py"), Path(__file__).with_name("lab.py")]
         files += [*models.glob("configuration_utils.py"), *models.glob("models/llama/*.py"), *models.glob("generation/config*.py")]
-        others = " ".join([*(file.read_text() for file in files), *dir(torch.cuda), *map(str, kept)])
+        modules = {file.stem for file in Source.installed("vllm").folder.rglob("*")}
+        others = " ".join([*(file.read_text() for file in files), *dir(torch.cuda), *map(str, kept), *modules])
         words = {word for feature in chosen for one in verdict().held[feature] if _is_vllms_alone(word := old_name(one), others)}
     copy_renaming("vllm", words, folder, MOVED)
     missing = CONTRACT.check(verdict().version, Source(folder / "vllm")).missing
