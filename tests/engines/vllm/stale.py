@@ -28,7 +28,7 @@ CACHES: Mapping[str, tuple[str, Mapping[str, Any]]] = {
 DEVICES: Mapping[str, Mapping[str, Any]] = {
     "cpu": {},
     "simulated": {
-        "kernel_config": SETTINGS["kernel_config"],
+        "kernel_config": {**SETTINGS["kernel_config"], "ir_op_priority": {"rms_norm": ["native"], "fused_add_rms_norm": ["native"]}},
         "compilation_config": {"mode": 0, "custom_ops": ["none"]},
         "attention_config": ROWS,
         "gpu_memory_utilization": 0.5,

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
+from serve import environment
+
 from ...device import checks as device
-from .. import reliances, updates
+from .. import GPU_OF_DYNAMO, reliances, updates
 from ..checks import Check
 from . import answers, checksums, faults, features, formats, mutants, selftest
 from .lab import Lab
@@ -20,12 +22,20 @@ def deployed(lab: Lab) -> str:
     return "; ".join(f"{maker}: {run(PRETENDED_MAKER=maker.lower())}" for maker in ("NVIDIA", "AMD"))
 
 
+def deployed_by_dynamo(lab: Lab) -> str:
+    """Does what `deployed` does, for the public deployments of Dynamo and on the vLLM that it pins."""
+    settings = {"KVFERRY_RING_MIB": "16", "HF_HUB_OFFLINE": "1", "PRETENDED_MAKER": "nvidia"}
+    path = environment.overlay(GPU_OF_DYNAMO)
+    return lab.program("engines.vllm.deployed.dynamo", str(lab.program_path), path=path, base=lab.host_environment(), **settings)
+
+
 CHECKS = (
     Check("reliances", reliances.listed, quick=True),
     Check("renames", reliances.renamed),
     Check("untested", reliances.untested),
     Check("refused", reliances.refused),
     Check("deployed", deployed, quick=True),
+    Check("deployed-by-dynamo", deployed_by_dynamo),
     Check("rooms", device.rooms),
     Check("waits", device.waits),
     Check("waits-for-threads", mutants.threads),
