@@ -90,11 +90,13 @@ def copy_renaming(package: str, words: Iterable[str], folder: Path, moved: Mappi
 
     moved: modules, each with its new name in the same package.
     """
-    source, new = Source.installed(package), {word: f"{word}_renamed" for word in words} | dict(moved or {})
-    pattern, changed = re.compile(rf"\b({'|'.join(map(re.escape, new))})\b"), {}
+    source, changed = Source.installed(package), {}
+    # SGLang demands that the names of its messages end in one of these ways.
+    new = {word: f"Renamed{word}" if word.endswith(("Req", "Input", "Output")) else f"{word}_renamed" for word in words} | dict(moved or {})
+    pattern, moving = re.compile(rf"\b({'|'.join(map(re.escape, new))})\b"), {source.file(module) for module in moved or ()}
     for file in source.folder.rglob("*.py"):
         text, count = pattern.subn(lambda found: new[found[0]], file.read_text())
-        if count or any(file == source.file(module) for module in moved or ()):
+        if count or file in moving:
             changed[file] = text
     _link(source.folder, folder / package, changed)
     for module, name in (moved or {}).items():
@@ -103,15 +105,21 @@ def copy_renaming(package: str, words: Iterable[str], folder: Path, moved: Mappi
 
 
 def _link(original: Path, copy: Path, changed: dict[Path, str]) -> None:
-    if original in changed:
-        copy.write_text(changed[original])
-    elif any(original in file.parents for file in changed):
-        copy.mkdir(parents=True)
-        for entry in original.iterdir():
-            if entry.name != "__pycache__":
-                _link(entry, copy / entry.name, changed)
-    else:
-        copy.symlink_to(original)
+    """Writes the changed files into a copy of a folder, and links to the rest."""
+    above = {folder for file in changed for folder in file.parents}
+
+    def write(entry: Path, target: Path) -> None:
+        if entry in changed:
+            target.write_text(changed[entry])
+        elif entry in above:
+            target.mkdir(parents=True)
+            for inner in entry.iterdir():
+                if inner.name != "__pycache__":
+                    write(inner, target / inner.name)
+        else:
+            target.symlink_to(entry)
+
+    write(original, copy)
 
 
 def check_each(verdict: Verdict, source: Source) -> int:

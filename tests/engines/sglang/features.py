@@ -97,7 +97,8 @@ def main(folder: Path, every: bool) -> None:
     chosen = [feature for feature in CONTRACT.features if every or not feature.otherwise]
     kept = words(set(verdict().held) - set(chosen))
     # The program of `refused` builds SGLang's objects itself.
-    kept |= _words_of_others([] if every else [*Path(__file__).with_name("recipes").glob("*.py"), Path(__file__).with_name("calls.py")])
+    here = Path(__file__).parent
+    kept |= _words_of_others([] if every else [*here.glob("recipes/*.py"), here / "calls.py", here / "engine.py"])
     # A single word, such as `name`, means many things.
     changed = {word for word in words(chosen) - kept if re.search("[a-z]_[a-z]|[a-z][A-Z]|[A-Z]_[A-Z]", word)}
     copy_renaming("sglang", changed, folder, MOVED if every else None)

@@ -124,6 +124,7 @@ def main(folder: Path, which: list[str]) -> None:
         kept = [one for feature, held in verdict().held.items() if feature not in chosen for one in held]
         models = Path(transformers.__file__).parent
         files = [*(TESTS / "engines" / "device" / "site").rglob("*.py"), Path(__file__).with_name("lab.py")]
+        files += [TESTS / "engines" / "vllm" / "observed.py"]  # it runs inside the servers
         files += [*models.glob("configuration_utils.py"), *models.glob("models/llama/*.py"), *models.glob("generation/config*.py")]
         modules = {file.stem for file in Source.installed("vllm").folder.rglob("*")}
         others = " ".join([*(file.read_text() for file in files), *dir(torch.cuda), *map(str, kept), *modules])
