@@ -54,12 +54,6 @@ def nans(lab: Lab) -> str:
     return lab.program("engines.vllm.nans", str(lab.model(WIDE_HEADS)))
 
 
-def stale(lab: Lab) -> str:
-    """A real engine with state loads into blocks full of NaNs."""
-    lab.stop()
-    return lab.program("engines.vllm.stale", str(lab.scratch()), "cpu", "state")
-
-
 def offline(lab: Lab) -> str:
     """Runs two engines without HTTP servers. If their nodes copy nothing, every answer must be wrong."""
     faulty = build_without_copying(ROOT, lab.scratch())
@@ -94,7 +88,6 @@ CHECKS = (
     Check("scheduler", scheduler, quick=True),
     Check("newest", newest, quick=True),
     Check("nans", nans),
-    Check("stale", stale),
     Check("offline", offline),
     Check("getting-started", walk),
     Check("quick-start", one_host),

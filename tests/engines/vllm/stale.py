@@ -1,6 +1,7 @@
-"""Tests that a load leaves no stale bytes in decode's blocks: python -m engines.vllm.stale FOLDER cpu|simulated [CACHE...]
+"""Tests that a load leaves no stale bytes in decode's blocks: python -m engines.vllm.stale FOLDER
 
-Two real engines run without servers, and all of decode's blocks are filled with NaNs. As a control, vLLM is then kept from zeroing them.
+Two engines run on the simulated GPU without servers, and all of decode's blocks are filled with NaNs.
+As a control, vLLM is then kept from zeroing them.
 """
 
 from __future__ import annotations
@@ -25,14 +26,12 @@ CACHES: Mapping[str, tuple[str, Mapping[str, Any]]] = {
     "state": ("state", {}),
     "mixed-precision": ("windows", {"kv_cache_dtype": "fp8", "kv_cache_dtype_skip_layers": ["sliding_window"]}),
 }
-DEVICES: Mapping[str, Mapping[str, Any]] = {
-    "cpu": {},
-    "simulated": {
-        "kernel_config": {**SETTINGS["kernel_config"], "ir_op_priority": {"rms_norm": ["native"], "fused_add_rms_norm": ["native"]}},
-        "compilation_config": {"mode": 0, "custom_ops": ["none"]},
-        "attention_config": ROWS,
-        "gpu_memory_utilization": 0.5,
-    },
+# Those of the lab's settings that vLLM 0.31 has too.
+OPTIONS: Mapping[str, Any] = {
+    "kernel_config": {**SETTINGS["kernel_config"], "ir_op_priority": {"rms_norm": ["native"], "fused_add_rms_norm": ["native"]}},
+    "compilation_config": {"mode": 0, "custom_ops": ["none"]},
+    "attention_config": ROWS,
+    "gpu_memory_utilization": 0.5,
 }
 # Each load ends inside a block.
 LENGTHS = (5, 40, 100)
@@ -125,16 +124,12 @@ def check(kind: str, options: Mapping[str, Any], folder: Path) -> None:
         pair.stop()
 
 
-def main(folder: str, device: str, names: Sequence[str]) -> None:
-    for name in names or CACHES:
+def main(folder: str) -> None:
+    for name, (kind, options) in CACHES.items():
         print(name, file=sys.stderr, flush=True)
-        kind, options = CACHES[name]
-        try:
-            check(kind, {**DEVICES[device], **options}, Path(folder) / name)
-        except Exception as error:
-            raise AssertionError(f"{name}: {error}") from error
-    print(f"loads into blocks full of NaNs leave none, and do without the zeroing: {', '.join(names or CACHES)}")
+        check(kind, {**OPTIONS, **options}, Path(folder) / name)
+    print(f"loads into blocks full of NaNs leave none, and do without the zeroing: {', '.join(CACHES)}")
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], sys.argv[2], sys.argv[3:])
+    main(sys.argv[1])

@@ -29,6 +29,12 @@ def deployed_by_dynamo(lab: Lab) -> str:
     return lab.program("engines.vllm.deployed.dynamo", str(lab.program_path), path=path, base=lab.host_environment(), **settings)
 
 
+def stale(lab: Lab) -> str:
+    """On the vLLM that Dynamo pins, loads into blocks full of NaNs leave none."""
+    lab.stop()
+    return lab.program("engines.vllm.stale", str(lab.scratch()), path=environment.overlay(GPU_OF_DYNAMO))
+
+
 CHECKS = (
     Check("reliances", reliances.listed, quick=True),
     Check("renames", reliances.renamed),
@@ -36,6 +42,7 @@ CHECKS = (
     Check("refused", reliances.refused),
     Check("deployed", deployed, quick=True),
     Check("deployed-by-dynamo", deployed_by_dynamo),
+    Check("stale", stale),
     Check("rooms", device.rooms),
     Check("waits", device.waits),
     Check("waits-for-threads", mutants.threads),
