@@ -104,6 +104,7 @@ class Oracle:
         with torch.no_grad():
             answered = self._model.generate(
                 tokens, attention_mask=torch.ones_like(tokens),
-                max_new_tokens=ANSWER_TOKENS, min_new_tokens=ANSWER_TOKENS, do_sample=False,
+                max_new_tokens=ANSWER_TOKENS, do_sample=False,
+                eos_token_id=None,  # as with the servers' ignore_eos, the end of a text is a token like any other
             )  # fmt: skip
         return [int(token) for token in answered[0, len(prompt) :]]

@@ -163,6 +163,6 @@ def sidecar() -> Path:
 def serve_with_llm_d(cluster: Pods, connector: str) -> str:
     """Puts the sidecar in front of decode's port 8200, and names prefill's port 8000 as llm-d's endpoint picker does."""
     cluster.start("decode", f"{sidecar()} --port=8000 --kv-connector={connector} --secure-serving=false")
-    for address in (f"{IP['prefill']}:8000", "127.0.0.1:8000"):
+    for address in (f"{IP['prefill']}:8000", "127.0.0.1:8200", "127.0.0.1:8000"):  # the sidecar is healthy before its server
         cluster.wait("decode", f"{address}/health")
     return cluster.check_served(8000, f"x-llm-d-prefiller-host-port: {IP['prefill']}:8000")
