@@ -125,7 +125,7 @@ def main(folder: Path, which: list[str]) -> None:
         models = Path(transformers.__file__).parent
         files = [*(TESTS / "engines" / "device" / "site").rglob("*.py"), Path(__file__).with_name("lab.py")]
         files += [TESTS / "engines" / "vllm" / "observed.py"]  # it runs inside the servers
-        files += [TESTS / "engines" / "tiny.py", TESTS / "engines" / "vllm" / "routers.py"]  # the fields of models and of answers
+        files += [TESTS / "engines" / "tiny.py", TESTS / "engines" / "vllm" / "routers.py"]  # the fields of models and of requests
         files += [*models.glob("configuration_utils.py"), *models.glob("models/llama/*.py"), *models.glob("generation/config*.py")]
         modules = {file.stem for file in Source.installed("vllm").folder.rglob("*")}
         others = " ".join([*(file.read_text() for file in files), *dir(torch.cuda), *map(str, kept), *modules])
