@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -12,8 +13,8 @@ import (
 	"kvferry/transport/rdma/internal/memfd"
 )
 
-// Memory is memory that a provider can register: a shared mapping of a sealed memfd, or a
-// dma-buf. It lies outside the Go heap, and its file descriptor can be passed to another
+// Memory is memory that a provider can register: a shared mapping of a sealed memfd, or
+// dma-bufs. It lies outside the Go heap, and its file descriptor can be passed to another
 // process. The mapping is aligned to a huge page, so it benefits when the file gets huge pages.
 type Memory struct {
 	name     string
@@ -22,8 +23,8 @@ type Memory struct {
 	unmap    func() error
 	near     Near
 	pinned   bool
-	device   *DMABuf // nil for host memory
-	ownsFile bool    // Close closes the dma-buf
+	exports  []DMABuf // nil for host memory
+	ownsFile bool     // Close closes the dma-bufs
 }
 
 // Near describes where memory is, so that a provider can choose the nearest devices. The zero
@@ -55,22 +56,59 @@ type DMABuf struct {
 	Bytes  uint64
 }
 
-// NewDeviceMemory wraps a dma-buf. The result has no Bytes. Providers that reach only host
-// memory reject it with ErrDeviceMemory.
-func NewDeviceMemory(name string, d DMABuf) (*Memory, error) {
+// check returns an error if no device could register d.
+func (d DMABuf) check() error {
 	switch {
 	case d.File == nil:
-		return nil, fmt.Errorf("memory %q: dma-buf: file is nil", name)
+		return errors.New("file is nil")
 	case d.Bytes == 0 || d.Bytes > 1<<47:
-		return nil, fmt.Errorf("memory %q: dma-buf: bytes is %d, want 1 to %d", name, d.Bytes, uint64(1)<<47)
+		return fmt.Errorf("bytes is %d, want 1 to %d", d.Bytes, uint64(1)<<47)
 	case d.Offset > 1<<62 || d.Addr > math.MaxUint64-d.Bytes:
-		return nil, fmt.Errorf("memory %q: dma-buf: offset %d or address %#x is too large: want an offset of at most 2^62, and memory that ends below 2^64", name, d.Offset, d.Addr)
+		return fmt.Errorf("offset %d or address %#x is too large: want an offset of at most 2^62, and memory that ends below 2^64", d.Offset, d.Addr)
 	}
 	if page := uint64(os.Getpagesize()); d.Offset%page != d.Addr%page {
 		// ibv_reg_dmabuf_mr(3) requires this, because the device maps whole pages.
-		return nil, fmt.Errorf("memory %q: dma-buf: offset is %d and address %#x: they are %d and %d bytes into a page of %d, want the same", name, d.Offset, d.Addr, d.Offset%page, d.Addr%page, page)
+		return fmt.Errorf("offset is %d and address %#x: they are %d and %d bytes into a page of %d, want the same", d.Offset, d.Addr, d.Offset%page, d.Addr%page, page)
 	}
-	return &Memory{name: name, file: d.File, device: &d}, nil
+	return nil
+}
+
+// NewDeviceMemory wraps a dma-buf. The result has no Bytes. Providers that reach only host
+// memory reject it with ErrDeviceMemory.
+func NewDeviceMemory(name string, d DMABuf) (*Memory, error) {
+	return JoinDeviceMemory(name, []DMABuf{d})
+}
+
+// exportUnit divides the length of each dma-buf of a Memory but the last. It is a GPU's page.
+const exportUnit = 2 << 20
+
+// JoinDeviceMemory is like NewDeviceMemory, for memory that is exported in parts. The kernel maps a whole
+// dma-buf for each registration, however small, so none should exceed 2 GiB.
+//
+// Each part begins at the address at which the previous one ends. All but the last have the same Bytes, a
+// multiple of 2 MiB, and the last has no more.
+func JoinDeviceMemory(name string, parts []DMABuf) (*Memory, error) {
+	if len(parts) == 0 {
+		return nil, fmt.Errorf("memory %q: got no dma-buf, want at least 1", name)
+	}
+	each := parts[0].Bytes
+	if len(parts) > 1 && each%exportUnit != 0 {
+		return nil, fmt.Errorf("memory %q: dma-buf 0: bytes is %d, want a multiple of %d", name, each, exportUnit)
+	}
+	for i, d := range parts {
+		err := d.check()
+		switch {
+		case err != nil && len(parts) == 1:
+			return nil, fmt.Errorf("memory %q: dma-buf: %w", name, err)
+		case err != nil:
+			return nil, fmt.Errorf("memory %q: dma-buf %d: %w", name, i, err)
+		case i > 0 && d.Addr != parts[i-1].Addr+each:
+			return nil, fmt.Errorf("memory %q: dma-buf %d: address is %#x, want %#x, where the previous one ends", name, i, d.Addr, parts[i-1].Addr+each)
+		case d.Bytes > each || d.Bytes < each && i < len(parts)-1:
+			return nil, fmt.Errorf("memory %q: dma-buf %d: bytes is %d, want the first one's %d, or fewer in the last", name, i, d.Bytes, each)
+		}
+	}
+	return &Memory{name: name, file: parts[0].File, exports: slices.Clone(parts)}, nil
 }
 
 // OpenDeviceMemory is like NewDeviceMemory, but duplicates the descriptor, so the caller may
@@ -80,17 +118,39 @@ func OpenDeviceMemory(name string, d DMABuf) (*Memory, error) {
 	if err != nil {
 		return nil, err
 	}
-	fd, err := unix.FcntlInt(d.File.Fd(), unix.F_DUPFD_CLOEXEC, 0)
-	if err != nil {
-		return nil, fmt.Errorf("memory %q: duplicate the descriptor: %w", name, err)
-	}
-	m.file, m.ownsFile = os.NewFile(uintptr(fd), "dma-buf:"+name), true
-	m.device.File = m.file
-	return m, nil
+	return m.Duplicate()
 }
 
-// Device returns the dma-buf, or nil for host memory.
-func (m *Memory) Device() *DMABuf { return m.device }
+// Duplicate returns the same device memory with descriptors of its own, which Close closes.
+func (m *Memory) Duplicate() (*Memory, error) {
+	if m.exports == nil {
+		return nil, fmt.Errorf("memory %q: duplicate: got host memory, want device memory", m.name)
+	}
+	own := &Memory{name: m.name, near: m.near, ownsFile: true, exports: make([]DMABuf, 0, len(m.exports))}
+	for _, d := range m.exports {
+		fd, err := unix.FcntlInt(d.File.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+		if err != nil {
+			_ = own.Close()
+			return nil, fmt.Errorf("memory %q: duplicate the descriptor: %w", m.name, err)
+		}
+		d.File = os.NewFile(uintptr(fd), "dma-buf:"+m.name)
+		own.exports = append(own.exports, d)
+	}
+	own.file = own.exports[0].File
+	return own, nil
+}
+
+// Device returns the first dma-buf, or nil for host memory.
+func (m *Memory) Device() *DMABuf {
+	if m.exports == nil {
+		return nil
+	}
+	return &m.exports[0]
+}
+
+// Exports returns all dma-bufs, as JoinDeviceMemory describes them, or nil for host memory. The caller must
+// not change the slice.
+func (m *Memory) Exports() []DMABuf { return m.exports }
 
 // NewMemory allocates and maps n > 0 zero bytes. All pages are allocated up front and the
 // length is sealed, so no process that maps the memory can get SIGBUS.
@@ -214,24 +274,27 @@ func (m *Memory) Bytes() []byte { return m.bytes }
 
 // Len returns the length in bytes.
 func (m *Memory) Len() uint64 {
-	if m.device != nil {
-		return m.device.Bytes
+	if m.exports != nil {
+		last := m.exports[len(m.exports)-1]
+		return last.Addr + last.Bytes - m.exports[0].Addr
 	}
 	return uint64(len(m.bytes))
 }
 
-// File returns the memfd or the dma-buf. Close closes it, unless m came from NewDeviceMemory.
+// File returns the memfd or the first dma-buf. Close closes it, unless m came from NewDeviceMemory.
 func (m *Memory) File() *os.File { return m.file }
 
 // Close unmaps the memory. The caller must first deregister it from every provider.
 func (m *Memory) Close() error {
-	if m.device != nil {
-		if m.ownsFile {
-			return m.file.Close()
-		}
-		return nil
-	}
 	var err error
+	if m.exports != nil {
+		if m.ownsFile {
+			for _, d := range m.exports {
+				err = errors.Join(err, d.File.Close())
+			}
+		}
+		return err
+	}
 	if m.bytes != nil {
 		err = m.unmap()
 	}

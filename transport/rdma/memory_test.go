@@ -141,6 +141,57 @@ func TestDMABufOffsetAndAddressMustAgreeWithinAPage(t *testing.T) {
 	}
 }
 
+// A provider finds the dma-buf of an offset by one division, so the parts must be regular.
+func TestDeviceMemoryInParts(t *testing.T) {
+	file, err := NewMemory("gpu", 4096)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	const each, at = 4 << 20, 1<<44 + 512
+	for want, change := range map[string]func(p []DMABuf){
+		"":                          func([]DMABuf) {},
+		"dma-buf 0: bytes is 4096,": func(p []DMABuf) { p[0].Bytes = 4096 },
+		"dma-buf 1: bytes is 2097":  func(p []DMABuf) { p[1].Bytes = each / 2 },
+		"dma-buf 2: bytes is 4194":  func(p []DMABuf) { p[2].Bytes = each + 1 },
+		"dma-buf 2: bytes is 0":     func(p []DMABuf) { p[2].Bytes = 0 },
+		"dma-buf 2: address":        func(p []DMABuf) { p[2].Addr += each },
+		"dma-buf 1: address":        func(p []DMABuf) { p[1].Addr = at },
+		"dma-buf 1: offset":         func(p []DMABuf) { p[1].Offset = 0 },
+		"dma-buf 2: file is nil":    func(p []DMABuf) { p[2].File = nil },
+	} {
+		parts := []DMABuf{{file.File(), 512, at, each}, {file.File(), 512, at + each, each}, {file.File(), 512, at + 2*each, 100}}
+		change(parts)
+		m, err := JoinDeviceMemory("gpu", parts)
+		if want != "" {
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got error %v, want one with %q", err, want)
+			}
+			continue
+		}
+		if err == nil {
+			m, err = m.Duplicate()
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		if m.Len() != 2*each+100 || len(m.Exports()) != 3 || m.Exports()[2].Addr != at+2*each {
+			t.Errorf("got %d bytes in %+v, want %+v", m.Len(), m.Exports(), parts)
+		}
+		if err := m.Close(); err != nil {
+			t.Error(err)
+		}
+		for i, d := range m.Exports() {
+			if _, err := d.File.Stat(); err == nil {
+				t.Errorf("dma-buf %d is open after Close", i)
+			}
+		}
+	}
+	if _, err := file.File().Stat(); err != nil || file.Exports() != nil {
+		t.Errorf("the caller's file: got error %v and exports %v, want neither", err, file.Exports())
+	}
+}
+
 // All pages are allocated up front, so their first use cannot fail.
 func TestMemoryIsAllocatedUpFront(t *testing.T) {
 	const n = 3<<20 + 5
