@@ -183,31 +183,48 @@ func (c *checker) nests(r *Range, units uint64) error {
 // Check returns a *RangeError if the copy is malformed or exceeds its regions, whose lengths
 // are source and target. The error's Field starts with field.
 func (c *Copy) Check(field string, source, target uint64) error {
-	s := checker{field + ".source", c.Source.Region}
-	t := checker{field + ".target", c.Target.Region}
+	return c.check(field, source, target, &pairsSum{})
+}
+
+// pairsSum summarizes a valid list of pairs.
+type pairsSum struct {
+	list                 listID
+	sourceTop, targetTop uint64 // the largest units
+	units                uint64
+}
+
+// check leaves the summary of the copy's runs in sum. It reads them only if sum describes another list.
+func (c *Copy) check(field string, source, target uint64, sum *pairsSum) error {
+	s, t := checker{".source", c.Source.Region}, checker{".target", c.Target.Region}
+	if field != "" {
+		s.field, t.field = field+s.field, field+t.field
+	}
 	if err := s.pattern(c.Bytes, c.Count, len(c.Runs)); err != nil {
 		return err
 	}
-	sourceTop, targetTop, units := uint64(0), uint64(0), uint64(0)
-	for i, run := range c.Runs {
-		last, err := s.lastOf(i, run.Source, run.Count, run.SourceStep)
-		if err != nil {
-			return err
+	if id := idOf(c.Runs); id != sum.list {
+		fresh := pairsSum{list: id}
+		for i, run := range c.Runs {
+			last, err := s.lastOf(i, run.Source, run.Count, run.SourceStep)
+			if err != nil {
+				return err
+			}
+			fresh.sourceTop = max(fresh.sourceTop, last)
+			if last, err = t.lastOf(i, run.Target, run.Count, run.TargetStep); err != nil {
+				return err
+			}
+			fresh.targetTop = max(fresh.targetTop, last)
+			fresh.units += uint64(run.Count)
 		}
-		sourceTop = max(sourceTop, last)
-		if last, err = t.lastOf(i, run.Target, run.Count, run.TargetStep); err != nil {
-			return err
-		}
-		targetTop = max(targetTop, last)
-		units += uint64(run.Count)
+		*sum = fresh
 	}
-	if err := s.volume(units, c.Count, c.Bytes); err != nil {
+	if err := s.volume(sum.units, c.Count, c.Bytes); err != nil {
 		return err
 	}
-	if err := s.within(c.Source.Offset, c.Source.UnitStride, sourceTop, c.Count, c.Source.Stride, c.Bytes, source); err != nil {
+	if err := s.within(c.Source.Offset, c.Source.UnitStride, sum.sourceTop, c.Count, c.Source.Stride, c.Bytes, source); err != nil {
 		return err
 	}
-	return t.within(c.Target.Offset, c.Target.UnitStride, targetTop, c.Count, c.Target.Stride, c.Bytes, target)
+	return t.within(c.Target.Offset, c.Target.UnitStride, sum.targetTop, c.Count, c.Target.Stride, c.Bytes, target)
 }
 
 // at prefixes the field of a *RangeError with list[i]. Adding the prefix afterwards avoids
@@ -237,16 +254,17 @@ func (w *Write) Check(length func(RegionID) (uint64, bool)) error {
 		return &RangeError{Field: ".copies", Got: uint64(len(w.Copies)), Want: copiesMax, Text: "a write has no copies or too many"}
 	}
 	var total uint64
+	var runs pairsSum // neighbouring copies share their runs
 	for i := range w.Copies {
 		c := &w.Copies[i]
 		n, ok := length(c.Source.Region)
 		if !ok {
 			return &RangeError{Field: fmt.Sprintf(".copies[%d].source", i), Region: c.Source.Region, Text: "the region is not registered"}
 		}
-		if err := c.Check("", n, Unbounded); err != nil {
+		if err := c.check("", n, Unbounded, &runs); err != nil {
 			return at(".copies", i, err)
 		}
-		hi, bytes := bits.Mul64(c.Rows(), c.Bytes)
+		hi, bytes := bits.Mul64(c.rowsIn(runs.units), c.Bytes)
 		sum, carry := bits.Add64(total, bytes, 0)
 		if total = sum; hi != 0 || carry != 0 || total > math.MaxInt64 {
 			return &RangeError{Field: ".copies", Got: math.MaxUint64, Want: math.MaxInt64, Text: "the write has too many bytes"}

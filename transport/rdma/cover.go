@@ -147,6 +147,48 @@ func (p *Permit) Covers(field string, c *Copy) error {
 	return nil
 }
 
+// CoversAll is like Covers for each copy, and returns the first error. The layers of a cache share
+// their pages, so it looks up each list of runs once, and then only one unit of each copy.
+func (p *Permit) CoversAll(field string, copies []Copy) error {
+	type question struct {
+		list listID
+		set  *unitSet
+	}
+	answers := map[question]bool{}
+	for i := range copies {
+		c := &copies[i]
+		if set := p.unitsFor(c); set != nil {
+			q := question{idOf(c.Runs), set}
+			has, known := answers[q]
+			if !known {
+				has = set.hasTargets(c.Runs)
+				answers[q] = has
+			}
+			if has {
+				continue
+			}
+		}
+		if err := p.Covers(field, c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// unitsFor returns a set of units in each of which the target rows of c are granted, or nil. It
+// finds the part that holds the copy's first unit. If the part numbers its units as the copy does,
+// the rows have the same place in all of them.
+func (p *Permit) unitsFor(c *Copy) *unitSet {
+	r := rows{c.Bytes, [2]uint64{uint64(c.Count[0]), uint64(c.Count[1])}, c.Target.Stride}
+	unit := uint64(c.Runs[0].Target)
+	a := c.Target.Offset + unit*c.Target.UnitStride
+	_, part := p.blocks(c.Target.Region, a, &r, 1, 0, nil)
+	if part == nil || part.units == nil || part.unit != c.Target.UnitStride || (a-part.offset)/part.unit != unit {
+		return nil
+	}
+	return part.units
+}
+
 // CoversRange is like Covers, for a range that has passed CheckRows.
 func (p *Permit) CoversRange(field string, t *Range) error {
 	r := rows{t.Bytes, [2]uint64{uint64(t.Count[0]), uint64(t.Count[1])}, t.Stride}

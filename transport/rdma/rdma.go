@@ -133,13 +133,9 @@ type Place struct {
 }
 
 // Rows returns the number of rows in the copy.
-func (c *Copy) Rows() uint64 {
-	n := uint64(0)
-	for _, r := range c.Runs {
-		n += uint64(r.Count)
-	}
-	return n * uint64(c.Count[0]) * uint64(c.Count[1])
-}
+func (c *Copy) Rows() uint64 { return c.rowsIn(unitsOf(c.Runs)) }
+
+func (c *Copy) rowsIn(units uint64) uint64 { return units * uint64(c.Count[0]) * uint64(c.Count[1]) }
 
 // Write is a set of copies to one session under one grant. It completes as a whole.
 type Write struct {
@@ -151,9 +147,14 @@ type Write struct {
 
 // Bytes returns the size of the write's payload.
 func (w *Write) Bytes() uint64 {
-	n := uint64(0)
+	var n, units uint64
+	var list listID
 	for i := range w.Copies {
-		n += w.Copies[i].Rows() * w.Copies[i].Bytes
+		c := &w.Copies[i]
+		if id := idOf(c.Runs); id != list {
+			list, units = id, unitsOf(c.Runs)
+		}
+		n += c.rowsIn(units) * c.Bytes
 	}
 	return n
 }

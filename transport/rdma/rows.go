@@ -15,7 +15,9 @@ type Rows struct {
 	bytes uint64 // length of a row after merging dimensions
 	count [2]uint32
 
-	run, unit uint32 // position of the next row
+	ahead struct{ source, target, bytes uint64 } // read but not returned yet; bytes is 0 at the end
+
+	run, unit uint32 // position of the first row that has not been read
 	i, j      uint32
 }
 
@@ -30,49 +32,52 @@ func RowsOf(c *Copy) Rows {
 		r.bytes *= uint64(r.count[0])
 		r.count[0] = 1
 	}
+	r.read()
 	return r
 }
 
 // Next advances to the next row, and reports false at the end.
 func (r *Rows) Next() bool {
-	if int(r.run) == len(r.copy.Runs) {
+	a := &r.ahead
+	if a.bytes == 0 {
 		return false
 	}
-	r.Source, r.Target = r.offsets()
-	r.Bytes = r.bytes
-	for r.step(); int(r.run) < len(r.copy.Runs); r.step() {
-		source, target := r.offsets()
-		if source != r.Source+r.Bytes || target != r.Target+r.Bytes {
-			break
-		}
-		r.Bytes += r.bytes
+	r.Source, r.Target, r.Bytes = a.source, a.target, a.bytes
+	for r.read(); a.source == r.Source+r.Bytes && a.target == r.Target+r.Bytes && a.bytes > 0; r.read() {
+		r.Bytes += a.bytes
 	}
 	return true
 }
 
-func (r *Rows) offsets() (source, target uint64) {
-	c := r.copy
+// read moves one row to r.ahead, or a whole run if that has no gap on either side.
+func (r *Rows) read() {
+	c, a := r.copy, &r.ahead
+	if int(r.run) == len(c.Runs) {
+		a.bytes = 0
+		return
+	}
 	run := &c.Runs[r.run]
-	inner := func(p *Place, unit uint64) uint64 {
-		return p.Offset + unit*p.UnitStride + uint64(r.i)*p.Stride[0] + uint64(r.j)*p.Stride[1]
-	}
-	source = inner(&c.Source, uint64(run.Source)+uint64(r.unit)*uint64(run.SourceStep))
-	target = inner(&c.Target, uint64(run.Target)+uint64(r.unit)*uint64(run.TargetStep))
-	return source, target
-}
-
-func (r *Rows) step() {
-	if r.j++; r.j < r.count[1] {
+	a.source = c.Source.Offset + (uint64(run.Source)+uint64(r.unit)*uint64(run.SourceStep))*c.Source.UnitStride
+	a.target = c.Target.Offset + (uint64(run.Target)+uint64(r.unit)*uint64(run.TargetStep))*c.Target.UnitStride
+	a.bytes = r.bytes
+	if r.count != [2]uint32{1, 1} {
+		a.source += uint64(r.i)*c.Source.Stride[0] + uint64(r.j)*c.Source.Stride[1]
+		a.target += uint64(r.i)*c.Target.Stride[0] + uint64(r.j)*c.Target.Stride[1]
+		if r.j++; r.j < r.count[1] {
+			return
+		}
+		r.j = 0
+		if r.i++; r.i < r.count[0] {
+			return
+		}
+		r.i = 0
+	} else if uint64(run.SourceStep)*c.Source.UnitStride == r.bytes && uint64(run.TargetStep)*c.Target.UnitStride == r.bytes {
+		a.bytes *= uint64(run.Count)
+		r.run++
 		return
 	}
-	r.j = 0
-	if r.i++; r.i < r.count[0] {
-		return
+	if r.unit++; r.unit >= run.Count {
+		r.unit = 0
+		r.run++
 	}
-	r.i = 0
-	if r.unit++; r.unit < r.copy.Runs[r.run].Count {
-		return
-	}
-	r.unit = 0
-	r.run++
 }

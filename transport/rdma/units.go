@@ -6,8 +6,32 @@ import (
 	"sort"
 )
 
-// unitSet is a set of units, stored as runs.
+// listID identifies a slice of runs while nobody modifies it. Slices that start at the same
+// element differ in their length.
+type listID struct {
+	first *PairRun
+	n     int
+}
+
+func idOf(runs []PairRun) listID {
+	if len(runs) == 0 {
+		return listID{}
+	}
+	return listID{&runs[0], len(runs)}
+}
+
+func unitsOf(runs []PairRun) (n uint64) {
+	for i := range runs {
+		n += uint64(runs[i].Count)
+	}
+	return n
+}
+
+// unitSet is a set of units, stored as bits if they are scattered and otherwise as runs.
 type unitSet struct {
+	low, high uint32   // the smallest and the largest unit
+	bits      []uint64 // bit i stands for unit low+i
+
 	runs []Run    // sorted by First; adjacent runs with step 1 are merged
 	last []uint32 // last[i] is the largest unit of runs[:i+1]
 }
@@ -17,8 +41,31 @@ type unitSet struct {
 // all.
 const listedMax = 4
 
+// wordsPerRun bounds the size of a set's bits, so that it grows with the runs and not with the pool.
+const wordsPerRun = 8
+
 // newUnitSet returns the set of the units in runs, which must be valid.
 func newUnitSet(runs []Run) *unitSet {
+	s, units := &unitSet{low: runs[0].First}, uint64(0)
+	for _, r := range runs {
+		s.low, s.high, units = min(s.low, r.First), max(s.high, r.First+(r.Count-1)*r.Step), units+uint64(r.Count)
+	}
+	words, n := uint64(s.high-s.low)/64+1, uint64(len(runs))
+	if units > listedMax*n || words > wordsPerRun*n {
+		s.sort(runs)
+		return s
+	}
+	s.bits = make([]uint64, words)
+	for _, r := range runs {
+		for i := range r.Count {
+			bit := r.First + i*r.Step - s.low
+			s.bits[bit/64] |= 1 << (bit % 64)
+		}
+	}
+	return s
+}
+
+func (s *unitSet) sort(runs []Run) {
 	sorted := make([]Run, 0, len(runs))
 	for _, r := range runs {
 		if r.Count > listedMax || r.Step == 1 {
@@ -30,7 +77,7 @@ func newUnitSet(runs []Run) *unitSet {
 		}
 	}
 	slices.SortFunc(sorted, func(a, b Run) int { return cmp.Compare(a.First, b.First) })
-	s := &unitSet{runs: sorted[:0]}
+	s.runs = sorted[:0]
 	for _, r := range sorted {
 		if r.Count == 1 {
 			r.Step = 1
@@ -50,15 +97,37 @@ func newUnitSet(runs []Run) *unitSet {
 		top = max(top, r.First+(r.Count-1)*r.Step)
 		s.last[i] = top
 	}
-	return s
 }
 
 // bounds returns the smallest and the largest unit.
-func (s *unitSet) bounds() (first, last uint32) { return s.runs[0].First, s.last[len(s.last)-1] }
+func (s *unitSet) bounds() (first, last uint32) { return s.low, s.high }
+
+// hasTargets reports whether the set has all target units of runs.
+func (s *unitSet) hasTargets(runs []PairRun) bool {
+	for _, r := range runs {
+		for u, n, step := uint64(r.Target), uint64(r.Count), uint64(r.TargetStep); n > 0; {
+			m := s.follow(u, n, step)
+			if m == 0 {
+				return false
+			}
+			u, n = u+m*step, n-m
+		}
+	}
+	return true
+}
 
 // follow counts the leading units of u, u+step, ... that are in the set, up to n. It may
 // undercount, but returns at least 1 if u is in the set.
 func (s *unitSet) follow(u uint64, n, step uint64) uint64 {
+	if s.bits != nil {
+		m := uint64(0)
+		for bit := u - uint64(s.low); m < n && bit <= uint64(s.high-s.low) && s.bits[bit/64]&(1<<(bit%64)) != 0; bit += step {
+			if m++; step == 0 {
+				return n
+			}
+		}
+		return m
+	}
 	i := sort.Search(len(s.runs), func(i int) bool { return uint64(s.runs[i].First) > u }) - 1
 	for ; i >= 0 && uint64(s.last[i]) >= u; i-- {
 		r := &s.runs[i]

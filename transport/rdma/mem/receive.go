@@ -22,10 +22,8 @@ func (s *session) admitLocked(w *rdma.Write) (*grant, error) {
 	case g.Peer != s.ID.Peer:
 		return nil, provider.ErrForeignGrant
 	}
-	for i := range w.Copies {
-		if g.Permit.Covers("target", &w.Copies[i]) != nil {
-			return nil, provider.ErrOutsideGrant
-		}
+	if g.Permit.CoversAll("target", w.Copies) != nil {
+		return nil, provider.ErrOutsideGrant
 	}
 	return g, nil
 }

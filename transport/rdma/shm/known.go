@@ -37,10 +37,8 @@ func (c *copier) admit(w *rdma.Write) (*known, error) {
 			return nil, err
 		}
 	}
-	for i := range w.Copies {
-		if err := k.permit.Covers("target", &w.Copies[i]); err != nil {
-			return nil, refusedOutside
-		}
+	if k.permit.CoversAll("target", w.Copies) != nil {
+		return nil, refusedOutside
 	}
 	return k, nil
 }
