@@ -20,7 +20,7 @@ import (
 // channel is a session's TCP control connection. The session ends with it: if the peer's process
 // dies, the peer's kernel closes the socket long before the RDMA device would time out.
 type channel struct {
-	sock *net.TCPConn
+	sock net.Conn
 	read sealer
 
 	mu     sync.Mutex
@@ -31,7 +31,7 @@ type channel struct {
 	wake   chan struct{}
 }
 
-func newChannel(sock *net.TCPConn, g rdma.Generation, dial bool) *channel {
+func newChannel(sock net.Conn, g rdma.Generation, dial bool) *channel {
 	c := &channel{sock: sock, wake: make(chan struct{}, 1)}
 	c.write, c.read = sealers(g, dial)
 	return c
@@ -116,6 +116,10 @@ func (c *channel) next() (*control.Frame, error) {
 	return f, nil
 }
 
-func tune(sock *net.TCPConn) error {
-	return provider.SetTimeouts(sock, keepAlive, keepAliveInterval, userTimeoutDefault)
+func tune(sock net.Conn) error {
+	tcp, ok := sock.(*net.TCPConn)
+	if !ok {
+		return nil
+	}
+	return provider.SetTimeouts(tcp, keepAlive, keepAliveInterval, userTimeoutDefault)
 }

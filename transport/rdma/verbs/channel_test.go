@@ -73,7 +73,7 @@ func TestChannelCarriesMessagesInOrder(t *testing.T) {
 		}()
 		go func() {
 			err := c.run(ctx)
-			failed <- errors.Join(err, c.sock.CloseWrite())
+			failed <- errors.Join(err, c.sock.(*net.TCPConn).CloseWrite())
 		}()
 		other := ends[1-i]
 		go func() {

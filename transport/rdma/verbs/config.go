@@ -83,6 +83,8 @@ type Config struct {
 
 	fabric fabric        // nil: libibverbs
 	drain  time.Duration // overrides drainTimeout in tests
+
+	network network // nil: TCP
 }
 
 // Level is the severity of a log message.
@@ -112,6 +114,9 @@ func (c *Config) retriesTake() time.Duration {
 func (c *Config) resolve() error {
 	c.Sysfs = cmp.Or(c.Sysfs, hostSysfs)
 	c.drain = cmp.Or(c.drain, drainTimeout)
+	if c.network == nil {
+		c.network = tcpNetwork{}
+	}
 	if c.Log == nil {
 		c.Log = func(Level, string) {}
 	}

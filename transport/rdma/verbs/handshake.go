@@ -14,8 +14,7 @@ import (
 var errNotYet = errors.New("the peer has not called Connect")
 
 // greet reads the hello of an accepted connection, answers it, and routes the connection.
-func (p *Provider) greet(accepted net.Conn) {
-	sock := accepted.(*net.TCPConn)
+func (p *Provider) greet(sock net.Conn) {
 	err := sock.SetDeadline(time.Now().Add(p.config.HandshakeTimeout))
 	var h hello
 	if err == nil {
@@ -46,7 +45,7 @@ func (p *Provider) greet(accepted net.Conn) {
 
 // routeLocked attaches a connection to its session if the hello's proof is valid. Before
 // Connect, this side lacks the nonces to verify the proof, so the peer must dial again.
-func (p *Provider) routeLocked(h hello, sock *net.TCPConn) error {
+func (p *Provider) routeLocked(h hello, sock net.Conn) error {
 	proves := func(g rdma.Generation) bool {
 		want := proof(g, h.from, h.to)
 		return hmac.Equal(want[:], h.proof[:])
@@ -73,9 +72,12 @@ func (p *Provider) routeLocked(h hello, sock *net.TCPConn) error {
 func (s *session) dial() error {
 	cfg := &s.provider.config
 	until := time.Now().Add(cfg.HandshakeTimeout)
-	greet := func(sock *net.TCPConn) error { return s.greet(sock, until) }
+	greet := func(sock net.Conn) error { return s.greet(sock, until) }
 	for pause := redialFirst; ; pause = min(2*pause, redialMost) {
-		err := s.DialTCP(s.endpoint.GetAddress(), cfg.DialTimeout, greet, s.attachLocked)
+		sock, err := cfg.network.dial(s.Context, s.endpoint.GetAddress(), cfg.DialTimeout)
+		if err == nil {
+			err = s.Handshake(sock, greet, s.attachLocked)
+		}
 		if !errors.Is(err, errNotYet) || time.Until(until) < pause {
 			return err
 		}
@@ -88,7 +90,7 @@ func (s *session) dial() error {
 }
 
 // greet sends the hello and waits for the answer.
-func (s *session) greet(sock *net.TCPConn, until time.Time) error {
+func (s *session) greet(sock net.Conn, until time.Time) error {
 	if err := sock.SetDeadline(until); err != nil {
 		return err
 	}

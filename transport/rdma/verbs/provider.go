@@ -49,7 +49,7 @@ func Listen(c Config) (*Provider, error) {
 	if err := p.openCards(); err != nil {
 		return nil, errors.Join(err, p.Close())
 	}
-	l, address, err := provider.ListenTCP(c.Bind, c.AdvertiseHost, c.AdvertisePort)
+	l, address, err := c.network.listen(c.Bind, c.AdvertiseHost, c.AdvertisePort)
 	if err != nil {
 		return nil, errors.Join(p.core.Wrap(err), p.Close())
 	}

@@ -96,7 +96,7 @@ func (p *Provider) Connect(c rdma.Connection) error {
 	return nil
 }
 
-func (s *session) attachLocked(sock *net.TCPConn) error {
+func (s *session) attachLocked(sock net.Conn) error {
 	if err := sock.SetDeadline(time.Time{}); err != nil {
 		return err
 	}

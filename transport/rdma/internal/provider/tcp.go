@@ -23,17 +23,27 @@ func ListenTCP(bind, host string, port int) (l net.Listener, advertised string, 
 	return l, net.JoinHostPort(host, strconv.Itoa(cmp.Or(port, l.Addr().(*net.TCPAddr).Port))), nil
 }
 
-// DialTCP connects to address, runs handshake, and passes the socket to attachLocked. If the
-// session ends meanwhile, the socket is closed at once: a fence never waits for the peer.
-func (s *Session) DialTCP(address string, timeout time.Duration, handshake, attachLocked func(*net.TCPConn) error) error {
+// Dial opens a TCP connection.
+func Dial(ctx context.Context, address string, timeout time.Duration) (net.Conn, error) {
 	d := net.Dialer{Timeout: timeout, KeepAlive: -1} // left to SetTimeouts
-	conn, err := d.DialContext(s.Context, "tcp", address)
+	return d.DialContext(ctx, "tcp", address)
+}
+
+// DialTCP connects to address, and continues with Handshake.
+func (s *Session) DialTCP(address string, timeout time.Duration, handshake, attachLocked func(*net.TCPConn) error) error {
+	conn, err := Dial(s.Context, address, timeout)
 	if err != nil {
 		return err
 	}
 	sock := conn.(*net.TCPConn)
+	return s.Handshake(sock, func(net.Conn) error { return handshake(sock) }, func(net.Conn) error { return attachLocked(sock) })
+}
+
+// Handshake runs handshake on a new socket, and passes the socket to attachLocked. If the
+// session ends meanwhile, the socket is closed at once: a fence never waits for the peer.
+func (s *Session) Handshake(sock net.Conn, handshake, attachLocked func(net.Conn) error) error {
 	stop := context.AfterFunc(s.Context, func() { _ = sock.Close() })
-	err = handshake(sock)
+	err := handshake(sock)
 	s.core.mu.Lock()
 	defer s.core.mu.Unlock()
 	if !stop() {
