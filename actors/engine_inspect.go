@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -20,6 +21,11 @@ type inspection struct {
 type (
 	// viewRoom asks a room's actor for its progress.
 	viewRoom struct{}
+	// ringsViewed answers InspectRings.
+	ringsViewed struct {
+		inspection *inspection
+		waitsFor   map[messages.RoomID]string
+	}
 	// roomViewed answers viewRoom.
 	roomViewed struct {
 		room messages.RoomID
@@ -35,11 +41,27 @@ func (e *Engine) onInspect(c actor.Context, m *observe.Inspect) {
 	for _, live := range in.result.Requests {
 		if pid := e.running[live.Room]; live.Running && pid != nil {
 			in.pending[live.Room] = live
-			c.Send(pid, viewRoom{})
 		}
 	}
 	if !in.answer() {
 		e.inspections = append(e.inspections, in)
+		root, self := e.Env.System.Root, c.Self()
+		c.Send(e.Transport, &InspectRings{Engine: e.Self, Reply: func(waitsFor map[messages.RoomID]string) {
+			root.Send(self, &ringsViewed{in, waitsFor})
+		}})
+	}
+}
+
+// onRingsViewed asks the rooms for their views. A wait for a ring is more specific than a room's own reason.
+func (e *Engine) onRingsViewed(c actor.Context, m *ringsViewed) {
+	if len(m.inspection.pending) == 0 { // it has been answered, and its result belongs to the caller
+		return
+	}
+	for _, live := range m.inspection.result.Requests {
+		if pid := e.running[live.Room]; m.inspection.pending[live.Room] == live && pid != nil {
+			live.WaitsFor = cmp.Or(live.WaitsFor, m.waitsFor[live.Room])
+			c.Send(pid, viewRoom{})
+		}
 	}
 }
 

@@ -26,6 +26,8 @@ func (e *Engine) Serve(c actor.Context) {
 		m.Reply(e.machine.Holding())
 	case *observe.Inspect:
 		e.onInspect(c, m)
+	case *ringsViewed:
+		e.onRingsViewed(c, m)
 	case *roomViewed:
 		e.onRoomViewed(m.room, &m.view)
 	case *DrainEngine:

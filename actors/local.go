@@ -165,6 +165,11 @@ type (
 	}
 	// InspectTransport asks the transport what is in flight.
 	InspectTransport struct{ Reply func(InFlight) }
+	// InspectRings asks the transport what the rooms of an engine need from a ring. Reply must not block.
+	InspectRings struct {
+		Engine messages.Engine
+		Reply  func(waitsFor map[messages.RoomID]string)
+	}
 )
 
 // Ring describes an engine that copies its cache itself, through slots of host memory.

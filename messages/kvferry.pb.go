@@ -924,6 +924,7 @@ type Hello struct {
 	Nonce         uint64                 `protobuf:"varint,6,opt,name=nonce,proto3" json:"nonce,omitempty"`                                // the sender's nonce for the generation
 	Endpoints     []*Endpoint            `protobuf:"bytes,7,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	NumberSeen    uint64                 `protobuf:"varint,8,opt,name=number_seen,json=numberSeen,proto3" json:"number_seen,omitempty"` // the latest envelope number accepted from the receiver; the receiver must number its next envelopes higher
+	Direct        string                 `protobuf:"bytes,9,opt,name=direct,proto3" json:"direct,omitempty"`                            // a provider that reaches the GPUs of both nodes; it is chosen first if the receiver wants it too
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1012,6 +1013,13 @@ func (x *Hello) GetNumberSeen() uint64 {
 		return x.NumberSeen
 	}
 	return 0
+}
+
+func (x *Hello) GetDirect() string {
+	if x != nil {
+		return x.Direct
+	}
+	return ""
 }
 
 // HelloAck accepts a Hello. Its sender has finished fencing all lower generations.
@@ -4813,6 +4821,7 @@ type Ring struct {
 	//	*Ring_Filled
 	//	*Ring_Scattered
 	//	*Ring_Probed
+	//	*Ring_Wait
 	Body          isRing_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4921,6 +4930,15 @@ func (x *Ring) GetProbed() *RingProbed {
 	return nil
 }
 
+func (x *Ring) GetWait() *RingWait {
+	if x != nil {
+		if x, ok := x.Body.(*Ring_Wait); ok {
+			return x.Wait
+		}
+	}
+	return nil
+}
+
 type isRing_Body interface {
 	isRing_Body()
 }
@@ -4945,6 +4963,10 @@ type Ring_Probed struct {
 	Probed *RingProbed `protobuf:"bytes,14,opt,name=probed,proto3,oneof"`
 }
 
+type Ring_Wait struct {
+	Wait *RingWait `protobuf:"bytes,15,opt,name=wait,proto3,oneof"`
+}
+
 func (*Ring_Ask) isRing_Body() {}
 
 func (*Ring_Slot) isRing_Body() {}
@@ -4954,6 +4976,8 @@ func (*Ring_Filled) isRing_Body() {}
 func (*Ring_Scattered) isRing_Body() {}
 
 func (*Ring_Probed) isRing_Body() {}
+
+func (*Ring_Wait) isRing_Body() {}
 
 // RingAsk asks for a slot (writer -> receiver). RingSlot answers it, or RingScattered with an error.
 type RingAsk struct {
@@ -5000,6 +5024,51 @@ func (x *RingAsk) GetProbe() bool {
 	return false
 }
 
+// RingWait answers a repeated RingAsk that has no slot yet (receiver -> writer). It is only for display.
+type RingWait struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Text          string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RingWait) Reset() {
+	*x = RingWait{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RingWait) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RingWait) ProtoMessage() {}
+
+func (x *RingWait) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RingWait.ProtoReflect.Descriptor instead.
+func (*RingWait) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{60}
+}
+
+func (x *RingWait) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
 // RingSlot opens one slot to the sender's provider (receiver -> writer).
 type RingSlot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5012,7 +5081,7 @@ type RingSlot struct {
 
 func (x *RingSlot) Reset() {
 	*x = RingSlot{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5024,7 +5093,7 @@ func (x *RingSlot) String() string {
 func (*RingSlot) ProtoMessage() {}
 
 func (x *RingSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5037,7 +5106,7 @@ func (x *RingSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingSlot.ProtoReflect.Descriptor instead.
 func (*RingSlot) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{60}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RingSlot) GetGrant() []byte {
@@ -5074,7 +5143,7 @@ type RingFilled struct {
 
 func (x *RingFilled) Reset() {
 	*x = RingFilled{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5086,7 +5155,7 @@ func (x *RingFilled) String() string {
 func (*RingFilled) ProtoMessage() {}
 
 func (x *RingFilled) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5099,7 +5168,7 @@ func (x *RingFilled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingFilled.ProtoReflect.Descriptor instead.
 func (*RingFilled) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{61}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RingFilled) GetPieces() []byte {
@@ -5140,7 +5209,7 @@ type RingScattered struct {
 
 func (x *RingScattered) Reset() {
 	*x = RingScattered{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5152,7 +5221,7 @@ func (x *RingScattered) String() string {
 func (*RingScattered) ProtoMessage() {}
 
 func (x *RingScattered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5165,7 +5234,7 @@ func (x *RingScattered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingScattered.ProtoReflect.Descriptor instead.
 func (*RingScattered) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{62}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RingScattered) GetError() string {
@@ -5187,7 +5256,7 @@ type RingProbed struct {
 
 func (x *RingProbed) Reset() {
 	*x = RingProbed{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[63]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5199,7 +5268,7 @@ func (x *RingProbed) String() string {
 func (*RingProbed) ProtoMessage() {}
 
 func (x *RingProbed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[63]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5212,7 +5281,7 @@ func (x *RingProbed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingProbed.ProtoReflect.Descriptor instead.
 func (*RingProbed) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{63}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RingProbed) GetIntact() bool {
@@ -5288,7 +5357,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05error\x18\x06 \x01(\tR\x05error\"B\n" +
 	"\bEndpoint\x12\x1a\n" +
 	"\bprovider\x18\x01 \x01(\tR\bprovider\x12\x1a\n" +
-	"\bendpoint\x18\x02 \x01(\fR\bendpoint\"\x91\x02\n" +
+	"\bendpoint\x18\x02 \x01(\fR\bendpoint\"\xa9\x02\n" +
 	"\x05Hello\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x1f\n" +
 	"\vversion_min\x18\x02 \x01(\rR\n" +
@@ -5302,7 +5371,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05nonce\x18\x06 \x01(\x04R\x05nonce\x122\n" +
 	"\tendpoints\x18\a \x03(\v2\x14.kvferry.v1.EndpointR\tendpoints\x12\x1f\n" +
 	"\vnumber_seen\x18\b \x01(\x04R\n" +
-	"numberSeen\"\xf0\x01\n" +
+	"numberSeen\x12\x16\n" +
+	"\x06direct\x18\t \x01(\tR\x06direct\"\xf0\x01\n" +
 	"\bHelloAck\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12!\n" +
 	"\fnumber_above\x18\x02 \x01(\x04R\vnumberAbove\x126\n" +
@@ -5615,7 +5685,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05Cause\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.kvferry.v1.CauseKindR\x04kind\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
-	"\x06origin\x18\x03 \x01(\tR\x06origin\"\xe4\x02\n" +
+	"\x06origin\x18\x03 \x01(\tR\x06origin\"\x90\x03\n" +
 	"\x04Ring\x126\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\v2\x16.kvferry.v1.GenerationR\n" +
@@ -5627,10 +5697,13 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x04slot\x18\v \x01(\v2\x14.kvferry.v1.RingSlotH\x00R\x04slot\x120\n" +
 	"\x06filled\x18\f \x01(\v2\x16.kvferry.v1.RingFilledH\x00R\x06filled\x129\n" +
 	"\tscattered\x18\r \x01(\v2\x19.kvferry.v1.RingScatteredH\x00R\tscattered\x120\n" +
-	"\x06probed\x18\x0e \x01(\v2\x16.kvferry.v1.RingProbedH\x00R\x06probedB\x06\n" +
+	"\x06probed\x18\x0e \x01(\v2\x16.kvferry.v1.RingProbedH\x00R\x06probed\x12*\n" +
+	"\x04wait\x18\x0f \x01(\v2\x14.kvferry.v1.RingWaitH\x00R\x04waitB\x06\n" +
 	"\x04body\"\x1f\n" +
 	"\aRingAsk\x12\x14\n" +
-	"\x05probe\x18\x01 \x01(\bR\x05probe\"b\n" +
+	"\x05probe\x18\x01 \x01(\bR\x05probe\"\x1e\n" +
+	"\bRingWait\x12\x12\n" +
+	"\x04text\x18\x01 \x01(\tR\x04text\"b\n" +
 	"\bRingSlot\x12\x14\n" +
 	"\x05grant\x18\x01 \x01(\fR\x05grant\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12(\n" +
@@ -5687,7 +5760,7 @@ func file_kvferry_v1_kvferry_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
 var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(Role)(0),                 // 0: kvferry.v1.Role
 	(CauseKind)(0),            // 1: kvferry.v1.CauseKind
@@ -5753,10 +5826,11 @@ var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(*Cause)(nil),             // 61: kvferry.v1.Cause
 	(*Ring)(nil),              // 62: kvferry.v1.Ring
 	(*RingAsk)(nil),           // 63: kvferry.v1.RingAsk
-	(*RingSlot)(nil),          // 64: kvferry.v1.RingSlot
-	(*RingFilled)(nil),        // 65: kvferry.v1.RingFilled
-	(*RingScattered)(nil),     // 66: kvferry.v1.RingScattered
-	(*RingProbed)(nil),        // 67: kvferry.v1.RingProbed
+	(*RingWait)(nil),          // 64: kvferry.v1.RingWait
+	(*RingSlot)(nil),          // 65: kvferry.v1.RingSlot
+	(*RingFilled)(nil),        // 66: kvferry.v1.RingFilled
+	(*RingScattered)(nil),     // 67: kvferry.v1.RingScattered
+	(*RingProbed)(nil),        // 68: kvferry.v1.RingProbed
 }
 var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
 	4,  // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
@@ -5844,17 +5918,18 @@ var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
 	1,  // 82: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
 	6,  // 83: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
 	63, // 84: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
-	64, // 85: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
-	65, // 86: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
-	66, // 87: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
-	67, // 88: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
-	21, // 89: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
-	44, // 90: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
-	91, // [91:91] is the sub-list for method output_type
-	91, // [91:91] is the sub-list for method input_type
-	91, // [91:91] is the sub-list for extension type_name
-	91, // [91:91] is the sub-list for extension extendee
-	0,  // [0:91] is the sub-list for field type_name
+	65, // 85: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
+	66, // 86: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
+	67, // 87: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
+	68, // 88: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
+	64, // 89: kvferry.v1.Ring.wait:type_name -> kvferry.v1.RingWait
+	21, // 90: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
+	44, // 91: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
+	92, // [92:92] is the sub-list for method output_type
+	92, // [92:92] is the sub-list for method input_type
+	92, // [92:92] is the sub-list for extension type_name
+	92, // [92:92] is the sub-list for extension extendee
+	0,  // [0:92] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_v1_kvferry_proto_init() }
@@ -5910,6 +5985,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 		(*Ring_Filled)(nil),
 		(*Ring_Scattered)(nil),
 		(*Ring_Probed)(nil),
+		(*Ring_Wait)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -5917,7 +5993,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_v1_kvferry_proto_rawDesc), len(file_kvferry_v1_kvferry_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   64,
+			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

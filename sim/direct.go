@@ -17,7 +17,7 @@ type directPlan struct {
 	exported    bool
 	pieceBytes  uint64 // see ring.Limits; the rows of a run have a few bytes
 	garbledFrom uint64 // from this generation on, the NICs move wrong bytes to and from devices; 0 means never
-	refuses     bool   // the NICs refuse some probes
+	refuses     bool   // the NICs refuse some probes, and some pieces of direct writes
 }
 
 // exports selects half of the runs with rings, both of the extended ones and of the others.

@@ -59,6 +59,10 @@ var ringMutations = []mutation{
 		edits: []edit{{"internal/ring/receive.go", "m.emit(Send{k.node, g.verdict})", ""}},
 	},
 	{
+		name: "refused-direct-write-lost", rule: "direct: a write that the provider cannot bring to the device does not take the ring",
+		edits: []edit{{"internal/ring/direct.go", "m.queue(p, ev.Arrivals...)", "m.refuseBarred(k, p, why)"}},
+	},
+	{
 		name: "ring-never-repeats", rule: "ring: a lost message is not repeated",
 		edits: []edit{{"internal/ring/send.go", "\tdefault:\n\t\tm.repeat(p)\n", "default:\n"}},
 	},

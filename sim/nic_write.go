@@ -13,19 +13,21 @@ import (
 
 // write is a posted write that has not completed.
 type write struct {
-	room    *room
-	tag     *tag
-	id      rdma.WriteID
-	grant   rdma.GrantID
-	source  area
-	session *session
-	pieces  []*piece
-	left    int // pieces without an answer
-	began   bool
-	refused bool
-	done    bool
-	part    uint64 // not 0 if the write is a ring's
-	probe   bool
+	room      *room
+	tag       *tag
+	id        rdma.WriteID
+	grant     rdma.GrantID
+	source    area
+	session   *session
+	pieces    []*piece
+	left      int // pieces without an answer
+	began     bool
+	refused   bool
+	done      bool
+	part      uint64 // not 0 if the write is a ring's
+	probe     bool
+	direct    *ring.Post // set if the write passes the rings by
+	unreached bool       // the NIC has no way to the device for one of its pieces
 }
 
 // piece is the part of a write that travels on one stripe.
@@ -159,6 +161,11 @@ func (s *session) send(q *piece) {
 		sim.after(sim.latency(), func() { s.answered(q, rdma.Refused) }) // the sender's NIC does not know the grant
 		return
 	}
+	if x.direct != nil && sim.plan.rings.direct.refuses && sim.chance(8) == 0 {
+		x.unreached = true
+		sim.after(sim.latency(), func() { s.answered(q, rdma.NotPosted) })
+		return
+	}
 	if !slices.Contains(s.stripes[:], q.stripe) { // the stripe was lost before the write began
 		q.stripe = s.stripe(q.first)
 	}
@@ -238,7 +245,7 @@ func (s *session) answered(q *piece, o rdma.Outcome) {
 	if x.left--; x.left > 0 {
 		return
 	}
-	if x.refused {
+	if x.refused || x.unreached {
 		s.complete(x, rdma.Refused)
 		return
 	}
@@ -258,7 +265,8 @@ func (s *session) complete(x *write, o rdma.Outcome) {
 	if o != rdma.Landed {
 		ev.Err = errDown
 	}
-	if o == rdma.Landed || o == rdma.Unknown {
+	takesRing := o == rdma.Refused && !x.refused && x.unreached && !x.tag.asked
+	if o == rdma.Landed || o == rdma.Unknown || takesRing {
 		for _, q := range x.pieces {
 			if q.landed {
 				ev.Arrivals = append(ev.Arrivals, rdma.Arrival{Stripe: q.stripe.number, Count: 1})
@@ -270,6 +278,8 @@ func (s *session) complete(x *write, o rdma.Outcome) {
 	}
 	if x.part != 0 {
 		s.nic.stepRings(ring.Moved{Part: x.part, Outcome: o, Err: ev.Err, Arrivals: ev.Arrivals})
+	} else if takesRing {
+		s.nic.stepRings(ring.Unreached{Post: *x.direct, Err: rdma.ErrDeviceMemory, Arrivals: ev.Arrivals})
 	} else {
 		x.room.engine.answer(x.room.id, ev)
 	}

@@ -165,7 +165,7 @@ func (c *nic) carryRing(effect ring.Effect) {
 	case ring.Pass:
 		c.sim.covered.add(coverDirect)
 		r := rooms[ringRoom{f.From, f.Room}]
-		c.start(c.session(f.Node), &write{room: r, id: f.Write, grant: f.Grant, source: r.engine.area(f.Source, 0)}, f.Tag, f.Copies)
+		c.start(c.session(f.Node), &write{room: r, id: f.Write, grant: f.Grant, source: r.engine.area(f.Source, 0), direct: (*ring.Post)(&f)}, f.Tag, f.Copies)
 	case ring.Move:
 		x := &write{room: rooms[ringRoom{f.Engine, f.Room}], id: rdma.WriteID(f.Part), grant: f.Grant, part: f.Part, probe: f.Probe}
 		if x.source = x.room.engine.area(f.Source, f.Copies[0].Source.Region); !c.refusesProbe(f) {

@@ -180,6 +180,10 @@ func (s *Sender) onWritten(ev Written) {
 	case rdma.Refused:
 		// Do not retry: a receiver accepts every valid write while its room is open.
 		w.state = writeTodo
+		if errors.As(ev.Err, new(paths.Stall)) {
+			s.fail(s.causeOf(messages.CauseKind_CAUSE_NO_PROGRESS, "write to %s: %v", t.receiver, ev.Err))
+			return
+		}
 		s.fail(s.causeOf(messages.CauseKind_CAUSE_TRANSPORT, "receiver %s refused a write: %v", t.receiver, ev.Err))
 	case rdma.Unknown:
 		t.unknown = addGeneration(t.unknown, ev.Generation)

@@ -147,6 +147,8 @@ func (a *Actor) Receive(c actor.Context) {
 		}
 	case *actors.InspectTransport:
 		m.Reply(a.inFlight())
+	case *actors.InspectRings:
+		m.Reply(a.rings.machine.WaitsFor(m.Engine))
 	case *actor.Stopping:
 		a.onStopping()
 	case *actor.Stopped, *actor.Restarting:

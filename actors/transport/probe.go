@@ -43,7 +43,7 @@ func (a *Actor) carryProbe(c actor.Context, effect ring.Effect) {
 		if e.Pause > 0 {
 			why = fmt.Sprintf("%s; it is tried again after %v", e.Why, e.Pause)
 		}
-		a.env.Log.Warn("a probe of the direct path has failed", append(pair, zap.String("why", why))...)
+		a.env.Log.Warn("the direct path has failed", append(pair, zap.String("why", why))...)
 		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To, Failure: why})
 	case ring.Reprobe:
 		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To})

@@ -110,7 +110,7 @@ func (a *Actor) carryRing(c actor.Context, effect ring.Effect) {
 	case ring.Pass:
 		err := a.begin(c, a.sessions[e.Node.String()], &actors.PostWrite{
 			Owner: a.rings.owners[e.From].owner, Room: e.Room, Tag: e.Tag, Write: e.Write, Grant: e.Grant, Source: e.Source, Target: e.Target, Copies: e.Copies,
-		}, route{direct: true})
+		}, route{direct: (*ring.Post)(&e)})
 		if err != nil {
 			a.toRoom(c, e.From, e.Room, &actors.WriteNotTaken{Room: e.Room, Write: e.Write, Err: err})
 		}

@@ -32,9 +32,9 @@ type write struct {
 
 // route says what a ring.Machine has made of a write. It is zero if neither engine has a ring.
 type route struct {
-	part   uint64 // not 0 if the write is a ring's; its outcome then goes to the ring
-	probe  bool   // the part is a probe
-	direct bool   // the write passes the rings by
+	part   uint64     // not 0 if the write is a ring's; its outcome then goes to the ring
+	probe  bool       // the part is a probe
+	direct *ring.Post // set if the write passes the rings by
 }
 
 // tag tracks the writes of one room while any is in flight or had an unknown outcome.
@@ -114,11 +114,13 @@ func (a *Actor) completed(c actor.Context, p *provider, ev rdma.Completed) {
 	if ev.Outcome == rdma.Landed {
 		a.moved(c, ev.Session.Peer, true)
 	}
-	if ev.Outcome == rdma.Landed && w.direct {
+	if ev.Outcome == rdma.Landed && w.direct != nil {
 		a.env.Recorder.Add(observe.DirectBytes, ev.Bytes)
 	}
 	if w.part != 0 {
 		a.stepRings(c, ring.Moved{Part: w.part, Outcome: ev.Outcome, Err: ev.Err, Arrivals: ev.Arrivals})
+	} else if a.takesRing(w, ev) {
+		a.stepRings(c, ring.Unreached{Post: *w.direct, Err: ev.Err, Arrivals: ev.Arrivals})
 	} else {
 		c.Send(a.env.RoomOr(w.owner, w.room), &actors.WriteDone{
 			Room: w.room, Write: w.name, Generation: ev.Session.Generation,
@@ -131,6 +133,15 @@ func (a *Actor) completed(c actor.Context, p *provider, ev rdma.Completed) {
 			s.queue.Pop()
 		}
 	}
+}
+
+// takesRing reports whether a direct write has failed for want of a way to the device, and its room still needs it.
+func (a *Actor) takesRing(w *write, ev rdma.Completed) bool {
+	if w.direct == nil || ev.Outcome != rdma.Refused || !errors.Is(ev.Err, rdma.ErrDeviceMemory) {
+		return false
+	}
+	t := a.tags[w.Tag]
+	return t.asked == 0 && t.ending == nil
 }
 
 // dropQueue returns the queued writes of an ended session to their rooms.

@@ -24,6 +24,11 @@ const (
 // WhyBytesMost limits the reason why a faster path is not used. It travels in descriptions and readiness reports.
 const WhyBytesMost = 512
 
+// Stall is the error of a write that has waited too long for an engine to copy, or for a slot. The network is not at fault.
+type Stall string
+
+func (s Stall) Error() string { return string(s) }
+
 // Memory is the regions of one engine, as its description lists them.
 type Memory []*messages.Region
 

@@ -13,7 +13,7 @@ import (
 // pair is an engine of this node and one that it writes to.
 type pair struct{ from, to messages.Engine }
 
-// failure is the last probe of a pair, which has failed. It outlives the generation.
+// failure is the last probe or direct write of a pair, which has failed. It outlives the generation.
 type failure struct {
 	pair
 	why     string
@@ -32,8 +32,7 @@ func (m *Machine) onPost(p Post) {
 	barred, bytes := paths.RingBarred(p.Source, p.Target), bytesOf(p.Copies)
 	switch {
 	case path == paths.Ring && barred:
-		err := fmt.Errorf("the setting paths forbids the ring, and the cache cannot go direct: %s", why)
-		m.emit(Written{Engine: p.From, Room: p.Room, Write: p.Write, Generation: k.generation, Outcome: rdma.Refused, Err: err})
+		m.refuseBarred(k, p, why)
 	case path == paths.Ring, bytes == 0, !barred && bytes < m.limits.PieceBytes*paths.Pieces(p.Copies):
 		m.queue(p)
 	case k.passed[of]:
@@ -45,27 +44,50 @@ func (m *Machine) onPost(p Post) {
 	}
 }
 
+func (m *Machine) refuseBarred(k *link, p Post, why string) {
+	err := fmt.Errorf("the setting paths forbids the ring, and the cache cannot go direct: %s", why)
+	m.emit(Written{Engine: p.From, Room: p.Room, Write: p.Write, Generation: k.generation, Outcome: rdma.Refused, Err: err})
+}
+
+// onUnreached closes the direct path of a pair, and sends all of a refused write through the ring. The write keeps
+// its arrivals: the receiver counts them, so they could otherwise stand in for a lost arrival of another write.
+func (m *Machine) onUnreached(ev Unreached) {
+	p, why := ev.Post, fmt.Sprintf("the provider refused a direct write: %v", ev.Err)
+	k, of := m.linkOf(p.Node), pair{p.From, p.To}
+	if k.passed[of] { // the pair's other writes in flight do not lengthen the pause
+		delete(k.passed, of)
+		m.blame(of, why, false)
+	}
+	switch {
+	case paths.RingBarred(p.Source, p.Target):
+		m.refuseBarred(k, p, why)
+	case k.down: // only Unknown can report the arrivals
+		m.emit(Written{Engine: p.From, Room: p.Room, Write: p.Write, Generation: k.generation, Outcome: rdma.Unknown, Err: ev.Err, Arrivals: ev.Arrivals})
+	default:
+		m.queue(p, ev.Arrivals...)
+	}
+}
+
 func (m *Machine) failureOf(of pair) *failure {
 	return find(m.failures, func(f *failure) bool { return f.pair == of })
 }
 
 // pass opens the direct path of a lane until its generation ends.
 func (m *Machine) pass(l *lane) {
-	of := pair{l.from, l.to}
-	l.link.passed[of] = true
-	remove(&m.failures, m.failureOf(of))
+	l.link.passed[l.pair] = true
+	remove(&m.failures, m.failureOf(l.pair))
 	m.emit(Probed{From: l.from, To: l.to, Intact: true})
 }
 
-// blame closes the direct path of a lane: for good if bytes were wrong, and otherwise for a pause that grows.
+// blame closes the direct path of a pair: for good if bytes were wrong, and otherwise for a pause that grows.
 // A probe also fails if the link breaks for another reason.
-func (m *Machine) blame(l *lane, why string, forGood bool) {
-	f := &failure{pair: pair{l.from, l.to}, why: messages.CutText(why, paths.WhyBytesMost), pause: m.limits.Reprobe}
+func (m *Machine) blame(of pair, why string, forGood bool) {
+	f := &failure{pair: of, why: messages.CutText(why, paths.WhyBytesMost), pause: m.limits.Reprobe}
 	if before := m.failureOf(f.pair); before != nil {
 		f.pause = min(reprobeGrowth*before.pause, reprobeMost)
 		remove(&m.failures, before)
 	}
-	e := Probed{From: l.from, To: l.to, Why: f.why}
+	e := Probed{From: of.from, To: of.to, Why: f.why}
 	if !forGood {
 		f.retryAt, e.Pause = m.now.Add(f.pause), f.pause
 		m.wakeBy(f.retryAt)
@@ -81,7 +103,7 @@ func (m *Machine) blame(l *lane, why string, forGood bool) {
 // the link, or may never come.
 func (m *Machine) blameUnanswered(l *lane) {
 	if l.probe != nil && l.probe.state == telling {
-		m.blame(l, "the receiver did not confirm the probe", false)
+		m.blame(l.pair, "the receiver did not confirm the probe", false)
 	}
 }
 

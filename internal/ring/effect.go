@@ -58,7 +58,7 @@ type (
 		Node    messages.Node
 		Message *messages.Ring
 	}
-	// Pass gives a write to the provider as it is. The Machine has nothing more to do with it.
+	// Pass gives a write to the provider as it is. Only Unreached brings it back to the Machine.
 	Pass Post
 	// Move gives a part to the provider, as one write with the room's tag. Moved answers it.
 	Move struct {
@@ -108,7 +108,7 @@ type (
 		Grant         rdma.GrantID
 		Offset, Bytes uint64
 	}
-	// Probed reports the verdict of a probe.
+	// Probed reports the verdict of a probe, or that the provider has refused a direct write.
 	Probed struct {
 		From, To messages.Engine
 		Intact   bool

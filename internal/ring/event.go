@@ -90,6 +90,13 @@ type (
 		Err      error
 		Arrivals []rdma.Arrival
 	}
+	// Unreached returns a write of a Pass, which the provider has refused with rdma.ErrDeviceMemory. It must not
+	// follow the Quiesce of its tag or the Detach of its engine. Written answers it.
+	Unreached struct {
+		Post     Post
+		Err      error
+		Arrivals []rdma.Arrival // of the pieces that have landed
+	}
 	// SlotArrived reports bytes that the provider has placed in a slot.
 	SlotArrived struct {
 		Grant rdma.GrantID
@@ -119,6 +126,7 @@ func (Connect) event()     {}
 func (Down) event()        {}
 func (Fenced) event()      {}
 func (Received) event()    {}
+func (Unreached) event()   {}
 func (Moved) event()       {}
 func (SlotArrived) event() {}
 func (SlotClosed) event()  {}

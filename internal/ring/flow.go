@@ -6,14 +6,13 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
 
 // lane holds what one engine sends to another in one generation. Its flows take turns.
 type lane struct {
+	pair
 	link     *link
-	from, to messages.Engine
 	flows    []*flow
 	parts    int       // under way, in all flows
 	probe    *part     // the one of them that is a probe, or nil
@@ -54,9 +53,10 @@ type write struct {
 	arrivals []rdma.Arrival
 }
 
-// queue sends a write through the ring.
-func (m *Machine) queue(p Post) {
+// queue sends a write through the ring. earlier lists the arrivals that it has already caused on the direct path.
+func (m *Machine) queue(p Post, earlier ...rdma.Arrival) {
 	f, w := m.flowOf(p), &write{id: p.Write, bytes: bytesOf(p.Copies), rest: cursor{copies: p.Copies}, holds: 1}
+	w.landed, w.arrivals = len(earlier) > 0, slices.Clone(earlier)
 	switch {
 	case f.slotBytes == 0 || f.slotBytes%Align != 0 || f.slotBytes > SlotBytesMost:
 		f.queue = append(f.queue, w)
@@ -78,7 +78,7 @@ func (m *Machine) flowOf(p Post) *flow {
 	k := m.linkOf(p.Node)
 	l := find(k.lanes, func(l *lane) bool { return l.from == p.From && l.to == p.To })
 	if l == nil {
-		l = &lane{link: k, from: p.From, to: p.To, landedAt: m.now, lookAt: m.now.Add(m.limits.ResendMost)}
+		l = &lane{link: k, pair: pair{p.From, p.To}, landedAt: m.now, lookAt: m.now.Add(m.limits.ResendMost)}
 		m.wakeBy(l.lookAt)
 		k.lanes = append(k.lanes, l)
 	}
@@ -242,21 +242,12 @@ func (m *Machine) watch(l *lane) {
 		l.lookAt = m.now.Add(m.limits.ResendMost)
 	}
 	m.wakeBy(l.lookAt)
-	has := func(states ...partState) bool {
-		return slices.ContainsFunc(l.flows, func(f *flow) bool {
-			return slices.ContainsFunc(f.parts, func(p *part) bool { return slices.Contains(states, p.state) })
-		})
-	}
 	switch {
-	case !due || has(moving, pausing): // the rooms watch the provider themselves
+	case !due || slowest(l.flows...).atProvider(): // the rooms watch the provider themselves
 	case m.now.Sub(l.landedAt) < m.limits.Patience:
 		m.emit(Waiting{l.from, l.link.node})
 	default:
-		late := l.to
-		if has(queued, gathering) {
-			late = l.from
-		}
-		err := fmt.Errorf("engine %s has copied nothing of its cache for %v: its process may be stopped or busy", late, m.limits.Patience)
+		err := m.stall(l)
 		m.blameUnanswered(l)
 		m.endLanes(l.link, func(other *lane) bool { return other == l }, rdma.Refused, err)
 	}

@@ -13,7 +13,7 @@ const (
 	// SlotBytesMost lets an engine address a slot with 32-bit integers, which a GPU divides much faster.
 	SlotBytesMost = 1 << 30
 
-	// SlotsLeast leaves one slot for a pair of engines that holds none; see slots.
+	// SlotsLeast leaves one slot for an instance that holds none; see furtherMost.
 	SlotsLeast = 2
 
 	// SlotsMost is far above what keeps a bus busy.
@@ -51,6 +51,14 @@ const (
 	// errorBytesMost limits the text of an error from an engine or a peer.
 	errorBytesMost = 512
 )
+
+// furtherMost returns how many slots of a ring may be taken beyond the first of each instance. Any engine may take
+// one while they are fewer than forAny. That is half of the ring, which keeps a lone pair's bus busy. An engine that
+// holds none may take one while they are fewer than forFirst, so that a stopped rank does not block the other ranks
+// of its server. Both leave at least one slot for another instance.
+func furtherMost(slots int) (forAny, forFirst int) {
+	return min(slots/2, slots-SlotsLeast), min(slots/2+slots/4, slots-SlotsLeast)
+}
 
 // The defaults of Limits, which match those of transfer.Limits.
 const (

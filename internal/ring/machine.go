@@ -40,6 +40,7 @@ type link struct {
 	node       messages.Node
 	generation rdma.Generation
 	provider   string
+	down       bool // it takes no more writes
 	lanes      []*lane
 	passed     map[pair]bool // their probes have arrived intact
 }
@@ -47,6 +48,7 @@ type link struct {
 // order is an Order that its engine has not answered.
 type order struct {
 	engine messages.Engine
+	offset uint64 // of its slot
 	done   func(error)
 }
 
@@ -75,6 +77,8 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		m.onDone(ev)
 	case Post:
 		m.onPost(ev)
+	case Unreached:
+		m.onUnreached(ev)
 	case Quiesce:
 		for _, f := range slices.Clone(m.flows[ev.Tag]) {
 			m.endFlow(f, rdma.Refused, errQuiesced)
@@ -177,7 +181,7 @@ func (m *Machine) linkOf(n messages.Node) *link {
 // give gives an order, and calls done when the engine has answered it.
 func (m *Machine) give(o Order, done func(error)) {
 	o.ID = m.newID()
-	m.orders[o.ID] = &order{o.Engine, done}
+	m.orders[o.ID] = &order{o.Engine, o.Offset, done}
 	m.emit(o)
 }
 
@@ -224,6 +228,7 @@ func (m *Machine) onDetach(e messages.Engine) {
 
 func (m *Machine) onDown(n messages.Node) {
 	if k := m.linkOf(n); k != nil {
+		k.down = true
 		for _, l := range k.lanes {
 			m.blameUnanswered(l)
 		}
@@ -252,7 +257,7 @@ func (m *Machine) onReceived(from messages.Node, r *messages.Ring) {
 	switch r.GetBody().(type) {
 	case *messages.Ring_Ask, *messages.Ring_Filled:
 		m.onSender(k, r)
-	case *messages.Ring_Slot, *messages.Ring_Scattered, *messages.Ring_Probed:
+	case *messages.Ring_Slot, *messages.Ring_Scattered, *messages.Ring_Probed, *messages.Ring_Wait:
 		if p := m.parts[r.GetPart()]; p != nil && p.flow.lane.link == k && p.flow.Grant == rdma.GrantID(r.GetGrant()) {
 			m.onReceiver(p, r)
 		}

@@ -38,6 +38,9 @@ type world struct {
 	latency               time.Duration // of every message, order and answer
 	grants                uint64
 
+	slots   uint64 // of each ring that is attached
+	frozen  bool   // the provider does not complete new writes
+	posted  Post   // the last
 	stopped map[messages.Engine]bool
 	tamper  func(*messages.Ring)
 	orders  int
@@ -56,6 +59,7 @@ type testRoom struct {
 	arrived        uint64
 	endedAt        time.Duration
 	err            error
+	last           Written
 }
 
 var nodes = [2]messages.Node{{Name: "p"}, {Name: "d"}}
@@ -63,7 +67,7 @@ var nodes = [2]messages.Node{{Name: "p"}, {Name: "d"}}
 func newWorld(t *testing.T, gather, wire, scatter float64) *world {
 	w := &world{
 		t: t, gather: stage{rate: gather}, wire: stage{rate: wire}, scatter: stage{rate: scatter}, latency: 50 * time.Microsecond,
-		stopped: map[messages.Engine]bool{}, tamper: func(*messages.Ring) {},
+		slots: ringSlots, stopped: map[messages.Engine]bool{}, tamper: func(*messages.Ring) {},
 	}
 	w.sender, w.receiver = New(Limits{}, w.newGrant), New(Limits{}, w.newGrant)
 	w.step(w.sender, Connect{Node: nodes[1]})
@@ -120,6 +124,9 @@ func (w *world) carry(m *Machine, effect Effect) {
 			w.through(bus, e.Bytes, func() { w.step(m, Done{Engine: e.Engine, Orders: []uint64{e.ID}}) })
 		}
 	case Move:
+		if w.frozen {
+			return
+		}
 		n, arrival := bytesOf(e.Copies), rdma.Arrival{Count: 1}
 		w.through(&w.wire, n, func() {
 			w.step(w.receiver, SlotArrived{e.Grant, arrival, n})
@@ -131,7 +138,7 @@ func (w *world) carry(m *Machine, effect Effect) {
 		w.rooms[e.Room.Room].arrived += e.Bytes
 	case Written:
 		r := w.rooms[e.Room.Room]
-		if r.err, r.endedAt = cmp.Or(r.err, e.Err), w.now; e.Outcome == rdma.Landed {
+		if r.err, r.endedAt, r.last = cmp.Or(r.err, e.Err), w.now, e; e.Outcome == rdma.Landed {
 			r.landed++
 			w.after(0, func() { w.post(r) })
 		}
@@ -140,11 +147,11 @@ func (w *world) carry(m *Machine, effect Effect) {
 
 // engine attaches an engine, unless it is attached. It has a ring unless its name begins with "mapped".
 func (w *world) engine(m *Machine, name string) (messages.Engine, []*messages.Region) {
-	e, regions := messages.Engine{Instance: name}, []*messages.Region{{Bytes: 1 << 40}}
+	e, regions := engineNamed(name), []*messages.Region{{Bytes: 1 << 40}}
 	if strings.HasPrefix(name, "mapped") {
 		return e, regions
 	}
-	if regions = append(regions, &messages.Region{Bytes: ringSlots * slotBytes, SlotBytes: slotBytes}); m.ringOf(e) == nil {
+	if regions = append(regions, &messages.Region{Bytes: w.slots * slotBytes, SlotBytes: slotBytes}); m.ringOf(e) == nil {
 		w.step(m, Attach{e, regions})
 	}
 	return e, regions
@@ -187,7 +194,7 @@ func (w *world) post(r *testRoom) {
 	for n := 4 * r.posted; len(p.Copies) < 4; n++ {
 		p.Copies = append(p.Copies, kv.Copy{Source: layer(n), Target: layer(n), Bytes: 512, Count: [2]uint32{1, 1}, Runs: pages})
 	}
-	r.posted++
+	r.posted, w.posted = r.posted+1, p
 	w.step(w.sender, p)
 }
 

@@ -64,7 +64,9 @@ func (m *Machine) onSender(k *link, r *messages.Ring) {
 		m.answer(k, id, r.GetPart(), g.failed)
 	case in == nil:
 		m.beginInlet(k, g, r.GetPart(), r.GetAsk().GetProbe())
-	case !in.slot.holds || in.filled != nil:
+	case !in.slot.holds:
+		m.explainWait(in)
+	case in.filled != nil:
 	case r.GetAsk() != nil:
 		m.offer(in)
 	case in.probe:

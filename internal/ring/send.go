@@ -37,6 +37,7 @@ type part struct {
 	grant  rdma.GrantID // under which the provider writes
 
 	repeats *messages.Ring // while asking or telling
+	wait    string         // while asking: why the receiver has no slot, if it has said so
 	pause   time.Duration
 	dueAt   time.Time // of the next repeat; zero if there is none
 }
@@ -98,6 +99,8 @@ func (m *Machine) onReceiver(p *part, r *messages.Ring) {
 			}
 			m.claimSlot(p)
 		}
+	case r.GetWait() != nil:
+		p.wait = messages.CutText(r.GetWait().GetText(), errorBytesMost)
 	case why != "":
 		m.endFlow(p.flow, rdma.Refused, errors.New(messages.CutText(why, errorBytesMost)))
 	case p.probe != nil:

@@ -15,8 +15,8 @@ func Of(regions []*messages.Region) (region uint32, slotBytes uint64) {
 	return uint32(len(regions) - 1), regions[len(regions)-1].GetSlotBytes()
 }
 
-// slots shares out the ring of one engine among its peers. Half of the slots are only for peers that hold
-// none. So peers that have stopped do not block a healthy one, as long as they are fewer than half of the slots.
+// slots shares out the ring of one engine among its peers. The ranks of a server usually stop together, so the
+// shares are counted by instance; see furtherMost.
 type slots struct {
 	engine  messages.Engine
 	regions []*messages.Region
@@ -27,7 +27,9 @@ type slots struct {
 	count   int      // of all slots
 	free    []uint64 // offsets; the last one was used most recently, and so is likeliest to be cached
 	held    map[messages.Engine]int
-	waiting []*claim // oldest first
+	servers map[string]int // as held, by instance
+	holders []string       // by slot: the instance that took it last
+	waiting []*claim       // oldest first
 }
 
 // claim is one part's need for a slot.
@@ -39,7 +41,7 @@ type claim struct {
 }
 
 func newSlots(engine messages.Engine, regions []*messages.Region) *slots {
-	s := &slots{engine: engine, regions: regions, held: map[messages.Engine]int{}}
+	s := &slots{engine: engine, regions: regions, held: map[messages.Engine]int{}, servers: map[string]int{}}
 	s.region, s.bytes = Of(regions)
 	s.divide(regions[s.region].GetBytes(), s.bytes)
 	return s
@@ -47,19 +49,25 @@ func newSlots(engine messages.Engine, regions []*messages.Region) *slots {
 
 func (s *slots) divide(bytes, slotBytes uint64) {
 	s.bytes, s.count = slotBytes, int(bytes/slotBytes)
+	s.holders = make([]string, s.count)
 	for i := s.count - 1; i >= 0; i-- {
 		s.free = append(s.free, uint64(i)*s.bytes)
 	}
 }
 
-// take removes and returns the oldest claim that may have a slot now, or nil.
+// take removes and returns the next claim that may have a slot, or nil. Instances that hold no slot come first,
+// then engines that hold none, and then the others. Within each group the oldest claim comes first.
 func (s *slots) take() *claim {
 	if len(s.free) == 0 {
 		return nil
 	}
-	further := s.count - len(s.free) - len(s.held) // slots beyond the first of each peer
-	i := slices.IndexFunc(s.waiting, func(c *claim) bool { return s.held[c.peer] == 0 })
-	if i < 0 && len(s.waiting) > 0 && further < s.count/2 {
+	further := s.count - len(s.free) - len(s.servers) // slots beyond the first of each instance
+	forAny, forFirst := furtherMost(s.count)
+	i := slices.IndexFunc(s.waiting, func(c *claim) bool { return s.servers[c.peer.Instance] == 0 })
+	if i < 0 && further < forFirst {
+		i = slices.IndexFunc(s.waiting, func(c *claim) bool { return s.held[c.peer] == 0 })
+	}
+	if i < 0 && len(s.waiting) > 0 && further < forAny {
 		i = 0
 	}
 	if i < 0 {
@@ -69,6 +77,8 @@ func (s *slots) take() *claim {
 	s.waiting = slices.Delete(s.waiting, i, i+1)
 	c.offset, c.holds, s.free = s.free[last], true, s.free[:last]
 	s.held[c.peer]++
+	s.servers[c.peer.Instance]++
+	s.holders[c.offset/s.bytes] = c.peer.Instance
 	return c
 }
 
@@ -81,6 +91,9 @@ func (s *slots) release(c *claim) {
 	c.holds, s.free = false, append(s.free, c.offset)
 	if s.held[c.peer]--; s.held[c.peer] == 0 {
 		delete(s.held, c.peer)
+	}
+	if s.servers[c.peer.Instance]--; s.servers[c.peer.Instance] == 0 {
+		delete(s.servers, c.peer.Instance)
 	}
 }
 

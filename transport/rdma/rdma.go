@@ -211,6 +211,7 @@ type (
 	//   - Unknown: the field lists the parts that are known to have landed. The receiver counts their
 	//     arrivals, so the sender must add them to the total that the receiver waits for. Otherwise
 	//     the total is too low, and the receiver could reach it even if another arrival is lost.
+	//   - Refused with ErrDeviceMemory: as Unknown. The sender may send the bytes another way.
 	//   - Other outcomes have no arrivals.
 	//
 	// A stripe is one of a session's parallel paths, such as a TCP connection or an RDMA queue pair.

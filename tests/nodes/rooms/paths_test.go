@@ -1,11 +1,14 @@
 package rooms
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"net/http/httptest"
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -65,8 +68,8 @@ func (g *gpus) carries(path string) {
 	g.t.Helper()
 	before := g.sent(path)
 	sent, received := g.Carry(g.ask(), true)
-	if g.Complete(sent, received); g.sent(path)-before != float64(received.Bytes) {
-		g.t.Errorf("room %d: got %v bytes on the path %s, want %d", g.rooms, g.sent(path)-before, path, received.Bytes)
+	if g.Complete(sent, received); g.sent(path)-before != float64(sent[0].Bytes) {
+		g.t.Errorf("room %d: got %v bytes on the path %s, want %d", g.rooms, g.sent(path)-before, path, sent[0].Bytes)
 	}
 }
 
@@ -279,6 +282,68 @@ func TestAPairIsNotReadyOnASlowerProviderUntilTheRequiredOneWorks(t *testing.T) 
 			time.Sleep(2 * time.Minute)
 			g.shows("ready", "direct", "")
 			g.carries("direct")
+		})
+	}
+}
+
+// nearRail refuses the writes to device memory while it is down, as a provider whose only card for a GPU has failed.
+type nearRail struct {
+	rdma.Provider
+	down    atomic.Bool
+	devices sync.Map // by rdma.RegionID
+	refused sync.Map // by rdma.WriteID
+}
+
+func (p *nearRail) Register(m *rdma.Memory) (rdma.Descriptor, error) {
+	d, err := p.Provider.Register(m)
+	if m.Device() != nil {
+		p.devices.Store(d.Region, true)
+	}
+	return d, err
+}
+
+// Post lets the first copy of a refused write land, unless it is the only one.
+func (p *nearRail) Post(s rdma.SessionID, ws []*rdma.Write) error {
+	w := *ws[0]
+	if _, device := p.devices.Load(w.Copies[0].Source.Region); device && p.down.Load() {
+		if len(w.Copies) == 1 {
+			w.Grant = rdma.GrantID{1}
+		}
+		w.Copies = w.Copies[:1]
+		p.refused.Store(w.ID, true)
+	}
+	return p.Provider.Post(s, []*rdma.Write{&w})
+}
+
+func (p *nearRail) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
+	n, err := p.Provider.Poll(ctx, evs)
+	for i, ev := range evs[:n] {
+		if c, ok := ev.(rdma.Completed); ok {
+			if _, refused := p.refused.Load(c.ID); refused {
+				c.Outcome, c.Err = rdma.Refused, fmt.Errorf("no rail has keys: %w", rdma.ErrDeviceMemory)
+				evs[i] = c
+			}
+		}
+	}
+	return n, err
+}
+
+func TestAWriteThatCannotReachTheDeviceTakesTheRing(t *testing.T) {
+	for why, probed := range map[string]bool{"the probe could not be sent: no rail": false, "refused a direct write: no rail": true} {
+		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			rail := &nearRail{}
+			w.Config = on(prefillHost, func(c *node.Config) { rail.Provider, c.Embed.Providers[0] = c.Embed.Providers[0], rail })
+			g := newGPUs(w, harness.Direct, harness.Direct, interleaved)
+			if probed {
+				g.carries("direct")
+			}
+			rail.down.Store(true)
+			g.carries("ring")
+			g.shows("ready", "ring", why)
+			rail.down.Store(false)
+			time.Sleep(10 * time.Second)
+			g.carries("direct")
+			g.AtRest()
 		})
 	}
 }

@@ -2,6 +2,7 @@ package provider
 
 import (
 	"context"
+	"errors"
 	"sync"
 
 	"kvferry/transport/rdma"
@@ -89,13 +90,13 @@ func (s *Session) FinishLocked() {
 }
 
 // CompleteLocked releases a write's source and emits Completed, followed by any Quiesced
-// that waited for this write. Completed carries arrivals only if o is Landed or Unknown.
+// that waited for this write. Completed carries arrivals only for the outcomes that rdma.Completed names.
 func (s *Session) CompleteLocked(w *rdma.Write, o rdma.Outcome, why error, arrivals []rdma.Arrival) {
 	c := s.core
 	c.Regions.UseSources(w, -1)
 	s.accepted--
 	ev := rdma.Completed{Session: s.ID, ID: w.ID, Tag: w.Tag, Outcome: o, Err: why, Bytes: w.Bytes()}
-	if o == rdma.Landed || o == rdma.Unknown {
+	if o == rdma.Landed || o == rdma.Unknown || o == rdma.Refused && errors.Is(why, rdma.ErrDeviceMemory) {
 		ev.Arrivals = arrivals
 	}
 	c.Emit(ev) // from here on, the caller of Poll may reuse w
