@@ -30,7 +30,7 @@ compared with that baseline, because the ratio stays meaningful on a busy machin
 		RunE: func(c *cobra.Command, _ []string) error { return bench.Serve(c.InOrStdin(), c.OutOrStdout()) },
 	}
 	c.AddCommand(newBenchTransportCommand(), newBenchLimitsCommand(), newBenchPlanCommand(), newBenchRoomsCommand(), newBenchEngineCommand(),
-		newBenchMonitoringCommand(), newBenchClusterCommand(), peer)
+		newBenchMonitoringCommand(), newBenchClusterCommand(), newBenchHostCommand(), peer)
 	return c
 }
 

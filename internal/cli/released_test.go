@@ -15,6 +15,7 @@ import (
 	"kvferry/internal/lab/bench"
 	"kvferry/internal/lab/clusterbench"
 	"kvferry/internal/lab/demo"
+	"kvferry/internal/lab/hostbench"
 	"kvferry/internal/lab/roombench"
 	"kvferry/internal/observe/status"
 	"kvferry/sim"
@@ -25,6 +26,7 @@ import (
 var outputs = map[string]reflect.Type{
 	"kvferry bench cluster -o json":    reflect.TypeFor[clusterbench.Result](),
 	"kvferry bench engine -o json":     reflect.TypeFor[roombench.EngineResult](),
+	"kvferry bench host -o json":       reflect.TypeFor[hostbench.Result](),
 	"kvferry bench limits -o json":     reflect.TypeFor[bench.Limits](),
 	"kvferry bench monitoring -o json": reflect.TypeFor[roombench.MonitoringResult](),
 	"kvferry bench plan -o json":       reflect.TypeFor[benchPlanJSON](),

@@ -75,6 +75,15 @@ int kv_load(const char *path, char *text, int n)
 	return 0;
 }
 
+void kv_load_null(void)
+{
+#define TAKE(result, name, arguments) \
+	extern result kv_null_##name arguments; \
+	lib.name = kv_null_##name;
+	FUNCTIONS(TAKE)
+	OPTIONAL(TAKE)
+}
+
 int kv_open(const char *name, struct kv_context **context, const char **what)
 {
 	*context = 0;

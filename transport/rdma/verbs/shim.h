@@ -5,6 +5,10 @@
 // text, a buffer of n bytes.
 int kv_load(const char *path, char *text, int n);
 
+// kv_load_null takes the cards of null.c instead. kv_null_skipped counts the writes that they have skipped.
+void kv_load_null(void);
+void kv_null_skipped(uint64_t *requests, uint64_t *bytes);
+
 // The other functions, except kv_poll_cq, return 0 or an errno. An argument named what
 // receives the name of the library call that failed.
 int kv_open(const char *name, struct kv_context **context, const char **what);

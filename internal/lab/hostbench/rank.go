@@ -1,0 +1,122 @@
+package hostbench
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"unsafe"
+
+	"kvferry/internal/base/nullcard"
+	"kvferry/internal/engine"
+	"kvferry/internal/ring"
+	"kvferry/internal/socket"
+	"kvferry/kv"
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// regionStride separates the made-up addresses of a rank's regions.
+const regionStride = 1 << 38
+
+// rank is an engine on a made-up GPU. It answers orders without copying, except those of probes.
+type rank struct {
+	host   *host
+	engine socket.Engine
+	ring   *rdma.Memory
+	probes *rdma.Memory // the only device memory that exists; nil if the cache is not exported
+	ends   sync.Map     // a channel for the result, by handle
+	orders chan engine.Order
+	stop   chan struct{}
+	served sync.WaitGroup
+}
+
+func (r *rank) attach(role messages.Role, instance string, layout *kv.Instance, gpu int, export bool) (err error) {
+	own, one := layout.Engines[gpu], *layout
+	a := &socket.Attachment{Role: role, Instance: instance, Rank: own.Rank, Layout: &one, SlotBytes: slotBytes}
+	if export {
+		own.RegionBytes = append(slices.Clone(own.RegionBytes), slots*ring.ProbeBytes)
+		if a.Memory, err = r.export(own.RegionBytes, gpu); err != nil {
+			return err
+		}
+	}
+	if r.host.ring != nil {
+		r.ring, err = rdma.MapMemory("ring", r.host.ring.File())
+	} else {
+		a.SlotBytes = smallSlotBytes
+		r.ring, err = rdma.NewMemory("ring", slots*smallSlotBytes)
+	}
+	if err != nil {
+		return err
+	}
+	a.Memory, one.Engines = append(a.Memory, r.ring), []kv.Engine{own}
+	r.orders, r.stop = make(chan engine.Order, slots), make(chan struct{}) // each order holds a slot
+	if r.engine, err = socket.HostOf(r.host.node).Attach(r.host.labels, a, r.notify); err != nil {
+		return err
+	}
+	r.served.Go(r.serve)
+	return nil
+}
+
+// export returns device memory of the given sizes. The last region is the one for probes.
+func (r *rank) export(sizes []uint64, gpu int) (all []*rdma.Memory, err error) {
+	if r.probes, err = rdma.NewMemory("probes", sizes[len(sizes)-1]); err != nil {
+		return nil, err
+	}
+	for i, bytes := range sizes {
+		d := rdma.DMABuf{File: r.probes.File(), Addr: nullcard.Unmapped + uint64(i)*regionStride, Bytes: bytes}
+		if i == len(sizes)-1 {
+			d.Addr = uint64(uintptr(unsafe.Pointer(&r.probes.Bytes()[0])))
+		}
+		m, err := rdma.NewDeviceMemory("gpu", d)
+		if err != nil {
+			return nil, err
+		}
+		m.SetNear(rdma.Near{PCI: gpuAddress(gpu)})
+		all = append(all, m)
+	}
+	return all, nil
+}
+
+func (r *rank) notify(notice engine.Notice) {
+	switch n := notice.(type) {
+	case engine.Order:
+		r.orders <- n
+	case engine.Complete:
+		r.end(n.Handle, nil)
+	case engine.Failed:
+		r.end(n.Handle, fmt.Errorf("a room failed: %s", n.Cause.GetText()))
+	}
+}
+
+func (r *rank) end(h engine.Handle, err error) {
+	if ends, ok := r.ends.LoadAndDelete(h); ok {
+		ends.(chan error) <- err
+	}
+}
+
+func (r *rank) serve() {
+	for {
+		select {
+		case o := <-r.orders:
+			if o.Bytes == ring.ProbeBytes && r.probes != nil {
+				(*ring.Order)(&o).Apply(func(uint64) []byte { return r.probes.Bytes() }, r.ring.Bytes())
+			} else {
+				r.host.gathered.Add(o.Bytes)
+			}
+			r.engine.Send(engine.Done{Orders: []uint64{o.ID}})
+		case <-r.stop:
+			return
+		}
+	}
+}
+
+func (r *rank) close() error {
+	if r.stop != nil {
+		close(r.stop)
+		r.served.Wait()
+	}
+	if r.probes == nil {
+		return nil
+	}
+	return r.probes.Close()
+}
