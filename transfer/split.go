@@ -9,6 +9,7 @@ func split(copies []kv.Copy, most uint64) [][]kv.Copy {
 	var out [][]kv.Copy
 	all := make([]kv.Copy, 0, len(copies)) // backs all writes; the current write is all[from:]
 	from, room := 0, most
+	var count counter
 	flush := func() {
 		if len(all) > from {
 			out = append(out, all[from:len(all):len(all)])
@@ -18,7 +19,7 @@ func split(copies []kv.Copy, most uint64) [][]kv.Copy {
 	for i := range copies {
 		c := copies[i]
 		unit := c.Bytes * uint64(c.Count[0]) * uint64(c.Count[1])
-		if n := unit * units(c.Runs); n <= room || n <= most {
+		if n := unit * count.units(c.Runs); n <= room || n <= most {
 			if n > room {
 				flush()
 			}
@@ -51,10 +52,23 @@ func split(copies []kv.Copy, most uint64) [][]kv.Copy {
 
 func units(runs []kv.PairRun) uint64 {
 	n := uint64(0)
-	for _, r := range runs {
-		n += uint64(r.Count)
+	for i := range runs {
+		n += uint64(runs[i].Count)
 	}
 	return n
+}
+
+// counter counts the units of runs, once for neighbouring copies that share them.
+type counter struct {
+	last []kv.PairRun
+	n    uint64
+}
+
+func (c *counter) units(runs []kv.PairRun) uint64 {
+	if len(runs) != len(c.last) || len(runs) > 0 && &runs[0] != &c.last[0] {
+		c.last, c.n = runs, units(runs)
+	}
+	return c.n
 }
 
 // cutRuns returns the first n units of runs, and the rest. It does not modify runs.
@@ -81,9 +95,10 @@ func cutRuns(runs []kv.PairRun, n uint64) (head, rest []kv.PairRun) {
 
 func copyBytes(copies []kv.Copy) uint64 {
 	n := uint64(0)
+	var count counter
 	for i := range copies {
 		c := &copies[i]
-		n += units(c.Runs) * uint64(c.Count[0]) * uint64(c.Count[1]) * c.Bytes
+		n += count.units(c.Runs) * uint64(c.Count[0]) * uint64(c.Count[1]) * c.Bytes
 	}
 	return n
 }

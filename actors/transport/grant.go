@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"unsafe"
 
 	"github.com/asynkron/protoactor-go/actor"
 
@@ -214,25 +215,13 @@ func wireRanges(from []kv.Range, regions []*messages.Region, provider string) ([
 		}
 		ranges[i] = rdma.Range{
 			Region: id, Offset: r.Offset, UnitStride: r.UnitStride, Bytes: r.Bytes,
-			Count: r.Count, Stride: r.Stride, Runs: wireRuns(ranges[:i], from[:i], r.Runs),
+			Count: r.Count, Stride: r.Stride, Runs: wireRuns(r.Runs),
 		}
 	}
 	return ranges, nil
 }
 
 // wireRuns is like wirePairs, for the ranges of a grant.
-func wireRuns(done []rdma.Range, from []kv.Range, runs []kv.Run) []rdma.Run {
-	if len(runs) == 0 {
-		return nil
-	}
-	for i := len(from) - 1; i >= max(0, len(from)-sharedRunsReach); i-- {
-		if len(from[i].Runs) == len(runs) && &from[i].Runs[0] == &runs[0] {
-			return done[i].Runs
-		}
-	}
-	out := make([]rdma.Run, len(runs))
-	for i, r := range runs {
-		out[i] = rdma.Run(r)
-	}
-	return out
+func wireRuns(runs []kv.Run) []rdma.Run {
+	return unsafe.Slice((*rdma.Run)(unsafe.SliceData(runs)), len(runs))
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"unsafe"
 
 	"github.com/asynkron/protoactor-go/actor"
 
@@ -229,7 +230,7 @@ func wireCopies(m *actors.PostWrite, provider string) ([]rdma.Copy, error) {
 		if err != nil {
 			return nil, fmt.Errorf("copy %d: target: %w", i, err)
 		}
-		copies[i] = rdma.Copy{Source: source, Target: target, Bytes: from.Bytes, Count: from.Count, Runs: wirePairs(copies[:i], m.Copies[:i], from.Runs)}
+		copies[i] = rdma.Copy{Source: source, Target: target, Bytes: from.Bytes, Count: from.Count, Runs: wirePairs(from.Runs)}
 	}
 	return copies, nil
 }
@@ -239,25 +240,8 @@ func wirePlace(p kv.Place, regions []*messages.Region, provider string) (rdma.Pl
 	return rdma.Place{Region: id, Offset: p.Offset, UnitStride: p.UnitStride, Stride: p.Stride}, err
 }
 
-// wirePairs converts runs from kv.PairRun to rdma.PairRun. Neighbouring kv.Copy values often share one Runs
-// slice, so wirePairs reuses a recent conversion if it can.
-func wirePairs(done []rdma.Copy, from []kv.Copy, runs []kv.PairRun) []rdma.PairRun {
-	if len(runs) == 0 {
-		return nil
-	}
-	for i := len(from) - 1; i >= max(0, len(from)-sharedRunsReach); i-- {
-		if len(from[i].Runs) == len(runs) && &from[i].Runs[0] == &runs[0] {
-			return done[i].Runs
-		}
-	}
-	pairs := make([]rdma.PairRun, len(runs))
-	for i, r := range runs {
-		pairs[i] = rdma.PairRun(r)
-	}
-	return pairs
+// wirePairs returns the same memory as the provider's type, so that shared runs stay shared. Neither side modifies
+// runs. The conversion of the pointer compiles only while both types have the same fields.
+func wirePairs(runs []kv.PairRun) []rdma.PairRun {
+	return unsafe.Slice((*rdma.PairRun)(unsafe.SliceData(runs)), len(runs))
 }
-
-// sharedRunsReach is the number of earlier kv.Copy values that wirePairs searches for the same Runs slice.
-// For each Runs slice, kv.Pair.Copies emits consecutive copies, one per tensor, so the previous copy
-// usually matches. Other components may use the slice again later. A miss costs only another conversion.
-const sharedRunsReach = 16

@@ -42,16 +42,28 @@ func MergeRanges(ranges []kv.Range) []kv.Range {
 
 // Pieces counts the stretches of bytes that are contiguous on both sides. An RDMA card needs a request for each.
 func Pieces(copies []kv.Copy) (n uint64) {
+	var last *kv.Copy
+	var units, stretches uint64 // of its runs; a run of consecutive units is one stretch
 	for i := range copies {
 		c := &copies[i]
-		rows := uint64(c.Count[0]) * uint64(c.Count[1])
-		gapless := rows == 1 && c.Source.UnitStride == c.Bytes && c.Target.UnitStride == c.Bytes
-		for _, r := range c.Runs {
-			if gapless && r.SourceStep == 1 && r.TargetStep == 1 {
-				n++
-			} else {
-				n += rows * uint64(r.Count)
+		if len(c.Runs) == 0 {
+			continue
+		}
+		if last == nil || len(last.Runs) != len(c.Runs) || &last.Runs[0] != &c.Runs[0] {
+			last, units, stretches = c, 0, 0
+			for k := range c.Runs {
+				r := &c.Runs[k]
+				if units += uint64(r.Count); r.SourceStep == 1 && r.TargetStep == 1 {
+					stretches++
+				} else {
+					stretches += uint64(r.Count)
+				}
 			}
+		}
+		if rows := uint64(c.Count[0]) * uint64(c.Count[1]); rows == 1 && c.Source.UnitStride == c.Bytes && c.Target.UnitStride == c.Bytes {
+			n += stretches
+		} else {
+			n += rows * units
 		}
 	}
 	return n

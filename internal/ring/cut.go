@@ -19,6 +19,7 @@ type packing struct {
 	payload uint64 // the bytes of all pieces, without the gaps between them
 	units   uint64 // in the table, which lists shared runs once
 	listed  map[runsID]bool
+	counter counter
 }
 
 // runsID identifies a slice of runs. The copies of one plan share their slices.
@@ -78,7 +79,7 @@ func (c *cursor) cut(k *packing) (all bool) {
 func (c *cursor) cutUnits(k *packing, x *kv.Copy) bool {
 	fit := k.space() / (&piece{Copy: *x}).unitBytes()
 	if c.run == 0 && c.unit == 0 {
-		if all := unitsOf(x.Runs); all <= fit && (k.listed[idOf(x.Runs)] || all <= unitsMost-k.units) {
+		if all := k.counter.units(x.Runs); all <= fit && (k.listed[idOf(x.Runs)] || all <= unitsMost-k.units) {
 			k.add(*x, all)
 			c.run = len(x.Runs)
 			return true
@@ -146,21 +147,30 @@ func (c *cursor) skip(x *kv.Copy, n uint32) {
 }
 
 func unitsOf(runs []kv.PairRun) (n uint64) {
-	for _, r := range runs {
-		n += uint64(r.Count)
+	for i := range runs {
+		n += uint64(runs[i].Count)
 	}
 	return n
 }
 
+// counter counts the units of runs, once for neighbouring copies that share them.
+type counter struct {
+	last runsID
+	n    uint64
+}
+
+func (c *counter) units(runs []kv.PairRun) uint64 {
+	if id := idOf(runs); id != c.last {
+		c.last, c.n = id, unitsOf(runs)
+	}
+	return c.n
+}
+
 func bytesOf(copies []kv.Copy) (n uint64) {
-	var last runsID
-	var units uint64
+	var count counter
 	for i := range copies {
 		if c := &copies[i]; len(c.Runs) > 0 {
-			if id := idOf(c.Runs); id != last {
-				last, units = id, unitsOf(c.Runs)
-			}
-			n += units * (&piece{Copy: *c}).unitBytes()
+			n += count.units(c.Runs) * (&piece{Copy: *c}).unitBytes()
 		}
 	}
 	return n

@@ -1,6 +1,7 @@
 package ring
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 
@@ -13,11 +14,12 @@ import (
 // A table names every page of every layer, and checking each of them would take longer than moving it. But
 // the layers share their pages. So the ranges are grouped by their units. A piece is allowed if its rows in
 // unit 0 lie in the rows that a group has in unit 0, and its units are among the group's. The second check is
-// made once for each list of units.
+// made once for each list of units. The parts of a room mostly have the same list, so the last one is kept.
 type permit struct {
 	ranges []rdma.Range
 	groups []*group
 	whole  *rdma.Permit // for pieces that no single group covers; compiled when the first one comes
+	last   *list
 }
 
 // group holds the ranges that have the same runs and unit stride.
@@ -79,15 +81,22 @@ func newPermit(ranges []kv.Range) (_ *permit, err error) {
 
 // list is the units of one or more pieces.
 type list struct {
+	units  []byte // a copy of those in the table
 	runs   []rdma.Run
 	top    uint32
 	groups map[*group]bool // whether a group has all of the units
 }
 
-func (t Table) list(p *Piece) *list {
-	l := &list{groups: map[*group]bool{}}
-	for i := range p.Units {
-		u, last := t.Unit(p.FirstUnit+i), len(l.runs)-1
+// list returns the units of a piece.
+func (p *permit) list(t Table, piece *Piece) *list {
+	units := t.Units[piece.FirstUnit*unitBytes:][:piece.Units*unitBytes]
+	if p.last != nil && bytes.Equal(p.last.units, units) {
+		return p.last
+	}
+	l := &list{units: bytes.Clone(units), runs: make([]rdma.Run, 0, piece.Units), groups: map[*group]bool{}}
+	p.last = l
+	for i := range piece.Units {
+		u, last := t.Unit(piece.FirstUnit+i), len(l.runs)-1
 		if l.top = max(l.top, u); last >= 0 && u > 0 && u == l.runs[last].First+l.runs[last].Count {
 			l.runs[last].Count++
 		} else {
@@ -114,7 +123,7 @@ func (p *permit) covers(t Table) error {
 		piece := t.Piece(i)
 		key := [2]uint64{piece.FirstUnit, piece.Units}
 		if lists[key] == nil {
-			lists[key] = t.list(&piece)
+			lists[key] = p.list(t, &piece)
 		}
 		if err := p.coversPiece(&piece, lists[key]); err != nil {
 			return fmt.Errorf("piece %d: %w", i, err)

@@ -3,6 +3,8 @@ package ring
 import (
 	"encoding/binary"
 	"fmt"
+
+	"kvferry/kv"
 )
 
 // Table says where the bytes of a slot lie in one engine's cache. It has the same form between nodes and in
@@ -68,15 +70,7 @@ func (k *packing) table(s side) Table {
 		if !known {
 			first = uint64(len(t.Units) / unitBytes)
 			listed[idOf(p.Runs)] = first
-			for _, r := range p.Runs {
-				unit, step := r.Source, r.SourceStep
-				if s == target {
-					unit, step = r.Target, r.TargetStep
-				}
-				for n := range r.Count {
-					t.Units = binary.LittleEndian.AppendUint32(t.Units, unit+n*step)
-				}
-			}
+			t.Units = appendUnits(t.Units, p.Runs, s)
 		}
 		place := s.of(&p.Copy)
 		entry := Piece{
@@ -88,6 +82,21 @@ func (k *packing) table(s side) Table {
 		}
 	}
 	return t
+}
+
+func appendUnits(to []byte, runs []kv.PairRun, s side) []byte {
+	for i := range runs {
+		r := &runs[i]
+		unit, step := r.Source, r.SourceStep
+		if s == target {
+			unit, step = r.Target, r.TargetStep
+		}
+		for range r.Count {
+			to = binary.LittleEndian.AppendUint32(to, unit)
+			unit += step
+		}
+	}
+	return to
 }
 
 // measure checks that a table from a peer is well formed, and packed into a slot of the given size as a

@@ -186,11 +186,27 @@ func (c *Copy) Check(field string, source, target uint64) error {
 	return c.check(field, source, target, &pairsSum{})
 }
 
-// pairsSum summarizes a valid list of pairs.
+// pairsSum summarizes a list of pairs.
 type pairsSum struct {
 	list                 listID
 	sourceTop, targetTop uint64 // the largest units
 	units                uint64
+}
+
+// sumPairs summarizes runs, and reports whether lastOf accepts both sides of each.
+func sumPairs(runs []PairRun) (_ pairsSum, valid bool) {
+	var source, target, units uint64
+	for i := range runs {
+		r := &runs[i]
+		if r.Count == 0 {
+			return pairsSum{}, false
+		}
+		steps := uint64(r.Count - 1)
+		source = max(source, uint64(r.Source)+steps*uint64(r.SourceStep))
+		target = max(target, uint64(r.Target)+steps*uint64(r.TargetStep))
+		units += steps + 1
+	}
+	return pairsSum{idOf(runs), source, target, units}, max(source, target) <= unitMax
 }
 
 // check leaves the summary of the copy's runs in sum. It reads them only if sum describes another list.
@@ -202,19 +218,16 @@ func (c *Copy) check(field string, source, target uint64, sum *pairsSum) error {
 	if err := s.pattern(c.Bytes, c.Count, len(c.Runs)); err != nil {
 		return err
 	}
-	if id := idOf(c.Runs); id != sum.list {
-		fresh := pairsSum{list: id}
-		for i, run := range c.Runs {
-			last, err := s.lastOf(i, run.Source, run.Count, run.SourceStep)
-			if err != nil {
+	if idOf(c.Runs) != sum.list {
+		fresh, valid := sumPairs(c.Runs)
+		for i := 0; !valid; i++ { // find the run to blame
+			run := c.Runs[i]
+			if _, err := s.lastOf(i, run.Source, run.Count, run.SourceStep); err != nil {
 				return err
 			}
-			fresh.sourceTop = max(fresh.sourceTop, last)
-			if last, err = t.lastOf(i, run.Target, run.Count, run.TargetStep); err != nil {
+			if _, err := t.lastOf(i, run.Target, run.Count, run.TargetStep); err != nil {
 				return err
 			}
-			fresh.targetTop = max(fresh.targetTop, last)
-			fresh.units += uint64(run.Count)
 		}
 		*sum = fresh
 	}

@@ -102,10 +102,21 @@ func (s *unitSet) sort(runs []Run) {
 // bounds returns the smallest and the largest unit.
 func (s *unitSet) bounds() (first, last uint32) { return s.low, s.high }
 
+// hasBit reports whether the set is stored as bits and has unit u.
+func (s *unitSet) hasBit(u uint64) bool {
+	bit := u - uint64(s.low)
+	return bit/64 < uint64(len(s.bits)) && s.bits[bit/64]&(1<<(bit%64)) != 0
+}
+
 // hasTargets reports whether the set has all target units of runs.
 func (s *unitSet) hasTargets(runs []PairRun) bool {
-	for _, r := range runs {
-		for u, n, step := uint64(r.Target), uint64(r.Count), uint64(r.TargetStep); n > 0; {
+	for i := range runs {
+		r := &runs[i]
+		u, n, step := uint64(r.Target), uint64(r.Count), uint64(r.TargetStep)
+		if n <= 2 && s.hasBit(u) && s.hasBit(u+(n-1)*step) { // scattered pages form such runs
+			continue
+		}
+		for n > 0 {
 			m := s.follow(u, n, step)
 			if m == 0 {
 				return false
@@ -121,7 +132,7 @@ func (s *unitSet) hasTargets(runs []PairRun) bool {
 func (s *unitSet) follow(u uint64, n, step uint64) uint64 {
 	if s.bits != nil {
 		m := uint64(0)
-		for bit := u - uint64(s.low); m < n && bit <= uint64(s.high-s.low) && s.bits[bit/64]&(1<<(bit%64)) != 0; bit += step {
+		for ; m < n && s.hasBit(u); u += step {
 			if m++; step == 0 {
 				return n
 			}
