@@ -22,7 +22,7 @@ const regionStride = 1 << 38
 type rank struct {
 	host   *host
 	engine socket.Engine
-	ring   *rdma.Memory
+	ring   *rdma.Memory // the node closes it
 	probes *rdma.Memory // the only device memory that exists; nil if the cache is not exported
 	ends   sync.Map     // a channel for the result, by handle
 	orders chan engine.Order

@@ -17,10 +17,10 @@ const verbs = `kvferry/transport/rdma/verbs\.`
 // shared lists the locks and the goroutines that the ranks of a host share. A sample may belong to one of each.
 var shared = []part{
 	{
-		// Functions that take the lock count as a whole, so this errs on the serial side.
+		// Functions that take the lock count as a whole, except for the waits and the work that they do without it.
 		name: "provider's lock",
 		in:   []string{`kvferry/transport/rdma/.*Locked`, verbs + `\(\*Provider\)\.(Post|Grant|Revoke|Quiesce)`, verbs + `\(\*stripe\)\.take`},
-		out:  []string{`internal/sync\.\(\*Mutex\)\.(lockSlow|unlockSlow)`, verbs + `\(\*stripe\)\.flushArrivals`},
+		out:  []string{`internal/sync\.\(\*Mutex\)\.(lockSlow|unlockSlow)`, verbs + `\(\*stripe\)\.flushArrivals`, verbs + `\(\*chain\)\.cut`},
 	},
 	{name: "transport actor", in: []string{`kvferry/actors/transport\.\(\*Actor\)\.Receive`}},
 	{name: "peer actor", in: []string{`kvferry/actors/peers\.\(\*peer\)\.Receive`}},

@@ -20,6 +20,14 @@ type bounds struct {
 	bytes      uint64
 }
 
+// keyed is the part of a region that has one key.
+type keyed struct {
+	start, end uint64 // offsets
+	key        uint32
+}
+
+func (k *keyed) has(offset uint64) bool { return k.start <= offset && offset < k.end }
+
 // cut fills the chain with work requests for copies, starting at the cursor and staying within the
 // limits in b. It returns the payload size. Byte ranges that are adjacent in the target share one
 // request, until that request is full. A range is split where it crosses from one registration to
@@ -27,11 +35,22 @@ type bounds struct {
 func (c *chain) cut(copies []rdma.Copy, sources []*region, targets []*remoteRegion, at *provider.Cursor, b bounds) (total uint64) {
 	c.rows, c.pieces = c.rows[:0], c.pieces[:0]
 	last := uint64(0) // bytes of the last request
+	var source *region
+	var target *remoteRegion
+	var local, remote keyed // most rows lie in the same registrations as the previous one
 	for total < b.bytes && at.Next(copies) {
-		source, target := sources[at.Copy], targets[at.Copy]
-		lkey, sourceRest := source.local(b.card, at.Source)
-		rkey, targetRest := target.remote(b.rail, at.Target)
-		n := min(at.Bytes, b.bytes-total, sourceRest, targetRest, b.request)
+		if source != sources[at.Copy] || !local.has(at.Source) {
+			source = sources[at.Copy]
+			key, rest := source.local(b.card, at.Source)
+			local = keyed{at.Source - at.Source%source.piece, at.Source + rest, key}
+		}
+		if target != targets[at.Copy] || !remote.has(at.Target) {
+			target = targets[at.Copy]
+			key, rest := target.remote(b.rail, at.Target)
+			remote = keyed{at.Target - at.Target%target.piece, at.Target + rest, key}
+		}
+		lkey, rkey := local.key, remote.key
+		n := min(at.Bytes, b.bytes-total, local.end-at.Source, remote.end-at.Target, b.request)
 		from, to := source.addr+at.Source, target.addr+at.Target
 		if k := len(c.rows) - 1; k >= 0 && c.rows[k].rkey == rkey && c.rows[k].remote+last == to && last+n <= b.request && c.gather(k, from, n, lkey, b.pieces) {
 			last += n
