@@ -20,6 +20,7 @@ type packing struct {
 	units   uint64 // in the table, which lists shared runs once
 	listed  map[runsID]bool
 	counter counter
+	encoded *encoded // shared by the parts of a flow; may be nil
 }
 
 // runsID identifies a slice of runs. The copies of one plan share their slices.

@@ -56,8 +56,9 @@ func writeAll(copies []kv.Copy, from, to []byte) {
 }
 
 func cutAll(copies []kv.Copy, size uint64) (all []*packing) {
+	var shared encoded
 	for c, done := (cursor{copies: copies}), false; !done; {
-		k := &packing{size: size, listed: map[runsID]bool{}}
+		k := &packing{size: size, listed: map[runsID]bool{}, encoded: &shared}
 		done, all = c.cut(k), append(all, k)
 	}
 	return all

@@ -29,11 +29,12 @@ type flow struct {
 	toRing    bool   // the receiver has a ring
 	slotBytes uint64 // the smaller of the two sides'
 
-	queue []*write // not cut to their end
-	uncut uint64   // their bytes that are in no part
-	ripe  bool     // a tick has passed since the last write came
-	parts []*part
-	held  []Post // direct writes that wait for the lane's probe
+	queue   []*write // not cut to their end
+	uncut   uint64   // their bytes that are in no part
+	ripe    bool     // a tick has passed since the last write came
+	parts   []*part
+	encoded encoded
+	held    []Post // direct writes that wait for the lane's probe
 
 	// Set when the flow has ended. It remains until the provider has given back its parts.
 	outcome rdma.Outcome
@@ -128,7 +129,7 @@ func (m *Machine) wantsPart(f *flow) bool {
 // cut fills a part from the queue. The queue is never empty here: wantsPart promises no byte twice.
 func (m *Machine) cut(p *part) {
 	f := p.flow
-	p.packing = &packing{size: f.slotBytes, listed: map[runsID]bool{}}
+	p.packing = &packing{size: f.slotBytes, listed: map[runsID]bool{}, encoded: &f.encoded}
 	for len(f.queue) > 0 {
 		w, before := f.queue[0], p.packing.payload
 		all := w.rest.cut(p.packing)

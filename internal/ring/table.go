@@ -3,6 +3,7 @@ package ring
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"kvferry/kv"
 )
@@ -62,7 +63,7 @@ func (t Table) EachRow(visit func(region, offset, at, bytes uint64)) {
 
 // table returns the Table of one side of a packing.
 func (k *packing) table(s side) Table {
-	t := Table{make([]byte, 0, len(k.pieces)*pieceBytes), make([]byte, 0, k.units*unitBytes)}
+	t := Table{Pieces: make([]byte, 0, len(k.pieces)*pieceBytes)}
 	listed := map[runsID]uint64{}
 	for i := range k.pieces {
 		p := &k.pieces[i]
@@ -70,7 +71,11 @@ func (k *packing) table(s side) Table {
 		if !known {
 			first = uint64(len(t.Units) / unitBytes)
 			listed[idOf(p.Runs)] = first
-			t.Units = appendUnits(t.Units, p.Runs, s)
+			if units := k.encoded.units(p, s); first == 0 {
+				t.Units = units
+			} else {
+				t.Units = append(t.Units, units...)
+			}
 		}
 		place := s.of(&p.Copy)
 		entry := Piece{
@@ -82,6 +87,30 @@ func (k *packing) table(s side) Table {
 		}
 	}
 	return t
+}
+
+// encoded keeps the units of the last list of runs on each side, because the parts of a room mostly have the same.
+// Tables share those bytes, so nobody may modify them.
+type encoded struct {
+	source, target struct {
+		list  runsID
+		bytes []byte
+	}
+}
+
+// units returns the units of a piece as a table has them. e may be nil.
+func (e *encoded) units(p *piece, s side) []byte {
+	if e == nil {
+		e = &encoded{}
+	}
+	last := &e.source
+	if s == target {
+		last = &e.target
+	}
+	if id := idOf(p.Runs); id != last.list {
+		last.list, last.bytes = id, slices.Clip(appendUnits(make([]byte, 0, p.units*unitBytes), p.Runs, s))
+	}
+	return last.bytes
 }
 
 func appendUnits(to []byte, runs []kv.PairRun, s side) []byte {

@@ -57,14 +57,26 @@ func (c *chain) cut(copies []rdma.Copy, sources []*region, targets []*remoteRegi
 		} else if len(c.rows) == b.rows {
 			break
 		} else {
-			c.pieces = append(c.pieces, piece{from, uint32(n), lkey})
-			c.rows = append(c.rows, row{pieces: c.pieces[len(c.pieces)-1:], remote: to, rkey: rkey})
+			// Assigning the fields is faster than appending values, which are built on the stack and copied.
+			c.pieces, c.rows = longer(c.pieces), longer(c.rows)
+			p, r := &c.pieces[len(c.pieces)-1], &c.rows[len(c.rows)-1]
+			p.addr, p.length, p.lkey = from, uint32(n), lkey
+			r.pieces, r.remote, r.rkey = c.pieces[len(c.pieces)-1:], to, rkey
 			last = n
 		}
 		total += n
 		at.Skip(n)
 	}
 	return total
+}
+
+// longer returns s with one more element, which may hold an earlier value.
+func longer[T any](s []T) []T {
+	if len(s) < cap(s) {
+		return s[:len(s)+1]
+	}
+	var zero T
+	return append(s, zero)
 }
 
 // gather adds source memory to request k, the last one, or reports false if it is full. That
