@@ -83,24 +83,28 @@ func rank(r *api.Rank) kv.Rank {
 // memory maps host regions and opens device regions. It records a reason for each one that fails.
 func (r *refusal) memory(instance string, a *api.Attach, files []*os.File) []*rdma.Memory {
 	regions, devices := a.GetRegions(), r.devices(a)
-	if len(regions) != len(files) || len(regions) == 0 {
-		r.add("regions", fmt.Sprintf("%d lengths and %d descriptors", len(regions), len(files)), "one descriptor for each, and at least 1", "")
+	if len(regions)+furtherParts(a) != len(files) || len(regions) == 0 {
+		r.add("regions", fmt.Sprintf("%d lengths and %d descriptors", len(regions), len(files)), "one descriptor for each, and at least 1"+forParts(a), "")
 		return nil
 	}
 	var all []*rdma.Memory
-	for i, f := range files {
-		field, name := fmt.Sprintf("regions[%d]", i), instance+"-"+strconv.Itoa(i)
-		if d := devices[uint32(i)]; d != nil {
-			m, err := rdma.OpenDeviceMemory(name, rdma.DMABuf{File: f, Offset: d.GetOffset(), Addr: d.GetAddress(), Bytes: regions[i]})
+	for i := range regions {
+		field, name, d := fmt.Sprintf("regions[%d]", i), instance+"-"+strconv.Itoa(i), devices[uint32(i)]
+		own := files[:1+len(d.GetPartOffsets())]
+		files = files[len(own):]
+		if d != nil {
+			m, err := openDevice(name, d, regions[i], own)
 			if err != nil {
 				r.add(field, "not usable", "memory of a device, exported as dma-buf", "%v", err)
 				continue
 			}
-			m.SetNear(rdma.Near{PCI: d.GetPci()})
+			if slices.Contains(a.GetFeatures(), FeatureMovable) {
+				m.SetMovable()
+			}
 			all = append(all, m)
 			continue
 		}
-		m, err := rdma.MapMemory(name, f)
+		m, err := rdma.MapMemory(name, own[0])
 		if err != nil {
 			r.add(field, "not usable", memfdWanted, "%v", err)
 			continue
@@ -113,6 +117,44 @@ func (r *refusal) memory(instance string, a *api.Attach, files []*os.File) []*rd
 	return all
 }
 
+// furtherParts returns how many descriptors the regions have beyond one each.
+func furtherParts(a *api.Attach) (n int) {
+	for _, d := range a.GetDevices() {
+		n += len(d.GetPartOffsets())
+	}
+	return n
+}
+
+// forParts returns what a refusal adds about those descriptors.
+func forParts(a *api.Attach) string {
+	if n := furtherParts(a); n > 0 {
+		return fmt.Sprintf(", with %d more for further parts", n)
+	}
+	return ""
+}
+
+// openDevice returns a region of a device, with descriptors of its own. files has one for each part.
+func openDevice(name string, d *api.Device, bytes uint64, files []*os.File) (*rdma.Memory, error) {
+	each := d.GetPartBytes()
+	if len(files) > 1 && (each == 0 || bytes == 0 || (bytes-1)/each != uint64(len(files)-1)) {
+		return nil, fmt.Errorf("got %d parts of %d bytes, want as many as cover %d bytes", len(files), each, bytes)
+	}
+	parts := make([]rdma.DMABuf, len(files))
+	for i, offset := range append([]uint64{d.GetOffset()}, d.GetPartOffsets()...) {
+		at := uint64(i) * each
+		parts[i] = rdma.DMABuf{File: files[i], Offset: offset, Addr: d.GetAddress() + at, Bytes: each}
+		if i == len(parts)-1 {
+			parts[i].Bytes = bytes - at
+		}
+	}
+	m, err := rdma.JoinDeviceMemory(name, parts)
+	if err != nil {
+		return nil, err
+	}
+	m.SetNear(rdma.Near{PCI: d.GetPci()})
+	return m.Duplicate()
+}
+
 // ring maps the ring of an engine that copies its cache itself. The regions that it has exported come first.
 func (r *refusal) ring(instance string, a *api.Attach, files []*os.File) []*rdma.Memory {
 	bytes, slots := a.GetRing().GetSlotBytes(), uint64(a.GetRing().GetSlots())
@@ -122,9 +164,11 @@ func (r *refusal) ring(instance string, a *api.Attach, files []*os.File) []*rdma
 	if slots < ring.SlotsLeast || slots > ring.SlotsMost {
 		r.add("ring.slots", slots, fmt.Sprintf("%d to %d", ring.SlotsLeast, ring.SlotsMost), "")
 	}
-	exported := len(a.GetDevices())
+	pci := a.GetRing().GetPci()
+	r.pci("ring.pci", pci)
+	exported := len(a.GetDevices()) + furtherParts(a)
 	if len(files) != exported+1 {
-		r.add("ring", fmt.Sprintf("%d descriptors and %d devices", len(files), exported), "one descriptor for each device, and then the ring's", "")
+		r.add("ring", fmt.Sprintf("%d descriptors and %d devices", len(files), len(a.GetDevices())), "one descriptor for each device, and then the ring's"+forParts(a), "")
 		return nil
 	}
 	var all []*rdma.Memory
@@ -139,6 +183,10 @@ func (r *refusal) ring(instance string, a *api.Attach, files []*os.File) []*rdma
 	if m.Len() != slots*bytes {
 		r.add("ring", fmt.Sprintf("a memfd of %d bytes", m.Len()), fmt.Sprintf("%d slots of %d bytes", slots, bytes), "")
 	}
+	if pci == "" && exported > 0 { // an older engine names its GPU only with an export
+		pci = a.GetDevices()[0].GetPci()
+	}
+	m.SetNear(rdma.Near{PCI: pci})
 	m.SetPinned()
 	return append(all, m)
 }
@@ -174,12 +222,17 @@ func (r *refusal) devices(a *api.Attach) map[uint32]*api.Device {
 		if n := len(a.GetRegions()); int(d.GetRegion()) >= n || all[d.GetRegion()] != nil {
 			r.add(field+".region", d.GetRegion(), fmt.Sprintf("an index into the %d regions, each once", n), "")
 		}
-		if !pciAddress.MatchString(d.GetPci()) {
-			r.add(field+".pci", strconv.Quote(messages.CutText(d.GetPci(), addressBytesMax)), "an address such as 0000:17:00.0, or none", "")
-		}
+		r.pci(field+".pci", d.GetPci())
 		all[d.GetRegion()] = d
 	}
 	return all
+}
+
+// pci checks an optional PCI address.
+func (r *refusal) pci(field, address string) {
+	if !pciAddress.MatchString(address) {
+		r.add(field, strconv.Quote(messages.CutText(address, addressBytesMax)), "an address such as 0000:17:00.0, or none", "")
+	}
 }
 
 var pciAddress = regexp.MustCompile(`^([0-9a-fA-F]{4,8}:[0-9a-fA-F]{2}:[0-9a-fA-F]{2}\.[0-7])?$`)

@@ -119,7 +119,7 @@ func (c *connection) greet(r *FrameReader) error {
 		return &RefusedError{[]Reason{{Field: "user", Text: err.Error()}}}
 	}
 	m := &api.ToNode{}
-	files, err := r.Read(m, RegionsMax+1) // and a ring
+	files, err := r.Read(m, FilesMax)
 	if err != nil {
 		return fmt.Errorf("first message: %w", err)
 	}

@@ -18,10 +18,14 @@ const (
 	FeatureRows      = "rows"
 	FeatureContact   = "contact"
 	FeatureGoodbye   = "goodbye"
+	FeatureParts     = "parts"
+	FeatureMovable   = "movable"
 )
 
 // features lists those of this build. A released feature stays.
-var features = []string{FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing, FeatureRows, FeatureContact, FeatureGoodbye}
+var features = []string{
+	FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing, FeatureRows, FeatureContact, FeatureGoodbye, FeatureParts, FeatureMovable,
+}
 
 // features checks that the node has what an engine needs.
 func (r *refusal) features(needed []string) {

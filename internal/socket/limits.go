@@ -31,6 +31,10 @@ const (
 	// descriptor and a mapping.
 	RegionsMax = 1024
 
+	// FilesMax limits the descriptors of an attachment. Beside one for each region and the ring's, it allows
+	// a cache of 1 TiB in parts of 1 GiB.
+	FilesMax = RegionsMax + 1 + 1024
+
 	// filesPerMessage is the kernel's limit on descriptors per message (SCM_MAX_FD).
 	filesPerMessage = 253
 

@@ -83,7 +83,7 @@ func TestRefusedEnginesLeaveNothingBehind(t *testing.T) {
 		{"an invalid PCI address", `devices[0].pci is "gpu0"`, attach(devices(&api.Device{Pci: "gpu0"})), []*os.File{good}},
 		{"a device's offset and address with different page alignment", "want the same", attach(devices(&api.Device{Offset: 1})), []*os.File{good}},
 		{"memory of another length", "a memfd of 4096 bytes, want the 8192", attach(func(a *api.Attach) { a.Regions[0] = 8192 }), []*os.File{good}},
-		{"more descriptors than any engine has", "at most 1025", attach(func(*api.Attach) {}), repeated(good, 1500)},
+		{"more descriptors than any engine has", "at most 2049", attach(func(*api.Attach) {}), repeated(good, 2500)},
 		{"a call before attach", "want attach", &api.ToNode{Body: &api.ToNode_Open{Open: &api.Open{Handle: 1}}}, []*os.File{good}},
 		{"nothing", "want attach", &api.ToNode{}, nil},
 	} {

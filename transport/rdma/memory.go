@@ -23,6 +23,7 @@ type Memory struct {
 	unmap    func() error
 	near     Near
 	pinned   bool
+	movable  bool
 	exports  []DMABuf // nil for host memory
 	ownsFile bool     // Close closes the dma-bufs
 }
@@ -44,6 +45,12 @@ func (m *Memory) SetPinned() { m.pinned = true }
 
 // Pinned reports whether SetPinned was called.
 func (m *Memory) Pinned() bool { return m.pinned }
+
+// SetMovable marks device memory that its driver may move to host memory when a provider registers it, as AMD's does.
+func (m *Memory) SetMovable() { m.movable = true }
+
+// Movable reports whether SetMovable was called.
+func (m *Memory) Movable() bool { return m.movable }
 
 // Near returns the value given to SetNear.
 func (m *Memory) Near() Near { return m.near }
@@ -126,7 +133,7 @@ func (m *Memory) Duplicate() (*Memory, error) {
 	if m.exports == nil {
 		return nil, fmt.Errorf("memory %q: duplicate: got host memory, want device memory", m.name)
 	}
-	own := &Memory{name: m.name, near: m.near, ownsFile: true, exports: make([]DMABuf, 0, len(m.exports))}
+	own := &Memory{name: m.name, near: m.near, movable: m.movable, ownsFile: true, exports: make([]DMABuf, 0, len(m.exports))}
 	for _, d := range m.exports {
 		fd, err := unix.FcntlInt(d.File.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 		if err != nil {

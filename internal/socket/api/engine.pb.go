@@ -631,7 +631,7 @@ type Attach struct {
 	Tensors  []*Tensor              `protobuf:"bytes,9,rep,name=tensors,proto3" json:"tensors,omitempty"`
 	// The size of each region in bytes. One descriptor per region accompanies this message: a memfd
 	// that is sealed against shrinking, or a dma-buf if `devices` lists the region. With `ring`, only
-	// the regions that `devices` lists have descriptors.
+	// the regions that `devices` lists have descriptors. A region in several parts has one for each part.
 	Regions []uint64 `protobuf:"varint,10,rep,packed,name=regions,proto3" json:"regions,omitempty"`
 	// The host:port names that requests use for this server. Decode finds a prefill instance by
 	// matching Prefill.address against these names. The names of a decode instance are not used.
@@ -661,6 +661,10 @@ type Attach struct {
 	//	goodbye:    Attach.goodbye and Goodbye. As with expect, an engine need not list this.
 	//	ring:       Attach.ring, Order and Done.
 	//	rows:       Component.open_row, chunked and unsplit.
+	//	parts:      Device.part_bytes and part_offsets.
+	//	movable:    the driver may move an export to host memory when a card registers it, as AMD's does. The node then
+	//	            uses the export of an engine with a ring only if its settings name the direct path, and only if the
+	//	            memory stays on the GPU. It tries the probe first, which should be an allocation of its own.
 	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
 	Ring          *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"`        // set if the node cannot map the cache
 	Goodbye       bool     `protobuf:"varint,19,opt,name=goodbye,proto3" json:"goodbye,omitempty"` // the engine sends Goodbye before a planned end, so any other end is shown as a loss
@@ -882,6 +886,7 @@ type Ring struct {
 	SlotBytes     uint64                 `protobuf:"varint,1,opt,name=slot_bytes,json=slotBytes,proto3" json:"slot_bytes,omitempty"` // the size of the largest order: a multiple of 16
 	Slots         uint32                 `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"`                          // the memfd has slots * slot_bytes bytes
 	Unexported    string                 `protobuf:"bytes,3,opt,name=unexported,proto3" json:"unexported,omitempty"`                 // why the engine has not exported its cache, for operators
+	Pci           string                 `protobuf:"bytes,4,opt,name=pci,proto3" json:"pci,omitempty"`                               // optional PCI address of the GPU; NICs near it carry the ring's bytes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -933,6 +938,13 @@ func (x *Ring) GetSlots() uint32 {
 func (x *Ring) GetUnexported() string {
 	if x != nil {
 		return x.Unexported
+	}
+	return ""
+}
+
+func (x *Ring) GetPci() string {
+	if x != nil {
+		return x.Pci
 	}
 	return ""
 }
@@ -1092,13 +1104,16 @@ func (x *Done) GetError() string {
 	return ""
 }
 
-// Device marks a region's descriptor as a dma-buf.
+// Device marks a region's descriptors as dma-bufs. The kernel maps a whole dma-buf for each registration, so a
+// region above 2 GiB should be exported in parts.
 type Device struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Region        uint32                 `protobuf:"varint,1,opt,name=region,proto3" json:"region,omitempty"`   // index into Attach.regions
-	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`   // offset of the region's first byte in the dma-buf
-	Address       uint64                 `protobuf:"varint,3,opt,name=address,proto3" json:"address,omitempty"` // device address of that byte; equal to offset modulo the page size
-	Pci           string                 `protobuf:"bytes,4,opt,name=pci,proto3" json:"pci,omitempty"`          // optional PCI address, such as 0000:17:00.0; NICs near the device are used
+	Region        uint32                 `protobuf:"varint,1,opt,name=region,proto3" json:"region,omitempty"`                                     // index into Attach.regions
+	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`                                     // offset of the region's first byte in the dma-buf
+	Address       uint64                 `protobuf:"varint,3,opt,name=address,proto3" json:"address,omitempty"`                                   // device address of that byte; equal to offset modulo the page size
+	Pci           string                 `protobuf:"bytes,4,opt,name=pci,proto3" json:"pci,omitempty"`                                            // optional PCI address, such as 0000:17:00.0; NICs near the device are used
+	PartBytes     uint64                 `protobuf:"varint,5,opt,name=part_bytes,json=partBytes,proto3" json:"part_bytes,omitempty"`              // with several parts: the size of each but the last, a multiple of 2 MiB
+	PartOffsets   []uint64               `protobuf:"varint,6,rep,packed,name=part_offsets,json=partOffsets,proto3" json:"part_offsets,omitempty"` // like `offset`, for each part after the first
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1159,6 +1174,20 @@ func (x *Device) GetPci() string {
 		return x.Pci
 	}
 	return ""
+}
+
+func (x *Device) GetPartBytes() uint64 {
+	if x != nil {
+		return x.PartBytes
+	}
+	return 0
+}
+
+func (x *Device) GetPartOffsets() []uint64 {
+	if x != nil {
+		return x.PartOffsets
+	}
+	return nil
 }
 
 // Model describes the cached data. Two instances pair only if their models are equal.
@@ -3239,14 +3268,15 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\bfeatures\x18\x11 \x03(\tR\bfeatures\x12+\n" +
 	"\x04ring\x18\x12 \x01(\v2\x17.kvferry.engine.v1.RingR\x04ring\x12\x18\n" +
 	"\agoodbye\x18\x13 \x01(\bR\agoodbye\"\t\n" +
-	"\aGoodbye\"[\n" +
+	"\aGoodbye\"m\n" +
 	"\x04Ring\x12\x1d\n" +
 	"\n" +
 	"slot_bytes\x18\x01 \x01(\x04R\tslotBytes\x12\x14\n" +
 	"\x05slots\x18\x02 \x01(\rR\x05slots\x12\x1e\n" +
 	"\n" +
 	"unexported\x18\x03 \x01(\tR\n" +
-	"unexported\"\xa1\x01\n" +
+	"unexported\x12\x10\n" +
+	"\x03pci\x18\x04 \x01(\tR\x03pci\"\xa1\x01\n" +
 	"\x05Order\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x18\n" +
@@ -3257,12 +3287,15 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x05units\x18\a \x01(\fR\x05units\"4\n" +
 	"\x04Done\x12\x16\n" +
 	"\x06orders\x18\x01 \x03(\x04R\x06orders\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\"d\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"\xa6\x01\n" +
 	"\x06Device\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\rR\x06region\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\x04R\aaddress\x12\x10\n" +
-	"\x03pci\x18\x04 \x01(\tR\x03pci\"\xa0\x01\n" +
+	"\x03pci\x18\x04 \x01(\tR\x03pci\x12\x1d\n" +
+	"\n" +
+	"part_bytes\x18\x05 \x01(\x04R\tpartBytes\x12!\n" +
+	"\fpart_offsets\x18\x06 \x03(\x04R\vpartOffsets\"\xa0\x01\n" +
 	"\x05Model\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12-\n" +

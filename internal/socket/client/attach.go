@@ -8,6 +8,7 @@ import (
 	"kvferry/internal/socket"
 	"kvferry/internal/socket/api"
 	"kvferry/kv"
+	"kvferry/transport/rdma"
 )
 
 // attach returns the message that describes an engine.
@@ -38,15 +39,31 @@ func attach(a *socket.Attachment) *api.ToNode {
 	}
 	for i, m := range a.Memory {
 		out.Regions = append(out.Regions, m.Len())
-		if d := m.Device(); d != nil {
-			out.Devices = append(out.Devices, &api.Device{Region: uint32(i), Offset: d.Offset, Address: d.Addr, Pci: m.Near().PCI})
+		if m.Device() != nil {
+			out.Devices = append(out.Devices, device(i, m))
 		}
+	}
+	if slices.ContainsFunc(out.Devices, func(d *api.Device) bool { return d.PartBytes > 0 }) {
+		out.Features = append(out.Features, socket.FeatureParts)
+	}
+	if slices.ContainsFunc(a.Memory, (*rdma.Memory).Movable) {
+		out.Features = append(out.Features, socket.FeatureMovable)
 	}
 	if a.SlotBytes > 0 {
 		out.Ring = &api.Ring{SlotBytes: a.SlotBytes, Slots: uint32(out.Regions[len(out.Regions)-1] / a.SlotBytes), Unexported: a.Unexported}
+		out.Ring.Pci = a.Memory[len(a.Memory)-1].Near().PCI
 		out.Regions, out.Features = cache, append(out.Features, socket.FeatureRing)
 	}
 	return &api.ToNode{Body: &api.ToNode_Attach{Attach: out}}
+}
+
+func device(region int, m *rdma.Memory) *api.Device {
+	first := m.Device()
+	d := &api.Device{Region: uint32(region), Offset: first.Offset, Address: first.Addr, Pci: m.Near().PCI}
+	for _, part := range m.Exports()[1:] {
+		d.PartBytes, d.PartOffsets = first.Bytes, append(d.PartOffsets, part.Offset)
+	}
+	return d
 }
 
 func rank(r kv.Rank) *api.Rank {

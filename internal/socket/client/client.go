@@ -73,9 +73,14 @@ func Dial(ctx context.Context, path string, a Attach) (*Client, error) {
 }
 
 func (c *Client) attach(r *socket.FrameReader, a *Attach) error {
-	files := make([]*os.File, len(a.Memory))
-	for i, m := range a.Memory {
-		files[i] = m.File()
+	var files []*os.File
+	for _, m := range a.Memory {
+		if m.Device() == nil {
+			files = append(files, m.File())
+		}
+		for _, part := range m.Exports() {
+			files = append(files, part.File)
+		}
 	}
 	wrote := socket.WriteFrame(c.conn, attach(&a.Attachment), files...)
 	m := &api.ToEngine{}
