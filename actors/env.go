@@ -54,6 +54,9 @@ type Env struct {
 	// Paths holds the node's settings paths and require.
 	Paths paths.Policy
 
+	// Sysfs is the mount point of sysfs, which describes the engines' GPUs. "" means /sys.
+	Sysfs string
+
 	// Base is applied to all Props before their own options. A simulation puts its mailbox and its
 	// fault-injecting middleware here. If such a middleware panics, the actor stops without a log entry.
 	// It must not panic while the actor is already stopping.

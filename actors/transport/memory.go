@@ -84,6 +84,11 @@ func (a *Actor) registerEngine(m *actors.RegisterMemory) ([]*messages.Region, er
 		mustWork = m.Memory[len(m.Memory)-1:]
 	}
 	regions, err := a.register(mustWork, a.providers...)
+	if err != nil && m.Ring != nil && mustWork[0].Near().PCI != "" { // a sandbox may hide the GPU from the node
+		a.env.Log.Warn("the ring cannot be registered near its GPU, so any card may carry it", zap.Error(err))
+		mustWork[0].SetNear(rdma.Near{})
+		regions, err = a.register(mustWork, a.providers...)
+	}
 	if err != nil || len(regions) == 0 {
 		return nil, err
 	}
@@ -109,9 +114,16 @@ func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, unexp
 	if len(export) == 0 {
 		return "the engine has not exported its cache" + strings.TrimSuffix(": "+unexported, ": ")
 	}
+	register := func(p *provider) ([]*messages.Region, error) { return a.register(export, p) }
+	if gpu := a.gpuOf(export[0]); gpu.movable {
+		if !a.env.Paths.NamesDirect {
+			return notNamed
+		}
+		register = func(p *provider) ([]*messages.Region, error) { return a.registerInPlace(gpu, export, p) }
+	}
 	why = "the node has no provider that reaches device memory"
 	for _, p := range a.providers {
-		regions, err := a.register(export, p)
+		regions, err := register(p)
 		if err != nil && !errors.Is(err, rdma.ErrDeviceMemory) {
 			why, _, _ = strings.Cut(err.Error(), "\n") // further lines repeat it for other cards
 		}

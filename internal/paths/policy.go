@@ -6,9 +6,10 @@ import (
 	"strings"
 )
 
-// Policy is what the operator of a node allows and demands. The zero value allows everything.
+// Policy is what the operator of a node allows and demands. The zero value is the default.
 type Policy struct {
 	NoDirect, NoRing bool // for pairs in which an engine has a ring
+	NamesDirect      bool // a setting names the direct path, which an AMD GPU takes only then
 
 	RequireDirect bool     // a pair that would use the ring is not ready
 	Providers     []string // if not empty, a pair whose link has another provider is not ready
@@ -24,6 +25,7 @@ func Parse(allowed, required, providers []string) (p Policy, err error) {
 	if len(allowed) > 0 {
 		p.NoDirect, p.NoRing = !slices.Contains(allowed, string(Direct)), !slices.Contains(allowed, string(Ring))
 	}
+	p.NamesDirect = slices.Contains(allowed, string(Direct)) || slices.Contains(required, string(Direct))
 	for _, name := range required {
 		switch i := slices.Index(providers, name); {
 		case Path(name) == Direct && p.NoDirect:

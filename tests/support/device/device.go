@@ -29,6 +29,9 @@ func (p *provider) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 	if m.Device() == nil {
 		return p.Provider.Register(m)
 	}
+	if len(m.Exports()) > 1 {
+		return rdma.Descriptor{}, errors.New("got simulated device memory in several parts, want one")
+	}
 	whole, err := rdma.MapMemory(m.Name(), m.File())
 	if err != nil {
 		return rdma.Descriptor{}, err

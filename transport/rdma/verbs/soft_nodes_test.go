@@ -102,6 +102,7 @@ func TestHostNodesOnTheSoftwareFabric(t *testing.T) {
 	for n, card := range verbs.SoftCards(t, false) {
 		name := []string{"prefill", "decode"}[n]
 		c := node.Config{Name: name, Bind: "127.0.0.1:0", Join: join, Paths: []string{"direct"}, EngineSocket: filepath.Join(folder, name)}
+		c.Verbs.Sysfs = filepath.Join(folder, "sys") // for the check that an AMD GPU's cache has not moved
 		c.Embed.Providers, c.Log = []rdma.Provider{card}, zap.NewExample(zap.IncreaseLevel(zap.WarnLevel))
 		started := must(node.Start(t.Context(), c))
 		defer started.Close(t.Context())
