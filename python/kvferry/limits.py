@@ -26,6 +26,12 @@ DESCRIPTORS = 253
 # Regions of one attachment: the node's own bound.
 REGIONS = 1024
 
+# Descriptors of one attachment: the node's own bound.
+FILES = REGIONS + 1 + 1024
+
+# The part of a cache in one dma-buf. The kernel maps a whole dma-buf for each registration, and an IOMMU may refuse more than 2 GiB.
+EXPORT_BYTES = 1 << 30
+
 # Pause between attempts to connect to a node. Engines reattach to a restarted node before its peers notice the restart,
 # and polling at this rate is cheap.
 RETRY_SECONDS = 0.2
@@ -94,6 +100,9 @@ SLOTS_WANTED = 8
 # What the node needs of an exported cache's probe, for each slot of the ring.
 PROBE_BYTES = 4 << 10
 
+# The probe on a GPU whose driver may move it to host memory. The node must be able to tell that move from other small buffers.
+SPARE_BYTES = 8 << 20
+
 # GPU memory of a rank for the slots and tables of one launch; engines leave this much free.
 DEVICE_BYTES = 64 << 20
 
@@ -161,8 +170,8 @@ VLLM_DEADLOCK_SECONDS = 10.0
 VLLM_SHORTAGE_SECONDS = 5.0
 VLLM_SHORTAGE_WARNING_SECONDS = 60.0
 
-# A node ends an attachment without rooms within milliseconds, but may first have to deregister a GPU's whole cache.
-DETACH_SECONDS = 10.0
+# How long sleep and waking wait for the node. It has to deregister or register a GPU's whole cache, which may take tens of seconds.
+SLEEP_SECONDS = 60.0
 
 # A checkpoint's fingerprint reads this many samples of this size: 16 MiB. That is one from each tensor of any dense
 # model, and takes under a second on a network file system that answers each thread in a few milliseconds.

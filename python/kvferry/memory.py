@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import fcntl
+import logging
 import math
 import mmap
 import os
@@ -17,6 +18,8 @@ from . import hostmem, limits, linux
 if TYPE_CHECKING:
     import numpy
     import torch
+
+log = logging.getLogger("kvferry")
 
 # Tensors start on host page boundaries, so that each can be registered and pinned separately.
 ALIGNMENT = mmap.PAGESIZE
@@ -33,8 +36,10 @@ class Region(mmap.mmap):
     length: int
     used: int  # bytes that tensors have taken, from the beginning
 
-    def __new__(cls, length: int, name: str = "kvferry") -> Region:
+    def __new__(cls, length: int, name: str = "kvferry", *, numa: int | None = None) -> Region:
         """Returns a zeroed, fully allocated region of at least `length` bytes.
+
+        numa: the NUMA node from which its pages should come.
 
         Raises MemoryError if the host or container has too little memory.
         """
@@ -44,18 +49,21 @@ class Region(mmap.mmap):
         fd = linux.memfd_create(name)
         try:
             os.ftruncate(fd, length)
+            _check_fits(length)
+            region = super().__new__(cls, fd, length)
+            region.address = ctypes.addressof(ctypes.c_char.from_buffer(region))
+            if numa is not None:
+                _prefer(region.address, length, numa)
             _reserve(fd, length)
             fcntl.fcntl(fd, linux.F_ADD_SEALS, linux.F_SEAL_SHRINK)
-            region = super().__new__(cls, fd, length)
         except BaseException:
             os.close(fd)
             raise
         region.fd, region.length, region.used = fd, length, 0
-        region.address = ctypes.addressof(ctypes.c_char.from_buffer(region))
         _regions.add(region)
         return region
 
-    def __init__(self, length: int, name: str = "kvferry") -> None:
+    def __init__(self, length: int, name: str = "kvferry", *, numa: int | None = None) -> None:
         pass
 
     def __del__(self) -> None:
@@ -106,6 +114,10 @@ class Orders(Protocol):
 
     slot_bytes: int
     slots: int
+    pci: str  # of the GPU, as in `Exported`
+
+    def export(self, for_older_node: bool) -> Sequence[Private]:
+        """Exports a cache again. Returns its regions, followed by the probe if that has succeeded. Raises RuntimeError."""
 
     def region(self) -> Region:
         """Returns the memory of the ring, which is new after `retire`. Raises MemoryError and RuntimeError."""
@@ -129,6 +141,8 @@ class DmaBuf:
     def __init__(self, fd: int, offset: int = 0, pci: str = "") -> None:
         """Takes ownership of fd. offset: of the region's first byte in the dma-buf. pci: as in `Exported`."""
         self.fd, self.offset, self.pci = fd, offset, pci
+        self.further: Sequence[DmaBuf] = ()  # if the region has parts of limits.EXPORT_BYTES: those after this one
+        self.movable = False  # the driver may move the memory to the host when a card registers it
 
     def close(self) -> None:
         """Ends this process's hold on the memory, which its engine may give back to the driver."""
@@ -171,11 +185,21 @@ def find(address: int) -> tuple[Region | Exported, int]:
     raise LookupError(f"address {address:#x}: got memory that is in no kvferry.Region, want a tensor of Region.tensor or Region.array")
 
 
-def _reserve(fd: int, length: int) -> None:
-    """Allocates all pages of a memfd. Running out of memory on first use would kill the process with SIGBUS."""
-    # The kernel overcommits: it would kill processes rather than fail the allocation.
+def _prefer(address: int, length: int, numa: int) -> None:
+    try:
+        linux.prefer_node(address, length, numa)
+    except OSError as e:
+        log.warning("cannot place %d bytes on NUMA node %d, so copies may be slower; Docker needs --cap-add SYS_NICE: %s", length, numa, e)
+
+
+def _check_fits(length: int) -> None:
+    """Raises MemoryError for a region that is too large. The kernel overcommits: it would kill processes rather than refuse it."""
     if length > (most := hostmem.most()):
         raise MemoryError(f"region: got {length} bytes, want at most the {most} that the host, or the container, has free")
+
+
+def _reserve(fd: int, length: int) -> None:
+    """Allocates all pages of a memfd. Running out of memory on first use would kill the process with SIGBUS."""
     for at in range(0, length, limits.RESERVE_BYTES):
         if at % limits.RESERVE_LOOK == 0 and (free := hostmem.free()) < min(length - at, limits.RESERVE_SPARE):
             raise MemoryError(f"region: got {length} bytes, but after reserving {at} the host or container has only {free} free")

@@ -9,12 +9,13 @@ from typing import Any
 
 from .. import limits
 from ..description import Model, Rank, Size, Tensor
-from ..memory import Exported, Private, Region
+from ..memory import DmaBuf, Exported, Private, Region
 from ..room import Label, Pages, Prefill, seconds
 from .messages import ToNode
 
 VERSION = 1
 ROLES = {"prefill": 1, "decode": 2}
+EXPORT_FEATURES = {"parts", "movable"}  # for a node without them, a cache is exported in another way
 
 _U32 = (1 << 32) - 1
 _U64 = (1 << 64) - 1
@@ -81,20 +82,45 @@ def attach(
                 }
                 for tensor in tensors
             ],
-            "regions": [region.length for region in regions],
             "addresses": list(addresses),
             "value_bytes": _whole("value_bytes", value_bytes, 0, limits.VALUE_BYTES),
             "hashes": hashes,
             "offers": offers,
             "features": _features(model, both_roles),
-            "devices": [{"region": number, **device} for number, region in enumerate(regions) if (device := _device(region))],
         }
     )
     if private:
         message.attach.features.append("ring")
         message.attach.ring.slot_bytes, message.attach.ring.slots = private[0].ring.slot_bytes, private[0].ring.slots
-        message.attach.ring.unexported = _text(next((region.unexported for region in private if region.unexported), ""))
+        message.attach.ring.pci = private[0].ring.pci
+    set_regions(message.attach, regions)
     return message, regions
+
+
+def set_regions(attach: Any, regions: Sequence[Region | Exported | Private]) -> None:
+    """Describes regions and their exports in an Attach, in place of any earlier ones."""
+    attach.regions[:] = [region.length for region in regions]
+    del attach.devices[:]
+    for number, region in enumerate(regions):
+        if device := _device(region):
+            attach.devices.add(region=number, **device)
+    private = [region for region in regions if isinstance(region, Private)]
+    exports = [region.dmabuf for region in private if region.dmabuf is not None]
+    needed = {"parts": any(export.further for export in exports), "movable": any(export.movable for export in exports)}
+    attach.features[:] = [name for name in attach.features if name not in needed] + [name for name in needed if needed[name]]
+    if private:
+        attach.ring.unexported = _text(next((region.unexported for region in private if region.unexported), ""))
+
+
+def files(regions: Sequence[Region | Exported | Private]) -> list[Region | Exported | DmaBuf]:
+    """Returns what has the descriptors of regions, in the order in which they go with an Attach."""
+    found: list[Region | Exported | DmaBuf] = []
+    for region in regions:
+        if not isinstance(region, Private):
+            found.append(region)
+        elif region.dmabuf is not None:
+            found += [region.dmabuf, *region.dmabuf.further]
+    return found
 
 
 def _features(model: Model, both_roles: bool) -> list[str]:
@@ -125,7 +151,9 @@ def _device(region: Region | Exported | Private) -> dict[str, Any]:
     if isinstance(region, Exported):
         return {"address": region.address, "pci": region.pci}
     if isinstance(region, Private) and region.dmabuf is not None:
-        return {"address": region.address, "offset": region.dmabuf.offset, "pci": region.dmabuf.pci}
+        offsets = [part.offset for part in region.dmabuf.further]
+        parts = {"part_bytes": limits.EXPORT_BYTES, "part_offsets": offsets} if offsets else {}
+        return {"address": region.address, "offset": region.dmabuf.offset, "pci": region.dmabuf.pci, **parts}
     return {}
 
 

@@ -20,10 +20,14 @@ from ..pulse import Pulse
 from ..room import Cause, Held, Offer, Prefill, Room, State
 from . import encoding, quiet
 from .connection import Connection
+from .exports import Exports
 from .goodbye import Goodbye
 from .quiet import Owner, Tenure
 
 log = logging.getLogger("kvferry")
+
+ASLEEP = Cause("no-node", "the engine has released the memory of its cache, and is detached until it wakes")
+_OLDER = "the node is too old for these exports"
 
 
 class Link:
@@ -49,11 +53,11 @@ class Link:
         self.offered: Callable[[Offer], None] = lambda offer: None
 
         self._path, self._attach = path, attach
-        files = [region.dmabuf if isinstance(region, Private) else region for region in regions]
-        self._files = [file for file in files if file is not None]  # the memory that the node and its peers can reach
-        memory = frozenset((s.st_dev, s.st_ino) for s in (os.fstat(file.fd) for file in files if isinstance(file, Region)))
+        self._files = encoding.files(regions)  # the memory that the node and its peers can reach
+        memory = frozenset((s.st_dev, s.st_ino) for s in (os.fstat(file.fd) for file in self._files if isinstance(file, Region)))
         self._owner = Owner(path, memory, attach.attach.role, "both-roles" in attach.attach.features)
         self._ring = next((region.ring for region in regions if isinstance(region, Private)), None)
+        self._exports = Exports(any(isinstance(file, DmaBuf) for file in self._files))
         self._wake = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         # Held while beginning a room or ending the connection, so that a room is either sent to a live node and
         # recorded here, or fails at once.
@@ -64,7 +68,7 @@ class Link:
         self._tenure = Tenure("", None)  # the current or most recent node
         self._past: list[Tenure] = []  # earlier nodes that still have rooms
         self._earlier: list[Tenure] = []  # of any engine at this socket: those that had rooms before the connection began
-        self._lingers = False  # closed, and still reading
+        self._lingers = False  # closed or going to sleep, and still reading
         # Failure notices to send through the next node, so that the other side does not wait for those rooms.
         self._missed: deque[Callable[[], Sequence[Any]]] = deque(maxlen=limits.MISSED_ROOMS)
         self._starved = False  # as the node was told
@@ -74,12 +78,12 @@ class Link:
         _links.add(self)
         exits.start("kvferry-reader", self._run, self._is_ending)
 
-    # Called from the engine's threads. Only await_memory blocks.
+    # Called from the engine's threads. Only await_memory, sleep and wake block.
 
     def begin(self, room: Room, message: Any) -> None:
         """Sends a new room to the node, or fails the room if no node is connected."""
         with self._lock:
-            if self._connection is not None and self.connected:
+            if self._connection is not None and self.connected and not self._exports.stale:
                 self._tenure.rooms[room.handle] = room  # record it first: the reply may arrive before send returns
                 try:
                     self._connection.send(message)
@@ -145,6 +149,29 @@ class Link:
                 self.closed = True
                 os.eventfd_write(self._wake, 1)
 
+    def sleep(self, seconds: float) -> bool:
+        """Detaches an exported cache until `wake`. Reports whether this process and the node have let go of it in time."""
+        with self._lock:
+            if self.closed or not self._exports.sleep():
+                return True
+            self.why_not = ASLEEP
+            os.eventfd_write(self._wake, 1)
+        return self._exports.dropped.wait(seconds)
+
+    def wake(self, seconds: float) -> bool:
+        """Exports the cache again after `sleep`. Reports whether the node has accepted it in time."""
+        with self._lock:
+            if self.closed or not self._exports.asleep:
+                return True
+            self._exports.asleep = False
+            os.eventfd_write(self._wake, 1)
+        until = time.monotonic() + seconds
+        while self._exports.stale or not self.connected:  # a refusal is not final: the node may still list the earlier attachment
+            if self.closed or time.monotonic() >= until:
+                return False
+            time.sleep(limits.RETRY_SECONDS)
+        return True
+
     def await_memory(self, until: float) -> str:
         """Waits for the rooms that an earlier Engine left in the memory and that the node does not know. Returns what is left, or ""."""
         while left := quiet.unknown_to(self.node, self._owner):
@@ -165,7 +192,16 @@ class Link:
     def _run(self) -> None:
         logged = ""
         while not self.closed:
+            if self._exports.stale:
+                self._drop_files()
+                with self._lock:
+                    self._exports.drop()
+            if self._exports.asleep:
+                self._wait(None, limits.LOOK_SECONDS)
+                continue
             reason = self._attach_once()
+            if self._exports.stale or reason == _OLDER:
+                continue
             if reason != logged and not self.closed:
                 log.warning("%s: %s; trying again", self.name or "attaching", reason)
                 logged = reason
@@ -191,17 +227,31 @@ class Link:
                 room.missed = lambda reason: ()
         if self._ring is not None:
             self._ring.close()
+        self._drop_files()
+        with self._lock:
+            os.close(self._wake)
+            self._exports.drop()
+        self.ended.set()
+
+    def _drop_files(self) -> None:
         while self._files:
             if isinstance(self._files[-1], DmaBuf):
                 self._files[-1].close()
             self._files.pop()
-        with self._lock:
-            os.close(self._wake)
-        self.ended.set()
+
+    def _export(self) -> None:
+        """Replaces the exports by new ones. Raises RuntimeError."""
+        assert self._ring is not None
+        self._drop_files()
+        regions = self._ring.export(self._exports.for_older_node)
+        encoding.set_regions(self._attach.attach, regions)
+        self._files, self._exports.due = encoding.files(regions), False
 
     def _attach_once(self) -> str:
         """Attaches, and reads until the connection ends. Returns why it ended."""
         try:
+            if self._exports.due:
+                self._export()
             files = self._files if self._ring is None else [*self._files, self._ring.region()]
         except (MemoryError, OSError, RuntimeError) as e:
             self.why_not = Cause("no-node", f"cannot attach without a new ring: {e}")
@@ -220,7 +270,7 @@ class Link:
         connection.attach(self._attach, [file.fd for file in files])
         self._connection = connection
         try:
-            while not self.closed:
+            while not (self.closed or self._exports.stale):
                 if self._wait(connection, limits.LOOK_SECONDS):
                     for message, descriptor in connection.read():
                         self._pulse.missed = 0
@@ -236,8 +286,11 @@ class Link:
             reason = repr(e)
         self._pulse.stop()
         attached = self._attached
-        self._disconnect(Cause("node-lost", f"the KVFerry node is lost: {reason}", self.node), attached=False)
-        self._lingers = bool(self.closed and attached and self._files and self._tenure.rooms)
+        sleeps = self._exports.stale
+        self._disconnect(ASLEEP if sleeps else Cause("node-lost", f"the KVFerry node is lost: {reason}", self.node), attached=False)
+        self._lingers = sleeps or bool(self.closed and attached and self._files and self._tenure.rooms)
+        if sleeps and attached and "goodbye" in self.features:
+            connection.send(encoding.goodbye())
         if self._lingers:
             connection.finish()
         else:
@@ -253,13 +306,14 @@ class Link:
         return reason
 
     def _await_release(self, connection: Connection) -> None:
-        """Reads until the node says that nothing can touch the memory of the closed engine, or until the connection ends."""
+        """Reads until the node says that nothing can touch the engine's memory, or until the connection ends."""
         with contextlib.closing(connection), contextlib.suppress(ConnectionError):
-            while self._tenure.rooms:
+            while self._tenure.rooms or (self._exports.stale and not self.closed):
                 for message, descriptor in connection.read() if self._wait(connection, limits.LOOK_SECONDS) else ():
                     if message.HasField("released"):
                         self._tenure.free()
-                    elif message.HasField("shared"):
+                        return
+                    if message.HasField("shared"):
                         self._handle(connection, message, descriptor)
 
     def _follow_pulse(self, connection: Connection) -> None:
@@ -321,6 +375,8 @@ class Link:
             files.append(connection.fileno())
         # An unread message may name a further process, so the current node's rooms wait for the end of the connection.
         ready = quiet.wait(self._past if self._attached or self._lingers else [*self._past, self._tenure], files, seconds)
+        if not self.closed and self._wake in ready:
+            os.eventfd_read(self._wake)
         if self.connected and (now := time.monotonic()) >= self._looked + limits.LOOK_SECONDS:
             self._looked = now
             for room in self._tenure.overdue(now):
@@ -334,6 +390,10 @@ class Link:
             return
         body = getattr(message, kind)
         if kind in ("attached", "refused") and (lacking := self._lacking(body.features)):
+            if encoding.EXPORT_FEATURES.issuperset(lacking):
+                log.warning("the node lacks these features, so the cache is exported without them: %s", ", ".join(lacking))
+                self._exports.due = self._exports.for_older_node = True
+                raise ConnectionError(_OLDER)
             self.refused = f"the node lacks these features: {', '.join(lacking)}; it is older than this package, so upgrade it"
             self.answered.set()
             raise ConnectionError(self.refused)

@@ -1,26 +1,26 @@
-"""The calls by which the drivers of NVIDIA and AMD export GPU memory as dma-buf."""
+"""The calls by which the drivers of NVIDIA and AMD export GPU memory as dma-buf, and where a GPU is in its host."""
 
 from __future__ import annotations
 
 import contextlib
 import ctypes
-import os
 from pathlib import Path
 from typing import Any, Protocol
 
 from . import gpu
 
 DMA_BUF = 1  # CU_MEM_RANGE_HANDLE_TYPE_DMA_BUF_FD
+RDMA_WITH_VIRTUAL_MEMORY = 110  # CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_WITH_CUDA_VMM_SUPPORTED
 
-# Without these, amdgpu cannot leave a dma-buf in the GPU for a card. UCX and RCCL check them too.
-AMD_KERNEL_OPTIONS = ("CONFIG_PCI_P2PDMA", "CONFIG_DMABUF_MOVE_NOTIFY")
-KERNEL_CONFIG = Path(f"/boot/config-{os.uname().release}")
+PCI_DEVICES = Path("/sys/bus/pci/devices")
 
 
 class Driver(Protocol):
     """The driver of one GPU."""
 
     pci: str  # address of the device, such as 0000:17:00.0
+    exports_ranges: bool  # a dma-buf covers only what was asked for
+    movable: bool  # if a card cannot reach the GPU, the driver moves the buffer to host memory and reports success
 
     def export(self, address: int, length: int) -> tuple[int, int]:
         """Returns a new dma-buf for whole pages of one allocation, and the offset of `address` in it. Raises OSError."""
@@ -35,6 +35,8 @@ def of(device: Any) -> Driver:
 
 class Nvidia:
     """A `Driver` whose dma-buf covers exactly the range."""
+
+    exports_ranges, movable = True, False
 
     def __init__(self, device: Any) -> None:
         self._device = gpu.indexed(device)
@@ -59,15 +61,12 @@ class Nvidia:
 class Amd:
     """A `Driver` whose dma-buf covers the whole allocation. HIP's call like NVIDIA's hides the offset, so this calls HSA."""
 
+    exports_ranges, movable = False, True
+
     def __init__(self, device: Any) -> None:
         self._export, self._describe = gpu.symbol("hsa_amd_portable_export_dmabuf"), gpu.symbol("hsa_status_string")
         if self._export is None:
             raise OSError("the HSA runtime cannot export memory: want ROCm 5.6 or newer")
-        options: list[str] = []
-        with contextlib.suppress(OSError):  # most containers have no /boot
-            options = KERNEL_CONFIG.read_text(errors="replace").splitlines()
-        if lacking := [option for option in AMD_KERNEL_OPTIONS if f"# {option} is not set" in options]:
-            raise OSError(f"the kernel lacks {' and '.join(lacking)}")
         self.pci = _pci(gpu.indexed(device))
 
     def export(self, address: int, length: int) -> tuple[int, int]:
@@ -75,6 +74,22 @@ class Amd:
         if error := self._export(ctypes.c_void_p(address), ctypes.c_size_t(length), ctypes.byref(fd), ctypes.byref(offset)):
             raise _refusal("ROCm", address, length, error, self._describe)
         return fd.value, offset.value
+
+
+def place(device: Any) -> tuple[str, int | None]:
+    """Returns the PCI address of a torch device and its NUMA node, or "" and None for what is unknown."""
+    pci, node = "", -1
+    with contextlib.suppress(OSError, ValueError):
+        if device is not None:
+            pci = _pci(gpu.indexed(device))
+            node = int((PCI_DEVICES / pci / "numa_node").read_text())
+    return pci, node if node >= 0 else None
+
+
+def can_mark_for_rdma(index: int) -> bool:
+    """Reports whether an NVIDIA GPU accepts the flag gpuDirectRDMACapable for its virtual memory."""
+    value = ctypes.c_int()
+    return not ctypes.CDLL("libcuda.so.1").cuDeviceGetAttribute(ctypes.byref(value), RDMA_WITH_VIRTUAL_MEMORY, index) and bool(value)
 
 
 def _pci(device: Any) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 from collections.abc import Sequence
 from typing import Any
@@ -16,11 +17,13 @@ from .gate import GatedEngine
 from .layout import describe
 from .ring import Ring, Sizes
 
+log = logging.getLogger("kvferry")
+
 
 class DeviceEngine(GatedEngine):
     """An engine whose cache RDMA cards reach directly if they can. Otherwise it copies the cache through a ring, as its node orders.
 
-    No call waits for the GPU. The rule for pages is the same as with `Engine`.
+    No call for a room waits for the GPU. The rule for pages is the same as with `Engine`.
     """
 
     @staticmethod
@@ -37,7 +40,8 @@ class DeviceEngine(GatedEngine):
         """Attaches a rank whose caches lie on one GPU, or in ordinary memory.
 
         streams: CUDA streams on which the engine uses its cache, in addition to the calling thread's current stream.
-        replaceable: the engine may map other memory at the caches' addresses, so they are never exported to RDMA cards.
+        replaceable: the engine may map other memory at the caches' addresses, without calling `sleep` and `wake`.
+            They are then never exported to RDMA cards.
         ring_bytes: host memory for the rank, whatever the model and the context. With `both_roles`, each role takes half.
             The default is KVFERRY_RING_MIB, or 256 MiB.
         options: the other arguments of `Engine.attach`, without `tensors`.
@@ -59,6 +63,20 @@ class DeviceEngine(GatedEngine):
                 raise AttachError(f"attach: {e}") from e
             undo.pop_all()
         return engine
+
+    def sleep(self, timeout: float = limits.SLEEP_SECONDS) -> None:
+        """Lets go of the caches' memory, so that the engine can give it back to the driver. Call it when no room is open.
+
+        If the caches are exported, it detaches the engine, and waits until neither this process nor the node holds them.
+        Until `wake`, new rooms then fail at once.
+        """
+        if not self._link.sleep(timeout):
+            log.warning("%s: the node has not let go of the cache within %g s, so the GPU's memory stays in use", self.name, timeout)
+
+    def wake(self, timeout: float = limits.SLEEP_SECONDS) -> None:
+        """Exports the memory that is at the caches' addresses after `sleep`, and waits until the engine is attached again."""
+        if not self._link.wake(timeout):
+            log.warning("%s: not attached again within %g s, so rooms fail: %s", self.name, timeout, self._link.why_not.text)
 
 
 def _ring_bytes() -> int:

@@ -10,7 +10,7 @@ from typing import Any
 
 from .. import limits
 from ..memory import DmaBuf
-from . import drivers
+from . import drivers, gpu
 from .layout import Memory
 
 log = logging.getLogger("kvferry")
@@ -24,29 +24,42 @@ def attempt(regions: Sequence[Memory], device: Any, slots: int, replaceable: boo
 
     slots: of the ring.
     """
-    why = _obstacle(regions, device, replaceable)
-    if not why:
-        try:
-            probe = _export(regions, device, slots)
-            log.info("the driver has exported the cache, so RDMA cards may reach it without the ring")
-            return [*regions, probe]
-        except OSError as e:
-            why = str(e)
-    log.log(logging.DEBUG if device is None else logging.INFO, "RDMA cards cannot reach the cache: %s", why)
-    for region in regions:
-        region.unexported = why
-    return list(regions)
+    if why := _obstacle(regions, device, replaceable):
+        return _give_up(regions, device, why)
+    try:
+        driver = drivers.of(device)
+        probe = _probe(driver, device, slots)
+        exported = _export([*regions, probe], driver, in_parts=True)
+    except OSError as e:
+        return _give_up(regions, device, str(e))
+    _probes.append(probe.array)
+    return exported
 
 
-def whole_pages(ranges: Iterable[tuple[int, int]]) -> list[range]:
-    """Returns the pages around (address, length) ranges, by address and without overlaps.
+def again(exported: Sequence[Memory], device: Any, for_older_node: bool) -> list[Memory]:
+    """Like `attempt`, for regions and a probe that it has exported once. It exports the memory that is at their addresses now.
+
+    for_older_node: the node takes each region in one dma-buf, and does not notice if that leaves the GPU.
+    """
+    try:
+        driver = drivers.of(device)
+        if for_older_node and driver.movable:
+            raise OSError("the node cannot check that an AMD GPU's cache stays on the GPU: upgrade it, and restart the server")
+        return _export(exported, driver, in_parts=not for_older_node)
+    except OSError as e:
+        return _give_up(exported[:-1], device, str(e))
+
+
+def whole_pages(ranges: Iterable[tuple[int, int]], most: int | None = None) -> list[range]:
+    """Returns the pages around (address, length) ranges, by address.
 
     Only ranges that share a page are joined. Others may be in different allocations, or have unmapped addresses between them.
+    most: ranges are not joined to more bytes than this. Without it, the result has no overlaps.
     """
     found: list[range] = []
     for address, length in sorted(ranges):
         begin, end = address // mmap.PAGESIZE * mmap.PAGESIZE, -(-(address + length) // mmap.PAGESIZE) * mmap.PAGESIZE
-        if found and begin < found[-1].stop:
+        if found and begin < found[-1].stop and (most is None or end - found[-1].start <= most):
             begin, end = found[-1].start, max(end, found.pop().stop)
         found.append(range(begin, end))
     return found
@@ -67,23 +80,55 @@ def _obstacle(regions: Sequence[Memory], device: Any, replaceable: bool) -> str:
     return ""
 
 
-def _export(regions: Sequence[Memory], device: Any, slots: int) -> Memory:
-    """Exports regions and a new probe, which it returns. Raises OSError, and then has changed nothing."""
+def _give_up(regions: Sequence[Memory], device: Any, why: str) -> list[Memory]:
+    log.log(logging.DEBUG if device is None else logging.INFO, "RDMA cards cannot reach the cache: %s", why)
+    for region in regions:
+        region.dmabuf, region.probe, region.unexported = None, None, why
+    return list(regions)
+
+
+def _probe(driver: drivers.Driver, device: Any, slots: int) -> Memory:
+    """Returns a new probe. Raises OSError."""
     import torch
 
-    driver, length = drivers.of(device), slots * limits.PROBE_BYTES
+    length = slots * limits.PROBE_BYTES
+    if driver.movable:  # the driver moves whole allocations, and torch's have other tensors in them
+        try:
+            spare = gpu.allocate(max(length, limits.SPARE_BYTES), device)
+        except RuntimeError as e:
+            raise OSError(f"cannot allocate a spare buffer: {e}") from e
+        return Memory(spare.data_ptr(), len(spare), spare)
     spare = torch.empty(length + 2 * mmap.PAGESIZE, dtype=torch.uint8, device=device)  # so that no other tensor is in its pages
-    probe = Memory(spare.data_ptr() + -spare.data_ptr() % mmap.PAGESIZE, length, spare)
-    everything, exports = [*regions, probe], {}
-    for pages in whole_pages((region.address, region.length) for region in everything):
+    return Memory(spare.data_ptr() + -spare.data_ptr() % mmap.PAGESIZE, length, spare)
+
+
+def _export(regions: Sequence[Memory], driver: drivers.Driver, in_parts: bool) -> list[Memory]:
+    """Exports regions, of which the last is the probe, and returns them. Raises OSError, and then has changed nothing."""
+    most = limits.EXPORT_BYTES if in_parts and driver.exports_ranges else None
+    parts = {region: _parts(region, most or region.length) for region in regions}
+    ranges = [part for some in parts.values() for part in some]
+    if len(ranges) >= limits.FILES:
+        raise OSError(f"the cache needs {len(ranges)} dma-bufs, want at most {limits.FILES - 1}")
+    files: dict[tuple[int, int], DmaBuf] = {}
+    for pages in whole_pages(ranges, most):
         whole = DmaBuf(*driver.export(pages.start, len(pages)))
         if whole.offset % mmap.PAGESIZE:
             raise OSError(f"the driver has exported a page at offset {whole.offset}, want a multiple of {mmap.PAGESIZE}")
-        for region in (region for region in everything if region.address in pages):
-            exports[region] = DmaBuf(os.dup(whole.fd), whole.offset + region.address - pages.start, driver.pci)  # not inheritable
-    _probes.append(spare)
-    for region in everything:
-        region.dmabuf = exports[region]
+        for address, length in ranges:
+            if address in pages and address + length <= pages.stop:
+                files[address, length] = DmaBuf(os.dup(whole.fd), whole.offset + address - pages.start, driver.pci)  # not inheritable
     for region in regions:
-        region.probe = probe
-    return probe
+        region.dmabuf, *further = (files[part] for part in parts[region])
+        region.dmabuf.further, region.dmabuf.movable, region.unexported = further, driver.movable, ""
+    for region in regions[:-1]:
+        region.probe = regions[-1]
+    if driver.movable:
+        log.info("on AMD, RDMA cards reach the cache only if the node's setting paths or require names direct")
+    else:
+        log.info("the driver has exported the cache, so RDMA cards may reach it without the ring")
+    return list(regions)
+
+
+def _parts(region: Memory, most: int) -> list[tuple[int, int]]:
+    """Returns the address and length of each part of a region."""
+    return [(region.address + at, min(most, region.length - at)) for at in range(0, region.length, most)]

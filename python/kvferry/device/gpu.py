@@ -51,6 +51,21 @@ def beside_captures() -> Iterator[None]:
         _call("ThreadExchangeStreamCaptureMode", ctypes.byref(mode))
 
 
+def allocate(length: int, device: Any) -> Any:
+    """Returns a tensor of bytes that is an allocation of its own, and is never freed. Raises RuntimeError."""
+    import torch
+
+    address = ctypes.c_void_p()
+    with torch.cuda.device(device):
+        try:
+            _call("Malloc", ctypes.byref(address), ctypes.c_size_t(length))
+        except RuntimeError:
+            _function("GetLastError")()  # as in `pin`
+            raise
+    storage = torch._C._construct_storage_from_data_pointer(address.value, indexed(device), length)
+    return torch.empty(0, dtype=torch.uint8, device=device).set_(storage, 0, (length,), (1,))
+
+
 def pin(address: int, length: int) -> None:
     """Pins host memory for every GPU. Raises RuntimeError."""
     try:

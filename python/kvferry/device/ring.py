@@ -14,6 +14,7 @@ from typing import Any, Protocol, TypeVar
 from .. import limits
 from ..client import encoding
 from ..memory import Region
+from . import drivers, export
 from .copier import Copier, Copy
 from .layout import Memory
 from .pinned import Pinned
@@ -62,6 +63,7 @@ class Ring:
     def __init__(self, regions: Sequence[Memory], device: Any, sizes: Sizes) -> None:
         """Allocates and compiles all that orders need. Raises MemoryError and RuntimeError."""
         self.slot_bytes, self.slots, self._device = sizes.slot_bytes, sizes.slots, device
+        self.pci, self._numa = drivers.place(device)
         self._regions = regions  # keeps the arrays alive: the movers know only their addresses
         self._lock = threading.Lock()
         self._waiting: list[Any] = []  # orders that the thread has not taken
@@ -84,6 +86,9 @@ class Ring:
 
     def region(self) -> Region:
         return (self._ring or self._call(self._allocate)).region
+
+    def export(self, for_older_node: bool) -> list[Memory]:
+        return self._call(lambda: export.again(self._regions, self._device, for_older_node))
 
     def put(self, order: Any, send: Callable[[Any], None]) -> None:
         with self._lock:
@@ -118,7 +123,7 @@ class Ring:
             self._copier.close()
 
     def _allocate(self) -> Pinned:
-        self._ring = Pinned(Region(self.slots * self.slot_bytes, "kvferry-ring"), self._device)
+        self._ring = Pinned(Region(self.slots * self.slot_bytes, "kvferry-ring", numa=self._numa), self._device)
         return self._ring
 
     def _release(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import subprocess
 from collections.abc import Iterator
@@ -32,6 +33,25 @@ def nodes(lab: Workplace) -> Iterator[None]:
 
 def sent(log: str) -> tuple[int, int]:
     """Returns the bytes that the latest node of a log has sent directly, and through rings."""
-    address = re.findall(r'serving HTTP.*"address": ?"([^"]+)"', log)[-1]
-    counters = get(f"http://{address}/v1/node").content["counters"]
+    counters = get(f"http://{_address(log)}/v1/node").content["counters"]
     return counters["direct_bytes"], counters["ring_bytes"]
+
+
+def exports(process: int) -> int:
+    """Returns the number of dma-bufs that a node has open."""
+    names = []
+    for fd in Path(f"/proc/{process}/fd").iterdir():
+        with contextlib.suppress(OSError):  # it was closed meanwhile
+            names.append(os.readlink(fd))
+    return sum("simulated GPU" in name for name in names)
+
+
+def pairs(program: Path, log: str) -> str:
+    """Returns what `kvferry pairs` prints for the latest node of a log."""
+    return subprocess.run(
+        [program, "pairs", "--address", _address(log)], env={"COLUMNS": "1000"}, capture_output=True, text=True, check=False
+    ).stdout
+
+
+def _address(log: str) -> str:
+    return str(re.findall(r'serving HTTP.*"address": ?"([^"]+)"', log)[-1])

@@ -1,11 +1,13 @@
 // Devices, contexts and errors.
 
+#include <dlfcn.h>
 #include <sys/mman.h>
 
 #include <cstdio>
 #include <cstdlib>
 #include <cstring>
 #include <string>
+#include <string_view>
 #include <utility>
 
 #include "gpu.h"
@@ -154,7 +156,8 @@ CUresult cuDeviceGetCount(int* count) { return CUresult(cudaGetDeviceCount(count
 
 CUresult cuDeviceGetAttribute(int* value, CUdevice_attribute attribute, CUdevice device) {
   if (!is_device(device)) return CUDA_ERROR_INVALID_DEVICE;
-  *value = attribute == CU_DEVICE_ATTRIBUTE_VIRTUAL_MEMORY_MANAGEMENT_SUPPORTED;
+  *value = attribute == CU_DEVICE_ATTRIBUTE_VIRTUAL_MEMORY_MANAGEMENT_SUPPORTED ||
+           attribute == CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_WITH_CUDA_VMM_SUPPORTED;
   return CUDA_SUCCESS;
 }
 
@@ -188,6 +191,13 @@ CUresult cuCtxGetDevice(CUdevice* device) {
   return thread_has_context ? CUDA_SUCCESS : CUDA_ERROR_INVALID_CONTEXT;
 }
 
+// Python's bindings look every function up here. They get only those that SGLang needs for virtual memory.
+CUresult cuGetProcAddress(const char* name, void** function, int, cuuint64_t, CUdriverProcAddressQueryResult*) {
+  std::string_view wanted(name);
+  *function = wanted.substr(0, 5) == "cuMem" || wanted == "cuDeviceGetAttribute" ? dlsym(RTLD_DEFAULT, name) : nullptr;
+  return *function ? CUDA_SUCCESS : CUDA_ERROR_NOT_SUPPORTED;
+}
+
 CUresult cuGetErrorString(CUresult error, const char** text) {
   static const std::map<CUresult, const char*> texts = {
       {CUDA_ERROR_INVALID_VALUE, "invalid argument"},        {CUDA_ERROR_OUT_OF_MEMORY, "out of memory"},
@@ -200,7 +210,6 @@ CUresult cuGetErrorString(CUresult error, const char** text) {
 
 // vLLM's libraries link these.
 
-CUresult cuGetProcAddress(const char*, void**, int, cuuint64_t, CUdriverProcAddressQueryResult*) { return CUDA_ERROR_NOT_SUPPORTED; }
 CUresult cuPointerGetAttribute(void*, CUpointer_attribute, CUdeviceptr) { return CUDA_ERROR_NOT_SUPPORTED; }
 CUresult cuTensorMapEncodeTiled(CUtensorMap*, CUtensorMapDataType, cuuint32_t, void*, const cuuint64_t*, const cuuint64_t*,
                                 const cuuint32_t*, const cuuint32_t*, CUtensorMapInterleave, CUtensorMapSwizzle, CUtensorMapL2promotion,

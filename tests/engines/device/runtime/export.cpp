@@ -71,6 +71,8 @@ CUresult cuMemGetHandleForAddressRange(void* handle, CUdeviceptr address, size_t
   Lock lock(state().mutex);
   if (type != CU_MEM_RANGE_HANDLE_TYPE_DMA_BUF_FD || flags || (address | length) % getpagesize()) return CUDA_ERROR_INVALID_VALUE;
   if (!is_on_device(address) || !can_copy(address, length)) return CUDA_ERROR_INVALID_VALUE;
+  // cuda.h does not say that an export needs the mark. Some hosts cannot register unmarked memory, so this takes the strict view.
+  if (!is_for_rdma(address, length)) return CUDA_ERROR_INVALID_VALUE;
   if (allocation_at(address)->second.device != current_device()) return CUDA_ERROR_INVALID_CONTEXT;
   return (*static_cast<int*>(handle) = exported(lock, address, length)) < 0 ? CUDA_ERROR_NOT_SUPPORTED : CUDA_SUCCESS;
 }

@@ -180,5 +180,7 @@ void forget_exports(uintptr_t address, size_t length);
 
 // Reports whether a range of reserved addresses is mapped and accessible.
 bool is_mapped(uintptr_t address, size_t length);
+// Reports whether all virtual memory that is mapped in a range is marked as capable of RDMA.
+bool is_for_rdma(uintptr_t address, size_t length);
 
 }  // namespace gpu

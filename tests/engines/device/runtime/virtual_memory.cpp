@@ -15,6 +15,7 @@ struct Physical {
   int fd;
   size_t length;
   int device;
+  bool for_rdma;  // marked with gpuDirectRDMACapable
 
   ~Physical() {
     close(fd);
@@ -76,6 +77,13 @@ bool is_mapped(uintptr_t address, size_t length) {
   return true;
 }
 
+bool is_for_rdma(uintptr_t address, size_t length) {
+  for (auto mapping = mapping_from(address); mapping != mappings.end() && mapping->first < address + length; ++mapping) {
+    if (!mapping->second.physical->for_rdma) return false;
+  }
+  return true;
+}
+
 }  // namespace gpu
 
 using namespace gpu;
@@ -114,7 +122,8 @@ CUresult cuMemCreate(CUmemGenericAllocationHandle* handle, size_t length, const 
   int device = properties->location.id;
   if (length > state().capacity - state().used[device]) return CUDA_ERROR_OUT_OF_MEMORY;
   state().used[device] += length;
-  std::shared_ptr<Physical> physical(new Physical{memfd_create("simulated GPU", MFD_CLOEXEC), length, device});
+  bool for_rdma = properties->allocFlags.gpuDirectRDMACapable;
+  std::shared_ptr<Physical> physical(new Physical{memfd_create("simulated GPU", MFD_CLOEXEC), length, device, for_rdma});
   if (ftruncate(physical->fd, length)) return CUDA_ERROR_OUT_OF_MEMORY;
   *handle = ++last_handle;
   handles[*handle] = physical;

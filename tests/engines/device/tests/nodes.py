@@ -34,23 +34,32 @@ Nodes = dict[str, str]  # the socket of each role's node
 
 
 @contextlib.contextmanager
-def started(folder: Path) -> Iterator[Nodes]:
-    """Runs a node for each role."""
+def started(folder: Path, path: Path | None = None, **variables: str) -> Iterator[Nodes]:
+    """Runs a node for each role. path: of another program than the package's."""
     sockets: Nodes = {}
     joins: list[str] = []
     with contextlib.ExitStack() as stack:
         for role in DEVICES:
             sockets[role], address = str(folder / role), f"127.0.0.1:{_free_ports('127.0.0.1')}"
-            command = [program.path(), "run", "--name", role, "--bind", address, "--engine-socket", sockets[role], *joins]
-            stack.callback(Process(role, command, {}, folder / f"{role}.log").kill)
+            command = [str(path or program.path()), "run", "--name", role, "--bind", address, "--engine-socket", sockets[role], *joins]
+            stack.callback(Process(role, command, variables, folder / f"{role}.log").kill)
             until(Path(sockets[role]).exists)
             joins.append(f"--join={address}")
         yield sockets
 
 
+def sysfs(root: Path, **files: str) -> None:
+    """Gives each simulated GPU these files in a stand-in for /sys."""
+    for bus in range(0x17, 0x1B):
+        (folder := root / f"bus/pci/devices/0000:{bus:02x}:00.0").mkdir(parents=True, exist_ok=True)
+        for name, text in files.items():
+            (folder / name).write_text(text)
+
+
 @contextlib.contextmanager
 def on_the_software_fabric(folder: Path) -> Iterator[Nodes]:
     """Runs nodes whose RDMA provider registers exported memory with simulated cards. They refuse to use a ring."""
+    sysfs(folder / "sys", mem_info_gtt_used="0")
     subprocess.run(["go", "test", "-c", "-o", str(folder / "nodes"), "./transport/rdma/verbs"], cwd=ROOT, check=True)
     command = [str(folder / "nodes"), "-test.run=TestHostNodesOnTheSoftwareFabric"]
     with subprocess.Popen(command, env={"KVFERRY_TEST_SOCKETS": str(folder)}, stdin=subprocess.PIPE):

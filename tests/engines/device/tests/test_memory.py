@@ -76,8 +76,8 @@ class Virtual:
     def _range(self, first: float, count: float) -> tuple[c_uint64, c_uint64]:
         return c_uint64(self.address + int(first * GRANULE)), c_uint64(int(count * GRANULE))
 
-    def create(self, count: float) -> int:
-        properties = (ctypes.c_int * 8)(1, 0, 1, 0)  # pinned, not shared, on device 0
+    def create(self, count: float, for_rdma: bool = True) -> int:
+        properties = (ctypes.c_int * 8)(1, 0, 1, 0, 0, 0, for_rdma << 8)  # pinned, not shared, on device 0
         return library.cuMemCreate(byref(self.handle), c_uint64(int(count * GRANULE)), properties, c_uint64(0))
 
     def map(self, first: float, count: float) -> int:
