@@ -26,6 +26,7 @@ _UPDATER = "sglang.srt.managers.scheduler_components.weight_updater"
 _UTILS = "sglang.srt.disaggregation.utils"
 
 _PREFILL_LOOP = "SchedulerDisaggregationPrefillMixin"
+_QUEUE_NAMES = "disagg_prefill_bootstrap_queue disagg_decode_prealloc_queue"
 
 
 def _flags(group: str, names: str) -> list[Reliance]:
@@ -419,6 +420,26 @@ SHARED = Feature(
     [*defines(_CONTEXT, "get_device"), *_flags("Device", "device")],
     otherwise="a cache on a CPU passes through a ring",
 )
+SLEEP = Feature(
+    "the direct path with --enable-memory-saver",
+    [
+        *uses(_UPDATER, "SchedulerWeightUpdaterManager.release_memory_occupation", _QUEUE_NAMES),
+        *uses(_UPDATER, "SchedulerWeightUpdaterManager.resume_memory_occupation", _QUEUE_NAMES),
+        *uses(_PREFILL, "PrefillBootstrapQueue.release_memory_occupation", "deregister_buffer_to_engine"),
+        *uses(_PREFILL, "PrefillBootstrapQueue.resume_memory_occupation", "register_buffer_to_engine"),
+        *uses(_DECODE, "DecodePreallocQueue.release_memory_occupation", "deregister_buffer_to_engine"),
+        *uses(_DECODE, "DecodePreallocQueue.resume_memory_occupation", "register_buffer_to_engine"),
+    ],
+    otherwise="such a cache passes through host memory",
+)
+ARENAS = Feature(
+    "the direct path with sizing after capture",
+    [
+        *members("sglang.srt.mem_cache.kv_vmm_backing", "KvVmmArena", "__init__ device_id _allocation"),
+        *members("sglang.srt.utils.cuda_vmm_utils", "VmmReservation", "_prop"),
+    ],
+    otherwise="a driver may refuse to export such a cache, which then passes through host memory",
+)
 GOODBYE = Feature(
     "a clean goodbye",
     [
@@ -440,7 +461,7 @@ CONTRACT = Contract(
     core=CORE,
     features=(
         STAGES, HOSTS, DEVICES, COPIES, TURNS, LATENTS, QUANTIZED, WINDOWS, STATE, INDEXERS, WHOLE_PAGES, COMPRESSED, DRAFTS, ADAPTERS,
-        WEIGHTS, RECOMPUTING, REFUSALS, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED, GOODBYE,
+        WEIGHTS, RECOMPUTING, REFUSALS, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED, SLEEP, ARENAS, GOODBYE,
     ),
     counterparts=news.COUNTERPARTS,
     unknown=messages.unknown,

@@ -13,7 +13,7 @@ from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 
 from ..reliance import Feature
 from ..unsupported import UnsupportedError
-from . import adapters, features, guard, pool, recompute, refusals, release, stops, updates, versions
+from . import adapters, features, guard, pool, recompute, refusals, registrable, release, stops, updates, versions
 from .manager import BootstrapServer, Manager
 from .names import BACKEND
 from .prompt import describe
@@ -73,6 +73,7 @@ def table() -> dict[str, Hook]:
         if verdict.takes(features.OWN_SAMPLES_CHECK)
         else {"TokenizerManager._handle_batch_request": refusals.handle_batch},
         features.SHARED: {f"{name}.__init__": pool.make_shared for name, feature in pools.items() if verdict.has(feature)},
+        features.ARENAS: {"KvVmmArena.__init__": registrable.mark_arena},
         features.GOODBYE: {"Scheduler.run_event_loop": stops.run_event_loop, "kill_process_tree": stops.kill_process_tree},
     }
     return {target: hook for feature, hooks in by_feature.items() if verdict.has(feature) for target, hook in hooks.items()}

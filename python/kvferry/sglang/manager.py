@@ -13,6 +13,7 @@ from sglang.srt.runtime_context import get_parallel
 from .. import identity, limits, weights
 from ..client import Engine
 from ..description import Model, Rank
+from ..device import DeviceEngine
 from ..device.copier import Copier
 from ..drought import Drought
 from ..room import Prefill
@@ -99,7 +100,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             network.node_socket(arguments, getattr(self.kv_args, "ib_device", None)),
             held,
             streams,
-            replaceable=arguments.enable_memory_saver,
+            replaceable=arguments.enable_memory_saver and not features.verdict().has(features.SLEEP),
             role=self.role,
             instance=self.instance,
             model=model,
@@ -171,6 +172,16 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
 
     def register_to_bootstrap(self) -> None:
         """Does nothing: the node listens at the bootstrap port."""
+
+    def deregister_buffer_to_engine(self) -> None:
+        """Lets go of an exported cache, before SGLang gives its memory back to the driver."""
+        if self.server_args.enable_memory_saver and isinstance(self.engine, DeviceEngine):
+            self.engine.sleep()
+
+    def register_buffer_to_engine(self) -> None:
+        """Exports the cache's new memory."""
+        if isinstance(self.engine, DeviceEngine):
+            self.engine.wake()
 
     def try_ensure_parallel_info(self, bootstrap_addr: str) -> bool:
         """Returns True: the node handles prefill's parallel sizes."""

@@ -30,9 +30,6 @@ _MANAGER = {
     **dict.fromkeys(("decode_pulls_last_pp_stage", "is_hybrid_mla_backend", "set_draft_kv_tensors"), "SGLang uses it only with Mooncake"),
     **dict.fromkeys(("set_kv_buffer_tensors", "transfer_infos"), _FOR_STAGING),
     **dict.fromkeys(("supports_role_switch", "teardown"), "only --enable-pd-role-switch needs it, which is refused"),
-    **dict.fromkeys(
-        ("register_buffer_to_engine", "deregister_buffer_to_engine"), "a cache whose memory SGLang may release moves through the ring"
-    ),
     "_ensure_prefill_recompute_executor": "SGLang uses it to ask for prefill's data-parallel rank, which the node finds",
 }
 _SENDER = {

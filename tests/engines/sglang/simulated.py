@@ -202,6 +202,13 @@ def recipes(lab: Lab) -> str:
     return lab.on_device("engines.sglang.recipes", str(lab.program_path))
 
 
+def exports(lab: Lab) -> str:
+    """Pools that SGLang maps only in part, or replaces during sleep, take the direct path."""
+    with direct.nodes(lab):
+        base = gpu_environment(lab.environment(), device.LATE) | direct.ONLY_DIRECT
+        return lab.program("engines.sglang.exports", str(lab.tiny("llama").folder), base=base)
+
+
 def streams(lab: Lab) -> str:
     """The plug-in waits for the passes that may still use a page. No server runs."""
     return lab.on_device("engines.sglang.streams", str(lab.tiny("llama").folder))
@@ -239,6 +246,7 @@ CHECKS = (
     Check("weights", updates.from_disk, quick=True),
     Check("tp-2-to-1", seeded),
     Check("direct", by_direct),
+    Check("exports", exports),
     Check("windows", functools.partial(kind, name="windows", order=device.LATE)),
     Check("state", functools.partial(kind, name="mamba", order=device.LATE)),
     Check("latents", functools.partial(kind, name="latents", order=SEEDED)),

@@ -160,7 +160,7 @@ class Cases:
         assert {device.pci for device in devices} == {f"0000:{torch.cuda.get_device_properties(buffers[0].device).pci_bus_id:02x}:00.0"}
 
     def memory_saver(self) -> None:
-        """Memory that SGLang can replace is not exported."""
+        """Memory that SGLang can replace without a call of the manager is not exported."""
         message = self.attach(replaceable=True)
         assert not message.devices and "can replace" in message.ring.unexported
 

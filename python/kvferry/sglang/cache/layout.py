@@ -35,6 +35,7 @@ def describe(
     if linear is not None:
         parts += state.describe(pools.mamba, linear, place.state)
     draft = [] if pools.draft is None else _draft(pools, config.num_hidden_layers, window, place)
+    parts, draft = listed.cut(parts, buffers), listed.cut(draft, buffers)
     held = unknown.find(listed.left_out(buffers, parts + draft), pools, window, place)
     rotated = {} if pools.model is None else rotation.of(pools.model)
     drafts, buffers_found, rotations = zip(*gather(([part.component for part in draft], [one.found for one in held], rotated)), strict=True)

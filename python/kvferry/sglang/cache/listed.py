@@ -58,6 +58,22 @@ def _as_allocated(buffer: Buffer, arrays: Iterable[Any]) -> Buffer:
     return replace(buffer, length=length, item=length // max(1, buffer.items)) if length < buffer.length else buffer
 
 
+def cut(parts: Sequence[Part], listed: Sequence[Buffer]) -> list[Part]:
+    """Returns the parts without the pages after the end of their buffers.
+
+    The tensors of a pool that SGLang sizes after its graph capture span reserved addresses. Only the listed front has memory.
+    """
+
+    def front(array: Any) -> Any:
+        page = array.stride(0) * array.element_size()
+        for buffer in listed:
+            if buffer.address <= array.data_ptr() < buffer.address + buffer.item and page and buffer.item % page == 0:
+                return array[: buffer.length // page]
+        return array
+
+    return [replace(part, arrays={layer: front(array) for layer, array in part.arrays.items()}) for part in parts]
+
+
 def left_out(listed: Sequence[Buffer], parts: Sequence[Part]) -> list[Buffer]:
     """Returns the buffers of which the parts have nothing. Raises UnsupportedError if they have only some bytes of one."""
     arrays = {(array.data_ptr(), array.shape, array.stride()): array for part in parts for array in part.arrays.values()}
