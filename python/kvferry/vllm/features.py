@@ -331,6 +331,8 @@ ROWS = Feature(
     ],
     otherwise="keys and values move as whole pages, so both sides need the same vLLM, block size, attention backend and kind of GPU",
 )
+SLEEP_HOOKS = calls(_WORKERS, _base("unregister_kv_caches restore_kv_caches"))
+_SLEEP = [*members(_WORKER, "Worker", "sleep"), *takes(_WORKER, "Worker.discard", "tags"), *takes(_WORKER, "Worker.wake_up", "tags")]
 DIRECT = Feature(
     "the direct path",
     [
@@ -338,8 +340,9 @@ DIRECT = Feature(
             _0_34,
             *_base("kv_cache_access"),
             *members("vllm.config.kv_transfer", "KVCacheAccess", "REGISTERS EXPORTS_FABRIC"),
-            *calls(_WORKERS, _base("unregister_kv_caches restore_kv_caches")),
-        )
+            *SLEEP_HOOKS,
+        ),
+        either(SLEEP_HOOKS, _SLEEP),
     ],
     otherwise="a GPU's cache passes through host memory",
 )

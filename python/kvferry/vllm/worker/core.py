@@ -5,19 +5,20 @@ from __future__ import annotations
 import functools
 import logging
 import os
-import time
 from collections.abc import Callable, Sequence
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
-from ... import limits, stopping
-from ...client import AttachError, Engine
+from ... import stopping
+from ...client import Engine
 from ...description import Rank
 from ...device import DeviceEngine, gpu
 from ...device.cache import device
 from .. import features, host, setup, versions
+from ..callers import caller
 from ..calls import Abort, Call, Decline, Drop, Expect, Open, Receive, Send
 from ..params import instance_of
 from ..stats import Numbers
+from . import sleep
 from .decode import Receiver
 from .described import Described
 from .prefill import Sender
@@ -36,10 +37,11 @@ class Worker:
             log.warning("KVFERRY_STAGING_TOKENS has no effect: a cache stays in vLLM's blocks until decode has it")
         self.numbers = Numbers()
         self._config, self._setup, self._described = config, settings, described
-        # RDMA cards would keep the memory that sleep replaces. To attach anew would cost the pairs at each sleep.
-        self._is_replaceable = config.model_config.enable_sleep_mode or not features.verdict().has(features.DIRECT)
-        self._is_attached = True
-        self._first_node = ""  # of a server on several hosts
+        verdict, unannounced = features.verdict(), None  # vLLM's worker, if it can sleep without telling its connector
+        self._is_replaceable = not verdict.has(features.DIRECT)
+        if config.model_config.enable_sleep_mode and not self._is_replaceable and not verdict.takes(features.SLEEP_HOOKS):
+            unannounced = caller(verdict.load("Worker"))
+            self._is_replaceable = unannounced is None
         if is_first := described.rank == Rank():
             sizes = " and ".join(map(str, sorted({group.block_tokens for group in settings.groups if group.window is not None}))) or "no"
             whole = ", ".join(fact.removeprefix("layout of ") for fact in described.model.facts if fact.startswith("layout of "))
@@ -50,6 +52,8 @@ class Worker:
         self.sender = Sender(self._attach("prefill"), tables, self.numbers, settings.prefill_limit, mark) if settings.sends else None
         self.receiver = Receiver(self._attach("decode"), tables, self.numbers, settings, is_first) if settings.receives else None
         stopping.listen()
+        if unannounced is not None:
+            sleep.follow(unannounced, self.release, self.restore)
         self._acts: dict[type, Callable[[Any], None]] = {}
         if sender := self.sender:
             self._acts |= {Open: sender.open, Send: sender.send, Abort: sender.abort}
@@ -59,7 +63,7 @@ class Worker:
     def _attach(self, role: Role) -> Engine:
         """Attaches one role. A server with both is two instances, and requests name only the one for prefill."""
         both = self._setup.sends and self._setup.receives
-        engine = DeviceEngine.of(
+        return DeviceEngine.of(
             host.node_socket(self._config),
             self._described.layout.caches,
             model=self._described.model,
@@ -73,9 +77,6 @@ class Worker:
             hashes=True,
             both_roles=both,
         )
-        if self._first_node:
-            engine.reach(join=self._first_node)
-        return engine
 
     @property
     def gossip(self) -> str:
@@ -84,7 +85,6 @@ class Worker:
 
     def join(self, gossip: str) -> None:
         """Connects this worker's node to the one of the server's first host."""
-        self._first_node = gossip
         for engine in self._engines():
             engine.reach(join=gossip)
 
@@ -98,32 +98,13 @@ class Worker:
 
     def release(self) -> None:
         """Lets go of a cache that may be exported, before vLLM takes its memory away. No room is open by then."""
-        if self._is_attached and not self._is_replaceable and self._device is not None:
-            self._is_attached = False
-            self.close()
-            for engine in self._engines():
-                engine._link.ended.wait(limits.DETACH_SECONDS)
+        for engine in self._engines():
+            engine.sleep()
 
     def restore(self) -> None:
-        """Attaches again after `release`. Raises AttachError."""
-        if self._is_attached:
-            return
-        if self.sender:
-            self.sender.engine = self._attach_again("prefill")
-        if self.receiver:
-            self.receiver.engine = self._attach_again("decode")
-        self._is_attached = True
-
-    def _attach_again(self, role: Role) -> Engine:
-        """Attaches as soon as the node has ended the earlier attachment, until which it refuses the rank."""
-        until = time.monotonic() + limits.DETACH_SECONDS
-        while True:
-            try:
-                return self._attach(role)
-            except AttachError:
-                if time.monotonic() >= until:
-                    raise
-            time.sleep(limits.RETRY_SECONDS)
+        """Exports the cache's new memory after `release`."""
+        for engine in self._engines():
+            engine.wake()
 
     def close(self, crashed: bool = False) -> None:
         """Ends the attachments. vLLM shuts its workers down in order after a crash too, and then they say no goodbye."""
@@ -131,5 +112,5 @@ class Worker:
             engine._link.goodbye.withheld = crashed
             engine.close()
 
-    def _engines(self) -> list[Engine]:
-        return [part.engine for part in (self.sender, self.receiver) if part]
+    def _engines(self) -> list[DeviceEngine]:
+        return [cast(DeviceEngine, part.engine) for part in (self.sender, self.receiver) if part]

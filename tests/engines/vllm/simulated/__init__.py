@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
+from pathlib import Path
 
 from serve import environment
 
 from ...device import checks as device
+from ...device import direct
 from .. import GPU_OF_DYNAMO, reliances, updates
 from ..checks import Check
 from . import answers, checksums, faults, features, formats, mutants, selftest
@@ -35,6 +38,16 @@ def stale(lab: Lab) -> str:
     return lab.program("engines.vllm.stale", str(lab.scratch()), path=environment.overlay(GPU_OF_DYNAMO))
 
 
+def sleeping(lab: Lab, path: Sequence[Path] = ()) -> str:
+    """No node holds the cache while vLLM sleeps, and afterwards caches go direct between the new memory's blocks."""
+    with direct.nodes(lab):
+        found = lab.program(
+            "engines.vllm.simulated.sleeping", str(lab.scratch()), path=path, TMPDIR=str(lab.scratch()), **direct.ONLY_DIRECT
+        )
+    assert found.split() == ["right"] * 4, f"want right answers, got {found}"
+    return "all answers are right, before and after sleep"
+
+
 CHECKS = (
     Check("reliances", reliances.listed, quick=True),
     Check("renames", reliances.renamed),
@@ -47,6 +60,8 @@ CHECKS = (
     Check("waits", device.waits),
     Check("waits-for-threads", mutants.threads),
     Check("both-roles", answers.looped),
+    Check("sleep", sleeping),
+    Check("sleep-without-hooks", lambda lab: sleeping(lab, environment.overlay(GPU_OF_DYNAMO))),
     Check("llama", partial(answers.late, kind="llama"), quick=True),
     Check("aborts", faults.aborts, quick=True),
     Check("reset", lambda lab: updates.reset(lab, lab.tiny_pair())),

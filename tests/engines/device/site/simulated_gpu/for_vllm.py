@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
-import sys
 from types import ModuleType
 
 HOOKS = {
@@ -13,6 +13,7 @@ HOOKS = {
     "vllm.v1.attention.backends.mla.triton_mla": "vllm_latents.install",
     "vllm.v1.worker.gpu.ubatch_utils": "for_vllm.without_cublas",
     "vllm.v1.sample.ops.topk_topp_triton": "for_vllm.sampling_in_torch",
+    "vllm.distributed.device_communicators.cuda_wrapper": "for_vllm.this_runtime",
     "vllm.v1.kv_offload.cpu.gpu_worker": "vllm_offloading.install",
 }
 
@@ -27,8 +28,27 @@ def _cuda() -> str:
 def install(platforms: ModuleType) -> None:
     """Selects the platform, and turns off the libraries that bring their own kernels."""
     os.environ |= {"VLLM_USE_FLASHINFER_SAMPLER": "0", "VLLM_DISABLE_PYNCCL": "1", "VLLM_ALLREDUCE_USE_SYMM_MEM": "0"}
-    sys.modules["vllm.cumem_allocator"] = None  # type: ignore[assignment]  # for sleep mode; it needs more of the driver
     vars(platforms)["resolve_current_platform_cls_qualname"] = _cuda
+
+
+class _Runtime:
+    """The calls with which sleep mode saves the weights."""
+
+    def cudaMemcpy(self, target: int, source: int, length: int) -> None:
+        assert not ctypes.CDLL("libcuda.so.1").cudaMemcpy(ctypes.c_void_p(target), ctypes.c_void_p(source), ctypes.c_size_t(length), 4)
+
+    def cudaHostAlloc(self, length: int) -> tuple[int | None, int]:
+        address = ctypes.c_void_p()
+        error = ctypes.CDLL("libcuda.so.1").cudaHostAlloc(ctypes.byref(address), ctypes.c_size_t(length), 0)
+        return address.value, error
+
+    def cudaFreeHost(self, address: int) -> int:
+        return int(ctypes.CDLL("libcuda.so.1").cudaFreeHost(ctypes.c_void_p(address)))
+
+
+def this_runtime(wrapper: ModuleType) -> None:
+    """Keeps vLLM from loading CUDA's own runtime by its file name."""
+    vars(wrapper)["CudaRTLibrary"] = _Runtime
 
 
 def sampling_in_torch(kernels: ModuleType) -> None:
