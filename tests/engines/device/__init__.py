@@ -19,7 +19,7 @@ LATE = "late"
 def environment(base: Mapping[str, str], order: str = LATE, memory_mib: int | None = None) -> dict[str, str]:
     """Returns base with the variables that put a Python process and its children on the simulated GPU.
 
-    order: when queued work runs. LATE, "early" (at once), or a number that seeds random delays.
+    order: when queued work runs. LATE, "early" (at once), "shared-N" (late, in N hardware queues), or a number that seeds random delays.
     memory_mib: of each device, for an engine that fills what it finds.
     """
     return {

@@ -21,6 +21,9 @@ constexpr size_t GAP = 64 << 20;
 // The alignment of allocations and the unit of virtual memory, as on NVIDIA's GPUs.
 constexpr size_t GRANULE = 2 << 20;
 
+// The priorities of streams go from 0 to this one: as many as torch uses.
+constexpr int HIGHEST_PRIORITY = -3;
+
 // Work that a stream holds before the host has to wait. A real queue is finite too.
 constexpr size_t DEPTH = 4096;
 

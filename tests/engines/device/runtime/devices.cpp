@@ -31,10 +31,15 @@ CUcontext context_of(int device) { return reinterpret_cast<CUcontext>(uintptr_t(
 
 }  // namespace
 
-State::State() {
-  std::string name = setting("SIMULATED_GPU_ORDER", "late");
-  order = name == "late" ? Order::LATE : name == "early" ? Order::EARLY : Order::SEEDED;
+void State::set_order(const std::string& name) {
+  const std::string shared = "shared-";
+  queues = name.rfind(shared, 0) == 0 ? std::stoul(name.substr(shared.size())) : 0;
+  order = name == "late" || queues ? Order::LATE : name == "early" ? Order::EARLY : Order::SEEDED;
   random.seed(order == Order::SEEDED ? std::stoul(name) : 0);
+}
+
+State::State() {
+  set_order(setting("SIMULATED_GPU_ORDER", "late"));
   capacity = std::stoul(setting("SIMULATED_GPU_MEMORY_MIB", std::to_string(DEFAULT_MEMORY_MIB))) << 20;
   for (int device = 0; device < DEVICES; device++) streams.push_back(new CUstream_st{device});
   void* addresses = mmap(nullptr, 2 * ARENA + GRANULE, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);

@@ -15,7 +15,9 @@
 #include <mutex>
 #include <random>
 #include <set>
+#include <string>
 #include <thread>
+#include <tuple>
 #include <vector>
 
 #include "bounds.h"
@@ -39,6 +41,7 @@ struct Work {
   int64_t kernel = 0;       // Python's number for it
   bool collective = false;  // the kernel waits for other processes, so other streams go on meanwhile
   Clock::time_point due = NEVER;
+  Mark behind;  // the work before it in a hardware queue that streams share
 };
 
 }  // namespace gpu
@@ -54,6 +57,8 @@ struct CUgraph_st {
 
 struct CUstream_st {
   int device = 0;
+  int priority = 0;
+  size_t number = 0;  // among the streams of its device and priority
   cudaGraph_t capture = nullptr;
   std::deque<gpu::Work> queue;
   bool running = false;  // the first work in the queue has begun
@@ -65,6 +70,7 @@ struct CUstream_st {
 
 struct CUevent_st {
   int device = 0;
+  bool blocking = false;  // a thread that waits for it sleeps
   gpu::Mark mark;
   cudaGraph_t capture = nullptr;  // in which it was last recorded
 };
@@ -95,6 +101,7 @@ struct Freed {
 
 struct State {
   State();
+  void set_order(const std::string& name);
 
   std::mutex mutex;
   std::condition_variable has_work;
@@ -107,6 +114,12 @@ struct State {
 
   Order order;
   std::mt19937 random;
+  // The hardware queues of each device and priority. If this is 0, each stream has its own.
+  size_t queues = 0;
+  // The last work in each of them, by device, priority and number.
+  std::map<std::tuple<int, int, size_t>, Mark> queue_ends;
+  size_t spins = 0;  // waits for an event that would have kept a core busy
+
   std::vector<cudaStream_t> streams;  // the first DEVICES are the default streams
   std::set<cudaGraph_t> captures;     // in progress
 

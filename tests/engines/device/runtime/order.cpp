@@ -3,6 +3,7 @@
 #include <dlfcn.h>
 
 #include <algorithm>
+#include <utility>
 
 #include "gpu.h"
 
@@ -49,12 +50,13 @@ cudaStream_t choose(Clock::time_point& wake) {
     wake = std::min(wake, stream->promised_due);
     if (stream->queue.empty() || stream->running) continue;
     const Work& work = stream->queue.front();
+    Mark awaited = is_reached(work.behind) ? work.after : work.behind;
     if (stream->wanted <= stream->done && work.due > now) {
       wake = std::min(wake, work.due);
-    } else if (is_reached(work.after)) {
+    } else if (is_reached(awaited)) {
       ready.push_back(stream);
-    } else if (work.after.stream->wanted < work.after.count) {
-      work.after.stream->wanted = work.after.count;
+    } else if (awaited.stream->wanted < awaited.count) {
+      awaited.stream->wanted = awaited.count;
       wake = now;
     }
   }
@@ -82,6 +84,10 @@ cudaError_t put(Lock& lock, cudaStream_t stream, Work work) {
   }
   Clock::time_point due = work.due = due_time(work);
   stream->queue.push_back(std::move(work));
+  if (size_t queues = state().queues) {
+    Mark& last = state().queue_ends[{stream->device, stream->priority, stream->number % queues}];
+    stream->queue.back().behind = std::exchange(last, end_of(stream));
+  }
   if (state().order != Order::LATE) {
     state().has_work.notify_one();
   } else if (due != NEVER) {
@@ -119,6 +125,12 @@ cudaError_t poll(Mark mark) {
 using namespace gpu;
 
 extern "C" {
+
+// Replaces the order of SIMULATED_GPU_ORDER. No work may be queued.
+void simulated_set_order(const char* name) {
+  Lock lock(state().mutex);
+  state().set_order(name);
+}
 
 // Queues a kernel. Returns an error, or -1 if a graph has captured the kernel and may run it many times.
 int simulated_launch(cudaStream_t stream, int device, int64_t kernel, bool collective) {

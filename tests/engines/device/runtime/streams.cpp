@@ -1,5 +1,7 @@
 // Streams and events.
 
+#include <algorithm>
+
 #include "gpu.h"
 
 namespace gpu {
@@ -34,26 +36,30 @@ cudaError_t cudaDeviceSynchronize() {
 
 cudaError_t cudaDeviceGetStreamPriorityRange(int* least, int* most) {
   *least = 0;
-  *most = -3;
+  *most = HIGHEST_PRIORITY;
   return cudaSuccess;
 }
 
-cudaError_t cudaStreamGetPriority(cudaStream_t, int* priority) {
-  *priority = 0;
+cudaError_t cudaStreamGetPriority(cudaStream_t handle, int* priority) {
+  Lock lock(state().mutex);
+  *priority = resolve(handle)->priority;
   return cudaSuccess;
 }
 
 // A blocking stream is refused, because its implicit waits for the default stream are not simulated.
-cudaError_t cudaStreamCreateWithFlags(cudaStream_t* stream, unsigned flags) {
+cudaError_t cudaStreamCreateWithPriority(cudaStream_t* stream, unsigned flags, int priority) {
   Lock lock = enter();
   if (flags != cudaStreamNonBlocking) return fail(cudaErrorNotSupported);
   if (state().broken) return fail(state().broken);
-  *stream = new CUstream_st{current_device()};
+  *stream = new CUstream_st{current_device(), std::clamp(priority, HIGHEST_PRIORITY, 0)};
+  for (cudaStream_t other : state().streams) {
+    if (other->device == (*stream)->device && other->priority == (*stream)->priority) (*stream)->number++;
+  }
   state().streams.push_back(*stream);
   return cudaSuccess;
 }
 
-cudaError_t cudaStreamCreateWithPriority(cudaStream_t* stream, unsigned flags, int) { return cudaStreamCreateWithFlags(stream, flags); }
+cudaError_t cudaStreamCreateWithFlags(cudaStream_t* stream, unsigned flags) { return cudaStreamCreateWithPriority(stream, flags, 0); }
 cudaError_t cudaStreamCreate(cudaStream_t* stream) { return cudaStreamCreateWithFlags(stream, cudaStreamDefault); }
 
 // The stream stays, because marks refer to it.
@@ -81,9 +87,9 @@ cudaError_t cudaStreamWaitEvent(cudaStream_t handle, cudaEvent_t event, unsigned
   return put(lock, stream, {event->mark});
 }
 
-cudaError_t cudaEventCreateWithFlags(cudaEvent_t* event, unsigned) {
+cudaError_t cudaEventCreateWithFlags(cudaEvent_t* event, unsigned flags) {
   Lock lock = enter();
-  *event = new CUevent_st{current_device()};
+  *event = new CUevent_st{current_device(), (flags & cudaEventBlockingSync) != 0};
   return cudaSuccess;
 }
 
@@ -96,6 +102,7 @@ cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t handle) {
   Lock lock = enter();
   cudaStream_t stream = resolve(handle);
   if (stream->device != event->device) return fail(cudaErrorInvalidResourceHandle);
+  if (state().queues && !stream->capture) put(lock, stream, {});  // the event takes a place in the shared queue
   event->capture = stream->capture;
   event->mark = stream->capture ? Mark{} : end_of(stream);
   return fail(state().broken);
@@ -106,6 +113,7 @@ cudaError_t cudaEventRecordWithFlags(cudaEvent_t event, cudaStream_t stream, uns
 cudaError_t cudaEventSynchronize(cudaEvent_t event) {
   Lock lock(state().mutex);
   if (cudaError_t error = check_waiting(__func__, event->capture, cudaErrorCapturedEvent)) return error;
+  if (!event->blocking && !is_reached(event->mark)) state().spins++;
   return wait(lock, event->mark);
 }
 
@@ -118,6 +126,11 @@ cudaError_t cudaEventQuery(cudaEvent_t event) {
 cudaError_t cudaEventElapsedTime(float* milliseconds, cudaEvent_t, cudaEvent_t) {
   *milliseconds = 1;
   return cudaSuccess;
+}
+
+size_t simulated_spins() {
+  Lock lock(state().mutex);
+  return state().spins;
 }
 
 }  // extern "C"

@@ -12,7 +12,7 @@ import pytest
 import torch
 import triton
 import triton.language as tl
-from simulated_gpu import kernels
+from simulated_gpu import kernels, runtime
 
 from .support import PATIENCE_S, pinned, settled, until
 
@@ -66,6 +66,28 @@ def test_a_wait_for_an_event_leaves_later_work_queued() -> None:
     assert values.item() == 20
 
 
+@pytest.mark.parametrize("order", ["late", "shared-1", "shared-2"])
+@pytest.mark.parametrize("wait", ["work", "event"])
+def test_a_stream_waits_for_those_that_share_its_queue(order: str, wait: str) -> None:
+    runtime.set_order(order.encode())
+    first, second, third, urgent = (torch.cuda.Stream(priority=priority) for priority in (0, 0, 0, -1))
+    assert (first.priority, urgent.priority) == (0, -1)
+
+    def waits_for_the_first(stream: torch.cuda.Stream) -> bool:
+        ran = threading.Event()
+        torch.cuda.synchronize()
+        with first:
+            kernels.launch(ran.set)
+        if wait == "work":
+            with stream:
+                kernels.launch(lambda: None)
+        (stream if wait == "work" else stream.record_event()).synchronize()
+        return ran.is_set()
+
+    want = {"late": [False, False, False], "shared-1": [True, True, False], "shared-2": [False, True, False]}
+    assert [waits_for_the_first(stream) for stream in (second, third, urgent)] == want[order]
+
+
 def test_a_wait_for_a_device_leaves_other_devices_alone() -> None:
     ran = threading.Event()
     kernels.launch(ran.set, torch.device("cuda", 1))
@@ -106,7 +128,7 @@ def test_a_queued_kernel_does_not_keep_its_tensors_from_reuse(recorded: bool, wa
 
 @pytest.mark.parametrize("order", ["early", "7"])
 def test_in_other_orders_work_runs_without_a_wait(order: str) -> None:
-    """The order is fixed when a process starts, so this one drives the runtime without torch."""
+    """The variable is read when a process starts, so this one drives the runtime without torch."""
     program = """
 import ctypes
 from simulated_gpu import runtime

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ctypes
-from ctypes import c_bool, c_int, c_int64, c_size_t, c_void_p
+from ctypes import c_bool, c_char_p, c_int, c_int64, c_size_t, c_void_p
 from typing import Any
 
 CAPTURED = -1  # from `launch`
@@ -24,6 +24,8 @@ next_kernel = _function("next", c_int64, ctypes.POINTER(c_void_p))
 finish = _function("finish", None, c_void_p)
 break_device = _function("break", None, c_int)
 stop = _function("stop", None)
+set_order = _function("set_order", None, c_char_p)
+spins = _function("spins", c_size_t)
 catch_faults = _function("catch_faults", None)
 locate = _function("locate", c_void_p, c_size_t, c_size_t)
 locate_each = _function("locate_each", c_bool, c_void_p, c_void_p, c_size_t, c_size_t, c_int)
