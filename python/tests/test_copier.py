@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from kvferry.device import gpu
-from kvferry.device.copier import Copier, Copy
+from kvferry.device.copier import Copier, Copy, Waiter
 
 
 class Stream:
@@ -22,11 +22,9 @@ class Stream:
     def __init__(self, name: str, notes: list[str]) -> None:
         self.name, self.notes, self.cuda_stream = name, notes, 1
 
-    def record_event(self) -> str:
-        return f"what {self.name} was given"
-
-    def wait_event(self, event: str) -> None:
-        self.notes.append(f"wait for {event}")
+    def record_event(self, event: Any) -> Any:
+        event.synchronize = lambda: self.notes.append(f"wait for what {self.name} was given")
+        return event
 
 
 @pytest.fixture
@@ -35,6 +33,8 @@ def notes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     found: list[str] = []
     mark = SimpleNamespace(synchronize=lambda: found.append("done"), close=lambda: None)
     cuda = SimpleNamespace(
+        Stream=Stream,
+        Event=SimpleNamespace,
         set_device=lambda device: None,
         set_stream=lambda stream: None,
         current_stream=lambda device: Stream("the scheduler", found),
@@ -55,6 +55,17 @@ def test_a_copy_waits_for_all_streams_of_the_engine(notes: list[str]) -> None:
     assert ended.get(timeout=30) is None
     copier.close()
     assert notes == ["wait for what the scheduler was given", "wait for what the forward pass was given", "copy", "done"]
+
+
+def test_a_waiter_takes_no_stream(notes: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    """Even an idle stream takes a place in one of the GPU's few hardware queues."""
+    monkeypatch.setattr(gpu, "new_stream", lambda: notes.append("stream"))
+    ended: queue.Queue[Any] = queue.Queue()
+    waiter = Waiter("cuda", [], lambda copy, error: ended.put(error))
+    waiter.put(Copy(lambda: None, lambda error: None, waiter.now()))
+    assert ended.get(timeout=30) is None
+    waiter.close()
+    assert notes == ["wait for what the scheduler was given"]
 
 
 def test_a_failed_copy_ends_only_after_the_gpu_is_done(notes: list[str]) -> None:
@@ -93,7 +104,8 @@ def test_the_runtime_is_the_one_of_torch(monkeypatch: pytest.MonkeyPatch, hip: s
     """Builds of torch for ROCm have the module torch.cuda too, but their runtime's functions have other names."""
     mode = [0]
 
-    def create(handle: Any, flags: Any) -> int:
+    def create(handle: Any, flags: Any, priority: Any) -> int:
+        assert priority.value == gpu.HIGH_PRIORITY
         handle._obj.value = 100 + flags.value
         return 0
 
@@ -101,7 +113,7 @@ def test_the_runtime_is_the_one_of_torch(monkeypatch: pytest.MonkeyPatch, hip: s
         mode[0], other._obj.value = other._obj.value, mode[0]
         return 0
 
-    runtime = SimpleNamespace(**{f"{prefix}StreamCreateWithFlags": create, f"{prefix}ThreadExchangeStreamCaptureMode": exchange})
+    runtime = SimpleNamespace(**{f"{prefix}StreamCreateWithPriority": create, f"{prefix}ThreadExchangeStreamCaptureMode": exchange})
     cuda = SimpleNamespace(check_error=lambda error: None, current_device=lambda: 3, ExternalStream=lambda *given: given)
     torch = SimpleNamespace(cuda=cuda, version=SimpleNamespace(hip=hip), _C=SimpleNamespace(__file__="torch.so"))
     monkeypatch.setitem(sys.modules, "torch", torch)

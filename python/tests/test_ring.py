@@ -274,7 +274,7 @@ def test_a_variable_sets_the_size_of_the_ring(nodes, monkeypatch):
         assert 8 << 20 < engine._link._ring.region().length <= 16 << 20
 
 
-@pytest.mark.parametrize("failing", ["kvferry.device.ring.Region", "kvferry.device.gate.Copier"])
+@pytest.mark.parametrize("failing", ["kvferry.device.ring.Region", "kvferry.device.gate.Waiter"])
 def test_a_lack_of_resources_leaves_nothing_attached(sides, monkeypatch, failing):
     def fail(*arguments):
         raise OSError("too many open files")

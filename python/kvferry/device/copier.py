@@ -1,4 +1,7 @@
-"""Runs copies in order on a dedicated thread and CUDA stream."""
+"""Runs copies in order on a dedicated thread and CUDA stream.
+
+The thread waits for the engine's events on the host. A wait on a stream would hold up all streams that share its hardware queue.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +32,8 @@ class Copy:
 class Copier:
     """The thread that copies."""
 
+    _only_waits = False
+
     def __init__(self, device: Any, streams: Sequence[Any], ended: Callable[[Copy, Exception | None], None]) -> None:
         """device: the torch device of the engine's cache, or None where that is the CPU.
 
@@ -55,7 +60,7 @@ class Copier:
             return ()
         import torch
 
-        return [stream.record_event() for stream in (torch.cuda.current_stream(self._device), *self._streams)]
+        return [gpu.after(stream) for stream in (torch.cuda.current_stream(self._device), *self._streams)]
 
     def close(self) -> None:
         """Stops the thread after the queued copies."""
@@ -68,7 +73,8 @@ class Copier:
     def _run(self, ready: Future[None]) -> None:
         with contextlib.ExitStack() as stack:
             try:
-                stream, end = _prepare(self._device, stack)
+                _prepare(self._device, stack)
+                end = None if self._only_waits or self._device is None else _take_stream(stack)
             except Exception as e:
                 ready.set_exception(e)
                 return
@@ -76,7 +82,7 @@ class Copier:
             while copy := self._copies.get():
                 error = None
                 try:
-                    _carry_out(copy, stream, end)
+                    _carry_out(copy, end)
                 except Exception as e:
                     log.exception("failed to copy the cache")
                     error = e
@@ -86,26 +92,38 @@ class Copier:
                     log.exception("failed to report the end of a copy")
 
 
-def _prepare(device: Any, stack: contextlib.ExitStack) -> tuple[Any, gpu.Mark | None]:
-    """Sets up the calling thread for copies until the stack closes. Returns the thread's stream and its mark, if there is a GPU."""
+class Waiter(Copier):
+    """A thread that only waits for events. It has no stream, so its copies must queue no work on the GPU."""
+
+    _only_waits = True
+
+
+def _prepare(device: Any, stack: contextlib.ExitStack) -> None:
+    """Sets up the calling thread for a device until the stack closes."""
     if loaded := sys.modules.get("torch"):
         stack.enter_context(loaded.inference_mode())  # required to write tensors created in inference mode
     if device is None:
-        return None, None
+        return
     import torch
 
     # Neither the device nor the stream is ever restored. A new thread is on GPU 0, and to go back there creates a context.
     torch.cuda.set_device(device)
     stack.enter_context(gpu.beside_captures())
+
+
+def _take_stream(stack: contextlib.ExitStack) -> gpu.Mark:
+    """Gives the calling thread a stream of its own. Returns the stream's mark, which lasts until the stack closes."""
+    import torch
+
     stream = gpu.new_stream()
     torch.cuda.set_stream(stream)
-    return stream, stack.enter_context(contextlib.closing(gpu.Mark(stream.cuda_stream)))
+    return stack.enter_context(contextlib.closing(gpu.Mark(stream.cuda_stream)))
 
 
-def _carry_out(copy: Copy, stream: Any, end: gpu.Mark | None) -> None:
-    """Makes a copy, and returns or raises when the GPU has done its part. The other arguments are from `_prepare`."""
+def _carry_out(copy: Copy, end: gpu.Mark | None) -> None:
+    """Makes a copy, and returns or raises when the GPU has done its part. end: the mark of the thread's stream, if it has one."""
     for event in copy.after:
-        event.synchronize() if stream is None else stream.wait_event(event)
+        event.synchronize()
     try:
         copy.run()
     finally:  # The GPU may still carry out the first part of a copy that failed.

@@ -8,7 +8,7 @@ from typing import Any
 
 from ..client import Engine, encoding
 from ..room import Cause, Room
-from .copier import Copier, Copy
+from .copier import Copy, Waiter
 
 # For `after` in `chunk`: the host has already seen the GPU finish the chunk, so nothing waits for the work that was queued since.
 COMPUTED = object()
@@ -27,7 +27,7 @@ class GatedEngine(Engine):
         """
         super().__init__(engine._link)
         try:
-            self._gpu = Copier(device, streams, lambda copy, error: copy.end(error))
+            self._gpu = Waiter(device, streams, lambda copy, error: copy.end(error))
         except BaseException:
             engine.close()
             raise

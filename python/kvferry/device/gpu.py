@@ -10,6 +10,7 @@ from typing import Any
 
 # CUDA and HIP have the same values.
 NON_BLOCKING = 1  # cudaStreamNonBlocking: no implicit waits between the stream and the default stream
+HIGH_PRIORITY = -1  # one above the default, and the highest that HIP has
 RELAXED = 2  # cudaStreamCaptureModeRelaxed
 PORTABLE = 1  # cudaHostRegisterPortable
 BLOCKING_WITHOUT_TIMES = 3  # cudaEventBlockingSync | cudaEventDisableTiming
@@ -28,12 +29,13 @@ def new_stream() -> Any:
     """Returns a torch stream on this thread's device that no other code has. Raises RuntimeError.
 
     `torch.cuda.Stream` hands out the same 32 streams in turn, so it may return the one on which the model runs.
+    Streams of one priority share a few hardware queues, each of which runs in order. A high one keeps this stream out of the model's.
     The stream is never destroyed: torch's allocator keeps the memory that was used on it, and may still synchronize it.
     """
     import torch
 
     handle = ctypes.c_void_p()
-    _call("StreamCreateWithFlags", ctypes.byref(handle), ctypes.c_uint(NON_BLOCKING))
+    _call("StreamCreateWithPriority", ctypes.byref(handle), ctypes.c_uint(NON_BLOCKING), ctypes.c_int(HIGH_PRIORITY))
     return torch.cuda.ExternalStream(handle.value, torch.cuda.current_device())
 
 
@@ -167,4 +169,12 @@ def after_queued(device: Any) -> Any:
     """Returns an event that follows the work on the calling thread's current stream of a device."""
     import torch
 
-    return torch.cuda.current_stream(device).record_event()
+    return after(torch.cuda.current_stream(device))
+
+
+def after(stream: Any) -> Any:
+    """Returns an event that follows the work on a stream. A thread that waits for it sleeps; with torch's default event it spins."""
+    import torch
+
+    blocking = torch.cuda.Event(blocking=True) if isinstance(stream, torch.cuda.Stream) else None  # a `torch.Stream` cannot record it
+    return stream.record_event(blocking)

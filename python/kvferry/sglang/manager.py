@@ -13,8 +13,8 @@ from sglang.srt.runtime_context import get_parallel
 from .. import identity, limits, weights
 from ..client import Engine
 from ..description import Model, Rank
-from ..device import DeviceEngine
-from ..device.copier import Copier
+from ..device import DeviceEngine, gpu
+from ..device.copier import Waiter
 from ..drought import Drought
 from ..room import Prefill
 from ..unsupported import UnsupportedError
@@ -44,7 +44,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
     places: Places
     weights: weights.Weights
     drought: Drought | None = None  # on the rank that warns
-    waiter: Copier | None = None  # the thread that waits for page numbers, if SGLang may pass them while it copies them from the GPU
+    waiter: Waiter | None = None  # the thread that waits for page numbers, if SGLang may pass them while it copies them from the GPU
 
     def __init__(self, args: Any, disaggregation_mode: Any, server_args: Any, is_mla_backend: bool | None = False) -> None:
         usage.check(server_args)  # a program may have started this process without the check of the flags
@@ -93,7 +93,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         self._overlaps = self.prefill and versions.overlaps(scheduler)
         # With stages, SGLang would also send the last chunk before its metadata exists.
         if self._overlaps and self._forward is not None and size.pp == 1:
-            self.waiter = Copier(held[0].device, (), lambda copy, error: copy.end(error))
+            self.waiter = Waiter(held[0].device, (), lambda copy, error: copy.end(error))
         streams = [] if self._overlaps else [scheduler.forward_stream]
         self.instance = network.instance(arguments)
         self.engine = reach.attach(
@@ -146,7 +146,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
 
     def running_pass(self) -> Any:
         """Returns an event that follows the running forward pass, or None if the engine waits for that pass by itself."""
-        return self._forward.record_event() if self._overlaps and self._forward is not None else None
+        return gpu.after(self._forward) if self._overlaps and self._forward is not None else None
 
     def refuse(self, refusal: Refusal) -> None:
         """Notifies the other side that this server refused a request."""

@@ -113,7 +113,8 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
         if indices_event is None or manager.waiter is None:
             chunk()
         else:
-            manager.waiter.put(Copy(lambda: None, chunk, [indices_event]))
+            # A wait for SGLang's event spins. SGLang has just recorded it on this stream, so the thread sleeps on one of ours first.
+            manager.waiter.put(Copy(lambda: None, chunk, [*manager.waiter.now(), indices_event]))
 
     @guarded
     def _chunk(

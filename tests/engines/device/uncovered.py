@@ -13,11 +13,13 @@ from .mutants import Mutant
 CALLS = {"synchronize", "query", "wait_event", "wait_stream", "record", "record_event", "record_stream"}
 CALLS |= {"stream", "set_stream", "current_stream", "default_stream", "Stream", "ExternalStream", "set_device"}
 CALLS |= {"now", "beside_captures"}
+# Functions like those, whose last name alone says too little.
+DOTTED = ("cuda.device", "gpu.after")
 # Other things have methods with these names too. A call with more arguments is not one of an event.
 MOST_ARGUMENTS = {"record": 1, "query": 0}
 # Classes that take events or streams, with the position and the name of that argument.
 ARGUMENTS = {"Copy": (2, "after"), "Copier": (1, "streams"), "DirectEngine": (2, "streams"), "StagedEngine": (2, "streams")}
-ARGUMENTS |= {"DeviceEngine": (2, "streams"), "of": (3, "streams")}
+ARGUMENTS |= {"DeviceEngine": (2, "streams"), "of": (3, "streams"), "Waiter": (1, "streams")}
 # An attribute with such an ending is a stream or an event of an engine.
 ENDINGS = ("_stream", "_event")
 
@@ -71,7 +73,7 @@ def _waits(tree: ast.AST) -> Iterator[ast.expr]:
         if isinstance(node, ast.Call):
             name = ast.unparse(node.func)
             last = name.rpartition(".")[2]
-            if (last in CALLS and len(node.args) <= MOST_ARGUMENTS.get(last, len(node.args))) or name.endswith("cuda.device"):
+            if (last in CALLS and len(node.args) <= MOST_ARGUMENTS.get(last, len(node.args))) or name.endswith(DOTTED):
                 yield node
             elif last in ARGUMENTS:
                 position, keyword = ARGUMENTS[last]

@@ -14,6 +14,7 @@ import torch
 from sglang.srt.configs.model_config import ModelConfig
 from sglang.srt.disaggregation.base.conn import KVPoll
 from sglang.srt.disaggregation.utils import DisaggregationMode
+from simulated_gpu import runtime
 
 from kvferry import Model, node
 from kvferry.sglang import reach
@@ -101,7 +102,9 @@ class Cases:
 
     def no_event(self) -> None:
         """Without an event, every chunk but the last waits for the running pass. A release that renames the event is then still right."""
+        spins = runtime.spins()
         self.early_chunk(None, with_event=False)
+        assert runtime.spins() == spins, "a thread spins"
 
     def last_chunk(self) -> None:
         """With overlap scheduling, the last chunk does not wait for the next pass."""
@@ -122,9 +125,11 @@ class Cases:
         numbers, host = torch.tensor(SOURCE, device="cuda"), torch.tensor([30, 31, 32]).pin_memory()
         prefill.compute(stream, SOURCE, value)
         host.copy_(numbers, non_blocking=True)
+        spins = runtime.spins()
         sender.send(host[:2], indices_event=stream.record_event())
         sender.send(host[2:], [], indices_event=stream.record_event())
         self.check(sender, receiver, value)
+        assert runtime.spins() == spins, "a thread spins"
 
     def no_overlap(self) -> None:
         """Without overlap scheduling, as with pipeline stages, the last chunk too may come while it is computed."""

@@ -139,6 +139,14 @@ def test_a_copier_without_a_device_waits_on_the_host() -> None:
     assert seen.get(timeout=PATIENCE_S) == 1, "the rows are wrong"
 
 
+def test_a_copy_waits_for_a_stream_of_the_generic_class() -> None:
+    pages, stream, seen = settled(0), torch.Stream("cuda"), []
+    with stream:
+        pages.fill_(1)
+    assert copy(Copier(pages.device, [stream], lambda copy, error: copy.end(error)), lambda: seen.append(pages.item())) is None
+    assert seen == [1]
+
+
 def test_a_copy_that_allocates_and_waits_breaks_no_capture() -> None:
     copier, steps, graph, ended = copier_on(torch.device("cuda", 0)), settled(0), torch.cuda.CUDAGraph(), queue.Queue()
     with torch.cuda.graph(graph):

@@ -36,7 +36,9 @@ class Request:
         self._first = max(prefix, LENGTH - kind.window if kind.window else 0) // ROWS  # page
         until(lambda: all(any(pair.ready for pair in side.engine.pairs.values()) for side in sides))
 
-    def start(self, computes: str = "current", overwrites: str = "current", marks: bool = False) -> None:
+    def start(
+        self, computes: str = "current", overwrites: str = "current", marks: bool = False, before_chunk: Callable[[], None] = lambda: None
+    ) -> None:
         """Queues work on the named streams of prefill and decode, and makes the calls of both engines. marks: prefill passes an event."""
         kind, first, number = self._kind, self._first, os.getpid()
         self._want = self.decode.compute(overwrites)
@@ -49,6 +51,7 @@ class Request:
         after = self.prefill.streams[computes].record_event() if computes == "unknown" else None
         after = gpu.after_queued(self.prefill.device) if marks else after
         pages = [] if kind.slot else [Pages(FROM, 0, kind.window)]
+        before_chunk()
         self.prefill.engine.chunk(sent, LENGTH, pages, slot=FROM[0] * kind.slot, last=True, after=after)
 
     def wait(self) -> None:
@@ -187,14 +190,28 @@ def test_a_ring_that_cannot_be_pinned_works(nodes: Nodes, monkeypatch: pytest.Mo
     assert "cannot pin" in caplog.text
 
 
-def test_orders_do_not_wait_for_the_model(nodes: Nodes) -> None:
-    """The model's next pass is queued after the pages were named, and is still queued when the room is complete."""
-    request = Request(nodes, RING)
-    request.start()
-    passes = [side.streams["listed"] for side in (request.prefill, request.decode)]
-    for stream in passes:
-        with stream:
-            kernels.launch(lambda: None)
+@pytest.mark.parametrize("order", ["late", "shared-1"])
+@all_engines
+def test_orders_do_not_wait_for_the_model(nodes: Nodes, kind: Kind, order: str) -> None:
+    """Each side's next pass is queued before the first order, and is still queued when the room is complete."""
+    runtime.set_order(order.encode())
+    request, ran = Request(nodes, kind), threading.Event()
+
+    def queue_passes() -> None:
+        for side in (request.prefill, request.decode):
+            with side.streams["listed"]:
+                kernels.launch(ran.set)
+
+    request.start(marks=True, before_chunk=queue_passes)
     request.wait()
-    assert not any(stream.query() for stream in passes)
+    assert not ran.is_set(), "the room waited for a later pass"
     request.check()
+
+
+@all_engines
+@pytest.mark.parametrize("marks", [False, True])
+def test_threads_sleep_while_they_wait_for_the_model(nodes: Nodes, kind: Kind, marks: bool) -> None:
+    request = Request(nodes, kind)
+    request.start(overwrites="listed", marks=marks)
+    request.check()
+    assert not runtime.spins(), "a thread spins"
