@@ -33,16 +33,21 @@ def counts(lab: Workplace) -> str:
     return last
 
 
+def compiled(lab: Workplace) -> str:
+    """The ring's kernel compiles for real GPUs, and its code for NVIDIA's moves the right bytes."""
+    return _run(lab, "engines.device.compiled", TRITON_INTERPRET="0")[-1]
+
+
 def waits(lab: Workplace) -> str:
     """Checks that a test fails for each wait that is removed from the package, outside its plug-ins."""
     return _run(lab, "engines.device.survivors", str(lab.site))[-1]
 
 
-def _run(lab: Workplace, module: str, *arguments: str) -> list[str]:
-    """Runs a module on the simulated GPU, and returns the lines of its output."""
+def _run(lab: Workplace, module: str, *arguments: str, **settings: str) -> list[str]:
+    """Runs a module on the simulated GPU, and returns the lines of its output. settings: extra variables."""
     base = {name: value for name, value in os.environ.items() if name in ("PATH", "HOME", "TMPDIR") or name.startswith("GO")}
     base |= {"PYTHONPATH": f"{lab.site}:{TESTS}", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", module, *arguments]
-    done = subprocess.run(command, env=environment(base), check=False, capture_output=True, text=True, timeout=LIMIT_S)
+    done = subprocess.run(command, env=environment(base) | settings, check=False, capture_output=True, text=True, timeout=LIMIT_S)
     assert done.returncode == 0, f"{module} failed:\n{done.stdout}{done.stderr}"
     return done.stdout.splitlines()

@@ -237,6 +237,7 @@ def waits(lab: Lab) -> str:
 
 CHECKS = (
     Check("device", device_checks.rooms, quick=True),
+    Check("compiled", device_checks.compiled, quick=True),
     Check("streams", streams, quick=True),
     Check("recipes", recipes, quick=True),
     Check("llama", llama, quick=True),

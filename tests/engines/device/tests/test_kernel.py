@@ -1,13 +1,9 @@
-"""The kernel that carries out orders: its results in Triton's interpreter, and its code for real GPUs."""
+"""The kernel that carries out orders, in Triton's interpreter. ../compiled.py checks its code for real GPUs."""
 
 from __future__ import annotations
 
-import itertools
-import os
 import random
 import struct
-import subprocess
-import sys
 from types import SimpleNamespace
 
 import numpy
@@ -93,26 +89,3 @@ def test_a_batch_of_orders_gives_up_the_gil_only_to_wait(monkeypatch: pytest.Mon
     orders = [SimpleNamespace(scatter=slot > 2, offset=slot * SLOT_BYTES, **table) for slot in range(SLOTS)]
     assert copy(copier, lambda: made[0].launch(orders, ring)) is None
     assert slow == ["EventSynchronize"]
-
-
-COMPILE = """
-import triton
-from triton.backends.compiler import GPUTarget
-from kvferry.device import kernel
-
-types = dict(tables="*i64", regions="*i64", buffer="*u8", slot_bytes="i32")
-for target, form, wide in TARGETS:
-    source = triton.compiler.ASTSource(kernel.copy_orders, types)
-    code = triton.compile(source, GPUTarget(*target), {"num_warps": kernel.WARPS}).asm[form]
-    assert all(name in code for name in wide), f"{target}: no {wide}"
-"""
-NVIDIA = [(("cuda", 90, 32), "ptx", ("ld.global.v2.b64", "st.global.v2.b64"))]
-AMD = [(("hip", "gfx942", 64), "amdgcn", ("global_load_dwordx4", "global_store_dwordx4"))]
-
-
-def test_the_kernel_compiles_for_real_gpus_and_moves_16_bytes_at_a_time() -> None:
-    environment = {name: value for name, value in os.environ.items() if name in ("HOME", "PATH")}
-    environment["PYTHONPATH"] = next(path for path in sys.path if os.path.isdir(f"{path}/kvferry"))
-    program = f"TARGETS = {list(itertools.chain(NVIDIA, AMD))!r}\n{COMPILE}"
-    done = subprocess.run([sys.executable, "-c", program], env=environment, check=False, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr

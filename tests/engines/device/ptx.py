@@ -1,0 +1,122 @@
+"""Runs a kernel's PTX on the CPU: translates it to C, and runs one thread after the other.
+
+It knows only the instructions of the ring's kernel, whose threads share nothing. Any other instruction is an error.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import re
+import subprocess
+import tempfile
+from collections.abc import Sequence
+
+import numpy
+
+OPERATORS = {"add": "+", "sub": "-", "div": "/", "rem": "%", "and": "&", "or": "|", "xor": "^", "shl": "<<", "shr": ">>"}
+COMPARISONS = {"lt": "<", "le": "<=", "gt": ">", "ge": ">=", "eq": "==", "ne": "!="}
+FAULTS = {1: "an access is misaligned", 2: "an access leaves its array"}
+
+PROGRAM = """
+#include <stdint.h>
+
+static const uint64_t* bounds;  // the start and the end of each array, and then 0
+
+static int check(uint64_t address, uint64_t size) {
+  if (address % size) return 1;
+  for (const uint64_t* array = bounds; *array; array += 2) {
+    if (array[0] <= address && address <= array[1] - size) return 0;
+  }
+  return 2;
+}
+
+static int thread(const uint64_t* parameters, int nctaid_x, int ctaid_x, int tid_x) {
+  int fault;
+  BODY
+}
+
+int launch(const uint64_t* parameters, const uint64_t* arrays, int blocks, int threads) {
+  int fault = 0;
+  bounds = arrays;
+  for (int i = 0; i < blocks * threads && !fault; i++) fault = thread(parameters, blocks, i / threads, i % threads);
+  return fault;
+}
+"""
+
+
+class Program:
+    """A translated kernel."""
+
+    def __init__(self, ptx: str) -> None:
+        self._threads = int(re.findall(r"\.reqntid (\d+)", ptx)[0])
+        body = re.sub(r"//.*|\.loc.*|\.pragma.*", "", ptx[ptx.index("\n{") + 2 : ptx.index("\n}")])
+        lines = body.replace("$", "").replace("%", "").replace(".x", "_x").splitlines()
+        source = PROGRAM.replace("BODY", "\n".join(_line(line.strip()) for line in lines if line.strip()))
+        with tempfile.TemporaryDirectory() as folder:
+            command = ["cc", "-O0", "-fwrapv", "-w", "-shared", "-fPIC", "-xc", "-", "-o", f"{folder}/kernel.so"]
+            subprocess.run(command, input=source, text=True, check=True)
+            self._library = ctypes.CDLL(f"{folder}/kernel.so")
+
+    def launch(self, blocks: int, parameters: Sequence[int], arrays: Sequence[numpy.ndarray]) -> str:
+        """Runs the kernel, which may touch only the arrays. Returns its fault, or "" if it has none."""
+        bounds = [array.ctypes.data + offset for array in arrays for offset in (0, array.nbytes)]
+        tables = [(ctypes.c_uint64 * (len(values) + 1))(*values) for values in (parameters, bounds)]
+        fault = self._library.launch(*tables, blocks, self._threads)
+        return FAULTS[fault] if fault else ""
+
+
+def _type(name: str) -> str:
+    return "int" if name == "pred" else f"{'int' if name[0] == 's' else 'uint'}{name[1:]}_t"
+
+
+def _line(line: str) -> str:
+    """Translates a declaration of registers, a label or an instruction."""
+    if found := re.match(r"\.reg \.(\w+)\s+(\w+)<(\d+)>", line):
+        return f"{_type(found[1])} {', '.join(f'{found[2]}{number} = 0' for number in range(int(found[3])))};"
+    if line.endswith(":"):
+        return f"{line};"
+    if found := re.fullmatch(r"(?:@(\S+)\s+)?([\w.]+)\s*(.*);", line):
+        operands = [operand.strip(" \t[]{}") for operand in re.sub(r"\w+_param_(\d+)", r"*(parameters + \1)", found[3]).split(",")]
+        name, *modifiers = found[2].split(".")
+        return f"if ({found[1] or 1}) {{ {_instruction(name, modifiers, operands)} }}"
+    raise ValueError(f"PTX: got {line!r}, want a declaration, a label or an instruction")
+
+
+def _instruction(name: str, modifiers: Sequence[str], operands: Sequence[str]) -> str:
+    if name in ("bra", "ret"):
+        return f"goto {operands[0]};" if name == "bra" else "return 0;"
+    if name in ("ld", "st") and modifiers[0] == "global":
+        return _access(name == "ld", modifiers[-1], operands)
+    if name == "mov" and len(operands) == 3:  # joins or splits two halves
+        first, second, third = operands
+        return (
+            f"{first} = {second} | (uint64_t){third} << 32;" if first.startswith("rd") else f"{first} = {third}; {second} = {third} >> 32;"
+        )
+    return f"{operands[0]} = {_value(name, modifiers, operands[1:])};"
+
+
+def _access(loads: bool, kind: str, operands: Sequence[str]) -> str:
+    *registers, address = operands if loads else [*operands[1:], operands[0]]
+    cells = {f"(({_type(kind)}*)({address}))[{at}]": register for at, register in enumerate(registers)}
+    moves = [f"{register} = {cell};" if loads else f"{cell} = {register};" for cell, register in cells.items()]
+    return f"if ((fault = check({address}, {int(kind[1:]) // 8 * len(registers)}))) return fault; {' '.join(moves)}"
+
+
+def _value(name: str, modifiers: Sequence[str], operands: Sequence[str]) -> str:
+    values = [f"({_type(modifiers[-1])}){operand}" for operand in operands]
+    match name:
+        case "ld" | "mov" | "cvta":
+            return values[0]
+        case "cvt":
+            return f"({_type(modifiers[0])}){values[0]}"
+        case "setp" if len(values) == 2:
+            return f"{values[0]} {COMPARISONS[modifiers[0]]} {values[1]}"
+        case "selp":
+            return f"{operands[2]} ? {values[0]} : {values[1]}"
+        case "not":
+            return f"{'!' if modifiers[-1] == 'pred' else '~'}{values[0]}"
+        case "mul" | "mad" if modifiers[0] in ("lo", "wide"):
+            return " + ".join([f"(int64_t){values[0]} * {values[1]}", *operands[2:]])
+        case _ if name in OPERATORS:
+            return f"{values[0]} {OPERATORS[name]} {values[1]}"
+    raise ValueError(f"PTX: got the instruction {'.'.join([name, *modifiers])}, want one that this translator knows")
