@@ -7,7 +7,8 @@ import functools
 import itertools
 import logging
 import struct
-from collections.abc import Callable, Sequence
+import threading
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -34,6 +35,8 @@ PIECE_FIELDS = tl.constexpr(11)
 
 LANES = tl.constexpr(2048)  # words that a block moves at a time: 32 KiB, which hides the latency of memory
 WARPS = 8
+
+_hook_lock = threading.Lock()  # see `_unmonitored`
 
 
 @triton.jit  # type: ignore[untyped-decorator]
@@ -159,7 +162,8 @@ class Kernel:
         """Returns a function that launches the kernel, and has done so once. Triton's launcher for NVIDIA gives up the GIL."""
         arguments = self._far, self._regions, self._buffer, self._slot_bytes
         launch: Callable[[], None] = functools.partial(copy_orders[(blocks,)], *arguments, num_warps=WARPS)
-        launch()
+        with _unmonitored():
+            launch()
         if not torch.version.hip:
             try:
                 launch = resources.enter_context(contextlib.closing(gpu.Graph(launch, self._queue)))
@@ -167,6 +171,21 @@ class Kernel:
                 log.warning("cannot record the kernel as a graph, so each launch waits for the GIL: %s", e)
             launch()
         return launch
+
+
+@contextlib.contextmanager
+def _unmonitored() -> Iterator[None]:
+    """Suspends the hook that Triton calls after a compilation.
+
+    From the end of its warm-up, vLLM uses the hook to warn of compilations during inference, or to fail them. The kernel cannot
+    be compiled before that: with its extensible cache, vLLM creates the connector only afterwards, but before any request.
+    """
+    knobs = getattr(getattr(triton, "knobs", None), "runtime", None)  # since Triton 3.4
+    with _hook_lock, contextlib.ExitStack() as stack:
+        if knobs is not None and (hook := getattr(knobs, "jit_post_compile_hook", None)):
+            stack.callback(setattr, knobs, "jit_post_compile_hook", hook)
+            knobs.jit_post_compile_hook = None
+        yield
 
 
 def _fields(region: Memory) -> list[int]:

@@ -48,6 +48,11 @@ def sleeping(lab: Lab, path: Sequence[Path] = ()) -> str:
     return "all answers are right, before and after sleep"
 
 
+def jit_monitor(lab: Lab) -> str:
+    """vLLM does not take the ring's kernel for a compilation during inference. No server runs."""
+    return lab.program("engines.vllm.jit_monitor", TRITON_INTERPRET="0")
+
+
 CHECKS = (
     Check("reliances", reliances.listed, quick=True),
     Check("renames", reliances.renamed),
@@ -57,6 +62,8 @@ CHECKS = (
     Check("deployed-by-dynamo", deployed_by_dynamo),
     Check("stale", stale),
     Check("rooms", device.rooms),
+    Check("compiled", device.compiled),
+    Check("jit-monitor", jit_monitor, quick=True),
     Check("waits", device.waits),
     Check("waits-for-threads", mutants.threads),
     Check("both-roles", answers.looped),
