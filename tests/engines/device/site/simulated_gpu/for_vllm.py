@@ -13,7 +13,7 @@ HOOKS = {
     "vllm.v1.attention.backends.mla.triton_mla": "vllm_latents.install",
     "vllm.v1.worker.gpu.ubatch_utils": "for_vllm.without_cublas",
     "vllm.v1.sample.ops.topk_topp_triton": "for_vllm.sampling_in_torch",
-    "vllm.distributed.device_communicators.cuda_wrapper": "for_vllm.this_runtime",
+    "vllm.device_allocator.cumem": "for_vllm.this_runtime",
     "vllm.v1.kv_offload.cpu.gpu_worker": "vllm_offloading.install",
 }
 
@@ -46,9 +46,9 @@ class _Runtime:
         return int(ctypes.CDLL("libcuda.so.1").cudaFreeHost(ctypes.c_void_p(address)))
 
 
-def this_runtime(wrapper: ModuleType) -> None:
-    """Keeps vLLM from loading CUDA's own runtime by its file name."""
-    vars(wrapper)["CudaRTLibrary"] = _Runtime
+def this_runtime(allocator: ModuleType) -> None:
+    """Keeps the allocator of sleep mode from calling CUDA's own runtime, which it loads by its file name."""
+    vars(allocator)["libcudart"] = _Runtime()
 
 
 def sampling_in_torch(kernels: ModuleType) -> None:
