@@ -3,7 +3,6 @@ package transport
 import (
 	"cmp"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -11,6 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kvferry/internal/base/smallfile"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -37,13 +37,13 @@ type gpu struct {
 // vendor counts too.
 func (a *Actor) gpuOf(m *rdma.Memory) gpu {
 	folder := filepath.Join(cmp.Or(a.env.Sysfs, "/sys"), "bus/pci/devices", strings.ToLower(m.Near().PCI))
-	vendor, _ := os.ReadFile(filepath.Join(folder, "vendor")) // without the file, only the mark counts
+	vendor, _ := smallfile.Read(filepath.Join(folder, "vendor")) // without the file, only the mark counts
 	return gpu{folder, m.Movable() || strings.TrimSpace(string(vendor)) == amdVendor}
 }
 
 // onHost returns the bytes of host memory that hold buffers of the GPU.
 func (g gpu) onHost() (n uint64, err error) {
-	text, err := os.ReadFile(filepath.Join(g.folder, "mem_info_gtt_used"))
+	text, err := smallfile.Read(filepath.Join(g.folder, "mem_info_gtt_used"))
 	if err == nil {
 		n, err = strconv.ParseUint(strings.TrimSpace(string(text)), 10, 63)
 	}
