@@ -43,6 +43,8 @@ type Directory struct {
 	forgotten map[string]uint64
 
 	failedProbes map[enginePair]string // see PathProbed
+	changeBy     time.Time             // until then a link may still be changing to the provider of a PreferProvider; zero afterwards
+	rechosen     bool                  // the current step has changed a directChoice
 
 	attending         []*remoteNode // the nodes that the current step must visit
 	deadlines         deadlines
@@ -172,9 +174,17 @@ func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
 	if reached(now, d.heardBy) {
 		d.heardBy = time.Time{}
 	}
+	if reached(now, d.changeBy) {
+		d.changeBy = time.Time{}
+		d.reviewSameHost()
+	}
 	d.admitArriving()
 	d.rebuild()
-	d.review()
+	if d.review(); d.rechosen { // the choice also concerns pairs that the step has not touched
+		d.rechosen = false
+		d.reviewSameHost()
+		d.review()
+	}
 	d.visitRemotes()
 	return d.out
 }
@@ -183,7 +193,7 @@ func (d *Directory) emit(e DirectoryEffect) { d.out = append(d.out, e) }
 
 // Deadline returns when the next Tick is due, or the zero time if none is.
 func (d *Directory) Deadline() time.Time {
-	t := d.heardBy
+	t := earlier(d.heardBy, d.changeBy)
 	if len(d.deadlines) > 0 {
 		t = earlier(t, d.deadlines[0].deadline)
 	}

@@ -88,6 +88,12 @@ type (
 		Afresh bool // see Open
 	}
 
+	// PreferProvider passes Prefer to a node's Link.
+	PreferProvider struct {
+		Node     messages.Node
+		Provider string
+	}
+
 	// ProbeNode checks whether a node responds. NodeProbed answers it.
 	ProbeNode struct{ Node messages.Node }
 
@@ -109,18 +115,19 @@ type (
 	}
 )
 
-func (SendTo) directoryEffect()       {}
-func (Attached) directoryEffect()     {}
-func (Refused) directoryEffect()      {}
-func (PairUp) directoryEffect()       {}
-func (PairWaiting) directoryEffect()  {}
-func (PairUnfit) directoryEffect()    {}
-func (PairDown) directoryEffect()     {}
-func (EngineLost) directoryEffect()   {}
-func (PathsFound) directoryEffect()   {}
-func (Seen) directoryEffect()         {}
-func (ProbeNode) directoryEffect()    {}
-func (FenceNode) directoryEffect()    {}
-func (Ignored) directoryEffect()      {}
-func (OpenLink) directoryEffect()     {}
-func (InstanceLost) directoryEffect() {}
+func (SendTo) directoryEffect()         {}
+func (Attached) directoryEffect()       {}
+func (Refused) directoryEffect()        {}
+func (PairUp) directoryEffect()         {}
+func (PairWaiting) directoryEffect()    {}
+func (PairUnfit) directoryEffect()      {}
+func (PairDown) directoryEffect()       {}
+func (EngineLost) directoryEffect()     {}
+func (PathsFound) directoryEffect()     {}
+func (Seen) directoryEffect()           {}
+func (ProbeNode) directoryEffect()      {}
+func (FenceNode) directoryEffect()      {}
+func (Ignored) directoryEffect()        {}
+func (OpenLink) directoryEffect()       {}
+func (InstanceLost) directoryEffect()   {}
+func (PreferProvider) directoryEffect() {}

@@ -29,10 +29,11 @@ type (
 	// LinkUp reports that a generation with Node is up. Address is the node's actor
 	// address. Two incarnations with the same address cannot both be alive.
 	LinkUp struct {
-		Node       messages.Node
-		Address    string
-		Provider   string
-		Generation rdma.Generation
+		Node        messages.Node
+		Address     string
+		Provider    string
+		Generation  rdma.Generation
+		WhyIndirect string // as in Up
 	}
 
 	// NodeListed reports a node's engines according to gossip. The node must have an on-demand

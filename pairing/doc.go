@@ -72,6 +72,10 @@
 //   - G9. Ending a working generation on purpose does not lengthen the delay. To stop a failed room's writes, a node
 //     fences at once and redials within RedialMin. For a replaced engine, it asks the peer with Ping.renew, and both
 //     go idle and wake at once. Without the peer's consent it does so alone, after PingEvery at most.
+//   - G10. Two nodes of one host leave shm for a provider that reaches device memory, if all engines that they pair
+//     can go direct over it and no probe has failed. Each Directory decides that for itself (Prefer), and the
+//     provider is chosen only if both nodes wish it (Hello.direct). A changed wish renews the generation, as in G9.
+//     If the provider does not connect, the next generation uses shm again.
 //
 // # Liveness
 //

@@ -170,3 +170,14 @@ func (l Limits) Resolve() Limits {
 	l.ReportDelay = cmp.Or(l.ReportDelay, 2*time.Second)
 	return l
 }
+
+// These limits apply to a provider that is tried instead of one that works; see rule G10.
+const (
+	// directConnectPercent is its share of ConnectTimeout. A room fails after 5 s without progress, so the
+	// link must be back on the other provider well before that.
+	directConnectPercent = 40
+
+	// directWakeRetries is how many times ProviderRetry must pass after a failure, before a waiting room is
+	// delayed by another attempt.
+	directWakeRetries = 15
+)

@@ -41,6 +41,7 @@ type Link struct {
 	generation
 	liveness
 	demand
+	directWish
 
 	// Proposing and redialling.
 	top        uint64          // the highest generation that this side answered or agreed to
@@ -70,6 +71,7 @@ type generation struct {
 	proposer  bool               // this node sent the Hello
 	ack       *messages.HelloAck // this node's answer, if the peer sent the Hello
 	provider  string
+	wished    bool   // the provider was chosen because of Hello.direct
 	endpoint  []byte // the peer's endpoint
 	opened    bool   // Connect has been emitted, so a fence is required
 	connected bool
@@ -136,6 +138,8 @@ func (l *Link) Step(now time.Time, ev LinkEvent) []LinkEffect {
 			l.proven = ""
 		}
 		l.wake()
+	case Prefer:
+		l.direct = ev.Provider
 	case Use:
 		l.use()
 	case Hold:
@@ -149,6 +153,7 @@ func (l *Link) Step(now time.Time, ev LinkEvent) []LinkEffect {
 	default:
 		panic(fmt.Sprintf("pairing: link event %T", ev))
 	}
+	l.followWish()
 	l.proceed()
 	return l.out
 }

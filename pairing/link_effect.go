@@ -35,8 +35,10 @@ type (
 	// Up reports that the generation carries writes and that all lower ones are fenced on
 	// both sides. Rooms then resend unacknowledged messages and may repost writes.
 	Up struct {
-		Generation rdma.Generation
-		Provider   string
+		Generation  rdma.Generation
+		Provider    string
+		Preferred   bool   // the provider was chosen because of Prefer
+		WhyIndirect string // why the provider of Prefer did not connect, if it was tried
 	}
 
 	// Down reports that the generation accepts no more writes. FencedHere follows, and

@@ -61,6 +61,10 @@ type (
 		Afresh bool // choose the provider by preference, instead of keeping the last one
 	}
 
+	// Prefer names a provider that reaches the GPUs of both nodes, or withdraws it with "". The Link changes to
+	// that provider if the peer prefers it too.
+	Prefer struct{ Provider string }
+
 	// Use reports that a room depends on the peer. The Link comes up, and stays up until it
 	// has emitted Unused. A room's message has the same effect.
 	Use struct{}
@@ -96,3 +100,4 @@ func (Tick) linkEvent()             {}
 func (Open) linkEvent()             {}
 func (Use) linkEvent()              {}
 func (Hold) linkEvent()             {}
+func (Prefer) linkEvent()           {}

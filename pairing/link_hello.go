@@ -1,6 +1,7 @@
 package pairing
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 func (l *Link) propose() {
 	l.phase = proposing
 	l.proposer = true
+	l.offered = l.direct
 	l.nonce = l.c.Nonce()
 	l.resend.reset()
 	l.sendHello()
@@ -25,7 +27,7 @@ func (l *Link) sendHello() {
 		VersionMin: l.c.VersionMin, VersionMax: l.c.VersionMax,
 		NumberAbove: l.sent, NumberSeen: l.taken,
 		Generation: l.top + 1, Nonce: l.nonce,
-		Endpoints: l.endpoints(),
+		Endpoints: l.endpoints(), Direct: l.offerDirect(),
 	})
 	l.resend.next(l.now, l.c.Limits.ResendMin, l.c.Limits.ResendMax, l.c.Nonce())
 }
@@ -92,10 +94,12 @@ func providers(es []*messages.Endpoint) string {
 // answer accepts a Hello. All lower generations must already be fenced here. If the peer
 // is the dialer, this node starts listening before it sends HelloAck.
 func (l *Link) answer(h *messages.Hello) {
-	e := l.choose(h.GetEndpoints())
+	wished := l.chooseDirect(h)
+	e := cmp.Or(wished, l.choose(h.GetEndpoints()))
 	number := max(h.GetGeneration(), l.top+1)
 	l.top = number
 	l.generation = generation{gen: l.join(number, l.c.Nonce(), h.GetNonce()), provider: e.GetProvider(), endpoint: e.GetEndpoint()}
+	l.offered, l.wished = l.direct, wished != nil
 	l.version = min(h.GetVersionMax(), l.c.VersionMax)
 	l.phase = answering
 	l.limitAt = l.now.Add(l.c.Limits.ConnectTimeout)
@@ -170,6 +174,7 @@ func (l *Link) agree(number uint64, g rdma.Generation, a *messages.HelloAck) {
 	l.top = g.Number
 	l.version = a.GetVersion()
 	l.generation = generation{gen: g, proposer: true, provider: e.GetProvider(), endpoint: e.GetEndpoint()}
+	l.wished = l.provider == l.offerDirect()
 	l.open()
 	l.finishHandshake()
 }
@@ -196,7 +201,7 @@ func (l *Link) confirm() {
 func (l *Link) finishHandshake() {
 	l.greeted = true
 	l.phase = connecting
-	l.limitAt = l.now.Add(l.c.Limits.ConnectTimeout)
+	l.limitAt = l.now.Add(l.connectTimeout())
 	l.firstPing = l.pings + 1
 	l.restartWatch()
 	if !l.probeAt.IsZero() {

@@ -99,7 +99,10 @@ func (l *Link) goIdle() {
 	if l.opened {
 		l.fence(l.gen)
 	}
-	l.proven, l.generation, l.phase = l.provider, generation{}, idle
+	if !l.wished { // the next handshake must be able to go back
+		l.proven = l.provider
+	}
+	l.generation, l.phase = generation{}, idle
 	l.offer, l.attempts = 0, 0
 	if l.needed() || l.pending != nil { // a room began while the offer was on its way
 		l.wake()

@@ -1,6 +1,7 @@
 package pairing
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -32,8 +33,12 @@ func (l *Link) goUp() {
 	l.phase = up
 	l.upSince, l.wakeBy = l.now, time.Time{}
 	l.rejections = [2]Misfit{}
+	if l.wished {
+		l.whyMissed = ""
+		delete(l.failed, l.provider)
+	}
 	l.setSuspect(false)
-	l.emit(Up{Generation: l.gen, Provider: l.provider})
+	l.emit(Up{Generation: l.gen, Provider: l.provider, Preferred: l.wished, WhyIndirect: l.whyMissed})
 	if l.mayIdle() {
 		l.ping()
 	}
@@ -98,6 +103,9 @@ func (l *Link) drop(cause *messages.Cause) {
 // fail is like drop, but never makes the Link idle. Unless the Link has ended, it then waits to redial.
 func (l *Link) fail(cause *messages.Cause) {
 	l.offer = 0
+	if l.wished && l.phase != up {
+		l.whyMissed = cmp.Or(l.blamed[l.provider], cause.GetText())
+	}
 	if l.waking() && l.pending == nil { // yielding to the peer's Hello is no failure
 		l.failWake(cause)
 	}

@@ -100,6 +100,9 @@ func (d *Directory) removePair(p *pair) {
 		d.emitUnfit(p, false, nil)
 	}
 	delete(d.pairs, p.name)
+	ways := p.ways
+	p.ways = nil
+	d.chooseDirectFor(ways)
 	d.address(p, nil)
 }
 

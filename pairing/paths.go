@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"kvferry/internal/paths"
 	"kvferry/messages"
@@ -22,6 +23,11 @@ type way struct {
 	PathStatus
 	node   messages.Node
 	barred bool // the path is the ring, and a node forbids that
+
+	direct     string // a provider over which both GPUs could go direct, or ""
+	failed     bool   // a probe has failed
+	failedHere bool   // at this node. Only prefill's node acts on it, so that the link changes once
+	changing   bool   // the link may be about to change to that provider
 }
 
 func (d *Directory) onPathProbed(ev PathProbed) {
@@ -68,7 +74,7 @@ func (d *Directory) ways(p *pair, prefill, decode *roster) (all []way) {
 			if from.local == to.local {
 				continue
 			}
-			w, failed := way{node: to.node}, own
+			w, failed := way{node: to.node, failedHere: from.local && own != ""}, own
 			if to.local {
 				w.node, failed = from.node, d.reportedProbe(p, from.node, prefill, decode)
 			}
@@ -93,7 +99,8 @@ func (d *Directory) reportedProbe(p *pair, node messages.Node, prefill, decode *
 
 func (w *way) choose(from, to *claim, provider, failedProbe string) {
 	path, why := paths.Between(from.Regions, to.Regions, provider)
-	if path == paths.Direct && failedProbe != "" {
+	w.direct = paths.DirectProvider(from.Regions, to.Regions)
+	if w.failed = failedProbe != ""; w.failed && (path == paths.Direct || provider == paths.SameHost && w.direct != "") {
 		path, why = paths.Ring, failedProbe
 	}
 	w.PathStatus = PathStatus{Provider: provider, Path: string(path), Why: why}
@@ -114,9 +121,13 @@ func statuses(ways []way) []PathStatus {
 
 // updateWays finds the ways of a pair again, and reports a change.
 func (d *Directory) updateWays(p *pair, prefill, decode *roster) {
-	before := statuses(p.ways)
+	old := p.ways
 	p.ways = d.ways(p, prefill, decode)
-	if now := statuses(p.ways); len(now) > 0 && !slices.Equal(now, before) {
+	d.chooseDirectFor(slices.Concat(old, p.ways))
+	for i := range p.ways {
+		d.explainSameHost(&p.ways[i])
+	}
+	if now := statuses(p.ways); len(now) > 0 && !slices.Equal(now, statuses(old)) {
 		d.emit(PathsFound{Prefill: p.name.prefill, Decode: p.name.decode, Paths: now})
 	}
 }
@@ -138,6 +149,8 @@ func (d *Directory) fallbacks(ways []way) (rs []*messages.Reason) {
 			add("provider between nodes %s and %s: got %s, want %s (setting require)", d.c.Self.Name, w.node.Name, w.Provider, strings.Join(d.c.Paths.Providers, " or "))
 		}
 		switch {
+		case w.changing && (w.barred || d.c.Paths.RequireDirect): // rooms wait instead of failing
+			rs = append(rs, &messages.Reason{Field: "link", Text: fmt.Sprintf("nodes %s and %s are changing to the provider %s", d.c.Self.Name, w.node.Name, w.direct)})
 		case w.barred:
 			add("path: got ring, want direct (setting paths): %s", w.Why)
 		case d.c.Paths.RequireDirect && w.Path == string(paths.Ring):
@@ -149,13 +162,19 @@ func (d *Directory) fallbacks(ways []way) (rs []*messages.Reason) {
 
 // unaccepted returns the fallbacks that this node or a counterpart does not accept.
 func (d *Directory) unaccepted(p *pair) []*messages.Reason {
-	rs := d.fallbacks(p.ways)
+	other := func(r *messages.Reason) bool { return r.GetField() != requireField }
+	rs := slices.DeleteFunc(d.fallbacks(p.ways), other)
 	for _, node := range p.nodes {
 		if w := d.reportFrom(node, p.name); len(rs) == 0 && p.sameRosters(w) {
-			rs = slices.DeleteFunc(slices.Clone(w.GetReasons()), func(r *messages.Reason) bool { return r.GetField() != requireField })
+			rs = slices.DeleteFunc(slices.Clone(w.GetReasons()), other)
 		}
 	}
 	return rs
+}
+
+// needsOtherProvider reports whether the provider of the link to a node keeps its pairs from being ready.
+func (d *Directory) needsOtherProvider(n *remoteNode) bool {
+	return !d.accepts(n.provider) || n.direct != "" && n.provider != n.direct && (d.c.Paths.RequireDirect || d.c.Paths.NoRing)
 }
 
 // retryProvider asks for a new generation with a node, if its provider keeps a pair from being ready. Such a pair
@@ -164,6 +183,8 @@ func (d *Directory) retryProvider(n *remoteNode) {
 	n.retryAt = d.now.Add(d.c.Limits.ProviderRetry)
 	blocked := func(p *pair) bool { return slices.ContainsFunc(p.ways, func(w way) bool { return w.node == n.node }) }
 	switch {
+	case !d.needsOtherProvider(n):
+		n.retryAt = time.Time{}
 	case !n.reachable() || !slices.ContainsFunc(d.byName, blocked):
 	case n.idle:
 		d.emit(OpenLink{Node: n.node, Afresh: true})

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -21,6 +22,7 @@ type remoteNode struct {
 	suspect  bool
 	random   uint64 // the state of jitter
 	contact
+	directChoice
 	scheduling
 
 	// epoch identifies this record. peerEpoch identifies the remote node's record of this node.
@@ -75,7 +77,15 @@ func (d *Directory) onLinkUp(ev LinkUp) {
 	if n.provider != ev.Provider {
 		d.touchNode(n)
 	}
-	if n.provider, n.retryAt = ev.Provider, (time.Time{}); !d.accepts(n.provider) {
+	if n.whyMissed != ev.WhyIndirect {
+		n.whyMissed = ev.WhyIndirect
+		d.reviewSameHost()
+	}
+	if n.direct != "" && ev.Provider != n.direct { // the Link may be a new one
+		d.emit(PreferProvider{Node: n.node, Provider: n.direct})
+	}
+	n.sameHost = n.sameHost || ev.Provider == paths.SameHost
+	if n.provider, n.retryAt = ev.Provider, (time.Time{}); d.needsOtherProvider(n) {
 		n.retryAt = d.now.Add(d.c.Limits.ProviderRetry)
 	}
 	d.attend(n)

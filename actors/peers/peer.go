@@ -97,6 +97,8 @@ func (p *peer) Receive(c actor.Context) {
 		p.step(c, pairing.FenceWanted{Generation: m.Generation, Reason: m.Reason, Kind: m.Kind})
 	case *pairing.OpenLink:
 		p.step(c, pairing.Open{Afresh: m.Afresh})
+	case *pairing.PreferProvider:
+		p.step(c, pairing.Prefer{Provider: m.Provider})
 	case *actors.UseLink:
 		p.step(c, pairing.Use{})
 	case *observe.HoldLink:
@@ -274,7 +276,7 @@ func (p *peer) announce(c actor.Context, effect pairing.LinkEffect) {
 		}
 		p.tried, p.wasUp, p.warned, p.idle = nil, true, false, false
 		log.Log(level, "link up", peer, zap.String("provider", e.Provider), zap.Stringer("generation", e.Generation))
-		m = &actors.LinkUp{Node: p.node, Address: p.address, Provider: e.Provider, Generation: e.Generation}
+		m = &actors.LinkUp{Node: p.node, Address: p.address, Provider: e.Provider, Generation: e.Generation, WhyIndirect: e.WhyIndirect}
 	case pairing.Down:
 		p.idle = false
 		log.Log(p.level(true), "link down", peer, zap.Stringer("generation", e.Generation), zap.String("cause", e.Cause.GetText()))

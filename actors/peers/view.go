@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"kvferry/internal/observe/status"
+	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/pairing"
 )
@@ -42,6 +43,9 @@ func (v *view) note(effect pairing.LinkEffect, own []*messages.Endpoint) bool {
 		v.State = "idle"
 	case pairing.Up:
 		v.State, v.Provider, v.Why = "up", e.Provider, v.whyChosen(e.Provider, own)
+		if e.Preferred {
+			v.Why = "not " + paths.SameHost + ": it does not reach the caches on the GPUs"
+		}
 	case pairing.Down:
 		v.State, v.LastError = "down", e.Cause.GetText()
 	case pairing.Lost:

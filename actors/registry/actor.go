@@ -106,7 +106,7 @@ func (a *Actor) Receive(c actor.Context) {
 	case *actors.FromPeer:
 		a.onFromPeer(c, m)
 	case *actors.LinkUp:
-		a.step(c, pairing.LinkUp{Node: m.Node, Address: m.Address, Provider: m.Provider, Generation: m.Generation})
+		a.step(c, pairing.LinkUp{Node: m.Node, Address: m.Address, Provider: m.Provider, Generation: m.Generation, WhyIndirect: m.WhyIndirect})
 	case *actors.LinkDown:
 		a.step(c, pairing.LinkDown{Node: m.Node})
 	case *actors.LinkSuspect:
@@ -221,6 +221,8 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 		case pairing.ProbeNode:
 			c.Send(a.config.Peer(e.Node), &e)
 		case pairing.OpenLink:
+			c.Send(a.config.Peer(e.Node), &e)
+		case pairing.PreferProvider:
 			c.Send(a.config.Peer(e.Node), &e)
 		case pairing.FenceNode:
 			c.Send(a.config.Peer(e.Node), &actors.FenceLink{Node: e.Node, Generation: e.Generation, Reason: e.Reason, Kind: e.Kind})

@@ -24,10 +24,11 @@ type (
 	}
 	// LinkUp reports that a generation is up. Both sides have fenced all lower generations.
 	LinkUp struct {
-		Node       messages.Node
-		Address    string
-		Provider   string
-		Generation rdma.Generation
+		Node        messages.Node
+		Address     string
+		Provider    string
+		Generation  rdma.Generation
+		WhyIndirect string // for the registry; see pairing.Up
 	}
 	// LinkDown reports that a generation has ended. Another generation may follow.
 	LinkDown struct {

@@ -83,6 +83,22 @@ func Between(source, target Memory, provider string) (_ Path, why string) {
 	return Direct, ""
 }
 
+// SameHost is the provider for two nodes of one host. It cannot reach device memory.
+const SameHost = "shm"
+
+// DirectProvider returns a provider over which two caches in device memory can go direct, or "".
+func DirectProvider(source, target Memory) string {
+	if !source.first().GetDevice() || !target.first().GetDevice() {
+		return ""
+	}
+	for _, k := range source.first().GetKeys() {
+		if path, _ := Between(source, target, k.GetProvider()); path == Direct {
+			return k.GetProvider()
+		}
+	}
+	return ""
+}
+
 // Chooses reports whether, over some provider, direct or ring is chosen for each write between two engines. Their
 // copies and ranges are then merged.
 func Chooses(source, target Memory) bool {

@@ -1,0 +1,87 @@
+package pairing
+
+import (
+	"cmp"
+	"fmt"
+
+	"kvferry/internal/paths"
+	"kvferry/messages"
+)
+
+// directChoice is what the Directory knows about the use of cards between this node and another on its host.
+type directChoice struct {
+	sameHost  bool   // the link has been up with paths.SameHost
+	direct    string // the provider that this node wishes instead, or ""
+	whyNot    string // why it wishes none, although some engines could use one
+	whyMissed string // see LinkUp.WhyIndirect
+}
+
+// chooseDirect decides whether the link to a node of this host should use cards. A link has one provider, so all
+// its engines must gain from that. While it has no pairs, the choice stays, because their engines usually return.
+func (d *Directory) chooseDirect(n *remoteNode) {
+	if n == nil || !n.sameHost {
+		return
+	}
+	var direct, whyNot string
+	paired := false
+	for _, p := range d.byName {
+		for _, w := range p.ways {
+			if w.node != n.node {
+				continue
+			}
+			switch paired = true; {
+			case w.direct == "" || direct != "" && w.direct != direct:
+				whyNot = "other engines of the two nodes cannot go direct"
+			case !d.accepts(w.direct):
+				whyNot = "the setting require does not accept it"
+			case w.failedHere:
+				whyNot = "the direct path has failed between other engines of the two nodes"
+			default:
+				direct = w.direct
+			}
+		}
+	}
+	if whyNot != "" {
+		direct = ""
+	}
+	if !paired || direct == n.direct && whyNot == n.whyNot {
+		return
+	}
+	if direct != n.direct {
+		if d.emit(PreferProvider{Node: n.node, Provider: direct}); direct != "" {
+			d.changeBy = d.now.Add(d.c.Limits.ConnectTimeout)
+		}
+	}
+	n.direct, n.whyNot, d.rechosen = direct, whyNot, true
+}
+
+// chooseDirectFor calls chooseDirect for the nodes of some ways.
+func (d *Directory) chooseDirectFor(ways []way) {
+	for _, w := range ways {
+		d.chooseDirect(d.remotes[w.node])
+	}
+}
+
+// explainSameHost adds to a way over paths.SameHost why it does not use the cards that reach both caches.
+func (d *Directory) explainSameHost(w *way) {
+	n := d.remotes[w.node]
+	if w.Provider != paths.SameHost || w.direct == "" || w.failed {
+		return
+	}
+	why := cmp.Or(n.whyNot, n.whyMissed, fmt.Sprintf("node %s keeps %s because of its settings, its other engines or its release", n.node.Name, paths.SameHost))
+	if w.changing = n.direct != "" && !d.changeBy.IsZero(); w.changing && n.whyMissed == "" {
+		why = "the nodes are changing to it"
+	}
+	w.Why = messages.CutText(fmt.Sprintf("%s, and %s is not in use: %s", w.Why, w.direct, why), paths.WhyBytesMost)
+}
+
+// reviewSameHost makes the next review rebuild the reports of the pairs that have a way to a node of this host.
+func (d *Directory) reviewSameHost() {
+	for _, p := range d.byName {
+		for _, w := range p.ways {
+			if n := d.remotes[w.node]; n != nil && n.sameHost {
+				p.touched, p.probed = true, true
+			}
+		}
+	}
+}
