@@ -29,7 +29,7 @@ func TestEachCaseMovesItsCacheByItsPath(t *testing.T) {
 		}
 		want, path := uint64(tokens*80*2*ranks*256), "direct" // 80 layers with keys and values, one head on each rank
 		if c.model != llama {
-			want = tokens * 61 * ranks * 1152
+			want = tokens * 62 * ranks * 1152 // 61 layers and the draft layer
 		}
 		if c.way != direct {
 			path = "ring"
