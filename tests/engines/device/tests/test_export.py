@@ -155,7 +155,7 @@ class Sleeper:
         self.engine.wake()
 
 
-@pytest.mark.parametrize("part_bytes", [limits.EXPORT_BYTES], ids=["whole"])
+@pytest.mark.parametrize("part_bytes", [limits.EXPORT_BYTES, GRANULE], ids=["whole", "in parts"])
 def test_after_sleep_bytes_leave_and_enter_the_new_memory(direct_nodes: Nodes, part_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "EXPORT_BYTES", part_bytes)
     prefill, decode = (Sleeper(direct_nodes, role) for role in ("prefill", "decode"))
