@@ -24,6 +24,7 @@ type Memory struct {
 	near     Near
 	pinned   bool
 	movable  bool
+	scratch  bool
 	exports  []DMABuf // nil for host memory
 	ownsFile bool     // Close closes the dma-bufs
 }
@@ -51,6 +52,13 @@ func (m *Memory) SetMovable() { m.movable = true }
 
 // Movable reports whether SetMovable was called.
 func (m *Memory) Movable() bool { return m.movable }
+
+// SetScratch marks device memory whose last byte has no use. A provider may write to it, to order other writes to the
+// same device. Call it before Register.
+func (m *Memory) SetScratch() { m.scratch = true }
+
+// HasScratch reports whether SetScratch was called.
+func (m *Memory) HasScratch() bool { return m.scratch }
 
 // Near returns the value given to SetNear.
 func (m *Memory) Near() Near { return m.near }
@@ -133,7 +141,7 @@ func (m *Memory) Duplicate() (*Memory, error) {
 	if m.exports == nil {
 		return nil, fmt.Errorf("memory %q: duplicate: got host memory, want device memory", m.name)
 	}
-	own := &Memory{name: m.name, near: m.near, movable: m.movable, ownsFile: true, exports: make([]DMABuf, 0, len(m.exports))}
+	own := &Memory{name: m.name, near: m.near, movable: m.movable, scratch: m.scratch, ownsFile: true, exports: make([]DMABuf, 0, len(m.exports))}
 	for _, d := range m.exports {
 		fd, err := unix.FcntlInt(d.File.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 		if err != nil {

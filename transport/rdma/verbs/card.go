@@ -1,11 +1,11 @@
 package verbs
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
-	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/verbs/control"
 )
 
@@ -20,66 +20,57 @@ type card struct {
 	limits   Limits
 	ethernet bool
 	gone     chan struct{} // closed when listen returns
-	flusher  flusher       // has its own lock, which is taken before provider.mu
+	flusher  flusher       // has its own locks, which are taken before provider.mu
 
 	// Guarded by provider.mu.
-	choice Choice
-	down   string // why the port is unusable; "" if it is usable
-	dead   bool   // the device has failed permanently
+	usable
+	down string // why the port is unusable; "" if it is usable
+	dead bool   // the device has failed permanently
 }
 
 func (c *card) name() string { return fmt.Sprintf("%s:%d", c.device, c.port) }
 
-// openCards opens the ports that Choose selects.
+// wasUsable reports whether the port has ever been usable. One that was not may just have no cable.
+func (u *usable) wasUsable() bool { return u.choice.GID.Addr != [16]byte{} }
+
+// openCards opens the ports to use.
 func (p *Provider) openCards() error {
-	devices, err := Devices(p.config.Sysfs)
-	if err != nil {
-		return err
-	}
-	chosen, passed, err := Choose(devices, p.config.Devices)
-	if err != nil {
-		return fmt.Errorf("verbs: %w", err)
-	}
+	ports, passed, err := p.config.openPorts()
 	for _, x := range passed {
 		p.config.Log(Debug, fmt.Sprintf("%s is not used: %s", x.Name, x.Why))
 	}
-	switch {
-	case len(chosen) == 0 && len(passed) == 0:
-		return ErrNoDevice
-	case len(chosen) == 0:
-		return fmt.Errorf("verbs: no port can be used: %s: %s", passed[0].Name, passed[0].Why)
-	case len(chosen) > cardsMax:
-		return fmt.Errorf("verbs: %d ports are active, want at most %d: name those to use", len(chosen), cardsMax)
-	}
-	if p.fabric == nil {
-		if p.fabric, err = openFabric(); err != nil {
-			return err
-		}
-	}
-	for i, x := range chosen {
-		n, err := p.fabric.open(x.Device.Name, x.Port.Number)
-		if err != nil {
-			return err
-		}
+	for i, x := range ports {
 		c := &card{
-			provider: p, index: i, device: x.Device.Name, port: x.Port.Number, nic: n, limits: n.limits(),
-			ethernet: x.Port.Link == Ethernet, choice: x, gone: make(chan struct{}),
+			provider: p, index: i, device: x.choice.Device.Name, port: x.choice.Port.Number, nic: x.nic, limits: x.nic.limits(),
+			ethernet: x.choice.Port.Link == Ethernet, usable: x.usable, down: x.down, gone: make(chan struct{}),
 		}
 		p.cards = append(p.cards, c)
-		p.config.Log(Info, fmt.Sprintf("%s is used, MTU %d: %s", c.name(), c.limits.MTU, x.Why))
+		if c.down != "" {
+			continue
+		}
+		p.gbps = max(p.gbps, c.choice.Port.Gbps)
+		p.config.Log(Info, fmt.Sprintf("%s is used, MTU %d, traffic class %d: %s", c.name(), c.limits.MTU, p.config.TrafficClassOf(c.choice), c.choice.Why))
 		if c.limits.MTU < 1024 {
 			p.config.Log(Warn, fmt.Sprintf("%s has an MTU of %d for RDMA, want at least 1024: raise the MTU of its network interface", c.name(), c.limits.MTU))
 		}
-		go c.listen()
 	}
-	return nil
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, c := range p.cards {
+		go c.listen()
+		if c.down != "" { // it may have come up before it was opened
+			c.recheckLaterLocked(deviceEvent{kind: eventPort, text: "port active"})
+		}
+	}
+	return err
 }
 
-// rails describes the cards to peers.
-func (p *Provider) rails() (rails []*control.Rail) {
+// railsLocked describes the cards to peers.
+func (p *Provider) railsLocked() (rails []*control.Rail) {
 	for _, c := range p.cards {
 		rails = append(rails, &control.Rail{
 			Name: c.name(), Link: uint32(c.choice.Port.Link), Type: uint32(c.choice.GID.Type), Gid: slices.Clone(c.choice.GID.Addr[:]),
+			Down: reason(errors.New(c.down)),
 		})
 	}
 	return rails
@@ -112,25 +103,33 @@ func (c *card) onEventError(err error) {
 // or device may never complete their requests.
 func (c *card) on(ev deviceEvent) {
 	why := fmt.Errorf("verbs: %s: %s", c.name(), ev.text)
-	ours := ev.port == 0 || ev.port == c.port
-	var choice *Choice
+	mine := ev.port == 0 || ev.port == c.port
+	var now usable
 	var lost error
-	if ev.kind == eventPort && ours {
-		choice, lost = c.check()
+	if ev.kind == eventPort && mine {
+		now, lost = c.check()
 	}
 	p := c.provider
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	down, gid := c.down, c.choice.GID
+	defer func() {
+		if c.down != down || c.choice.GID != gid {
+			for _, s := range p.core.Sessions {
+				s.cardChangedLocked(c)
+			}
+		}
+	}()
 	switch {
 	case ev.kind == eventQueue:
 		c.abortLocked(why, func(st *stripe) bool { return st.queue.number() == ev.queue })
 	case ev.kind == eventDevice:
 		c.down, c.dead = ev.text, true
 		c.abortLocked(why, func(*stripe) bool { return true })
-	case ev.kind == eventPortDown && ours:
+	case ev.kind == eventPortDown && mine:
 		c.down = ev.text
 		c.abortLocked(why, func(*stripe) bool { return true })
-	case ev.kind == eventPort && ours && lost != nil:
+	case ev.kind == eventPort && mine && lost != nil:
 		if c.down == lost.Error() {
 			c.recheckLaterLocked(ev)
 			return // already logged
@@ -138,9 +137,9 @@ func (c *card) on(ev deviceEvent) {
 		c.down = lost.Error()
 		c.recheckLaterLocked(ev)
 		c.abortLocked(fmt.Errorf("%w: %w", why, lost), func(*stripe) bool { return true })
-	case ev.kind == eventPort && ours && !c.dead:
-		old := c.choice.GID
-		c.down, c.choice = "", *choice
+	case ev.kind == eventPort && mine && !c.dead:
+		old, choice := c.choice.GID, now.choice
+		c.down, c.usable = "", now
 		if old.Index != choice.GID.Index || old.Addr != choice.GID.Addr {
 			p.config.Log(Info, fmt.Sprintf("%s has a new address: %s", c.name(), choice.Why))
 		}
@@ -148,18 +147,19 @@ func (c *card) on(ev deviceEvent) {
 			return st.gid.Index != choice.GID.Index || st.gid.Addr != choice.GID.Addr
 		})
 	}
-	if ev.kind != eventOther && ours {
+	if ev.kind != eventOther && mine {
 		p.config.Log(Warn, why.Error())
 	}
 }
 
 // recheckLaterLocked handles a port event again later. sysfs can lag behind the event, and no
-// second event may come.
+// second event may come. A port that was never usable gets only one such look.
 func (c *card) recheckLaterLocked(ev deviceEvent) {
 	p := c.provider
-	if p.core.Closed {
+	if p.core.Closed || ev.repeated && !c.wasUsable() {
 		return
 	}
+	ev.repeated = true
 	p.core.Running.Go(func() {
 		select {
 		case <-time.After(portRecheck):
@@ -170,10 +170,10 @@ func (c *card) recheckLaterLocked(ev deviceEvent) {
 }
 
 // check reads sysfs and chooses the port's address again.
-func (c *card) check() (*Choice, error) {
+func (c *card) check() (usable, error) {
 	devices, err := Devices(c.provider.config.Sysfs)
 	if err != nil {
-		return nil, err
+		return usable{}, err
 	}
 	pick := Pick{Device: c.device, Port: c.port, GID: -1}
 	for _, x := range c.provider.config.Devices {
@@ -183,9 +183,16 @@ func (c *card) check() (*Choice, error) {
 	}
 	chosen, _, err := Choose(devices, []Pick{pick})
 	if err != nil {
-		return nil, err
+		return usable{}, err
 	}
-	return &chosen[0], nil
+	p := c.provider
+	p.mu.Lock()
+	spare := !c.wasUsable()
+	p.mu.Unlock()
+	if got := chosen[0].Port.Gbps; spare && got > 0 && got < p.gbps {
+		return usable{}, fmt.Errorf("it has %g Gb/s, and there are ports of %g Gb/s", got, p.gbps)
+	}
+	return p.config.settle(chosen[0])
 }
 
 // abortLocked aborts the card's stripes that match.
@@ -198,57 +205,3 @@ func (c *card) abortLocked(why error, match func(*stripe) bool) {
 		}
 	}
 }
-
-// nearest returns the bit set of the cards nearest to m.
-func (p *Provider) nearest(m *rdma.Memory) (uint64, error) {
-	n := m.Near()
-	set := uint64(0)
-	if len(n.Devices) > 0 {
-		for _, name := range n.Devices {
-			named := p.cardsNamed(name)
-			if named == 0 {
-				return 0, fmt.Errorf("verbs: memory %q should be near %q, which is not in use; the ports in use are %s", m.Name(), name, joined(p.cards, (*card).name))
-			}
-			set |= named
-		}
-		return set, nil
-	}
-	if n.PCI == "" && n.NUMA == nil {
-		return p.allCards(), nil
-	}
-	place := Place{NUMA: -1}
-	if n.PCI != "" {
-		place.Path, place.NUMA = PCIPath(p.config.Sysfs, n.PCI), PCINode(p.config.Sysfs, n.PCI)
-		if place.Path == "" {
-			return 0, fmt.Errorf("verbs: memory %q should be near %q, which is not the address of a PCI device here", m.Name(), n.PCI)
-		}
-	}
-	if n.NUMA != nil {
-		place.NUMA = *n.NUMA
-	}
-	choices := make([]Choice, len(p.cards))
-	p.mu.Lock()
-	for i, c := range p.cards {
-		choices[i] = c.choice
-	}
-	p.mu.Unlock()
-	near, why := Near(choices, place)
-	for _, x := range near {
-		set |= p.cardsNamed(x.Name())
-	}
-	p.config.Log(Info, fmt.Sprintf("memory %q uses %s: %s", m.Name(), joined(near, Choice.Name), why))
-	return set, nil
-}
-
-// cardsNamed returns the bit set of the cards that match DEVICE or DEVICE:PORT.
-func (p *Provider) cardsNamed(name string) (set uint64) {
-	for _, c := range p.cards {
-		if name == c.device || name == c.name() {
-			set |= 1 << c.index
-		}
-	}
-	return set
-}
-
-// allCards returns the bit set of all cards.
-func (p *Provider) allCards() uint64 { return 1<<len(p.cards) - 1 }

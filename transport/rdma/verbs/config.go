@@ -36,9 +36,13 @@ type Config struct {
 	// applies too. 0 means 2 GiB.
 	RegionBytes uint64
 
-	// TrafficClass marks RoCE packets, for example to select a lossless class: DSCP times 4, 0
-	// to 255.
+	// TrafficClass marks RoCE packets, for example to select a lossless class: DSCP times 4, 1
+	// to 255, or TrafficClassZero. 0 means the class that the port is configured with, or else 106 on
+	// RoCE v2, as in UCX.
 	TrafficClass int
+
+	// PartitionKey is the InfiniBand partition to use, such as 0x8001. 0 means the key at index 0.
+	PartitionKey int
 
 	// ServiceLevel is the packets' service level: 0 to 15 on InfiniBand, 0 to 7 on RoCE.
 	ServiceLevel int
@@ -81,10 +85,24 @@ type Config struct {
 	// Log, if set, receives messages about chosen ports and lost stripes.
 	Log func(level Level, text string)
 
-	fabric fabric        // nil: libibverbs
-	drain  time.Duration // overrides drainTimeout in tests
+	network  network       // nil: TCP
+	fabric   fabric        // nil: libibverbs
+	drain    time.Duration // overrides drainTimeout in tests
+	patience time.Duration // overrides patienceDefault in tests
+}
 
-	network network // nil: TCP
+// TrafficClassZero is the value of Config.TrafficClass for class 0.
+const TrafficClassZero = -1
+
+// TrafficClassOf returns the traffic class that a port's packets get.
+func (c Config) TrafficClassOf(port Choice) int {
+	switch {
+	case c.TrafficClass != 0:
+		return max(c.TrafficClass, 0)
+	case port.GID.Type == TypeRoCEv2:
+		return cmp.Or(port.Port.TrafficClass, trafficClassDefault)
+	}
+	return 0
 }
 
 // Level is the severity of a log message.
@@ -117,13 +135,19 @@ func (c *Config) resolve() error {
 	if c.network == nil {
 		c.network = tcpNetwork{}
 	}
+	c.patience = cmp.Or(c.patience, patienceDefault)
 	if c.Log == nil {
 		c.Log = func(Level, string) {}
 	}
 	s := provider.Settings{Provider: "verbs"}
 	s.Int("queue pairs", &c.QueuePairs, queuePairsDefault, 1, queuePairsMax)
 	s.Int("chunk bytes", &c.ChunkBytes, chunkBytesDefault, chunkBytesMin, chunkBytesMax)
-	s.Int("traffic class", &c.TrafficClass, 0, 0, 255)
+	if c.TrafficClass != TrafficClassZero {
+		s.Int("traffic class", &c.TrafficClass, 0, 0, 255)
+	}
+	if c.PartitionKey != 0 && (c.PartitionKey>>16 != 0 || c.PartitionKey&partitionBits == 0) {
+		s.Check(fmt.Errorf("partition key: got %#x, want 0x1 to 0x7fff, or 0x8001 to 0xffff", c.PartitionKey))
+	}
 	s.Int("service level", &c.ServiceLevel, 0, 0, 15)
 	s.Int("timeout", &c.Timeout, timeoutDefault, 1, timeoutMax)
 	s.Int("retries", &c.Retries, retriesDefault, 1, retriesMost)

@@ -2,7 +2,6 @@ package verbs
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"time"
 
 	"kvferry/transport/rdma/internal/provider"
@@ -26,19 +25,7 @@ func (s *session) check(now time.Time) {
 	s.provider.mu.Lock()
 	defer s.provider.mu.Unlock()
 	s.overdueLocked(now)
-	offers := s.dueLocked(now)
-	if len(offers) == 0 {
-		return
-	}
-	s.offering = true
-	s.Running.Go(func() { // so that a hung device cannot delay the deadline checks
-		for _, i := range offers {
-			s.offer(i)
-		}
-		s.provider.mu.Lock()
-		defer s.provider.mu.Unlock()
-		s.offering = false
-	})
+	s.reviewLocked()
 }
 
 // overdueLocked aborts stalled stripes, and ends the session if any other deadline has passed.
@@ -48,14 +35,14 @@ func (s *session) overdueLocked(now time.Time) {
 		switch idle := now.Sub(st.moved) > cfg.StallTimeout; {
 		case st.ending && st.started && len(st.chunks) > 0 && now.Sub(st.lost) > cfg.drain+cfg.DestroyTimeout:
 			s.FailLocked(fmt.Errorf("verbs: %s: a failed queue pair with writes in flight was not destroyed within %v: %w", st.card.name(), cfg.drain+cfg.DestroyTimeout, st.why))
-		case len(st.chunks) > 0 && idle:
+		case (len(st.chunks) > 0 || st.proving) && idle:
 			st.abortLocked(fmt.Errorf("verbs: %s: nothing completed within %v", st.card.name(), cfg.StallTimeout))
-		case st.live && st.sent == st.credit && idle: // out of credits with nothing in flight
+		case st.ready && st.sent == st.credit && idle: // out of credits with nothing in flight
 			st.abortLocked(fmt.Errorf("verbs: %s: the peer posted no receive within %v", st.card.name(), cfg.StallTimeout))
 		}
 	}
 	for _, st := range s.offers {
-		if s.State == provider.Up && now.Sub(st.offered) > cfg.HandshakeTimeout {
+		if s.State == provider.Up && !st.answered && now.Sub(st.offered) > cfg.HandshakeTimeout {
 			s.FailLocked(fmt.Errorf("verbs: the peer was offered a stripe, and did not answer within %v", cfg.HandshakeTimeout))
 			break
 		}
@@ -72,34 +59,4 @@ func (s *session) overdueLocked(now time.Time) {
 			break
 		}
 	}
-}
-
-// dueLocked returns the stripes to offer again, or none while earlier offers are still being
-// made.
-func (s *session) dueLocked(now time.Time) (offers []int) {
-	if s.State != provider.Up || s.offering {
-		return nil
-	}
-	for i := range s.wanted {
-		x := &s.wanted[i]
-		switch {
-		case x.stripe != nil:
-			if x.pause > restoreFirst && now.Sub(x.settled) > restoreMost {
-				x.pause = restoreFirst
-			}
-		case !x.offered && now.After(x.due) && s.provider.cards[x.from].down == "":
-			x.offered = true
-			offers = append(offers, i)
-			s.pending++
-		}
-	}
-	return offers
-}
-
-// backOffLocked marks the stripe as missing, and schedules its next offer with backoff and
-// jitter.
-func (w *want) backOffLocked(now time.Time) {
-	w.stripe, w.offered = nil, false
-	w.due = now.Add(w.pause/2 + rand.N(w.pause))
-	w.pause = min(2*w.pause, restoreMost)
 }

@@ -86,6 +86,8 @@ type Port struct {
 	LID    uint16
 	Gbps   float64 // link rate; 0 if unknown
 	GIDs   []GID   // sorted by index, without empty entries
+
+	TrafficClass int // the class that the driver is configured to use; 0 if there is none
 }
 
 // Device is an RDMA device of this host.

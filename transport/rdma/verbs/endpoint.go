@@ -42,50 +42,6 @@ func checkRail(r *control.Rail) error {
 	return nil
 }
 
-// pair holds the dialer's and the listener's rail of a stripe.
-type pair struct{ from, to int }
-
-// pairRails returns the rails of each stripe between two nodes. It pairs compatible rails in
-// order, first with first, as rail-optimized fabrics expect. The side with fewer rails reuses
-// them. A rail without a compatible partner stays unused.
-func pairRails(from, to []*control.Rail, queuePairs int) ([]pair, error) {
-	var once []pair
-	var why error
-	done := make([]bool, len(from))
-	for i := range from {
-		if done[i] {
-			continue
-		}
-		// Compatibility is an equivalence relation, so handle rail i's whole class at once.
-		var a, b []int
-		for k := range from {
-			if fit(from[i], from[k]) == nil {
-				a, done[k] = append(a, k), true
-			}
-		}
-		for k := range to {
-			if err := fit(from[i], to[k]); err != nil {
-				why = err
-			} else {
-				b = append(b, k)
-			}
-		}
-		for k := range max(len(a), len(b)) {
-			if len(b) > 0 {
-				once = append(once, pair{a[k%len(a)], b[k%len(b)]})
-			}
-		}
-	}
-	if len(once) == 0 {
-		return nil, fmt.Errorf("verbs: no local RDMA port is compatible with any of the peer's: %w", why)
-	}
-	var pairs []pair
-	for range queuePairs { // round by round, so that the limit trims all pairs evenly
-		pairs = append(pairs, once...)
-	}
-	return pairs[:min(len(pairs), stripesMax)], nil
-}
-
 var errLinks = errors.New("one is InfiniBand, the other Ethernet")
 
 // fit returns an error if two rails cannot reach each other.

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
-	"pgregory.net/rapid"
 
 	"kvferry/transport/rdma/verbs/control"
 )
@@ -79,7 +78,7 @@ func TestOnlyRailsOfTheSameClassAreCompatible(t *testing.T) {
 			if want != "" && (err == nil || err.Error() != want) {
 				t.Errorf("got error %v, want %s", err, want)
 			}
-			if pairs, e := pairRails([]*control.Rail{a}, []*control.Rail{b}, 1); err != nil && (e == nil || e.Error() != "verbs: no local RDMA port is compatible with any of the peer's: "+err.Error()) {
+			if pairs, e := rankPairs([]*control.Rail{a}, []*control.Rail{b}, make([]netip.Prefix, 1)); err != nil && (e == nil || e.Error() != "verbs: no local RDMA port is compatible with any of the peer's: "+err.Error()) {
 				t.Errorf("got %v, error %v", pairs, e)
 			}
 		}
@@ -93,99 +92,4 @@ func TestOnlyRailsOfTheSameClassAreCompatible(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-}
-
-// railsOf returns one rail per letter. The letters a to e index kindsOfRails.
-func railsOf(kinds string) (rails []*control.Rail) {
-	for _, k := range kinds {
-		rails = append(rails, kindsOfRails[k-'a'])
-	}
-	return rails
-}
-
-func TestPairRails(t *testing.T) {
-	for _, c := range []struct {
-		from, to   string
-		queuePairs int
-		want       []pair
-	}{
-		{"a", "a", 1, []pair{{0, 0}}},
-		{"e", "e", 2, []pair{{0, 0}, {0, 0}}},
-		{"ee", "ee", 2, []pair{{0, 0}, {1, 1}, {0, 0}, {1, 1}}},
-		{"ee", "eeee", 1, []pair{{0, 0}, {1, 1}, {0, 2}, {1, 3}}},
-		{"eee", "e", 1, []pair{{0, 0}, {1, 0}, {2, 0}}},
-		{"eee", "ee", 1, []pair{{0, 0}, {1, 1}, {2, 0}}},
-		{"ae", "ea", 1, []pair{{0, 1}, {1, 0}}},
-		{"ae", "aaee", 1, []pair{{0, 0}, {0, 1}, {1, 2}, {1, 3}}},
-		{"cde", "eb", 1, []pair{{2, 0}}},
-	} {
-		got, err := pairRails(railsOf(c.from), railsOf(c.to), c.queuePairs)
-		if err != nil || len(got) != len(c.want) {
-			t.Errorf("%s and %s: got %v, error %v; want %v", c.from, c.to, got, err, c.want)
-			continue
-		}
-		for i := range got {
-			if got[i] != c.want[i] {
-				t.Errorf("%s and %s: got %v, want %v", c.from, c.to, got, c.want)
-				break
-			}
-		}
-	}
-}
-
-// Every compatible rail is used. The stripe counts of any two connected pairs of rails differ by
-// at most one, even if stripesMax limits the total.
-func TestRailsAreUsedEvenly(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		kinds := rapid.StringOfN(rapid.SampledFrom([]rune("aabcde")), 1, cardsMax, -1)
-		from, to := kinds.Draw(t, "from"), kinds.Draw(t, "to")
-		queuePairs := rapid.IntRange(1, queuePairsMax).Draw(t, "queue pairs")
-		pairs, err := pairRails(railsOf(from), railsOf(to), queuePairs)
-		total := 0
-		for _, k := range "abcde" {
-			a, b := strings.Count(from, string(k)), strings.Count(to, string(k))
-			if a > 0 && b > 0 {
-				total += max(a, b) * queuePairs
-			}
-		}
-		if len(pairs) != min(total, stripesMax) || (err == nil) != (total > 0) {
-			t.Fatalf("%d stripes, error %v; want %d", len(pairs), err, total)
-		}
-		uses := [2][]int{make([]int, len(from)), make([]int, len(to))}
-		each := map[pair]int{}
-		for _, p := range pairs {
-			if from[p.from] != to[p.to] {
-				t.Fatalf("%v is %c with %c", p, from[p.from], to[p.to])
-			}
-			uses[0][p.from]++
-			uses[1][p.to]++
-			each[p]++
-		}
-		low, high := 1<<30, 0
-		for _, n := range each {
-			low, high = min(low, n), max(high, n)
-		}
-		if err == nil && (high-low > 1 || high > queuePairs) {
-			t.Fatalf("pairs are used %d to %d times: %v", low, high, pairs)
-		}
-		for side, kinds := range []string{from, to} {
-			other := []string{to, from}[side]
-			for _, k := range "abcde" {
-				low, high := 1<<30, 0
-				for i := range kinds {
-					if rune(kinds[i]) == k {
-						low, high = min(low, uses[side][i]), max(high, uses[side][i])
-					}
-				}
-				fits := strings.ContainsRune(other, k)
-				switch {
-				case high == 0 && low == 1<<30:
-				case fits != (low > 0) || !fits && high > 0:
-					t.Fatalf("rails of kind %c are used %d to %d times; the other side has %q", k, low, high, other)
-				case total <= stripesMax && high-low > queuePairs:
-					t.Fatalf("rails of kind %c are used %d to %d times", k, low, high)
-				}
-			}
-		}
-	})
 }

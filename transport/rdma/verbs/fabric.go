@@ -63,7 +63,7 @@ type queue interface {
 
 	// accept moves the queue pair to ready-to-receive. The peer may send once it has returned.
 	accept(l *link) error
-	// send moves the queue pair to ready-to-send. The peer must have accepted.
+	// send moves the queue pair to ready-to-send. Nothing may be posted until the peer has accepted.
 	send(l *link) error
 	// fail moves the queue pair to the error state, which flushes all outstanding requests.
 	fail() error
@@ -95,6 +95,9 @@ type queue interface {
 // receiveID is the ID of every receive. Writes have smaller IDs.
 const receiveID = 1 << 63
 
+// proofID is the ID of every proof. Chunks have smaller IDs.
+const proofID = 1 << 62
+
 // piece is a scatter/gather entry in local memory.
 type piece struct {
 	addr   uint64
@@ -112,6 +115,7 @@ type row struct {
 // link holds the parameters for connecting a queue pair.
 type link struct {
 	Port         int
+	Partition    int // index of the partition key
 	Local        GID
 	Remote       [16]byte // GID
 	RemoteLID    uint16   // InfiniBand
@@ -123,7 +127,7 @@ type link struct {
 	Timeout      uint8 // 4.096 us << Timeout until a packet is sent again
 	Retries      uint8 // at most 6; some drivers treat 7 as infinite
 	RNRRetries   uint8 // retries if the peer has no receive posted; at most 6
-	Loop         bool  // the queue pair is connected to itself, and allows reads
+	Loop         bool  // the queue pair is connected to itself, and allows reads too
 	TrafficClass uint8
 	ServiceLevel uint8
 }
@@ -134,6 +138,8 @@ type deviceEvent struct {
 	queue uint32 // queue pair number, for eventQueue
 	port  int    // port number, for port events
 	text  string // the event's name, for logs
+
+	repeated bool // the provider is looking at the port a second time
 }
 
 type eventKind uint8

@@ -6,9 +6,12 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"runtime"
+	"slices"
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -203,7 +206,7 @@ var fakeLimits = Limits{MaxQPWR: 64, MaxSGE: 2, MTU: 4096, MaxMTU: 4096, MaxMsg:
 
 // fakeProvider returns a provider with fake cards and no sockets.
 func fakeProvider(t failer, cards int) (*Provider, *fakeNic) {
-	c := Config{Bind: "127.0.0.1:0"}
+	c := Config{Bind: "127.0.0.1:0", QueuePairs: 1, patience: time.Hour}
 	if err := c.resolve(); err != nil {
 		t.Fatal(err)
 	}
@@ -214,7 +217,7 @@ func fakeProvider(t failer, cards int) (*Provider, *fakeNic) {
 		d := &Device{Name: fmt.Sprintf("fake_%d", i)}
 		p.cards = append(p.cards, &card{
 			provider: p, index: i, device: d.Name, port: 1, nic: n, limits: n.limit, ethernet: true,
-			choice: Choice{Device: d, Port: &Port{Number: 1, Link: Ethernet}, GID: g},
+			usable: usable{choice: Choice{Device: d, Port: &Port{Number: 1, Link: Ethernet}, GID: g}},
 		})
 	}
 	return p, n
@@ -225,16 +228,7 @@ func fakeSession(t failer, p *Provider, peer string, dial bool) *session {
 	c := rdma.Connection{Self: "self", Dial: dial, Session: rdma.SessionID{Peer: peer, Generation: rdma.Generation{Number: 1, Low: 2, High: 3}}}
 	s := newSession(p)
 	if dial {
-		s.endpoint = &control.Endpoint{Rails: p.rails()}
-		s.rails = len(s.endpoint.Rails)
-		pairs, err := pairRails(p.rails(), s.endpoint.Rails, 1)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, x := range pairs {
-			s.wanted = append(s.wanted, want{pair: x, pause: restoreFirst})
-		}
-		s.pending = len(s.wanted)
+		s.rails, s.ports = len(p.cards), p.railsLocked()
 	}
 	p.core.AddLocked(s, c, s.interruptLocked)
 	s.channel = newChannel(&net.TCPConn{}, s.ID.Generation, dial) // not open: its calls fail
@@ -242,15 +236,45 @@ func fakeSession(t failer, p *Provider, peer string, dial bool) *session {
 	return s
 }
 
+// fakeOn passes a message to a session, and waits for what that starts in the background.
+func fakeOn(s *session, f *control.Frame) error {
+	err := s.on(f)
+	fakeSettle(s)
+	return err
+}
+
+// fakeSettle waits until a session has nothing to do that its peer need not answer first.
+func fakeSettle(s *session) {
+	for ; ; runtime.Gosched() {
+		s.provider.mu.Lock()
+		creating := s.answering + s.pending
+		for _, st := range s.offers {
+			if !st.answered {
+				creating--
+			}
+		}
+		busy := !s.EndedLocked() && (creating > 0 || slices.ContainsFunc(s.stripes, func(st *stripe) bool {
+			work := st.hasRoom() && slices.ContainsFunc(st.routes, func(r *route) bool { return len(r.backlogs) > 0 })
+			return !st.ending && (work || st.proving || st.unproven && st.sent < st.credit)
+		}))
+		s.provider.mu.Unlock()
+		if !busy {
+			return
+		}
+	}
+}
+
+func hailFrame(rails int) *control.Frame {
+	return &control.Frame{Body: &control.Frame_Hail{Hail: &control.Hail{Rails: uint32(rails)}}}
+}
+
 // fakeUp brings a session up with one stripe per card.
 func fakeUp(t failer, s *session) {
 	t.Helper()
 	queuePair := &control.QueuePair{Number: 9, Gid: make([]byte, 16), Mtu: 4096, Receives: 16}
-	var frames []*control.Frame
-	frames = append(frames, &control.Frame{Body: &control.Frame_Hail{Hail: &control.Hail{Rails: uint32(len(s.provider.cards))}}})
+	frames := []*control.Frame{hailFrame(len(s.provider.cards))}
 	for i := range s.provider.cards {
 		if s.Dial {
-			s.offer(i)
 			frames = append(frames, &control.Frame{Body: &control.Frame_Answer{Answer: &control.Answer{Stripe: uint32(i + 1), QueuePair: queuePair}}})
 			continue
 		}
@@ -262,7 +286,7 @@ func fakeUp(t failer, s *session) {
 		frames = append(frames, &control.Frame{Body: &control.Frame_Up{Up: &control.Up{}}})
 	}
 	for _, f := range frames {
-		if err := s.on(f); err != nil {
+		if err := fakeOn(s, f); err != nil {
 			t.Fatalf("%v: %v", f, err)
 		}
 	}

@@ -68,9 +68,9 @@ func TestFaultAStaleKeyEndsOnlyItsSession(t *testing.T) {
 	b.p.mu.Lock()
 	r := b.p.memory[to.Region]
 	keys := r.keys
-	r.keys = nil // keeps Close from deregistering them again
+	r.keys = make([][]registration, len(keys)) // keeps Close from deregistering them again
 	b.p.mu.Unlock()
-	if err := (&region{keys: keys}).deregister(); err != nil {
+	if err := b.p.release(&region{keys: keys}); err != nil {
 		t.Fatal(err)
 	}
 	bad := a.all(1, id, from, to, 16)

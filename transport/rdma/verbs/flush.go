@@ -14,8 +14,13 @@ import (
 // The host may see a completion before a GPU sees the bytes. (CUDA reports such a GPU as
 // CU_GPU_DIRECT_RDMA_WRITES_ORDERING_NONE.) A PCIe read cannot overtake earlier writes, so the
 // card reads one byte back through a loopback queue pair, as NCCL does. That costs a few
-// microseconds per batch of arrivals.
+// microseconds per batch of arrivals. On AMD's GPUs a read alone has proved too weak, so the card
+// first writes that byte with strict ordering, as RCCL does.
 type flusher struct {
+	changing sync.Mutex              // held while keys are replaced; it is taken before mu
+	regions  []*region               // the card's device memory, oldest first
+	backs    map[deviceKey]*readBack // written under both locks
+
 	mu    sync.Mutex // held while the card reads
 	loop  *loop      // created on demand
 	ended []*loop    // failed loops that are not yet destroyed
@@ -69,15 +74,6 @@ func (c *card) unreadable(err error) error {
 	return fmt.Errorf("verbs: %s cannot read device memory back, so received bytes may not be visible: %w", c.name(), err)
 }
 
-// forget removes a region's read-back registration, after any flush in progress.
-func (c *card) forget(r *region) error {
-	c.flusher.mu.Lock()
-	defer c.flusher.mu.Unlock()
-	back := r.back[c.index]
-	r.back[c.index] = nil
-	return back.deregister()
-}
-
 // isDown returns an error if the port is down.
 func (c *card) isDown() error {
 	c.provider.mu.Lock()
@@ -92,7 +88,7 @@ func (c *card) isDown() error {
 func (c *card) newLoop() (*loop, error) {
 	p := c.provider
 	p.mu.Lock()
-	gid, lid := c.choice.GID, c.choice.Port.LID
+	gid, lid, partition := c.choice.GID, c.choice.Port.LID, c.partition
 	p.mu.Unlock()
 	l := &loop{}
 	var err error
@@ -105,7 +101,7 @@ func (c *card) newLoop() (*loop, error) {
 	}
 	if err == nil {
 		k := &link{
-			Port: c.port, Local: gid, Remote: gid.Addr, RemoteLID: lid, Global: true, MTU: c.limits.MTU, Loop: true,
+			Port: c.port, Partition: partition, Local: gid, Remote: gid.Addr, RemoteLID: lid, Global: true, MTU: c.limits.MTU, Loop: true,
 			RemoteNumber: l.queue.number(), Timeout: uint8(p.config.Timeout), Retries: uint8(p.config.Retries), RNRRetries: rnrRetries,
 		}
 		if err = l.queue.accept(k); err == nil {
@@ -120,29 +116,36 @@ func (c *card) newLoop() (*loop, error) {
 	return l, nil
 }
 
-// sharesDevice reports whether two regions are known to lie on one device. A read then flushes the writes to both.
-func (r *region) sharesDevice(other *region) bool {
-	return r == other || r.pci != "" && r.pci == other.pci
-}
-
-// read reads one byte of each device that still has one of the regions registered.
+// read reads one byte of each device that still has memory registered with the card.
 func (l *loop) read(c *card, regions []*region) error {
 	key, _ := l.landing.keys()
-	to := []piece{{addr: addressOf(l.memory), length: 1, lkey: key}}
-	var devices []*region
+	own := []piece{{addr: addressOf(l.memory), length: 1, lkey: key}}
+	var backs []*readBack
 	for _, r := range regions {
-		if r.back[c.index] != nil && !slices.ContainsFunc(devices, r.sharesDevice) {
-			devices = append(devices, r)
+		switch b := c.flusher.backs[r.deviceKey()]; {
+		case b == nil || slices.Contains(backs, b):
+		case b.key == nil:
+			return fmt.Errorf("it has no key for %s", r.pci)
+		default:
+			backs = append(backs, b)
 		}
 	}
-	for some := range slices.Chunk(devices, min(l.queue.size().Sends, flushRegions)) {
-		rows := make([]row, len(some))
-		for i, r := range some {
-			_, back := r.back[c.index].keys()
-			rows[i] = row{pieces: to, remote: r.addr, rkey: back}
+	for some := range slices.Chunk(backs, max(min(l.queue.size().Sends, flushRegions)/2, 1)) {
+		var writes, reads []row
+		for _, b := range some {
+			_, back := b.key.keys()
+			if reads = append(reads, row{pieces: own, remote: b.addr, rkey: back}); b.of.scratch {
+				writes = append(writes, reads[len(reads)-1])
+			}
+		}
+		if len(writes) > 0 {
+			l.ids += 2
+			if _, err := l.queue.write(writes, l.ids, nil); err != nil {
+				return err
+			}
 		}
 		l.ids += 2
-		if _, err := l.queue.read(rows, l.ids); err != nil {
+		if _, err := l.queue.read(reads, l.ids); err != nil {
 			return err
 		}
 		if err := l.await(c, l.ids+1); err != nil {

@@ -3,9 +3,9 @@
 package verbs
 
 import (
+	"errors"
 	"os"
 	"testing"
-	"unsafe"
 
 	"kvferry/transport/rdma"
 )
@@ -25,8 +25,8 @@ func TestSoftRoCELoopbackReadsMemory(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := p.cards[0]
-	r := &region{addr: uint64(uintptr(unsafe.Pointer(unsafe.SliceData(m.Bytes())))), bytes: flushBytes, back: make([]registration, 1)}
-	if r.back[0], err = c.nic.register(window{addr: r.addr, bytes: flushBytes, dmabuf: -1}, access{read: true}); err != nil {
+	r := &region{addr: addressOf(m), bytes: flushBytes}
+	if err := c.addReadBack(r); err != nil {
 		t.Fatal(err)
 	}
 	for _, b := range []byte{7, 9} {
@@ -38,7 +38,12 @@ func TestSoftRoCELoopbackReadsMemory(t *testing.T) {
 			t.Errorf("read %d, want %d", got, b)
 		}
 	}
-	if err := r.deregister(); err != nil {
+	// For AMD's GPUs it first writes the byte that it has read last.
+	scratch := &region{addr: r.addr, bytes: flushBytes, scratch: true}
+	if err := c.addReadBack(scratch); err != nil || m.Bytes()[flushBytes-1] != 9 {
+		t.Errorf("wrote %d, want 9; error %v", m.Bytes()[flushBytes-1], err)
+	}
+	if err := errors.Join(c.removeReadBack(r), c.removeReadBack(scratch)); err != nil {
 		t.Error(err)
 	}
 	if err := p.Close(); err != nil {

@@ -1,6 +1,7 @@
 package verbs
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -17,6 +18,8 @@ type grant struct {
 	immediate uint32
 	wire      *control.Grant
 	devices   []*region // one of its regions on each device
+	place     place     // of its regions
+	device    string    // the PCI address of their GPU, if they have one
 	revoked   bool
 	announced *session // the session that may write under it, or nil
 
@@ -106,7 +109,9 @@ func (p *Provider) Grant(g rdma.Grant) error {
 	}
 	e := &grant{Grant: g}
 	for i := range g.Ranges {
-		if r := p.memory[g.Ranges[i].Region]; r.back != nil && !slices.ContainsFunc(e.devices, r.sharesDevice) {
+		r := p.memory[g.Ranges[i].Region]
+		e.place, e.device = e.place.and(r.place), cmp.Or(e.device, r.pci)
+		if r.exports != nil && !slices.ContainsFunc(e.devices, r.sharesDevice) {
 			e.devices = append(e.devices, r)
 		}
 	}

@@ -11,6 +11,29 @@ const (
 	// stripesMax bounds the stripes of a session across all ports.
 	stripesMax = 256
 
+	// patienceDefault is how long a proof may take before other stripes are tried, and how long a write waits for a
+	// stripe between its nearest cards. A packet crosses a fabric in microseconds, and a stripe is connected in
+	// milliseconds, but a card takes seconds to give up.
+	patienceDefault = 100 * time.Millisecond
+
+	// After writes have waited in vain for their nearest cards, none waits for this long. On isolated rails, every link
+	// that wakes would otherwise lose that time again.
+	impatientFor = 10 * time.Minute
+
+	// routeTimeout is how long writes wait if no stripe has keys for their memory. It outlasts address resolution, which
+	// takes up to a second, and leaves a room time to take the ring.
+	routeTimeout = 2 * time.Second
+
+	// The sizes of subnets, if no interface states them.
+	subnetBitsIPv4 = 24
+	subnetBitsIPv6 = 64
+
+	// trafficClassDefault is DSCP 26 with ECN, which switches commonly map to their lossless queue. UCX uses it too.
+	trafficClassDefault = 106
+
+	// partitionBits are the bits of a partition key that name the partition.
+	partitionBits = 0x7fff
+
 	// chunkBytesDefault makes the cost of the record negligible, yet lets tags take turns,
 	// spreads a write across stripes, and keeps Quiesce quick.
 	chunkBytesDefault = 4 << 20
@@ -46,6 +69,9 @@ const (
 	regionBytesDefault = 2 << 30
 	regionBytesMin     = 4 << 10
 
+	// A registration that takes longer than slowRegistration is logged, because it delays a server's start.
+	slowRegistration = time.Second
+
 	// An immediate holds a grant's slot and the slot's epoch. That allows a million grants at
 	// once. A late arrival could be misattributed only after 4,096 reuses of its slot.
 	slotBits  = 20
@@ -80,7 +106,7 @@ const (
 	drainTimeout = 2 * time.Second
 
 	// A receiver flushes the NIC's pending writes to device memory by reading a byte of each device.
-	// flushRegions is how many regions one chain of requests reads, which is more than a host has GPUs.
+	// flushRegions is how many requests it posts at once: a write and a read for each of a host's eight GPUs.
 	// flushBytes is the size of the read buffer, one page.
 	flushRegions = 16
 	flushBytes   = 4 << 10

@@ -1,11 +1,14 @@
 package verbs
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
@@ -20,14 +23,6 @@ var (
 
 // on handles a message from the peer. An error ends the session.
 func (s *session) on(f *control.Frame) error {
-	switch b := f.GetBody().(type) {
-	case *control.Frame_Offer:
-		return s.onOffer(b.Offer)
-	case *control.Frame_Answer:
-		return s.onAnswer(b.Answer)
-	case *control.Frame_Ready:
-		return s.onReady(b.Ready)
-	}
 	p := s.provider
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -37,10 +32,18 @@ func (s *session) on(f *control.Frame) error {
 	if h, ok := f.GetBody().(*control.Frame_Hail); ok {
 		return s.onHailLocked(h.Hail)
 	}
-	if s.rails == 0 {
+	if !s.hailed {
 		return errHail
 	}
 	switch b := f.GetBody().(type) {
+	case *control.Frame_Offer:
+		return s.onOfferLocked(b.Offer)
+	case *control.Frame_Answer:
+		return s.onAnswerLocked(b.Answer)
+	case *control.Frame_Ready:
+		return s.onReadyLocked(b.Ready)
+	case *control.Frame_Wish:
+		return s.onWishLocked(b.Wish)
 	case *control.Frame_Up:
 		return s.onUpLocked()
 	case *control.Frame_Gone:
@@ -92,6 +95,12 @@ func clean(s string) string {
 	return quoted
 }
 
+// printable is clean without the quotes.
+func printable(s string) string {
+	quoted := clean(s)
+	return quoted[1 : len(quoted)-1]
+}
+
 // reason truncates an error to the length that the peer will log.
 func reason(err error) string {
 	s := err.Error()
@@ -105,8 +114,25 @@ func (s *session) onHailLocked(h *control.Hail) error {
 		return fmt.Errorf("the peer has %d rails, want 1 to %d", n, cardsMax)
 	case s.rails != 0 && s.rails != n:
 		return fmt.Errorf("the peer has %d rails, but previously announced %d", n, s.rails)
+	case len(h.GetPorts()) != 0 && len(h.GetPorts()) != n:
+		return fmt.Errorf("the peer has %d rails, but describes %d", n, len(h.GetPorts()))
 	}
-	s.rails = n
+	for i, r := range h.GetPorts() {
+		if err := checkRail(r); err != nil {
+			return fmt.Errorf("the peer's rail %d: %w", i, err)
+		}
+		r.Name, r.Down = printable(r.GetName()), printable(r.GetDown())
+		if s.ports != nil && !proto.Equal(r, s.ports[i]) && s.Dial {
+			s.retryLocked(func(x pair) bool { return x.to == i })
+		}
+	}
+	if s.rails, s.hailed = n, true; len(h.GetPorts()) > 0 {
+		s.ports, s.current = h.GetPorts(), true
+	}
+	if s.Dial {
+		s.refusal = cmp.Or(s.refusal, s.rankLocked())
+	}
+	s.reviewLocked()
 	return nil
 }
 
@@ -123,14 +149,19 @@ func (s *session) onUpLocked() error {
 		return errWrongSide
 	}
 	s.upLocked()
-	s.wakeLocked()
+	s.reviewLocked()
 	return nil
 }
 
 func (s *session) onGoneLocked(g *control.Gone) {
+	why := fmt.Errorf("verbs: the peer lost the stripe: %s", clean(g.GetReason()))
+	if st := s.offers[g.GetStripe()]; st != nil {
+		st.why = why
+		return
+	}
 	if st := s.stripeLocked(g.GetStripe()); st != nil {
 		st.peerGone, st.peerHas = true, g.GetArrived()
-		st.abortLocked(fmt.Errorf("verbs: the peer lost the stripe: %s", clean(g.GetReason())))
+		st.abortLocked(why)
 		return
 	}
 	s.retryChunksLocked(g.GetStripe(), g.GetArrived())
@@ -180,9 +211,6 @@ func (s *session) onGrantLocked(w *control.Grant) error {
 	for _, x := range waiting {
 		s.targetLocked(x, t)
 	}
-	if len(waiting) > 0 {
-		s.wakeLocked()
-	}
 	return nil
 }
 
@@ -225,6 +253,10 @@ func (s *session) onAskLocked(id rdma.GrantID) {
 	e := s.provider.grants[id]
 	if e == nil || e.Peer != s.ID.Peer || e.revoked {
 		s.provider.core.Emit(rdma.Stale{Peer: s.ID.Peer, Reason: refusals[refusedNoGrant]})
+		s.sendLocked(&control.Frame{Body: &control.Frame_None{None: &control.None{Id: id[:]}}})
+		return
+	}
+	if !s.canUseLocked(e) {
 		s.sendLocked(&control.Frame{Body: &control.Frame_None{None: &control.None{Id: id[:]}}})
 		return
 	}

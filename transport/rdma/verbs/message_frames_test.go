@@ -37,6 +37,14 @@ func rawFrames(t testing.TB, frames ...*control.Frame) (raw []byte) {
 	return raw
 }
 
+func wishFrame(from, to uint32) *control.Frame {
+	return &control.Frame{Body: &control.Frame_Wish{Wish: &control.Wish{From: from, To: to}}}
+}
+
+func portsFrame(ports ...*control.Rail) *control.Frame {
+	return &control.Frame{Body: &control.Frame_Hail{Hail: &control.Hail{Rails: 2, Ports: ports}}}
+}
+
 // frameKinds returns at least one message of each kind, with IDs that peerFixture knows.
 func frameKinds() []*control.Frame {
 	queuePair := &control.QueuePair{Number: 7, Psn: 1, Gid: make([]byte, 16), Mtu: 1024, Receives: 16, Ring: 1 << 40, RingKey: 3}
@@ -70,6 +78,9 @@ func frameKinds() []*control.Frame {
 		{Body: &control.Frame_Refused{Refused: &control.Refused{Reason: refusedRevoked}}},
 		{Body: &control.Frame_Credits{Credits: &control.Credits{Stripe: 1, Posted: 17}}},
 		{Body: &control.Frame_Bye{Bye: &control.Bye{Reason: "enough"}}},
+		wishFrame(0, 1),
+		portsFrame(kindsOfRails[4], &control.Rail{Name: string(large.Gid), Link: 2, Gid: make([]byte, 16), Down: string(large.Gid)}),
+		portsFrame(kindsOfRails[0], kindsOfRails[4]),
 		{},
 	}
 }
@@ -138,6 +149,11 @@ func TestProtocolViolationsEndTheSession(t *testing.T) {
 		{true, true, []*control.Frame{ready}, errWrongSide.Error()},
 		{true, true, []*control.Frame{upFrame}, errWrongSide.Error()},
 		{true, true, []*control.Frame{answer}, "the peer answers stripe 1, which was not offered"},
+		{false, true, []*control.Frame{wishFrame(0, 0)}, errWrongSide.Error()},
+		{true, true, []*control.Frame{wishFrame(2, 0)}, "the peer wishes for a stripe from rail 2 to 0; this side has 2 rails, the peer 2"},
+		{true, true, []*control.Frame{wishFrame(0, 2)}, "the peer wishes for a stripe from rail 0 to 2;"},
+		{true, true, []*control.Frame{portsFrame(kindsOfRails[0])}, "the peer has 2 rails, but describes 1"},
+		{true, true, []*control.Frame{portsFrame(kindsOfRails[0], &control.Rail{})}, "the peer's rail 1: its GID has 0 bytes, want 16"},
 		{true, false, []*control.Frame{upFrame}, errWrongSide.Error()},
 		{true, true, []*control.Frame{{Body: &control.Frame_Credits{Credits: &control.Credits{Stripe: 1, Posted: 15}}}}, "the peer reports 15 posted receives on stripe 1, previously 16;"},
 		{true, true, []*control.Frame{{Body: &control.Frame_Credits{Credits: &control.Credits{Stripe: 1, Posted: 1 << 20}}}}, "the peer reports 1048576 posted receives on stripe 1, previously 16;"},
@@ -192,7 +208,9 @@ func TestSessionEndingDuringStripeSetupLeaksNothing(t *testing.T) {
 		w.s.Fail(provider.ErrFenced)
 		return nil
 	}
-	w.s.Running.Go(func() { w.s.offer(0) }) // as watch does
+	if err := w.s.on(wishFrame(0, 1)); err != nil {
+		t.Error(err)
+	}
 	<-w.s.Done
 	w.end()
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -14,7 +13,6 @@ import (
 	"pgregory.net/rapid"
 
 	"kvferry/transport/rdma"
-	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/verbs/control"
 )
 
@@ -125,8 +123,8 @@ func newPeerFixture(t failer, dial, isUp bool) *peerFixture {
 	w.p.Revoke(rdma.GrantID(idOf(revokedForHonest)))
 	w.p.Revoke(rdma.GrantID(idOf(revokedForPeer)))
 	if dial && !isUp {
-		for i := range w.p.cards {
-			w.s.offer(i)
+		if err := fakeOn(w.s, hailFrame(2)); err != nil { // it makes its offers
+			t.Fatal(err)
 		}
 	}
 	return w
@@ -187,7 +185,7 @@ func (w *peerFixture) feed(frames []*control.Frame) {
 			w.s.Fail(err)
 		}
 		w.post(w.s, asked)
-		w.settle()
+		fakeSettle(w.s)
 		for _, x := range fakeSent(w.t, w.s) {
 			if n := proto.Size(x); n > textMost {
 				w.t.Fatalf("the peer was sent a %T of %d bytes", x.GetBody(), n)
@@ -196,21 +194,6 @@ func (w *peerFixture) feed(frames []*control.Frame) {
 		if after := w.others(); after != before {
 			w.t.Fatalf("%v:\nbefore %s\nafter  %s", f, before, after)
 		}
-	}
-}
-
-// settle waits until the session can cut no more chunks.
-func (w *peerFixture) settle() {
-	for {
-		w.p.mu.Lock()
-		busy := w.s.State == provider.Up && w.s.queue.Len() > 0 && slices.ContainsFunc(w.s.stripes, func(st *stripe) bool {
-			return st.live && !st.ending && !st.full && st.sent != st.credit && st.size.Sends-st.used >= st.size.Chain
-		})
-		w.p.mu.Unlock()
-		if !busy {
-			return
-		}
-		runtime.Gosched()
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -21,20 +22,23 @@ var ErrNoDevice = errors.New("verbs: there is no RDMA device on this host")
 type Provider struct {
 	// Constant after Listen.
 	config   Config
-	fabric   fabric
 	endpoint []byte
 	cards    []*card
+	gbps     float64 // the rate of the fastest port at the start
 
 	devices atomic.Int64 // number of regions in device memory
 
-	mu        sync.Mutex
-	core      provider.Table[*session]
-	memory    map[rdma.RegionID]*region
-	hung      map[string]int // by peer: sessions whose queue pairs were not destroyed in time
-	grants    map[rdma.GrantID]*grant
-	slots     slots
-	closeOnce sync.Once
-	closeErr  error
+	mu       sync.Mutex
+	core     provider.Table[*session]
+	memory   map[rdma.RegionID]*region
+	hung     map[string]int // by peer: sessions whose queue pairs were not destroyed in time
+	grants   map[rdma.GrantID]*grant
+	slots    slots
+	farBytes uint64
+	// When writes last waited in vain for a stripe between their nearest cards.
+	waitedInVain time.Time
+	closeOnce    sync.Once
+	closeErr     error
 }
 
 var _ rdma.Provider = (*Provider)(nil)
@@ -53,7 +57,10 @@ func Listen(c Config) (*Provider, error) {
 	if err != nil {
 		return nil, errors.Join(p.core.Wrap(err), p.Close())
 	}
-	if p.endpoint, err = proto.Marshal(&control.Endpoint{Address: address, Rails: p.rails()}); err != nil {
+	p.mu.Lock()
+	rails := p.railsLocked()
+	p.mu.Unlock()
+	if p.endpoint, err = proto.Marshal(&control.Endpoint{Address: address, Rails: rails}); err != nil {
 		return nil, errors.Join(err, l.Close(), p.Close())
 	}
 	p.core.Serve(l, provider.HandshakesMax, p.greet)
@@ -61,7 +68,7 @@ func Listen(c Config) (*Provider, error) {
 }
 
 func newProvider(c Config) *Provider {
-	p := &Provider{config: c, fabric: c.fabric, memory: map[rdma.RegionID]*region{}, hung: map[string]int{}, grants: map[rdma.GrantID]*grant{}}
+	p := &Provider{config: c, memory: map[rdma.RegionID]*region{}, hung: map[string]int{}, grants: map[rdma.GrantID]*grant{}}
 	p.core.Init(&p.mu, provider.Options{Name: "verbs", Window: c.WindowWrites, HandshakeTimeout: c.HandshakeTimeout, OpenLocked: p.openLocked})
 	return p
 }
@@ -81,8 +88,8 @@ func (p *Provider) Name() string { return "verbs" }
 // Endpoint returns the channel's address and the ports in use, encoded.
 func (p *Provider) Endpoint() []byte { return p.endpoint }
 
-// Register registers memory with every port in use, and blocks while the pages are pinned. If a
-// device refuses, the error wraps a *MemoryError.
+// Register registers memory with every port in use, and blocks while the pages are pinned. Device
+// memory needs only one port that accepts it. If it fails, the error wraps a *MemoryError.
 func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 	if err := p.begin(); err != nil {
 		return rdma.Descriptor{}, err
@@ -95,12 +102,12 @@ func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 	p.mu.Lock()
 	if p.core.Closed {
 		p.mu.Unlock()
-		return rdma.Descriptor{}, errors.Join(rdma.ErrClosed, r.deregister())
+		return rdma.Descriptor{}, errors.Join(rdma.ErrClosed, p.release(r))
 	}
 	defer p.mu.Unlock()
 	r.id = p.core.Regions.Add(m)
 	p.memory[r.id] = r
-	if r.back != nil {
+	if r.exports != nil {
 		p.devices.Add(1)
 	}
 	return rdma.Descriptor{Region: r.id, Bytes: m.Len()}, nil
@@ -134,14 +141,10 @@ func (p *Provider) Deregister(id rdma.RegionID) error {
 	if err != nil {
 		return err
 	}
-	var errs []error
-	if r.back != nil {
+	if r.exports != nil {
 		p.devices.Add(-1)
-		for _, c := range p.cards { // a lost stripe may be flushing the region
-			errs = append(errs, c.forget(r))
-		}
 	}
-	return errors.Join(append(errs, r.deregister())...)
+	return p.release(r)
 }
 
 // Fence ends a session. Fenced follows when its queue pairs have been destroyed.
@@ -184,7 +187,7 @@ func (p *Provider) close() error {
 		errs = append(errs, fmt.Errorf("verbs: close: the devices have not destroyed the queue pairs of %d peers", hung))
 	} else {
 		for _, r := range p.memory {
-			errs = append(errs, r.deregister())
+			errs = append(errs, p.release(r))
 		}
 		errs = append(errs, p.closeCards())
 	}

@@ -181,8 +181,9 @@ const (
 
 func (p *queuePair) accept(l *link) error {
 	attr := C.struct_kv_qp_attr{qp_state: C.KV_QPS_INIT, port_num: C.uint8_t(l.Port), qp_access_flags: C.KV_ACCESS_LOCAL_WRITE | C.KV_ACCESS_REMOTE_WRITE}
+	attr.pkey_index = C.uint16_t(l.Partition)
 	if l.Loop {
-		attr.qp_access_flags = C.KV_ACCESS_LOCAL_WRITE | C.KV_ACCESS_REMOTE_READ
+		attr.qp_access_flags |= C.KV_ACCESS_REMOTE_READ
 	}
 	if err := p.modify("INIT", &attr, C.KV_QP_STATE|C.KV_QP_PKEY_INDEX|C.KV_QP_PORT|C.KV_QP_ACCESS_FLAGS); err != nil {
 		return err

@@ -1,9 +1,11 @@
 package verbs
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"sync"
+	"time"
 	"unsafe"
 
 	"google.golang.org/protobuf/proto"
@@ -12,17 +14,18 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// region is local memory, registered with every card in pieces. The pieces have equal length,
-// except that the last may be shorter. A region is immutable until it is deregistered.
+// region is local memory, registered in pieces with every card that accepts it. The pieces have equal
+// length, except that the last may be shorter. A region is immutable until it is deregistered.
 type region struct {
 	id    rdma.RegionID
 	addr  uint64
 	bytes uint64
 	piece uint64
-	near  uint64 // bit set of the nearest cards
-	keys  [][]registration
-	pci   string         // for device memory: the device's address, or "" if that is unknown
-	back  []registration // for device memory: each card's registration for reading back
+	place
+	keys    [][]registration // by card
+	pci     string           // the address of its GPU, or "" if that is unknown
+	exports []rdma.DMABuf    // nil for host memory
+	scratch bool             // flushes write to its last byte before they read
 }
 
 func addressOf(m *rdma.Memory) uint64 {
@@ -32,98 +35,130 @@ func addressOf(m *rdma.Memory) uint64 {
 // pieces returns the number of registrations that cover bytes.
 func pieces(bytes, piece uint64) int { return int((bytes + piece - 1) / piece) }
 
-// registerAll registers memory with all cards in parallel, because pinning pages is slow.
+// registerAll registers memory with all cards in parallel, because pinning pages is slow. A far card gets its keys now too:
+// that takes seconds, for which no room could wait when a near port fails.
 func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
-	near, err := p.nearest(m)
+	at, err := p.locate(m)
 	if err != nil {
 		return nil, err
 	}
-	r := &region{bytes: m.Len(), piece: p.config.RegionBytes, near: near, keys: make([][]registration, len(p.cards))}
+	r := &region{addr: addressOf(m), bytes: m.Len(), piece: p.config.RegionBytes, place: at, keys: make([][]registration, len(p.cards)), pci: m.Near().PCI}
 	for _, c := range p.cards {
 		if most := c.limits.MaxMR &^ (regionBytesMin - 1); most > 0 {
 			r.piece = min(r.piece, most)
 		}
 	}
-	w := window{dmabuf: -1}
-	if d := m.Device(); d != nil {
-		r.back, r.pci = make([]registration, len(p.cards)), m.Near().PCI
-		w.dmabuf, w.offset, w.addr = int(d.File.Fd()), d.Offset, d.Addr
-	} else {
-		w.addr = addressOf(m)
+	if r.exports = m.Exports(); r.exports != nil {
+		r.addr = r.exports[0].Addr
+		if len(r.exports) > 1 {
+			r.piece = gcd(r.piece, r.exports[0].Bytes) // no piece may span two exports
+		}
+		// AMD's driver does not refuse a card that cannot reach the GPU. It moves the memory to the host.
+		if r.pci != "" && isAMD(p.config.Sysfs, r.pci) {
+			r.refused, r.scratch = p.allCards()&^r.near, m.HasScratch()
+		}
 	}
-	r.addr = w.addr
-	n := pieces(r.bytes, r.piece)
-	errs := make([]error, len(p.cards))
+	p.mu.Lock()
+	inUse := p.cardsLocked((*card).wasUsable)
+	for _, other := range p.memory { // so that a probe, which is registered last, takes the same cards as its cache
+		if r.exports != nil && other.exports != nil && r.sharesDevice(other) {
+			r.refused |= other.refused
+		}
+	}
+	p.mu.Unlock()
+	began, errs := time.Now(), make([]error, len(p.cards))
 	var all sync.WaitGroup
 	for i, c := range p.cards {
-		if c.limits.MaxMRs > 0 && n > c.limits.MaxMRs {
-			errs[i] = fmt.Errorf("verbs: register %d bytes with %s: it takes %d registrations of %d bytes, but the device allows only %d", r.bytes, c.device, n, r.piece, c.limits.MaxMRs)
-			continue
+		if !has(r.refused, i) {
+			all.Go(func() { errs[i] = p.registerWith(c, r) })
 		}
-		all.Go(func() {
-			for k := range n {
-				part := w
-				at := uint64(k) * r.piece
-				part.addr, part.bytes = w.addr+at, min(r.piece, r.bytes-at)
-				if w.dmabuf >= 0 {
-					part.offset += at
-				}
-				x, err := c.nic.register(part, access{remote: true, relaxed: !p.config.StrictOrdering})
-				if err != nil {
-					var failed *MemoryError
-					if errors.As(err, &failed) {
-						failed.Ports = len(p.cards)
-						failed.Bytes = r.bytes // report the whole region: RLIMIT_MEMLOCK must cover all of it
-					}
-					errs[i] = err
-					return
-				}
-				r.keys[i] = append(r.keys[i], x)
-			}
-			if w.dmabuf >= 0 {
-				errs[i] = p.registerBack(r, c, w)
-			}
-		})
 	}
 	all.Wait()
-	if err := errors.Join(errs...); err != nil {
-		_ = r.deregister()
+	for i, err := range errs {
+		if err != nil {
+			r.refused |= 1 << i
+		}
+	}
+	switch n := proto.Size(r.wire(false)); {
+	case inUse&^r.refused == 0 || r.exports == nil && inUse&r.refused != 0:
+		err = cmp.Or(errors.Join(errs...), fmt.Errorf("verbs: memory %q: no port that is near %s is active", m.Name(), r.pci))
+	case n > frameMost-frameSpare:
+		err = fmt.Errorf("verbs: register %d bytes: %d keys take a message of %d bytes, want at most %d: raise RegionBytes, or use fewer ports",
+			r.bytes, len(r.keys)*pieces(r.bytes, r.piece), n, frameMost-frameSpare)
+	}
+	if err != nil {
+		_ = p.release(r)
 		return nil, err
 	}
-	if n := proto.Size(r.wire()); n > frameMost-frameSpare {
-		_ = r.deregister()
-		return nil, fmt.Errorf("verbs: register %d bytes: %d keys take a message of %d bytes, want at most %d: raise RegionBytes, or use fewer ports", r.bytes, len(r.keys)*len(r.keys[0]), n, frameMost-frameSpare)
+	for i, err := range errs {
+		if err != nil && has(inUse, i) {
+			p.config.Log(Warn, fmt.Sprintf("memory %q does without %s: %v", m.Name(), p.cards[i].name(), err))
+		}
+	}
+	if took := time.Since(began); took > slowRegistration {
+		p.config.Log(Info, fmt.Sprintf("memory %q: registering %d bytes took %v", m.Name(), r.bytes, took.Round(time.Millisecond)))
 	}
 	return r, nil
 }
 
-// registerBack registers the start of device memory for reading back, and tests it. Unreadable
-// memory thus fails in Register rather than at its first arrival.
-func (p *Provider) registerBack(r *region, c *card, w window) error {
-	w.bytes = min(flushBytes, r.bytes)
-	back, err := c.nic.register(w, access{read: true})
-	if err != nil {
-		return err
+func gcd(a, b uint64) uint64 {
+	for b != 0 {
+		a, b = b, a%b
 	}
-	r.back[c.index] = back
-	if c.isDown() != nil { // the test needs a working port
-		return nil
-	}
-	return c.flush([]*region{r})
+	return a
 }
 
-func (r *region) deregister() error {
+// window returns a part of the region that lies in one export.
+func (r *region) window(at, bytes uint64) window {
+	w := window{addr: r.addr + at, bytes: bytes, dmabuf: -1}
+	if r.exports != nil {
+		x := &r.exports[at/r.exports[0].Bytes]
+		w.dmabuf, w.offset = int(x.File.Fd()), x.Offset+w.addr-x.Addr
+	}
+	return w
+}
+
+// registerWith registers all of a region with a card, or nothing.
+func (p *Provider) registerWith(c *card, r *region) (err error) {
+	n := pieces(r.bytes, r.piece)
+	if c.limits.MaxMRs > 0 && n > c.limits.MaxMRs {
+		return fmt.Errorf("verbs: register %d bytes with %s: it takes %d registrations of %d bytes, but the device allows only %d", r.bytes, c.device, n, r.piece, c.limits.MaxMRs)
+	}
+	for at := uint64(0); at < r.bytes && err == nil; at += r.piece {
+		var x registration
+		if x, err = c.nic.register(r.window(at, min(r.piece, r.bytes-at)), access{remote: true, relaxed: !p.config.StrictOrdering}); err == nil {
+			r.keys[c.index] = append(r.keys[c.index], x)
+		}
+	}
+	var failed *MemoryError
+	if errors.As(err, &failed) {
+		failed.Ports = len(p.cards)
+		failed.Bytes = r.bytes // report the whole region: RLIMIT_MEMLOCK must cover all of it
+	}
+	if err == nil && r.exports != nil {
+		err = c.addReadBack(r)
+	}
+	if err != nil {
+		_ = c.release(r)
+	}
+	return err
+}
+
+// release deregisters a region from all cards.
+func (p *Provider) release(r *region) error {
 	var errs []error
-	for _, card := range r.keys {
-		for _, x := range card {
-			errs = append(errs, x.deregister())
-		}
+	for _, c := range p.cards {
+		errs = append(errs, c.release(r))
 	}
-	for _, x := range r.back {
-		if x != nil {
-			errs = append(errs, x.deregister())
-		}
+	return errors.Join(errs...)
+}
+
+func (c *card) release(r *region) error {
+	errs := []error{c.removeReadBack(r)}
+	for _, x := range r.keys[c.index] {
+		errs = append(errs, x.deregister())
 	}
+	r.keys[c.index] = nil
 	return errors.Join(errs...)
 }
 
@@ -134,14 +169,17 @@ func (r *region) local(card int, offset uint64) (key uint32, rest uint64) {
 	return key, min((k+1)*r.piece, r.bytes) - offset
 }
 
-// wire converts the region to its protobuf form.
-func (r *region) wire() *control.Region {
-	w := &control.Region{Id: uint64(r.id), Address: r.addr, Bytes: r.bytes, Piece: r.piece}
+// wire converts the region to its protobuf form. A peer that is not current expects keys of every rail.
+func (r *region) wire(current bool) *control.Region {
+	w := &control.Region{Id: uint64(r.id), Address: r.addr, Bytes: r.bytes, Piece: r.piece, Next: r.next, Refused: r.refused, Far: r.far}
 	for i, card := range r.keys {
 		keys := &control.Keys{}
 		for _, x := range card {
 			_, remote := x.keys()
 			keys.Keys = append(keys.Keys, remote)
+		}
+		if has(r.refused, i) && !current {
+			keys.Keys = make([]uint32, pieces(r.bytes, r.piece))
 		}
 		w.Rails = append(w.Rails, keys)
 		if r.near&(1<<i) != 0 {
@@ -153,8 +191,8 @@ func (r *region) wire() *control.Region {
 
 type remoteRegion struct {
 	addr, bytes, piece uint64
-	near               uint64 // bit set of the peer's nearest rails
-	keys               [][]uint32
+	place
+	keys [][]uint32
 }
 
 // readRegion validates a region announced by a peer that has the given number of rails.
@@ -166,9 +204,10 @@ func readRegion(w *control.Region, rails int) (*remoteRegion, error) {
 	case len(w.GetRails()) != rails:
 		return nil, fmt.Errorf("region %d has keys of %d rails, want %d", w.GetId(), len(w.GetRails()), rails)
 	}
+	r.next, r.refused, r.far = w.GetNext(), w.GetRefused(), w.GetFar()
 	want := (r.bytes + r.piece - 1) / r.piece
 	for i, k := range w.GetRails() {
-		if uint64(len(k.GetKeys())) != want {
+		if uint64(len(k.GetKeys())) != want && !has(r.refused, i) {
 			return nil, fmt.Errorf("region %d has %d keys of rail %d, want %d", w.GetId(), len(k.GetKeys()), i, want)
 		}
 		r.keys = append(r.keys, k.GetKeys())
@@ -178,9 +217,6 @@ func readRegion(w *control.Region, rails int) (*remoteRegion, error) {
 			return nil, fmt.Errorf("region %d is near rail %d, want below %d", w.GetId(), i, rails)
 		}
 		r.near |= 1 << i
-	}
-	if r.near == 0 {
-		r.near = 1<<rails - 1
 	}
 	return r, nil
 }

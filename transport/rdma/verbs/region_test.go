@@ -17,6 +17,7 @@ func TestRegionSurvivesEncoding(t *testing.T) {
 		rails := rapid.IntRange(1, 4).Draw(t, "rails")
 		r := &region{id: 5, addr: rapid.Uint64Range(0, 1<<50).Draw(t, "address"), bytes: rapid.Uint64Range(1, 100).Draw(t, "bytes"), piece: rapid.Uint64Range(1, 120).Draw(t, "piece")}
 		r.near = rapid.Uint64Range(0, 1<<rails-1).Draw(t, "near")
+		r.next, r.far = rapid.Uint64Range(0, 1<<rails-1).Draw(t, "next"), rapid.Uint64Range(0, 1<<rails-1).Draw(t, "far")
 		of := newSpace(r.addr, rails)
 		addr, keys := of.add(0, r.bytes, r.piece)
 		for _, card := range keys {
@@ -26,7 +27,7 @@ func TestRegionSurvivesEncoding(t *testing.T) {
 			}
 			r.keys = append(r.keys, known)
 		}
-		raw, err := proto.Marshal(r.wire())
+		raw, err := proto.Marshal(r.wire(true))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -38,11 +39,7 @@ func TestRegionSurvivesEncoding(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		near := r.near
-		if near == 0 { // no preference means all rails
-			near = 1<<rails - 1
-		}
-		if got.addr != r.addr || got.bytes != r.bytes || got.piece != r.piece || got.near != near {
+		if got.addr != r.addr || got.bytes != r.bytes || got.piece != r.piece || got.place != r.place {
 			t.Fatalf("got %+v, want %+v", got, r)
 		}
 		if n := pieces(r.bytes, r.piece); n != len(keys[0]) {
@@ -167,24 +164,62 @@ func TestRegisterRespectsDeviceLimits(t *testing.T) {
 	}
 }
 
-// A failed registration undoes the earlier ones on every card.
+// A card that refuses device memory keeps none of it. If all refuse, the registration fails.
 func TestFailedRegisterIsRolledBack(t *testing.T) {
-	p, _ := fakeProvider(t, 2)
-	good, bad := newFakeNic(Limits{}), newFakeNic(Limits{})
-	p.cards[0].nic, p.cards[1].nic = good, failingNic{bad}
-	m, err := rdma.NewDeviceMemory("fails", rdma.DMABuf{File: devNull(t), Bytes: 7 << 30})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := p.Register(m); err == nil || !strings.Contains(err.Error(), "register 7516192768 bytes with fake_1: cannot allocate memory") {
-		t.Errorf("got error %v", err)
-	}
-	for _, c := range p.cards {
-		if err := c.flusher.close(0); err != nil {
-			t.Error(err)
+	for _, all := range []bool{false, true} {
+		p, _ := fakeProvider(t, 2)
+		good, bad := newFakeNic(Limits{}), newFakeNic(Limits{})
+		if p.cards[0].nic, p.cards[1].nic = good, (failingNic{bad}); all {
+			p.cards[0].nic = failingNic{good}
+		}
+		m, err := rdma.NewDeviceMemory("fails", rdma.DMABuf{File: devNull(t), Bytes: 7 << 30})
+		if err != nil {
+			t.Fatal(err)
+		}
+		d, err := p.Register(m)
+		switch {
+		case all && (err == nil || !strings.Contains(err.Error(), "register 7516192768 bytes with fake_1: cannot allocate memory")):
+			t.Errorf("got error %v", err)
+		case !all && (err != nil || p.memory[d.Region].refused != 0b10 || bad.known != 0 || p.Deregister(d.Region) != nil):
+			t.Errorf("got error %v, and %d registrations of the card that has refused", err, bad.known)
+		}
+		for _, c := range p.cards {
+			if err := c.flusher.close(0); err != nil {
+				t.Error(err)
+			}
+		}
+		if good.known != 0 || bad.known != 0 || len(bad.wins) != 2 || len(p.memory) != 0 {
+			t.Errorf("%d and %d registrations are left of %d and %d, and %d regions", good.known, bad.known, len(good.wins), len(bad.wins), len(p.memory))
 		}
 	}
-	if good.known != 0 || bad.known != 0 || len(good.wins) != 4 || len(bad.wins) != 2 || len(p.memory) != 0 {
-		t.Errorf("%d and %d registrations are left of %d and %d, and %d regions", good.known, bad.known, len(good.wins), len(bad.wins), len(p.memory))
+}
+
+// Each registration lies in one export, and names that export's file.
+func TestEachExportIsRegisteredFromItsOwnFile(t *testing.T) {
+	for _, most := range []uint64{0, 4 << 20, 6 << 20} {
+		p, n := fakeProvider(t, 1)
+		p.cards[0].limits.MaxMR = most
+		var parts []rdma.DMABuf
+		for i, bytes := range []uint64{8 << 20, 8 << 20, 3 << 20} {
+			parts = append(parts, rdma.DMABuf{File: devNull(t), Offset: 4096 * uint64(i), Addr: 1<<41 + uint64(i)<<23, Bytes: bytes})
+		}
+		m, err := rdma.JoinDeviceMemory("parts", parts)
+		if err == nil {
+			_, err = p.Register(m)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		at := uint64(1 << 41)
+		for _, w := range n.wins {
+			x := parts[(at-1<<41)>>23]
+			if w.addr != at || w.dmabuf != int(x.File.Fd()) || w.offset != x.Offset+at-x.Addr || at+w.bytes > x.Addr+x.Bytes {
+				t.Errorf("at most %d: registered %+v of %+v", most, w, x)
+			}
+			at += w.bytes
+		}
+		if at != 1<<41+m.Len() {
+			t.Errorf("at most %d: registered %d of %d bytes", most, at-1<<41, m.Len())
+		}
 	}
 }

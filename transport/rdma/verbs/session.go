@@ -27,20 +27,27 @@ type session struct {
 	endpoint *control.Endpoint // the peer's; only the dialer has it
 
 	// Guarded by provider.mu.
-	stripes  []*stripe // not yet destroyed
-	channel  *channel
-	rails    int    // the peer's rail count
-	wanted   []want // only at the dialer
-	pending  int    // offers without an answer
-	offering bool   // a goroutine is making offers
-	offers   map[uint32]*stripe
-	refusal  error  // the error of the earliest failed offer
-	last     uint32 // the highest stripe number so far
+	stripes   []*stripe // not yet destroyed
+	channel   *channel
+	hailed    bool            // the peer's Hail has arrived
+	current   bool            // the peer is newer than release 0.2.0
+	rails     int             // the peer's rail count
+	ports     []*control.Rail // the peer's rails; nil if it has not described them
+	ranked    []pair          // only at the dialer
+	trials    map[pair]*trial // the listener uses them only to remember its wishes
+	pending   int             // offers whose stripe has not started
+	answering int             // the peer's offers whose stripe has not started
+	offers    map[uint32]*stripe
+	refusal   error  // why the first stripe could not be connected
+	loss      error  // why the latest ready stripe was lost
+	last      uint32 // the highest stripe number so far
+	whyNot    map[sidePort]string
+	far       map[farKey]*Far
 
 	// Outgoing writes, and the peer's regions and grants.
-	queue  rdma.RoundRobin[*write] // writes with unsent bytes
-	live   map[uint64]*write       // accepted and not completed, by sequence
-	newest uint64                  // the last sequence number issued
+	routes map[places]*route
+	live   map[uint64]*write // accepted and not completed, by sequence
+	newest uint64            // the last sequence number issued
 	memory map[rdma.RegionID]*remoteRegion
 	grants map[rdma.GrantID]*target
 	asked  map[rdma.GrantID][]*write // writes whose grant has not been announced yet
@@ -57,7 +64,7 @@ func newSession(p *Provider) *session {
 		provider: p, live: map[uint64]*write{},
 		memory: map[rdma.RegionID]*remoteRegion{}, grants: map[rdma.GrantID]*target{},
 		asked: map[rdma.GrantID][]*write{}, announced: map[rdma.RegionID]bool{}, unconfirmed: map[uint32]*unconfirmed{}, closing: map[*grant]time.Time{},
-		offers: map[uint32]*stripe{},
+		offers: map[uint32]*stripe{}, trials: map[pair]*trial{}, routes: map[places]*route{}, whyNot: map[sidePort]string{}, far: map[farKey]*Far{},
 	}
 }
 
@@ -74,13 +81,10 @@ func (p *Provider) Connect(c rdma.Connection) error {
 		if err != nil {
 			return err
 		}
-		pairs, err := pairRails(p.rails(), e.GetRails(), p.config.QueuePairs)
-		if err != nil {
+		s.endpoint, s.rails, s.ports = e, len(e.GetRails()), e.GetRails()
+		// The endpoint dates from the peer's start. Its Hail may show that more ports have come up.
+		if err := s.rankLocked(); err != nil && !slices.ContainsFunc(s.ports, func(r *control.Rail) bool { return r.GetDown() != "" }) {
 			return err
-		}
-		s.endpoint, s.rails = e, len(e.GetRails())
-		for _, x := range pairs {
-			s.wanted = append(s.wanted, want{pair: x, pause: restoreFirst})
 		}
 	}
 	p.core.AddLocked(s, c, s.interruptLocked)
@@ -108,16 +112,14 @@ func (s *session) attachLocked(sock net.Conn) error {
 	})
 	s.Running.Go(s.read)
 	s.Running.Go(s.watch)
-	s.sendLocked(&control.Frame{Body: &control.Frame_Hail{Hail: &control.Hail{Rails: uint32(len(s.provider.cards))}}})
-	if s.Dial {
-		s.pending = len(s.wanted)
-		s.Running.Go(func() {
-			for i := range s.wanted {
-				s.offer(i)
-			}
-		})
-	}
+	s.hailLocked()
 	return nil
+}
+
+// hailLocked describes the local ports to the peer.
+func (s *session) hailLocked() {
+	ports := s.provider.railsLocked()
+	s.sendLocked(&control.Frame{Body: &control.Frame_Hail{Hail: &control.Hail{Rails: uint32(len(ports)), Ports: ports}}})
 }
 
 func (s *session) read() {
@@ -156,15 +158,24 @@ func (s *session) upLocked() {
 // announceLocked sends a grant to the peer, preceded by any regions that the peer does not know
 // yet.
 func (s *session) announceLocked(e *grant) {
+	if !s.canUseLocked(e) {
+		return
+	}
 	e.announced, e.expected, e.arrived = s, nil, map[uint32]uint64{}
 	for i := range e.Ranges {
 		id := e.Ranges[i].Region
 		if !s.announced[id] {
 			s.announced[id] = true
-			s.sendLocked(&control.Frame{Body: &control.Frame_Region{Region: s.provider.memory[id].wire()}})
+			s.sendLocked(&control.Frame{Body: &control.Frame_Region{Region: s.provider.memory[id].wire(s.current)}})
 		}
 	}
 	s.sendLocked(&control.Frame{Body: &control.Frame_Grant{Grant: e.wire}})
+}
+
+// canUseLocked reports whether the peer can write under a grant. Release 0.2.0 would also use a card that has refused the
+// memory, so it is not told of such a grant. Its probe then fails, and it takes the ring.
+func (s *session) canUseLocked(e *grant) bool {
+	return s.current || e.place.refused&s.provider.cardsLocked((*card).wasUsable) == 0
 }
 
 // interruptLocked sends Bye, wakes the channel's goroutines and aborts all stripes.
@@ -214,7 +225,7 @@ func (s *session) reap() {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s.queue.DropAll()
+	clear(s.routes)
 	clear(s.asked)
 	s.completeRestLocked()
 	if hangs {

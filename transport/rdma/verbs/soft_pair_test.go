@@ -2,6 +2,7 @@ package verbs
 
 import (
 	"bytes"
+	"slices"
 	"testing"
 	"time"
 
@@ -24,14 +25,33 @@ const softSize = 8 << 20
 
 func newSoftPair(t *testing.T, f *soft, devicesA, devicesB int, change ...func(c *Config)) *softPair {
 	t.Helper()
-	change = append([]func(c *Config){func(c *Config) { c.ChunkBytes, c.drain = 256<<10, 200*time.Millisecond }}, change...)
+	change = append([]func(c *Config){func(c *Config) { c.ChunkBytes, c.drain, c.patience = 256<<10, 200*time.Millisecond, 2*time.Second }}, change...)
 	w := &softPair{t: t, f: f, a: softNode(t, f, "a", devicesA, change...), b: softNode(t, f, "b", devicesB, change...)}
 	w.World = rdmatest.NewWorld(t, w.a, w.b)
 	w.number = w.Connect()
+	w.connected()
 	w.from, w.to = w.Register(w.A, softSize), w.Register(w.B, softSize)
 	rdmatest.Randomize(w.from, 7)
 	w.grant = w.Grant(w.B, rdmatest.Whole(w.to))
 	return w
+}
+
+// connected waits until each stripe that the dialer wants is proven at both ends. A session is up before that.
+func (w *softPair) connected() {
+	w.t.Helper()
+	eventually(w.t, "all stripes are proven", func() bool {
+		for _, p := range []*Provider{w.a, w.b} {
+			p.mu.Lock()
+			busy := false
+			for _, s := range p.core.Sessions {
+				busy = busy || s.pending > 0 || slices.ContainsFunc(s.stripes, func(st *stripe) bool { return !st.live })
+			}
+			if p.mu.Unlock(); busy {
+				return false
+			}
+		}
+		return live(w.a, "b") == live(w.b, "a")
+	})
 }
 
 // all returns n writes that together copy the whole region.

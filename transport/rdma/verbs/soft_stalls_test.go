@@ -240,7 +240,7 @@ func TestRegionAnnouncedTwiceEndsTheSession(t *testing.T) {
 	w := newSoftPair(t, f, 1, 1)
 	w.A.MustLand(w.number, w.all(1)...)
 	w.b.mu.Lock()
-	less := w.b.memory[w.to.Region].wire()
+	less := w.b.memory[w.to.Region].wire(true)
 	less.Bytes, less.Piece = 4096, 4096
 	w.b.core.Sessions["a"].sendLocked(&control.Frame{Body: &control.Frame_Region{Region: less}})
 	w.b.mu.Unlock()
@@ -266,32 +266,6 @@ type needsLink struct{ queue }
 func (q needsLink) send(l *link) error {
 	_ = l.Retries
 	return q.queue.send(l)
-}
-
-// Ready is harmless for a stripe whose local end was discarded.
-func TestReadyForADiscardedStripeIsIgnored(t *testing.T) {
-	f := newSoft()
-	w := newSoftPair(t, f, 1, 1)
-	w.b.mu.Lock()
-	s := w.b.core.Sessions["a"]
-	w.b.mu.Unlock()
-	st, err := s.newStripe(99, w.b.cards[0], 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	st.queue = needsLink{st.queue}
-	held := make(chan struct{})
-	st.using.Lock() // holds back its destroy
-	st.discard(errors.New("malformed"))
-	go func() { <-held; st.using.Unlock() }()
-	done := make(chan struct{})
-	go func() { defer close(done); _ = s.onReady(&control.Ready{Stripe: 99}) }()
-	time.Sleep(10 * time.Millisecond)
-	close(held)
-	<-done
-	<-st.ended
-	w.B.Revoke(w.grant)
-	w.Close()
 }
 
 // Close keeps the devices open until a registration in progress has finished.

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"sync"
 	"syscall"
 	"time"
 
@@ -22,6 +21,7 @@ type stripe struct {
 	number  uint32 // unique within the session
 	card    *card
 	rail    int // the peer's rail
+	usable      // the local port when the stripe was created
 	gid     GID // the local address
 	mtu     int
 	psn     uint32
@@ -43,9 +43,6 @@ type stripe struct {
 	posted chan struct{} // closed when the poster has ended
 	ended  chan struct{} // closed when it is destroyed
 
-	using     sync.Mutex // held while the channel's reader uses the queue pair
-	destroyed bool       // guarded by using
-
 	// Owned by the reaper.
 	arrived  uint64 // receives consumed by counted arrivals
 	refilled uint64 // receives that were posted
@@ -57,10 +54,18 @@ type stripe struct {
 	skipErr error
 
 	// Guarded by provider.mu.
-	link          *link
-	joined        bool // the queue pair is ready to receive
-	live          bool
+	answered      bool // the listener has answered its offer
 	started       bool // it has a poster and a reaper
+	ready         bool // the dialer has declared it usable
+	unproven      bool // a proof is to be posted
+	proving       bool // a proof is in flight
+	overdue       bool // that proof is taking too long
+	proofs        int  // proofs that have arrived
+	live          bool // it may carry data
+	idle          bool // the poster sleeps
+	cutting       *write
+	routes        []*route // those that it carries
+	turn          int      // rotates among them
 	ending        bool
 	peerGone      bool   // the peer's end is destroyed
 	peerHas       uint64 // the peer's final arrival count; valid if peerGone
@@ -75,8 +80,7 @@ type stripe struct {
 	sent          uint64    // records sent
 	credit        uint64    // receives that the peer has posted
 	ids           uint64
-	full          bool  // the device reported a full queue; reset by the next completion
-	want          *want // only at the dialer
+	full          bool // the device reported a full queue; reset by the next completion
 }
 
 // newStripe creates the local end of a stripe. It retries with smaller queues if the device
@@ -84,13 +88,13 @@ type stripe struct {
 func (s *session) newStripe(number uint32, c *card, rail int) (*stripe, error) {
 	p := s.provider
 	p.mu.Lock()
-	gid, down := c.choice.GID, c.down
+	port, down := c.usable, c.down
 	p.mu.Unlock()
 	if down != "" {
 		return nil, fmt.Errorf("%s is down: %s", c.name(), down)
 	}
 	st := &stripe{
-		session: s, number: number, card: c, rail: rail, gid: gid, mtu: c.limits.MTU, psn: rand.Uint32() & 0xffffff,
+		session: s, number: number, card: c, rail: rail, usable: port, gid: port.choice.GID, mtu: c.limits.MTU, psn: rand.Uint32() & 0xffffff,
 		wakes: make(chan struct{}, 1), dying: make(chan struct{}), posted: make(chan struct{}), ended: make(chan struct{}),
 	}
 	st.request = uint64(chunkBytesMax)
@@ -169,7 +173,7 @@ func (st *stripe) discardLocked(why error) {
 func (st *stripe) describe() *control.QueuePair {
 	_, ringKey := st.registered.keys()
 	return &control.QueuePair{
-		Number: st.queue.number(), Psn: st.psn, Lid: uint32(st.card.choice.Port.LID), Gid: slices.Clone(st.gid.Addr[:]), Mtu: uint32(st.mtu),
+		Number: st.queue.number(), Psn: st.psn, Lid: uint32(st.choice.Port.LID), Gid: slices.Clone(st.gid.Addr[:]), Mtu: uint32(st.mtu),
 		Receives: uint32(st.size.Receives), Ring: addressOf(st.records), RingKey: ringKey,
 		GlobalHeader: true, // every port accepts it, and InfiniBand virtual functions require it
 	}
@@ -190,10 +194,10 @@ func (st *stripe) linkTo(q *control.QueuePair) (*link, error) {
 	st.ring, st.ringKey, st.ringSize = q.GetRing(), q.GetRingKey(), uint64(q.GetReceives())
 	cfg := &st.provider.config
 	return &link{
-		Port: st.card.port, Local: st.gid, Remote: [16]byte(q.GetGid()), RemoteLID: uint16(q.GetLid()), Global: st.card.ethernet || q.GetGlobalHeader(),
+		Port: st.card.port, Partition: st.partition, Local: st.gid, Remote: [16]byte(q.GetGid()), RemoteLID: uint16(q.GetLid()), Global: st.card.ethernet || q.GetGlobalHeader(),
 		MTU: min(st.mtu, int(q.GetMtu())), RemoteNumber: q.GetNumber(), LocalPSN: st.psn, RemotePSN: q.GetPsn(),
 		Timeout: uint8(cfg.Timeout), Retries: uint8(cfg.Retries), RNRRetries: rnrRetries,
-		TrafficClass: uint8(cfg.TrafficClass), ServiceLevel: uint8(cfg.ServiceLevel),
+		TrafficClass: uint8(cfg.TrafficClassOf(st.choice)), ServiceLevel: uint8(cfg.ServiceLevel),
 	}, nil
 }
 
@@ -245,13 +249,15 @@ func (st *stripe) abortLocked(why error) {
 	st.ending, st.live, st.why, st.lost = true, false, why, time.Now()
 	close(st.dying)
 	st.queue.wake()
-	// Stripes that are farther from a queued write's memory may have to carry it (see mayCarry).
-	st.wakeLocked()
+	if !st.EndedLocked() {
+		st.lostLocked()
+	}
 }
 
-// wakeLocked wakes all posters of the session.
-func (s *session) wakeLocked() {
-	for _, st := range s.stripes {
-		provider.Wake(st.wakes)
-	}
+// works reports whether the stripe carries data, or will in a moment.
+func (st *stripe) works() bool { return st.ready && !st.ending && !st.overdue }
+
+// hasRoom reports whether the stripe can take another chunk.
+func (st *stripe) hasRoom() bool {
+	return st.live && !st.full && st.State == provider.Up && st.sent < st.credit && st.size.Sends-st.used >= st.size.Chain && st.inFlightBytes < stripeWindow
 }

@@ -2,10 +2,10 @@ package verbs
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"time"
 
-	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/verbs/control"
 )
 
@@ -18,10 +18,7 @@ func (st *stripe) goneLocked() {
 		return
 	}
 	now := time.Now()
-	if st.want != nil && st.want.stripe == st {
-		st.want.backOffLocked(now)
-	}
-	if st.started {
+	if st.ready {
 		s.provider.config.Log(Warn, fmt.Sprintf("session with %s: stripe %d on %s is lost: %v", s.ID.Peer, st.number, st.card.name(), st.why))
 	}
 	s.sendLocked(&control.Frame{Body: &control.Frame_Gone{Gone: &control.Gone{Stripe: st.number, Reason: reason(st.why), Arrived: st.arrived}}})
@@ -31,7 +28,7 @@ func (st *stripe) goneLocked() {
 		c.write.lost++
 		x.chunks = append(x.chunks, *c)
 	}
-	if st.started { // otherwise the peer may have no end to destroy
+	if st.ready { // otherwise nothing was sent on it, and the peer may have no end to destroy
 		s.unconfirmed[st.number] = x
 	}
 	if st.peerGone {
@@ -40,14 +37,30 @@ func (st *stripe) goneLocked() {
 	for _, c := range x.chunks {
 		s.settleLocked(c.write) // a quiesced write does not wait for the peer
 	}
-	s.failIfNoStripeLocked(st.why)
+	s.reviewLocked()
 }
 
-// failIfNoStripeLocked ends the session if it has neither a working stripe nor a pending offer.
-func (s *session) failIfNoStripeLocked(why error) {
-	if s.State == provider.Up && s.pending == 0 && !slices.ContainsFunc(s.stripes, func(x *stripe) bool { return !x.ending }) {
-		s.FailLocked(fmt.Errorf("its last stripe was lost: %w", why))
+// lostLocked takes note of a started stripe that is being aborted.
+func (st *stripe) lostLocked() {
+	s := st.session
+	if s.Dial {
+		t := st.trial()
+		if t.backOff(st.lost, rand.Float64()); st.ready {
+			t.ready--
+		} else {
+			t.trying--
+		}
 	}
+	if st.ready {
+		s.loss = st.why
+		for _, e := range []sidePort{{localSide, st.card.index}, {remoteSide, st.rail}} {
+			s.whyNot[e] = reason(st.why)
+		}
+		s.doubtLocked()
+	} else {
+		s.unreachableLocked(st.card.index, st.rail, st.why)
+	}
+	s.rerouteLocked(st.lost)
 }
 
 // retryChunksLocked requeues a lost stripe's chunks once both its ends are destroyed. If the
@@ -70,7 +83,6 @@ func (s *session) retryChunksLocked(stripe uint32, arrived uint64) {
 			s.closeLocked(t)
 		}
 	}
-	s.wakeLocked()
 }
 
 // requeueLocked returns a chunk to its write, to be sent again.
@@ -80,8 +92,8 @@ func (s *session) requeueLocked(c *chunk) {
 		return // the write has completed
 	}
 	w.spans = append(w.spans, c.span)
-	if w.stop == nil && len(w.spans) == 1 {
-		s.queue.Push(w.Tag, w)
+	if w.stop == nil {
+		w.route.pushLocked(w)
 	}
 	s.settleLocked(w)
 }

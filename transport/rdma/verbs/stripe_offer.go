@@ -1,8 +1,10 @@
 package verbs
 
 import (
-	"errors"
+	"cmp"
 	"fmt"
+	"math/rand/v2"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -10,211 +12,244 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// want is a stripe that the dialer tries to keep connected.
-type want struct {
-	pair
-	stripe  *stripe // nil while lost or refused
-	offered bool    // an offer awaits its answer
-	due     time.Time
-	pause   time.Duration
-	settled time.Time // when the stripe was connected
-}
-
-// offer creates the local end of wanted[i] and offers it to the peer.
-func (s *session) offer(i int) {
+// rankLocked lists the pairs of rails that the dialer may try.
+func (s *session) rankLocked() (err error) {
 	p := s.provider
-	p.mu.Lock()
-	s.last++
-	number, x := s.last, &s.wanted[i]
-	p.mu.Unlock()
-	st, err := s.newStripe(number, p.cards[x.from], x.to)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if s.EndedLocked() {
-		if err == nil {
-			st.discardLocked(s.Why)
-		}
-		return
+	subnets := make([]netip.Prefix, len(p.cards))
+	for i, c := range p.cards {
+		subnets[i] = c.subnet
 	}
-	if err != nil {
-		s.refusedLocked(x, err)
-		return
-	}
-	st.want, st.offered = x, time.Now()
-	s.offers[number] = st
-	s.sendLocked(&control.Frame{Body: &control.Frame_Offer{Offer: &control.Offer{
-		Stripe: number, From: uint32(x.from), To: uint32(x.to), QueuePair: st.describe(),
-	}}})
-}
-
-// refusedLocked handles a failed offer and schedules the next attempt.
-func (s *session) refusedLocked(x *want, err error) {
-	s.pending--
-	if s.refusal == nil {
-		s.refusal = err
-	}
-	s.provider.config.Log(Warn, fmt.Sprintf("session with %s: cannot connect a stripe from %s to the peer's rail %d: %v", s.ID.Peer, s.provider.cards[x.from].name(), x.to, err))
-	x.backOffLocked(time.Now())
-	s.offeredLocked()
-	s.failIfNoStripeLocked(err)
-}
-
-// offeredLocked ends the handshake once all offers are resolved. The session comes up if it has
-// a stripe.
-func (s *session) offeredLocked() {
-	if s.pending > 0 || s.State != provider.Connecting {
-		return
-	}
-	if !slices.ContainsFunc(s.stripes, func(st *stripe) bool { return st.live }) {
-		why := s.refusal
-		for _, st := range s.stripes {
-			why = errors.Join(why, st.why)
-		}
-		s.FailLocked(fmt.Errorf("%w: %w", errAllFailed, why))
-		return
-	}
-	s.sendLocked(&control.Frame{Body: &control.Frame_Up{Up: &control.Up{}}})
-	if s.State == provider.Connecting {
-		s.upLocked()
-		s.wakeLocked()
-	}
-}
-
-// onOffer creates the listener's end of a stripe and answers the offer.
-func (s *session) onOffer(o *control.Offer) error {
-	p := s.provider
-	p.mu.Lock()
-	state, rails, last, n := s.State, s.rails, s.last, len(s.stripes)
-	s.last = max(last, o.GetStripe())
-	p.mu.Unlock()
-	switch {
-	case s.Dial:
-		return errWrongSide
-	case rails == 0:
-		return errHail
-	case o.GetStripe() <= last || int(o.GetFrom()) >= rails || int(o.GetTo()) >= len(p.cards):
-		return fmt.Errorf("the peer offers stripe %d from rail %d to %d after stripe %d; it has %d rails, this side %d",
-			o.GetStripe(), o.GetFrom(), o.GetTo(), last, rails, len(p.cards))
-	case state > provider.Up:
-		return nil
-	}
-	var err error
-	if n >= stripesMax {
-		err = fmt.Errorf("there are %d stripes, want at most %d", n, stripesMax)
-	}
-	var st *stripe
-	if err == nil {
-		st, err = s.answer(o)
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if err == nil {
-		if err = st.startLocked(); err != nil {
-			st.discardLocked(err)
-		}
-	}
-	a := &control.Answer{Stripe: o.GetStripe()}
-	if err != nil {
-		a.Refused = reason(err)
-	} else {
-		a.QueuePair = st.describe()
-	}
-	s.sendLocked(&control.Frame{Body: &control.Frame_Answer{Answer: a}})
-	return nil
-}
-
-func (s *session) answer(o *control.Offer) (*stripe, error) {
-	st, err := s.newStripe(o.GetStripe(), s.provider.cards[o.GetTo()], int(o.GetFrom()))
-	if err != nil {
-		return nil, err
-	}
-	if err := st.accept(o.GetQueuePair()); err != nil {
-		st.discard(err)
-		return nil, err
-	}
-	return st, nil
-}
-
-// accept connects this end to the peer's queue pair, so that it receives.
-func (st *stripe) accept(peer *control.QueuePair) (err error) {
-	if st.link, err = st.linkTo(peer); err != nil {
-		return err
-	}
-	if err = st.join(st.link); err == nil {
-		st.joined, st.credit = true, st.ringSize
+	s.ranked, err = rankPairs(p.railsLocked(), s.ports, subnets)
+	for _, x := range s.ranked {
+		s.trialLocked(x)
 	}
 	return err
 }
 
-// onAnswer starts an offered stripe, or schedules another attempt if that fails.
-func (s *session) onAnswer(a *control.Answer) error {
-	p := s.provider
-	p.mu.Lock()
-	st := s.offers[a.GetStripe()]
-	delete(s.offers, a.GetStripe())
-	p.mu.Unlock()
-	if st == nil {
-		return fmt.Errorf("the peer answers stripe %d, which was not offered", a.GetStripe())
+func (s *session) trialLocked(x pair) *trial {
+	if s.trials[x] == nil {
+		s.trials[x] = &trial{}
 	}
-	err := st.connect(a)
+	return s.trials[x]
+}
+
+// retryLocked forgets the failures of some pairs, because one of their ports has changed.
+func (s *session) retryLocked(match func(pair) bool) {
+	for x, t := range s.trials {
+		if match(x) {
+			t.doubtful, t.due = false, time.Time{}
+		}
+	}
+}
+
+// cardChangedLocked handles a local port that has gone down, come up, or got another address.
+func (s *session) cardChangedLocked(c *card) {
+	if s.channel != nil {
+		s.hailLocked()
+	}
+	if s.Dial {
+		s.retryLocked(func(x pair) bool { return x.from == c.index })
+		s.refusal = cmp.Or(s.refusal, s.rankLocked())
+	}
+	s.reviewLocked()
+}
+
+// reviewLocked draws the conclusions from any change of the session's stripes or ports.
+func (s *session) reviewLocked() {
+	if s.EndedLocked() || !s.hailed {
+		return
+	}
+	hope := s.answering > 0 || slices.ContainsFunc(s.stripes, func(st *stripe) bool { return !st.ending })
+	if s.Dial {
+		hope = false
+		for _, t := range s.trials {
+			hope = hope || t.ready > 0 || t.trying > 0 && !t.doubtful
+		}
+	}
+	// The peer is told of each lost stripe before the session ends.
+	if s.State == provider.Up && !hope && !slices.ContainsFunc(s.stripes, func(st *stripe) bool { return st.ready }) {
+		s.FailLocked(fmt.Errorf("its last stripe was lost: %w", cmp.Or(s.loss, s.refusal, errAllFailed)))
+		return
+	}
+	now := time.Now()
+	s.rerouteLocked(now)
+	if !s.Dial || s.State == provider.Up && !hope {
+		return
+	}
+	if s.State == provider.Connecting {
+		now = time.Time{} // no pair is tried twice
+	}
+	for _, x := range toOffer(s.ranked, s.trials, s.provider.config.QueuePairs, stripesMax-len(s.stripes)-s.pending, now) {
+		s.pending++
+		s.trials[x].trying++
+		s.Running.Go(func() { s.offer(x) }) // a card takes milliseconds for a queue pair, and cards work in parallel
+	}
+	if s.State == provider.Connecting && s.pending == 0 && len(s.stripes) == 0 {
+		s.FailLocked(fmt.Errorf("%w: %w", errAllFailed, s.refusal))
+	}
+}
+
+// offer creates the dialer's end of a stripe and offers it to the peer.
+func (s *session) offer(x pair) {
+	p := s.provider
+	st, err := s.newStripe(0, p.cards[x.from], x.to)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	x := st.want
-	if err == nil {
-		err = st.startLocked()
+	switch {
+	case err != nil:
+		s.refusedLocked(x, err)
+	case s.EndedLocked():
+		st.discardLocked(s.Why)
+	default:
+		s.last++
+		st.number, st.offered = s.last, time.Now()
+		s.offers[st.number] = st
+		s.sendLocked(&control.Frame{Body: &control.Frame_Offer{Offer: &control.Offer{
+			Stripe: st.number, From: uint32(x.from), To: uint32(x.to), QueuePair: st.describe(),
+		}}})
 	}
-	if err != nil {
-		st.discardLocked(err)
-		if !s.EndedLocked() {
-			s.refusedLocked(x, err)
-		}
+}
+
+// refusedLocked handles an offer that has not led to a stripe.
+func (s *session) refusedLocked(x pair, err error) {
+	s.pending--
+	s.trials[x].trying--
+	s.trials[x].backOff(time.Now(), rand.Float64())
+	s.unreachableLocked(x.from, x.to, err)
+	s.reviewLocked()
+}
+
+// trial returns the trial of a stripe at the dialer.
+func (st *stripe) trial() *trial { return st.trials[pair{st.card.index, st.rail}] }
+
+// onOfferLocked starts to create the listener's end of a stripe.
+func (s *session) onOfferLocked(o *control.Offer) error {
+	switch {
+	case s.Dial:
+		return errWrongSide
+	case o.GetStripe() <= s.last || int(o.GetFrom()) >= s.rails || int(o.GetTo()) >= len(s.provider.cards):
+		return fmt.Errorf("the peer offers stripe %d from rail %d to %d after stripe %d; it has %d rails, this side %d",
+			o.GetStripe(), o.GetFrom(), o.GetTo(), s.last, s.rails, len(s.provider.cards))
+	}
+	s.last = o.GetStripe()
+	if n := len(s.stripes) + s.answering; n >= stripesMax {
+		s.answerLocked(o, nil, fmt.Errorf("there are %d stripes, want at most %d", n, stripesMax))
 		return nil
 	}
-	x.stripe, x.offered, x.settled = st, false, time.Now()
-	st.live = true
-	s.pending--
-	s.sendLocked(&control.Frame{Body: &control.Frame_Ready{Ready: &control.Ready{Stripe: st.number}}})
-	if s.State == provider.Up {
-		p.config.Log(Info, fmt.Sprintf("session with %s: stripe %d on %s is restored", s.ID.Peer, st.number, st.card.name()))
-		provider.Wake(st.wakes)
-	}
-	s.offeredLocked()
+	s.answering++
+	s.Running.Go(func() { // resolving an address can take a second, and the channel also carries the grants
+		st, err := s.newStripe(o.GetStripe(), s.provider.cards[o.GetTo()], int(o.GetFrom()))
+		if err == nil {
+			err = st.connect(o.GetQueuePair())
+		}
+		s.provider.mu.Lock()
+		defer s.provider.mu.Unlock()
+		s.answering--
+		s.answerLocked(o, st, err)
+	})
 	return nil
 }
 
-// connect makes the dialer's end ready to receive and to send.
-func (st *stripe) connect(a *control.Answer) error {
-	if r := a.GetRefused(); r != "" {
-		return fmt.Errorf("the peer refused the stripe: %s", clean(r))
+// answerLocked starts the listener's end of a stripe and answers its offer. st is nil if it could not be created.
+func (s *session) answerLocked(o *control.Offer, st *stripe, err error) {
+	if err == nil {
+		err = st.startLocked()
 	}
-	if err := st.accept(a.GetQueuePair()); err != nil {
-		return err
+	a := &control.Answer{Stripe: o.GetStripe()}
+	if err == nil {
+		a.QueuePair = st.describe()
+	} else {
+		a.Refused = reason(err)
+		s.unreachableLocked(int(o.GetTo()), int(o.GetFrom()), err)
+		if st != nil {
+			st.discardLocked(err)
+		}
 	}
-	return st.queue.send(st.link)
+	s.sendLocked(&control.Frame{Body: &control.Frame_Answer{Answer: a}})
 }
 
-// onReady lets the listener's end send, because the dialer's end is ready to receive.
-func (s *session) onReady(r *control.Ready) error {
+// connect makes this end ready to receive and to send.
+func (st *stripe) connect(peer *control.QueuePair) error {
+	l, err := st.linkTo(peer)
+	if err == nil {
+		err = st.join(l)
+	}
+	if err != nil {
+		return err
+	}
+	st.credit = st.ringSize
+	return st.queue.send(l)
+}
+
+// onAnswerLocked starts to connect the dialer's end of a stripe, which then sends its proof.
+func (s *session) onAnswerLocked(a *control.Answer) error {
+	st := s.offers[a.GetStripe()]
+	if st == nil || st.answered {
+		return fmt.Errorf("the peer answers stripe %d, which was not offered", a.GetStripe())
+	}
+	st.answered = true
+	s.Running.Go(func() {
+		var err error
+		if r := a.GetRefused(); r != "" {
+			err = fmt.Errorf("the peer refused the stripe: %s", clean(r))
+		} else {
+			err = st.connect(a.GetQueuePair())
+		}
+		s.provider.mu.Lock()
+		defer s.provider.mu.Unlock()
+		delete(s.offers, st.number)
+		if err = cmp.Or(err, st.why); err == nil { // the peer may have lost its end meanwhile
+			st.unproven = true
+			err = st.startLocked()
+		}
+		if err != nil {
+			st.discardLocked(err)
+			s.refusedLocked(pair{st.card.index, st.rail}, err)
+			return
+		}
+		s.pending--
+	})
+	return nil
+}
+
+// readyLocked handles the first proof of a stripe at the dialer. The session comes up with its first such stripe.
+func (st *stripe) readyLocked() {
+	s, t := st.session, st.trial()
+	if t.doubtful && !t.settled.IsZero() {
+		s.provider.config.Log(Info, fmt.Sprintf("session with %s: stripe %d on %s is restored", s.ID.Peer, st.number, st.card.name()))
+	}
+	st.ready = true
+	t.trying, t.ready, t.doubtful, t.settled = t.trying-1, t.ready+1, false, time.Now()
+	s.sendLocked(&control.Frame{Body: &control.Frame_Ready{Ready: &control.Ready{Stripe: st.number}}})
+	if s.State == provider.Connecting {
+		s.sendLocked(&control.Frame{Body: &control.Frame_Up{Up: &control.Up{}}})
+	}
+	if s.State == provider.Connecting {
+		s.upLocked()
+	}
+}
+
+// onReadyLocked lets the listener's end send its own proof. A dialer of release 0.2.0 has sent none.
+func (s *session) onReadyLocked(r *control.Ready) error {
 	if s.Dial {
 		return errWrongSide
 	}
-	p := s.provider
-	p.mu.Lock()
-	st := s.stripeLocked(r.GetStripe())
-	over := st == nil || st.ending // lost meanwhile, or never joined
-	p.mu.Unlock()
-	if over {
-		return nil
-	}
-	if err := st.use(func() error { return st.queue.send(st.link) }); err != nil {
-		st.abort(err)
-		return nil
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if !st.ending {
-		st.live = true
+	if st := s.stripeLocked(r.GetStripe()); st != nil && !st.ending && !st.ready {
+		st.ready, st.unproven = true, true
 		provider.Wake(st.wakes)
 	}
+	return nil
+}
+
+// onWishLocked notes that the listener's writes want a pair of rails.
+func (s *session) onWishLocked(w *control.Wish) error {
+	switch {
+	case !s.Dial:
+		return errWrongSide
+	case int(w.GetFrom()) >= len(s.provider.cards) || int(w.GetTo()) >= s.rails:
+		return fmt.Errorf("the peer wishes for a stripe from rail %d to %d; this side has %d rails, the peer %d", w.GetFrom(), w.GetTo(), len(s.provider.cards), s.rails)
+	}
+	s.trialLocked(pair{int(w.GetFrom()), int(w.GetTo())}).wished = true
+	s.reviewLocked()
 	return nil
 }

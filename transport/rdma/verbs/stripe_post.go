@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"syscall"
 	"time"
 )
@@ -35,19 +36,30 @@ func (st *stripe) takeLocked(w *write, part span) *chunk {
 	return c
 }
 
-// post cuts chunks and posts them, until the stripe is lost.
+// post posts proofs and chunks, until the stripe is lost.
 func (st *stripe) post() {
 	defer close(st.posted)
 	p := st.provider
 	for {
 		p.mu.Lock()
-		c := st.cutLocked(st)
+		if st.proofLocked() {
+			p.mu.Unlock()
+			st.prove()
+			continue
+		}
+		c, more := st.nextLocked()
+		st.idle = !more
+		for _, r := range st.routes {
+			r.wakeLocked()
+		}
 		p.mu.Unlock()
 		if c != nil {
 			immediate := c.write.target.immediate
 			if n, err := st.queue.write(st.chain.rows, c.id, &immediate); err != nil {
 				st.notPosted(c, n, err)
 			}
+		}
+		if more {
 			continue
 		}
 		select {
@@ -55,20 +67,65 @@ func (st *stripe) post() {
 			continue
 		case <-st.dying:
 		}
-		p.mu.Lock()
-		joined := st.joined
-		p.mu.Unlock()
-		if joined {
-			if err := st.queue.fail(); err != nil {
-				p.config.Log(Warn, err.Error())
-			} else if c := st.short; c != nil {
-				// Post the missing last request. It is flushed after the others, so drain can
-				// wait for its completion.
-				_, _ = st.queue.write(st.chain.rows[len(st.chain.rows)-1:], c.id, nil)
-			}
+		if err := st.queue.fail(); err != nil {
+			p.config.Log(Warn, err.Error())
+		} else if c := st.short; c != nil {
+			// Post the missing last request. It is flushed after the others, so drain can
+			// wait for its completion.
+			_, _ = st.queue.write(st.chain.rows[len(st.chain.rows)-1:], c.id, nil)
 		}
 		return
 	}
+}
+
+// nextLocked cuts the next chunk of the stripe's routes into st.chain. more is false if there is no work or the stripe is full.
+func (st *stripe) nextLocked() (c *chunk, more bool) {
+	if !st.hasRoom() {
+		return nil, false
+	}
+	for range st.routes {
+		st.turn++
+		r := st.routes[st.turn%len(st.routes)]
+		if b := r.takeLocked(); b != nil {
+			r.wakeLocked() // another tag can be cut meanwhile
+			c = st.cutLocked(b.writes[0])
+			r.returnLocked(b)
+			r.wakeLocked()
+			return c, true
+		}
+	}
+	return nil, false
+}
+
+// cutLocked cuts a chunk from a write. That is work for each piece, so it releases the lock meanwhile. It returns nil if the
+// write has been stopped by then, or the stripe is no longer live.
+func (st *stripe) cutLocked(w *write) *chunk {
+	p := st.provider
+	i := len(w.spans) - 1 // others only append to the spans
+	part := w.spans[i]
+	rest := part
+	b := bounds{
+		card: st.card.index, rail: st.rail, pieces: st.size.Pieces, request: st.request,
+		rows: st.size.Chain - 1, bytes: min(part.bytes, uint64(p.config.ChunkBytes)),
+	}
+	w.inFlight++ // keeps the write, and so its regions, from ending
+	st.cutting, st.idle = w, false
+	p.mu.Unlock()
+	part.bytes = st.chain.cut(w.Copies, w.sources, w.targets, &rest.at, b)
+	p.mu.Lock()
+	st.cutting = nil
+	if w.stop != nil || !st.live {
+		w.inFlight--
+		st.settleLocked(w)
+		return nil
+	}
+	if rest.bytes -= part.bytes; rest.bytes > 0 {
+		w.spans[i] = rest
+	} else {
+		w.spans = slices.Delete(w.spans, i, i+1)
+	}
+	w.begun = true
+	return st.takeLocked(w, part)
 }
 
 // notPosted handles a chunk of which only n requests were posted. If none was posted because

@@ -97,9 +97,6 @@ func (st *stripe) drain(done []completion) {
 // registered meanwhile.
 func (st *stripe) destroy() {
 	p := st.provider
-	st.using.Lock()
-	st.destroyed = true
-	st.using.Unlock()
 	for pause := destroyPause; ; pause = min(2*pause, destroyPauseMost) {
 		err := st.queue.destroy()
 		if err == nil {
@@ -132,19 +129,9 @@ func (st *stripe) forgetRecords() error {
 	return st.records.Close()
 }
 
-// use runs call, unless the queue pair is being destroyed.
-func (st *stripe) use(call func() error) error {
-	st.using.Lock()
-	defer st.using.Unlock()
-	if st.destroyed {
-		return nil
-	}
-	return call()
-}
-
 // reads reports whether the device may still read a source of the write.
 func (st *stripe) reads(w *write) bool {
-	return slices.ContainsFunc(st.chunks, func(c *chunk) bool { return c.write == w && c.requests > 0 })
+	return st.cutting == w || slices.ContainsFunc(st.chunks, func(c *chunk) bool { return c.write == w && c.requests > 0 })
 }
 
 // take handles a batch of completions. If it returns an error, the caller must abort the
@@ -169,6 +156,9 @@ func (st *stripe) take(done []completion) error {
 		case c.ID == receiveID:
 			st.flushed++
 			failed = cmp.Or(failed, st.failure(c))
+		case c.Status == statusSuccess && c.ID == proofID+1 && st.proving:
+			st.provenLocked()
+			ended = true
 		case c.Status == statusSuccess:
 			failed = cmp.Or(failed, st.completedLocked(c.ID))
 			ended = true
@@ -211,6 +201,8 @@ func (st *stripe) completedLocked(id uint64) error {
 	st.inFlightBytes -= c.span.bytes
 	st.full = false
 	st.landed++
+	st.countFarLocked(sidePort{localSide, st.card.index}, c.write.route.source.far, c.write.device, c.span.bytes)
+	st.countFarLocked(sidePort{remoteSide, st.rail}, c.write.route.target.far, "", c.span.bytes)
 	st.endChunkLocked(c, st.number)
 	return nil
 }
@@ -235,6 +227,9 @@ func (st *stripe) arrivalLocked(immediate uint32) error {
 		return st.skipErr
 	}
 	st.arrived++
+	if e := st.provider.slots.find(immediate); e != nil {
+		st.countFarLocked(sidePort{localSide, st.card.index}, e.place.far, e.device, bytes)
+	}
 	st.provider.arrivedLocked(st.session, st.number, immediate, bytes)
 	if st.ending || st.refilled-st.arrived > uint64(st.size.Receives)*(topUpPart-1)/topUpPart {
 		return nil

@@ -103,6 +103,9 @@ func readDevice(root, dir string) (Device, error) {
 		if err != nil {
 			return d, fmt.Errorf("port %d: %w", n, err)
 		}
+		if text, err := read(filepath.Join(dir, "tc", e.Name()), "traffic_class"); err == nil { // only NVIDIA's own drivers have this file
+			_, _ = fmt.Sscanf(text, "Global tclass=%d", &p.TrafficClass)
+		}
 		d.Ports = append(d.Ports, p)
 	}
 	slices.SortFunc(d.Ports, func(a, b Port) int { return a.Number - b.Number })
@@ -274,4 +277,46 @@ func nodeOf(dir string) int {
 		return -1
 	}
 	return n
+}
+
+// isAMD reports whether the device at a PCI address is made by AMD.
+func isAMD(root, address string) bool {
+	vendor, _ := read(filepath.Join(root, "bus", "pci", "devices", pciAddress(address)), "vendor")
+	return vendor == "0x1002"
+}
+
+// partitionIndex returns where a port's table holds a partition key. The key's highest bit, for full membership, is ignored.
+func partitionIndex(root string, c Choice, key int) (int, error) {
+	dir := filepath.Join(root, "class", "infiniband", c.Device.Name, "ports", strconv.Itoa(c.Port.Number), "pkeys")
+	var has []string
+	for index := 0; ; index++ {
+		text, err := read(dir, strconv.Itoa(index))
+		if err != nil {
+			return 0, fmt.Errorf("its partition keys are [%s], want %#x among them", strings.Join(has, " "), key)
+		}
+		switch n, _ := strconv.ParseUint(text, 0, 16); int(n) & partitionBits {
+		case key & partitionBits:
+			return index, nil
+		case 0: // an empty entry
+		default:
+			has = append(has, text)
+		}
+	}
+}
+
+// subnetOf returns the subnet of an address, as the interface that has it says. Without such an interface it assumes a usual size.
+func subnetOf(root string, g GID) netip.Prefix {
+	own := netip.AddrFrom16(g.Addr).Unmap()
+	if root == hostSysfs {
+		here, _ := net.InterfaceAddrs()
+		for _, a := range here {
+			if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr() == own {
+				return p
+			}
+		}
+	}
+	if own.Is4() {
+		return netip.PrefixFrom(own, subnetBitsIPv4)
+	}
+	return netip.PrefixFrom(own, subnetBitsIPv6)
 }

@@ -18,12 +18,14 @@ type write struct {
 	target   *target // its grant; nil until the peer announces it
 	sources  []*region
 	targets  []*remoteRegion // the target region of each element of Copies
-	local    uint64          // bit set of the cards near its sources
-	remote   uint64          // bit set of the rails near its targets
+	place    place           // of its sources
+	device   string          // the PCI address of their GPU, if they have one
+	route    *route          // nil until the grant is known
 
 	spans    []span // the parts not yet cut into chunks
+	queued   bool   // it is in a backlog
 	begun    bool   // a chunk was cut
-	inFlight int    // chunks on stripes
+	inFlight int    // chunks on stripes, or being cut
 	lost     int    // chunks on unconfirmed stripes
 	stop     error  // if set, no more chunks are cut
 	landed   []rdma.Arrival
@@ -72,13 +74,10 @@ func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 	}
 	for _, x := range ws {
 		s.newest++
-		w := &write{Write: x, sequence: s.newest, local: p.allCards(), sources: make([]*region, len(x.Copies))}
+		w := &write{Write: x, sequence: s.newest, sources: make([]*region, len(x.Copies))}
 		for i := range x.Copies {
 			w.sources[i] = p.memory[x.Copies[i].Source.Region]
-			w.local &= w.sources[i].near
-		}
-		if w.local == 0 {
-			w.local = p.allCards()
+			w.place, w.device = w.place.and(w.sources[i].place), cmp.Or(w.device, w.sources[i].pci)
 		}
 		w.spans = []span{{bytes: x.Bytes()}}
 		s.live[w.sequence] = w
@@ -91,7 +90,6 @@ func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 		}
 		s.asked[x.Grant] = append(s.asked[x.Grant], w)
 	}
-	s.wakeLocked()
 	return nil
 }
 
@@ -119,94 +117,24 @@ func (s *session) targetLocked(w *write, t *target) {
 		s.refuseLocked(w, refusedRevoked, errRevoked)
 		return
 	}
+	if err := t.permit.CoversAll("target", w.Copies); err != nil {
+		s.refuseLocked(w, refusedOutside, err)
+		return
+	}
 	w.targets = make([]*remoteRegion, len(w.Copies))
-	w.remote = 1<<s.rails - 1
+	e := places{source: w.place}
 	for i := range w.Copies {
-		c := &w.Copies[i]
-		if err := t.permit.Covers("target", c); err != nil {
-			s.refuseLocked(w, refusedOutside, err)
-			return
-		}
-		w.targets[i] = s.memory[c.Target.Region]
-		w.remote &= w.targets[i].near
+		w.targets[i] = s.memory[w.Copies[i].Target.Region]
+		e.target = e.target.and(w.targets[i].place)
 	}
-	if w.remote == 0 {
-		w.remote = 1<<s.rails - 1
-	}
-	s.queue.Push(w.Tag, w)
+	w.route = s.routeLocked(e)
+	w.route.pushLocked(w)
 }
 
 // refuseLocked refuses a write that has not begun, and notifies the peer.
 func (s *session) refuseLocked(w *write, reason uint32, why error) {
 	s.sendLocked(&control.Frame{Body: &control.Frame_Refused{Refused: &control.Refused{Reason: reason}}})
 	s.completeLocked(w, rdma.Refused, why)
-}
-
-// mayCarry reports whether no live stripe is nearer to the write's memory than st. Being near the
-// source counts for more than being near the target.
-func (s *session) mayCarry(st *stripe, w *write) bool {
-	distance := func(x *stripe) int {
-		d := 0
-		if w.local&(1<<x.card.index) == 0 {
-			d += 2
-		}
-		if w.remote&(1<<x.rail) == 0 {
-			d++
-		}
-		return d
-	}
-	own := distance(st)
-	if own == 0 {
-		return true
-	}
-	for _, x := range s.stripes {
-		if x.live && distance(x) < own {
-			return false
-		}
-	}
-	return true
-}
-
-// cutLocked cuts the next chunk from a queued write, and stores its work requests in st.chain. It
-// returns nil if there is no work or the stripe is full.
-func (s *session) cutLocked(st *stripe) *chunk {
-	if !st.live || st.ending || st.full || s.State != provider.Up || st.sent == st.credit || st.size.Sends-st.used < st.size.Chain || st.inFlightBytes >= stripeWindow {
-		return nil
-	}
-	for range s.queue.Len() { // each tag at least once
-		w, ok := s.queue.Front()
-		if !ok {
-			return nil
-		}
-		if w.stop != nil || len(w.spans) == 0 {
-			s.queue.Pop()
-			continue
-		}
-		if !s.mayCarry(st, w) {
-			s.queue.Rotate()
-			continue
-		}
-		part := &w.spans[len(w.spans)-1]
-		before := *part
-		b := bounds{
-			card: st.card.index, rail: st.rail, pieces: st.size.Pieces, request: st.request,
-			rows: st.size.Chain - 1, bytes: min(part.bytes, uint64(s.provider.config.ChunkBytes)),
-		}
-		n := st.chain.cut(w.Copies, w.sources, w.targets, &part.at, b)
-		if part.bytes -= n; part.bytes == 0 {
-			w.spans = w.spans[:len(w.spans)-1]
-		}
-		if len(w.spans) == 0 {
-			s.queue.Pop()
-		} else {
-			s.queue.Rotate()
-		}
-		before.bytes = n
-		w.begun = true
-		w.inFlight++
-		return st.takeLocked(w, before)
-	}
-	return nil
 }
 
 // endChunkLocked counts a landed chunk, and completes its write if it was the last.
@@ -228,14 +156,14 @@ func (s *session) settleLocked(w *write) {
 	if w.inFlight > 0 || s.live[w.sequence] != w || s.EndedLocked() { // completeRestLocked handles ended sessions
 		return
 	}
-	switch {
-	case w.stop != nil && w.lost > 0 && !errors.Is(w.stop, errRevoked):
+	switch quiesced := errors.Is(w.stop, errQuiesced); {
+	case quiesced && w.lost > 0:
 		s.completeLocked(w, rdma.Unknown, w.stop)
 	case w.lost > 0:
 	case len(w.spans) == 0:
 		s.completeLocked(w, rdma.Landed, nil)
 	case w.stop == nil:
-	case !w.begun && !errors.Is(w.stop, errRevoked):
+	case quiesced && !w.begun:
 		s.completeLocked(w, rdma.NotPosted, w.stop)
 	default: // all that was posted has landed, and nothing more will
 		s.completeLocked(w, rdma.Refused, w.stop)
@@ -281,7 +209,6 @@ func (p *Provider) Quiesce(tag rdma.Tag) {
 			if s.State != provider.Up {
 				continue // reap completes its writes
 			}
-			s.queue.Drop(tag)
 			s.stopLocked(errQuiesced, func(w *write) bool { return w.Tag == tag })
 		}
 	}

@@ -83,7 +83,8 @@ type Rail struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`  // for display, such as mlx5_0:1
 	Link          uint32                 `protobuf:"varint,2,opt,name=link,proto3" json:"link,omitempty"` // 1 InfiniBand, 2 Ethernet
 	Type          uint32                 `protobuf:"varint,3,opt,name=type,proto3" json:"type,omitempty"` // GID type: 0 IB, 1 RoCE v1, 2 RoCE v2
-	Gid           []byte                 `protobuf:"bytes,4,opt,name=gid,proto3" json:"gid,omitempty"`    // 16 bytes
+	Gid           []byte                 `protobuf:"bytes,4,opt,name=gid,proto3" json:"gid,omitempty"`    // 16 bytes; all zero if the port has never been usable
+	Down          string                 `protobuf:"bytes,5,opt,name=down,proto3" json:"down,omitempty"`  // why the port is unusable; empty if it is usable
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -146,6 +147,13 @@ func (x *Rail) GetGid() []byte {
 	return nil
 }
 
+func (x *Rail) GetDown() string {
+	if x != nil {
+		return x.Down
+	}
+	return ""
+}
+
 // Frame is one message of the channel.
 type Frame struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -166,6 +174,7 @@ type Frame struct {
 	//	*Frame_Credits
 	//	*Frame_Bye
 	//	*Frame_Hail
+	//	*Frame_Wish
 	Body          isFrame_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -343,6 +352,15 @@ func (x *Frame) GetHail() *Hail {
 	return nil
 }
 
+func (x *Frame) GetWish() *Wish {
+	if x != nil {
+		if x, ok := x.Body.(*Frame_Wish); ok {
+			return x.Wish
+		}
+	}
+	return nil
+}
+
 type isFrame_Body interface {
 	isFrame_Body()
 }
@@ -407,6 +425,10 @@ type Frame_Hail struct {
 	Hail *Hail `protobuf:"bytes,15,opt,name=hail,proto3,oneof"`
 }
 
+type Frame_Wish struct {
+	Wish *Wish `protobuf:"bytes,16,opt,name=wish,proto3,oneof"`
+}
+
 func (*Frame_Offer) isFrame_Body() {}
 
 func (*Frame_Answer) isFrame_Body() {}
@@ -437,10 +459,14 @@ func (*Frame_Bye) isFrame_Body() {}
 
 func (*Frame_Hail) isFrame_Body() {}
 
-// Hail is the first message that each side sends.
+func (*Frame_Wish) isFrame_Body() {}
+
+// Hail is the first message that each side sends. It is sent again when a port changes.
 type Hail struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Rails         uint32                 `protobuf:"varint,1,opt,name=rails,proto3" json:"rails,omitempty"` // number of the sender's rails
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Rails uint32                 `protobuf:"varint,1,opt,name=rails,proto3" json:"rails,omitempty"` // number of the sender's rails
+	// Each of those rails. Release 0.2.0 sends none, and knows neither Wish nor Region.refused.
+	Ports         []*Rail `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -482,6 +508,66 @@ func (x *Hail) GetRails() uint32 {
 	return 0
 }
 
+func (x *Hail) GetPorts() []*Rail {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+// Wish asks the dialer for stripes between two rails, for the rest of the session. (listener -> dialer)
+type Wish struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	From          uint32                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"` // index of the dialer's rail
+	To            uint32                 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"`     // index of the listener's rail
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Wish) Reset() {
+	*x = Wish{}
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Wish) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Wish) ProtoMessage() {}
+
+func (x *Wish) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Wish.ProtoReflect.Descriptor instead.
+func (*Wish) Descriptor() ([]byte, []int) {
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Wish) GetFrom() uint32 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *Wish) GetTo() uint32 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
 // QueuePair is one end of a stripe.
 type QueuePair struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -500,7 +586,7 @@ type QueuePair struct {
 
 func (x *QueuePair) Reset() {
 	*x = QueuePair{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[4]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -512,7 +598,7 @@ func (x *QueuePair) String() string {
 func (*QueuePair) ProtoMessage() {}
 
 func (x *QueuePair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[4]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -525,7 +611,7 @@ func (x *QueuePair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueuePair.ProtoReflect.Descriptor instead.
 func (*QueuePair) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{4}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *QueuePair) GetNumber() uint32 {
@@ -604,7 +690,7 @@ type Offer struct {
 
 func (x *Offer) Reset() {
 	*x = Offer{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[5]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -616,7 +702,7 @@ func (x *Offer) String() string {
 func (*Offer) ProtoMessage() {}
 
 func (x *Offer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[5]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -629,7 +715,7 @@ func (x *Offer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offer.ProtoReflect.Descriptor instead.
 func (*Offer) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{5}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Offer) GetStripe() uint32 {
@@ -673,7 +759,7 @@ type Answer struct {
 
 func (x *Answer) Reset() {
 	*x = Answer{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[6]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -685,7 +771,7 @@ func (x *Answer) String() string {
 func (*Answer) ProtoMessage() {}
 
 func (x *Answer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[6]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -698,7 +784,7 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answer.ProtoReflect.Descriptor instead.
 func (*Answer) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{6}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Answer) GetStripe() uint32 {
@@ -722,7 +808,7 @@ func (x *Answer) GetRefused() string {
 	return ""
 }
 
-// Ready reports that the dialer's end can receive too. (dialer -> listener)
+// Ready reports that the dialer's end can receive too, and that a packet has crossed the stripe. (dialer -> listener)
 type Ready struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Stripe        uint32                 `protobuf:"varint,1,opt,name=stripe,proto3" json:"stripe,omitempty"`
@@ -732,7 +818,7 @@ type Ready struct {
 
 func (x *Ready) Reset() {
 	*x = Ready{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[7]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -744,7 +830,7 @@ func (x *Ready) String() string {
 func (*Ready) ProtoMessage() {}
 
 func (x *Ready) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[7]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -757,7 +843,7 @@ func (x *Ready) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ready.ProtoReflect.Descriptor instead.
 func (*Ready) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{7}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Ready) GetStripe() uint32 {
@@ -767,7 +853,7 @@ func (x *Ready) GetStripe() uint32 {
 	return 0
 }
 
-// Up reports that every offered stripe is ready or refused. (dialer -> listener)
+// Up reports that a stripe is ready. (dialer -> listener)
 type Up struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -776,7 +862,7 @@ type Up struct {
 
 func (x *Up) Reset() {
 	*x = Up{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[8]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -788,7 +874,7 @@ func (x *Up) String() string {
 func (*Up) ProtoMessage() {}
 
 func (x *Up) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[8]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -801,7 +887,7 @@ func (x *Up) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Up.ProtoReflect.Descriptor instead.
 func (*Up) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{8}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{9}
 }
 
 // Gone reports that the sender has destroyed its end of a stripe, so no more writes land there.
@@ -816,7 +902,7 @@ type Gone struct {
 
 func (x *Gone) Reset() {
 	*x = Gone{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[9]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -828,7 +914,7 @@ func (x *Gone) String() string {
 func (*Gone) ProtoMessage() {}
 
 func (x *Gone) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[9]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -841,7 +927,7 @@ func (x *Gone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gone.ProtoReflect.Descriptor instead.
 func (*Gone) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{9}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Gone) GetStripe() uint32 {
@@ -867,20 +953,24 @@ func (x *Gone) GetArrived() uint64 {
 
 // Region describes memory of the sender. It precedes the first grant that refers to it.
 type Region struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Address       uint64                 `protobuf:"varint,2,opt,name=address,proto3" json:"address,omitempty"` // address of the first byte
-	Bytes         uint64                 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Piece         uint64                 `protobuf:"varint,4,opt,name=piece,proto3" json:"piece,omitempty"`      // bytes per registration; the last may be shorter
-	Rails         []*Keys                `protobuf:"bytes,5,rep,name=rails,proto3" json:"rails,omitempty"`       // indexed by the sender's rail
-	Near          []uint32               `protobuf:"varint,6,rep,packed,name=near,proto3" json:"near,omitempty"` // the rails nearest to the memory
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Id      uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Address uint64                 `protobuf:"varint,2,opt,name=address,proto3" json:"address,omitempty"` // address of the first byte
+	Bytes   uint64                 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Piece   uint64                 `protobuf:"varint,4,opt,name=piece,proto3" json:"piece,omitempty"`      // bytes per registration; the last may be shorter
+	Rails   []*Keys                `protobuf:"bytes,5,rep,name=rails,proto3" json:"rails,omitempty"`       // indexed by the sender's rail
+	Near    []uint32               `protobuf:"varint,6,rep,packed,name=near,proto3" json:"near,omitempty"` // the rails nearest to the memory
+	// Sets of rails. Bit i stands for rail i.
+	Next          uint64 `protobuf:"varint,7,opt,name=next,proto3" json:"next,omitempty"`       // the nearest after those
+	Refused       uint64 `protobuf:"varint,8,opt,name=refused,proto3" json:"refused,omitempty"` // rails that have not registered the memory; their lists of keys are empty
+	Far           uint64 `protobuf:"varint,9,opt,name=far,proto3" json:"far,omitempty"`         // rails that are far from the GPU to which the memory belongs
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Region) Reset() {
 	*x = Region{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[10]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -892,7 +982,7 @@ func (x *Region) String() string {
 func (*Region) ProtoMessage() {}
 
 func (x *Region) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[10]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -905,7 +995,7 @@ func (x *Region) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Region.ProtoReflect.Descriptor instead.
 func (*Region) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{10}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Region) GetId() uint64 {
@@ -950,6 +1040,27 @@ func (x *Region) GetNear() []uint32 {
 	return nil
 }
 
+func (x *Region) GetNext() uint64 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+func (x *Region) GetRefused() uint64 {
+	if x != nil {
+		return x.Refused
+	}
+	return 0
+}
+
+func (x *Region) GetFar() uint64 {
+	if x != nil {
+		return x.Far
+	}
+	return 0
+}
+
 // Keys lists the remote keys of a region's registrations on one rail.
 type Keys struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -960,7 +1071,7 @@ type Keys struct {
 
 func (x *Keys) Reset() {
 	*x = Keys{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[11]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -972,7 +1083,7 @@ func (x *Keys) String() string {
 func (*Keys) ProtoMessage() {}
 
 func (x *Keys) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[11]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -985,7 +1096,7 @@ func (x *Keys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Keys.ProtoReflect.Descriptor instead.
 func (*Keys) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{11}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Keys) GetKeys() []uint32 {
@@ -1008,7 +1119,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[12]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1020,7 +1131,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[12]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1033,7 +1144,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{12}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Grant) GetId() []byte {
@@ -1082,7 +1193,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[13]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1094,7 +1205,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[13]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1107,7 +1218,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{13}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Range) GetRegion() uint64 {
@@ -1183,7 +1294,7 @@ type Runs struct {
 
 func (x *Runs) Reset() {
 	*x = Runs{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[14]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1195,7 +1306,7 @@ func (x *Runs) String() string {
 func (*Runs) ProtoMessage() {}
 
 func (x *Runs) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[14]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1208,7 +1319,7 @@ func (x *Runs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Runs.ProtoReflect.Descriptor instead.
 func (*Runs) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{14}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Runs) GetNumbers() []uint32 {
@@ -1228,7 +1339,7 @@ type Revoke struct {
 
 func (x *Revoke) Reset() {
 	*x = Revoke{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[15]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1240,7 +1351,7 @@ func (x *Revoke) String() string {
 func (*Revoke) ProtoMessage() {}
 
 func (x *Revoke) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[15]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1253,7 +1364,7 @@ func (x *Revoke) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Revoke.ProtoReflect.Descriptor instead.
 func (*Revoke) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{15}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Revoke) GetId() []byte {
@@ -1274,7 +1385,7 @@ type Closed struct {
 
 func (x *Closed) Reset() {
 	*x = Closed{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[16]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1286,7 +1397,7 @@ func (x *Closed) String() string {
 func (*Closed) ProtoMessage() {}
 
 func (x *Closed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[16]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1299,7 +1410,7 @@ func (x *Closed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Closed.ProtoReflect.Descriptor instead.
 func (*Closed) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{16}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Closed) GetId() []byte {
@@ -1327,7 +1438,7 @@ type Arrivals struct {
 
 func (x *Arrivals) Reset() {
 	*x = Arrivals{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[17]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1339,7 +1450,7 @@ func (x *Arrivals) String() string {
 func (*Arrivals) ProtoMessage() {}
 
 func (x *Arrivals) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[17]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1352,7 +1463,7 @@ func (x *Arrivals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Arrivals.ProtoReflect.Descriptor instead.
 func (*Arrivals) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{17}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Arrivals) GetStripe() uint32 {
@@ -1380,7 +1491,7 @@ type Ask struct {
 
 func (x *Ask) Reset() {
 	*x = Ask{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[18]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1392,7 +1503,7 @@ func (x *Ask) String() string {
 func (*Ask) ProtoMessage() {}
 
 func (x *Ask) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[18]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1405,7 +1516,7 @@ func (x *Ask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ask.ProtoReflect.Descriptor instead.
 func (*Ask) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{18}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Ask) GetId() []byte {
@@ -1425,7 +1536,7 @@ type None struct {
 
 func (x *None) Reset() {
 	*x = None{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[19]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1437,7 +1548,7 @@ func (x *None) String() string {
 func (*None) ProtoMessage() {}
 
 func (x *None) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[19]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1450,7 +1561,7 @@ func (x *None) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use None.ProtoReflect.Descriptor instead.
 func (*None) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{19}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *None) GetId() []byte {
@@ -1471,7 +1582,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[20]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1483,7 +1594,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[20]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1496,7 +1607,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{20}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Refused) GetReason() uint32 {
@@ -1517,7 +1628,7 @@ type Credits struct {
 
 func (x *Credits) Reset() {
 	*x = Credits{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[21]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1529,7 +1640,7 @@ func (x *Credits) String() string {
 func (*Credits) ProtoMessage() {}
 
 func (x *Credits) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[21]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1542,7 +1653,7 @@ func (x *Credits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credits.ProtoReflect.Descriptor instead.
 func (*Credits) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{21}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Credits) GetStripe() uint32 {
@@ -1569,7 +1680,7 @@ type Bye struct {
 
 func (x *Bye) Reset() {
 	*x = Bye{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[22]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1581,7 +1692,7 @@ func (x *Bye) String() string {
 func (*Bye) ProtoMessage() {}
 
 func (x *Bye) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[22]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1594,7 +1705,7 @@ func (x *Bye) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bye.ProtoReflect.Descriptor instead.
 func (*Bye) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Bye) GetReason() string {
@@ -1611,12 +1722,13 @@ const file_kvferry_verbs_v1_control_proto_rawDesc = "" +
 	"\x1ekvferry/verbs/v1/control.proto\x12\x10kvferry.verbs.v1\"R\n" +
 	"\bEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12,\n" +
-	"\x05rails\x18\x02 \x03(\v2\x16.kvferry.verbs.v1.RailR\x05rails\"T\n" +
+	"\x05rails\x18\x02 \x03(\v2\x16.kvferry.verbs.v1.RailR\x05rails\"h\n" +
 	"\x04Rail\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04link\x18\x02 \x01(\rR\x04link\x12\x12\n" +
 	"\x04type\x18\x03 \x01(\rR\x04type\x12\x10\n" +
-	"\x03gid\x18\x04 \x01(\fR\x03gid\"\xe8\x05\n" +
+	"\x03gid\x18\x04 \x01(\fR\x03gid\x12\x12\n" +
+	"\x04down\x18\x05 \x01(\tR\x04down\"\x96\x06\n" +
 	"\x05Frame\x12/\n" +
 	"\x05offer\x18\x01 \x01(\v2\x17.kvferry.verbs.v1.OfferH\x00R\x05offer\x122\n" +
 	"\x06answer\x18\x02 \x01(\v2\x18.kvferry.verbs.v1.AnswerH\x00R\x06answer\x12/\n" +
@@ -1633,10 +1745,15 @@ const file_kvferry_verbs_v1_control_proto_rawDesc = "" +
 	"\arefused\x18\f \x01(\v2\x19.kvferry.verbs.v1.RefusedH\x00R\arefused\x125\n" +
 	"\acredits\x18\r \x01(\v2\x19.kvferry.verbs.v1.CreditsH\x00R\acredits\x12)\n" +
 	"\x03bye\x18\x0e \x01(\v2\x15.kvferry.verbs.v1.ByeH\x00R\x03bye\x12,\n" +
-	"\x04hail\x18\x0f \x01(\v2\x16.kvferry.verbs.v1.HailH\x00R\x04hailB\x06\n" +
-	"\x04body\"\x1c\n" +
+	"\x04hail\x18\x0f \x01(\v2\x16.kvferry.verbs.v1.HailH\x00R\x04hail\x12,\n" +
+	"\x04wish\x18\x10 \x01(\v2\x16.kvferry.verbs.v1.WishH\x00R\x04wishB\x06\n" +
+	"\x04body\"J\n" +
 	"\x04Hail\x12\x14\n" +
-	"\x05rails\x18\x01 \x01(\rR\x05rails\"\xdb\x01\n" +
+	"\x05rails\x18\x01 \x01(\rR\x05rails\x12,\n" +
+	"\x05ports\x18\x02 \x03(\v2\x16.kvferry.verbs.v1.RailR\x05ports\"*\n" +
+	"\x04Wish\x12\x12\n" +
+	"\x04from\x18\x01 \x01(\rR\x04from\x12\x0e\n" +
+	"\x02to\x18\x02 \x01(\rR\x02to\"\xdb\x01\n" +
 	"\tQueuePair\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x10\n" +
 	"\x03psn\x18\x02 \x01(\rR\x03psn\x12\x10\n" +
@@ -1664,14 +1781,17 @@ const file_kvferry_verbs_v1_control_proto_rawDesc = "" +
 	"\x04Gone\x12\x16\n" +
 	"\x06stripe\x18\x01 \x01(\rR\x06stripe\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
-	"\aarrived\x18\x03 \x01(\x04R\aarrived\"\xa0\x01\n" +
+	"\aarrived\x18\x03 \x01(\x04R\aarrived\"\xe0\x01\n" +
 	"\x06Region\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\x04R\aaddress\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x14\n" +
 	"\x05piece\x18\x04 \x01(\x04R\x05piece\x12,\n" +
 	"\x05rails\x18\x05 \x03(\v2\x16.kvferry.verbs.v1.KeysR\x05rails\x12\x12\n" +
-	"\x04near\x18\x06 \x03(\rR\x04near\"\x1a\n" +
+	"\x04near\x18\x06 \x03(\rR\x04near\x12\x12\n" +
+	"\x04next\x18\a \x01(\x04R\x04next\x12\x18\n" +
+	"\arefused\x18\b \x01(\x04R\arefused\x12\x10\n" +
+	"\x03far\x18\t \x01(\x04R\x03far\"\x1a\n" +
 	"\x04Keys\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\aR\x04keys\"\x92\x01\n" +
 	"\x05Grant\x12\x0e\n" +
@@ -1724,60 +1844,63 @@ func file_kvferry_verbs_v1_control_proto_rawDescGZIP() []byte {
 	return file_kvferry_verbs_v1_control_proto_rawDescData
 }
 
-var file_kvferry_verbs_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_kvferry_verbs_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_kvferry_verbs_v1_control_proto_goTypes = []any{
 	(*Endpoint)(nil),  // 0: kvferry.verbs.v1.Endpoint
 	(*Rail)(nil),      // 1: kvferry.verbs.v1.Rail
 	(*Frame)(nil),     // 2: kvferry.verbs.v1.Frame
 	(*Hail)(nil),      // 3: kvferry.verbs.v1.Hail
-	(*QueuePair)(nil), // 4: kvferry.verbs.v1.QueuePair
-	(*Offer)(nil),     // 5: kvferry.verbs.v1.Offer
-	(*Answer)(nil),    // 6: kvferry.verbs.v1.Answer
-	(*Ready)(nil),     // 7: kvferry.verbs.v1.Ready
-	(*Up)(nil),        // 8: kvferry.verbs.v1.Up
-	(*Gone)(nil),      // 9: kvferry.verbs.v1.Gone
-	(*Region)(nil),    // 10: kvferry.verbs.v1.Region
-	(*Keys)(nil),      // 11: kvferry.verbs.v1.Keys
-	(*Grant)(nil),     // 12: kvferry.verbs.v1.Grant
-	(*Range)(nil),     // 13: kvferry.verbs.v1.Range
-	(*Runs)(nil),      // 14: kvferry.verbs.v1.Runs
-	(*Revoke)(nil),    // 15: kvferry.verbs.v1.Revoke
-	(*Closed)(nil),    // 16: kvferry.verbs.v1.Closed
-	(*Arrivals)(nil),  // 17: kvferry.verbs.v1.Arrivals
-	(*Ask)(nil),       // 18: kvferry.verbs.v1.Ask
-	(*None)(nil),      // 19: kvferry.verbs.v1.None
-	(*Refused)(nil),   // 20: kvferry.verbs.v1.Refused
-	(*Credits)(nil),   // 21: kvferry.verbs.v1.Credits
-	(*Bye)(nil),       // 22: kvferry.verbs.v1.Bye
+	(*Wish)(nil),      // 4: kvferry.verbs.v1.Wish
+	(*QueuePair)(nil), // 5: kvferry.verbs.v1.QueuePair
+	(*Offer)(nil),     // 6: kvferry.verbs.v1.Offer
+	(*Answer)(nil),    // 7: kvferry.verbs.v1.Answer
+	(*Ready)(nil),     // 8: kvferry.verbs.v1.Ready
+	(*Up)(nil),        // 9: kvferry.verbs.v1.Up
+	(*Gone)(nil),      // 10: kvferry.verbs.v1.Gone
+	(*Region)(nil),    // 11: kvferry.verbs.v1.Region
+	(*Keys)(nil),      // 12: kvferry.verbs.v1.Keys
+	(*Grant)(nil),     // 13: kvferry.verbs.v1.Grant
+	(*Range)(nil),     // 14: kvferry.verbs.v1.Range
+	(*Runs)(nil),      // 15: kvferry.verbs.v1.Runs
+	(*Revoke)(nil),    // 16: kvferry.verbs.v1.Revoke
+	(*Closed)(nil),    // 17: kvferry.verbs.v1.Closed
+	(*Arrivals)(nil),  // 18: kvferry.verbs.v1.Arrivals
+	(*Ask)(nil),       // 19: kvferry.verbs.v1.Ask
+	(*None)(nil),      // 20: kvferry.verbs.v1.None
+	(*Refused)(nil),   // 21: kvferry.verbs.v1.Refused
+	(*Credits)(nil),   // 22: kvferry.verbs.v1.Credits
+	(*Bye)(nil),       // 23: kvferry.verbs.v1.Bye
 }
 var file_kvferry_verbs_v1_control_proto_depIdxs = []int32{
 	1,  // 0: kvferry.verbs.v1.Endpoint.rails:type_name -> kvferry.verbs.v1.Rail
-	5,  // 1: kvferry.verbs.v1.Frame.offer:type_name -> kvferry.verbs.v1.Offer
-	6,  // 2: kvferry.verbs.v1.Frame.answer:type_name -> kvferry.verbs.v1.Answer
-	7,  // 3: kvferry.verbs.v1.Frame.ready:type_name -> kvferry.verbs.v1.Ready
-	8,  // 4: kvferry.verbs.v1.Frame.up:type_name -> kvferry.verbs.v1.Up
-	9,  // 5: kvferry.verbs.v1.Frame.gone:type_name -> kvferry.verbs.v1.Gone
-	10, // 6: kvferry.verbs.v1.Frame.region:type_name -> kvferry.verbs.v1.Region
-	12, // 7: kvferry.verbs.v1.Frame.grant:type_name -> kvferry.verbs.v1.Grant
-	15, // 8: kvferry.verbs.v1.Frame.revoke:type_name -> kvferry.verbs.v1.Revoke
-	16, // 9: kvferry.verbs.v1.Frame.closed:type_name -> kvferry.verbs.v1.Closed
-	18, // 10: kvferry.verbs.v1.Frame.ask:type_name -> kvferry.verbs.v1.Ask
-	19, // 11: kvferry.verbs.v1.Frame.none:type_name -> kvferry.verbs.v1.None
-	20, // 12: kvferry.verbs.v1.Frame.refused:type_name -> kvferry.verbs.v1.Refused
-	21, // 13: kvferry.verbs.v1.Frame.credits:type_name -> kvferry.verbs.v1.Credits
-	22, // 14: kvferry.verbs.v1.Frame.bye:type_name -> kvferry.verbs.v1.Bye
+	6,  // 1: kvferry.verbs.v1.Frame.offer:type_name -> kvferry.verbs.v1.Offer
+	7,  // 2: kvferry.verbs.v1.Frame.answer:type_name -> kvferry.verbs.v1.Answer
+	8,  // 3: kvferry.verbs.v1.Frame.ready:type_name -> kvferry.verbs.v1.Ready
+	9,  // 4: kvferry.verbs.v1.Frame.up:type_name -> kvferry.verbs.v1.Up
+	10, // 5: kvferry.verbs.v1.Frame.gone:type_name -> kvferry.verbs.v1.Gone
+	11, // 6: kvferry.verbs.v1.Frame.region:type_name -> kvferry.verbs.v1.Region
+	13, // 7: kvferry.verbs.v1.Frame.grant:type_name -> kvferry.verbs.v1.Grant
+	16, // 8: kvferry.verbs.v1.Frame.revoke:type_name -> kvferry.verbs.v1.Revoke
+	17, // 9: kvferry.verbs.v1.Frame.closed:type_name -> kvferry.verbs.v1.Closed
+	19, // 10: kvferry.verbs.v1.Frame.ask:type_name -> kvferry.verbs.v1.Ask
+	20, // 11: kvferry.verbs.v1.Frame.none:type_name -> kvferry.verbs.v1.None
+	21, // 12: kvferry.verbs.v1.Frame.refused:type_name -> kvferry.verbs.v1.Refused
+	22, // 13: kvferry.verbs.v1.Frame.credits:type_name -> kvferry.verbs.v1.Credits
+	23, // 14: kvferry.verbs.v1.Frame.bye:type_name -> kvferry.verbs.v1.Bye
 	3,  // 15: kvferry.verbs.v1.Frame.hail:type_name -> kvferry.verbs.v1.Hail
-	4,  // 16: kvferry.verbs.v1.Offer.queue_pair:type_name -> kvferry.verbs.v1.QueuePair
-	4,  // 17: kvferry.verbs.v1.Answer.queue_pair:type_name -> kvferry.verbs.v1.QueuePair
-	11, // 18: kvferry.verbs.v1.Region.rails:type_name -> kvferry.verbs.v1.Keys
-	13, // 19: kvferry.verbs.v1.Grant.ranges:type_name -> kvferry.verbs.v1.Range
-	14, // 20: kvferry.verbs.v1.Grant.runs:type_name -> kvferry.verbs.v1.Runs
-	17, // 21: kvferry.verbs.v1.Closed.arrivals:type_name -> kvferry.verbs.v1.Arrivals
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	4,  // 16: kvferry.verbs.v1.Frame.wish:type_name -> kvferry.verbs.v1.Wish
+	1,  // 17: kvferry.verbs.v1.Hail.ports:type_name -> kvferry.verbs.v1.Rail
+	5,  // 18: kvferry.verbs.v1.Offer.queue_pair:type_name -> kvferry.verbs.v1.QueuePair
+	5,  // 19: kvferry.verbs.v1.Answer.queue_pair:type_name -> kvferry.verbs.v1.QueuePair
+	12, // 20: kvferry.verbs.v1.Region.rails:type_name -> kvferry.verbs.v1.Keys
+	14, // 21: kvferry.verbs.v1.Grant.ranges:type_name -> kvferry.verbs.v1.Range
+	15, // 22: kvferry.verbs.v1.Grant.runs:type_name -> kvferry.verbs.v1.Runs
+	18, // 23: kvferry.verbs.v1.Closed.arrivals:type_name -> kvferry.verbs.v1.Arrivals
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_verbs_v1_control_proto_init() }
@@ -1801,6 +1924,7 @@ func file_kvferry_verbs_v1_control_proto_init() {
 		(*Frame_Credits)(nil),
 		(*Frame_Bye)(nil),
 		(*Frame_Hail)(nil),
+		(*Frame_Wish)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1808,7 +1932,7 @@ func file_kvferry_verbs_v1_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_verbs_v1_control_proto_rawDesc), len(file_kvferry_verbs_v1_control_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   23,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,6 +1,9 @@
 package verbs
 
-import "testing"
+import (
+	"slices"
+	"testing"
+)
 
 // A write uses the nearest live stripe. Nearness to the source matters more than nearness to
 // the target.
@@ -29,11 +32,11 @@ func TestWriteUsesTheNearestLiveStripes(t *testing.T) {
 	} {
 		s := &session{}
 		for _, e := range c.stripes {
-			s.stripes = append(s.stripes, &stripe{session: s, card: &card{index: e.card}, rail: e.rail, live: e.live})
+			s.stripes = append(s.stripes, &stripe{session: s, card: &card{index: e.card}, rail: e.rail, live: e.live, ready: true, ending: !e.live})
 		}
-		w := &write{local: c.local, remote: c.remote}
+		carriers, _ := places{place{near: c.local}, place{near: c.remote}}.carriers(s.stripes)
 		for i, st := range s.stripes {
-			if got := s.mayCarry(st, w); got != c.want[i] {
+			if got := slices.Contains(carriers, st); got != (c.want[i] && st.live) {
 				t.Errorf("%s: stripe %d from card %d to rail %d: got %v", c.name, i, st.card.index, st.rail, got)
 			}
 		}

@@ -1,0 +1,146 @@
+package verbs
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+)
+
+// usable holds what stripes need to know of a port.
+type usable struct {
+	choice    Choice
+	subnet    netip.Prefix
+	partition int // index of the partition key
+}
+
+// openPort is a port that has been opened.
+type openPort struct {
+	usable
+	nic  nic
+	down string // why it cannot be used yet
+}
+
+// Survey returns the ports that Listen would use now, and the others with the reason. Unlike Choose it opens them, so it
+// leaves out those that this process may not use. Its errors are those of Listen.
+func Survey(c Config) (chosen []Choice, passed []Pass, err error) {
+	c.Bind = "127.0.0.1:0" // nothing listens
+	if err := c.resolve(); err != nil {
+		return nil, nil, err
+	}
+	ports, passed, err := c.openPorts()
+	for _, x := range ports {
+		if err = errors.Join(err, x.nic.close()); x.down == "" {
+			chosen = append(chosen, x.choice)
+		}
+	}
+	return chosen, passed, err
+}
+
+// openPorts opens the ports that Choose selects, followed by those that may come up later. On an error it leaves none open.
+//
+// A container's sysfs shows all of the host's devices, also those that it may not open. Such a device must not displace
+// a slower port or a virtual function, so the choice is repeated without it.
+func (c *Config) openPorts() (ports []openPort, passed []Pass, err error) {
+	devices, err := Devices(c.Sysfs)
+	if err != nil {
+		return nil, nil, err
+	}
+	opened := map[string]openPort{}
+	defer func() {
+		for name, x := range opened {
+			if !slices.ContainsFunc(ports, func(kept openPort) bool { return kept.choice.Name() == name }) {
+				_ = x.nic.close() // it has no resources yet
+			}
+		}
+	}()
+	var first error // of the first port that could not be opened
+	for {
+		chosen, others, err := Choose(devices, c.Devices)
+		all := slices.Concat(passed, others)
+		switch {
+		case err != nil:
+			return nil, all, fmt.Errorf("verbs: %w", err)
+		case len(chosen) == 0 && first != nil:
+			return nil, all, fmt.Errorf("verbs: no port can be used: %s: %w", passed[0].Name, first)
+		case len(chosen) == 0 && len(all) == 0:
+			return nil, nil, ErrNoDevice
+		case len(chosen) == 0:
+			return nil, all, fmt.Errorf("verbs: no port can be used: %s: %s", all[0].Name, all[0].Why)
+		case c.fabric == nil:
+			if c.fabric, err = openFabric(); err != nil {
+				return nil, all, err
+			}
+		}
+		var good []openPort
+		for _, x := range chosen {
+			o, ok := opened[x.Name()]
+			if o.usable, err = c.settle(x); err == nil && !ok {
+				o.nic, err = c.fabric.open(x.Device.Name, x.Port.Number)
+			}
+			switch {
+			case err == nil:
+				opened[x.Name()], good = o, append(good, o)
+				continue
+			case len(c.Devices) > 0:
+				return nil, all, fmt.Errorf("verbs: device %s: %w", x.Name(), err)
+			case first == nil:
+				first = err
+			}
+			passed, devices = append(passed, Pass{Name: x.Name(), Why: err.Error()}), without(devices, x)
+		}
+		switch {
+		case len(good) < len(chosen):
+			continue
+		case len(good) > cardsMax:
+			return nil, all, fmt.Errorf("verbs: %d ports are active, want at most %d: name those to use", len(good), cardsMax)
+		case len(c.Devices) > 0:
+			return good, all, nil
+		}
+		// Release 0.2.0 pairs rails by position, so these come last.
+		for _, x := range spares(devices, chosen) {
+			if len(good) < cardsMax {
+				if n, err := c.fabric.open(x.Device.Name, x.Port.Number); err == nil {
+					good = append(good, openPort{usable: usable{choice: x}, nic: n, down: x.Why})
+				}
+			}
+		}
+		return good, all, nil
+	}
+}
+
+// settle looks up what stripes need to know of a chosen port.
+func (c *Config) settle(x Choice) (u usable, err error) {
+	u = usable{choice: x, subnet: subnetOf(c.Sysfs, x.GID)}
+	if c.PartitionKey != 0 && x.Port.Link == InfiniBand {
+		u.partition, err = partitionIndex(c.Sysfs, x, c.PartitionKey)
+	}
+	return u, err
+}
+
+// without returns a copy of devices that lacks one port.
+func without(devices []Device, x Choice) []Device {
+	devices = slices.Clone(devices)
+	for i := range devices {
+		if d := &devices[i]; d.Name == x.Device.Name {
+			d.Ports = slices.DeleteFunc(slices.Clone(d.Ports), func(p Port) bool { return p.Number == x.Port.Number })
+		}
+	}
+	return devices
+}
+
+// spares returns the ports that are like the chosen ones, but down or without an address. Why says which.
+func spares(devices []Device, chosen []Choice) (down []Choice) {
+	for i := range devices {
+		d := &devices[i]
+		for k := range d.Ports {
+			x, err := choosePort(d, &d.Ports[k], -1)
+			// A physical function can have hundreds of virtual ones, so those count only where such are in use.
+			alike := func(c Choice) bool { return c.Port.Link == x.Port.Link && (d.PF == "" || c.Device.PF != "") }
+			if err != nil && !d.IWARP && slices.ContainsFunc(chosen, alike) {
+				down = append(down, Choice{Device: d, Port: x.Port, Why: err.Error()})
+			}
+		}
+	}
+	return down
+}

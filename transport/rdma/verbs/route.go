@@ -1,0 +1,218 @@
+package verbs
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
+	"kvferry/transport/rdma/verbs/control"
+)
+
+var errNoRoute = fmt.Errorf("%w by any pair of cards that works", rdma.ErrDeviceMemory)
+
+// places holds those of a write's sources and targets.
+type places struct{ source, target place }
+
+// noWay is the distance of a stripe that lacks a key.
+const noWay = math.MaxInt
+
+// distance rates a stripe from a card to a rail. Being near the source counts for more than being near the target.
+func (e places) distance(card, rail int) int {
+	if has(e.source.refused, card) || has(e.target.refused, rail) {
+		return noWay
+	}
+	return distances*e.source.distance(card) + e.target.distance(rail)
+}
+
+// ideal pairs the nearest cards and rails that are up. from is the local card.
+func (e places) ideal(cards, rails uint64) (pairs []pair) {
+	a, b := e.source.best(cards), e.target.best(rails)
+	for i := 0; len(a) > 0 && len(b) > 0 && i < max(len(a), len(b)); i++ {
+		pairs = append(pairs, pair{a[i%len(a)], b[i%len(b)]})
+	}
+	return pairs
+}
+
+// carriers returns the live stripes that may carry writes, and their distance. A nearer stripe that is being proven is
+// waited for, until it is overdue.
+func (e places) carriers(stripes []*stripe) (nearest []*stripe, distance int) {
+	distance = noWay
+	for _, st := range stripes {
+		if st.works() {
+			distance = min(distance, e.distance(st.card.index, st.rail))
+		}
+	}
+	for _, st := range stripes {
+		if st.live && distance != noWay && e.distance(st.card.index, st.rail) == distance {
+			nearest = append(nearest, st)
+		}
+	}
+	return nearest, distance
+}
+
+// route holds a session's queued writes between two places. Provider.mu guards it.
+type route struct {
+	places
+	backlogs map[rdma.Tag]*backlog
+	turns    []*backlog // those that no poster is cutting, in the order of their turns
+	carriers []*stripe
+	woken    int       // rotates among the carriers
+	waits    bool      // for an ideal stripe
+	cutOff   time.Time // since when no stripe has both keys; zero if one has
+}
+
+// backlog holds the writes of one tag, in order. Some at its front may have nothing left to send.
+type backlog struct {
+	tag    rdma.Tag
+	writes []*write
+}
+
+// routeLocked returns the route between two places. A new one asks for its ideal stripes, and waits for them briefly.
+func (s *session) routeLocked(e places) *route {
+	if r := s.routes[e]; r != nil {
+		return r
+	}
+	p := s.provider
+	r := &route{places: e, backlogs: map[rdma.Tag]*backlog{}, waits: (s.Dial || s.current) && time.Since(p.waitedInVain) > impatientFor}
+	s.routes[e] = r
+	s.reviewLocked()
+	if r.waits {
+		p.core.After(p.config.patience, func() {
+			if r.waits && !s.EndedLocked() {
+				r.waits, p.waitedInVain = false, time.Now()
+				s.reviewLocked()
+			}
+		})
+	}
+	return r
+}
+
+// rerouteLocked gives each route its carriers, and asks for the stripes that it lacks.
+func (s *session) rerouteLocked(now time.Time) {
+	cards, rails := s.provider.cardsLocked(func(c *card) bool { return c.down == "" }), uint64(0)
+	for i := range s.rails {
+		if s.ports == nil || s.ports[i].GetDown() == "" {
+			rails |= 1 << i
+		}
+	}
+	for _, st := range s.stripes {
+		st.routes = st.routes[:0]
+	}
+	for _, r := range s.routes {
+		var distance int
+		r.carriers, distance = r.places.carriers(s.stripes)
+		ideal := r.ideal(cards, rails)
+		if r.waits = r.waits && len(ideal) > 0 && distance > r.distance(ideal[0].from, ideal[0].to); r.waits {
+			r.carriers = nil
+		}
+		for _, x := range ideal {
+			served := func(st *stripe) bool {
+				return st.works() && st.card.index == x.from && r.distance(x.from, st.rail) <= r.distance(x.from, x.to)
+			}
+			// Each rail gets a partner anyway, which is all that memory without a place needs.
+			if r.source.near != 0 && r.target.near != 0 && !slices.ContainsFunc(s.stripes, served) {
+				s.wishLocked(x.from, x.to)
+			}
+		}
+		s.checkKeysLocked(r, distance, now)
+		for _, st := range r.carriers {
+			st.routes = append(st.routes, r)
+		}
+		r.wakeLocked()
+	}
+}
+
+// checkKeysLocked handles a route on which cards have refused the memory. If no stripe has both keys, it asks for all
+// that would. If none of them comes, it refuses the writes.
+func (s *session) checkKeysLocked(r *route, distance int, now time.Time) {
+	switch {
+	case distance != noWay || r.source.refused|r.target.refused == 0:
+		r.cutOff = time.Time{}
+	case r.cutOff.IsZero():
+		r.cutOff = now
+	case now.Sub(r.cutOff) > routeTimeout:
+		s.stopLocked(errNoRoute, func(w *write) bool { return w.route == r })
+		for _, b := range r.turns {
+			delete(r.backlogs, b.tag)
+		}
+		r.turns = nil
+	case now.Sub(r.cutOff) > s.provider.config.patience:
+		for card := range s.provider.cards {
+			for rail := range s.rails {
+				if r.distance(card, rail) != noWay {
+					s.wishLocked(card, rail)
+				}
+			}
+		}
+	}
+}
+
+// wishLocked asks for stripes from a local card to one of the peer's rails.
+func (s *session) wishLocked(card, rail int) {
+	if s.Dial {
+		s.trialLocked(pair{card, rail}).wished = true
+	} else if t := s.trialLocked(pair{rail, card}); s.current && !t.wished {
+		t.wished = true
+		s.sendLocked(&control.Frame{Body: &control.Frame_Wish{Wish: &control.Wish{From: uint32(rail), To: uint32(card)}}})
+	}
+}
+
+// pushLocked queues a write that has bytes to send.
+func (r *route) pushLocked(w *write) {
+	if w.queued {
+		return
+	}
+	b := r.backlogs[w.Tag]
+	if b == nil {
+		b = &backlog{tag: w.Tag}
+		r.backlogs[w.Tag], r.turns = b, append(r.turns, b)
+	}
+	w.queued, b.writes = true, append(b.writes, w)
+	r.wakeLocked()
+}
+
+// takeLocked returns the backlog whose turn it is, or nil. Its first write has bytes to send. It stays out of the turns
+// until returnLocked.
+func (r *route) takeLocked() *backlog {
+	for len(r.turns) > 0 {
+		b := r.turns[0]
+		if r.turns = r.turns[1:]; r.trimLocked(b) {
+			return b
+		}
+	}
+	return nil
+}
+
+// returnLocked puts a backlog at the end of the turns.
+func (r *route) returnLocked(b *backlog) {
+	if r.trimLocked(b) {
+		r.turns = append(r.turns, b)
+	}
+}
+
+// trimLocked drops the first writes of a backlog while they have nothing to send. It reports whether any write is left.
+func (r *route) trimLocked(b *backlog) bool {
+	for len(b.writes) > 0 && (b.writes[0].stop != nil || len(b.writes[0].spans) == 0) {
+		b.writes[0].queued, b.writes[0] = false, nil
+		b.writes = b.writes[1:]
+	}
+	if len(b.writes) == 0 {
+		delete(r.backlogs, b.tag)
+	}
+	return len(b.writes) > 0
+}
+
+// wakeLocked wakes one idle carrier if a backlog waits. That one wakes the next when it has taken its chunk.
+func (r *route) wakeLocked() {
+	for i := 0; i < len(r.carriers) && len(r.turns) > 0; i++ {
+		r.woken++
+		if st := r.carriers[r.woken%len(r.carriers)]; st.idle && st.hasRoom() {
+			st.idle = false
+			provider.Wake(st.wakes)
+			return
+		}
+	}
+}
