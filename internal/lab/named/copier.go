@@ -27,6 +27,7 @@ func export(memory []*node.Memory) (all []*node.Memory, err error) {
 		if err != nil {
 			return nil, err
 		}
+		d.SetNear(m.Near())
 		all, address = append(all, d), address+1<<40
 	}
 	return all, nil
