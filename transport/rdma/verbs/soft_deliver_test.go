@@ -16,12 +16,17 @@ func (q *softQueue) run() {
 		if q.state != readyToSend {
 			return
 		}
+		var delay time.Duration
 		if f.lag != nil {
-			if d := f.lag(); d > 0 {
-				f.mu.Unlock()
-				time.Sleep(d)
-				f.mu.Lock()
-			}
+			delay = f.lag()
+		}
+		if !q.link.Loop {
+			delay += f.wire
+		}
+		if delay > 0 {
+			f.mu.Unlock()
+			time.Sleep(delay)
+			f.mu.Lock()
 		}
 		if q.state != readyToSend || len(q.requests) == 0 {
 			continue
@@ -128,6 +133,9 @@ func (f *soft) placeLocked(from *softNIC, l *link, psn uint32, r *softRequest, b
 		copy(from.at(r.pieces[0].lkey, r.pieces[0].addr, uint64(len(bytes)), false), place)
 	case r.imm == nil || !to.dropRecords:
 		to.nic.placeLocked(r.rkey, place, bytes)
+	}
+	if f.onLanded != nil {
+		f.onLanded(from, to.nic, r)
 	}
 	to.expected = (to.expected + 1) & 0xffffff
 	if r.imm != nil {

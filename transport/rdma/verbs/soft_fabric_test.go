@@ -32,6 +32,9 @@ type soft struct {
 	limit        func(device string) Limits       // nil: softLimits
 	deny         func(w window, x access) error   // may reject a registration
 	visibleAfter time.Duration                    // delay until writes to device memory are visible without a read-back
+
+	wire     time.Duration                           // time of each request, except on a loopback queue pair
+	onLanded func(from, to *softNIC, r *softRequest) // called for each request that a device has carried out
 }
 
 // injected is the injected outcome of a request.
