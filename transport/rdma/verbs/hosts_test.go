@@ -1,0 +1,115 @@
+package verbs_test
+
+import (
+	"testing"
+	"time"
+
+	"kvferry/transport/rdma/verbs"
+)
+
+// Hosts that are no twins complete every request by the direct path, and no request waits for a card to give up.
+func TestUnlikeHostsGoDirectByTheNearestCards(t *testing.T) {
+	type pod = verbs.Pod
+	wired := func(p verbs.Plan, c verbs.Crossing) verbs.Wiring { return verbs.Wiring{Plan: p, Crossing: c} }
+	routed, infiniBand := wired(verbs.SubnetPerRail, verbs.Routed), wired(verbs.OneInfiniBand, verbs.Routed)
+	silent, arp := wired(verbs.SubnetPerRail, verbs.Silent), wired(verbs.SubnetPerRail, verbs.Unresolved)
+	whole, low, high := server{GPUs: all8}, server{GPUs: all8[:4]}, server{GPUs: all8[4:]}
+	down := func(rails ...int) server { return server{pod{Down: rails}, all8} }
+	only := func(rail int) server {
+		return server{pod{Virtual: true, Lacks: append(all8[:rail:rail], all8[rail+1:]...)}, []int{rail}}
+	}
+	lowPod, highPod := server{pod{Lacks: all8[4:]}, all8[:4]}, server{pod{Lacks: all8[:4]}, all8[4:]}
+	for _, c := range []struct {
+		name            string
+		wiring          verbs.Wiring
+		prefill, decode server
+	}{
+		{"twins", silent, whole, whole},
+		{"pod-has-half-the-cards", infiniBand, lowPod, lowPod},
+		{"pods-have-other-halves", infiniBand, lowPod, highPod},
+		{"virtual-function", infiniBand, only(0), only(5)},
+		{"virtual-functions-silent", wired(verbs.OneInfiniBand, verbs.Silent), server{pod{Virtual: true}, all8}, server{pod{Virtual: true}, all8}},
+		{"port-down-silent", silent, whole, down(1)},
+		{"port-down-arp", arp, whole, down(1)},
+		{"last-port-down-silent", silent, whole, down(7)},
+		{"last-port-down-arp", arp, whole, down(7)},
+		{"port-slow-silent", silent, whole, server{pod{Slow: []int{1}}, all8}},
+		{"dead-rail", routed, whole, server{pod{Dropping: []int{3}}, all8}},
+		{"other-rails-silent", silent, server{pod{Down: []int{0, 1, 4, 5, 6, 7}}, all8[2:4]}, server{pod{Down: all8[4:]}, all8[:4]}},
+		{"other-names-one-subnet", wired(verbs.OneSubnet, verbs.Silent), whole, server{pod{FirstName: 3}, all8}},
+		{"other-names-subnet-per-host", wired(verbs.SubnetPerHost, verbs.Unresolved), whole, server{pod{FirstName: 3}, all8}},
+		{"tp2-to-tp8", routed, server{GPUs: all8[:2]}, whole},
+		{"other-gpus", routed, low, high},
+		{"other-gpus-silent", silent, low, high},
+		{"one-card-refuses", routed, low, server{pod{Refusing: []int{7}}, all8[:4]}},
+		{"own-card-refuses", routed, low, server{pod{Refusing: []int{2}}, all8[:4]}},
+		{"far-cards-refuse", routed, server{pod{OnlyNear: true}, all8[:4]}, server{pod{OnlyNear: true}, all8[4:]}},
+	} {
+		for dialer, decodeDials := range map[string]bool{"prefill-dials": false, "decode-dials": true} {
+			t.Run(c.name+"/"+dialer, func(t *testing.T) {
+				onHosts(t, setup{c.wiring, c.prefill, c.decode, decodeDials}, func(h *hosts) {
+					h.waitPaired()
+					for range 14 { // long enough for lost stripes to be offered again several times
+						if took := h.move(2); took >= verbs.RetryTime {
+							h.t.Errorf("room %d took %v, want less than a card's retry time", h.rooms, took)
+						}
+						h.checkDirect(2)
+						time.Sleep(3 * time.Second)
+					}
+				})
+			})
+		}
+	}
+}
+
+// A rail carries its GPU's bytes again once it works, whether it failed before the start or later.
+func TestARailThatComesBackIsUsedAgain(t *testing.T) {
+	for name, set := range map[string]func(*verbs.Host, int, bool){"down": (*verbs.Host).SetDown, "dropping": (*verbs.Host).SetDropping} {
+		for _, plan := range []verbs.Plan{verbs.OneInfiniBand, verbs.SubnetPerRail} {
+			t.Run(name+"/"+string(plan), func(t *testing.T) {
+				s := setup{Wiring: verbs.Wiring{Plan: plan, Crossing: verbs.Silent}, Prefill: server{verbs.Pod{Down: []int{0}}, all8[:4]}, Decode: server{verbs.Pod{Down: []int{1}}, all8[:4]}}
+				onHosts(t, s, func(h *hosts) {
+					h.waitPaired()
+					h.move(1)
+					set(h.prefill.Host, 2, true)
+					set(h.decode.Host, 3, true)
+					h.move(1)
+					h.prefill.SetDown(0, false)
+					h.decode.SetDown(1, false)
+					set(h.prefill.Host, 2, false)
+					set(h.decode.Host, 3, false)
+					for range 6 { // the link must not become idle, which would connect everything anew
+						time.Sleep(10 * time.Second)
+						h.move(1)
+					}
+					h.site.TakeCarried()
+					h.move(2)
+					h.checkDirect(2)
+				})
+			})
+		}
+	}
+}
+
+// With -v, this prints how long the first request of 8 ranks takes after a pause, if queue pairs take a card's
+// set-up times. The time is virtual, so it leaves out the CPU's work.
+func TestAnIdleLinkWakes(t *testing.T) {
+	for name, gpus := range map[string][]int{"same GPUs": all8, "other GPUs": {4, 5, 6, 7, 0, 1, 2, 3}} {
+		for _, setUp := range []bool{true, false} {
+			s := setup{Wiring: verbs.Wiring{Plan: verbs.SubnetPerRail, Crossing: verbs.Routed, SetUp: setUp}, Prefill: server{GPUs: all8}, Decode: server{GPUs: gpus}}
+			onHosts(t, s, func(h *hosts) {
+				h.waitPaired()
+				h.move(1)
+				time.Sleep(2 * time.Minute)
+				if n := h.site.QueuePairs(); n > 0 {
+					h.t.Fatalf("queue pairs of an idle link: got %d, want none", n)
+				}
+				h.site.TakeCarried()
+				first := h.move(1)
+				time.Sleep(time.Second)
+				h.t.Logf("%s, set-up times %t: the first request takes %v, and the next one %v", name, setUp, first, h.move(1))
+				h.checkDirect(2)
+			})
+		}
+	}
+}
