@@ -173,8 +173,10 @@ func NewMemory(name string, n uint64) (*Memory, error) {
 	if n == 0 || n > 1<<47 {
 		return nil, fmt.Errorf("memory %q: bytes is %d, want 1 to %d", name, n, uint64(1)<<47)
 	}
-	if err := hostmem.Fits(hostmem.Host, n); err != nil { // fail here rather than be killed during a transfer
-		return nil, fmt.Errorf("memory %q: %w", name, err)
+	if n > uncheckedBytes {
+		if err := hostmem.Fits(hostmem.Host, n); err != nil { // fail here rather than be killed during a transfer
+			return nil, fmt.Errorf("memory %q: %w", name, err)
+		}
 	}
 	f, err := memfd.Create(name, n)
 	if err != nil {
@@ -236,13 +238,17 @@ const (
 	// memory as it gradually releases file caches.
 	reserveCheck = 64 << 20
 	reserveSpare = 512 << 20
+
+	// uncheckedBytes is the most that is reserved without reading the host's limits, which costs more than the
+	// allocation. Each queue pair of a link that wakes needs such memory.
+	uncheckedBytes = 256 << 10
 )
 
 // reserve allocates all n bytes of a memfd. Otherwise pages are allocated on first use, and a
 // process gets SIGBUS if none are left then.
 func reserve(fd int, n uint64) error {
 	for at := uint64(0); at < n; {
-		if at%reserveCheck == 0 {
+		if at%reserveCheck == 0 && n > uncheckedBytes {
 			left, ofHost, err := missing(fd, n)
 			if err != nil || left == 0 {
 				return err
