@@ -17,7 +17,6 @@ import (
 	"kvferry/internal/base/certs"
 	"kvferry/internal/base/smallfile"
 	"kvferry/node"
-	"kvferry/transport/rdma/verbs"
 )
 
 // The special values of the key http, and the distance of its default port from the bind port.
@@ -33,13 +32,7 @@ func (s *Settings) Config() (node.Config, error) {
 	s.readSecrets()
 	s.node.Certificates, s.node.TLS = s.checkTLS("tls", s.tls, certs.Strict), s.checkTLS("actors", s.actorsTLS, certs.Lenient)
 	s.checkAddresses()
-	s.node.Verbs.Devices = nil
-	for _, text := range s.devices {
-		pick, err := verbs.ParsePick(text)
-		if s.reject("rdma-device", err); err == nil {
-			s.node.Verbs.Devices = append(s.node.Verbs.Devices, pick)
-		}
-	}
+	s.parseDevices()
 	if _, given := s.origins["name"]; given && s.node.Name == "" { // the node would choose a name
 		s.reject("name", fmt.Errorf(`got "", want 1 to %d characters`, cluster.NameMax))
 	}
@@ -74,6 +67,7 @@ func (s *Settings) derived() *Settings {
 	if _, given := s.origins["name"]; !given {
 		c.Name = defaultName(s.host, c.Bind, s.random)
 	}
+	d.deriveRDMA()
 	c.Tracing.Ratio = cmp.Or(s.traceRatio, -1) // to the node, 0 means the default
 	switch strings.ToLower(c.HTTP) {
 	case httpAuto:

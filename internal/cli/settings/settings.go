@@ -37,6 +37,8 @@ type Settings struct {
 	keyFile, tokenFile string
 	tls, actorsTLS     node.TLS
 	devices            []string
+	trafficClass       optionalByte
+	relaxedOrdering    bool
 	traceRatio         float64
 
 	host     string

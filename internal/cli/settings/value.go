@@ -28,6 +28,10 @@ func (k key) set(text string) (err error) {
 		}
 	case *int:
 		*p, err = strconv.Atoi(text)
+	case *optionalByte:
+		*p, err = parseOptionalByte(text)
+	case *partitionKey:
+		*p, err = parsePartitionKey(text)
 	case *float64:
 		*p, err = strconv.ParseFloat(text, 64)
 	case *time.Duration:
@@ -73,7 +77,7 @@ func parseBool(text string) (bool, error) {
 // mismatch returns the error for a value of the wrong type.
 func (k key) mismatch(got string) error {
 	switch k.field.(type) {
-	case *int:
+	case *int, *optionalByte:
 		return fmt.Errorf("got %s, want a whole number (%s)", got, k.unit)
 	case *time.Duration, *[]string:
 		return fmt.Errorf("got %s, want a %s", got, k.unit)
@@ -88,6 +92,11 @@ func (k key) value() any {
 	switch p := k.field.(type) {
 	case fmt.Stringer:
 		return p.String()
+	case *optionalByte:
+		if !p.given {
+			return ""
+		}
+		return p.value
 	case *[]string:
 		return append([]string{}, *p...)
 	}
@@ -121,6 +130,8 @@ func (k key) addFlag(flags *pflag.FlagSet) {
 		flags.StringSlice(k.name, *p, usage)
 	case *int:
 		flags.Int(k.name, *p, usage)
+	case *optionalByte:
+		flags.Int(k.name, p.value, usage)
 	case *float64:
 		flags.Float64(k.name, *p, usage)
 	case *time.Duration:
