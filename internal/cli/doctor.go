@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"os"
 	"strconv"
 	"strings"
 
@@ -20,6 +21,7 @@ type doctorFlags struct {
 	near    string
 	output  output
 	sysfs   string
+	environ []string
 }
 
 func newDoctorCommand() *cobra.Command {
@@ -28,9 +30,12 @@ func newDoctorCommand() *cobra.Command {
 		Use:   "doctor",
 		Short: "Show the RDMA devices of this host, and which are used and why",
 		Long: `Doctor shows whether libibverbs can be loaded, the locked-memory limit, and every RDMA port
-with its state, link, MTU and address. It explains why each port is or is not used.
+with its state, link, MTU, traffic class and address. It explains why each port is or is not used.
 
-By default, KVFerry uses all active ports that have the highest speed. On RoCE it picks each
+It reads the rdma-* settings from KVFERRY_* variables and the file in KVFERRY_CONFIG, as a node
+does. It warns where variables of NCCL, UCX, Mooncake or Mori differ from them.
+
+By default, KVFerry uses the fastest of the active ports that it can open. On RoCE it picks each
 port's address by these criteria, in order:
   1. The interface is up.
   2. The address is RoCE v2, which can be routed.
@@ -44,7 +49,10 @@ docs/rdma.md explains how to set up a host and what RDMA errors mean.`,
 		Example: `  kvferry doctor
   kvferry doctor --device mlx5_0 --device mlx5_1:1/3 --near 0000:19:00.0 -o json`,
 		Args: cobra.NoArgs,
-		RunE: func(c *cobra.Command, _ []string) error { return doctor(c.OutOrStdout(), &f, openVerbs) },
+		RunE: func(c *cobra.Command, _ []string) error {
+			f.environ = os.Environ()
+			return doctor(c.OutOrStdout(), &f, openVerbs)
+		},
 	}
 	flags := c.Flags()
 	flags.StringSliceVar(&f.devices, "device", nil, "port to use instead of the automatic choice: DEVICE, DEVICE:PORT or DEVICE:PORT/GID")
@@ -55,12 +63,20 @@ docs/rdma.md explains how to set up a host and what RDMA errors mean.`,
 	return c
 }
 
-// limiter asks a device for its limits.
+// limiter asks the devices for their limits, and which of them a node would use.
 type limiter interface {
 	Limits(device string, port int) (verbs.Limits, error)
+	Survey(verbs.Config) ([]verbs.Choice, []verbs.Pass, error)
 }
 
-func openVerbs() (limiter, error) { return verbs.Open() }
+type library struct{ *verbs.Library }
+
+func (library) Survey(c verbs.Config) ([]verbs.Choice, []verbs.Pass, error) { return verbs.Survey(c) }
+
+func openVerbs() (limiter, error) {
+	lib, err := verbs.Open()
+	return library{lib}, err
+}
 
 type doctorPort struct {
 	Name     string      `json:"name"` // DEVICE:PORT
@@ -78,6 +94,8 @@ type doctorPort struct {
 	Why      string      `json:"why"`
 	GID      *gidJSON    `json:"gid,omitempty"` // the GID in use
 	GIDs     []gidJSON   `json:"gids"`
+
+	TrafficClass *int `json:"traffic_class,omitempty"` // of a RoCE port that is used
 }
 
 type limitsJSON struct {
@@ -107,6 +125,7 @@ type doctorResult struct {
 	Used      []string     `json:"used"` // port names, in the order of verbs.Choose
 	Near      []string     `json:"near,omitempty"`
 	NearWhy   string       `json:"near_why,omitempty"`
+	Warnings  []string     `json:"warnings,omitempty"`
 }
 
 func doctor(w io.Writer, f *doctorFlags, open func() (limiter, error)) error {
@@ -118,9 +137,10 @@ func doctor(w io.Writer, f *doctorFlags, open func() (limiter, error)) error {
 }
 
 func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error) {
-	picks, err := parsePicks(f.devices)
+	r := &doctorResult{Ports: []doctorPort{}, Used: []string{}}
+	config, source, err := r.readSettings(f)
 	if err != nil {
-		return nil, fmt.Errorf("--%w", err)
+		return nil, err
 	}
 	place, err := placeOf(f)
 	if err != nil {
@@ -130,25 +150,23 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 	if err != nil {
 		return nil, err
 	}
-	chosen, passed, err := verbs.Choose(devices, picks)
+	chosen, passed, err := verbs.Choose(devices, config.Devices)
 	if err != nil {
-		return nil, fmt.Errorf("--%w", err)
+		return nil, fmt.Errorf("%s%w", source, err)
 	}
-	r := &doctorResult{Ports: []doctorPort{}, Used: []string{}}
 	if r.Memlock, err = memlock(); err != nil {
 		return nil, err
 	}
 	lib, err := open()
 	if r.Loaded = err == nil; err != nil {
 		r.LoadError = err.Error()
-		for _, c := range chosen {
-			passed = append(passed, verbs.Pass{Name: c.Name(), Why: "it would be used, but libibverbs cannot be loaded"})
-		}
-		chosen = nil
+		chosen, passed = nil, append(passed, passAll(chosen, "it would be used, but libibverbs cannot be loaded")...)
+	} else {
+		chosen, passed = r.survey(lib, config, devices, chosen, passed, f.getenv)
 	}
 	for i := range devices {
 		for j := range devices[i].Ports {
-			r.Ports = append(r.Ports, examinePort(&devices[i], &devices[i].Ports[j], chosen, passed, lib, r.Loaded))
+			r.Ports = append(r.Ports, examinePort(&devices[i], &devices[i].Ports[j], config, chosen, passed, lib, r.Loaded))
 		}
 	}
 	for _, c := range chosen {
@@ -207,7 +225,7 @@ func memlock() (*uint64, error) {
 	return &l.Cur, nil
 }
 
-func examinePort(d *verbs.Device, p *verbs.Port, chosen []verbs.Choice, passed []verbs.Pass, lib limiter, loaded bool) doctorPort {
+func examinePort(d *verbs.Device, p *verbs.Port, config verbs.Config, chosen []verbs.Choice, passed []verbs.Pass, lib limiter, loaded bool) doctorPort {
 	r := doctorPort{
 		Name: fmt.Sprintf("%s:%d", d.Name, p.Number), Driver: d.Driver, PCI: d.PCI, NUMA: d.NUMA,
 		State: p.State, Link: p.Link.String(), Gbps: p.Gbps, GIDs: []gidJSON{},
@@ -216,13 +234,16 @@ func examinePort(d *verbs.Device, p *verbs.Port, chosen []verbs.Choice, passed [
 		r.GIDs = append(r.GIDs, gidOf(g))
 	}
 	for _, c := range chosen {
-		if c.Device == d && c.Port == p {
+		if c.Name() == r.Name {
 			gid := gidOf(c.GID)
 			r.Used, r.Why, r.GID = true, c.Why, &gid
+			if p.Link == verbs.Ethernet {
+				r.TrafficClass = new(config.TrafficClassOf(c))
+			}
 		}
 	}
 	for _, x := range passed {
-		if x.Name == r.Name {
+		if x.Name == r.Name && !r.Used {
 			r.Why = x.Why
 		}
 	}
@@ -249,6 +270,13 @@ func gidOf(g verbs.GID) gidJSON {
 
 // write prints the text output.
 func (r *doctorResult) write(w io.Writer) {
+	r.writeHost(w)
+	for _, warning := range r.Warnings {
+		fmt.Fprintf(w, "warning: %s\n", warning)
+	}
+}
+
+func (r *doctorResult) writeHost(w io.Writer) {
 	if r.Loaded {
 		fmt.Fprintf(w, "libibverbs: loaded\n")
 	} else {
@@ -264,15 +292,19 @@ func (r *doctorResult) write(w io.Writer) {
 		return
 	}
 	fmt.Fprintf(w, "\n")
-	t := newColumns(w, "PORT\tDRIVER\tPCI\tNUMA\tSTATE\tLINK\tGB/S\tMTU\tUSED\tWHY")
+	t := newColumns(w, "PORT\tDRIVER\tPCI\tNUMA\tSTATE\tLINK\tGB/S\tMTU\tCLASS\tUSED\tWHY")
 	for i := range r.Ports {
 		p := &r.Ports[i]
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", p.Name, cmp.Or(p.Driver, "-"), cmp.Or(p.PCI, "-"), numberOrDash(p.NUMA, p.NUMA >= 0),
-			p.State, p.Link, strconv.FormatFloat(p.Gbps/8, 'g', 4, 64), numberOrDash(p.MTU, p.MTU > 0), yesOrNo(p.Used), p.Why)
+		class := "-"
+		if p.TrafficClass != nil {
+			class = strconv.Itoa(*p.TrafficClass)
+		}
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", p.Name, cmp.Or(p.Driver, "-"), cmp.Or(p.PCI, "-"), numberOrDash(p.NUMA, p.NUMA >= 0),
+			p.State, p.Link, strconv.FormatFloat(p.Gbps/8, 'g', 4, 64), numberOrDash(p.MTU, p.MTU > 0), class, yesOrNo(p.Used), p.Why)
 	}
 	t.Flush()
 	for i := range r.Ports {
-		if p := &r.Ports[i]; p.Error != "" {
+		if p := &r.Ports[i]; p.Error != "" && !strings.Contains(p.Why, p.Error) {
 			fmt.Fprintf(w, "%s: %s\n", p.Name, p.Error)
 		}
 	}

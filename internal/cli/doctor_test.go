@@ -3,8 +3,10 @@ package cli
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -53,6 +55,47 @@ func (fakeLimits) Limits(device string, port int) (verbs.Limits, error) {
 	return verbs.Limits{Firmware: "28.39", MTU: 4096, MaxMR: 1 << 40, MaxQPWR: 32768, MaxSGE: 30}, nil
 }
 
+func (fakeLimits) Survey(c verbs.Config) ([]verbs.Choice, []verbs.Pass, error) {
+	devices, err := verbs.Devices(c.Sysfs)
+	if err != nil {
+		return nil, nil, err
+	}
+	return verbs.Choose(devices, c.Devices)
+}
+
+// podLimits cannot open the fast port. It fails as a whole if that port is named.
+type podLimits struct{ fakeLimits }
+
+func (l podLimits) Survey(c verbs.Config) ([]verbs.Choice, []verbs.Pass, error) {
+	if len(c.Devices) > 0 {
+		return nil, nil, errors.New("mlx5_0 is not in this pod")
+	}
+	c.Devices = []verbs.Pick{{Device: "mlx5_1", GID: -1}}
+	used, _, err := l.fakeLimits.Survey(c)
+	return used, []verbs.Pass{{Name: "mlx5_0:1", Why: "it cannot be opened"}}, err
+}
+
+func TestDoctorShowsWhatANodeWouldUse(t *testing.T) {
+	root := hostWithNICs(t)
+	for _, c := range []struct {
+		lib           limiter
+		environ, want string
+	}{
+		{podLimits{}, "", `no +it cannot be opened\nmlx5_1:1 .* 106 +yes (?s:.*)ports used: mlx5_1:1\n$`},
+		{podLimits{}, "KVFERRY_RDMA_DEVICE=mlx5_0", `no +mlx5_0 is not in this pod\n(?s:.*)no port can be used\n$`},
+		{fakeLimits{}, "KVFERRY_RDMA_TRAFFIC_CLASS=0 NCCL_IB_TC=0 NCCL_IB_HCA=mlx5", `4096 +0 +yes (?s:.*)ports used: mlx5_0:1\n$`},
+		{fakeLimits{}, "NCCL_IB_TC=160", `\nwarning: NCCL_IB_TC is "160", but KVFerry uses traffic class 106 on mlx5_0:1: set rdma-traffic-class to 160\n$`},
+		{fakeLimits{}, "KVFERRY_RDMA_DEVICE=mlx5_1 UCX_NET_DEVICES=mlx5_0:1", `uses mlx5_1:1: set rdma-device to mlx5_0:1\n$`},
+		{fakeLimits{}, "KVFERRY_RDMA_TIMEOUT=21", `\nwarning: a node would not start: KVFERRY_RDMA_TIMEOUT: rdma-timeout: got 21`},
+	} {
+		var out bytes.Buffer
+		err := doctor(&out, &doctorFlags{output: "text", sysfs: root, environ: strings.Fields(c.environ)}, func() (limiter, error) { return c.lib, nil })
+		if err != nil || !regexp.MustCompile(c.want).Match(out.Bytes()) {
+			t.Errorf("%s: error %v, want %s in\n%s", c.environ, err, c.want, &out)
+		}
+	}
+}
+
 func TestDoctor(t *testing.T) {
 	root := hostWithNICs(t)
 	var out bytes.Buffer
@@ -61,9 +104,9 @@ func TestDoctor(t *testing.T) {
 	}
 	for _, want := range []string{
 		"libibverbs: loaded\n",
-		"mlx5_0:1  -       -    -     ACTIVE  Ethernet  50     4096  yes   GID 3, the best of 2: RoCE v2, IPv4 10.0.0.1 of eth0\n",
-		"mlx5_1:1  -       -    -     ACTIVE  Ethernet  3.125  -     no    it has 25 Gb/s, and there are ports of 400 Gb/s\n",
-		"mlx5_2:1  -       -    -     DOWN    Ethernet  50     -     no    its state is DOWN, want ACTIVE\n",
+		"mlx5_0:1  -       -    -     ACTIVE  Ethernet  50     4096  106    yes   GID 3, the best of 2: RoCE v2, IPv4 10.0.0.1 of eth0\n",
+		"mlx5_1:1  -       -    -     ACTIVE  Ethernet  3.125  -     -      no    it has 25 Gb/s, and there are ports of 400 Gb/s\n",
+		"mlx5_2:1  -       -    -     DOWN    Ethernet  50     -     -      no    its state is DOWN, want ACTIVE\n",
 		"mlx5_1:1: verbs: ibv_open_device of mlx5_1: permission denied: this user may not open /dev/infiniband/uverbs*",
 		"\nports used: mlx5_0:1\n", "near: mlx5_0:1: none is known to be nearer\n",
 	} {

@@ -155,6 +155,13 @@ def test_settings_have_the_names_of_flags(start: Start) -> None:
     assert '"gossip":"127.0.0.2:' in rank.output()
 
 
+def test_the_variables_of_the_fabric_reach_the_node(start: Start, tmp_path: Path) -> None:
+    settings = {"NCCL_IB_TC": "160", "UCX_NET_DEVICES": "mlx5_0:1", "KVFERRY_RDMA_TRAFFIC_CLASS": "0"}
+    start("127.0.0.1", 30000, **settings).await_starts(1)
+    environment = Path(f"/proc/{pid(tmp_path, node.name_of('127.0.0.1', 30000))}/environ").read_text().split("\0")
+    assert {f"{name}={value}" for name, value in settings.items()} <= set(environment)
+
+
 def test_a_file_configures_the_node(start: Start, tmp_path: Path) -> None:
     file = tmp_path / "kvferry.yaml"
     file.write_text("name: mine\nbind: 127.0.0.2:0\njoin: [127.0.0.2:1]\nlog-json: true\nlog-rooms: true\n")

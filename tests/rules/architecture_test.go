@@ -57,8 +57,9 @@ var mayImport = map[string]string{
 	"sim":                     "internal/engine cluster",
 
 	// Assembly.
-	"internal/web": "actors cluster",
-	"node":         "internal/web internal/socket node/remoting kv/kvfile transport/rdma/shm transport/rdma/tcp transport/rdma/verbs",
+	"internal/fabricenv": "transport/rdma/verbs",
+	"internal/web":       "actors cluster",
+	"node":               "internal/web internal/fabricenv internal/socket node/remoting kv/kvfile transport/rdma/shm transport/rdma/tcp transport/rdma/verbs",
 
 	// Programs. The commands and the released aliases of the benchmarks are the only way into lab.
 	"internal/lab":          "node transport/rdma/mem",

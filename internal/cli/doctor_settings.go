@@ -1,0 +1,62 @@
+package cli
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"kvferry/internal/cli/settings"
+	"kvferry/internal/fabricenv"
+	"kvferry/transport/rdma/verbs"
+)
+
+func (f *doctorFlags) getenv(name string) string {
+	for _, variable := range f.environ {
+		if value, ok := strings.CutPrefix(variable, name+"="); ok {
+			return value
+		}
+	}
+	return ""
+}
+
+// readSettings returns the configuration that a node would have in this environment, with the ports of
+// --device. source turns the word "device" of an error into the name of the flag or the setting.
+func (r *doctorResult) readSettings(f *doctorFlags) (c verbs.Config, source string, err error) {
+	c, err = settings.Load(pflag.NewFlagSet("", pflag.ContinueOnError), f.environ).RDMA()
+	if err != nil {
+		r.Warnings = append(r.Warnings, "a node would not start: "+err.Error())
+	}
+	if c.Sysfs = f.sysfs; len(f.devices) == 0 {
+		return c, "rdma-", nil
+	}
+	if c.Devices, err = parsePicks(f.devices); err != nil {
+		return c, "", fmt.Errorf("--%w", err)
+	}
+	return c, "--", nil
+}
+
+// survey returns the ports that a node would use, and records how the variables of other libraries differ.
+// wanted and unwanted are the choice from sysfs alone, which explains the ports if the survey fails.
+func (r *doctorResult) survey(lib limiter, c verbs.Config, devices []verbs.Device, wanted []verbs.Choice, unwanted []verbs.Pass,
+	getenv func(string) string,
+) ([]verbs.Choice, []verbs.Pass) {
+	used, passed, err := lib.Survey(c)
+	if err != nil {
+		return nil, slices.Concat(unwanted, passAll(wanted, err.Error()), passed)
+	}
+	spare := fabricenv.Spare(devices, used, func(c verbs.Choice) bool {
+		_, err := lib.Limits(c.Device.Name, c.Port.Number)
+		return err == nil
+	})
+	r.Warnings = append(r.Warnings, fabricenv.Host{Config: c, Used: used, Spare: spare}.Differences(getenv)...)
+	return used, passed
+}
+
+func passAll(ports []verbs.Choice, why string) (passed []verbs.Pass) {
+	for _, c := range ports {
+		passed = append(passed, verbs.Pass{Name: c.Name(), Why: why})
+	}
+	return passed
+}

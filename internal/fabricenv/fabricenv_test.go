@@ -1,0 +1,91 @@
+package fabricenv
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"kvferry/transport/rdma/verbs"
+)
+
+// hostOf returns a host that uses mlx5_0, mlx5_1 and mlx5_10. Its mlx5_2 is slower, mlx5_3 is down, and
+// mlx5_4 belongs to another pod.
+func hostOf(t *testing.T, link verbs.LinkLayer, c verbs.Config) Host {
+	var devices []verbs.Device
+	for _, name := range []string{"mlx5_0", "mlx5_1", "mlx5_10", "mlx5_2", "mlx5_3", "mlx5_4"} {
+		gid := verbs.GID{Index: 3, Type: verbs.TypeRoCEv2}
+		devices = append(devices, verbs.Device{Name: name, Ports: []verbs.Port{{Number: 1, State: "ACTIVE", Link: link, Gbps: 400, GIDs: []verbs.GID{gid}}}})
+	}
+	devices[3].Ports[0].Gbps, devices[4].Ports[0].State = 25, "DOWN"
+	used, _, err := verbs.Choose(devices[:5], nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return Host{c, used, Spare(devices, used, func(c verbs.Choice) bool { return c.Device.Name != "mlx5_4" })}
+}
+
+// check sets one variable at a time. The warning must end as given, and "" means that there is none.
+func check(t *testing.T, h Host, cases map[string]string) {
+	t.Helper()
+	for setting, want := range cases {
+		name, value, _ := strings.Cut(setting, "=")
+		getenv := func(n string) string { return map[string]string{name: value}[n] }
+		got := h.Differences(getenv)
+		if want == "" && got != nil || want != "" && (len(got) != 1 || !strings.HasPrefix(got[0], name+" is ") || !strings.HasSuffix(got[0], want)) {
+			t.Errorf("%s: got %q, want %q", setting, got, want)
+		}
+		if AnySet(getenv) != (value != "") {
+			t.Errorf("%s: AnySet is wrong", setting)
+		}
+	}
+}
+
+func TestListsOfPortsAreReadAsTheirLibrariesDo(t *testing.T) {
+	const set = "uses mlx5_0:1,mlx5_1:1,mlx5_10:1: set rdma-device to "
+	check(t, hostOf(t, verbs.Ethernet, verbs.Config{}), map[string]string{
+		"NCCL_IB_HCA=":                          "",
+		"NCCL_IB_HCA=mlx5_1,mlx5_0":             "",
+		"NCCL_IB_HCA=^mlx5_2":                   "",
+		"NCCL_IB_HCA=mlx5_0:1:0:0,mlx5_1::1,":   "",
+		"NCCL_IB_HCA=mlx5":                      set + "mlx5_0:1,mlx5_1:1,mlx5_10:1,mlx5_2:1",
+		"NCCL_IB_HCA==mlx5_0,mlx5_1":            set + "mlx5_0:1,mlx5_1:1",
+		"NCCL_IB_HCA=^mlx5_1,mlx5_2":            set + "mlx5_0:1",
+		"NCCL_IB_HCA=^=mlx5_1,mlx5_2":           set + "mlx5_0:1,mlx5_10:1",
+		"NCCL_IB_HCA=mlx5_0:2,mlx5_1:1":         set + "mlx5_1:1,mlx5_10:1",
+		"UCX_NET_DEVICES=all":                   "",
+		"UCX_NET_DEVICES=mlx5_1:1,eth0":         set + "mlx5_1:1",
+		"UCX_NET_DEVICES=eth0":                  "selects no usable port; set rdma-device if others are meant",
+		"MC_TE_FILTERS=mlx5_1,mlx5_3,mlx5_4":    set + "mlx5_1:1",
+		"MORI_RDMA_DEVICES=^mlx5_1, mlx5_2":     set + "mlx5_0:1,mlx5_10:1",
+		"MORI_RDMA_DEVICES=^mlx5_2":             "",
+		"MC_TE_FILTERS=mlx5_10, mlx5_1, mlx5_0": "",
+	})
+}
+
+func TestNumbersAreComparedWithWhatThePortsUse(t *testing.T) {
+	check(t, hostOf(t, verbs.Ethernet, verbs.Config{}), map[string]string{
+		"NCCL_IB_TC=106": "", "NCCL_IB_TC=-1": "", "UCX_IB_TRAFFIC_CLASS=auto": "", "NCCL_IB_SL=0": "", "MC_GID_INDEX=3": "", "UCX_IB_PKEY=0x12": "", "NCCL_IB_PKEY=1": "",
+		"NCCL_IB_TC=0":            "traffic class 106 on mlx5_0:1: set rdma-traffic-class to 0",
+		"MC_IB_TC=160":            "set rdma-traffic-class to 160",
+		"MORI_RDMA_SL=3":          "service level 0: set rdma-service-level to 3",
+		"NCCL_IB_GID_INDEX=1":     "GID 3 on mlx5_0:1: set rdma-device to mlx5_0:1/1,mlx5_1:1/1,mlx5_10:1/1",
+		"UCX_IB_TRAFFIC_CLASS=96": "set rdma-traffic-class to 96",
+	})
+	check(t, hostOf(t, verbs.Ethernet, verbs.Config{TrafficClass: verbs.TrafficClassZero, ServiceLevel: 3}), map[string]string{
+		"NCCL_IB_TC=0": "", "UCX_IB_SL=3": "", "MORI_IO_TC=106": "traffic class 0 on mlx5_0:1: set rdma-traffic-class to 106",
+	})
+	check(t, hostOf(t, verbs.InfiniBand, verbs.Config{}), map[string]string{
+		"NCCL_IB_TC=160": "", "NCCL_IB_GID_INDEX=1": "", "UCX_IB_PKEY=0xffff": "", "NCCL_IB_PKEY=0": "",
+		"UCX_IB_PKEY=0x12": "the partition key at index 0: set rdma-partition-key to 0x12",
+		"MC_PKEY_INDEX=2":  "/sys/class/infiniband/mlx5_0/ports/1/pkeys/2",
+	})
+	check(t, hostOf(t, verbs.InfiniBand, verbs.Config{PartitionKey: 0x8012}), map[string]string{
+		"UCX_IB_PKEY=0x12": "", "NCCL_IB_PKEY=2": "", "NCCL_IB_PKEY_VALUE=0x13": "partition key 0x8012: set rdma-partition-key to 0x13",
+	})
+}
+
+func TestAHostWithoutRDMAGetsNoWarning(t *testing.T) {
+	if got := (Host{}).Differences(func(string) string { return "7" }); !slices.Equal(got, nil) {
+		t.Errorf("got %q", got)
+	}
+}
