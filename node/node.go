@@ -48,6 +48,7 @@ type Node struct {
 	events        *observe.Events
 	metrics       http.Handler
 	lossyLog      lossyLog // may be nil
+	railed        railed   // nil without RDMA
 	stopObserving func()   // nil until startObserving
 
 	security security
@@ -200,6 +201,7 @@ func (n *Node) spawnActors(ctx context.Context) error {
 		closeUnused(providers)
 		return err
 	}
+	n.watchRails(providers)
 	select {
 	case err := <-started:
 		return err

@@ -69,6 +69,9 @@ func (n *Node) counters() status.Counters {
 	if n.lossyLog != nil {
 		c.LostLogLines = n.lossyLog.LostLines()
 	}
+	if n.railed != nil {
+		c.FarBytes = n.railed.FarBytes()
+	}
 	if n.remote != nil {
 		c.ForgedMessages = uint64(n.remote.Dropped())
 	}
@@ -119,6 +122,7 @@ func (n *Node) localStatus(ctx context.Context) (status.Node, error) {
 	if err != nil {
 		return status.Node{}, err
 	}
+	n.recordRails()
 	s := n.env.Recorder.Node(n.env.Clock.Now(), known.Pairs, known.Engines, engines)
 	n.env.Recorder.AddLosses(n.env.Clock.Now(), &s, losses, known.Engines)
 	s.Incarnation, s.Started, s.Build = n.self.Incarnation, n.started, n.build

@@ -25,7 +25,8 @@ type links struct {
 	to map[messages.Node]status.Link
 }
 
-// SetLink records the state of the link to a node.
+// SetLink records the state of the link to a node. The link keeps its rails until it goes down or changes
+// its provider, so that an idle link shows those of its last connection.
 func (r *Recorder) SetLink(peer messages.Node, link status.Link) {
 	if r == nil {
 		return
@@ -36,8 +37,22 @@ func (r *Recorder) SetLink(peer messages.Node, link status.Link) {
 		r.links.to = map[messages.Node]status.Link{}
 	}
 	link.Node, link.Peer = r.node, peer.Name
+	if old := r.links.to[peer]; link.State != "down" && link.Provider == old.Provider {
+		link.Rails = old.Rails
+	}
 	r.links.to[peer] = link
 	r.Touch()
+}
+
+// UpdateRails replaces the rails of each link for which current returns any.
+func (r *Recorder) UpdateRails(current func(peer messages.Node) *status.Rails) {
+	r.links.mu.Lock()
+	defer r.links.mu.Unlock()
+	for peer, link := range r.links.to {
+		if link.Rails = current(peer); link.Rails != nil {
+			r.links.to[peer] = link
+		}
+	}
 }
 
 // RemoveLink forgets the link to a node.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -20,7 +21,7 @@ func enginesCommand(o *options) *cobra.Command {
 }
 
 func pairsCommand(o *options) *cobra.Command {
-	return o.shows(&cobra.Command{Use: "pairs", Short: "List prefill-decode pairs: state, provider, path and throughput"}, clusterQuery(drawPairs))
+	return o.shows(&cobra.Command{Use: "pairs", Short: "List prefill-decode pairs: state, provider, path, rails and throughput"}, clusterQuery(drawPairs))
 }
 
 func clusterQuery(draw func(*screen, status.Cluster)) query {
@@ -76,7 +77,7 @@ func drawEngines(s *screen, c status.Cluster) {
 }
 
 func drawPairs(s *screen, c status.Cluster) {
-	t := newTable("PREFILL", "DECODE", "STATE", "PROVIDER", "PATH", "IN-FLIGHT", "GB/S", "COMPLETE?", "FAILED?", "DETAIL")
+	t := newTable("PREFILL", "DECODE", "STATE", "PROVIDER", "PATH", "RAILS", "IN-FLIGHT", "GB/S", "COMPLETE?", "FAILED?", "DETAIL")
 	for _, p := range c.Pairs {
 		var providers, paths []string
 		for _, l := range p.Links {
@@ -85,8 +86,11 @@ func drawPairs(s *screen, c status.Cluster) {
 		for _, path := range p.Paths {
 			paths = append(paths, path.Path)
 		}
-		t.add(p.Prefill, p.Decode, p.State, joinDistinct(",", providers...), joinDistinct(",", paths...),
+		t.add(p.Prefill, p.Decode, p.State, joinDistinct(",", providers...), joinDistinct(",", paths...), railCounts(p),
 			p.InFlight, fmt.Sprintf("%.3f", p.BytesPerSecond/1e9), p.Complete, p.Failed, pairDetail(p))
+	}
+	if !slices.ContainsFunc(c.Pairs, hasRails) {
+		t.drop("RAILS")
 	}
 	s.table(t, `No pairs: a pair needs a prefill and a decode instance. See "kvferry engines".`)
 }
@@ -105,6 +109,7 @@ func pairDetail(p status.Pair) string {
 			notes = append(notes, fmt.Sprintf("link from %s to %s is %s", l.Node, l.Peer, l.State))
 		}
 		notes = append(notes, prefixed(l.Provider+": ", l.Why), prefixed("last link error: ", l.LastError))
+		notes = append(notes, railNotes(l)...)
 	}
 	for _, path := range p.Paths {
 		notes = append(notes, prefixed("not direct: ", path.Why))

@@ -29,6 +29,14 @@ func (t *table) add(cells ...any) {
 	*t = append(*t, row)
 }
 
+// drop removes a column.
+func (t table) drop(title string) {
+	at := slices.Index(t[0], title)
+	for i, row := range t {
+		t[i] = slices.Delete(row, at, at+1)
+	}
+}
+
 // layout holds the width and position of a table's columns. The last column gets the remaining width.
 type layout struct {
 	widths       []int

@@ -37,8 +37,9 @@ type vocabulary map[[3]string]bool
 func decodeScrape(t *testing.T) (e exposition) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) { e = scrape(t, harness.NewOne(w).B.Metrics()) })
 	lost := metrics.State{Node: status.Node{Lost: []status.Engine{{Role: status.Decode, Instance: "d"}}}}
+	lost.Links = []status.Link{{Rails: &status.Rails{Local: status.Ports{Working: []string{"mlx5_0:1"}}}}}
 	for line := range strings.Lines(string(scrape(t, metrics.Handler(metrics.NewRooms(), func(context.Context) metrics.State { return lost })))) {
-		if strings.Contains(line, "kvferry_engine_lost_ranks") { // a healthy node has no such series
+		if strings.Contains(line, "kvferry_engine_lost_ranks") || strings.Contains(line, "kvferry_rail_links") { // a healthy node without RDMA has no such series
 			e += exposition(line)
 		}
 	}

@@ -203,6 +203,26 @@ func TestContendersForARankShareItsSeries(t *testing.T) {
 	scrape(t, h).want(t, "kvferry_engine_enrolled", 1)
 }
 
+func TestRailsHaveSeriesForPortsAndNotForPeers(t *testing.T) {
+	state := metrics.State{Node: status.Node{Links: []status.Link{{Provider: "tcp"}}, Counters: status.Counters{FarBytes: 7}}}
+	for i := range 10 {
+		local := status.Ports{Working: []string{"a:1", "b:1"}}
+		if i < 3 {
+			local = status.Ports{Working: []string{"a:1"}, Failed: []status.FailedPort{{Port: "b:1", Why: fmt.Sprint(i)}}}
+		}
+		rails := &status.Rails{Local: local, Remote: status.Ports{Working: []string{fmt.Sprint("remote", i)}}}
+		state.Links = append(state.Links, status.Link{Peer: fmt.Sprint(i), Rails: rails})
+	}
+	e := scrape(t, metrics.Handler(metrics.NewRooms(), func(context.Context) metrics.State { return state }))
+	e.want(t, `kvferry_rail_links{port="a:1",state="working"`, 10)
+	e.want(t, `kvferry_rail_links{port="b:1",state="working"`, 7)
+	e.want(t, `kvferry_rail_links{port="b:1",state="failed"`, 3)
+	e.want(t, `kvferry_far_bytes_total`, 7)
+	if _, series := e.sum("kvferry_rail_links"); series != 4 {
+		t.Errorf("got %d series, want 4", series)
+	}
+}
+
 func TestAStuckNodeStillServesItsCounters(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)

@@ -7,7 +7,7 @@ import (
 )
 
 func TestReleasedMetricsStay(t *testing.T) {
-	now := released.Metrics(string(decodeScrape(t)), "commit", "decode", "engine", "engine_protocol", "le", "name", "prefill", "protocols",
+	now := released.Metrics(string(decodeScrape(t)), "commit", "decode", "engine", "engine_protocol", "le", "name", "port", "prefill", "protocols",
 		"provider", "rank", "rdma", "release")
 	released.Check(t, "metrics.txt", now, nil)
 }

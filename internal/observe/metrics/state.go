@@ -24,6 +24,7 @@ func (read stateCollector) Collect(out chan<- prometheus.Metric) {
 	s.node(state)
 	s.counters(state.Counters)
 	s.links(state.Links)
+	s.rails(state.Links)
 	s.lost(state.Lost)
 	roles := s.engines(state.Engines)
 	for _, p := range state.Pairs {
@@ -86,6 +87,7 @@ func (s series) counters(c status.Counters) {
 	s.send("kvferry_forged_messages_total", float64(c.ForgedMessages), "Messages at the actor port that no node would send.")
 	s.send("kvferry_lost_reports_total", float64(c.LostReports), "Ended rooms that logs, metrics and traces missed, counted once for each rank.")
 	s.send("kvferry_lost_log_lines_total", float64(c.LostLogLines), "Lines that were dropped because the log blocked.")
+	s.send("kvferry_far_bytes_total", float64(c.FarBytes), "Bytes of this node's GPUs that an RDMA port has carried although another is nearer.")
 	for path, n := range map[string]uint64{"direct": c.DirectBytes, "ring": c.RingBytes} {
 		s.with("path", path).send("kvferry_path_bytes_total", float64(n), "Bytes sent on each path, for pairs in which an engine has a ring.")
 	}
@@ -105,6 +107,28 @@ func (s series) links(links []status.Link) {
 	}
 	for provider, n := range providers {
 		s.with("provider", provider).send("kvferry_provider_links", n, "Data connections that are up or idle.")
+	}
+}
+
+// rails counts, for each of this node's RDMA ports, the links on which it works and those on which it does not.
+func (s series) rails(links []status.Link) {
+	type counts struct{ working, failed float64 }
+	ports := map[string]counts{}
+	for _, l := range links {
+		if l.Rails == nil {
+			continue
+		}
+		for _, port := range l.Rails.Local.Working {
+			ports[port] = counts{ports[port].working + 1, ports[port].failed}
+		}
+		for _, f := range l.Rails.Local.Failed {
+			ports[f.Port] = counts{ports[f.Port].working, ports[f.Port].failed + 1}
+		}
+	}
+	for port, c := range ports {
+		for state, n := range map[string]float64{"working": c.working, "failed": c.failed} {
+			s.with("port", port).with("state", state).send("kvferry_rail_links", n, "Links on which an RDMA port of this node works, or has failed.")
+		}
 	}
 }
 

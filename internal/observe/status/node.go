@@ -119,6 +119,7 @@ type Link struct {
 	Provider  string `json:"provider,omitempty"`
 	Why       string `json:"why,omitempty"` // why this provider carries the data
 	LastError string `json:"last_error,omitempty"`
+	Rails     *Rails `json:"rails,omitempty"` // only with RDMA
 }
 
 // Healthy reports whether the link is up, or is idle because no room needs it.
@@ -137,6 +138,8 @@ type Counters struct {
 	// What the node has sent on each path, for pairs in which an engine has a ring.
 	DirectBytes uint64 `json:"direct_bytes"`
 	RingBytes   uint64 `json:"ring_bytes"`
+	// FarBytes counts the bytes of this node's GPUs that a port has carried although another is nearer.
+	FarBytes uint64 `json:"far_bytes"`
 }
 
 // Event is one entry of a node's log at level info or above. Entries about rooms that completed are left out.

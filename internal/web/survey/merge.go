@@ -150,9 +150,36 @@ func mergeLinks(views []status.Link) []status.Link {
 			kept.State = other.State
 		}
 		kept.LastError = cmp.Or(kept.LastError, other.LastError)
+		kept.Rails = mergeRails(kept.Rails, other.Rails)
 		links[i] = kept
 	}
 	return links
+}
+
+// mergeRails combines a node's view of a link's rails with its peer's. Either may be nil. Each node knows
+// its own ports best, and only it knows the addresses of its GPUs.
+func mergeRails(own, peer *status.Rails) *status.Rails {
+	if peer == nil {
+		return own
+	}
+	merged := status.Rails{Seen: peer.Seen, Local: peer.Remote, Remote: peer.Local, Far: peer.Far}
+	if own == nil {
+		return &merged
+	}
+	merged.Seen, merged.Local, merged.Far = own.Seen, own.Local, nil
+	all := slices.Concat(own.Far, peer.Far)
+	named := map[[2]string]bool{}
+	for _, f := range all {
+		if f.GPU != "" {
+			named[[2]string{f.Node, f.Port}] = true
+		}
+	}
+	for _, f := range all {
+		if f.GPU != "" || !named[[2]string{f.Node, f.Port}] {
+			merged.Far = append(merged.Far, f)
+		}
+	}
+	return &merged
 }
 
 // insight scores how well a link's Why explains the choice of provider. Package peers writes that text. Only

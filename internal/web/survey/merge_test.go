@@ -164,3 +164,21 @@ func BenchmarkRoutesOfAThousandNodes(b *testing.B) {
 		})
 	}
 }
+
+func TestEachNodeDescribesItsOwnEndOfTheRails(t *testing.T) {
+	end := func(node, port string) status.Ports { return status.Ports{Node: node, Working: []string{port}} }
+	named, unnamed := status.FarPort{Node: "b", Port: "x", GPU: "0000:19:00.0"}, status.FarPort{Node: "b", Port: "y"}
+	a := &status.Rails{Local: end("a", "own"), Remote: end("b", "heard"), Far: []status.FarPort{{Node: "b", Port: "x"}, unnamed}}
+	b := &status.Rails{Local: end("b", "own"), Remote: end("a", "heard"), Far: []status.FarPort{named}}
+	for _, c := range [][3]*status.Rails{
+		{a, b, {Local: a.Local, Remote: b.Local, Far: []status.FarPort{unnamed, named}}},
+		{nil, b, {Local: b.Remote, Remote: b.Local, Far: b.Far}},
+		{a, nil, a},
+		{nil, nil, nil},
+	} {
+		got := mergeLinks([]status.Link{{Node: "a", Peer: "b", Rails: c[0]}, {Node: "b", Peer: "a", Rails: c[1]}})[0].Rails
+		if !reflect.DeepEqual(got, c[2]) {
+			t.Errorf("got %+v, want %+v", got, c[2])
+		}
+	}
+}

@@ -1,7 +1,7 @@
 // The summary, and the tables of pages, pairs and nodes.
 import {limits} from './api.js';
 import {h} from './dom.js';
-import {badge, byName, clock, count, distinct, duration, empty, engineOf, groups, isLost, meter, number, omitted, rate, roomID, roomLink, sum, table} from './parts.js';
+import {badge, byName, bytes, clock, count, distinct, duration, empty, engineOf, groups, isLost, meter, number, omitted, rate, roomID, roomLink, sum, table} from './parts.js';
 import {groupRooms, roles} from './rooms.js';
 
 export const throughputOf = cluster => sum(cluster.pairs, pair => pair.bytes_per_second);
@@ -47,13 +47,37 @@ export function pages({pools}) {
   ];
 }
 
+// railCount shows the working and the possible rails of a link. A rail needs a port at each end.
+function railCount({local, remote}) {
+  const least = size => Math.min(size(local), size(remote));
+  const working = least(end => end.working.length);
+  const all = least(end => end.working.length + (end.trying?.length ?? 0) + (end.failed?.length ?? 0));
+  return {text: `${working} of ${all}`, tone: working < all ? 'warn' : 'good'};
+}
+
+function railCounts(pair) {
+  const counts = pair.links.filter(link => link.rails).map(link => railCount(link.rails));
+  return groups(counts, c => c.text).map(([c]) => badge(c.text, c.tone));
+}
+
+function railNotes({rails, state}) {
+  if (!rails) return [];
+  const notes = [
+    ...[[rails.local, rails.remote], [rails.remote, rails.local]].flatMap(([end, other]) => [
+      ...(end.failed ?? []).map(({port, why}) => `${port} of ${end.node} does not reach ${other.node}: ${why}`),
+      ...(end.trying ? [`still trying ${end.trying.join(', ')} of ${end.node}`] : [])]),
+    ...(rails.far ?? []).map(far => `far card: ${far.port} of ${far.node} carried ${bytes(far.bytes)} of ${far.gpu ? `GPU ${far.gpu}` : 'a GPU'}, last at ${clock(far.last)}`),
+  ];
+  return [...notes, notes.length && state === 'idle' && `the link is idle, and its rails were last seen at ${clock(rails.seen)}`];
+}
+
 function pairDetail(pair) {
   const notes = distinct([
     ...roles.map(role => [role, pair[`${role}_engines`]]).map(([role, {have, want}]) => have < want && `${have} of ${want} ${role} engines`),
     ...pair.why ?? [],
     ...pair.links.flatMap(link => [
       !['up', 'idle'].includes(link.state) && `link from ${link.node} to ${link.peer} is ${link.state}`,
-      link.why && `${link.provider}: ${link.why}`, link.last_error && `last link error: ${link.last_error}`]),
+      link.why && `${link.provider}: ${link.why}`, link.last_error && `last link error: ${link.last_error}`, ...railNotes(link)]),
     ...(pair.paths ?? []).map(({why}) => why && `not direct: ${why}`),
   ]);
   const failure = pair.last_failure;
@@ -62,12 +86,13 @@ function pairDetail(pair) {
 
 export function pairs({cluster: {pairs}}) {
   if (!pairs.length) return empty('No pairs', 'A pair needs a prefill and a decode instance on different nodes.');
+  const railed = pairs.some(pair => pair.links.some(link => link.rails));
   const row = pair => [`${pair.prefill} ${pair.decode}`,
     pair.prefill, pair.decode, badge(pair.state), distinct(pair.links.map(link => link.provider)).join(', '),
-    distinct((pair.paths ?? []).map(({path}) => path)).join(', '),
+    distinct((pair.paths ?? []).map(({path}) => path)).join(', '), ...railed ? [railCounts(pair)] : [],
     rate(pair.bytes_per_second), number(pair.in_flight), number(pair.complete), number(pair.failed), pairDetail(pair)];
   return [
-    table(['Prefill', 'Decode', 'State', 'Provider', 'Path', 'Throughput', 'In flight', 'Complete', 'Failed', 'Detail'],
+    table(['Prefill', 'Decode', 'State', 'Provider', 'Path', ...railed ? ['Rails'] : [], 'Throughput', 'In flight', 'Complete', 'Failed', 'Detail'],
       pairs.toSorted((a, b) => a.ready - b.ready).slice(0, limits.rows).map(row)),
     omitted(pairs.length - limits.rows, 'Pairs', 'kvferry pairs'),
   ];
