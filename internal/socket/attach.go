@@ -175,6 +175,9 @@ func (r *refusal) ring(instance string, a *api.Attach, files []*os.File) []*rdma
 	if exported > 0 && r.export(a) {
 		all = r.memory(instance, a, files[:exported])
 	}
+	if n := len(all); n > 0 && all[n-1].Len() > slots*ring.ProbeBytes {
+		all[n-1].SetScratch()
+	}
 	m, err := rdma.MapMemory(instance+"-ring", files[exported])
 	if err != nil {
 		r.add("ring", "not usable", memfdWanted, "%v", err)

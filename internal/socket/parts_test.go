@@ -105,3 +105,20 @@ func TestTheRingIsNearItsGPU(t *testing.T) {
 		}
 	}
 }
+
+// Only bytes that no slot's probe uses may be written to at any time.
+func TestOnlyALongerProbeHasAScratchByte(t *testing.T) {
+	for _, more := range []uint64{0, 1} {
+		a, files := exportInParts(t)
+		a.Features, a.Regions[2] = []string{FeatureParts}, a.Regions[2]+more
+		memory, err := readRing(t, a, files)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i, m := range memory {
+			if want := i == 2 && more > 0; m.HasScratch() != want {
+				t.Errorf("%d more bytes, region %d: got scratch %t, want %t", more, i, m.HasScratch(), want)
+			}
+		}
+	}
+}

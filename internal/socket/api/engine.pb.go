@@ -880,7 +880,8 @@ func (*Goodbye) Descriptor() ([]byte, []int) {
 // The engine may also export its cache, so that an RDMA card can try to reach it. Attach.devices then lists
 // every region, and the last region is the probe: 4096 bytes of the same device for each slot, in which no
 // tensor lies. Orders copy both to and from the probe, in either role. If a card refuses the memory, or
-// the probe does not arrive intact, the ring carries everything.
+// the probe does not arrive intact, the ring carries everything. If the region is longer than the slots need, the
+// node may write to its last byte at any time. On AMD's GPUs it does, to order the writes that it has received.
 type Ring struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	SlotBytes     uint64                 `protobuf:"varint,1,opt,name=slot_bytes,json=slotBytes,proto3" json:"slot_bytes,omitempty"` // the size of the largest order: a multiple of 16

@@ -94,7 +94,7 @@ def _probe(driver: drivers.Driver, device: Any, slots: int) -> Memory:
     length = slots * limits.PROBE_BYTES
     if driver.movable:  # the driver moves whole allocations, and torch's have other tensors in them
         try:
-            spare = gpu.allocate(max(length, limits.SPARE_BYTES), device)
+            spare = gpu.allocate(max(length + mmap.PAGESIZE, limits.SPARE_BYTES), device)  # the node writes to its last byte
         except RuntimeError as e:
             raise OSError(f"cannot allocate a spare buffer: {e}") from e
         return Memory(spare.data_ptr(), len(spare), spare)
