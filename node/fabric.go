@@ -11,7 +11,7 @@ import (
 )
 
 // warnOfOtherLibraries logs where the variables of other RDMA libraries differ from what c makes the node
-// use. It is called after the provider has started, so it leaves errors to the provider.
+// use. It leaves errors to the provider, which meets them too.
 func warnOfOtherLibraries(log *zap.Logger, c verbs.Config) {
 	if !fabricenv.AnySet(os.Getenv) {
 		return

@@ -39,12 +39,8 @@ var makers = []maker{
 		if v.Log == nil {
 			v.Log = func(l verbs.Level, text string) { c.Log.Log(verbsLevels[l], text, zap.String("provider", "verbs")) }
 		}
-		p, err := verbs.Listen(v)
-		if err != nil {
-			return nil, err
-		}
 		warnOfOtherLibraries(c.Log, v)
-		return p, nil
+		return verbs.Listen(v)
 	}},
 	{"tcp", func(n *Node) (rdma.Provider, error) {
 		c := &n.config
