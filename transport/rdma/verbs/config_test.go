@@ -17,6 +17,7 @@ func TestConfigNeedsOnlyBind(t *testing.T) {
 		Bind: "10.0.0.1:0", AdvertiseHost: "10.0.0.1", QueuePairs: 2, ChunkBytes: 4 << 20, RegionBytes: 2 << 30, Timeout: 14, Retries: 6,
 		WindowWrites: 256, StallTimeout: 6 * time.Second, GoneTimeout: 3 * time.Second, DestroyTimeout: 5 * time.Second,
 		DialTimeout: 5 * time.Second, HandshakeTimeout: 10 * time.Second, Sysfs: "/sys", drain: drainTimeout,
+		patience: patienceDefault, network: tcpNetwork{},
 	}
 	if !reflect.DeepEqual(c, want) {
 		t.Errorf("got %+v, want %+v", c, want)
@@ -47,16 +48,18 @@ func TestStallTimeoutOutlastsRetries(t *testing.T) {
 func TestConfigAcceptsBoundaryValues(t *testing.T) {
 	for _, want := range []Config{
 		{
+			TrafficClass: TrafficClassZero, PartitionKey: 1,
 			QueuePairs: 1, ChunkBytes: 4 << 10, RegionBytes: 4 << 10, Timeout: 1, Retries: 1, WindowWrites: 1, StallTimeout: time.Millisecond,
 			GoneTimeout: time.Millisecond, DestroyTimeout: time.Millisecond, DialTimeout: time.Millisecond, HandshakeTimeout: time.Millisecond,
 		},
 		{
 			QueuePairs: 16, ChunkBytes: 1 << 30, RegionBytes: 1 << 62, TrafficClass: 255, ServiceLevel: 15, Timeout: 20, Retries: 6,
 			WindowWrites: 1 << 20, StallTimeout: 24 * time.Hour, GoneTimeout: 24 * time.Hour, DestroyTimeout: 24 * time.Hour,
-			DialTimeout: 24 * time.Hour, HandshakeTimeout: 24 * time.Hour, StrictOrdering: true,
+			DialTimeout: 24 * time.Hour, HandshakeTimeout: 24 * time.Hour, StrictOrdering: true, PartitionKey: 0xffff,
 		},
 	} {
 		want.Bind, want.AdvertiseHost, want.Sysfs, want.drain = "[::]:7000", "node-3", "/other", time.Second
+		want.patience, want.network = time.Second, tcpNetwork{}
 		got := want
 		if err := got.resolve(); err != nil {
 			t.Fatal(err)
@@ -83,7 +86,9 @@ func TestConfigRejectsValuesOutOfRange(t *testing.T) {
 		{Config{ChunkBytes: 4095}, "verbs: chunk bytes: got 4095, want 4096 to 1073741824"},
 		{Config{ChunkBytes: 1<<30 + 1}, "verbs: chunk bytes: got 1073741825, want 4096 to 1073741824"},
 		{Config{RegionBytes: 4095}, "verbs: region bytes: got 4095, want at least 4096"},
-		{Config{TrafficClass: -1}, "verbs: traffic class: got -1, want 0 to 255"},
+		{Config{TrafficClass: -2}, "verbs: traffic class: got -2, want 0 to 255"},
+		{Config{PartitionKey: 0x8000}, "verbs: partition key: got 0x8000, want 0x1 to 0x7fff, or 0x8001 to 0xffff"},
+		{Config{PartitionKey: 0x10001}, "verbs: partition key: got 0x10001, want 0x1 to 0x7fff, or 0x8001 to 0xffff"},
 		{Config{TrafficClass: 256}, "verbs: traffic class: got 256, want 0 to 255"},
 		{Config{ServiceLevel: -1}, "verbs: service level: got -1, want 0 to 15"},
 		{Config{ServiceLevel: 16}, "verbs: service level: got 16, want 0 to 15"},

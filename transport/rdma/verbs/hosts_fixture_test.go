@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"net/http/httptest"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -219,6 +221,21 @@ func (h *hosts) checkDirect(pages int) {
 	}
 	if want := uint64(pages) * pageBytes; total < want {
 		h.t.Errorf("bytes from GPU to GPU: got %d, want at least %d", total, want)
+	}
+}
+
+// checkRails checks how many rails work according to the nodes' metrics, and whether those count bytes of a far card.
+func (h *hosts) checkRails(want int, far bool) {
+	h.t.Helper()
+	working, counted := verbs.HostRails, false
+	for _, x := range []*side{h.prefill, h.decode} {
+		w := httptest.NewRecorder()
+		x.node.Metrics().ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
+		working = min(working, strings.Count(w.Body.String(), `state="working"} 1`))
+		counted = counted || !strings.Contains(w.Body.String(), "\nkvferry_far_bytes_total 0\n")
+	}
+	if working != want || counted != far {
+		h.t.Errorf("got %d working rails, far bytes %t; want %d, %t", working, counted, want, far)
 	}
 }
 

@@ -23,27 +23,29 @@ func TestUnlikeHostsGoDirectByTheNearestCards(t *testing.T) {
 		name            string
 		wiring          verbs.Wiring
 		prefill, decode server
+		rails           int // that work
+		far             bool
 	}{
-		{"twins", silent, whole, whole},
-		{"pod-has-half-the-cards", infiniBand, lowPod, lowPod},
-		{"pods-have-other-halves", infiniBand, lowPod, highPod},
-		{"virtual-function", infiniBand, only(0), only(5)},
-		{"virtual-functions-silent", wired(verbs.OneInfiniBand, verbs.Silent), server{pod{Virtual: true}, all8}, server{pod{Virtual: true}, all8}},
-		{"port-down-silent", silent, whole, down(1)},
-		{"port-down-arp", arp, whole, down(1)},
-		{"last-port-down-silent", silent, whole, down(7)},
-		{"last-port-down-arp", arp, whole, down(7)},
-		{"port-slow-silent", silent, whole, server{pod{Slow: []int{1}}, all8}},
-		{"dead-rail", routed, whole, server{pod{Dropping: []int{3}}, all8}},
-		{"other-rails-silent", silent, server{pod{Down: []int{0, 1, 4, 5, 6, 7}}, all8[2:4]}, server{pod{Down: all8[4:]}, all8[:4]}},
-		{"other-names-one-subnet", wired(verbs.OneSubnet, verbs.Silent), whole, server{pod{FirstName: 3}, all8}},
-		{"other-names-subnet-per-host", wired(verbs.SubnetPerHost, verbs.Unresolved), whole, server{pod{FirstName: 3}, all8}},
-		{"tp2-to-tp8", routed, server{GPUs: all8[:2]}, whole},
-		{"other-gpus", routed, low, high},
-		{"other-gpus-silent", silent, low, high},
-		{"one-card-refuses", routed, low, server{pod{Refusing: []int{7}}, all8[:4]}},
-		{"own-card-refuses", routed, low, server{pod{Refusing: []int{2}}, all8[:4]}},
-		{"far-cards-refuse", routed, server{pod{OnlyNear: true}, all8[:4]}, server{pod{OnlyNear: true}, all8[4:]}},
+		{"twins", silent, whole, whole, 8, false},
+		{"pod-has-half-the-cards", infiniBand, lowPod, lowPod, 4, false},
+		{"pods-have-other-halves", infiniBand, lowPod, highPod, 4, false},
+		{"virtual-function", infiniBand, only(0), only(5), 1, false},
+		{"virtual-functions-silent", wired(verbs.OneInfiniBand, verbs.Silent), server{pod{Virtual: true}, all8}, server{pod{Virtual: true}, all8}, 8, false},
+		{"port-down-silent", silent, whole, down(1), 7, true},
+		{"port-down-arp", arp, whole, down(1), 7, true},
+		{"last-port-down-silent", silent, whole, down(7), 7, true},
+		{"last-port-down-arp", arp, whole, down(7), 7, true},
+		{"port-slow-silent", silent, whole, server{pod{Slow: []int{1}}, all8}, 7, true},
+		{"dead-rail", routed, whole, server{pod{Dropping: []int{3}}, all8}, 7, true},
+		{"other-rails-silent", silent, server{pod{Down: []int{0, 1, 4, 5, 6, 7}}, all8[2:4]}, server{pod{Down: all8[4:]}, all8[:4]}, 2, true},
+		{"other-names-one-subnet", wired(verbs.OneSubnet, verbs.Silent), whole, server{pod{FirstName: 3}, all8}, 8, false},
+		{"other-names-subnet-per-host", wired(verbs.SubnetPerHost, verbs.Unresolved), whole, server{pod{FirstName: 3}, all8}, 8, false},
+		{"tp2-to-tp8", routed, server{GPUs: all8[:2]}, whole, 8, false},
+		{"other-gpus", routed, low, high, 8, false},
+		{"other-gpus-silent", silent, low, high, 8, true},
+		{"one-card-refuses", routed, low, server{pod{Refusing: []int{7}}, all8[:4]}, 8, false},
+		{"own-card-refuses", routed, low, server{pod{Refusing: []int{2}}, all8[:4]}, 8, true},
+		{"far-cards-refuse", routed, server{pod{OnlyNear: true}, all8[:4]}, server{pod{OnlyNear: true}, all8[4:]}, 8, false},
 	} {
 		for dialer, decodeDials := range map[string]bool{"prefill-dials": false, "decode-dials": true} {
 			t.Run(c.name+"/"+dialer, func(t *testing.T) {
@@ -56,6 +58,7 @@ func TestUnlikeHostsGoDirectByTheNearestCards(t *testing.T) {
 						h.checkDirect(2)
 						time.Sleep(3 * time.Second)
 					}
+					h.checkRails(c.rails, c.far)
 				})
 			})
 		}

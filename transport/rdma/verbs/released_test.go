@@ -44,8 +44,8 @@ func TestAReleasedNodePairsWithANewOne(t *testing.T) {
 		for _, roles := range [][2]string{{"prefill", "decode"}, {"decode", "prefill"}} {
 			t.Run(fmt.Sprintf("%s %s dials", programs[0], roles[0]), func(t *testing.T) {
 				there, back := socketPair(t), socketPair(t)
-				a := startProgram(t, filepath.Join(built, programs[0]), []*os.File{there[0], back[1]}, "a", roles[0], softTree(t, "a", 2).root) // the smaller node dials
-				b := startProgram(t, filepath.Join(built, programs[1]), []*os.File{back[0], there[1]}, "b", roles[1], softTree(t, "b", 2).root, a())
+				a := startProgram(t, filepath.Join(built, programs[0]), []*os.File{there[0], back[1]}, "a", roles[0], withAPortDown(t, "a")) // the smaller node dials
+				b := startProgram(t, filepath.Join(built, programs[1]), []*os.File{back[0], there[1]}, "b", roles[1], withAPortDown(t, "b"), a())
 				b() // its address
 				if got := [2]string{a(), b()}; got != [2]string{"done", "done"} {
 					t.Errorf("the nodes printed %q, want done from both", got)
@@ -53,6 +53,13 @@ func TestAReleasedNodePairsWithANewOne(t *testing.T) {
 			})
 		}
 	}
+}
+
+// withAPortDown returns a sysfs with three cards. A new node lists the one that is down too, and a released one does not.
+func withAPortDown(t *testing.T, name string) string {
+	x := softTree(t, name, 3)
+	x.file("1: DOWN", x.home(name+"1"), "ports/1/state")
+	return x.root
 }
 
 func socketPair(t *testing.T) (ends [2]*os.File) {

@@ -69,16 +69,16 @@ func TestHungDestroyKeepsSourcesInUse(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1, func(c *Config) { c.DestroyTimeout = 50 * time.Millisecond; c.QueuePairs = 1 })
 	held := make(chan struct{})
-	for _, q := range f.queuesOf("a0") {
-		f.mu.Lock()
-		q.hold, q.mute = held, true
-		f.mu.Unlock()
-	}
+	q := f.queuesOf("a0")[0]
+	f.mu.Lock()
+	q.hold, q.mute = held, true
+	proofs := q.posted
+	f.mu.Unlock()
 	ws := w.all(8)
 	if err := w.a.Post(w.A.Session(w.number), ws); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "something is posted", func() bool { f.mu.Lock(); defer f.mu.Unlock(); return f.queues[17].posted+f.queues[18].posted > 0 })
+	eventually(t, "something is posted", func() bool { f.mu.Lock(); defer f.mu.Unlock(); return q.posted > proofs })
 	w.A.Fence(w.number)
 	if err := w.a.Deregister(w.from.Region); !errors.Is(err, rdma.ErrBusy) {
 		t.Errorf("deregister returned %v, want ErrBusy", err)

@@ -120,13 +120,14 @@ func (n *softNIC) close() error {
 }
 
 type softMemory struct {
-	nic    *softNIC
-	key    uint32
-	addr   uint64
-	bytes  []byte
-	remote bool
-	read   bool
-	mapped []byte // for device memory, the mapping in which bytes lies
+	nic     *softNIC
+	key     uint32
+	addr    uint64
+	bytes   []byte
+	remote  bool
+	read    bool
+	relaxed bool
+	mapped  []byte // for device memory, the mapping in which bytes lies
 }
 
 func (n *softNIC) register(w window, x access) (registration, error) {
@@ -136,7 +137,7 @@ func (n *softNIC) register(w window, x access) (registration, error) {
 			return nil, err
 		}
 	}
-	m := &softMemory{nic: n, addr: w.addr, remote: x.remote, read: x.read}
+	m := &softMemory{nic: n, addr: w.addr, remote: x.remote, read: x.read, relaxed: x.relaxed}
 	if w.dmabuf >= 0 {
 		// As in the kernel, the offset may lie inside a page, but only where the address does.
 		inPage := w.offset % uint64(unix.Getpagesize())

@@ -254,13 +254,13 @@ func TestWritesFailOverToAnotherRail(t *testing.T) {
 				}
 			}
 			w.same()
-			eventually(t, "one stripe", func() bool {
-				w.A.MustLand(w.number, w.all(4)...) // until the faulty stripe has taken a write
-				return live(w.a, "b") == 1 && live(w.b, "a") == 1
+			eventually(t, "the faulty stripe is gone", func() bool {
+				w.A.MustLand(w.number, w.all(4)...) // until it has taken a write
+				return !joins(w.a, "b", 1, 1) && !joins(w.b, "a", 1, 1)
 			})
 			if c.restore != nil {
 				c.restore(f)
-				eventually(t, "two stripes", func() bool { return live(w.a, "b") == 2 && live(w.b, "a") == 2 })
+				eventually(t, "both rails work", func() bool { return len(idleRails(w.a, "b")) == 0 && len(idleRails(w.b, "a")) == 0 })
 			}
 			w.A.MustLand(w.number, w.all(8)...)
 			w.B.Revoke(w.grant)

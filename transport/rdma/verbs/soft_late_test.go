@@ -116,6 +116,7 @@ func TestReusedQueuePairNumberGetsANewPSN(t *testing.T) {
 		w.A.Fence(w.number)
 		w.B.Fence(w.number)
 		w.number = w.Connect()
+		w.connected()
 	}
 	w.B.Fence(w.number)
 	w.B.Revoke(w.grant)

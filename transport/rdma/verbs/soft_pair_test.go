@@ -102,6 +102,19 @@ func live(p *Provider, peer string) (n int) {
 	return n
 }
 
+// joins reports whether a live stripe joins a card to one of a peer's rails.
+func joins(p *Provider, peer string, card, rail int) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.ContainsFunc(p.core.Sessions[peer].stripes, func(st *stripe) bool { return st.live && st.card.index == card && st.rail == rail })
+}
+
+// idleRails returns the ports of both sides that do not work with a peer.
+func idleRails(p *Provider, peer string) []Rail {
+	r := p.Rails()[peer]
+	return slices.DeleteFunc(slices.Concat(r.Local, r.Remote), func(x Rail) bool { return x.Works })
+}
+
 // eventually polls a condition that no event reports.
 func eventually(t *testing.T, what string, is func() bool) {
 	t.Helper()

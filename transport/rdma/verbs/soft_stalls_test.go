@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"kvferry/transport/rdma"
-	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/rdmatest"
 	"kvferry/transport/rdma/verbs/control"
 )
@@ -182,12 +181,12 @@ func TestUnansweredOfferEndsTheSession(t *testing.T) {
 	f := newSoft()
 	held := make(chan struct{})
 	var hang atomic.Bool
-	var calls atomic.Int32
-	f.refuse = func(queueSize) error {
-		if hang.Load() && calls.Add(1) == 2 { // the first call is the dialer's
+	f.onNew = func(q *softQueue) {
+		if hang.Load() && q.nic.name[0] == 'b' {
+			f.mu.Unlock()
+			defer f.mu.Lock()
 			<-held
 		}
-		return nil
 	}
 	w := newSoftPair(t, f, 2, 2, func(c *Config) {
 		c.QueuePairs, c.HandshakeTimeout, c.DestroyTimeout = 1, time.Second, 50*time.Millisecond
@@ -208,12 +207,14 @@ func TestUnansweredOfferEndsTheSession(t *testing.T) {
 func TestPortThatFailsDuringAnOfferIsNotUsed(t *testing.T) {
 	f := newSoft()
 	held := make(chan struct{})
-	var calls atomic.Int32
-	f.refuse = func(queueSize) error {
-		if calls.Add(1) == 4 { // each node creates two queue pairs, and b always creates the last
+	var answering atomic.Bool
+	f.onNew = func(q *softQueue) {
+		if q.nic.name == "b1" {
+			f.mu.Unlock()
+			defer f.mu.Lock()
+			answering.Store(true)
 			<-held
 		}
-		return nil
 	}
 	a, b := softNode(t, f, "a", 2, func(c *Config) { c.QueuePairs = 1 }), softNode(t, f, "b", 2)
 	w := rdmatest.NewWorld(t, a, b)
@@ -222,13 +223,14 @@ func TestPortThatFailsDuringAnOfferIsNotUsed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "the last offer is being answered", func() bool { return calls.Load() == 4 })
+	eventually(t, "the offer of a1 is being answered", answering.Load)
 	f.send("a1", deviceEvent{kind: eventPortDown, port: 1, text: "port error"})
 	eventually(t, "a knows that the port is down", func() bool { a.mu.Lock(); defer a.mu.Unlock(); return a.cards[1].down != "" })
 	close(held)
-	eventually(t, "the session is up", func() bool { a.mu.Lock(); defer a.mu.Unlock(); return a.core.Sessions["b"].State == provider.Up })
-	if n := live(a, "b"); n != 1 {
-		t.Errorf("%d stripes are live, want 1: a port is down", n)
+	eventually(t, "b1 has another partner", func() bool { return joins(a, "b", 0, 1) })
+	(&softPair{t: t, a: a, b: b}).connected()
+	if joins(a, "b", 1, 0) || joins(a, "b", 1, 1) {
+		t.Error("a stripe is live on a port that is down")
 	}
 	w.Close()
 }
@@ -258,14 +260,6 @@ func TestRegionAnnouncedTwiceEndsTheSession(t *testing.T) {
 	w.B.Fence(w.number)
 	w.B.Revoke(w.grant)
 	w.Close()
-}
-
-// needsLink is a queue pair that dereferences its link, as the real one does.
-type needsLink struct{ queue }
-
-func (q needsLink) send(l *link) error {
-	_ = l.Retries
-	return q.queue.send(l)
 }
 
 // Close keeps the devices open until a registration in progress has finished.

@@ -1,4 +1,4 @@
-// A libibverbs.so.1 for two processes, each with the cards a0, a1, b0 and b1. A process sends its writes on
+// A libibverbs.so.1 for two processes, each with the cards a0 to a2 and b0 to b2. A process sends its writes on
 // descriptor 3 and waits there for each answer. A thread carries out those that come on descriptor 4.
 // It has only host memory, and frees nothing.
 #define _GNU_SOURCE
@@ -21,7 +21,7 @@ struct cq { struct kv_cq head; struct kv_wc *ring; unsigned first, end; int arme
 struct qp { struct kv_qp head; uint32_t peer; int receives; };
 struct packet { uint64_t address; uint32_t from, to, key, bytes, has_imm, imm; };
 
-static struct kv_device devices[] = {{"a0"}, {"a1"}, {"b0"}, {"b1"}};
+static struct kv_device devices[] = {{"a0"}, {"a1"}, {"a2"}, {"b0"}, {"b1"}, {"b2"}};
 static pthread_mutex_t wire = PTHREAD_MUTEX_INITIALIZER;  // held from a packet to its answer
 static pthread_mutex_t state = PTHREAD_MUTEX_INITIALIZER; // guards the tables and all queues
 static struct mr *mrs[MOST];
@@ -168,8 +168,8 @@ static int arm(struct kv_cq *head, int solicited)
 
 struct kv_device **ibv_get_device_list(int *n)
 {
-	static struct kv_device *list[] = {devices, devices + 1, devices + 2, devices + 3, 0};
-	*n = 4;
+	static struct kv_device *list[] = {devices, devices + 1, devices + 2, devices + 3, devices + 4, devices + 5, 0};
+	*n = 6;
 	return list;
 }
 void ibv_free_device_list(struct kv_device **list) {}
