@@ -20,7 +20,7 @@ var shared = []part{
 		// Functions that take the lock count as a whole, except for the waits and the work that they do without it.
 		name: "provider's lock",
 		in:   []string{`kvferry/transport/rdma/.*Locked`, verbs + `\(\*Provider\)\.(Post|Grant|Revoke|Quiesce)`, verbs + `\(\*stripe\)\.take`},
-		out:  []string{`internal/sync\.\(\*Mutex\)\.(lockSlow|unlockSlow)`, verbs + `\(\*stripe\)\.flushArrivals`, verbs + `\(\*chain\)\.cut`},
+		out:  []string{`internal/sync\.\(\*Mutex\)\.(lockSlow|unlockSlow)`, verbs + `\(\*stripe\)\.flushArrivals`, verbs + `\(\*chain\)\.cut`, `kvferry/transport/rdma\.\(\*Permit\)\.CoversAll`},
 	},
 	{name: "transport actor", in: []string{`kvferry/actors/transport\.\(\*Actor\)\.Receive`}},
 	{name: "peer actor", in: []string{`kvferry/actors/peers\.\(\*peer\)\.Receive`}},

@@ -154,7 +154,9 @@ const (
 	watchEvery = 250 * time.Millisecond
 
 	// spinDefault is how long a stripe polls before it sleeps, about the cost of an interrupt.
+	// After a chunk of spinBytes it sleeps at once, because a card of 400 Gb/s needs longer for another such chunk.
 	spinDefault = 20 * time.Microsecond
+	spinBytes   = 1 << 20
 
 	// cardsMax lets a set of cards fit in a uint64, with one bit to spare.
 	cardsMax = 63

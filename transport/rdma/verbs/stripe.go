@@ -47,6 +47,7 @@ type stripe struct {
 	arrived  uint64 // receives consumed by counted arrivals
 	refilled uint64 // receives that were posted
 	flushed  uint64 // receives that completed without an arrival, or with a skipped arrival
+	latest   uint64 // bytes of the latest chunk that has completed or arrived
 	// The reaper skips an arrival (neither counts nor reports it) if flushArrivals fails, or if the
 	// record has the wrong sequence number. skipErr holds the first such error. Once it is set, the
 	// reaper skips every arrival: it reads records in order, so a later arrival would get the skipped

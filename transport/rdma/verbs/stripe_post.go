@@ -99,6 +99,8 @@ func (st *stripe) nextLocked() (c *chunk, more bool) {
 
 // cutLocked cuts a chunk from a write. That is work for each piece, so it releases the lock meanwhile. It returns nil if the
 // write has been stopped by then, or the stripe is no longer live.
+//
+// Before the first chunk it checks all of the write against its grant, because the device would write anywhere in the region.
 func (st *stripe) cutLocked(w *write) *chunk {
 	p := st.provider
 	i := len(w.spans) - 1 // others only append to the spans
@@ -110,10 +112,19 @@ func (st *stripe) cutLocked(w *write) *chunk {
 	}
 	w.inFlight++ // keeps the write, and so its regions, from ending
 	st.cutting, st.idle = w, false
+	begun := w.begun
 	p.mu.Unlock()
-	part.bytes = st.chain.cut(w.Copies, w.sources, w.targets, &rest.at, b)
+	var outside error
+	if !begun {
+		outside = w.target.permit.CoversAll("target", w.Copies)
+	}
+	if outside == nil {
+		part.bytes = st.chain.cut(w.Copies, w.sources, w.targets, &rest.at, b)
+	}
 	p.mu.Lock()
-	st.cutting = nil
+	if st.cutting = nil; outside != nil {
+		st.refuseLocked(w, refusedOutside, outside)
+	}
 	if w.stop != nil || !st.live {
 		w.inFlight--
 		st.settleLocked(w)

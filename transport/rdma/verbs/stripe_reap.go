@@ -34,7 +34,7 @@ func (st *stripe) reap() {
 		if st.isDying() {
 			break
 		}
-		if err != nil || len(done) > 0 || time.Since(idle) < spinDefault {
+		if err != nil || len(done) > 0 || st.latest < spinBytes && time.Since(idle) < spinDefault {
 			continue
 		}
 		if err := st.queue.arm(); err != nil {
@@ -199,7 +199,7 @@ func (st *stripe) completedLocked(id uint64) error {
 	st.moved = time.Now()
 	st.used -= c.requests
 	st.inFlightBytes -= c.span.bytes
-	st.full = false
+	st.full, st.latest = false, c.span.bytes
 	st.landed++
 	st.countFarLocked(sidePort{localSide, st.card.index}, c.write.route.source.far, c.write.device, c.span.bytes)
 	st.countFarLocked(sidePort{remoteSide, st.rail}, c.write.route.target.far, "", c.span.bytes)
@@ -227,6 +227,7 @@ func (st *stripe) arrivalLocked(immediate uint32) error {
 		return st.skipErr
 	}
 	st.arrived++
+	st.latest = bytes
 	if e := st.provider.slots.find(immediate); e != nil {
 		st.countFarLocked(sidePort{localSide, st.card.index}, e.place.far, e.device, bytes)
 	}

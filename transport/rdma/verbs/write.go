@@ -24,7 +24,7 @@ type write struct {
 
 	spans    []span // the parts not yet cut into chunks
 	queued   bool   // it is in a backlog
-	begun    bool   // a chunk was cut
+	begun    bool   // a chunk was cut, so the grant covers the write
 	inFlight int    // chunks on stripes, or being cut
 	lost     int    // chunks on unconfirmed stripes
 	stop     error  // if set, no more chunks are cut
@@ -108,8 +108,7 @@ var refusals = map[uint32]string{
 	refusedRevoked: "verbs: a write names a revoked grant",
 }
 
-// targetLocked queues a write if t covers it, and refuses it otherwise. The sender must check
-// this, because the device would write anywhere in the region.
+// targetLocked queues a write under the grant t. Its poster checks that t covers it.
 func (s *session) targetLocked(w *write, t *target) {
 	t.writes++
 	w.target = t
@@ -117,14 +116,13 @@ func (s *session) targetLocked(w *write, t *target) {
 		s.refuseLocked(w, refusedRevoked, errRevoked)
 		return
 	}
-	if err := t.permit.CoversAll("target", w.Copies); err != nil {
-		s.refuseLocked(w, refusedOutside, err)
-		return
-	}
 	w.targets = make([]*remoteRegion, len(w.Copies))
 	e := places{source: w.place}
 	for i := range w.Copies {
-		w.targets[i] = s.memory[w.Copies[i].Target.Region]
+		if w.targets[i] = s.memory[w.Copies[i].Target.Region]; w.targets[i] == nil { // a grant's regions are announced before it
+			s.refuseLocked(w, refusedOutside, t.permit.Covers("target", &w.Copies[i]))
+			return
+		}
 		e.target = e.target.and(w.targets[i].place)
 	}
 	w.route = s.routeLocked(e)
@@ -134,7 +132,8 @@ func (s *session) targetLocked(w *write, t *target) {
 // refuseLocked refuses a write that has not begun, and notifies the peer.
 func (s *session) refuseLocked(w *write, reason uint32, why error) {
 	s.sendLocked(&control.Frame{Body: &control.Frame_Refused{Refused: &control.Refused{Reason: reason}}})
-	s.completeLocked(w, rdma.Refused, why)
+	w.stop = cmp.Or(w.stop, why)
+	s.settleLocked(w)
 }
 
 // endChunkLocked counts a landed chunk, and completes its write if it was the last.
