@@ -19,7 +19,7 @@ func TestUnlikeHostsGoDirectByTheNearestCards(t *testing.T) {
 		return server{pod{Virtual: true, Lacks: append(all8[:rail:rail], all8[rail+1:]...)}, []int{rail}}
 	}
 	lowPod, highPod := server{pod{Lacks: all8[4:]}, all8[:4]}, server{pod{Lacks: all8[:4]}, all8[4:]}
-	for _, c := range []struct {
+	for i, c := range []struct {
 		name            string
 		wiring          verbs.Wiring
 		prefill, decode server
@@ -48,6 +48,9 @@ func TestUnlikeHostsGoDirectByTheNearestCards(t *testing.T) {
 		{"far-cards-refuse", routed, server{pod{OnlyNear: true}, all8[:4]}, server{pod{OnlyNear: true}, all8[4:]}, 8, false},
 	} {
 		for dialer, decodeDials := range map[string]bool{"prefill-dials": false, "decode-dials": true} {
+			if testing.Short() && decodeDials == (i%2 == 0) {
+				continue
+			}
 			t.Run(c.name+"/"+dialer, func(t *testing.T) {
 				onHosts(t, setup{c.wiring, c.prefill, c.decode, decodeDials}, func(h *hosts) {
 					h.waitPaired()
