@@ -96,7 +96,7 @@ func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
 		}
 	}
 	if took := time.Since(began); took > slowRegistration {
-		p.config.Log(Info, fmt.Sprintf("memory %q: registering %d bytes took %v", m.Name(), r.bytes, took.Round(time.Millisecond)))
+		p.config.Log(Info, fmt.Sprintf("memory %q: registering %d bytes took %.1f s", m.Name(), r.bytes, took.Seconds()))
 	}
 	return r, nil
 }
