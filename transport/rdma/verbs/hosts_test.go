@@ -97,6 +97,23 @@ func TestARailThatComesBackIsUsedAgain(t *testing.T) {
 	}
 }
 
+// If the only ports that still work were not partners, they must become so before a second card gives up.
+func TestTheLastWorkingPortsFindEachOther(t *testing.T) {
+	for _, decodeDials := range []bool{false, true} {
+		s := setup{verbs.Wiring{Plan: verbs.SubnetPerRail, Crossing: verbs.Routed, SetUp: true}, server{GPUs: all8[:1]}, server{GPUs: all8[:1]}, decodeDials}
+		onHosts(t, s, func(h *hosts) {
+			h.waitPaired()
+			h.move(1)
+			time.Sleep(time.Second)
+			for rail := range all8 {
+				h.prefill.SetDropping(rail, rail != 2)
+				h.decode.SetDropping(rail, rail != 5)
+			}
+			h.move(1)
+		})
+	}
+}
+
 // With -v, this prints how long the first request of 8 ranks takes after a pause, if queue pairs take a card's
 // set-up times. The time is virtual, so it leaves out the CPU's work.
 func TestAnIdleLinkWakes(t *testing.T) {

@@ -53,6 +53,7 @@ func rankPairs(from, to []*control.Rail, subnets []netip.Prefix) ([]pair, error)
 // trial is what the dialer knows about a pair of rails.
 type trial struct {
 	ready    int  // stripes that a packet has crossed
+	silent   int  // those of them whose latest proof is overdue
 	trying   int  // stripes on their way there
 	doubtful bool // the latest stripe has failed, or its proof is overdue
 	wished   bool // a write has asked for this pair
@@ -70,10 +71,10 @@ func toOffer(ranked []pair, trials map[pair]*trial, queuePairs, room int, now ti
 	add := func(sets *[2]uint64, x pair) { sets[0], sets[1] = sets[0]|1<<x.from, sets[1]|1<<x.to }
 	for _, x := range ranked {
 		switch t := trials[x]; {
-		case t.ready > 0:
+		case t.ready > t.silent:
 			add(&working, x)
 			add(&hopeful, x)
-		case t.doubtful:
+		case t.doubtful || t.silent > 0:
 			add(&doubted, x)
 		case t.trying > 0:
 			add(&hopeful, x)
@@ -101,7 +102,7 @@ func toOffer(ranked []pair, trials map[pair]*trial, queuePairs, room int, now ti
 	}
 	for n := 1; n < queuePairs; n++ { // round by round, so that the limit trims all pairs evenly
 		for _, x := range ranked {
-			if t := trials[x]; t.ready > 0 && t.ready+t.trying <= n && !now.Before(t.due) && further > 0 {
+			if t := trials[x]; t.ready > t.silent && t.ready+t.trying <= n && !now.Before(t.due) && further > 0 {
 				offers, further = append(offers, x), further-1
 			}
 		}

@@ -63,7 +63,12 @@ func (s *session) reviewLocked() {
 	if s.Dial {
 		hope = false
 		for _, t := range s.trials {
-			hope = hope || t.ready > 0 || t.trying > 0 && !t.doubtful
+			hope, t.silent = hope || t.ready > 0 || t.trying > 0 && !t.doubtful, 0
+		}
+		for _, st := range s.stripes {
+			if st.ready && st.overdue && !st.ending {
+				st.trial().silent++
+			}
 		}
 	}
 	// The peer is told of each lost stripe before the session ends.
