@@ -138,7 +138,7 @@ func doctor(w io.Writer, f *doctorFlags, open func() (limiter, error)) error {
 
 func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error) {
 	r := &doctorResult{Ports: []doctorPort{}, Used: []string{}}
-	config, source, err := r.readSettings(f)
+	config, err := r.readSettings(f)
 	if err != nil {
 		return nil, err
 	}
@@ -151,8 +151,13 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 		return nil, err
 	}
 	chosen, passed, err := verbs.Choose(devices, config.Devices)
+	if err != nil && len(f.devices) == 0 { // whoever has set rdma-device needs to see the ports to correct it
+		r.Warnings = append(r.Warnings, fmt.Sprintf("a node would not start: rdma-%v; the ports are shown without this setting", err))
+		config.Devices = nil
+		chosen, passed, err = verbs.Choose(devices, nil)
+	}
 	if err != nil {
-		return nil, fmt.Errorf("%s%w", source, err)
+		return nil, fmt.Errorf("--%w", err)
 	}
 	if r.Memlock, err = memlock(); err != nil {
 		return nil, err

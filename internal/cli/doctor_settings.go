@@ -22,19 +22,19 @@ func (f *doctorFlags) getenv(name string) string {
 }
 
 // readSettings returns the configuration that a node would have in this environment, with the ports of
-// --device. source turns the word "device" of an error into the name of the flag or the setting.
-func (r *doctorResult) readSettings(f *doctorFlags) (c verbs.Config, source string, err error) {
+// --device.
+func (r *doctorResult) readSettings(f *doctorFlags) (c verbs.Config, err error) {
 	c, err = settings.Load(pflag.NewFlagSet("", pflag.ContinueOnError), f.environ).RDMA()
 	if err != nil {
 		r.Warnings = append(r.Warnings, "a node would not start: "+err.Error())
 	}
 	if c.Sysfs = f.sysfs; len(f.devices) == 0 {
-		return c, "rdma-", nil
+		return c, nil
 	}
 	if c.Devices, err = parsePicks(f.devices); err != nil {
-		return c, "", fmt.Errorf("--%w", err)
+		return c, fmt.Errorf("--%w", err)
 	}
-	return c, "--", nil
+	return c, nil
 }
 
 // survey returns the ports that a node would use, and records how the variables of other libraries differ.

@@ -87,6 +87,9 @@ func TestDoctorShowsWhatANodeWouldUse(t *testing.T) {
 		{fakeLimits{}, "NCCL_IB_TC=160", `\nwarning: NCCL_IB_TC is "160", but KVFerry uses traffic class 106 on mlx5_0:1: set rdma-traffic-class to 160\n$`},
 		{fakeLimits{}, "KVFERRY_RDMA_DEVICE=mlx5_1 UCX_NET_DEVICES=mlx5_0:1", `uses mlx5_1:1: set rdma-device to mlx5_0:1\n$`},
 		{fakeLimits{}, "KVFERRY_RDMA_TIMEOUT=21", `\nwarning: a node would not start: KVFERRY_RDMA_TIMEOUT: rdma-timeout: got 21`},
+		{fakeLimits{}, "KVFERRY_RDMA_DEVICE=mlx5_2", `\nmlx5_2:1 .* DOWN (?s:.*)\nwarning: a node would not start: rdma-device mlx5_2: none of its ports`},
+		{fakeLimits{}, "KVFERRY_RDMA_DEVICE=mlx5_7", `\nmlx5_0:1 (?s:.*)\nwarning: a node would not start: rdma-device mlx5_7: unknown name`},
+		{fakeLimits{}, "KVFERRY_RDMA_DEVICE=mlx5_0:1/7", `\nmlx5_0:1 (?s:.*)\nwarning: a node would not start: rdma-device mlx5_0:1: its GID table`},
 	} {
 		var out bytes.Buffer
 		err := doctor(&out, &doctorFlags{output: "text", sysfs: root, environ: strings.Fields(c.environ)}, func() (limiter, error) { return c.lib, nil })
