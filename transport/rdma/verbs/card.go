@@ -33,6 +33,9 @@ func (c *card) name() string { return fmt.Sprintf("%s:%d", c.device, c.port) }
 // wasUsable reports whether the port has ever been usable. One that was not may just have no cable.
 func (u *usable) wasUsable() bool { return u.choice.GID.Addr != [16]byte{} }
 
+// inUse reports whether the card has been usable, and may be so again.
+func (c *card) inUse() bool { return c.wasUsable() && !c.dead }
+
 // openCards opens the ports to use.
 func (p *Provider) openCards() error {
 	ports, passed, err := p.config.openPorts()
@@ -44,7 +47,7 @@ func (p *Provider) openCards() error {
 			provider: p, index: i, device: x.choice.Device.Name, port: x.choice.Port.Number, nic: x.nic, limits: x.nic.limits(),
 			ethernet: x.choice.Port.Link == Ethernet, usable: x.usable, down: x.down, gone: make(chan struct{}),
 		}
-		p.cards = append(p.cards, c)
+		c.mtu, p.cards = c.limits.MTU, append(p.cards, c)
 		if c.down != "" {
 			continue
 		}
@@ -192,7 +195,9 @@ func (c *card) check() (usable, error) {
 	if got := chosen[0].Port.Gbps; spare && got > 0 && got < p.gbps {
 		return usable{}, fmt.Errorf("it has %g Gb/s, and there are ports of %g Gb/s", got, p.gbps)
 	}
-	return p.config.settle(chosen[0])
+	u, err := p.config.settle(chosen[0])
+	u.mtu = c.nic.limits().MTU // it follows the interface's, which may have been set meanwhile
+	return u, err
 }
 
 // abortLocked aborts the card's stripes that match.

@@ -100,7 +100,13 @@ func await(f *os.File, take func() C.int) (C.int, error) {
 	return e, err
 }
 
-func (a *adapter) limits() Limits { return a.limit }
+// limits asks the device again. If that fails, it returns what the device said at first.
+func (a *adapter) limits() Limits {
+	if now, err := (&Library{}).Limits(a.name, a.port); err == nil {
+		return now
+	}
+	return a.limit
+}
 
 func (a *adapter) next() (deviceEvent, error) {
 	var kind C.int

@@ -217,7 +217,7 @@ func fakeProvider(t failer, cards int) (*Provider, *fakeNic) {
 		d := &Device{Name: fmt.Sprintf("fake_%d", i)}
 		p.cards = append(p.cards, &card{
 			provider: p, index: i, device: d.Name, port: 1, nic: n, limits: n.limit, ethernet: true,
-			usable: usable{choice: Choice{Device: d, Port: &Port{Number: 1, Link: Ethernet}, GID: g}},
+			usable: usable{choice: Choice{Device: d, Port: &Port{Number: 1, Link: Ethernet}, GID: g}, mtu: n.limit.MTU},
 		})
 	}
 	return p, n

@@ -88,7 +88,7 @@ func (c *card) isDown() error {
 func (c *card) newLoop() (*loop, error) {
 	p := c.provider
 	p.mu.Lock()
-	gid, lid, partition := c.choice.GID, c.choice.Port.LID, c.partition
+	gid, lid, partition, mtu := c.choice.GID, c.choice.Port.LID, c.partition, c.mtu
 	p.mu.Unlock()
 	l := &loop{}
 	var err error
@@ -101,7 +101,7 @@ func (c *card) newLoop() (*loop, error) {
 	}
 	if err == nil {
 		k := &link{
-			Port: c.port, Partition: partition, Local: gid, Remote: gid.Addr, RemoteLID: lid, Global: true, MTU: c.limits.MTU, Loop: true,
+			Port: c.port, Partition: partition, Local: gid, Remote: gid.Addr, RemoteLID: lid, Global: true, MTU: mtu, Loop: true,
 			RemoteNumber: l.queue.number(), Timeout: uint8(p.config.Timeout), Retries: uint8(p.config.Retries), RNRRetries: rnrRetries,
 		}
 		if err = l.queue.accept(k); err == nil {

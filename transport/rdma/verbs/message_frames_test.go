@@ -208,8 +208,12 @@ func TestSessionEndingDuringStripeSetupLeaksNothing(t *testing.T) {
 		w.s.Fail(provider.ErrFenced)
 		return nil
 	}
-	if err := w.s.on(wishFrame(0, 1)); err != nil {
-		t.Error(err)
+	current := hailFrame(2) // only a peer that describes its ports is offered further pairs
+	current.GetHail().Ports = w.s.ports
+	for _, f := range []*control.Frame{current, wishFrame(0, 1)} {
+		if err := w.s.on(f); err != nil {
+			t.Error(err)
+		}
 	}
 	<-w.s.Done
 	w.end()

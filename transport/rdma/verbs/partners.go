@@ -50,12 +50,26 @@ func rankPairs(from, to []*control.Rail, subnets []netip.Prefix) ([]pair, error)
 	return pairs, nil
 }
 
+// partners returns enough of the pairs to give each of their rails a partner. It prefers earlier ones, and shares few rails.
+func partners(pairs []pair) (chosen []pair) {
+	var from, to uint64
+	for _, shared := range []bool{false, true} {
+		for _, x := range pairs {
+			if a, b := has(from, x.from), has(to, x.to); !a && !b || shared && a != b {
+				chosen, from, to = append(chosen, x), from|1<<x.from, to|1<<x.to
+			}
+		}
+	}
+	return chosen
+}
+
 // trial is what the dialer knows about a pair of rails.
 type trial struct {
 	ready    int  // stripes that a packet has crossed
 	silent   int  // those of them whose latest proof is overdue
 	trying   int  // stripes on their way there
 	doubtful bool // the latest stripe has failed, or its proof is overdue
+	lost     bool // a ready stripe was lost, and none has replaced it
 	wished   bool // a write has asked for this pair
 	due      time.Time
 	pause    time.Duration

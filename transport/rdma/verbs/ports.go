@@ -12,6 +12,7 @@ type usable struct {
 	choice    Choice
 	subnet    netip.Prefix
 	partition int // index of the partition key
+	mtu       int
 }
 
 // openPort is a port that has been opened.
@@ -136,7 +137,10 @@ func spares(devices []Device, chosen []Choice) (down []Choice) {
 		for k := range d.Ports {
 			x, err := choosePort(d, &d.Ports[k], -1)
 			// A physical function can have hundreds of virtual ones, so those count only where such are in use.
-			alike := func(c Choice) bool { return c.Port.Link == x.Port.Link && (d.PF == "" || c.Device.PF != "") }
+			// One that is active and shows no address belongs to another pod.
+			alike := func(c Choice) bool {
+				return c.Port.Link == x.Port.Link && (d.PF == "" || c.Device.PF != "" && d.Ports[k].State != "ACTIVE")
+			}
 			if err != nil && !d.IWARP && slices.ContainsFunc(chosen, alike) {
 				down = append(down, Choice{Device: d, Port: x.Port, Why: err.Error()})
 			}

@@ -4,9 +4,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
+	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
 )
 
@@ -127,5 +129,123 @@ func TestQueuePairsGetTheIndexOfThePartitionKey(t *testing.T) {
 	const want = "its partition keys are [0xffff 0x8012 0x0034], want 0x8056 among them"
 	if _, _, err := Survey(Config{Sysfs: x.root, PartitionKey: 0x8056, fabric: newSoft()}); err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("got error %v, want %q", err, want)
+	}
+}
+
+// failingFabric has one device that registers nothing once failed is closed.
+type failingFabric struct {
+	*soft
+	device string
+	failed chan struct{}
+}
+
+type failingNIC struct {
+	nic
+	failed chan struct{}
+}
+
+func (f failingFabric) open(device string, port int) (nic, error) {
+	n, err := f.soft.open(device, port)
+	if err == nil && device == f.device {
+		n = failingNIC{n, f.failed}
+	}
+	return n, err
+}
+
+func (n failingNIC) register(w window, x access) (registration, error) {
+	select {
+	case <-n.failed:
+		return nil, &MemoryError{Bytes: w.bytes, Err: syscall.EIO}
+	default:
+		return n.nic.register(w, x)
+	}
+}
+
+func TestHostMemoryIsRegisteredWithoutAFailedDevice(t *testing.T) {
+	f := failingFabric{newSoft(), "a1", make(chan struct{})}
+	p := softNode(t, f.soft, "a", 2, func(c *Config) { c.fabric = f })
+	close(f.failed)
+	f.send("a1", deviceEvent{kind: eventDevice, text: "device fatal error"})
+	eventually(t, "the card is down", func() bool { return p.cards[1].isDown() != nil })
+	m, err := rdma.NewMemory("ring", 4096)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	defer p.Close()
+	if _, err := p.Register(m); err != nil {
+		t.Errorf("got %v, want the memory registered with the card that works", err)
+	}
+}
+
+// A privileged pod can open the virtual functions of other pods, whose addresses it does not see.
+func TestVirtualFunctionsOfOtherPodsAreNotKept(t *testing.T) {
+	x := newTree(t)
+	x.net("net1", "up")
+	for i := range 8 {
+		name, path := fmt.Sprintf("vf%d", i), fmt.Sprintf("pci0000:01/0000:01:01.%d", i)
+		x.device(name, "mlx5_core", path, 0)
+		x.link("../0000:01:00.0", "devices", path, "physfn")
+		gid := ""
+		if i == 0 {
+			gid = v2 + "|10.0.0.1|net1"
+		}
+		x.port(name, 1, "4: ACTIVE", "Ethernet", "400 Gb/sec (4X NDR)", gid)
+	}
+	p := softNode(t, newSoft(), "a", 0, func(c *Config) { c.Sysfs = x.root })
+	defer p.Close()
+	if len(p.cards) != 1 {
+		t.Errorf("cards that register all memory: got %s, want only vf0:1", joined(p.cards, (*card).name))
+	}
+}
+
+func TestAPortWithoutACompatiblePartnerSaysWhy(t *testing.T) {
+	f, x := newSoft(), softTree(t, "a", 1)
+	x.device("ib", "mlx5_core", "pci0000:09/0000:09:00.0", 0)
+	x.port("ib", 1, "4: ACTIVE", "InfiniBand", "400 Gb/sec (4X NDR)", v1+"|fe80::a")
+	w := &softPair{t: t, f: f, a: softNode(t, f, "a", 0, func(c *Config) { c.Sysfs = x.root }), b: softNode(t, f, "b", 1)}
+	w.World = rdmatest.NewWorld(t, w.a, w.b)
+	defer w.Close()
+	w.Connect()
+	w.connected()
+	for _, r := range slices.Concat(idleRails(w.a, "b"), idleRails(w.b, "a")) {
+		if r.Why == "" {
+			t.Errorf("%s is shown as being tried, but never will be", r.Name)
+		}
+	}
+}
+
+// Two limited members of a partition cannot reach each other.
+func TestFullMembershipOfAPartitionIsPreferred(t *testing.T) {
+	build := func(x *tree, name string) {
+		withPartitions(x, name)
+		x.file("0x0012", x.home(name), "ports/1/pkeys/1")
+	}
+	if got := links(t, build, func(c *Config) { c.PartitionKey = 0x8012 })[0].Partition; got != 2 {
+		t.Errorf("got index %d, want 2, which holds 0x8012", got)
+	}
+}
+
+// An interface may get its MTU only when it is brought up.
+func TestAPortThatComesUpHasItsPresentMTU(t *testing.T) {
+	f := newSoft()
+	var mtu atomic.Int64
+	mtu.Store(1024)
+	f.limit = func(string) Limits {
+		l := softLimits
+		l.MTU = int(mtu.Load())
+		return l
+	}
+	w := &softPair{t: t, f: f, a: softNode(t, f, "a", 1), b: softNode(t, f, "b", 1)}
+	w.World = rdmatest.NewWorld(t, w.a, w.b)
+	defer w.Close()
+	mtu.Store(4096)
+	for _, p := range []*Provider{w.a, w.b} {
+		p.cards[0].on(deviceEvent{kind: eventPort, port: 1, text: "port active"})
+	}
+	w.Connect()
+	w.connected()
+	if got := f.queuesOf("a0")[0].link.MTU; got != 4096 {
+		t.Errorf("got an MTU of %d, want 4096", got)
 	}
 }

@@ -85,11 +85,30 @@ func (s *session) describeLocked(side int, ports []*control.Rail) (rails []Rail)
 		}
 		r := Rail{Name: s.nameLocked(e), Works: s.worksLocked(e)}
 		if !r.Works {
-			r.Why = cmp.Or(down, s.whyNot[e])
+			r.Why = cmp.Or(down, s.whyNot[e], s.misfitLocked(e))
 		}
 		rails = append(rails, r)
 	}
 	return rails
+}
+
+// misfitLocked returns why no port of the other side is compatible with a port, or "" if one is.
+func (s *session) misfitLocked(e sidePort) (why string) {
+	sides := [2][]*control.Rail{s.provider.railsLocked(), s.ports}
+	if s.ports == nil {
+		return ""
+	}
+	for _, other := range sides[1-e.side] {
+		if other.GetDown() != "" {
+			continue
+		}
+		err := fit(sides[e.side][e.index], other)
+		if err == nil {
+			return ""
+		}
+		why = err.Error()
+	}
+	return why
 }
 
 func (s *session) nameLocked(e sidePort) string {

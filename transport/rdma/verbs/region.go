@@ -59,7 +59,7 @@ func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
 		}
 	}
 	p.mu.Lock()
-	inUse := p.cardsLocked((*card).wasUsable)
+	inUse := p.cardsLocked((*card).inUse)
 	for _, other := range p.memory { // so that a probe, which is registered last, takes the same cards as its cache
 		if r.exports != nil && other.exports != nil && r.sharesDevice(other) {
 			r.refused |= other.refused

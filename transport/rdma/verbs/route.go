@@ -37,7 +37,7 @@ func (e places) ideal(cards, rails uint64) (pairs []pair) {
 }
 
 // carriers returns the live stripes that may carry writes, and their distance. A nearer stripe that is being proven is
-// waited for, until it is overdue.
+// waited for, until it is overdue. A card that has found many partners uses only one, or it would get most of the chunks.
 func (e places) carriers(stripes []*stripe) (nearest []*stripe, distance int) {
 	distance = noWay
 	for _, st := range stripes {
@@ -45,8 +45,15 @@ func (e places) carriers(stripes []*stripe) (nearest []*stripe, distance int) {
 			distance = min(distance, e.distance(st.card.index, st.rail))
 		}
 	}
+	var pairs []pair
 	for _, st := range stripes {
-		if st.live && distance != noWay && e.distance(st.card.index, st.rail) == distance {
+		if st.works() && distance != noWay && e.distance(st.card.index, st.rail) == distance {
+			pairs = append(pairs, pair{st.card.index, st.rail})
+		}
+	}
+	pairs = partners(pairs)
+	for _, st := range stripes {
+		if st.live && slices.Contains(pairs, pair{st.card.index, st.rail}) {
 			nearest = append(nearest, st)
 		}
 	}
@@ -76,7 +83,7 @@ func (s *session) routeLocked(e places) *route {
 		return r
 	}
 	p := s.provider
-	r := &route{places: e, backlogs: map[rdma.Tag]*backlog{}, waits: (s.Dial || s.current) && time.Since(p.waitedInVain) > impatientFor}
+	r := &route{places: e, backlogs: map[rdma.Tag]*backlog{}, waits: s.current && time.Since(p.waitedInVain) > impatientFor}
 	s.routes[e] = r
 	s.reviewLocked()
 	if r.waits {
@@ -133,13 +140,11 @@ func (s *session) checkKeysLocked(r *route, distance int, now time.Time) {
 		r.cutOff = time.Time{}
 	case r.cutOff.IsZero():
 		r.cutOff = now
-	case now.Sub(r.cutOff) > routeTimeout:
-		s.stopLocked(errNoRoute, func(w *write) bool { return w.route == r })
-		for _, b := range r.turns {
-			delete(r.backlogs, b.tag)
-		}
-		r.turns = nil
 	case now.Sub(r.cutOff) > s.provider.config.patience:
+		if waited := now.Sub(r.cutOff); waited > routeSearch {
+			s.stopLocked(errNoRoute, func(w *write) bool { return w.route == r && max(waited, now.Sub(w.posted)) > routeTimeout })
+			r.turns = slices.DeleteFunc(r.turns, func(b *backlog) bool { return !r.trimLocked(b) })
+		}
 		for card := range s.provider.cards {
 			for rail := range s.rails {
 				if r.distance(card, rail) != noWay {

@@ -1,6 +1,7 @@
 package verbs
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 )
@@ -19,7 +20,7 @@ func TestWriteUsesTheNearestLiveStripes(t *testing.T) {
 		local, remote uint64
 		want          []bool
 	}{
-		{"all are near", square, 0b11, 0b11, []bool{true, true, true, true}},
+		{"all are near", square, 0b11, 0b11, []bool{true, false, false, true}},
 		{"one is near to both", square, 0b01, 0b10, []bool{false, true, false, false}},
 		{"one local card is near", square, 0b10, 0b11, []bool{false, false, true, true}},
 		{"one remote rail is near", square, 0b11, 0b01, []bool{true, false, true, false}},
@@ -40,5 +41,28 @@ func TestWriteUsesTheNearestLiveStripes(t *testing.T) {
 				t.Errorf("%s: stripe %d from card %d to rail %d: got %v", c.name, i, st.card.index, st.rail, got)
 			}
 		}
+	}
+}
+
+// A card whose partner is cut off finds all other rails. Memory without a place must not crowd on it.
+func TestNoCardCarriesMoreStripesOfARouteThanOthers(t *testing.T) {
+	const cards = 8
+	f := newSoft()
+	for i := range cards {
+		f.sever(fmt.Sprintf("a%d", i), "b3", true)
+	}
+	w := newSoftPair(t, f, cards, cards)
+	defer w.Close()
+	eventually(t, "a3 has a partner", func() bool { return joins(w.a, "b", 3, 0) })
+	w.connected()
+	w.a.mu.Lock()
+	defer w.a.mu.Unlock()
+	var counts [cards]int
+	carriers, _ := places{}.carriers(w.a.core.Sessions["b"].stripes)
+	for _, st := range carriers {
+		counts[st.card.index]++
+	}
+	if slices.Max(counts[:]) > 2*queuePairsDefault {
+		t.Errorf("carriers by card: got %v, want at most %d each", counts, 2*queuePairsDefault)
 	}
 }

@@ -175,7 +175,7 @@ func (s *session) announceLocked(e *grant) {
 // canUseLocked reports whether the peer can write under a grant. Release 0.2.0 would also use a card that has refused the
 // memory, so it is not told of such a grant. Its probe then fails, and it takes the ring.
 func (s *session) canUseLocked(e *grant) bool {
-	return s.current || e.place.refused&s.provider.cardsLocked((*card).wasUsable) == 0
+	return s.current || e.place.refused&s.provider.cardsLocked((*card).inUse) == 0
 }
 
 // interruptLocked sends Bye, wakes the channel's goroutines and aborts all stripes.

@@ -124,3 +124,9 @@ func (q *siteQueue) poll(to []completion) ([]completion, error) {
 	}
 	return got, err
 }
+
+// KeepBusy makes a card's firmware do other work for a while, such as the queue pairs of other links.
+func (h *Host) KeepBusy(rail int, d time.Duration) {
+	h.ports[rail].commands <- struct{}{}
+	time.AfterFunc(d, func() { <-h.ports[rail].commands })
+}

@@ -23,7 +23,6 @@ type stripe struct {
 	rail    int // the peer's rail
 	usable      // the local port when the stripe was created
 	gid     GID // the local address
-	mtu     int
 	psn     uint32
 	queue   queue
 	size    queueSize
@@ -95,7 +94,7 @@ func (s *session) newStripe(number uint32, c *card, rail int) (*stripe, error) {
 		return nil, fmt.Errorf("%s is down: %s", c.name(), down)
 	}
 	st := &stripe{
-		session: s, number: number, card: c, rail: rail, usable: port, gid: port.choice.GID, mtu: c.limits.MTU, psn: rand.Uint32() & 0xffffff,
+		session: s, number: number, card: c, rail: rail, usable: port, gid: port.choice.GID, psn: rand.Uint32() & 0xffffff,
 		wakes: make(chan struct{}, 1), dying: make(chan struct{}), posted: make(chan struct{}), ended: make(chan struct{}),
 	}
 	st.request = uint64(chunkBytesMax)

@@ -46,7 +46,7 @@ func (st *stripe) lostLocked() {
 	if s.Dial {
 		t := st.trial()
 		if t.backOff(st.lost, rand.Float64()); st.ready {
-			t.ready--
+			t.ready, t.lost = t.ready-1, true
 		} else {
 			t.trying--
 		}

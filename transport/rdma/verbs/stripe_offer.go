@@ -20,6 +20,9 @@ func (s *session) rankLocked() (err error) {
 		subnets[i] = c.subnet
 	}
 	s.ranked, err = rankPairs(p.railsLocked(), s.ports, subnets)
+	if !s.current { // release 0.2.0 connects offers one by one, and reads no grant meanwhile, so it is spared all trying
+		s.ranked = partners(s.ranked)
+	}
 	for _, x := range s.ranked {
 		s.trialLocked(x)
 	}
@@ -220,16 +223,16 @@ func (s *session) onAnswerLocked(a *control.Answer) error {
 // readyLocked handles the first proof of a stripe at the dialer. The session comes up with its first such stripe.
 func (st *stripe) readyLocked() {
 	s, t := st.session, st.trial()
-	if t.doubtful && !t.settled.IsZero() {
+	if t.lost {
 		s.provider.config.Log(Info, fmt.Sprintf("session with %s: stripe %d on %s is restored", s.ID.Peer, st.number, st.card.name()))
 	}
-	st.ready = true
+	st.ready, t.lost = true, false
 	t.trying, t.ready, t.doubtful, t.settled = t.trying-1, t.ready+1, false, time.Now()
 	s.sendLocked(&control.Frame{Body: &control.Frame_Ready{Ready: &control.Ready{Stripe: st.number}}})
 	if s.State == provider.Connecting {
 		s.sendLocked(&control.Frame{Body: &control.Frame_Up{Up: &control.Up{}}})
 	}
-	if s.State == provider.Connecting {
+	if s.State == provider.Connecting { // a send can end the session
 		s.upLocked()
 	}
 }

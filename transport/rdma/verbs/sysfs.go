@@ -285,18 +285,24 @@ func isAMD(root, address string) bool {
 	return vendor == "0x1002"
 }
 
-// partitionIndex returns where a port's table holds a partition key. The key's highest bit, for full membership, is ignored.
+// partitionIndex returns where a port's table holds a partition key. Whatever the key's highest bit says, it prefers
+// full membership, because two limited members cannot reach each other.
 func partitionIndex(root string, c Choice, key int) (int, error) {
 	dir := filepath.Join(root, "class", "infiniband", c.Device.Name, "ports", strconv.Itoa(c.Port.Number), "pkeys")
 	var has []string
+	limited := -1
 	for index := 0; ; index++ {
 		text, err := read(dir, strconv.Itoa(index))
-		if err != nil {
+		if err != nil && limited >= 0 {
+			return limited, nil
+		} else if err != nil {
 			return 0, fmt.Errorf("its partition keys are [%s], want %#x among them", strings.Join(has, " "), key)
 		}
 		switch n, _ := strconv.ParseUint(text, 0, 16); int(n) & partitionBits {
 		case key & partitionBits:
-			return index, nil
+			if limited = index; n > partitionBits {
+				return index, nil
+			}
 		case 0: // an empty entry
 		default:
 			has = append(has, text)
