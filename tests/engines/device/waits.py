@@ -78,5 +78,7 @@ MUTANTS = [
     Mutant("gate-receive", GATE, "self._gpu.now(), ask)", "(), ask)", _decode("current-ring")),
     Mutant("export-on-first-device", "device/drivers.py", "with torch.cuda.device(self._device):", "if True:",
            _copier("any_thread_exports_tensors_of_any_size"), "invalid device context"),
+    Mutant("spare-on-first-device", "device/gpu.py", "with torch.cuda.device(device):", "if True:",
+           _copier("any_thread_allocates_on_the_device_that_it_names"), CONTEXTS),
 ]
 # fmt: on

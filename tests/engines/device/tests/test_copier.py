@@ -13,6 +13,7 @@ import torch
 from simulated_gpu import runtime
 
 from kvferry import Region, cuda
+from kvferry.device import gpu
 from kvferry.device.copier import Copier, Copy
 from kvferry.selftest import load, side, speed
 from kvferry.staging import Cache, Pool
@@ -74,6 +75,12 @@ def test_any_thread_exports_tensors_of_any_size() -> None:
     found = on_another_thread(lambda: cuda.export([(array.data_ptr(), array.nbytes) for array in arrays], cuda.Cuda(arrays[0].device)))
     for array in arrays:
         assert any(piece.address <= array.data_ptr() <= piece.address + piece.length - array.nbytes for piece in found)
+
+
+def test_any_thread_allocates_on_the_device_that_it_names() -> None:
+    spare = on_another_thread(lambda: gpu.allocate(4096, torch.device("cuda:1")))
+    assert runtime.contexts() == {1}
+    assert spare.fill_(7).cpu().tolist() == [7] * 4096
 
 
 def test_a_pool_uses_only_its_device_until_it_is_freed() -> None:
