@@ -104,7 +104,7 @@ func (r *Room) Step(now time.Time, ev Event) []Effect {
 	case *GrantInstalled:
 		r.step(now, transfer.GrantInstalled{Grant: ev.Grant, Err: ev.Err})
 	case *GrantArrived:
-		r.bytes += ev.Bytes
+		r.bytes = min(r.bytes+ev.Bytes, r.machine.Payload()) // a write that is sent again may arrive twice
 		r.step(now, transfer.Arrived{Grant: ev.Grant, Generation: ev.Generation, Arrival: ev.Arrival, Bytes: ev.Bytes})
 	case *GrantRevoked:
 		r.revoked(ev)
@@ -163,7 +163,7 @@ func (r *Room) step(now time.Time, ev transfer.Event) {
 	r.times.note(now, r.machine.Progress())
 }
 
-// payload returns the bytes that have moved, capped at r.machine.Payload, because r.bytes counts a
+// payload returns the bytes that have moved, capped at r.machine.Payload, because a sender's r.bytes counts a
 // repeated write each time.
 func (r *Room) payload() uint64 {
 	if r.outcome.GetComplete() {

@@ -68,8 +68,8 @@ func (g *gpus) carries(path string) {
 	g.t.Helper()
 	before := g.sent(path)
 	sent, received := g.Carry(g.ask(), true)
-	if g.Complete(sent, received); g.sent(path)-before != float64(sent[0].Bytes) {
-		g.t.Errorf("room %d: got %v bytes on the path %s, want %d", g.rooms, g.sent(path)-before, path, sent[0].Bytes)
+	if g.Complete(sent, received); g.sent(path)-before != float64(sent[0].Bytes) || received.Bytes != sent[0].Bytes {
+		g.t.Errorf("room %d: got %v bytes on the path %s and %d at decode, want %d", g.rooms, g.sent(path)-before, path, received.Bytes, sent[0].Bytes)
 	}
 }
 
