@@ -27,7 +27,7 @@
 //     the time patience, its rooms fail, and the cause names the engine.
 //   - A slot is reused only when its order is answered and its grant is closed. If a revoke leaves the grant open,
 //     the writer is fenced. Each attachment has a new ring.
-//   - No instance holds all slots of a peer's ring, whatever its number of ranks.
+//   - No server holds all slots of a peer's ring, whatever its number of ranks.
 //   - If the provider refuses a direct write because it cannot reach the device, the write takes the ring, and the
 //     pair is treated as after a failed probe.
 //   - A node offers an exported cache and its probe region to each provider. A provider that refuses any region

@@ -13,7 +13,7 @@ const (
 	// SlotBytesMost lets an engine address a slot with 32-bit integers, which a GPU divides much faster.
 	SlotBytesMost = 1 << 30
 
-	// SlotsLeast leaves one slot for an instance that holds none; see furtherMost.
+	// SlotsLeast leaves one slot for a server that holds none; see furtherMost.
 	SlotsLeast = 2
 
 	// SlotsMost is far above what keeps a bus busy.
@@ -52,10 +52,10 @@ const (
 	errorBytesMost = 512
 )
 
-// furtherMost returns how many slots of a ring may be taken beyond the first of each instance. Any engine may take
+// furtherMost returns how many slots of a ring may be taken beyond the first of each server. Any engine may take
 // one while they are fewer than forAny. That is half of the ring, which keeps a lone pair's bus busy. An engine that
 // holds none may take one while they are fewer than forFirst, so that a stopped rank does not block the other ranks
-// of its server. Both leave at least one slot for another instance.
+// of its server. Both leave at least one slot for another server.
 func furtherMost(slots int) (forAny, forFirst int) {
 	return min(slots/2, slots-SlotsLeast), min(slots/2+slots/4, slots-SlotsLeast)
 }

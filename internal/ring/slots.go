@@ -2,6 +2,7 @@ package ring
 
 import (
 	"slices"
+	"strings"
 
 	"kvferry/messages"
 )
@@ -16,7 +17,7 @@ func Of(regions []*messages.Region) (region uint32, slotBytes uint64) {
 }
 
 // slots shares out the ring of one engine among its peers. The ranks of a server usually stop together, so the
-// shares are counted by instance; see furtherMost.
+// shares are counted by server; see furtherMost.
 type slots struct {
 	engine  messages.Engine
 	regions []*messages.Region
@@ -27,8 +28,8 @@ type slots struct {
 	count   int      // of all slots
 	free    []uint64 // offsets; the last one was used most recently, and so is likeliest to be cached
 	held    map[messages.Engine]int
-	servers map[string]int // as held, by instance
-	holders []string       // by slot: the instance that took it last
+	servers map[string]int // as held, by serverOf
+	holders []string       // by slot: the server that took it last
 	waiting []*claim       // oldest first
 }
 
@@ -38,6 +39,17 @@ type claim struct {
 	got    func() // is called when the part has its slot
 	offset uint64
 	holds  bool
+}
+
+// serverOf returns the name of an engine's server, which is usually its instance. vLLM has an instance NAME_dpRANK
+// for each data-parallel rank, and with both roles also NAME_dpRANK.decode.
+func serverOf(e messages.Engine) string {
+	name := strings.TrimSuffix(e.Instance, ".decode")
+	bare := strings.TrimRight(name, "0123456789")
+	if server, ok := strings.CutSuffix(bare, "_dp"); ok && bare != name && server != "" {
+		return server
+	}
+	return e.Instance
 }
 
 func newSlots(engine messages.Engine, regions []*messages.Region) *slots {
@@ -55,15 +67,15 @@ func (s *slots) divide(bytes, slotBytes uint64) {
 	}
 }
 
-// take removes and returns the next claim that may have a slot, or nil. Instances that hold no slot come first,
+// take removes and returns the next claim that may have a slot, or nil. Servers that hold no slot come first,
 // then engines that hold none, and then the others. Within each group the oldest claim comes first.
 func (s *slots) take() *claim {
 	if len(s.free) == 0 {
 		return nil
 	}
-	further := s.count - len(s.free) - len(s.servers) // slots beyond the first of each instance
+	further := s.count - len(s.free) - len(s.servers) // slots beyond the first of each server
 	forAny, forFirst := furtherMost(s.count)
-	i := slices.IndexFunc(s.waiting, func(c *claim) bool { return s.servers[c.peer.Instance] == 0 })
+	i := slices.IndexFunc(s.waiting, func(c *claim) bool { return s.servers[serverOf(c.peer)] == 0 })
 	if i < 0 && further < forFirst {
 		i = slices.IndexFunc(s.waiting, func(c *claim) bool { return s.held[c.peer] == 0 })
 	}
@@ -77,8 +89,9 @@ func (s *slots) take() *claim {
 	s.waiting = slices.Delete(s.waiting, i, i+1)
 	c.offset, c.holds, s.free = s.free[last], true, s.free[:last]
 	s.held[c.peer]++
-	s.servers[c.peer.Instance]++
-	s.holders[c.offset/s.bytes] = c.peer.Instance
+	server := serverOf(c.peer)
+	s.servers[server]++
+	s.holders[c.offset/s.bytes] = server
 	return c
 }
 
@@ -92,8 +105,9 @@ func (s *slots) release(c *claim) {
 	if s.held[c.peer]--; s.held[c.peer] == 0 {
 		delete(s.held, c.peer)
 	}
-	if s.servers[c.peer.Instance]--; s.servers[c.peer.Instance] == 0 {
-		delete(s.servers, c.peer.Instance)
+	server := serverOf(c.peer)
+	if s.servers[server]--; s.servers[server] == 0 {
+		delete(s.servers, server)
 	}
 }
 

@@ -68,8 +68,8 @@ func toCopy(e messages.Engine, direction string) string {
 	return fmt.Sprintf("%s to copy %s its ring", e.Short(), direction)
 }
 
-// slotWait names the instance that holds the most slots of a ring. If all of those wait for the ring's own engine,
-// it says so, because that instance is then not at fault.
+// slotWait names the server that holds the most slots of a ring. If all of those wait for the ring's own engine,
+// it says so, because that server is then not at fault.
 func (m *Machine) slotWait(s *slots) string {
 	text, holder := "a slot of the ring of "+s.engine.Short(), ""
 	for _, name := range slices.Sorted(maps.Keys(s.servers)) {
