@@ -45,8 +45,9 @@ type Own struct {
 	Addresses  []string // addresses by which requests name the instance
 	Software   string   // the serving engine's name and version, for display
 	Tell       func(engine.Notice)
-	SlotBytes  uint64 // not 0 if the last of EngineConfig.Memory is a ring with such slots
-	Unexported string // why it has nothing else
+	SlotBytes  uint64           // not 0 if the last of EngineConfig.Memory is a ring with such slots
+	Unexported string           // why it has nothing else
+	Moved      func(why string) // see Ring
 }
 
 // Engine is the state of an engine's actor. The actors of packages prefill and decode pass every
@@ -104,7 +105,7 @@ func (e *Engine) Start(c actor.Context) {
 	e.pid, e.supervisor = c.Self(), c.Parent()
 	m := &RegisterMemory{Owner: e.pid, Memory: e.Memory}
 	if e.Own != nil && e.Own.SlotBytes > 0 {
-		m.Ring = &Ring{Engine: e.Self, Cache: e.Kv.RegionBytes, SlotBytes: e.Own.SlotBytes, Unexported: e.Own.Unexported, Tell: e.Own.Tell}
+		m.Ring = &Ring{Engine: e.Self, Cache: e.Kv.RegionBytes, SlotBytes: e.Own.SlotBytes, Unexported: e.Own.Unexported, Tell: e.Own.Tell, Moved: e.Own.Moved}
 	}
 	c.Send(e.Transport, m)
 }

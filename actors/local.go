@@ -179,6 +179,7 @@ type Ring struct {
 	Unexported string   // why Memory has only the ring
 	SlotBytes  uint64
 	Tell       func(engine.Notice) // gets the orders; an engine.Done to the transport answers them
+	Moved      func(why string)    // unless nil, is called before MemoryRegistered if an export has left its GPU
 }
 
 // InFlight is a snapshot of the transport actor. At rest, only Sessions and Engines are above 0.

@@ -104,15 +104,15 @@ func (a *Actor) registerEngine(m *actors.RegisterMemory) ([]*messages.Region, er
 		cache[i] = &messages.Region{Bytes: bytes}
 	}
 	if last.SlotBytes = m.Ring.SlotBytes; last.Indirect == "" {
-		last.Indirect = messages.CutText(a.tryExport(cache, m.Memory[:len(m.Memory)-1], m.Ring.Unexported), paths.WhyBytesMost)
+		last.Indirect = messages.CutText(a.tryExport(cache, m.Memory[:len(m.Memory)-1], m.Ring), paths.WhyBytesMost)
 	}
 	return append(cache, last), nil
 }
 
 // tryExport adds to a cache the keys of each provider that accepts all of its export. If none does, it returns why.
-func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, unexported string) (why string) {
+func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, ring *actors.Ring) (why string) {
 	if len(export) == 0 {
-		return "the engine has not exported its cache" + strings.TrimSuffix(": "+unexported, ": ")
+		return "the engine has not exported its cache" + strings.TrimSuffix(": "+ring.Unexported, ": ")
 	}
 	register := func(p *provider) ([]*messages.Region, error) { return a.register(export, p) }
 	if gpu := a.gpuOf(export[0]); gpu.movable {
@@ -126,6 +126,9 @@ func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, unexp
 		regions, err := register(p)
 		if err != nil && !errors.Is(err, rdma.ErrDeviceMemory) {
 			why, _, _ = strings.Cut(err.Error(), "\n") // further lines repeat it for other cards
+		}
+		if errors.As(err, new(moved)) && ring.Moved != nil {
+			ring.Moved(why)
 		}
 		for i, r := range regions {
 			cache[i].Keys, cache[i].Device = append(cache[i].Keys, r.Keys...), true

@@ -76,6 +76,9 @@ type Attachment struct {
 	// Held lists the rooms that remain from earlier attachments of this memory. They may still access their
 	// pages. When such a room is quiet, the server passes engine.Freed to Engine.Send.
 	Held []engine.Held
+
+	// Moved is set by Host.Attach if an export has left its GPU; see Attached in engine.proto.
+	Moved string
 }
 
 // Fact is a setting, other than the cache's shape, that must be equal on both sides.

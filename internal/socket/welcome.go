@@ -40,7 +40,7 @@ func (s *Server) greeting(c *connection) (a *api.Attached, processes map[string]
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a = &api.Attached{Version: Version, Engine: c.engine.ID().String(), Node: s.host.Node().String(), Features: features, Gossip: s.host.Gossip()}
-	a.Held = held(c.Held)
+	a.Held, a.Moved = held(c.Held), c.Moved
 	c.welcomed, c.notified = true, map[string]func() error{}
 	c.freeLocked()
 	if !c.writtenByPeers() {

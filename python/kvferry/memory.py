@@ -116,7 +116,7 @@ class Orders(Protocol):
     slots: int
     pci: str  # of the GPU, as in `Exported`
 
-    def export(self, for_older_node: bool) -> Sequence[Private]:
+    def export(self, for_older_node: bool, obstacle: str) -> Sequence[Private]:
         """Exports a cache again. Returns its regions, followed by the probe if that has succeeded. Raises RuntimeError."""
 
     def region(self) -> Region:

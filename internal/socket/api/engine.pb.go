@@ -2370,9 +2370,12 @@ type Attached struct {
 	Node    string                 `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`     // name#incarnation
 	// Rooms of an earlier attachment of this memory that may still access pages. Quiet follows
 	// for each.
-	Held          []*Held  `protobuf:"bytes,4,rep,name=held,proto3" json:"held,omitempty"`
-	Features      []string `protobuf:"bytes,5,rep,name=features,proto3" json:"features,omitempty"` // all that the node has; see Attach.features
-	Gossip        string   `protobuf:"bytes,6,opt,name=gossip,proto3" json:"gossip,omitempty"`     // the host:port at which other nodes can join this one
+	Held     []*Held  `protobuf:"bytes,4,rep,name=held,proto3" json:"held,omitempty"`
+	Features []string `protobuf:"bytes,5,rep,name=features,proto3" json:"features,omitempty"` // all that the node has; see Attach.features
+	Gossip   string   `protobuf:"bytes,6,opt,name=gossip,proto3" json:"gossip,omitempty"`     // the host:port at which other nodes can join this one
+	// If set, it says that a card has made the driver move an export to host memory. The engine must leave the exports out
+	// of its later attachments: a buffer that has moved does not move again, so the next check would miss it.
+	Moved         string `protobuf:"bytes,7,opt,name=moved,proto3" json:"moved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2445,6 +2448,13 @@ func (x *Attached) GetFeatures() []string {
 func (x *Attached) GetGossip() string {
 	if x != nil {
 		return x.Gossip
+	}
+	return ""
+}
+
+func (x *Attached) GetMoved() string {
+	if x != nil {
+		return x.Moved
 	}
 	return ""
 }
@@ -3402,14 +3412,15 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x12\n" +
 	"\x04room\x18\x03 \x01(\x04R\x04room\x124\n" +
-	"\aprefill\x18\x04 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\"\xb1\x01\n" +
+	"\aprefill\x18\x04 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\"\xc7\x01\n" +
 	"\bAttached\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x16\n" +
 	"\x06engine\x18\x02 \x01(\tR\x06engine\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12+\n" +
 	"\x04held\x18\x04 \x03(\v2\x17.kvferry.engine.v1.HeldR\x04held\x12\x1a\n" +
 	"\bfeatures\x18\x05 \x03(\tR\bfeatures\x12\x16\n" +
-	"\x06gossip\x18\x06 \x01(\tR\x06gossip\"N\n" +
+	"\x06gossip\x18\x06 \x01(\tR\x06gossip\x12\x14\n" +
+	"\x05moved\x18\a \x01(\tR\x05moved\"N\n" +
 	"\x04Held\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12.\n" +
 	"\x05pages\x18\x02 \x03(\v2\x18.kvferry.engine.v1.PagesR\x05pages\"Z\n" +

@@ -19,6 +19,7 @@ class Exports:
         self.dropped = threading.Event()  # the link has done that
         self.due = False  # the link must export the cache before it attaches
         self.for_older_node = False  # see `Orders.export`
+        self.moved = ""  # if a node has seen an export leave the GPU: its report. No later attachment has exports
 
     def sleep(self) -> bool:
         """Notes that the memory is about to go. Reports whether the link has something to do."""

@@ -243,7 +243,7 @@ class Link:
         """Replaces the exports by new ones. Raises RuntimeError."""
         assert self._ring is not None
         self._drop_files()
-        regions = self._ring.export(self._exports.for_older_node)
+        regions = self._ring.export(self._exports.for_older_node, self._exports.moved)
         encoding.set_regions(self._attach.attach, regions)
         self._files, self._exports.due = encoding.files(regions), False
 
@@ -445,6 +445,8 @@ class Link:
         self._pulse.start()
         self.name, self.node, self.gossip, self.refused = body.engine, body.node, body.gossip, ""
         self.features = frozenset(body.features)
+        if body.moved:
+            self._exports.moved, self._exports.due = body.moved, True
         with self._lock:
             self._attached, self._starved = True, False
             self._send_reach()

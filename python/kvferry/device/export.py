@@ -36,11 +36,14 @@ def attempt(regions: Sequence[Memory], device: Any, slots: int, replaceable: boo
     return exported
 
 
-def again(exported: Sequence[Memory], device: Any, for_older_node: bool) -> list[Memory]:
+def again(exported: Sequence[Memory], device: Any, for_older_node: bool, obstacle: str) -> list[Memory]:
     """Like `attempt`, for regions and a probe that it has exported once. It exports the memory that is at their addresses now.
 
     for_older_node: the node takes each region in one dma-buf, and does not notice if that leaves the GPU.
+    obstacle: why nothing may be exported, or "".
     """
+    if obstacle:
+        return _give_up(exported[:-1], device, obstacle)
     try:
         driver = drivers.of(device)
         if for_older_node and driver.movable:

@@ -87,8 +87,8 @@ class Ring:
     def region(self) -> Region:
         return (self._ring or self._call(self._allocate)).region
 
-    def export(self, for_older_node: bool) -> list[Memory]:
-        return self._call(lambda: export.again(self._regions, self._device, for_older_node))
+    def export(self, for_older_node: bool, obstacle: str) -> list[Memory]:
+        return self._call(lambda: export.again(self._regions, self._device, for_older_node, obstacle))
 
     def put(self, order: Any, send: Callable[[Any], None]) -> None:
         with self._lock:

@@ -10,7 +10,8 @@ import (
 
 // Moving returns a provider that behaves like a card with AMD's driver: a registration may succeed, and move the
 // buffer to host memory. That happens if the GPU's folder in sysfs has a file moves_from, and the buffer has at least
-// as many bytes as that file says. The move shows only in the folder's mem_info_gtt_used.
+// as many bytes as that file says. The move shows only in the folder's mem_info_gtt_used. A buffer stays in host memory,
+// so a second registration does not show.
 func Moving(p rdma.Provider, sysfs string) rdma.Provider { return moving{p, sysfs} }
 
 type moving struct {
@@ -24,7 +25,8 @@ func (p moving) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 		return d, err
 	}
 	folder := filepath.Join(p.sysfs, "bus/pci/devices", m.Near().PCI)
-	if least, ok := number(filepath.Join(folder, "moves_from")); ok && m.Len() >= least {
+	mark := filepath.Join(folder, fmt.Sprintf("moved-%x", m.Device().Addr))
+	if least, ok := number(filepath.Join(folder, "moves_from")); ok && m.Len() >= least && os.Mkdir(mark, 0o700) == nil {
 		counter := filepath.Join(folder, "mem_info_gtt_used")
 		used, _ := number(counter)
 		err = os.WriteFile(counter, fmt.Appendln(nil, used+m.Len()), 0o600)

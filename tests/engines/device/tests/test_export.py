@@ -120,6 +120,15 @@ def test_amd_goes_direct_only_if_the_node_names_it_and_nothing_moves(
         request.check()
         log = (tmp_path / "prefill.log").read_text()
         shown = " ".join(direct.pairs(device_node, log).split())
+        # A spare buffer that has moved would pass the next check.
+        link = request.prefill.engine._link
+        first = link.name
+        link._connection.end("as if the node had restarted")
+        until(lambda: link.connected and link.name != first)
+        request.decode.engine.sleep()
+        request.decode.engine.wake()
+        for side in request.prefill, request.decode:
+            assert ("moved a spare buffer" in attached(side.engine).ring.unexported) == bool(files)
     assert (why or "direct") in shown and ("ring" in shown) == bool(why), shown
     assert ("is given up" in log) == bool(files)
     moved = max(int(counter.read_text()) for counter in tmp_path.glob("sys/**/mem_info_gtt_used"))
