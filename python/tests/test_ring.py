@@ -276,7 +276,7 @@ def test_a_variable_sets_the_size_of_the_ring(nodes, monkeypatch):
 
 @pytest.mark.parametrize("failing", ["kvferry.device.ring.Region", "kvferry.device.gate.Waiter"])
 def test_a_lack_of_resources_leaves_nothing_attached(sides, monkeypatch, failing):
-    def fail(*arguments):
+    def fail(*arguments, **keywords):
         raise OSError("too many open files")
 
     before = set(threading.enumerate())
