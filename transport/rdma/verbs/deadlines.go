@@ -2,9 +2,11 @@ package verbs
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"kvferry/transport/rdma/internal/provider"
+	"kvferry/transport/rdma/verbs/control"
 )
 
 // watch periodically enforces the session's deadlines and offers lost stripes again.
@@ -32,6 +34,7 @@ func (s *session) check(now time.Time) {
 func (s *session) overdueLocked(now time.Time) {
 	cfg := &s.provider.config
 	for _, st := range s.stripes {
+		stalled := len(st.chunks) > 0 && now.Sub(st.moved) > stallPatience*cfg.patience
 		switch idle := now.Sub(st.moved) > cfg.StallTimeout; {
 		case st.ending && st.started && len(st.chunks) > 0 && now.Sub(st.lost) > cfg.drain+cfg.DestroyTimeout:
 			s.FailLocked(fmt.Errorf("verbs: %s: a failed queue pair with writes in flight was not destroyed within %v: %w", st.card.name(), cfg.drain+cfg.DestroyTimeout, st.why))
@@ -39,6 +42,13 @@ func (s *session) overdueLocked(now time.Time) {
 			st.abortLocked(fmt.Errorf("verbs: %s: nothing completed within %v", st.card.name(), cfg.StallTimeout))
 		case st.ready && st.sent == st.credit && idle: // out of credits with nothing in flight
 			st.abortLocked(fmt.Errorf("verbs: %s: the peer posted no receive within %v", st.card.name(), cfg.StallTimeout))
+		case stalled && st.live:
+			s.doubtLocked()
+			if !s.Dial && s.current {
+				s.sendLocked(&control.Frame{Body: &control.Frame_Doubt{Doubt: &control.Doubt{}}})
+			}
+		case stalled && st.overdue && slices.ContainsFunc(s.stripes, func(other *stripe) bool { return other.live }):
+			st.abortLocked(fmt.Errorf("verbs: %s: the rail has stood still for %v, while others work", st.card.name(), stallPatience*cfg.patience))
 		}
 	}
 	for _, st := range s.offers {

@@ -29,7 +29,8 @@
 //
 // When a stripe fails, both sides destroy their ends and confirm it, and all other stripes prove
 // themselves again. Only then are its unfinished chunks sent on another stripe. The session ends
-// with its last stripe. If no stripe has keys for a write's memory, the write is refused with
+// with its last stripe. A stripe that stands still while others work counts as failed, long before
+// its card gives up. If no stripe has keys for a write's memory, the write is refused with
 // rdma.ErrDeviceMemory.
 //
 // # Stopping writes

@@ -97,7 +97,7 @@ func TestARailThatComesBackIsUsedAgain(t *testing.T) {
 	}
 }
 
-// If the only ports that still work were not partners, they must become so before a second card gives up.
+// If the only ports that still work were not partners, they become so before a card gives up.
 func TestTheLastWorkingPortsFindEachOther(t *testing.T) {
 	for _, decodeDials := range []bool{false, true} {
 		s := setup{verbs.Wiring{Plan: verbs.SubnetPerRail, Crossing: verbs.Routed, SetUp: true}, server{GPUs: all8[:1]}, server{GPUs: all8[:1]}, decodeDials}
@@ -109,7 +109,9 @@ func TestTheLastWorkingPortsFindEachOther(t *testing.T) {
 				h.prefill.SetDropping(rail, rail != 2)
 				h.decode.SetDropping(rail, rail != 5)
 			}
-			h.move(1)
+			if took := h.move(1); took >= verbs.RetryTime {
+				h.t.Errorf("the request took %v, want less than a card's retry time", took)
+			}
 		})
 	}
 }

@@ -20,11 +20,14 @@ const (
 	// that wakes would otherwise lose that time again.
 	impatientFor = 10 * time.Minute
 
-	// routeTimeout is how long a write waits if no stripe has keys for its memory, before it takes the ring. That outlasts
-	// address resolution and a busy card. An older write waits only for routeSearch, which is enough to try every pair of
-	// ports: a card may have used 4 of a room's 5 s without progress to give up on the last such stripe.
-	routeTimeout = 2 * time.Second
-	routeSearch  = 400 * time.Millisecond
+	// A chunk that stands still for stallPatience times the patience moves to another stripe, if one works. That is a second,
+	// which outlasts one retransmission on a real card. A room fails after 5 s without progress, so it could not wait twice
+	// for a card to give up.
+	stallPatience = 10
+
+	// routeTimeout is how long writes wait if no stripe has keys for their memory, before they take the ring. It outlasts
+	// address resolution, and leaves a room time for a stalled chunk before it and another after it.
+	routeTimeout = 1500 * time.Millisecond
 
 	// The sizes of subnets, if no interface states them.
 	subnetBitsIPv4 = 24

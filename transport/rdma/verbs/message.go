@@ -44,6 +44,8 @@ func (s *session) on(f *control.Frame) error {
 		return s.onReadyLocked(b.Ready)
 	case *control.Frame_Wish:
 		return s.onWishLocked(b.Wish)
+	case *control.Frame_Doubt:
+		return s.onDoubtLocked()
 	case *control.Frame_Up:
 		return s.onUpLocked()
 	case *control.Frame_Gone:

@@ -78,7 +78,7 @@ func (st *stripe) provenLocked() {
 	st.reviewLocked()
 }
 
-// doubtLocked makes all stripes prove themselves again. Whatever has ended one stripe may have cut off others, and a chunk
+// doubtLocked makes all stripes prove themselves again. Whatever has stopped one stripe may have cut off others, and a chunk
 // that is sent again must not wait for a second card to give up.
 func (s *session) doubtLocked() {
 	for _, st := range s.stripes {
@@ -88,4 +88,13 @@ func (s *session) doubtLocked() {
 			provider.Wake(st.wakes)
 		}
 	}
+}
+
+func (s *session) onDoubtLocked() error {
+	if !s.Dial {
+		return errWrongSide
+	}
+	s.doubtLocked()
+	s.reviewLocked()
+	return nil
 }

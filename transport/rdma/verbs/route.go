@@ -140,11 +140,10 @@ func (s *session) checkKeysLocked(r *route, distance int, now time.Time) {
 		r.cutOff = time.Time{}
 	case r.cutOff.IsZero():
 		r.cutOff = now
+	case now.Sub(r.cutOff) > routeTimeout:
+		s.stopLocked(errNoRoute, func(w *write) bool { return w.route == r })
+		r.turns = slices.DeleteFunc(r.turns, func(b *backlog) bool { return !r.trimLocked(b) })
 	case now.Sub(r.cutOff) > s.provider.config.patience:
-		if waited := now.Sub(r.cutOff); waited > routeSearch {
-			s.stopLocked(errNoRoute, func(w *write) bool { return w.route == r && max(waited, now.Sub(w.posted)) > routeTimeout })
-			r.turns = slices.DeleteFunc(r.turns, func(b *backlog) bool { return !r.trimLocked(b) })
-		}
 		for card := range s.provider.cards {
 			for rail := range s.rails {
 				if r.distance(card, rail) != noWay {

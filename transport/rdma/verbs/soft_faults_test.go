@@ -165,6 +165,7 @@ func TestArrivalsLostWithAStripeEndTheSession(t *testing.T) {
 	w.A.Fence(w.number)
 	w.B.Fence(w.number)
 	w.number = w.Connect()
+	w.connected()
 	w.A.MustLand(w.number, w.all(16)...)
 	w.same()
 	w.B.Revoke(w.grant)
@@ -290,6 +291,7 @@ func TestNewStripesUseAChangedAddress(t *testing.T) {
 	w.A.Fence(w.number)
 	w.B.Fence(w.number)
 	w.number = w.Connect()
+	w.connected()
 	w.A.MustLand(w.number, w.all(8)...)
 	w.same()
 	for _, q := range f.queuesOf("a0") {
@@ -326,6 +328,7 @@ func TestLosingTheLastStripeEndsTheSession(t *testing.T) {
 	w.A.Fence(w.number)
 	w.B.Fence(w.number)
 	w.number = w.Connect()
+	w.connected()
 	w.A.MustLand(w.number, w.all(8)...)
 	w.same()
 	w.B.Revoke(w.grant)

@@ -112,6 +112,7 @@ func TestArrivalsThatCannotBeReadBackAreNotReported(t *testing.T) {
 	w.B.Fence(w.number)
 	reads.Store(0)
 	w.number = w.Connect()
+	w.connected()
 	w.A.MustArrive(w.number, w.all(4)...)
 	if !bytes.Equal(w.from.Memory.Bytes(), w.to.Memory.Bytes()) {
 		t.Error("the bytes differ")

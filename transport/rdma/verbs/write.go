@@ -15,7 +15,6 @@ import (
 type write struct {
 	*rdma.Write
 	sequence uint64
-	posted   time.Time
 	target   *target // its grant; nil until the peer announces it
 	sources  []*region
 	targets  []*remoteRegion // the target region of each element of Copies
@@ -73,10 +72,9 @@ func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 	if err != nil {
 		return err
 	}
-	now := time.Now()
 	for _, x := range ws {
 		s.newest++
-		w := &write{Write: x, sequence: s.newest, posted: now, sources: make([]*region, len(x.Copies))}
+		w := &write{Write: x, sequence: s.newest, sources: make([]*region, len(x.Copies))}
 		for i := range x.Copies {
 			w.sources[i] = p.memory[x.Copies[i].Source.Region]
 			w.place, w.device = w.place.and(w.sources[i].place), cmp.Or(w.device, w.sources[i].pci)

@@ -175,6 +175,7 @@ type Frame struct {
 	//	*Frame_Bye
 	//	*Frame_Hail
 	//	*Frame_Wish
+	//	*Frame_Doubt
 	Body          isFrame_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -361,6 +362,15 @@ func (x *Frame) GetWish() *Wish {
 	return nil
 }
 
+func (x *Frame) GetDoubt() *Doubt {
+	if x != nil {
+		if x, ok := x.Body.(*Frame_Doubt); ok {
+			return x.Doubt
+		}
+	}
+	return nil
+}
+
 type isFrame_Body interface {
 	isFrame_Body()
 }
@@ -429,6 +439,10 @@ type Frame_Wish struct {
 	Wish *Wish `protobuf:"bytes,16,opt,name=wish,proto3,oneof"`
 }
 
+type Frame_Doubt struct {
+	Doubt *Doubt `protobuf:"bytes,17,opt,name=doubt,proto3,oneof"`
+}
+
 func (*Frame_Offer) isFrame_Body() {}
 
 func (*Frame_Answer) isFrame_Body() {}
@@ -461,11 +475,13 @@ func (*Frame_Hail) isFrame_Body() {}
 
 func (*Frame_Wish) isFrame_Body() {}
 
+func (*Frame_Doubt) isFrame_Body() {}
+
 // Hail is the first message that each side sends. It is sent again when a port changes.
 type Hail struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Rails uint32                 `protobuf:"varint,1,opt,name=rails,proto3" json:"rails,omitempty"` // number of the sender's rails
-	// Each of those rails. Release 0.2.0 sends none, and knows neither Wish nor Region.refused.
+	// Each of those rails. Release 0.2.0 sends none, and does not know Wish, Doubt and Region.refused.
 	Ports         []*Rail `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -568,6 +584,44 @@ func (x *Wish) GetTo() uint32 {
 	return 0
 }
 
+// Doubt says that a chunk stands still. The dialer proves all stripes again, and so learns which rails need other
+// partners. (listener -> dialer)
+type Doubt struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Doubt) Reset() {
+	*x = Doubt{}
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Doubt) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Doubt) ProtoMessage() {}
+
+func (x *Doubt) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Doubt.ProtoReflect.Descriptor instead.
+func (*Doubt) Descriptor() ([]byte, []int) {
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{5}
+}
+
 // QueuePair is one end of a stripe.
 type QueuePair struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -586,7 +640,7 @@ type QueuePair struct {
 
 func (x *QueuePair) Reset() {
 	*x = QueuePair{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[5]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -598,7 +652,7 @@ func (x *QueuePair) String() string {
 func (*QueuePair) ProtoMessage() {}
 
 func (x *QueuePair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[5]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -611,7 +665,7 @@ func (x *QueuePair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueuePair.ProtoReflect.Descriptor instead.
 func (*QueuePair) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{5}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *QueuePair) GetNumber() uint32 {
@@ -690,7 +744,7 @@ type Offer struct {
 
 func (x *Offer) Reset() {
 	*x = Offer{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[6]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -702,7 +756,7 @@ func (x *Offer) String() string {
 func (*Offer) ProtoMessage() {}
 
 func (x *Offer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[6]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -715,7 +769,7 @@ func (x *Offer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offer.ProtoReflect.Descriptor instead.
 func (*Offer) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{6}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Offer) GetStripe() uint32 {
@@ -759,7 +813,7 @@ type Answer struct {
 
 func (x *Answer) Reset() {
 	*x = Answer{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[7]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -771,7 +825,7 @@ func (x *Answer) String() string {
 func (*Answer) ProtoMessage() {}
 
 func (x *Answer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[7]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -784,7 +838,7 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answer.ProtoReflect.Descriptor instead.
 func (*Answer) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{7}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Answer) GetStripe() uint32 {
@@ -818,7 +872,7 @@ type Ready struct {
 
 func (x *Ready) Reset() {
 	*x = Ready{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[8]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -830,7 +884,7 @@ func (x *Ready) String() string {
 func (*Ready) ProtoMessage() {}
 
 func (x *Ready) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[8]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -843,7 +897,7 @@ func (x *Ready) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ready.ProtoReflect.Descriptor instead.
 func (*Ready) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{8}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Ready) GetStripe() uint32 {
@@ -862,7 +916,7 @@ type Up struct {
 
 func (x *Up) Reset() {
 	*x = Up{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[9]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -874,7 +928,7 @@ func (x *Up) String() string {
 func (*Up) ProtoMessage() {}
 
 func (x *Up) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[9]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -887,7 +941,7 @@ func (x *Up) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Up.ProtoReflect.Descriptor instead.
 func (*Up) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{9}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{10}
 }
 
 // Gone reports that the sender has destroyed its end of a stripe, so no more writes land there.
@@ -902,7 +956,7 @@ type Gone struct {
 
 func (x *Gone) Reset() {
 	*x = Gone{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[10]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -914,7 +968,7 @@ func (x *Gone) String() string {
 func (*Gone) ProtoMessage() {}
 
 func (x *Gone) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[10]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -927,7 +981,7 @@ func (x *Gone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gone.ProtoReflect.Descriptor instead.
 func (*Gone) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{10}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Gone) GetStripe() uint32 {
@@ -970,7 +1024,7 @@ type Region struct {
 
 func (x *Region) Reset() {
 	*x = Region{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[11]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -982,7 +1036,7 @@ func (x *Region) String() string {
 func (*Region) ProtoMessage() {}
 
 func (x *Region) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[11]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -995,7 +1049,7 @@ func (x *Region) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Region.ProtoReflect.Descriptor instead.
 func (*Region) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{11}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Region) GetId() uint64 {
@@ -1071,7 +1125,7 @@ type Keys struct {
 
 func (x *Keys) Reset() {
 	*x = Keys{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[12]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1083,7 +1137,7 @@ func (x *Keys) String() string {
 func (*Keys) ProtoMessage() {}
 
 func (x *Keys) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[12]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1096,7 +1150,7 @@ func (x *Keys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Keys.ProtoReflect.Descriptor instead.
 func (*Keys) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{12}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Keys) GetKeys() []uint32 {
@@ -1119,7 +1173,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[13]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1131,7 +1185,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[13]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1144,7 +1198,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{13}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Grant) GetId() []byte {
@@ -1193,7 +1247,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[14]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1205,7 +1259,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[14]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1218,7 +1272,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{14}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Range) GetRegion() uint64 {
@@ -1294,7 +1348,7 @@ type Runs struct {
 
 func (x *Runs) Reset() {
 	*x = Runs{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[15]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1306,7 +1360,7 @@ func (x *Runs) String() string {
 func (*Runs) ProtoMessage() {}
 
 func (x *Runs) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[15]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1319,7 +1373,7 @@ func (x *Runs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Runs.ProtoReflect.Descriptor instead.
 func (*Runs) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{15}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Runs) GetNumbers() []uint32 {
@@ -1339,7 +1393,7 @@ type Revoke struct {
 
 func (x *Revoke) Reset() {
 	*x = Revoke{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[16]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1351,7 +1405,7 @@ func (x *Revoke) String() string {
 func (*Revoke) ProtoMessage() {}
 
 func (x *Revoke) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[16]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1364,7 +1418,7 @@ func (x *Revoke) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Revoke.ProtoReflect.Descriptor instead.
 func (*Revoke) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{16}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Revoke) GetId() []byte {
@@ -1385,7 +1439,7 @@ type Closed struct {
 
 func (x *Closed) Reset() {
 	*x = Closed{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[17]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1397,7 +1451,7 @@ func (x *Closed) String() string {
 func (*Closed) ProtoMessage() {}
 
 func (x *Closed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[17]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1410,7 +1464,7 @@ func (x *Closed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Closed.ProtoReflect.Descriptor instead.
 func (*Closed) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{17}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Closed) GetId() []byte {
@@ -1438,7 +1492,7 @@ type Arrivals struct {
 
 func (x *Arrivals) Reset() {
 	*x = Arrivals{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[18]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1450,7 +1504,7 @@ func (x *Arrivals) String() string {
 func (*Arrivals) ProtoMessage() {}
 
 func (x *Arrivals) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[18]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1463,7 +1517,7 @@ func (x *Arrivals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Arrivals.ProtoReflect.Descriptor instead.
 func (*Arrivals) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{18}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Arrivals) GetStripe() uint32 {
@@ -1491,7 +1545,7 @@ type Ask struct {
 
 func (x *Ask) Reset() {
 	*x = Ask{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[19]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1503,7 +1557,7 @@ func (x *Ask) String() string {
 func (*Ask) ProtoMessage() {}
 
 func (x *Ask) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[19]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1516,7 +1570,7 @@ func (x *Ask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ask.ProtoReflect.Descriptor instead.
 func (*Ask) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{19}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Ask) GetId() []byte {
@@ -1536,7 +1590,7 @@ type None struct {
 
 func (x *None) Reset() {
 	*x = None{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[20]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1548,7 +1602,7 @@ func (x *None) String() string {
 func (*None) ProtoMessage() {}
 
 func (x *None) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[20]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1561,7 +1615,7 @@ func (x *None) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use None.ProtoReflect.Descriptor instead.
 func (*None) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{20}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *None) GetId() []byte {
@@ -1582,7 +1636,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[21]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1594,7 +1648,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[21]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1607,7 +1661,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{21}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Refused) GetReason() uint32 {
@@ -1628,7 +1682,7 @@ type Credits struct {
 
 func (x *Credits) Reset() {
 	*x = Credits{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[22]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1640,7 +1694,7 @@ func (x *Credits) String() string {
 func (*Credits) ProtoMessage() {}
 
 func (x *Credits) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[22]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1653,7 +1707,7 @@ func (x *Credits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credits.ProtoReflect.Descriptor instead.
 func (*Credits) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Credits) GetStripe() uint32 {
@@ -1680,7 +1734,7 @@ type Bye struct {
 
 func (x *Bye) Reset() {
 	*x = Bye{}
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[23]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1692,7 +1746,7 @@ func (x *Bye) String() string {
 func (*Bye) ProtoMessage() {}
 
 func (x *Bye) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[23]
+	mi := &file_kvferry_verbs_v1_control_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1705,7 +1759,7 @@ func (x *Bye) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bye.ProtoReflect.Descriptor instead.
 func (*Bye) Descriptor() ([]byte, []int) {
-	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{23}
+	return file_kvferry_verbs_v1_control_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Bye) GetReason() string {
@@ -1728,7 +1782,7 @@ const file_kvferry_verbs_v1_control_proto_rawDesc = "" +
 	"\x04link\x18\x02 \x01(\rR\x04link\x12\x12\n" +
 	"\x04type\x18\x03 \x01(\rR\x04type\x12\x10\n" +
 	"\x03gid\x18\x04 \x01(\fR\x03gid\x12\x12\n" +
-	"\x04down\x18\x05 \x01(\tR\x04down\"\x96\x06\n" +
+	"\x04down\x18\x05 \x01(\tR\x04down\"\xc7\x06\n" +
 	"\x05Frame\x12/\n" +
 	"\x05offer\x18\x01 \x01(\v2\x17.kvferry.verbs.v1.OfferH\x00R\x05offer\x122\n" +
 	"\x06answer\x18\x02 \x01(\v2\x18.kvferry.verbs.v1.AnswerH\x00R\x06answer\x12/\n" +
@@ -1746,14 +1800,16 @@ const file_kvferry_verbs_v1_control_proto_rawDesc = "" +
 	"\acredits\x18\r \x01(\v2\x19.kvferry.verbs.v1.CreditsH\x00R\acredits\x12)\n" +
 	"\x03bye\x18\x0e \x01(\v2\x15.kvferry.verbs.v1.ByeH\x00R\x03bye\x12,\n" +
 	"\x04hail\x18\x0f \x01(\v2\x16.kvferry.verbs.v1.HailH\x00R\x04hail\x12,\n" +
-	"\x04wish\x18\x10 \x01(\v2\x16.kvferry.verbs.v1.WishH\x00R\x04wishB\x06\n" +
+	"\x04wish\x18\x10 \x01(\v2\x16.kvferry.verbs.v1.WishH\x00R\x04wish\x12/\n" +
+	"\x05doubt\x18\x11 \x01(\v2\x17.kvferry.verbs.v1.DoubtH\x00R\x05doubtB\x06\n" +
 	"\x04body\"J\n" +
 	"\x04Hail\x12\x14\n" +
 	"\x05rails\x18\x01 \x01(\rR\x05rails\x12,\n" +
 	"\x05ports\x18\x02 \x03(\v2\x16.kvferry.verbs.v1.RailR\x05ports\"*\n" +
 	"\x04Wish\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\rR\x04from\x12\x0e\n" +
-	"\x02to\x18\x02 \x01(\rR\x02to\"\xdb\x01\n" +
+	"\x02to\x18\x02 \x01(\rR\x02to\"\a\n" +
+	"\x05Doubt\"\xdb\x01\n" +
 	"\tQueuePair\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x10\n" +
 	"\x03psn\x18\x02 \x01(\rR\x03psn\x12\x10\n" +
@@ -1844,63 +1900,65 @@ func file_kvferry_verbs_v1_control_proto_rawDescGZIP() []byte {
 	return file_kvferry_verbs_v1_control_proto_rawDescData
 }
 
-var file_kvferry_verbs_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_kvferry_verbs_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_kvferry_verbs_v1_control_proto_goTypes = []any{
 	(*Endpoint)(nil),  // 0: kvferry.verbs.v1.Endpoint
 	(*Rail)(nil),      // 1: kvferry.verbs.v1.Rail
 	(*Frame)(nil),     // 2: kvferry.verbs.v1.Frame
 	(*Hail)(nil),      // 3: kvferry.verbs.v1.Hail
 	(*Wish)(nil),      // 4: kvferry.verbs.v1.Wish
-	(*QueuePair)(nil), // 5: kvferry.verbs.v1.QueuePair
-	(*Offer)(nil),     // 6: kvferry.verbs.v1.Offer
-	(*Answer)(nil),    // 7: kvferry.verbs.v1.Answer
-	(*Ready)(nil),     // 8: kvferry.verbs.v1.Ready
-	(*Up)(nil),        // 9: kvferry.verbs.v1.Up
-	(*Gone)(nil),      // 10: kvferry.verbs.v1.Gone
-	(*Region)(nil),    // 11: kvferry.verbs.v1.Region
-	(*Keys)(nil),      // 12: kvferry.verbs.v1.Keys
-	(*Grant)(nil),     // 13: kvferry.verbs.v1.Grant
-	(*Range)(nil),     // 14: kvferry.verbs.v1.Range
-	(*Runs)(nil),      // 15: kvferry.verbs.v1.Runs
-	(*Revoke)(nil),    // 16: kvferry.verbs.v1.Revoke
-	(*Closed)(nil),    // 17: kvferry.verbs.v1.Closed
-	(*Arrivals)(nil),  // 18: kvferry.verbs.v1.Arrivals
-	(*Ask)(nil),       // 19: kvferry.verbs.v1.Ask
-	(*None)(nil),      // 20: kvferry.verbs.v1.None
-	(*Refused)(nil),   // 21: kvferry.verbs.v1.Refused
-	(*Credits)(nil),   // 22: kvferry.verbs.v1.Credits
-	(*Bye)(nil),       // 23: kvferry.verbs.v1.Bye
+	(*Doubt)(nil),     // 5: kvferry.verbs.v1.Doubt
+	(*QueuePair)(nil), // 6: kvferry.verbs.v1.QueuePair
+	(*Offer)(nil),     // 7: kvferry.verbs.v1.Offer
+	(*Answer)(nil),    // 8: kvferry.verbs.v1.Answer
+	(*Ready)(nil),     // 9: kvferry.verbs.v1.Ready
+	(*Up)(nil),        // 10: kvferry.verbs.v1.Up
+	(*Gone)(nil),      // 11: kvferry.verbs.v1.Gone
+	(*Region)(nil),    // 12: kvferry.verbs.v1.Region
+	(*Keys)(nil),      // 13: kvferry.verbs.v1.Keys
+	(*Grant)(nil),     // 14: kvferry.verbs.v1.Grant
+	(*Range)(nil),     // 15: kvferry.verbs.v1.Range
+	(*Runs)(nil),      // 16: kvferry.verbs.v1.Runs
+	(*Revoke)(nil),    // 17: kvferry.verbs.v1.Revoke
+	(*Closed)(nil),    // 18: kvferry.verbs.v1.Closed
+	(*Arrivals)(nil),  // 19: kvferry.verbs.v1.Arrivals
+	(*Ask)(nil),       // 20: kvferry.verbs.v1.Ask
+	(*None)(nil),      // 21: kvferry.verbs.v1.None
+	(*Refused)(nil),   // 22: kvferry.verbs.v1.Refused
+	(*Credits)(nil),   // 23: kvferry.verbs.v1.Credits
+	(*Bye)(nil),       // 24: kvferry.verbs.v1.Bye
 }
 var file_kvferry_verbs_v1_control_proto_depIdxs = []int32{
 	1,  // 0: kvferry.verbs.v1.Endpoint.rails:type_name -> kvferry.verbs.v1.Rail
-	6,  // 1: kvferry.verbs.v1.Frame.offer:type_name -> kvferry.verbs.v1.Offer
-	7,  // 2: kvferry.verbs.v1.Frame.answer:type_name -> kvferry.verbs.v1.Answer
-	8,  // 3: kvferry.verbs.v1.Frame.ready:type_name -> kvferry.verbs.v1.Ready
-	9,  // 4: kvferry.verbs.v1.Frame.up:type_name -> kvferry.verbs.v1.Up
-	10, // 5: kvferry.verbs.v1.Frame.gone:type_name -> kvferry.verbs.v1.Gone
-	11, // 6: kvferry.verbs.v1.Frame.region:type_name -> kvferry.verbs.v1.Region
-	13, // 7: kvferry.verbs.v1.Frame.grant:type_name -> kvferry.verbs.v1.Grant
-	16, // 8: kvferry.verbs.v1.Frame.revoke:type_name -> kvferry.verbs.v1.Revoke
-	17, // 9: kvferry.verbs.v1.Frame.closed:type_name -> kvferry.verbs.v1.Closed
-	19, // 10: kvferry.verbs.v1.Frame.ask:type_name -> kvferry.verbs.v1.Ask
-	20, // 11: kvferry.verbs.v1.Frame.none:type_name -> kvferry.verbs.v1.None
-	21, // 12: kvferry.verbs.v1.Frame.refused:type_name -> kvferry.verbs.v1.Refused
-	22, // 13: kvferry.verbs.v1.Frame.credits:type_name -> kvferry.verbs.v1.Credits
-	23, // 14: kvferry.verbs.v1.Frame.bye:type_name -> kvferry.verbs.v1.Bye
+	7,  // 1: kvferry.verbs.v1.Frame.offer:type_name -> kvferry.verbs.v1.Offer
+	8,  // 2: kvferry.verbs.v1.Frame.answer:type_name -> kvferry.verbs.v1.Answer
+	9,  // 3: kvferry.verbs.v1.Frame.ready:type_name -> kvferry.verbs.v1.Ready
+	10, // 4: kvferry.verbs.v1.Frame.up:type_name -> kvferry.verbs.v1.Up
+	11, // 5: kvferry.verbs.v1.Frame.gone:type_name -> kvferry.verbs.v1.Gone
+	12, // 6: kvferry.verbs.v1.Frame.region:type_name -> kvferry.verbs.v1.Region
+	14, // 7: kvferry.verbs.v1.Frame.grant:type_name -> kvferry.verbs.v1.Grant
+	17, // 8: kvferry.verbs.v1.Frame.revoke:type_name -> kvferry.verbs.v1.Revoke
+	18, // 9: kvferry.verbs.v1.Frame.closed:type_name -> kvferry.verbs.v1.Closed
+	20, // 10: kvferry.verbs.v1.Frame.ask:type_name -> kvferry.verbs.v1.Ask
+	21, // 11: kvferry.verbs.v1.Frame.none:type_name -> kvferry.verbs.v1.None
+	22, // 12: kvferry.verbs.v1.Frame.refused:type_name -> kvferry.verbs.v1.Refused
+	23, // 13: kvferry.verbs.v1.Frame.credits:type_name -> kvferry.verbs.v1.Credits
+	24, // 14: kvferry.verbs.v1.Frame.bye:type_name -> kvferry.verbs.v1.Bye
 	3,  // 15: kvferry.verbs.v1.Frame.hail:type_name -> kvferry.verbs.v1.Hail
 	4,  // 16: kvferry.verbs.v1.Frame.wish:type_name -> kvferry.verbs.v1.Wish
-	1,  // 17: kvferry.verbs.v1.Hail.ports:type_name -> kvferry.verbs.v1.Rail
-	5,  // 18: kvferry.verbs.v1.Offer.queue_pair:type_name -> kvferry.verbs.v1.QueuePair
-	5,  // 19: kvferry.verbs.v1.Answer.queue_pair:type_name -> kvferry.verbs.v1.QueuePair
-	12, // 20: kvferry.verbs.v1.Region.rails:type_name -> kvferry.verbs.v1.Keys
-	14, // 21: kvferry.verbs.v1.Grant.ranges:type_name -> kvferry.verbs.v1.Range
-	15, // 22: kvferry.verbs.v1.Grant.runs:type_name -> kvferry.verbs.v1.Runs
-	18, // 23: kvferry.verbs.v1.Closed.arrivals:type_name -> kvferry.verbs.v1.Arrivals
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	5,  // 17: kvferry.verbs.v1.Frame.doubt:type_name -> kvferry.verbs.v1.Doubt
+	1,  // 18: kvferry.verbs.v1.Hail.ports:type_name -> kvferry.verbs.v1.Rail
+	6,  // 19: kvferry.verbs.v1.Offer.queue_pair:type_name -> kvferry.verbs.v1.QueuePair
+	6,  // 20: kvferry.verbs.v1.Answer.queue_pair:type_name -> kvferry.verbs.v1.QueuePair
+	13, // 21: kvferry.verbs.v1.Region.rails:type_name -> kvferry.verbs.v1.Keys
+	15, // 22: kvferry.verbs.v1.Grant.ranges:type_name -> kvferry.verbs.v1.Range
+	16, // 23: kvferry.verbs.v1.Grant.runs:type_name -> kvferry.verbs.v1.Runs
+	19, // 24: kvferry.verbs.v1.Closed.arrivals:type_name -> kvferry.verbs.v1.Arrivals
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_verbs_v1_control_proto_init() }
@@ -1925,6 +1983,7 @@ func file_kvferry_verbs_v1_control_proto_init() {
 		(*Frame_Bye)(nil),
 		(*Frame_Hail)(nil),
 		(*Frame_Wish)(nil),
+		(*Frame_Doubt)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1932,7 +1991,7 @@ func file_kvferry_verbs_v1_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_verbs_v1_control_proto_rawDesc), len(file_kvferry_verbs_v1_control_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
