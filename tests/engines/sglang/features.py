@@ -94,7 +94,8 @@ def main(folder: Path, every: bool) -> None:
     def words(features: Any) -> set[str]:
         return {word for feature in features for one in verdict().held[feature] for word in (*one.path.split("."), one.takes, one.uses)}
 
-    chosen = [feature for feature in CONTRACT.features if every or not feature.otherwise]
+    # An older engine has no name of a feature that came later.
+    chosen = [feature for feature in CONTRACT.features if verdict().held[feature] and (every or not feature.otherwise)]
     kept = words(set(verdict().held) - set(chosen))
     # The program of `refused` builds SGLang's objects itself.
     here = Path(__file__).parent
