@@ -58,14 +58,19 @@ def _resolve(needs: Iterable[Need], source: Source) -> tuple[list[Reliance], lis
                 tried.append(_resolve(way, source))
                 if not tried[-1][1]:
                     break
-            # A way for older engines is no remedy, however near it is.
-            has, lacks = min(tried, key=lambda way: (any(isinstance(one, Absent) for one in way[1]), len(way[1]) - len(way[0])))
+            has, lacks = min(tried, key=lambda way: _distance(way[0], way[1], source))
             held, missing = held + has, missing + lacks
         elif not need.holds(source):
             missing.append(need)
         elif isinstance(need, Reliance):
             held.append(need)
     return list(dict.fromkeys(held)), list(dict.fromkeys(missing))
+
+
+def _distance(held: list[Reliance], missing: list[Reliance | Absent], source: Source) -> tuple[bool, int, int]:
+    """Rates an alternative. A way for older engines is no remedy, however near it is. A function that lacks a name is nearer than none."""
+    gone = sum(isinstance(one, Reliance) and not Reliance(one.module, one.path).holds(source) for one in missing)
+    return any(isinstance(one, Absent) for one in missing), len(missing) - len(held), gone
 
 
 @dataclass(frozen=True)

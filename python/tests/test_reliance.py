@@ -152,6 +152,13 @@ def test_the_first_alternative_that_holds_is_taken_and_none_is_mixed_with_anothe
         check(source, [either(queue("made lost absent"), queue("add gone"))]).enforce()
 
 
+def test_a_refusal_names_the_alternative_whose_function_exists(source):
+    ways = [uses("engine.queues.main", f"Queue.{function}", "lost") for function in ("newer", "add")]
+    for order in (ways, ways[::-1]):
+        with pytest.raises(UnsupportedError, match=r"lacks:\n  the use of lost in \S+Queue\.add$"):
+            check(source, [either(*order)]).enforce()
+
+
 def test_newer_names_are_needed_unless_all_marks_of_their_release_are_absent(source):
     assert not check(source, [since(queue("gone lost"), *queue("gone absent"))]).missing
     with pytest.raises(UnsupportedError, match=r"lacks:\n  \S+Queue\.gone\n  \S+Queue\.absent$"):
