@@ -23,17 +23,19 @@ LENGTHS = (5, 33, 48, 49, 70, 150)
 DRAFTS, ACCEPTED = "vllm:spec_decode_num_draft_tokens_total", "vllm:spec_decode_num_accepted_tokens_total"
 GENERATED = "vllm:generation_tokens_total"
 WINDOW = 16
+# These caches have layers that end inside a page. Above 1 GiB their exports would share that page, which the simulated GPU cannot do.
+ONE_EXPORT = ("--kv-cache-memory-bytes", str(256 << 20))
 
 
 def fp8(lab: Lab) -> str:
     """Both sides keep 8-bit keys and values, in blocks of unlike sizes."""
-    roles = (lab.tiny_role("llama", options=("--kv-cache-dtype", "fp8", "--block-size", str(tokens))) for tokens in (32, 16))
+    roles = (lab.tiny_role("llama", options=(*ONE_EXPORT, "--kv-cache-dtype", "fp8", "--block-size", str(tokens))) for tokens in (32, 16))
     return _as_alone(lab.pair(*roles))
 
 
 def unlike_blocks(lab: Lab) -> str:
     """The layers of Gemma 4 that keep all tokens have fewer heads, and so vLLM gives them larger blocks."""
-    role = lab.tiny_role("unlike-blocks")
+    role = lab.tiny_role("unlike-blocks", options=ONE_EXPORT)
     servers = lab.pair(role, role)
     assert "blocks of 16 and 32 tokens" in servers.decode.log(), "the groups have one block size"
     return _as_alone(servers)
