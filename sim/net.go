@@ -19,8 +19,9 @@ const (
 
 // netPath is one direction between two hosts.
 type netPath struct {
-	cuts   []plane       // the planes of each cut in force; cuts may overlap
-	latest time.Duration // when the last message on its connection arrives
+	highest uint64        // number of an envelope that has arrived
+	cuts    []plane       // the planes of each cut in force; cuts may overlap
+	latest  time.Duration // when the last message on its connection arrives
 }
 
 func (sim *simulation) isCut(p plane, from, to *host) bool {
@@ -71,6 +72,14 @@ func (sim *simulation) spares(e *messages.Envelope) bool {
 	return sim.handshakeLoss > handshakeLossMost
 }
 
+// noteOrder notes when an envelope arrives behind a later one. Its link drops it, so it is as good as lost.
+func (sim *simulation) noteOrder(path *netPath, e *messages.Envelope) {
+	if e.GetNumber() < path.highest {
+		sim.overtakenAt[e.GetRoom().ID()] = sim.now
+	}
+	path.highest = max(path.highest, e.GetNumber())
+}
+
 // transmit sends an envelope. The network may lose, delay, reorder or duplicate it.
 func (sim *simulation) transmit(from, to *host, e *messages.Envelope) {
 	times := 1
@@ -90,6 +99,7 @@ func (sim *simulation) transmit(from, to *host, e *messages.Envelope) {
 		times = 2
 	}
 	arrive := func() {
+		sim.noteOrder(&from.paths[to.index], e)
 		if p := to.process; p != nil && p.stopped {
 			p.do(func() { p.arrive(e) })
 		} else if p != nil {

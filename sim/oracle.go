@@ -175,8 +175,9 @@ func (j *job) checkNotified() {
 	if !j.prefill() || j.granted || !r.connected || sim.plan.loss > 0 || sim.now-j.calledAt < r.limit*9/10 {
 		return
 	}
+	lostAt := max(sim.overtakenAt[r.room], sim.overtakenAt[messages.RoomID{}])
 	for _, other := range r.decode.jobs {
-		if other.failed() && other.reachedEngine() && sim.now-max(other.endedAt, j.calledAt) > notifyMost {
+		if other.failed() && other.reachedEngine() && sim.now-max(other.endedAt, j.calledAt, lostAt) > notifyMost {
 			sim.fail("waited-out", "%s waited out its limit for room %s, which %s gave up %v earlier", j.place, r.room, other.place, sim.now-other.endedAt)
 		}
 	}

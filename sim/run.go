@@ -63,11 +63,12 @@ type simulation struct {
 	batches  []*[]*job // see schedule
 	pending  int       // see later
 
-	outcomes map[messages.RoomID]*outcomes
-	digest   uint64
-	covered  Coverage
-	failed   *Violation
-	result   Result
+	outcomes    map[messages.RoomID]*outcomes
+	overtakenAt map[messages.RoomID]time.Duration // see noteOrder; the zero ID stands for links and pairing
+	digest      uint64
+	covered     Coverage
+	failed      *Violation
+	result      Result
 }
 
 // eventsMost is the number of events after which a run counts as endless.
@@ -76,6 +77,7 @@ const eventsMost = 600_000
 // Run simulates one seed.
 func Run(seed uint64, o Options) (r Result) {
 	sim := &simulation{options: o, rng: rand.New(rand.NewPCG(seed, 0x6b76)), digest: fnvOffset, outcomes: map[messages.RoomID]*outcomes{}}
+	sim.overtakenAt = map[messages.RoomID]time.Duration{}
 	sim.plan = draw(sim.rng, seed%namingEvery == 0)
 	if isExtended(seed) {
 		sim.plan.extend(sim.rng)

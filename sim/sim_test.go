@@ -54,6 +54,13 @@ func TestRandomLossExplainsAnOutageAtRest(t *testing.T) {
 	}
 }
 
+// No message is lost in this run, but five readiness reports in a row are overtaken, so prefill pairs after its limit.
+func TestOvertakenMessagesExplainALateNotice(t *testing.T) {
+	if r := Run(35968838451177, Options{}); r.Failed != nil {
+		t.Error(r.Failed)
+	}
+}
+
 var replay = flag.Uint64("replay", 0, "print the trace of this seed")
 
 func TestReplay(t *testing.T) {
