@@ -307,6 +307,7 @@ type ToEngine struct {
 	//	*ToEngine_Order
 	//	*ToEngine_Released
 	//	*ToEngine_Goodbye
+	//	*ToEngine_Sum
 	Body          isToEngine_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -466,6 +467,15 @@ func (x *ToEngine) GetGoodbye() *Goodbye {
 	return nil
 }
 
+func (x *ToEngine) GetSum() *Sum {
+	if x != nil {
+		if x, ok := x.Body.(*ToEngine_Sum); ok {
+			return x.Sum
+		}
+	}
+	return nil
+}
+
 type isToEngine_Body interface {
 	isToEngine_Body()
 }
@@ -522,6 +532,10 @@ type ToEngine_Goodbye struct {
 	Goodbye *Goodbye `protobuf:"bytes,13,opt,name=goodbye,proto3,oneof"`
 }
 
+type ToEngine_Sum struct {
+	Sum *Sum `protobuf:"bytes,14,opt,name=sum,proto3,oneof"`
+}
+
 func (*ToEngine_Attached) isToEngine_Body() {}
 
 func (*ToEngine_Refused) isToEngine_Body() {}
@@ -547,6 +561,8 @@ func (*ToEngine_Order) isToEngine_Body() {}
 func (*ToEngine_Released) isToEngine_Body() {}
 
 func (*ToEngine_Goodbye) isToEngine_Body() {}
+
+func (*ToEngine_Sum) isToEngine_Body() {}
 
 // Rank holds an engine's position in its instance, or the instance's parallel sizes.
 type Rank struct {
@@ -665,6 +681,7 @@ type Attach struct {
 	//	movable:    the driver may move an export to host memory when a card registers it, as AMD's does. The node then
 	//	            uses the export of an engine with a ring only if its settings name the direct path, and only if the
 	//	            memory stays on the GPU. It tries the probe first, which should be an allocation of its own.
+	//	sum:        Ring.sums, Sum and Done.sums. As with expect, an engine need not list this.
 	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
 	Ring          *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"`        // set if the node cannot map the cache
 	Goodbye       bool     `protobuf:"varint,19,opt,name=goodbye,proto3" json:"goodbye,omitempty"` // the engine sends Goodbye before a planned end, so any other end is shown as a loss
@@ -888,6 +905,8 @@ type Ring struct {
 	Slots         uint32                 `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"`                          // the memfd has slots * slot_bytes bytes
 	Unexported    string                 `protobuf:"bytes,3,opt,name=unexported,proto3" json:"unexported,omitempty"`                 // why the engine has not exported its cache, for operators
 	Pci           string                 `protobuf:"bytes,4,opt,name=pci,proto3" json:"pci,omitempty"`                               // optional PCI address of the GPU; NICs near it carry the ring's bytes
+	Sums          bool                   `protobuf:"varint,5,opt,name=sums,proto3" json:"sums,omitempty"`                            // the engine carries out Sum, so that its rooms can be verified
+	Unsummed      string                 `protobuf:"bytes,6,opt,name=unsummed,proto3" json:"unsummed,omitempty"`                     // why it does not, for operators
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -946,6 +965,20 @@ func (x *Ring) GetUnexported() string {
 func (x *Ring) GetPci() string {
 	if x != nil {
 		return x.Pci
+	}
+	return ""
+}
+
+func (x *Ring) GetSums() bool {
+	if x != nil {
+		return x.Sums
+	}
+	return false
+}
+
+func (x *Ring) GetUnsummed() string {
+	if x != nil {
+		return x.Unsummed
 	}
 	return ""
 }
@@ -1052,18 +1085,107 @@ func (x *Order) GetUnits() []byte {
 	return nil
 }
 
+// Sum orders the engine to read rows of its cache, and to answer with their checksums in Done.sums. It takes no slot,
+// and starts after the earlier orders have ended. As with an Order, the room's pages stay until it has ended.
+// At most 4 are open at a time, and each covers at most 256 MiB.
+//
+// A row is cut into lines of 256 bytes, of which the last is padded with zeros. Line l of row (u, i, j) has the number
+//
+//	n = ((u.first + i)*count1 + j) * ceil(bytes/256) + l
+//
+// With the line's 64 words of 32 bits, little endian, and SplitMix64's finalizer as mix, it adds to its piece's sum
+//
+//	(mix(key + n) | 1) * (columns[0]*word[0] + ... + columns[63]*word[63])    modulo 2^64
+type Sum struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Id      uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`          // Order and Sum share their numbers
+	Room    uint64                 `protobuf:"varint,2,opt,name=room,proto3" json:"room,omitempty"`      // as in Order
+	Columns []byte                 `protobuf:"bytes,3,opt,name=columns,proto3" json:"columns,omitempty"` // 64 numbers, 4 bytes each, little endian
+	Pieces  []byte                 `protobuf:"bytes,4,opt,name=pieces,proto3" json:"pieces,omitempty"`   // as in Order, with `key` in place of `at`
+	// At most 15000 units. Each is two numbers of 4 bytes, little endian: a page or state slot, and `first`.
+	Units         []byte `protobuf:"bytes,5,opt,name=units,proto3" json:"units,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Sum) Reset() {
+	*x = Sum{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Sum) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Sum) ProtoMessage() {}
+
+func (x *Sum) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Sum.ProtoReflect.Descriptor instead.
+func (*Sum) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Sum) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Sum) GetRoom() uint64 {
+	if x != nil {
+		return x.Room
+	}
+	return 0
+}
+
+func (x *Sum) GetColumns() []byte {
+	if x != nil {
+		return x.Columns
+	}
+	return nil
+}
+
+func (x *Sum) GetPieces() []byte {
+	if x != nil {
+		return x.Pieces
+	}
+	return nil
+}
+
+func (x *Sum) GetUnits() []byte {
+	if x != nil {
+		return x.Units
+	}
+	return nil
+}
+
 // Done reports that orders have ended, and no longer touch the cache or the ring.
 type Done struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Orders        []uint64               `protobuf:"varint,1,rep,packed,name=orders,proto3" json:"orders,omitempty"`
-	Error         string                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"` // if set, the orders have failed, and so do their rooms
+	Orders        []uint64               `protobuf:"varint,1,rep,packed,name=orders,proto3" json:"orders,omitempty"` // of the type Order
+	Error         string                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`           // if set, those have failed, and so do their rooms
+	Sums          []*Summed              `protobuf:"bytes,3,rep,name=sums,proto3" json:"sums,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1075,7 +1197,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1088,7 +1210,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{7}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Done) GetOrders() []uint64 {
@@ -1099,6 +1221,76 @@ func (x *Done) GetOrders() []uint64 {
 }
 
 func (x *Done) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *Done) GetSums() []*Summed {
+	if x != nil {
+		return x.Sums
+	}
+	return nil
+}
+
+// Summed answers one Sum.
+type Summed struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Order uint64                 `protobuf:"varint,1,opt,name=order,proto3" json:"order,omitempty"`
+	// For each piece two 64-bit integers, little endian: its sum, and the number of bytes that were read for it. Whatever
+	// reads the bytes must count them, because a kernel that has not run gives the same sum as a cache of zeros.
+	Results       []byte `protobuf:"bytes,2,opt,name=results,proto3" json:"results,omitempty"`
+	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"` // if set, the order has failed, and so does its room
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Summed) Reset() {
+	*x = Summed{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Summed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Summed) ProtoMessage() {}
+
+func (x *Summed) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Summed.ProtoReflect.Descriptor instead.
+func (*Summed) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *Summed) GetOrder() uint64 {
+	if x != nil {
+		return x.Order
+	}
+	return 0
+}
+
+func (x *Summed) GetResults() []byte {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
+func (x *Summed) GetError() string {
 	if x != nil {
 		return x.Error
 	}
@@ -1121,7 +1313,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1133,7 +1325,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1146,7 +1338,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{8}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Device) GetRegion() uint32 {
@@ -1204,7 +1396,7 @@ type Model struct {
 
 func (x *Model) Reset() {
 	*x = Model{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1216,7 +1408,7 @@ func (x *Model) String() string {
 func (*Model) ProtoMessage() {}
 
 func (x *Model) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1229,7 +1421,7 @@ func (x *Model) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Model.ProtoReflect.Descriptor instead.
 func (*Model) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{9}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Model) GetId() string {
@@ -1272,7 +1464,7 @@ type Fact struct {
 
 func (x *Fact) Reset() {
 	*x = Fact{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1284,7 +1476,7 @@ func (x *Fact) String() string {
 func (*Fact) ProtoMessage() {}
 
 func (x *Fact) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1297,7 +1489,7 @@ func (x *Fact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fact.ProtoReflect.Descriptor instead.
 func (*Fact) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{10}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Fact) GetName() string {
@@ -1344,7 +1536,7 @@ type Component struct {
 
 func (x *Component) Reset() {
 	*x = Component{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1356,7 +1548,7 @@ func (x *Component) String() string {
 func (*Component) ProtoMessage() {}
 
 func (x *Component) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1369,7 +1561,7 @@ func (x *Component) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Component.ProtoReflect.Descriptor instead.
 func (*Component) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{11}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Component) GetName() string {
@@ -1489,7 +1681,7 @@ type Tensor struct {
 
 func (x *Tensor) Reset() {
 	*x = Tensor{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1501,7 +1693,7 @@ func (x *Tensor) String() string {
 func (*Tensor) ProtoMessage() {}
 
 func (x *Tensor) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1514,7 +1706,7 @@ func (x *Tensor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tensor.ProtoReflect.Descriptor instead.
 func (*Tensor) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{12}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Tensor) GetComponent() string {
@@ -1585,7 +1777,7 @@ type Layer struct {
 
 func (x *Layer) Reset() {
 	*x = Layer{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1597,7 +1789,7 @@ func (x *Layer) String() string {
 func (*Layer) ProtoMessage() {}
 
 func (x *Layer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1610,7 +1802,7 @@ func (x *Layer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layer.ProtoReflect.Descriptor instead.
 func (*Layer) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{13}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Layer) GetLayer() uint32 {
@@ -1654,7 +1846,7 @@ type Pages struct {
 
 func (x *Pages) Reset() {
 	*x = Pages{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1666,7 +1858,7 @@ func (x *Pages) String() string {
 func (*Pages) ProtoMessage() {}
 
 func (x *Pages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1679,7 +1871,7 @@ func (x *Pages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pages.ProtoReflect.Descriptor instead.
 func (*Pages) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{14}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Pages) GetWindow() uint64 {
@@ -1732,7 +1924,7 @@ type Open struct {
 
 func (x *Open) Reset() {
 	*x = Open{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1744,7 +1936,7 @@ func (x *Open) String() string {
 func (*Open) ProtoMessage() {}
 
 func (x *Open) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1757,7 +1949,7 @@ func (x *Open) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Open.ProtoReflect.Descriptor instead.
 func (*Open) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{15}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Open) GetHandle() uint64 {
@@ -1843,7 +2035,7 @@ type Chunk struct {
 
 func (x *Chunk) Reset() {
 	*x = Chunk{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1855,7 +2047,7 @@ func (x *Chunk) String() string {
 func (*Chunk) ProtoMessage() {}
 
 func (x *Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1868,7 +2060,7 @@ func (x *Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
 func (*Chunk) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{16}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Chunk) GetHandle() uint64 {
@@ -1937,7 +2129,7 @@ type Prefill struct {
 
 func (x *Prefill) Reset() {
 	*x = Prefill{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1949,7 +2141,7 @@ func (x *Prefill) String() string {
 func (*Prefill) ProtoMessage() {}
 
 func (x *Prefill) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1962,7 +2154,7 @@ func (x *Prefill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prefill.ProtoReflect.Descriptor instead.
 func (*Prefill) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Prefill) GetInstance() string {
@@ -2005,7 +2197,7 @@ type Reach struct {
 
 func (x *Reach) Reset() {
 	*x = Reach{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2017,7 +2209,7 @@ func (x *Reach) String() string {
 func (*Reach) ProtoMessage() {}
 
 func (x *Reach) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2030,7 +2222,7 @@ func (x *Reach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reach.ProtoReflect.Descriptor instead.
 func (*Reach) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Reach) GetJoin() string {
@@ -2070,7 +2262,7 @@ type Receive struct {
 
 func (x *Receive) Reset() {
 	*x = Receive{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2082,7 +2274,7 @@ func (x *Receive) String() string {
 func (*Receive) ProtoMessage() {}
 
 func (x *Receive) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2095,7 +2287,7 @@ func (x *Receive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receive.ProtoReflect.Descriptor instead.
 func (*Receive) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Receive) GetHandle() uint64 {
@@ -2196,7 +2388,7 @@ type Expect struct {
 
 func (x *Expect) Reset() {
 	*x = Expect{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2208,7 +2400,7 @@ func (x *Expect) String() string {
 func (*Expect) ProtoMessage() {}
 
 func (x *Expect) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2221,7 +2413,7 @@ func (x *Expect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expect.ProtoReflect.Descriptor instead.
 func (*Expect) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Expect) GetRoom() uint64 {
@@ -2256,7 +2448,7 @@ type Starved struct {
 
 func (x *Starved) Reset() {
 	*x = Starved{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2268,7 +2460,7 @@ func (x *Starved) String() string {
 func (*Starved) ProtoMessage() {}
 
 func (x *Starved) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2281,7 +2473,7 @@ func (x *Starved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Starved.ProtoReflect.Descriptor instead.
 func (*Starved) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Starved) GetStarved() bool {
@@ -2306,7 +2498,7 @@ type Abort struct {
 
 func (x *Abort) Reset() {
 	*x = Abort{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2318,7 +2510,7 @@ func (x *Abort) String() string {
 func (*Abort) ProtoMessage() {}
 
 func (x *Abort) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2331,7 +2523,7 @@ func (x *Abort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Abort.ProtoReflect.Descriptor instead.
 func (*Abort) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Abort) GetHandle() uint64 {
@@ -2382,7 +2574,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2394,7 +2586,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2407,7 +2599,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Attached) GetVersion() uint32 {
@@ -2469,7 +2661,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2481,7 +2673,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2494,7 +2686,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Held) GetHandle() uint64 {
@@ -2522,7 +2714,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2534,7 +2726,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2547,7 +2739,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Refused) GetReasons() []*Reason {
@@ -2576,7 +2768,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2588,7 +2780,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2601,7 +2793,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Reason) GetField() string {
@@ -2639,14 +2831,15 @@ type Pair struct {
 	Prefill       string                 `protobuf:"bytes,1,opt,name=prefill,proto3" json:"prefill,omitempty"`
 	Decode        string                 `protobuf:"bytes,2,opt,name=decode,proto3" json:"decode,omitempty"`
 	Ready         bool                   `protobuf:"varint,3,opt,name=ready,proto3" json:"ready,omitempty"`
-	Reasons       []*PairReason          `protobuf:"bytes,4,rep,name=reasons,proto3" json:"reasons,omitempty"` // why the pair is not ready
+	Reasons       []*PairReason          `protobuf:"bytes,4,rep,name=reasons,proto3" json:"reasons,omitempty"`    // why the pair is not ready
+	Verified      bool                   `protobuf:"varint,5,opt,name=verified,proto3" json:"verified,omitempty"` // all its rooms are verified by checksums
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Pair) Reset() {
 	*x = Pair{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2658,7 +2851,7 @@ func (x *Pair) String() string {
 func (*Pair) ProtoMessage() {}
 
 func (x *Pair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2671,7 +2864,7 @@ func (x *Pair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pair.ProtoReflect.Descriptor instead.
 func (*Pair) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Pair) GetPrefill() string {
@@ -2702,6 +2895,13 @@ func (x *Pair) GetReasons() []*PairReason {
 	return nil
 }
 
+func (x *Pair) GetVerified() bool {
+	if x != nil {
+		return x.Verified
+	}
+	return false
+}
+
 type PairReason struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Field         string                 `protobuf:"bytes,1,opt,name=field,proto3" json:"field,omitempty"`
@@ -2715,7 +2915,7 @@ type PairReason struct {
 
 func (x *PairReason) Reset() {
 	*x = PairReason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2727,7 +2927,7 @@ func (x *PairReason) String() string {
 func (*PairReason) ProtoMessage() {}
 
 func (x *PairReason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2740,7 +2940,7 @@ func (x *PairReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PairReason.ProtoReflect.Descriptor instead.
 func (*PairReason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PairReason) GetField() string {
@@ -2788,7 +2988,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2800,7 +3000,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2813,7 +3013,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Granted) GetHandle() uint64 {
@@ -2835,7 +3035,7 @@ type Sources struct {
 
 func (x *Sources) Reset() {
 	*x = Sources{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2847,7 +3047,7 @@ func (x *Sources) String() string {
 func (*Sources) ProtoMessage() {}
 
 func (x *Sources) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2860,7 +3060,7 @@ func (x *Sources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sources.ProtoReflect.Descriptor instead.
 func (*Sources) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Sources) GetHandle() uint64 {
@@ -2889,7 +3089,7 @@ type Complete struct {
 
 func (x *Complete) Reset() {
 	*x = Complete{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2901,7 +3101,7 @@ func (x *Complete) String() string {
 func (*Complete) ProtoMessage() {}
 
 func (x *Complete) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2914,7 +3114,7 @@ func (x *Complete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Complete.ProtoReflect.Descriptor instead.
 func (*Complete) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Complete) GetHandle() uint64 {
@@ -2951,7 +3151,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2963,7 +3163,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2976,7 +3176,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Failed) GetHandle() uint64 {
@@ -3017,7 +3217,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3029,7 +3229,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3042,7 +3242,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Quiet) GetHandle() uint64 {
@@ -3063,7 +3263,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3075,7 +3275,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3088,7 +3288,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
 }
 
 // Offered reports that prefill has begun a request. The engine may receive it into spare pages
@@ -3107,7 +3307,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3119,7 +3319,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3132,7 +3332,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -3183,7 +3383,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3195,7 +3395,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3208,7 +3408,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Shared) GetNode() string {
@@ -3235,7 +3435,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x05reach\x18\t \x01(\v2\x18.kvferry.engine.v1.ReachH\x00R\x05reach\x126\n" +
 	"\agoodbye\x18\n" +
 	" \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbyeB\x06\n" +
-	"\x04body\"\xd8\x05\n" +
+	"\x04body\"\x84\x06\n" +
 	"\bToEngine\x129\n" +
 	"\battached\x18\x01 \x01(\v2\x1b.kvferry.engine.v1.AttachedH\x00R\battached\x126\n" +
 	"\arefused\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.RefusedH\x00R\arefused\x12-\n" +
@@ -3250,7 +3450,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	" \x01(\v2\x1a.kvferry.engine.v1.OfferedH\x00R\aoffered\x120\n" +
 	"\x05order\x18\v \x01(\v2\x18.kvferry.engine.v1.OrderH\x00R\x05order\x129\n" +
 	"\breleased\x18\f \x01(\v2\x1b.kvferry.engine.v1.ReleasedH\x00R\breleased\x126\n" +
-	"\agoodbye\x18\r \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbyeB\x06\n" +
+	"\agoodbye\x18\r \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbye\x12*\n" +
+	"\x03sum\x18\x0e \x01(\v2\x16.kvferry.engine.v1.SumH\x00R\x03sumB\x06\n" +
 	"\x04body\"F\n" +
 	"\x04Rank\x12\x0e\n" +
 	"\x02dp\x18\x01 \x01(\rR\x02dp\x12\x0e\n" +
@@ -3279,7 +3480,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\bfeatures\x18\x11 \x03(\tR\bfeatures\x12+\n" +
 	"\x04ring\x18\x12 \x01(\v2\x17.kvferry.engine.v1.RingR\x04ring\x12\x18\n" +
 	"\agoodbye\x18\x13 \x01(\bR\agoodbye\"\t\n" +
-	"\aGoodbye\"m\n" +
+	"\aGoodbye\"\x9d\x01\n" +
 	"\x04Ring\x12\x1d\n" +
 	"\n" +
 	"slot_bytes\x18\x01 \x01(\x04R\tslotBytes\x12\x14\n" +
@@ -3287,7 +3488,9 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
 	"unexported\x18\x03 \x01(\tR\n" +
 	"unexported\x12\x10\n" +
-	"\x03pci\x18\x04 \x01(\tR\x03pci\"\xa1\x01\n" +
+	"\x03pci\x18\x04 \x01(\tR\x03pci\x12\x12\n" +
+	"\x04sums\x18\x05 \x01(\bR\x04sums\x12\x1a\n" +
+	"\bunsummed\x18\x06 \x01(\tR\bunsummed\"\xa1\x01\n" +
 	"\x05Order\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x18\n" +
@@ -3295,10 +3498,21 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x06offset\x18\x04 \x01(\x04R\x06offset\x12\x14\n" +
 	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\x12\x16\n" +
 	"\x06pieces\x18\x06 \x01(\fR\x06pieces\x12\x14\n" +
-	"\x05units\x18\a \x01(\fR\x05units\"4\n" +
+	"\x05units\x18\a \x01(\fR\x05units\"q\n" +
+	"\x03Sum\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
+	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x18\n" +
+	"\acolumns\x18\x03 \x01(\fR\acolumns\x12\x16\n" +
+	"\x06pieces\x18\x04 \x01(\fR\x06pieces\x12\x14\n" +
+	"\x05units\x18\x05 \x01(\fR\x05units\"c\n" +
 	"\x04Done\x12\x16\n" +
 	"\x06orders\x18\x01 \x03(\x04R\x06orders\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\"\xa6\x01\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\x12-\n" +
+	"\x04sums\x18\x03 \x03(\v2\x19.kvferry.engine.v1.SummedR\x04sums\"N\n" +
+	"\x06Summed\x12\x14\n" +
+	"\x05order\x18\x01 \x01(\x04R\x05order\x12\x18\n" +
+	"\aresults\x18\x02 \x01(\fR\aresults\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\xa6\x01\n" +
 	"\x06Device\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\rR\x06region\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x18\n" +
@@ -3431,12 +3645,13 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x10\n" +
 	"\x03got\x18\x02 \x01(\tR\x03got\x12\x12\n" +
 	"\x04want\x18\x03 \x01(\tR\x04want\x12\x12\n" +
-	"\x04text\x18\x04 \x01(\tR\x04text\"\x87\x01\n" +
+	"\x04text\x18\x04 \x01(\tR\x04text\"\xa3\x01\n" +
 	"\x04Pair\x12\x18\n" +
 	"\aprefill\x18\x01 \x01(\tR\aprefill\x12\x16\n" +
 	"\x06decode\x18\x02 \x01(\tR\x06decode\x12\x14\n" +
 	"\x05ready\x18\x03 \x01(\bR\x05ready\x127\n" +
-	"\areasons\x18\x04 \x03(\v2\x1d.kvferry.engine.v1.PairReasonR\areasons\"\x86\x01\n" +
+	"\areasons\x18\x04 \x03(\v2\x1d.kvferry.engine.v1.PairReasonR\areasons\x12\x1a\n" +
+	"\bverified\x18\x05 \x01(\bR\bverified\"\x86\x01\n" +
 	"\n" +
 	"PairReason\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x1c\n" +
@@ -3489,7 +3704,7 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(Role)(0),          // 0: kvferry.engine.v1.Role
 	(*ToNode)(nil),     // 1: kvferry.engine.v1.ToNode
@@ -3499,86 +3714,90 @@ var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(*Goodbye)(nil),    // 5: kvferry.engine.v1.Goodbye
 	(*Ring)(nil),       // 6: kvferry.engine.v1.Ring
 	(*Order)(nil),      // 7: kvferry.engine.v1.Order
-	(*Done)(nil),       // 8: kvferry.engine.v1.Done
-	(*Device)(nil),     // 9: kvferry.engine.v1.Device
-	(*Model)(nil),      // 10: kvferry.engine.v1.Model
-	(*Fact)(nil),       // 11: kvferry.engine.v1.Fact
-	(*Component)(nil),  // 12: kvferry.engine.v1.Component
-	(*Tensor)(nil),     // 13: kvferry.engine.v1.Tensor
-	(*Layer)(nil),      // 14: kvferry.engine.v1.Layer
-	(*Pages)(nil),      // 15: kvferry.engine.v1.Pages
-	(*Open)(nil),       // 16: kvferry.engine.v1.Open
-	(*Chunk)(nil),      // 17: kvferry.engine.v1.Chunk
-	(*Prefill)(nil),    // 18: kvferry.engine.v1.Prefill
-	(*Reach)(nil),      // 19: kvferry.engine.v1.Reach
-	(*Receive)(nil),    // 20: kvferry.engine.v1.Receive
-	(*Expect)(nil),     // 21: kvferry.engine.v1.Expect
-	(*Starved)(nil),    // 22: kvferry.engine.v1.Starved
-	(*Abort)(nil),      // 23: kvferry.engine.v1.Abort
-	(*Attached)(nil),   // 24: kvferry.engine.v1.Attached
-	(*Held)(nil),       // 25: kvferry.engine.v1.Held
-	(*Refused)(nil),    // 26: kvferry.engine.v1.Refused
-	(*Reason)(nil),     // 27: kvferry.engine.v1.Reason
-	(*Pair)(nil),       // 28: kvferry.engine.v1.Pair
-	(*PairReason)(nil), // 29: kvferry.engine.v1.PairReason
-	(*Granted)(nil),    // 30: kvferry.engine.v1.Granted
-	(*Sources)(nil),    // 31: kvferry.engine.v1.Sources
-	(*Complete)(nil),   // 32: kvferry.engine.v1.Complete
-	(*Failed)(nil),     // 33: kvferry.engine.v1.Failed
-	(*Quiet)(nil),      // 34: kvferry.engine.v1.Quiet
-	(*Released)(nil),   // 35: kvferry.engine.v1.Released
-	(*Offered)(nil),    // 36: kvferry.engine.v1.Offered
-	(*Shared)(nil),     // 37: kvferry.engine.v1.Shared
+	(*Sum)(nil),        // 8: kvferry.engine.v1.Sum
+	(*Done)(nil),       // 9: kvferry.engine.v1.Done
+	(*Summed)(nil),     // 10: kvferry.engine.v1.Summed
+	(*Device)(nil),     // 11: kvferry.engine.v1.Device
+	(*Model)(nil),      // 12: kvferry.engine.v1.Model
+	(*Fact)(nil),       // 13: kvferry.engine.v1.Fact
+	(*Component)(nil),  // 14: kvferry.engine.v1.Component
+	(*Tensor)(nil),     // 15: kvferry.engine.v1.Tensor
+	(*Layer)(nil),      // 16: kvferry.engine.v1.Layer
+	(*Pages)(nil),      // 17: kvferry.engine.v1.Pages
+	(*Open)(nil),       // 18: kvferry.engine.v1.Open
+	(*Chunk)(nil),      // 19: kvferry.engine.v1.Chunk
+	(*Prefill)(nil),    // 20: kvferry.engine.v1.Prefill
+	(*Reach)(nil),      // 21: kvferry.engine.v1.Reach
+	(*Receive)(nil),    // 22: kvferry.engine.v1.Receive
+	(*Expect)(nil),     // 23: kvferry.engine.v1.Expect
+	(*Starved)(nil),    // 24: kvferry.engine.v1.Starved
+	(*Abort)(nil),      // 25: kvferry.engine.v1.Abort
+	(*Attached)(nil),   // 26: kvferry.engine.v1.Attached
+	(*Held)(nil),       // 27: kvferry.engine.v1.Held
+	(*Refused)(nil),    // 28: kvferry.engine.v1.Refused
+	(*Reason)(nil),     // 29: kvferry.engine.v1.Reason
+	(*Pair)(nil),       // 30: kvferry.engine.v1.Pair
+	(*PairReason)(nil), // 31: kvferry.engine.v1.PairReason
+	(*Granted)(nil),    // 32: kvferry.engine.v1.Granted
+	(*Sources)(nil),    // 33: kvferry.engine.v1.Sources
+	(*Complete)(nil),   // 34: kvferry.engine.v1.Complete
+	(*Failed)(nil),     // 35: kvferry.engine.v1.Failed
+	(*Quiet)(nil),      // 36: kvferry.engine.v1.Quiet
+	(*Released)(nil),   // 37: kvferry.engine.v1.Released
+	(*Offered)(nil),    // 38: kvferry.engine.v1.Offered
+	(*Shared)(nil),     // 39: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
-	16, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
-	17, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
-	20, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
-	23, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
-	21, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
-	22, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
-	8,  // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
-	19, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
+	18, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
+	19, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
+	22, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
+	25, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
+	23, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
+	24, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
+	9,  // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
+	21, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
 	5,  // 9: kvferry.engine.v1.ToNode.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	24, // 10: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
-	26, // 11: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
-	28, // 12: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
-	30, // 13: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
-	31, // 14: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
-	32, // 15: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
-	33, // 16: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
-	34, // 17: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	37, // 18: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	36, // 19: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	26, // 10: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
+	28, // 11: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
+	30, // 12: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
+	32, // 13: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
+	33, // 14: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
+	34, // 15: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
+	35, // 16: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
+	36, // 17: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
+	39, // 18: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	38, // 19: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
 	7,  // 20: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
-	35, // 21: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
+	37, // 21: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
 	5,  // 22: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	0,  // 23: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
-	3,  // 24: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
-	3,  // 25: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
-	10, // 26: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	13, // 27: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
-	9,  // 28: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
-	6,  // 29: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
-	11, // 30: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	12, // 31: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	14, // 32: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	15, // 33: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	18, // 34: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	15, // 35: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	18, // 36: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
-	18, // 37: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	25, // 38: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	15, // 39: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	27, // 40: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	29, // 41: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	18, // 42: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	43, // [43:43] is the sub-list for method output_type
-	43, // [43:43] is the sub-list for method input_type
-	43, // [43:43] is the sub-list for extension type_name
-	43, // [43:43] is the sub-list for extension extendee
-	0,  // [0:43] is the sub-list for field type_name
+	8,  // 23: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
+	0,  // 24: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
+	3,  // 25: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
+	3,  // 26: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
+	12, // 27: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
+	15, // 28: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	11, // 29: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
+	6,  // 30: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
+	10, // 31: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
+	13, // 32: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	14, // 33: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	16, // 34: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	17, // 35: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	20, // 36: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	17, // 37: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	20, // 38: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	20, // 39: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	27, // 40: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	17, // 41: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	29, // 42: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	31, // 43: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	20, // 44: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	45, // [45:45] is the sub-list for method output_type
+	45, // [45:45] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -3612,15 +3831,16 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToEngine_Order)(nil),
 		(*ToEngine_Released)(nil),
 		(*ToEngine_Goodbye)(nil),
+		(*ToEngine_Sum)(nil),
 	}
-	file_kvferry_engine_v1_engine_proto_msgTypes[17].OneofWrappers = []any{}
+	file_kvferry_engine_v1_engine_proto_msgTypes[19].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   37,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
