@@ -20,6 +20,7 @@ _ADVICE = {
     "and let them listen on an address that the others reach",
     "prompt-differs": "Give both servers the same weights, adapters and tokenizer",
     "expired": "Check that the router sends each request to a prefill server too, and look at that server's queue",
+    "corrupt": "Caches arrive changed. Run `python -m kvferry.selftest` on both hosts, and look at their GPUs and cards",
     "no-node": "Look for the node's error earlier in this log",
 }
 _ANY_ADVICE = "Run `kvferry preflight` and `kvferry rooms --ended` on this host"

@@ -28,6 +28,7 @@ class Pair:
     decode: str
     ready: bool
     reasons: tuple[Reason, ...] = ()  # why the pair is not ready
+    verified: bool = False  # checksums prove that each of its caches has arrived unchanged
 
     def line(self) -> tuple[int, str]:
         """Returns the log level and message for this status."""

@@ -26,7 +26,7 @@ class State(enum.IntEnum):
 class Cause:
     """Why a room failed."""
 
-    kind: str  # for programs: aborted, expired, peer-lost, ...
+    kind: str  # for programs: aborted, expired, peer-lost, corrupt, ...
     text: str  # for people; it may come from a peer, and only str(cause) escapes it
     origin: str = ""  # the engine or node that saw it
 

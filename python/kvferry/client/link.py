@@ -406,7 +406,7 @@ class Link:
         elif kind == "pair":
             prefill = self._attach.attach.role == encoding.ROLES["prefill"]
             reasons = tuple(Reason(r.field, r.component, r.prefill, r.decode, r.text) for r in body.reasons)
-            pair = Pair(body.prefill, body.decode, body.ready, reasons)
+            pair = Pair(body.prefill, body.decode, body.ready, reasons, body.verified)
             other = body.decode if prefill else body.prefill
             if pair != self.pairs.get(other):
                 log.log(*pair.line())

@@ -23,6 +23,8 @@ PIECE = struct.Struct("<11q")  # see Order in engine.proto
 class Indexed:
     """A `Mover` that needs no compiler. A piece of whole rows takes one or two array operations, in any order of axes."""
 
+    graph, ungraphed, unpinned = False, "", ""
+
     def __init__(self, regions: Sequence[Memory], device: Any, slot_bytes: int) -> None:
         self._device = device
         self._arrays = [_Array(region, device) for region in regions]

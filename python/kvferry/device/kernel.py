@@ -107,14 +107,14 @@ class Kernel:
     def __init__(self, regions: Sequence[Memory], device: Any, slot_bytes: int, slots: int, together: int) -> None:
         """Allocates the buffers, and compiles the kernel. together: orders that one launch may carry out."""
         self._slot_bytes, self._together = slot_bytes, together
-        self._regions = torch.tensor([_fields(region) for region in regions], dtype=torch.int64).to(device)
+        self._regions = torch.tensor([fields(region) for region in regions], dtype=torch.int64).to(device)
         self._buffer = torch.empty(together * slot_bytes, dtype=torch.uint8, device=device)
         self._far = torch.zeros(together * limits.TABLE_BYTES // 8, dtype=torch.int64, device=device)  # no orders
-        self._queue = torch.cuda.current_stream().cuda_stream  # the thread's stream, on which Triton launches too
         with contextlib.ExitStack() as stack:
-            self._launches = {blocks: self._compile(blocks, stack) for blocks in limits.KERNEL_BLOCKS}
+            self._launcher = Launcher(copy_orders, (self._far, self._regions, self._buffer, slot_bytes), stack)
             self._near = stack.enter_context(contextlib.closing(Pinned(Region(slots * limits.TABLE_BYTES, "kvferry-tables"), device)))
             self._resources = stack.pop_all()
+        self.graph, self.ungraphed, self.unpinned = self._launcher.graph, self._launcher.ungraphed, self._near.unpinned
 
     def __str__(self) -> str:
         return "Triton"
@@ -131,8 +131,7 @@ class Kernel:
                 end = self._upload(group, end)
                 if scatter:
                     self._transfer(group, ring)
-                rounds = sum(order.bytes for order in group) // (LANES.value * WIDEST)
-                self._launches[max(blocks for blocks in self._launches if blocks <= max(1, rounds))]()
+                self._launcher(sum(order.bytes for order in group) // (LANES.value * WIDEST))
                 if not scatter:
                     self._transfer(group, ring)
 
@@ -150,24 +149,41 @@ class Kernel:
             parts += [HEADER.pack(len(pieces) // (8 * PIECE_FIELDS.value), length // 8), pieces, units, padding]
         tables, near = b"".join(parts), self._near
         near.region[begin : begin + len(tables)] = tables
-        gpu.copy(self._far.data_ptr(), near.region.address + begin, len(tables), self._queue, near.pinned)
+        gpu.copy(self._far.data_ptr(), near.region.address + begin, len(tables), self._launcher.queue, near.pinned)
         return begin + len(tables)
 
     def _transfer(self, orders: Sequence[Any], ring: Pinned) -> None:
         for at, order in enumerate(orders):
             near, far = ring.region.address + order.offset, self._buffer.data_ptr() + at * self._slot_bytes
-            gpu.copy(*((far, near) if order.scatter else (near, far)), order.bytes, self._queue, ring.pinned)
+            gpu.copy(*((far, near) if order.scatter else (near, far)), order.bytes, self._launcher.queue, ring.pinned)
 
-    def _compile(self, blocks: int, resources: contextlib.ExitStack) -> Callable[[], None]:
+
+class Launcher:
+    """Launches a kernel whose arguments never change, on the stream of the thread that has created this."""
+
+    def __init__(self, kernel: Any, arguments: Sequence[Any], resources: contextlib.ExitStack) -> None:
+        """Compiles the kernel, and launches it with each number of blocks."""
+        self.queue = torch.cuda.current_stream().cuda_stream  # Triton launches on it too
+        self.ungraphed = ""  # why a graph could not be recorded
+        self._launches = {
+            blocks: self._compile(functools.partial(kernel[(blocks,)], *arguments, num_warps=WARPS), resources)
+            for blocks in limits.KERNEL_BLOCKS
+        }
+        self.graph = all(isinstance(launch, gpu.Graph) for launch in self._launches.values())
+
+    def __call__(self, rounds: int) -> None:
+        """Queues the kernel, with no more blocks than it has rounds of work."""
+        self._launches[max(blocks for blocks in self._launches if blocks <= max(1, rounds))]()
+
+    def _compile(self, launch: Callable[[], None], resources: contextlib.ExitStack) -> Callable[[], None]:
         """Returns a function that launches the kernel, and has done so once. Triton's launcher for NVIDIA gives up the GIL."""
-        arguments = self._far, self._regions, self._buffer, self._slot_bytes
-        launch: Callable[[], None] = functools.partial(copy_orders[(blocks,)], *arguments, num_warps=WARPS)
         with _unmonitored():
             launch()
         if not torch.version.hip:
             try:
-                launch = resources.enter_context(contextlib.closing(gpu.Graph(launch, self._queue)))
+                launch = resources.enter_context(contextlib.closing(gpu.Graph(launch, self.queue)))
             except RuntimeError as e:
+                self.ungraphed = str(e)
                 log.warning("cannot record the kernel as a graph, so each launch waits for the GIL: %s", e)
             launch()
         return launch
@@ -188,7 +204,7 @@ def _unmonitored() -> Iterator[None]:
         yield
 
 
-def _fields(region: Memory) -> list[int]:
+def fields(region: Memory) -> list[int]:
     """Returns a region's entry in the kernel's table. The low bits of its grain are set if words of that size are not aligned."""
     view = region.view
     if view is None:

@@ -19,6 +19,7 @@ class Pinned:
 
     def __init__(self, region: Region, device: Any) -> None:
         self.region, self.pinned = region, False
+        self.unpinned = ""  # why pinning has failed
         if device is None:
             with contextlib.suppress(OSError):  # an older kernel
                 region.madvise(MADV_POPULATE_WRITE)  # page faults make the first copy into each page ten times slower
@@ -27,6 +28,7 @@ class Pinned:
             gpu.pin(region.address, region.length)
             self.pinned = True
         except RuntimeError as e:
+            self.unpinned = str(e)
             log.warning("cannot pin %d bytes, so the GPU copies them more slowly; raise ulimit -l if it is low: %s", region.length, e)
 
     def close(self) -> None:

@@ -43,8 +43,26 @@ class Sizes:
         return cls(slot_bytes, slots, min(slots, device // (slot_bytes + limits.TABLE_BYTES)))
 
 
+@dataclass(frozen=True)
+class Means:
+    """What a ring works with, for the selftest. Each reason is empty unless something has failed, and the ring does without it."""
+
+    mover: str  # Triton, torch or numpy
+    graph: bool  # the kernels are launched as graphs. Only NVIDIA's GPUs need that
+    pinned: bool  # the ring and the tables are pinned. Only a GPU needs that
+    sums: bool  # the ring carries out sums
+    uncompiled: str  # why Triton does not copy
+    ungraphed: str
+    unpinned: str
+    unsummed: str
+
+
 class Mover(Protocol):
     """Copies between a cache and a ring."""
+
+    graph: bool  # these are as in `Means`
+    ungraphed: str
+    unpinned: str
 
     def launch(self, orders: Sequence[Any], ring: Pinned) -> None:
         """Starts the orders on the calling thread's stream. It is called again only after they have ended."""
@@ -73,9 +91,10 @@ class Ring:
         self._ring: Pinned | None = None
         self._mover: Mover | None = None
         self._closed = False
+        self.unsummed = "the ring only copies"
         self._copier = Copier(device, (), lambda copy, error: copy.end(error))
         try:
-            self._mover = self._call(lambda: _mover(regions, device, sizes))
+            self._mover, self._uncompiled = self._call(lambda: _mover(regions, device, sizes))
             self.region()
         except BaseException:
             self.close()
@@ -83,6 +102,20 @@ class Ring:
         for region in regions:
             region.ring = self
         log.info("the cache moves through a ring of %d slots of %d bytes, by %s", self.slots, self.slot_bytes, self._mover)
+
+    def means(self) -> Means:
+        """Returns what the ring works with. Raises RuntimeError if it is closed."""
+
+        def look() -> Means:
+            assert self._mover is not None
+            parts = [self._mover]
+            ring = self._allocate()
+            ungraphed = next(filter(None, (part.ungraphed for part in parts)), "")
+            unpinned = next(filter(None, (part.unpinned for part in parts)), ring.unpinned)
+            graph, pinned = all(part.graph for part in parts), ring.pinned and not unpinned
+            return Means(str(self._mover), graph, pinned, not self.unsummed, self._uncompiled, ungraphed, unpinned, self.unsummed)
+
+        return self._call(look)
 
     def region(self) -> Region:
         return (self._ring or self._call(self._allocate)).region
@@ -123,7 +156,7 @@ class Ring:
             self._copier.close()
 
     def _allocate(self) -> Pinned:
-        self._ring = Pinned(Region(self.slots * self.slot_bytes, "kvferry-ring", numa=self._numa), self._device)
+        self._ring = self._ring or Pinned(Region(self.slots * self.slot_bytes, "kvferry-ring", numa=self._numa), self._device)
         return self._ring
 
     def _release(self) -> None:
@@ -173,8 +206,9 @@ class Ring:
             show()
 
 
-def _mover(regions: Sequence[Memory], device: Any, sizes: Sizes) -> Mover:
-    """Returns the fastest mover that works here."""
+def _mover(regions: Sequence[Memory], device: Any, sizes: Sizes) -> tuple[Mover, str]:
+    """Returns the fastest mover that works here, and why Triton does not if it should."""
+    uncompiled = ""
     if device is not None:
         import torch
 
@@ -182,9 +216,10 @@ def _mover(regions: Sequence[Memory], device: Any, sizes: Sizes) -> Mover:
         try:
             from .kernel import Kernel
 
-            return Kernel(regions, device, sizes.slot_bytes, sizes.slots, sizes.together)
+            return Kernel(regions, device, sizes.slot_bytes, sizes.slots, sizes.together), ""
         except Exception as e:  # Triton is missing, or has no C compiler for its launcher
-            log.warning("Triton cannot copy the cache, so torch does, with many more launches: %r", e)
+            uncompiled = repr(e)
+            log.warning("Triton cannot copy the cache, so torch does, with many more launches: %s", uncompiled)
     from .indexed import Indexed  # it needs numpy
 
-    return Indexed(regions, device, sizes.slot_bytes)
+    return Indexed(regions, device, sizes.slot_bytes), uncompiled

@@ -187,7 +187,8 @@ def test_a_ring_that_cannot_be_pinned_works(nodes: Nodes, monkeypatch: pytest.Mo
     request = Request(nodes, RING)
     request.start()
     request.check()
-    assert "cannot pin" in caplog.text
+    means = request.decode.engine._link._ring.means()
+    assert "cannot pin" in caplog.text and not means.pinned and means.unpinned in caplog.text
 
 
 @pytest.mark.parametrize("order", ["late", "shared-1"])
