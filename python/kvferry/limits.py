@@ -89,8 +89,20 @@ RING_BYTES = 256 << 20
 RING_BYTES_LEAST = 8 << 20
 RING_BYTES_MOST = 16 << 30
 
-# Fits the largest table of an order: 1,024 pieces and 32,768 units.
+# Fits the largest table of an order: 1,024 pieces and 32,768 units, or those of a sum with their results.
 TABLE_BYTES = 224 << 10
+
+# The node's own bounds: the sums that are open at a time, and the size of each.
+SUMS = 4
+SUM_BYTES = 256 << 20
+SUM_PIECES = 1024
+SUM_UNITS = 15_000
+
+# Lines that a block of a GPU sums at a time. With 64 bytes of each in flight, that hides the latency of memory.
+SUM_BLOCK_LINES = 512
+
+# Lines that numpy sums at a time: up to 4 MiB. Longer steps leave the CPU's cache, and shorter ones wait for the GIL more often.
+SUM_STEP_LINES = 16 << 10
 
 # A slot crosses PCIe 5 in a third of a millisecond, which amortizes the cost of starting a copy, and holds exactly two of
 # the node's writes. A small ring has smaller slots instead of fewer than about SLOTS_WANTED.

@@ -115,6 +115,7 @@ class Orders(Protocol):
     slot_bytes: int
     slots: int
     pci: str  # of the GPU, as in `Exported`
+    unsummed: str  # why it carries out no sums, or nothing
 
     def export(self, for_older_node: bool, obstacle: str) -> Sequence[Private]:
         """Exports a cache again. Returns its regions, followed by the probe if that has succeeded. Raises RuntimeError."""
@@ -122,8 +123,8 @@ class Orders(Protocol):
     def region(self) -> Region:
         """Returns the memory of the ring, which is new after `retire`. Raises MemoryError and RuntimeError."""
 
-    def put(self, order: Any, send: Callable[[Any], None]) -> None:
-        """Queues an order. Its answer is passed to `send`."""
+    def put(self, order: Any, send: Callable[[Any], None], *, is_sum: bool = False) -> None:
+        """Queues an Order or a Sum. Its answer is passed to `send`."""
 
     def after(self, room: int, show: Callable[[], None]) -> None:
         """Calls `show`, on any thread, when the orders of a room number have ended."""

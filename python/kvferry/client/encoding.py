@@ -93,6 +93,7 @@ def attach(
         message.attach.features.append("ring")
         message.attach.ring.slot_bytes, message.attach.ring.slots = private[0].ring.slot_bytes, private[0].ring.slots
         message.attach.ring.pci = private[0].ring.pci
+        message.attach.ring.sums, message.attach.ring.unsummed = not private[0].ring.unsummed, _error(private[0].ring.unsummed)
     set_regions(message.attach, regions)
     return message, regions
 
@@ -157,9 +158,14 @@ def _device(region: Region | Exported | Private) -> dict[str, Any]:
     return {}
 
 
-def done(orders: Sequence[int], error: str) -> Any:
-    """Returns the answer to orders."""
-    return ToNode(done={"orders": orders, "error": error.encode(errors="replace")[: limits.ERROR_BYTES].decode(errors="ignore")})
+def done(orders: Sequence[int], error: str, sums: Sequence[tuple[int, bytes, str]] = ()) -> Any:
+    """Returns the answer to copies and to sums. Each sum has its number, its results and its own error."""
+    summed = [{"order": order, "results": results, "error": _error(why)} for order, results, why in sums]
+    return ToNode(done={"orders": orders, "error": _error(error), "sums": summed})
+
+
+def _error(text: str) -> str:
+    return text.encode(errors="replace")[: limits.ERROR_BYTES].decode(errors="ignore")
 
 
 def open(

@@ -411,8 +411,8 @@ class Link:
             if pair != self.pairs.get(other):
                 log.log(*pair.line())
             self.pairs = self._pairs = updated(self._pairs, other, pair)
-        elif kind == "order" and self._ring is not None:
-            self._ring.put(body, connection.send)
+        elif kind in ("order", "sum") and self._ring is not None:
+            self._ring.put(body, connection.send, is_sum=kind == "sum")
         elif kind == "offered":
             self.offered(Offer(body.room, Prefill(body.prefill.instance, dp=body.prefill.dp), body.length, body.hash, body.request_id))
         elif kind == "goodbye":

@@ -6,7 +6,7 @@ import ctypes
 import functools
 import math
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import numpy
@@ -43,21 +43,25 @@ class Indexed:
         for order in orders:
             slot = numpy.frombuffer(ring.region, numpy.uint8, order.bytes, order.offset)
             if self._device is None:
-                self._copy(order, slot)
+                self._carry_out(order, slot)
                 continue
             import torch
 
             near, far = torch.from_numpy(slot), self._buffer[: order.bytes]
             if order.scatter:
                 far.copy_(near, non_blocking=True)
-            self._copy(order, far)
+            self._carry_out(order, far)
             if not order.scatter:
                 near.copy_(far, non_blocking=True)
 
-    def _copy(self, order: Any, slot: Any) -> None:
-        table = numpy.frombuffer(order.units, "<u4").astype(numpy.int64)
+    def _carry_out(self, order: Any, slot: Any) -> None:
+        self.copy(PIECE.iter_unpack(order.pieces), numpy.frombuffer(order.units, "<u4"), order.scatter, slot)
+
+    def copy(self, pieces: Iterable[Sequence[int]], numbers: Any, scatter: bool, slot: Any) -> None:
+        """Copies between the cache and an array of bytes on its device. numbers: of the units."""
+        table = numbers.astype(numpy.int64)
         listed = functools.cache(lambda first, count: self._index(table[first : first + count]))  # the layers share their units
-        for region, offset, unit_stride, width, count0, stride0, count1, stride1, first, count, at in PIECE.iter_unpack(order.pieces):
+        for region, offset, unit_stride, width, count0, stride0, count1, stride1, first, count, at in pieces:
             array, (index, units), unit_bytes = self._arrays[region], listed(first, count), count0 * count1 * width
             step = array.step(unit_stride)
             alignment = math.gcd(boxes.WORD, array.address, step, unit_bytes)
@@ -65,7 +69,7 @@ class Indexed:
                 sizes, in_cache, in_slot = zip(*box.axes, strict=True)
                 rows = _strided(array.bytes, box.cache, (units, *sizes), (step, *in_cache), box.word)
                 packed = _strided(slot, at + box.slot, (count, *sizes), (unit_bytes, *in_slot), box.word)
-                if order.scatter:
+                if scatter:
                     rows[index] = packed
                 elif not (isinstance(index, numpy.ndarray) and _take(rows, index, packed)):
                     packed[...] = rows[index]

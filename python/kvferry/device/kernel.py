@@ -40,6 +40,25 @@ _hook_lock = threading.Lock()  # see `_unmonitored`
 
 
 @triton.jit  # type: ignore[untyped-decorator]
+def alignment(piece: tl.tensor, region: tl.tensor) -> tl.tensor:
+    """Returns a number that a power of two divides if the piece consists of aligned words of that size."""
+    bits = tl.load(region + 1) | tl.load(piece + 1) | tl.load(piece + 2) | tl.load(piece + 3)
+    return bits | tl.load(piece + 5) * (tl.load(piece + 4) > 1) | tl.load(piece + 7) * (tl.load(piece + 6) > 1)
+
+
+@triton.jit  # type: ignore[untyped-decorator]
+def in_view(at: tl.tensor, region: tl.tensor, item: tl.tensor) -> tl.tensor:
+    """Returns the real offsets of bytes of a region that stands for a view."""
+    rest = at // item
+    at = at % item
+    for axis in tl.static_range(4):
+        size = tl.load(region + 3 + 2 * axis)
+        at += rest % size * tl.load(region + 4 + 2 * axis)
+        rest = rest // size
+    return at + rest * tl.load(region + 11)
+
+
+@triton.jit  # type: ignore[untyped-decorator]
 def _move(
     piece: tl.tensor, units: tl.tensor, region: tl.tensor, slot: tl.tensor, scatter: tl.tensor, turn: tl.tensor, WIDTH: tl.constexpr
 ) -> None:
@@ -58,13 +77,7 @@ def _move(
         unit = tl.load(own_units + line // count0, mask, other=0).to(tl.int64)
         at = offset + unit * unit_stride + (line % count0) * stride0 + (row % count1) * stride1 + (word % row_words) * WIDTH
         if item != 0:
-            rest = at // item
-            at = at % item
-            for axis in tl.static_range(4):
-                size = tl.load(region + 3 + 2 * axis)
-                at += rest % size * tl.load(region + 4 + 2 * axis)
-                rest = rest // size
-            at += rest * tl.load(region + 11)
+            at = in_view(at, region, item)
         cache, packed = base + at, begin + word * WIDTH
         source, target = tl.where(scatter != 0, packed, cache), tl.where(scatter != 0, cache, packed)
         if WIDTH == 16:
@@ -90,8 +103,7 @@ def copy_orders(tables: tl.tensor, regions: tl.tensor, buffer: tl.tensor, slot_b
             piece = header + 2 + number * PIECE_FIELDS
             region = regions + tl.load(piece) * REGION_FIELDS
             turn = (tl.program_id(0) + number) % tl.num_programs(0)  # so that small pieces go to different blocks
-            bits = tl.load(region + 1) | tl.load(piece + 1) | tl.load(piece + 2) | tl.load(piece + 3)
-            bits |= tl.load(piece + 5) * (tl.load(piece + 4) > 1) | tl.load(piece + 7) * (tl.load(piece + 6) > 1)
+            bits = alignment(piece, region)
             if bits % 16 == 0:
                 _move(piece, units, region, slot, scatter, turn, 16)
             elif bits % 4 == 0:

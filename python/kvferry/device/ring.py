@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import collections
+import functools
 import logging
 import mmap
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar
 
 from .. import limits
 from ..client import encoding
 from ..memory import Region
-from . import drivers, export
+from . import drivers, export, sums
 from .copier import Copier, Copy
+from .known import Known
 from .layout import Memory
 from .pinned import Pinned
+from .sums import Summer
 
 log = logging.getLogger("kvferry")
 
@@ -34,13 +37,13 @@ class Sizes:
 
     @classmethod
     def of(cls, ring_bytes: int, roles: int) -> Sizes:
-        """Returns the sizes for one of a rank's roles. Each slot needs room for its order's table too. Raises ValueError."""
+        """Returns the sizes for one of a rank's roles. Each slot and each sum needs room for a table too. Raises ValueError."""
         if not limits.RING_BYTES_LEAST <= ring_bytes <= limits.RING_BYTES_MOST:
             raise ValueError(f"bytes of the ring: got {ring_bytes}, want {limits.RING_BYTES_LEAST} to {limits.RING_BYTES_MOST}")
         host, device = ring_bytes // roles, limits.DEVICE_BYTES // roles
         slot_bytes = min(limits.SLOT_BYTES, host // limits.SLOTS_WANTED // mmap.PAGESIZE * mmap.PAGESIZE)
-        slots = host // (slot_bytes + limits.TABLE_BYTES)
-        return cls(slot_bytes, slots, min(slots, device // (slot_bytes + limits.TABLE_BYTES)))
+        slots, together = ((room - limits.SUMS * limits.TABLE_BYTES) // (slot_bytes + limits.TABLE_BYTES) for room in (host, device))
+        return cls(slot_bytes, slots, min(slots, together))
 
 
 @dataclass(frozen=True)
@@ -71,6 +74,15 @@ class Mover(Protocol):
         """Unpins the mover's memory."""
 
 
+@dataclass
+class _Batch:
+    """The orders that the thread has taken at once, and has not answered."""
+
+    copies: list[Any] = field(default_factory=list)
+    sums: list[Any] = field(default_factory=list)
+    refused: dict[int, str] = field(default_factory=dict)  # the reasons, by position in `sums`
+
+
 class Ring:
     """The `Orders` of an attachment. One thread takes all that wait, launches them together, and answers them together.
 
@@ -83,18 +95,21 @@ class Ring:
         self.slot_bytes, self.slots, self._device = sizes.slot_bytes, sizes.slots, device
         self.pci, self._numa = drivers.place(device)
         self._regions = regions  # keeps the arrays alive: the movers know only their addresses
+        self._lengths = [region.length for region in regions]
         self._lock = threading.Lock()
-        self._waiting: list[Any] = []  # orders that the thread has not taken
+        self._waiting: list[Any] = []  # copies that the thread has not taken
+        self._sums: list[Any] = []  # and sums
         self._send: Callable[[Any], None] = lambda message: None  # to their node
         self._open: collections.Counter[int] = collections.Counter()  # orders that have not ended, by room
         self._shows: dict[int, list[Callable[[], None]]] = {}  # see `after`
         self._ring: Pinned | None = None
         self._mover: Mover | None = None
+        self._summer: Summer | None = None
         self._closed = False
-        self.unsummed = "the ring only copies"
         self._copier = Copier(device, (), lambda copy, error: copy.end(error))
         try:
             self._mover, self._uncompiled = self._call(lambda: _mover(regions, device, sizes))
+            self.unsummed = self._prepare_sums()
             self.region()
         except BaseException:
             self.close()
@@ -107,8 +122,7 @@ class Ring:
         """Returns what the ring works with. Raises RuntimeError if it is closed."""
 
         def look() -> Means:
-            assert self._mover is not None
-            parts = [self._mover]
+            parts = [part for part in (self._mover, self._summer) if part is not None]
             ring = self._allocate()
             ungraphed = next(filter(None, (part.ungraphed for part in parts)), "")
             unpinned = next(filter(None, (part.unpinned for part in parts)), ring.unpinned)
@@ -123,15 +137,13 @@ class Ring:
     def export(self, for_older_node: bool, obstacle: str) -> list[Memory]:
         return self._call(lambda: export.again(self._regions, self._device, for_older_node, obstacle))
 
-    def put(self, order: Any, send: Callable[[Any], None]) -> None:
+    def put(self, order: Any, send: Callable[[Any], None], *, is_sum: bool = False) -> None:
         with self._lock:
-            self._waiting.append(order)
+            (self._sums if is_sum else self._waiting).append(order)
             self._open[order.room] += 1
             self._send = send
-            if len(self._waiting) > 1:  # the thread is already due to take them
-                return
-        taken: list[Any] = []
-        self._copier.put(Copy(lambda: self._launch(taken), lambda error: self._answer(taken, error)))
+            if len(self._waiting) + len(self._sums) == 1:  # otherwise the thread is already due to take them
+                self._schedule()
 
     def after(self, room: int, show: Callable[[], None]) -> None:
         with self._lock:
@@ -142,7 +154,7 @@ class Ring:
 
     def retire(self) -> None:
         with self._lock:
-            dropped, self._waiting = self._waiting, []
+            dropped, self._waiting, self._sums = self._waiting + self._sums, [], []
         try:
             self._call(self._release)
         finally:
@@ -155,6 +167,26 @@ class Ring:
             self._copier.put(Copy(self._release_all, lambda error: None))
             self._copier.close()
 
+    def _prepare_sums(self) -> str:
+        """Makes the summer, and tries it on known bytes. Returns why the ring cannot sum, or nothing."""
+        try:
+            known = self._call(lambda: Known(self._regions, self._device))
+            self._summer = summer = self._call(lambda: _summer([*self._regions, *known.regions], self._device))
+            for orders in known.launches():
+                self._call(functools.partial(summer.launch, orders))
+                known.compare(orders, summer.results())
+        except Exception as e:
+            self._call(self._drop_summer)
+            why = f"{'numpy' if self._device is None else 'Triton'} cannot sum the cache: {e!r}"
+            log.warning("no cache of this engine is verified, because %s", why)
+            return why
+        return ""
+
+    def _drop_summer(self) -> None:
+        summer, self._summer = self._summer, None
+        if summer is not None:
+            summer.close()
+
     def _allocate(self) -> Pinned:
         self._ring = self._ring or Pinned(Region(self.slots * self.slot_bytes, "kvferry-ring", numa=self._numa), self._device)
         return self._ring
@@ -166,33 +198,72 @@ class Ring:
 
     def _release_all(self) -> None:
         self._release()
+        self._drop_summer()
         if self._mover is not None:
             self._mover.close()
         self._mover, self._regions = None, ()  # frees the buffers on the thread that has their device
 
     def _call(self, function: Callable[[], T]) -> T:
         """Calls a function on the thread, after the orders that it has taken, and returns or raises what it does."""
-        result: Future[Any] = Future()
-        returned: list[T] = []
-        copy = Copy(lambda: returned.append(function()), lambda error: result.set_exception(error) if error else result.set_result(None))
+        result: Future[T] = Future()
+        ended: Future[None] = Future()
+
+        def run() -> None:
+            try:
+                result.set_result(function())
+            except Exception as e:  # the caller reports it
+                result.set_exception(e)
+
+        copy = Copy(run, lambda error: ended.set_exception(error) if error else ended.set_result(None))
         with self._lock:
             if self._closed:
                 raise RuntimeError("the engine is closed")
             self._copier.put(copy)
-        result.result()
-        return returned[0]
+        ended.result()
+        return result.result()
 
-    def _launch(self, taken: list[Any]) -> None:
+    def _schedule(self) -> None:
+        batch = _Batch()
+        self._copier.put(Copy(lambda: self._launch(batch), lambda error: self._answer(batch, error)))
+
+    def _launch(self, batch: _Batch) -> None:
+        """Takes the orders that wait, and starts them: first the copies, and then the sums.
+
+        A GPU sums in less time than a second answer would wait for the GIL. A CPU does not, so there copies wait for one sum at most.
+        """
+        most = 1 if self._device is None else limits.SUMS
         with self._lock:
-            taken[:], self._waiting = self._waiting, []
-        if taken:
+            batch.copies, batch.sums, self._waiting, self._sums = self._waiting, self._sums[:most], [], self._sums[most:]
+            if self._sums:
+                self._schedule()
+        if batch.copies:
             assert self._mover is not None and self._ring is not None
-            self._mover.launch(taken, self._ring)
+            self._mover.launch(batch.copies, self._ring)
+        if batch.sums and self._device is None:
+            copies, batch.copies = batch.copies, []
+            self._answer(_Batch(copies), None)
+        accepted = []
+        for at, order in enumerate(batch.sums):
+            try:
+                accepted.append(self._accept(order))
+            except ValueError as e:
+                batch.refused[at] = str(e)
+        if accepted and self._summer is not None:
+            self._summer.launch(accepted)
 
-    def _answer(self, orders: Sequence[Any], error: Exception | None) -> None:
-        if orders:
-            self._end(orders)
-            self._send(encoding.done([order.id for order in orders], "" if error is None else repr(error)))
+    def _accept(self, order: Any) -> sums.Sum:
+        if self.unsummed:
+            raise ValueError(self.unsummed)
+        return sums.checked(order, self._lengths)
+
+    def _answer(self, batch: _Batch, error: Exception | None) -> None:
+        failure = "" if error is None else repr(error)
+        errors = [batch.refused.get(at, failure) for at in range(len(batch.sums))]
+        results = iter(self._summer.results() if self._summer is not None and not all(errors) else ())
+        summed = [(order.id, b"" if why else next(results), why) for order, why in zip(batch.sums, errors, strict=True)]
+        if batch.copies or batch.sums:
+            self._end(batch.copies + batch.sums)
+            self._send(encoding.done([order.id for order in batch.copies], failure if batch.copies else "", summed))
 
     def _end(self, orders: Sequence[Any]) -> None:
         shows: list[Callable[[], None]] = []
@@ -223,3 +294,14 @@ def _mover(regions: Sequence[Memory], device: Any, sizes: Sizes) -> tuple[Mover,
     from .indexed import Indexed  # it needs numpy
 
     return Indexed(regions, device, sizes.slot_bytes), uncompiled
+
+
+def _summer(regions: Sequence[Memory], device: Any) -> Summer:
+    """Returns the summer for a device. On a GPU torch is no fallback: beside a busy scheduler, its many launches take most of a minute."""
+    if device is None:
+        from .sum_arrays import ArraySums
+
+        return ArraySums(regions)
+    from .sum_kernel import SumKernel
+
+    return SumKernel(regions, device)

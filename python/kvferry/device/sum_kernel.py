@@ -1,0 +1,153 @@
+"""Sums a cache on a GPU: one Triton kernel for all waiting orders, and a transfer each for their tables and their results."""
+
+from __future__ import annotations
+
+import contextlib
+import struct
+from collections.abc import Sequence
+from typing import Any
+
+import torch
+import triton
+import triton.language as tl
+
+from .. import limits
+from ..memory import Region
+from . import gpu, sums
+from .kernel import PIECE_FIELDS, REGION_FIELDS, Launcher, alignment, fields, in_view
+from .layout import Memory
+from .pinned import Pinned
+from .sums import RESULT, Sum
+
+# The kernel reads the regions as in kernel.py, and a table of 64-bit integers. That begins with a header: the number of orders,
+# and of all their pieces. The results of those pieces follow. They are uploaded as 0, so none is left from an earlier launch.
+# Each order then has a header too: the number of its pieces, and the integers until the next header. Its columns, pieces and units follow.
+HEADER = struct.Struct("<2q")
+
+LINE = tl.constexpr(sums.LINE)
+LINES = tl.constexpr(limits.SUM_BLOCK_LINES)
+
+
+@triton.jit  # type: ignore[untyped-decorator]
+def _sum(
+    piece: tl.tensor,
+    units: tl.tensor,
+    region: tl.tensor,
+    columns: tl.tensor,
+    result: tl.tensor,
+    begin: tl.tensor,
+    lines: tl.tensor,
+    WIDTH: tl.constexpr,
+    VIEWS: tl.constexpr,
+) -> None:
+    """Adds this block's lines of a piece to its result, from line `begin` on. It reads four words of WIDTH bytes from each at a time."""
+    offset, unit_stride, stride0, stride1 = tl.load(piece + 1), tl.load(piece + 2), tl.load(piece + 5), tl.load(piece + 7)
+    row_bytes = tl.load(piece + 3).to(tl.uint32)  # an order is small enough for 32 bits, which divide much faster
+    per_head = (row_bytes + (LINE - 1)) // LINE
+    per_row = tl.load(piece + 6).to(tl.uint32) * per_head
+    per_unit = tl.load(piece + 4).to(tl.uint32) * per_row
+    own_units, key = units + 2 * tl.load(piece + 8), tl.load(piece + 10).to(tl.uint64)
+    base, item = tl.load(region), tl.load(region + 2)
+    word = tl.arange(0, 4 if WIDTH == 16 else 1)[None, None, :]
+    total, read = tl.zeros((LINES, 4, 1), tl.uint64), tl.zeros((LINES, 4, 1), tl.int32)
+    for first in range(begin, lines, tl.num_programs(0) * LINES):
+        line = (first + tl.arange(0, LINES)[:, None, None]).to(tl.uint32)
+        live = line < lines.to(tl.uint32)
+        unit = line // per_unit
+        in_unit = line - unit * per_unit
+        row = in_unit // per_row
+        in_row = in_unit - row * per_row
+        head = in_row // per_head
+        skipped = (in_row - head * per_head) * LINE
+        length = tl.where(live, tl.minimum(row_bytes - skipped, LINE), 0).to(tl.int32)
+        page, first_row = tl.load(own_units + 2 * unit, live, other=0), tl.load(own_units + 2 * unit + 1, live, other=0)
+        start = offset + page.to(tl.int64) * unit_stride + row.to(tl.int64) * stride0 + head.to(tl.int64) * stride1 + skipped.to(tl.int64)
+        weighed = tl.zeros((LINES, 4, 1), tl.uint64)
+        for column in range(0, tl.minimum(row_bytes, LINE).to(tl.int32), 4 * WIDTH):
+            byte = column + tl.arange(0, 4)[None, :, None] * WIDTH
+            at, mask = start + byte, byte < length
+            if VIEWS and item != 0:
+                at = in_view(at, region, item)
+            if WIDTH == 1:
+                value = tl.load((base + at).to(tl.pointer_type(tl.uint8)), mask, other=0).to(tl.uint32) << (byte % 4 * 8).to(tl.uint32)
+            else:
+                value = tl.load(tl.multiple_of((base + at).to(tl.pointer_type(tl.uint32)), (WIDTH, WIDTH, WIDTH)) + word, mask, other=0)
+            weighed += tl.sum(value.to(tl.uint64) * tl.load(columns + byte // 4 + word).to(tl.uint64), 2, keep_dims=True)
+            read += tl.where(mask, WIDTH, 0)
+        x = key + first_row.to(tl.uint64) * per_row.to(tl.uint64) + in_unit.to(tl.uint64)
+        x = (x ^ x >> 30) * 0xBF58476D1CE4E5B9
+        x = (x ^ x >> 27) * 0x94D049BB133111EB
+        total += (x ^ x >> 31 | 1) * weighed
+    tl.atomic_add(result, tl.sum(total).to(tl.int64), sem="relaxed")
+    tl.atomic_add(result + 1, tl.sum(read).to(tl.int64), sem="relaxed")
+
+
+@triton.jit  # type: ignore[untyped-decorator]
+def sum_orders(tables: tl.tensor, regions: tl.tensor, VIEWS: tl.constexpr) -> None:
+    """Only reads the cache. No block waits for another. VIEWS: a region stands for a view, whose arithmetic takes many registers."""
+    orders, result, header = tl.load(tables).to(tl.int32), tables + 2, tables + 2 + 2 * tl.load(tables + 1)
+    for _ in range(orders):
+        pieces, first_piece = tl.load(header).to(tl.int32), header + 2 + LINE // 8
+        columns = (header + 2).to(tl.pointer_type(tl.uint32))
+        units = (first_piece + pieces * PIECE_FIELDS).to(tl.pointer_type(tl.uint32))
+        for number in range(pieces):
+            piece = first_piece + number * PIECE_FIELDS
+            lines = (tl.load(piece + 9) * tl.load(piece + 4) * tl.load(piece + 6) * ((tl.load(piece + 3) + (LINE - 1)) // LINE)).to(
+                tl.int32
+            )
+            begin = (tl.program_id(0) + number) % tl.num_programs(0) * LINES  # so that small pieces go to different blocks
+            if begin < lines:
+                region = regions + tl.load(piece) * REGION_FIELDS
+                bits = alignment(piece, region)
+                if bits % 16 == 0:
+                    _sum(piece, units, region, columns, result, begin, lines, 16, VIEWS)
+                elif bits % 4 == 0:
+                    _sum(piece, units, region, columns, result, begin, lines, 4, VIEWS)
+                else:
+                    _sum(piece, units, region, columns, result, begin, lines, 1, VIEWS)
+            result += 2
+        header += tl.load(header + 1)
+
+
+def table(orders: Sequence[Sum]) -> bytes:
+    """Returns the kernel's table for orders."""
+    count = sum(order.count for order in orders)
+    parts = [HEADER.pack(len(orders), count), bytes(count * RESULT.size)]
+    for order in orders:
+        body = order.columns, order.pieces, order.units
+        parts += [HEADER.pack(order.count, (HEADER.size + sum(map(len, body))) // 8), *body]
+    return b"".join(parts)
+
+
+class SumKernel:
+    """A `Summer` for a GPU. As with `Kernel`, its kernel touches only the GPU's memory."""
+
+    def __init__(self, regions: Sequence[Memory], device: Any) -> None:
+        """Allocates the tables, and compiles the kernel."""
+        length, views = limits.SUMS * limits.TABLE_BYTES, any(region.view is not None for region in regions)
+        self._regions = torch.tensor([fields(region) for region in regions], dtype=torch.int64).to(device)
+        self._far = torch.zeros(length // 8, dtype=torch.int64, device=device)  # no orders
+        self._sizes: list[int] = []  # of the results of the latest launch
+        with contextlib.ExitStack() as stack:
+            self._launcher = Launcher(sum_orders, (self._far, self._regions, views), stack)
+            self._near = stack.enter_context(contextlib.closing(Pinned(Region(length, "kvferry-sums"), device)))
+            self._resources = stack.pop_all()
+        self.graph, self.ungraphed, self.unpinned = self._launcher.graph, self._launcher.ungraphed, self._near.unpinned
+
+    def close(self) -> None:
+        self._resources.close()
+
+    def launch(self, orders: Sequence[Sum]) -> None:
+        tables, near, far = table(orders), self._near.region.address, self._far.data_ptr()
+        self._sizes = [order.count * RESULT.size for order in orders]
+        self._near.region[: len(tables)] = tables
+        gpu.copy(far, near, len(tables), self._launcher.queue, self._near.pinned)
+        self._launcher(sum(order.lines for order in orders) // LINES.value)
+        gpu.copy(near + HEADER.size, far + HEADER.size, sum(self._sizes), self._launcher.queue, self._near.pinned)
+
+    def results(self) -> list[bytes]:
+        found, at = [], HEADER.size
+        for size in self._sizes:
+            found.append(self._near.region[at : at + size])
+            at += size
+        return found
