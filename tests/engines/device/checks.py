@@ -34,7 +34,7 @@ def counts(lab: Workplace) -> str:
 
 
 def compiled(lab: Workplace) -> str:
-    """The ring's kernel compiles for real GPUs, and its code for NVIDIA's moves the right bytes."""
+    """The ring's kernels compile for real GPUs, and their code for NVIDIA's moves and sums the right bytes."""
     return _run(lab, "engines.device.compiled", TRITON_INTERPRET="0")[-1]
 
 

@@ -1,4 +1,4 @@
-"""Compiles the ring's kernel for real GPUs, and compares what NVIDIA's code does with a plain copy. Triton must not interpret.
+"""Compiles the ring's kernels for real GPUs, and compares what NVIDIA's code does with a plain copy and sum. Triton must not interpret.
 
 python -m engines.device.compiled
 """
@@ -21,6 +21,7 @@ from triton.backends.compiler import GPUTarget
 from kvferry import limits
 from kvferry.device import kernel
 
+from . import compiled_sums
 from .ptx import Program
 
 H100, MI300X = GPUTarget("cuda", 90, 32), GPUTarget("hip", "gfx942", 64)
@@ -54,9 +55,13 @@ def compile_for(target: GPUTarget) -> str:
     return str(made.asm[form])
 
 
+def _cache() -> Any:
+    return numpy.frombuffer(mmap.mmap(-1, CACHE_BYTES, mmap.MAP_PRIVATE | MAP_NORESERVE), numpy.uint8)
+
+
 def first_fault(program: Program) -> str:
     """Runs all launches, and returns the first that goes wrong, or "" if none does."""
-    cache = numpy.frombuffer(mmap.mmap(-1, CACHE_BYTES, mmap.MAP_PRIVATE | MAP_NORESERVE), numpy.uint8)
+    cache = _cache()
     slots = numpy.frombuffer(mmap.mmap(-1, ORDERS * SLOT_BYTES), numpy.uint8).reshape(ORDERS, SLOT_BYTES)
     return next((f"launch {case}: {fault}" for case in range(LAUNCHES) if (fault := _launch(program, case, cache, slots))), "")
 
@@ -105,15 +110,18 @@ def _launch(program: Program, case: int, cache: Any, slots: Any) -> str:
 
 def main() -> None:
     compile_for(MI300X)
+    for views in False, True:
+        compiled_sums.compile_for(CODE[MI300X][0], views)
     ptx = compile_for(H100)
     fault = first_fault(Program(ptx))
     assert not fault, fault
     for want, (old, new) in PLANTED.items():
         fault = first_fault(Program(re.sub(old, new, ptx)))
         assert want in fault, f"with {new!r} in place of {old}: got {fault or 'no fault'}, want that {want}"
-    print(
-        f"Triton {triton.__version__} compiles for H100 and MI300X; {LAUNCHES} launches are right; {len(PLANTED)} planted errors are caught"
-    )
+    compiled_sums.check(_cache())
+    launches = f"{LAUNCHES} launches copy and {2 * compiled_sums.LAUNCHES} sum rightly"
+    planted = len(PLANTED) + len(compiled_sums.PLANTED)
+    print(f"Triton {triton.__version__} compiles for H100 and MI300X; {launches}; {planted} planted errors are caught")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
-"""Runs a kernel's PTX on the CPU: translates it to C, and runs one thread after the other.
+"""Runs a kernel's PTX on the CPU: translates it to C, and runs one thread after the other until each must wait for the others.
 
-It knows only the instructions of the ring's kernel, whose threads share nothing. Any other instruction is an error.
+It knows only the instructions of the ring's kernels. Any other instruction is an error. Where a warp's threads exchange values,
+the whole block waits, so all warps must take the same way.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import numpy
 
 OPERATORS = {"add": "+", "sub": "-", "div": "/", "rem": "%", "and": "&", "or": "|", "xor": "^", "shl": "<<", "shr": ">>"}
 COMPARISONS = {"lt": "<", "le": "<=", "gt": ">", "ge": ">=", "eq": "==", "ne": "!="}
-FAULTS = {1: "an access is misaligned", 2: "an access leaves its array"}
+FAULTS = {1: "an access is misaligned", 2: "an access leaves its array", 3: "the threads of a block wait at different places"}
 
 PROGRAM = """
 #include <stdint.h>
@@ -30,16 +31,33 @@ static int check(uint64_t address, uint64_t size) {
   return 2;
 }
 
+enum { THREADS = 1024, global_smem = 0 };
+static uint64_t shared[8192];
+static uint32_t offered[THREADS];  // by each thread to its warp
+static void* resume[THREADS];      // where each thread goes on, or 0
+
+#define WAIT { __label__ next; resume[tid_x] = &&next; return 0; next:; }
+
 static int thread(const uint64_t* parameters, int nctaid_x, int ctaid_x, int tid_x) {
   int fault;
+  uint64_t _;
+  void* from = resume[tid_x];
+  resume[tid_x] = 0;
+  if (from) goto *from;
   BODY
 }
 
 int launch(const uint64_t* parameters, const uint64_t* arrays, int blocks, int threads) {
-  int fault = 0;
+  int fault;
   bounds = arrays;
-  for (int i = 0; i < blocks * threads && !fault; i++) fault = thread(parameters, blocks, i / threads, i % threads);
-  return fault;
+  for (int i = 0; i < threads; i++) resume[i] = 0;
+  for (int block = 0; block < blocks; block += !resume[0]) {
+    for (int i = 0; i < threads; i++) {
+      if ((fault = thread(parameters, blocks, block, i))) return fault;
+      if (resume[i] != resume[0]) return 3;
+    }
+  }
+  return 0;
 }
 """
 
@@ -72,7 +90,8 @@ def _type(name: str) -> str:
 def _line(line: str) -> str:
     """Translates a declaration of registers, a label or an instruction."""
     if found := re.match(r"\.reg \.(\w+)\s+(\w+)<(\d+)>", line):
-        return f"{_type(found[1])} {', '.join(f'{found[2]}{number} = 0' for number in range(int(found[3])))};"
+        names = [f"{found[2]}{number}" for number in range(int(found[3]))]
+        return "".join(f"static {_type(found[1])} {name}[THREADS];\n#define {name} {name}[tid_x]\n" for name in names)
     if line.endswith(":"):
         return f"{line};"
     if found := re.fullmatch(r"(?:@(\S+)\s+)?([\w.]+)\s*(.*);", line):
@@ -85,8 +104,17 @@ def _line(line: str) -> str:
 def _instruction(name: str, modifiers: Sequence[str], operands: Sequence[str]) -> str:
     if name in ("bra", "ret"):
         return f"goto {operands[0]};" if name == "bra" else "return 0;"
-    if name in ("ld", "st") and modifiers[0] == "global":
-        return _access(name == "ld", modifiers[-1], operands)
+    if name in ("ld", "st") and modifiers[0] in ("global", "shared"):
+        return _access(name == "ld", modifiers[0], modifiers[-1], operands)
+    if name == "atom" and modifiers[-2:] == ["add", "u64"]:
+        return f"{_access(True, modifiers[0], 'u64', operands[:2])} *(uint64_t*)({operands[1]}) += {operands[2]};"
+    if name == "bar":
+        return "WAIT"
+    if name == "shfl" and modifiers[1] == "bfly" and operands[3] == "31":
+        return f"offered[tid_x] = {operands[1]}; WAIT {operands[0]} = offered[tid_x ^ {operands[2]}]; WAIT"
+    if name == "redux" and modifiers[1] == "add":
+        total = f"{operands[0]} = 0; for (int lane = 0; lane < 32; lane++) {operands[0]} += offered[tid_x ^ lane];"
+        return f"offered[tid_x] = {operands[1]}; WAIT {total} WAIT"
     if name == "mov" and len(operands) == 3:  # joins or splits two halves
         first, second, third = operands
         return (
@@ -95,11 +123,15 @@ def _instruction(name: str, modifiers: Sequence[str], operands: Sequence[str]) -
     return f"{operands[0]} = {_value(name, modifiers, operands[1:])};"
 
 
-def _access(loads: bool, kind: str, operands: Sequence[str]) -> str:
+def _access(loads: bool, space: str, kind: str, operands: Sequence[str]) -> str:
     *registers, address = operands if loads else [*operands[1:], operands[0]]
+    size = int(kind[1:]) // 8 * len(registers)
+    fault = f"check({address}, {size})"
+    if space == "shared":
+        fault, address = f"2 * ((uint64_t){address} + {size} > sizeof shared)", f"(char*)shared + {address}"
     cells = {f"(({_type(kind)}*)({address}))[{at}]": register for at, register in enumerate(registers)}
     moves = [f"{register} = {cell};" if loads else f"{cell} = {register};" for cell, register in cells.items()]
-    return f"if ((fault = check({address}, {int(kind[1:]) // 8 * len(registers)}))) return fault; {' '.join(moves)}"
+    return f"if ((fault = {fault})) return fault; {' '.join(moves)}"
 
 
 def _value(name: str, modifiers: Sequence[str], operands: Sequence[str]) -> str:
@@ -113,6 +145,10 @@ def _value(name: str, modifiers: Sequence[str], operands: Sequence[str]) -> str:
             return f"{values[0]} {COMPARISONS[modifiers[0]]} {values[1]}"
         case "selp":
             return f"{operands[2]} ? {values[0]} : {values[1]}"
+        case "min":
+            return f"{values[0]} < {values[1]} ? {values[0]} : {values[1]}"
+        case "bfe" if modifiers[-1] == "u32":
+            return f"{values[0]} >> {values[1]} & ((1u << {values[2]}) - 1)"
         case "not":
             return f"{'!' if modifiers[-1] == 'pred' else '~'}{values[0]}"
         case "mul" | "mad" if modifiers[0] in ("lo", "wide"):

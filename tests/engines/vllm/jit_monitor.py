@@ -2,12 +2,11 @@
 
 python -m engines.vllm.jit_monitor, on the simulated GPU with TRITON_INTERPRET=0
 
-The monitor and Triton's compiler are real. The compiled kernel is not launched, and the rest of vLLM is not imported.
+The monitor and Triton's compiler are real. The compiled kernels are not launched, and the rest of vLLM is not imported.
 """
 
 from __future__ import annotations
 
-import functools
 import importlib.util
 import sys
 from pathlib import Path
@@ -19,11 +18,13 @@ import torch
 import triton
 
 from kvferry import Component, Model, limits
-from kvferry.device import Cache, kernel
+from kvferry.device import Cache, kernel, sum_kernel
 from kvferry.device.layout import describe
 from kvferry.device.ring import Ring, Sizes
 
 from ..device import compiled
+
+KERNELS = kernel.copy_orders, sum_kernel.sum_orders
 
 
 def started_monitor(path: Path, mode: str) -> ModuleType:
@@ -39,11 +40,13 @@ def started_monitor(path: Path, mode: str) -> ModuleType:
 
 def check(path: Path, mode: str) -> None:
     monitor = started_monitor(path, mode)
-    kernel.copy_orders.device_caches.clear()
+    for function in KERNELS:
+        function.device_caches.clear()
     cache = torch.zeros(4, 1, 1, 16, dtype=torch.uint8, device="cuda")
     _, regions = describe([Cache.of("k", {0: cache})], Model("m", [Component("k", [0], 1, 16, "uint8")]))
     ring = Ring(regions, cache.device, Sizes.of(limits.RING_BYTES_LEAST, roles=1))
     assert str(ring._mover) == "Triton", f"in the mode {mode}, the ring copies by {ring._mover}"
+    assert "of 0 bytes, want" in ring.unsummed, f"in the mode {mode}, want sums that only lack their launch, got: {ring.unsummed}"
     assert not monitor.logger.warning_once.called, monitor.logger.warning_once.call_args
     ring.close()
 
@@ -61,8 +64,8 @@ def main() -> None:
     path = Path(importlib.util.find_spec("vllm").origin).parent / "utils" / "jit_monitor.py"
     sys.modules |= {name: mock.Mock() for name in ("vllm", "vllm.logger", "vllm.platforms", "vllm.triton_utils.importing")}
     compiled.pretend(compiled.H100)
-    run = functools.partial(kernel.copy_orders.run, warmup=True)
-    kernel.copy_orders.run = lambda *arguments, warmup, **options: run(*arguments, **options)
+    for function in KERNELS:
+        function.run = lambda *arguments, warmup, run=function.run, **options: run(*arguments, warmup=True, **options)
     for mode in ("warn", "error"):
         check(path, mode)
     print("the monitor neither warns nor raises, and goes on watching")
