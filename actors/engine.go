@@ -47,6 +47,8 @@ type Own struct {
 	Tell       func(engine.Notice)
 	SlotBytes  uint64           // not 0 if the last of EngineConfig.Memory is a ring with such slots
 	Unexported string           // why it has nothing else
+	Unsummed   string           // see Ring
+	HostMemory bool             // see Ring
 	Moved      func(why string) // see Ring
 }
 
@@ -103,9 +105,12 @@ func NewEngine(c EngineConfig, role messages.Role) (_ *Engine, err error) {
 // Start asks the transport to register the engine's memory. MemoryRegistered answers it.
 func (e *Engine) Start(c actor.Context) {
 	e.pid, e.supervisor = c.Self(), c.Parent()
-	m := &RegisterMemory{Owner: e.pid, Memory: e.Memory}
+	m := &RegisterMemory{Owner: e.pid, Memory: e.Memory, Sums: e.machine != nil}
 	if e.Own != nil && e.Own.SlotBytes > 0 {
-		m.Ring = &Ring{Engine: e.Self, Cache: e.Kv.RegionBytes, SlotBytes: e.Own.SlotBytes, Unexported: e.Own.Unexported, Tell: e.Own.Tell, Moved: e.Own.Moved}
+		m.Ring = &Ring{
+			Engine: e.Self, Cache: e.Kv.RegionBytes, SlotBytes: e.Own.SlotBytes, Unexported: e.Own.Unexported,
+			Unsummed: e.Own.Unsummed, HostMemory: e.Own.HostMemory, Tell: e.Own.Tell, Moved: e.Own.Moved,
+		}
 	}
 	c.Send(e.Transport, m)
 }

@@ -8,6 +8,7 @@ import (
 
 	"kvferry/internal/engine"
 	"kvferry/internal/observe"
+	"kvferry/internal/ring"
 	"kvferry/messages"
 )
 
@@ -139,6 +140,10 @@ func (e *Engine) carryShared(c actor.Context, effect engine.Effect) {
 		c.Send(e.Transport, &QuiesceRoom{Owner: e.pid, Room: f.Room, Tag: f.Tag})
 	case engine.Revoke:
 		c.Send(e.Transport, &RevokeGrant{Owner: e.pid, Room: f.Room, Grant: f.Grant})
+	case ring.Sum:
+		c.Send(e.Transport, &engine.SumFor{Owner: e.pid.Id, Sum: f})
+	case ring.Damaged:
+		c.Send(e.Transport, f)
 	case engine.Ignored:
 		e.Env.Recorder.Count(observe.IgnoredMessages)
 		if _, logged := e.ignored.LoadOrStore(f.Why, true); !logged {

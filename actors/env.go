@@ -51,7 +51,7 @@ type Env struct {
 	// Names locates the node's actors in the system. The zero value uses DefaultPrefix.
 	Names Names
 
-	// Paths holds the node's settings paths and require.
+	// Paths holds the node's settings paths, require and verify.
 	Paths paths.Policy
 
 	// Sysfs is the mount point of sysfs, which describes the engines' GPUs. "" means /sys.

@@ -111,6 +111,8 @@ type (
 		// Set for an engine whose cache travels through a ring. The ring is the last of Memory, and
 		// the rest is what the engine has exported.
 		Ring *Ring
+
+		Sums bool // the engine's rooms carry out transfer.Sum
 	}
 	// MemoryRegistered answers RegisterMemory with one Region per Memory, in order.
 	MemoryRegistered struct {
@@ -178,6 +180,8 @@ type Ring struct {
 	Cache      []uint64 // the sizes of the cache's regions, and of its probe
 	Unexported string   // why Memory has only the ring
 	SlotBytes  uint64
+	Unsummed   string              // why the engine cannot sum its cache
+	HostMemory bool                // the cache is not on a GPU
 	Tell       func(engine.Notice) // gets the orders; an engine.Done to the transport answers them
 	Moved      func(why string)    // unless nil, is called before MemoryRegistered if an export has left its GPU
 }
@@ -190,5 +194,5 @@ type InFlight struct {
 	Queued   int // writes that wait for space in a session's window
 	Grants   int // in force, or left open by a revoke
 	Rooms    int // with writes that are in flight or had an unknown outcome
-	Parts    int // parts, orders, grants and taken slots of rings
+	Parts    int // parts, orders, sums, grants and taken slots of rings
 }

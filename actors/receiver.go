@@ -15,7 +15,7 @@ type receiver struct{ roomActor }
 // Receive implements actor.Actor.
 func (r *receiver) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
-	case *GrantInstalled, *GrantArrived, *GrantRevoked:
+	case *GrantInstalled, *GrantArrived, *GrantRevoked, *engine.Summed:
 		r.step(c, r, m)
 	default:
 		r.receive(c, r)

@@ -15,7 +15,7 @@ import (
 // ProtocolVersion and ProtocolVersionMin are the newest and the oldest protocol version
 // that this build supports.
 const (
-	ProtocolVersion    = 3 // version 2 adds engines that allocate their own pages, and version 3 rings and more kinds of caches
+	ProtocolVersion    = 4 // version 2 adds engines that allocate their own pages, 3 rings and more kinds of caches, and 4 sums
 	ProtocolVersionMin = 1
 )
 

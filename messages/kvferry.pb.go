@@ -73,6 +73,59 @@ func (Role) EnumDescriptor() ([]byte, []int) {
 	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{0}
 }
 
+// Verify says which rooms of an engine its node wants verified. OFF on either side wins, and then ALL.
+type Verify int32
+
+const (
+	Verify_VERIFY_UNSPECIFIED Verify = 0 // the node is from before protocol version 4, and verifies nothing
+	Verify_VERIFY_OFF         Verify = 1
+	Verify_VERIFY_AUTO        Verify = 2 // those that an RDMA card may carry
+	Verify_VERIFY_ALL         Verify = 3 // also stands for the setting auto if the cache is on a GPU
+)
+
+// Enum value maps for Verify.
+var (
+	Verify_name = map[int32]string{
+		0: "VERIFY_UNSPECIFIED",
+		1: "VERIFY_OFF",
+		2: "VERIFY_AUTO",
+		3: "VERIFY_ALL",
+	}
+	Verify_value = map[string]int32{
+		"VERIFY_UNSPECIFIED": 0,
+		"VERIFY_OFF":         1,
+		"VERIFY_AUTO":        2,
+		"VERIFY_ALL":         3,
+	}
+)
+
+func (x Verify) Enum() *Verify {
+	p := new(Verify)
+	*p = x
+	return p
+}
+
+func (x Verify) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Verify) Descriptor() protoreflect.EnumDescriptor {
+	return file_kvferry_v1_kvferry_proto_enumTypes[1].Descriptor()
+}
+
+func (Verify) Type() protoreflect.EnumType {
+	return &file_kvferry_v1_kvferry_proto_enumTypes[1]
+}
+
+func (x Verify) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Verify.Descriptor instead.
+func (Verify) EnumDescriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{1}
+}
+
 // CauseKind classifies a failure, so that the caller can decide how to react.
 type CauseKind int32
 
@@ -96,6 +149,7 @@ const (
 	CauseKind_CAUSE_PROTOCOL        CauseKind = 16 // the peer broke the protocol
 	CauseKind_CAUSE_DETACHED        CauseKind = 17 // the engine was detached from its node
 	CauseKind_CAUSE_PROMPT_DIFFERS  CauseKind = 18 // the two sides have different prompts
+	CauseKind_CAUSE_CORRUPT         CauseKind = 19 // the bytes in decode's pages are not those in prefill's
 )
 
 // Enum value maps for CauseKind.
@@ -120,6 +174,7 @@ var (
 		16: "CAUSE_PROTOCOL",
 		17: "CAUSE_DETACHED",
 		18: "CAUSE_PROMPT_DIFFERS",
+		19: "CAUSE_CORRUPT",
 	}
 	CauseKind_value = map[string]int32{
 		"CAUSE_UNSPECIFIED":     0,
@@ -141,6 +196,7 @@ var (
 		"CAUSE_PROTOCOL":        16,
 		"CAUSE_DETACHED":        17,
 		"CAUSE_PROMPT_DIFFERS":  18,
+		"CAUSE_CORRUPT":         19,
 	}
 )
 
@@ -155,11 +211,11 @@ func (x CauseKind) String() string {
 }
 
 func (CauseKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvferry_v1_kvferry_proto_enumTypes[1].Descriptor()
+	return file_kvferry_v1_kvferry_proto_enumTypes[2].Descriptor()
 }
 
 func (CauseKind) Type() protoreflect.EnumType {
-	return &file_kvferry_v1_kvferry_proto_enumTypes[1]
+	return &file_kvferry_v1_kvferry_proto_enumTypes[2]
 }
 
 func (x CauseKind) Number() protoreflect.EnumNumber {
@@ -168,7 +224,7 @@ func (x CauseKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CauseKind.Descriptor instead.
 func (CauseKind) EnumDescriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{1}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{2}
 }
 
 // Queue is the state of the decode engine's queue for pages.
@@ -205,11 +261,11 @@ func (x Inquire_Queue) String() string {
 }
 
 func (Inquire_Queue) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvferry_v1_kvferry_proto_enumTypes[2].Descriptor()
+	return file_kvferry_v1_kvferry_proto_enumTypes[3].Descriptor()
 }
 
 func (Inquire_Queue) Type() protoreflect.EnumType {
-	return &file_kvferry_v1_kvferry_proto_enumTypes[2]
+	return &file_kvferry_v1_kvferry_proto_enumTypes[3]
 }
 
 func (x Inquire_Queue) Number() protoreflect.EnumNumber {
@@ -218,7 +274,7 @@ func (x Inquire_Queue) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Inquire_Queue.Descriptor instead.
 func (Inquire_Queue) EnumDescriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{51, 0}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{52, 0}
 }
 
 // Expectation is set if the request waits in the decode engine's own queue, without pages. Older nodes
@@ -256,11 +312,11 @@ func (x Inquire_Expectation) String() string {
 }
 
 func (Inquire_Expectation) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvferry_v1_kvferry_proto_enumTypes[3].Descriptor()
+	return file_kvferry_v1_kvferry_proto_enumTypes[4].Descriptor()
 }
 
 func (Inquire_Expectation) Type() protoreflect.EnumType {
-	return &file_kvferry_v1_kvferry_proto_enumTypes[3]
+	return &file_kvferry_v1_kvferry_proto_enumTypes[4]
 }
 
 func (x Inquire_Expectation) Number() protoreflect.EnumNumber {
@@ -269,7 +325,7 @@ func (x Inquire_Expectation) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Inquire_Expectation.Descriptor instead.
 func (Inquire_Expectation) EnumDescriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{51, 1}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{52, 1}
 }
 
 // NodeRef identifies one incarnation of a node. Each restart begins a new incarnation.
@@ -1759,8 +1815,11 @@ type Region struct {
 	SlotBytes uint64 `protobuf:"varint,3,opt,name=slot_bytes,json=slotBytes,proto3" json:"slot_bytes,omitempty"`
 	Device    bool   `protobuf:"varint,4,opt,name=device,proto3" json:"device,omitempty"` // the region lies in device memory
 	// Set only in an engine's last region, and only of use if either engine of a pair has a ring.
-	Indirect      string `protobuf:"bytes,5,opt,name=indirect,proto3" json:"indirect,omitempty"`            // why the cache may not take the direct path
-	NoRing        bool   `protobuf:"varint,6,opt,name=no_ring,json=noRing,proto3" json:"no_ring,omitempty"` // the engine's node allows only the direct path
+	Indirect string `protobuf:"bytes,5,opt,name=indirect,proto3" json:"indirect,omitempty"`            // why the cache may not take the direct path
+	NoRing   bool   `protobuf:"varint,6,opt,name=no_ring,json=noRing,proto3" json:"no_ring,omitempty"` // the engine's node allows only the direct path
+	// Set only in an engine's last region. Neither is part of a roster's hash, so nodes that differ in them still pair.
+	Verify        Verify `protobuf:"varint,7,opt,name=verify,proto3,enum=kvferry.v1.Verify" json:"verify,omitempty"`
+	Unsummed      string `protobuf:"bytes,8,opt,name=unsummed,proto3" json:"unsummed,omitempty"` // why the cache cannot be summed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1835,6 +1894,20 @@ func (x *Region) GetNoRing() bool {
 		return x.NoRing
 	}
 	return false
+}
+
+func (x *Region) GetVerify() Verify {
+	if x != nil {
+		return x.Verify
+	}
+	return Verify_VERIFY_UNSPECIFIED
+}
+
+func (x *Region) GetUnsummed() string {
+	if x != nil {
+		return x.Unsummed
+	}
+	return ""
 }
 
 type RegionKey struct {
@@ -3214,6 +3287,7 @@ type Grant struct {
 	Windows       []*WindowPages         `protobuf:"bytes,13,rep,name=windows,proto3" json:"windows,omitempty"` // the pages of the other pools, by group and window
 	Slot          uint32                 `protobuf:"varint,14,opt,name=slot,proto3" json:"slot,omitempty"`      // the request's slot, for slot components
 	Hash          []byte                 `protobuf:"bytes,15,opt,name=hash,proto3" json:"hash,omitempty"`       // the prompt's hash, if the engine gives one
+	Verify        bool                   `protobuf:"varint,16,opt,name=verify,proto3" json:"verify,omitempty"`  // Done must carry sums
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3351,6 +3425,13 @@ func (x *Grant) GetHash() []byte {
 		return x.Hash
 	}
 	return nil
+}
+
+func (x *Grant) GetVerify() bool {
+	if x != nil {
+		return x.Verify
+	}
+	return false
 }
 
 // WindowPages lists the decode pages in the pool of one sliding window, or of one group.
@@ -3807,7 +3888,10 @@ type Done struct {
 	Grant         []byte                 `protobuf:"bytes,1,opt,name=grant,proto3" json:"grant,omitempty"`
 	Arrivals      []*Arrivals            `protobuf:"bytes,2,rep,name=arrivals,proto3" json:"arrivals,omitempty"`
 	Bytes         uint64                 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Value         []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"` // the caller's inline value; only the writer that kv.Fit.MetaWriter chooses sends it
+	Value         []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`       // the caller's inline value; only the writer that kv.Fit.MetaWriter chooses sends it
+	Sums          []*Sum                 `protobuf:"bytes,5,rep,name=sums,proto3" json:"sums,omitempty"`         // with Grant.verify: one for each component that the grant covers, sorted by name
+	Path          string                 `protobuf:"bytes,6,opt,name=path,proto3" json:"path,omitempty"`         // direct if any byte took that path, and otherwise ring or mapped
+	Provider      string                 `protobuf:"bytes,7,opt,name=provider,proto3" json:"provider,omitempty"` // that carried those bytes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3870,6 +3954,80 @@ func (x *Done) GetValue() []byte {
 	return nil
 }
 
+func (x *Done) GetSums() []*Sum {
+	if x != nil {
+		return x.Sums
+	}
+	return nil
+}
+
+func (x *Done) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *Done) GetProvider() string {
+	if x != nil {
+		return x.Provider
+	}
+	return ""
+}
+
+// Sum is the checksum of a component's rows in the writer's pages; see Sum in engine.proto. Its keys come from the grant's ID.
+type Sum struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Component     string                 `protobuf:"bytes,1,opt,name=component,proto3" json:"component,omitempty"` // empty for the metadata row
+	Sum           uint64                 `protobuf:"fixed64,2,opt,name=sum,proto3" json:"sum,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Sum) Reset() {
+	*x = Sum{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Sum) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Sum) ProtoMessage() {}
+
+func (x *Sum) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Sum.ProtoReflect.Descriptor instead.
+func (*Sum) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *Sum) GetComponent() string {
+	if x != nil {
+		return x.Component
+	}
+	return ""
+}
+
+func (x *Sum) GetSum() uint64 {
+	if x != nil {
+		return x.Sum
+	}
+	return 0
+}
+
 // Arrivals gives the number of arrivals that the receiver must count on one stripe of one
 // generation. An arrival is a provider's report that a part of a write has landed. A stripe is one
 // of a generation's parallel paths, such as a TCP connection.
@@ -3884,7 +4042,7 @@ type Arrivals struct {
 
 func (x *Arrivals) Reset() {
 	*x = Arrivals{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3896,7 +4054,7 @@ func (x *Arrivals) String() string {
 func (*Arrivals) ProtoMessage() {}
 
 func (x *Arrivals) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3909,7 +4067,7 @@ func (x *Arrivals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Arrivals.ProtoReflect.Descriptor instead.
 func (*Arrivals) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{40}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Arrivals) GetGeneration() *Generation {
@@ -3945,7 +4103,7 @@ type Missing struct {
 
 func (x *Missing) Reset() {
 	*x = Missing{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3957,7 +4115,7 @@ func (x *Missing) String() string {
 func (*Missing) ProtoMessage() {}
 
 func (x *Missing) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3970,7 +4128,7 @@ func (x *Missing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Missing.ProtoReflect.Descriptor instead.
 func (*Missing) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{41}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Missing) GetGrant() []byte {
@@ -3995,7 +4153,7 @@ type MissingAck struct {
 
 func (x *MissingAck) Reset() {
 	*x = MissingAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4007,7 +4165,7 @@ func (x *MissingAck) String() string {
 func (*MissingAck) ProtoMessage() {}
 
 func (x *MissingAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4020,7 +4178,7 @@ func (x *MissingAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingAck.ProtoReflect.Descriptor instead.
 func (*MissingAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{42}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{43}
 }
 
 // Landed is a receiver's vote (receiver -> decider). LandedAck or Outcome acknowledges
@@ -4037,7 +4195,7 @@ type Landed struct {
 
 func (x *Landed) Reset() {
 	*x = Landed{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4049,7 +4207,7 @@ func (x *Landed) String() string {
 func (*Landed) ProtoMessage() {}
 
 func (x *Landed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4062,7 +4220,7 @@ func (x *Landed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Landed.ProtoReflect.Descriptor instead.
 func (*Landed) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{43}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Landed) GetLength() uint64 {
@@ -4101,7 +4259,7 @@ type LandedAck struct {
 
 func (x *LandedAck) Reset() {
 	*x = LandedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4113,7 +4271,7 @@ func (x *LandedAck) String() string {
 func (*LandedAck) ProtoMessage() {}
 
 func (x *LandedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4126,7 +4284,7 @@ func (x *LandedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LandedAck.ProtoReflect.Descriptor instead.
 func (*LandedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{44}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{45}
 }
 
 // Failed reports a failure (participant -> decider). If voted is true, the participant
@@ -4141,7 +4299,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4153,7 +4311,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4166,7 +4324,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{45}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Failed) GetCause() *Cause {
@@ -4191,7 +4349,7 @@ type FailedAck struct {
 
 func (x *FailedAck) Reset() {
 	*x = FailedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4203,7 +4361,7 @@ func (x *FailedAck) String() string {
 func (*FailedAck) ProtoMessage() {}
 
 func (x *FailedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4216,7 +4374,7 @@ func (x *FailedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedAck.ProtoReflect.Descriptor instead.
 func (*FailedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{46}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{47}
 }
 
 // Outcome reports how the room ended (decider -> every participant).
@@ -4230,7 +4388,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4242,7 +4400,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4255,7 +4413,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{47}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Outcome) GetComplete() bool {
@@ -4280,7 +4438,7 @@ type OutcomeAck struct {
 
 func (x *OutcomeAck) Reset() {
 	*x = OutcomeAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4292,7 +4450,7 @@ func (x *OutcomeAck) String() string {
 func (*OutcomeAck) ProtoMessage() {}
 
 func (x *OutcomeAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4305,7 +4463,7 @@ func (x *OutcomeAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeAck.ProtoReflect.Descriptor instead.
 func (*OutcomeAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{48}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{49}
 }
 
 // Quiet reports that the writer's writes for this room have stopped (writer -> each
@@ -4319,7 +4477,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4331,7 +4489,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4344,7 +4502,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{49}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Quiet) GetUnknown() []*Generation {
@@ -4362,7 +4520,7 @@ type QuietAck struct {
 
 func (x *QuietAck) Reset() {
 	*x = QuietAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4374,7 +4532,7 @@ func (x *QuietAck) String() string {
 func (*QuietAck) ProtoMessage() {}
 
 func (x *QuietAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4387,7 +4545,7 @@ func (x *QuietAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuietAck.ProtoReflect.Descriptor instead.
 func (*QuietAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{50}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{51}
 }
 
 // Inquire reports that a request waits at a decode engine, and asks for its state at a prefill
@@ -4405,7 +4563,7 @@ type Inquire struct {
 
 func (x *Inquire) Reset() {
 	*x = Inquire{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4417,7 +4575,7 @@ func (x *Inquire) String() string {
 func (*Inquire) ProtoMessage() {}
 
 func (x *Inquire) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4430,7 +4588,7 @@ func (x *Inquire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inquire.ProtoReflect.Descriptor instead.
 func (*Inquire) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{51}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Inquire) GetQueue() Inquire_Queue {
@@ -4467,7 +4625,7 @@ type Inquired struct {
 
 func (x *Inquired) Reset() {
 	*x = Inquired{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4479,7 +4637,7 @@ func (x *Inquired) String() string {
 func (*Inquired) ProtoMessage() {}
 
 func (x *Inquired) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4492,7 +4650,7 @@ func (x *Inquired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inquired.ProtoReflect.Descriptor instead.
 func (*Inquired) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{52}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Inquired) GetKnown() bool {
@@ -4542,7 +4700,7 @@ type Dropped struct {
 
 func (x *Dropped) Reset() {
 	*x = Dropped{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4554,7 +4712,7 @@ func (x *Dropped) String() string {
 func (*Dropped) ProtoMessage() {}
 
 func (x *Dropped) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4567,7 +4725,7 @@ func (x *Dropped) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dropped.ProtoReflect.Descriptor instead.
 func (*Dropped) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{53}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Dropped) GetCause() *Cause {
@@ -4585,7 +4743,7 @@ type DroppedAck struct {
 
 func (x *DroppedAck) Reset() {
 	*x = DroppedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4597,7 +4755,7 @@ func (x *DroppedAck) String() string {
 func (*DroppedAck) ProtoMessage() {}
 
 func (x *DroppedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4610,7 +4768,7 @@ func (x *DroppedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedAck.ProtoReflect.Descriptor instead.
 func (*DroppedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{54}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{55}
 }
 
 // Offered reports that prefill has begun a request, so that decode can open the room
@@ -4628,7 +4786,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4640,7 +4798,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4653,7 +4811,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{55}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Offered) GetLength() uint64 {
@@ -4690,7 +4848,7 @@ type Answer struct {
 
 func (x *Answer) Reset() {
 	*x = Answer{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[56]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4702,7 +4860,7 @@ func (x *Answer) String() string {
 func (*Answer) ProtoMessage() {}
 
 func (x *Answer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[56]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4715,7 +4873,7 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answer.ProtoReflect.Descriptor instead.
 func (*Answer) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{56}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Answer) GetField() string {
@@ -4758,7 +4916,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[57]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4770,7 +4928,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[57]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4783,7 +4941,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{57}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Cause) GetKind() CauseKind {
@@ -4822,6 +4980,7 @@ type Ring struct {
 	//	*Ring_Scattered
 	//	*Ring_Probed
 	//	*Ring_Wait
+	//	*Ring_Damaged
 	Body          isRing_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4829,7 +4988,7 @@ type Ring struct {
 
 func (x *Ring) Reset() {
 	*x = Ring{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[58]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4841,7 +5000,7 @@ func (x *Ring) String() string {
 func (*Ring) ProtoMessage() {}
 
 func (x *Ring) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[58]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4854,7 +5013,7 @@ func (x *Ring) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ring.ProtoReflect.Descriptor instead.
 func (*Ring) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{58}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Ring) GetGeneration() *Generation {
@@ -4939,6 +5098,15 @@ func (x *Ring) GetWait() *RingWait {
 	return nil
 }
 
+func (x *Ring) GetDamaged() *RingDamaged {
+	if x != nil {
+		if x, ok := x.Body.(*Ring_Damaged); ok {
+			return x.Damaged
+		}
+	}
+	return nil
+}
+
 type isRing_Body interface {
 	isRing_Body()
 }
@@ -4967,6 +5135,10 @@ type Ring_Wait struct {
 	Wait *RingWait `protobuf:"bytes,15,opt,name=wait,proto3,oneof"`
 }
 
+type Ring_Damaged struct {
+	Damaged *RingDamaged `protobuf:"bytes,16,opt,name=damaged,proto3,oneof"`
+}
+
 func (*Ring_Ask) isRing_Body() {}
 
 func (*Ring_Slot) isRing_Body() {}
@@ -4979,6 +5151,8 @@ func (*Ring_Probed) isRing_Body() {}
 
 func (*Ring_Wait) isRing_Body() {}
 
+func (*Ring_Damaged) isRing_Body() {}
+
 // RingAsk asks for a slot (writer -> receiver). RingSlot answers it, or RingScattered with an error.
 type RingAsk struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4989,7 +5163,7 @@ type RingAsk struct {
 
 func (x *RingAsk) Reset() {
 	*x = RingAsk{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[59]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5001,7 +5175,7 @@ func (x *RingAsk) String() string {
 func (*RingAsk) ProtoMessage() {}
 
 func (x *RingAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[59]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5014,7 +5188,7 @@ func (x *RingAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingAsk.ProtoReflect.Descriptor instead.
 func (*RingAsk) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{59}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RingAsk) GetProbe() bool {
@@ -5034,7 +5208,7 @@ type RingWait struct {
 
 func (x *RingWait) Reset() {
 	*x = RingWait{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5046,7 +5220,7 @@ func (x *RingWait) String() string {
 func (*RingWait) ProtoMessage() {}
 
 func (x *RingWait) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5059,7 +5233,7 @@ func (x *RingWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingWait.ProtoReflect.Descriptor instead.
 func (*RingWait) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{60}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RingWait) GetText() string {
@@ -5081,7 +5255,7 @@ type RingSlot struct {
 
 func (x *RingSlot) Reset() {
 	*x = RingSlot{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5093,7 +5267,7 @@ func (x *RingSlot) String() string {
 func (*RingSlot) ProtoMessage() {}
 
 func (x *RingSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5106,7 +5280,7 @@ func (x *RingSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingSlot.ProtoReflect.Descriptor instead.
 func (*RingSlot) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{61}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RingSlot) GetGrant() []byte {
@@ -5143,7 +5317,7 @@ type RingFilled struct {
 
 func (x *RingFilled) Reset() {
 	*x = RingFilled{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5155,7 +5329,7 @@ func (x *RingFilled) String() string {
 func (*RingFilled) ProtoMessage() {}
 
 func (x *RingFilled) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5168,7 +5342,7 @@ func (x *RingFilled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingFilled.ProtoReflect.Descriptor instead.
 func (*RingFilled) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{62}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RingFilled) GetPieces() []byte {
@@ -5209,7 +5383,7 @@ type RingScattered struct {
 
 func (x *RingScattered) Reset() {
 	*x = RingScattered{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[63]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5221,7 +5395,7 @@ func (x *RingScattered) String() string {
 func (*RingScattered) ProtoMessage() {}
 
 func (x *RingScattered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[63]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5234,7 +5408,7 @@ func (x *RingScattered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingScattered.ProtoReflect.Descriptor instead.
 func (*RingScattered) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{63}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RingScattered) GetError() string {
@@ -5256,7 +5430,7 @@ type RingProbed struct {
 
 func (x *RingProbed) Reset() {
 	*x = RingProbed{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[64]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5268,7 +5442,7 @@ func (x *RingProbed) String() string {
 func (*RingProbed) ProtoMessage() {}
 
 func (x *RingProbed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[64]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5281,7 +5455,7 @@ func (x *RingProbed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingProbed.ProtoReflect.Descriptor instead.
 func (*RingProbed) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{64}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RingProbed) GetIntact() bool {
@@ -5303,6 +5477,68 @@ func (x *RingProbed) GetError() string {
 		return x.Error
 	}
 	return ""
+}
+
+// RingDamaged reports that bytes of the grant came direct, and that its sums differ (receiver -> writer). It belongs to no
+// part or generation. It is not repeated: if it is lost, the next such room sends another.
+type RingDamaged struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	From          *EngineRef             `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"` // the writer
+	To            *EngineRef             `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
+	SinceMs       uint64                 `protobuf:"varint,3,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"` // how long ago the room's first byte arrived
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RingDamaged) Reset() {
+	*x = RingDamaged{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RingDamaged) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RingDamaged) ProtoMessage() {}
+
+func (x *RingDamaged) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RingDamaged.ProtoReflect.Descriptor instead.
+func (*RingDamaged) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *RingDamaged) GetFrom() *EngineRef {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *RingDamaged) GetTo() *EngineRef {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *RingDamaged) GetSinceMs() uint64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
 }
 
 var File_kvferry_v1_kvferry_proto protoreflect.FileDescriptor
@@ -5437,7 +5673,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	" \x03(\v2\x12.kvferry.v1.RegionR\aregions\x12\x19\n" +
 	"\bcp_split\x18\v \x01(\rR\acpSplit\x12\x1c\n" +
 	"\taddresses\x18\f \x03(\tR\taddresses\x12\x1a\n" +
-	"\bprotocol\x18\r \x01(\rR\bprotocol\"\xb5\x01\n" +
+	"\bprotocol\x18\r \x01(\rR\bprotocol\"\xfd\x01\n" +
 	"\x06Region\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12)\n" +
 	"\x04keys\x18\x02 \x03(\v2\x15.kvferry.v1.RegionKeyR\x04keys\x12\x1d\n" +
@@ -5445,7 +5681,9 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"slot_bytes\x18\x03 \x01(\x04R\tslotBytes\x12\x16\n" +
 	"\x06device\x18\x04 \x01(\bR\x06device\x12\x1a\n" +
 	"\bindirect\x18\x05 \x01(\tR\bindirect\x12\x17\n" +
-	"\ano_ring\x18\x06 \x01(\bR\x06noRing\"W\n" +
+	"\ano_ring\x18\x06 \x01(\bR\x06noRing\x12*\n" +
+	"\x06verify\x18\a \x01(\x0e2\x12.kvferry.v1.VerifyR\x06verify\x12\x1a\n" +
+	"\bunsummed\x18\b \x01(\tR\bunsummed\"W\n" +
 	"\tRegionKey\x12\x1a\n" +
 	"\bprovider\x18\x01 \x01(\tR\bprovider\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\x04R\x06region\x12\x16\n" +
@@ -5563,7 +5801,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\vdropped_ack\x18! \x01(\v2\x16.kvferry.v1.DroppedAckH\x00R\n" +
 	"droppedAck\x12/\n" +
 	"\aoffered\x18\" \x01(\v2\x13.kvferry.v1.OfferedH\x00R\aofferedB\x06\n" +
-	"\x04body\"\xb7\x03\n" +
+	"\x04body\"\xcf\x03\n" +
 	"\x05Grant\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12%\n" +
 	"\x0eprefill_roster\x18\x02 \x01(\fR\rprefillRoster\x12#\n" +
@@ -5581,7 +5819,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05parts\x18\f \x01(\rR\x05parts\x121\n" +
 	"\awindows\x18\r \x03(\v2\x17.kvferry.v1.WindowPagesR\awindows\x12\x12\n" +
 	"\x04slot\x18\x0e \x01(\rR\x04slot\x12\x12\n" +
-	"\x04hash\x18\x0f \x01(\fR\x04hash\"\x84\x01\n" +
+	"\x04hash\x18\x0f \x01(\fR\x04hash\x12\x16\n" +
+	"\x06verify\x18\x10 \x01(\bR\x06verify\"\x84\x01\n" +
 	"\vWindowPages\x12\x16\n" +
 	"\x06window\x18\x01 \x01(\x04R\x06window\x12\x1f\n" +
 	"\vfirst_token\x18\x02 \x01(\x04R\n" +
@@ -5611,12 +5850,18 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\bDeclined\x12'\n" +
 	"\x05cause\x18\x01 \x01(\v2\x11.kvferry.v1.CauseR\x05cause\"?\n" +
 	"\vDeclinedAck\x120\n" +
-	"\aunknown\x18\x01 \x03(\v2\x16.kvferry.v1.GenerationR\aunknown\"z\n" +
+	"\aunknown\x18\x01 \x03(\v2\x16.kvferry.v1.GenerationR\aunknown\"\xcf\x01\n" +
 	"\x04Done\x12\x14\n" +
 	"\x05grant\x18\x01 \x01(\fR\x05grant\x120\n" +
 	"\barrivals\x18\x02 \x03(\v2\x14.kvferry.v1.ArrivalsR\barrivals\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x14\n" +
-	"\x05value\x18\x04 \x01(\fR\x05value\"p\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\x12#\n" +
+	"\x04sums\x18\x05 \x03(\v2\x0f.kvferry.v1.SumR\x04sums\x12\x12\n" +
+	"\x04path\x18\x06 \x01(\tR\x04path\x12\x1a\n" +
+	"\bprovider\x18\a \x01(\tR\bprovider\"5\n" +
+	"\x03Sum\x12\x1c\n" +
+	"\tcomponent\x18\x01 \x01(\tR\tcomponent\x12\x10\n" +
+	"\x03sum\x18\x02 \x01(\x06R\x03sum\"p\n" +
 	"\bArrivals\x126\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\v2\x16.kvferry.v1.GenerationR\n" +
@@ -5685,7 +5930,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05Cause\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.kvferry.v1.CauseKindR\x04kind\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
-	"\x06origin\x18\x03 \x01(\tR\x06origin\"\x90\x03\n" +
+	"\x06origin\x18\x03 \x01(\tR\x06origin\"\xc5\x03\n" +
 	"\x04Ring\x126\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\v2\x16.kvferry.v1.GenerationR\n" +
@@ -5698,7 +5943,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x06filled\x18\f \x01(\v2\x16.kvferry.v1.RingFilledH\x00R\x06filled\x129\n" +
 	"\tscattered\x18\r \x01(\v2\x19.kvferry.v1.RingScatteredH\x00R\tscattered\x120\n" +
 	"\x06probed\x18\x0e \x01(\v2\x16.kvferry.v1.RingProbedH\x00R\x06probed\x12*\n" +
-	"\x04wait\x18\x0f \x01(\v2\x14.kvferry.v1.RingWaitH\x00R\x04waitB\x06\n" +
+	"\x04wait\x18\x0f \x01(\v2\x14.kvferry.v1.RingWaitH\x00R\x04wait\x123\n" +
+	"\adamaged\x18\x10 \x01(\v2\x17.kvferry.v1.RingDamagedH\x00R\adamagedB\x06\n" +
 	"\x04body\"\x1f\n" +
 	"\aRingAsk\x12\x14\n" +
 	"\x05probe\x18\x01 \x01(\bR\x05probe\"\x1e\n" +
@@ -5720,11 +5966,22 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"RingProbed\x12\x16\n" +
 	"\x06intact\x18\x01 \x01(\bR\x06intact\x12\x14\n" +
 	"\x05wrong\x18\x02 \x01(\bR\x05wrong\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error*?\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"z\n" +
+	"\vRingDamaged\x12)\n" +
+	"\x04from\x18\x01 \x01(\v2\x15.kvferry.v1.EngineRefR\x04from\x12%\n" +
+	"\x02to\x18\x02 \x01(\v2\x15.kvferry.v1.EngineRefR\x02to\x12\x19\n" +
+	"\bsince_ms\x18\x03 \x01(\x04R\asinceMs*?\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fROLE_PREFILL\x10\x01\x12\x0f\n" +
-	"\vROLE_DECODE\x10\x02*\xb3\x03\n" +
+	"\vROLE_DECODE\x10\x02*Q\n" +
+	"\x06Verify\x12\x16\n" +
+	"\x12VERIFY_UNSPECIFIED\x10\x00\x12\x0e\n" +
+	"\n" +
+	"VERIFY_OFF\x10\x01\x12\x0f\n" +
+	"\vVERIFY_AUTO\x10\x02\x12\x0e\n" +
+	"\n" +
+	"VERIFY_ALL\x10\x03*\xc6\x03\n" +
 	"\tCauseKind\x12\x15\n" +
 	"\x11CAUSE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rCAUSE_ABORTED\x10\x01\x12\x14\n" +
@@ -5745,7 +6002,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x15CAUSE_UNKNOWN_OUTCOME\x10\x0f\x12\x12\n" +
 	"\x0eCAUSE_PROTOCOL\x10\x10\x12\x12\n" +
 	"\x0eCAUSE_DETACHED\x10\x11\x12\x18\n" +
-	"\x14CAUSE_PROMPT_DIFFERS\x10\x12B\x1bZ\x19kvferry/messages;messagesb\x06proto3"
+	"\x14CAUSE_PROMPT_DIFFERS\x10\x12\x12\x11\n" +
+	"\rCAUSE_CORRUPT\x10\x13B\x1bZ\x19kvferry/messages;messagesb\x06proto3"
 
 var (
 	file_kvferry_v1_kvferry_proto_rawDescOnce sync.Once
@@ -5759,177 +6017,185 @@ func file_kvferry_v1_kvferry_proto_rawDescGZIP() []byte {
 	return file_kvferry_v1_kvferry_proto_rawDescData
 }
 
-var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(Role)(0),                 // 0: kvferry.v1.Role
-	(CauseKind)(0),            // 1: kvferry.v1.CauseKind
-	(Inquire_Queue)(0),        // 2: kvferry.v1.Inquire.Queue
-	(Inquire_Expectation)(0),  // 3: kvferry.v1.Inquire.Expectation
-	(*NodeRef)(nil),           // 4: kvferry.v1.NodeRef
-	(*EngineRef)(nil),         // 5: kvferry.v1.EngineRef
-	(*Generation)(nil),        // 6: kvferry.v1.Generation
-	(*Envelope)(nil),          // 7: kvferry.v1.Envelope
-	(*QueryPart)(nil),         // 8: kvferry.v1.QueryPart
-	(*Endpoint)(nil),          // 9: kvferry.v1.Endpoint
-	(*Hello)(nil),             // 10: kvferry.v1.Hello
-	(*HelloAck)(nil),          // 11: kvferry.v1.HelloAck
-	(*Ping)(nil),              // 12: kvferry.v1.Ping
-	(*Pong)(nil),              // 13: kvferry.v1.Pong
-	(*Bye)(nil),               // 14: kvferry.v1.Bye
-	(*ByeAck)(nil),            // 15: kvferry.v1.ByeAck
-	(*NotFit)(nil),            // 16: kvferry.v1.NotFit
-	(*Catalog)(nil),           // 17: kvferry.v1.Catalog
-	(*Ending)(nil),            // 18: kvferry.v1.Ending
-	(*CatalogAck)(nil),        // 19: kvferry.v1.CatalogAck
-	(*EngineDescription)(nil), // 20: kvferry.v1.EngineDescription
-	(*Region)(nil),            // 21: kvferry.v1.Region
-	(*RegionKey)(nil),         // 22: kvferry.v1.RegionKey
-	(*Model)(nil),             // 23: kvferry.v1.Model
-	(*Fact)(nil),              // 24: kvferry.v1.Fact
-	(*Component)(nil),         // 25: kvferry.v1.Component
-	(*Span)(nil),              // 26: kvferry.v1.Span
-	(*Shard)(nil),             // 27: kvferry.v1.Shard
-	(*LayerTensor)(nil),       // 28: kvferry.v1.LayerTensor
-	(*MetaRows)(nil),          // 29: kvferry.v1.MetaRows
-	(*Readiness)(nil),         // 30: kvferry.v1.Readiness
-	(*ReadinessAck)(nil),      // 31: kvferry.v1.ReadinessAck
-	(*Reason)(nil),            // 32: kvferry.v1.Reason
-	(*Room)(nil),              // 33: kvferry.v1.Room
-	(*Grant)(nil),             // 34: kvferry.v1.Grant
-	(*WindowPages)(nil),       // 35: kvferry.v1.WindowPages
-	(*GrantAck)(nil),          // 36: kvferry.v1.GrantAck
-	(*Known)(nil),             // 37: kvferry.v1.Known
-	(*KnownAck)(nil),          // 38: kvferry.v1.KnownAck
-	(*Excused)(nil),           // 39: kvferry.v1.Excused
-	(*ExcusedAck)(nil),        // 40: kvferry.v1.ExcusedAck
-	(*Declined)(nil),          // 41: kvferry.v1.Declined
-	(*DeclinedAck)(nil),       // 42: kvferry.v1.DeclinedAck
-	(*Done)(nil),              // 43: kvferry.v1.Done
-	(*Arrivals)(nil),          // 44: kvferry.v1.Arrivals
-	(*Missing)(nil),           // 45: kvferry.v1.Missing
-	(*MissingAck)(nil),        // 46: kvferry.v1.MissingAck
-	(*Landed)(nil),            // 47: kvferry.v1.Landed
-	(*LandedAck)(nil),         // 48: kvferry.v1.LandedAck
-	(*Failed)(nil),            // 49: kvferry.v1.Failed
-	(*FailedAck)(nil),         // 50: kvferry.v1.FailedAck
-	(*Outcome)(nil),           // 51: kvferry.v1.Outcome
-	(*OutcomeAck)(nil),        // 52: kvferry.v1.OutcomeAck
-	(*Quiet)(nil),             // 53: kvferry.v1.Quiet
-	(*QuietAck)(nil),          // 54: kvferry.v1.QuietAck
-	(*Inquire)(nil),           // 55: kvferry.v1.Inquire
-	(*Inquired)(nil),          // 56: kvferry.v1.Inquired
-	(*Dropped)(nil),           // 57: kvferry.v1.Dropped
-	(*DroppedAck)(nil),        // 58: kvferry.v1.DroppedAck
-	(*Offered)(nil),           // 59: kvferry.v1.Offered
-	(*Answer)(nil),            // 60: kvferry.v1.Answer
-	(*Cause)(nil),             // 61: kvferry.v1.Cause
-	(*Ring)(nil),              // 62: kvferry.v1.Ring
-	(*RingAsk)(nil),           // 63: kvferry.v1.RingAsk
-	(*RingWait)(nil),          // 64: kvferry.v1.RingWait
-	(*RingSlot)(nil),          // 65: kvferry.v1.RingSlot
-	(*RingFilled)(nil),        // 66: kvferry.v1.RingFilled
-	(*RingScattered)(nil),     // 67: kvferry.v1.RingScattered
-	(*RingProbed)(nil),        // 68: kvferry.v1.RingProbed
+	(Verify)(0),               // 1: kvferry.v1.Verify
+	(CauseKind)(0),            // 2: kvferry.v1.CauseKind
+	(Inquire_Queue)(0),        // 3: kvferry.v1.Inquire.Queue
+	(Inquire_Expectation)(0),  // 4: kvferry.v1.Inquire.Expectation
+	(*NodeRef)(nil),           // 5: kvferry.v1.NodeRef
+	(*EngineRef)(nil),         // 6: kvferry.v1.EngineRef
+	(*Generation)(nil),        // 7: kvferry.v1.Generation
+	(*Envelope)(nil),          // 8: kvferry.v1.Envelope
+	(*QueryPart)(nil),         // 9: kvferry.v1.QueryPart
+	(*Endpoint)(nil),          // 10: kvferry.v1.Endpoint
+	(*Hello)(nil),             // 11: kvferry.v1.Hello
+	(*HelloAck)(nil),          // 12: kvferry.v1.HelloAck
+	(*Ping)(nil),              // 13: kvferry.v1.Ping
+	(*Pong)(nil),              // 14: kvferry.v1.Pong
+	(*Bye)(nil),               // 15: kvferry.v1.Bye
+	(*ByeAck)(nil),            // 16: kvferry.v1.ByeAck
+	(*NotFit)(nil),            // 17: kvferry.v1.NotFit
+	(*Catalog)(nil),           // 18: kvferry.v1.Catalog
+	(*Ending)(nil),            // 19: kvferry.v1.Ending
+	(*CatalogAck)(nil),        // 20: kvferry.v1.CatalogAck
+	(*EngineDescription)(nil), // 21: kvferry.v1.EngineDescription
+	(*Region)(nil),            // 22: kvferry.v1.Region
+	(*RegionKey)(nil),         // 23: kvferry.v1.RegionKey
+	(*Model)(nil),             // 24: kvferry.v1.Model
+	(*Fact)(nil),              // 25: kvferry.v1.Fact
+	(*Component)(nil),         // 26: kvferry.v1.Component
+	(*Span)(nil),              // 27: kvferry.v1.Span
+	(*Shard)(nil),             // 28: kvferry.v1.Shard
+	(*LayerTensor)(nil),       // 29: kvferry.v1.LayerTensor
+	(*MetaRows)(nil),          // 30: kvferry.v1.MetaRows
+	(*Readiness)(nil),         // 31: kvferry.v1.Readiness
+	(*ReadinessAck)(nil),      // 32: kvferry.v1.ReadinessAck
+	(*Reason)(nil),            // 33: kvferry.v1.Reason
+	(*Room)(nil),              // 34: kvferry.v1.Room
+	(*Grant)(nil),             // 35: kvferry.v1.Grant
+	(*WindowPages)(nil),       // 36: kvferry.v1.WindowPages
+	(*GrantAck)(nil),          // 37: kvferry.v1.GrantAck
+	(*Known)(nil),             // 38: kvferry.v1.Known
+	(*KnownAck)(nil),          // 39: kvferry.v1.KnownAck
+	(*Excused)(nil),           // 40: kvferry.v1.Excused
+	(*ExcusedAck)(nil),        // 41: kvferry.v1.ExcusedAck
+	(*Declined)(nil),          // 42: kvferry.v1.Declined
+	(*DeclinedAck)(nil),       // 43: kvferry.v1.DeclinedAck
+	(*Done)(nil),              // 44: kvferry.v1.Done
+	(*Sum)(nil),               // 45: kvferry.v1.Sum
+	(*Arrivals)(nil),          // 46: kvferry.v1.Arrivals
+	(*Missing)(nil),           // 47: kvferry.v1.Missing
+	(*MissingAck)(nil),        // 48: kvferry.v1.MissingAck
+	(*Landed)(nil),            // 49: kvferry.v1.Landed
+	(*LandedAck)(nil),         // 50: kvferry.v1.LandedAck
+	(*Failed)(nil),            // 51: kvferry.v1.Failed
+	(*FailedAck)(nil),         // 52: kvferry.v1.FailedAck
+	(*Outcome)(nil),           // 53: kvferry.v1.Outcome
+	(*OutcomeAck)(nil),        // 54: kvferry.v1.OutcomeAck
+	(*Quiet)(nil),             // 55: kvferry.v1.Quiet
+	(*QuietAck)(nil),          // 56: kvferry.v1.QuietAck
+	(*Inquire)(nil),           // 57: kvferry.v1.Inquire
+	(*Inquired)(nil),          // 58: kvferry.v1.Inquired
+	(*Dropped)(nil),           // 59: kvferry.v1.Dropped
+	(*DroppedAck)(nil),        // 60: kvferry.v1.DroppedAck
+	(*Offered)(nil),           // 61: kvferry.v1.Offered
+	(*Answer)(nil),            // 62: kvferry.v1.Answer
+	(*Cause)(nil),             // 63: kvferry.v1.Cause
+	(*Ring)(nil),              // 64: kvferry.v1.Ring
+	(*RingAsk)(nil),           // 65: kvferry.v1.RingAsk
+	(*RingWait)(nil),          // 66: kvferry.v1.RingWait
+	(*RingSlot)(nil),          // 67: kvferry.v1.RingSlot
+	(*RingFilled)(nil),        // 68: kvferry.v1.RingFilled
+	(*RingScattered)(nil),     // 69: kvferry.v1.RingScattered
+	(*RingProbed)(nil),        // 70: kvferry.v1.RingProbed
+	(*RingDamaged)(nil),       // 71: kvferry.v1.RingDamaged
 }
 var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
-	4,  // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
-	4,  // 1: kvferry.v1.Envelope.to:type_name -> kvferry.v1.NodeRef
-	10, // 2: kvferry.v1.Envelope.hello:type_name -> kvferry.v1.Hello
-	11, // 3: kvferry.v1.Envelope.hello_ack:type_name -> kvferry.v1.HelloAck
-	12, // 4: kvferry.v1.Envelope.ping:type_name -> kvferry.v1.Ping
-	13, // 5: kvferry.v1.Envelope.pong:type_name -> kvferry.v1.Pong
-	14, // 6: kvferry.v1.Envelope.bye:type_name -> kvferry.v1.Bye
-	15, // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
-	16, // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
-	17, // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
-	19, // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
-	30, // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
-	31, // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
-	33, // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
-	62, // 14: kvferry.v1.Envelope.ring:type_name -> kvferry.v1.Ring
-	8,  // 15: kvferry.v1.Envelope.query:type_name -> kvferry.v1.QueryPart
-	9,  // 16: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
-	6,  // 17: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
-	9,  // 18: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
-	6,  // 19: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
-	6,  // 20: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
-	20, // 21: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
-	5,  // 22: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
-	18, // 23: kvferry.v1.Catalog.endings:type_name -> kvferry.v1.Ending
-	5,  // 24: kvferry.v1.Ending.engine:type_name -> kvferry.v1.EngineRef
-	5,  // 25: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
+	5,  // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
+	5,  // 1: kvferry.v1.Envelope.to:type_name -> kvferry.v1.NodeRef
+	11, // 2: kvferry.v1.Envelope.hello:type_name -> kvferry.v1.Hello
+	12, // 3: kvferry.v1.Envelope.hello_ack:type_name -> kvferry.v1.HelloAck
+	13, // 4: kvferry.v1.Envelope.ping:type_name -> kvferry.v1.Ping
+	14, // 5: kvferry.v1.Envelope.pong:type_name -> kvferry.v1.Pong
+	15, // 6: kvferry.v1.Envelope.bye:type_name -> kvferry.v1.Bye
+	16, // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
+	17, // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
+	18, // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
+	20, // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
+	31, // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
+	32, // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
+	34, // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
+	64, // 14: kvferry.v1.Envelope.ring:type_name -> kvferry.v1.Ring
+	9,  // 15: kvferry.v1.Envelope.query:type_name -> kvferry.v1.QueryPart
+	10, // 16: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
+	7,  // 17: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
+	10, // 18: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
+	7,  // 19: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
+	7,  // 20: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
+	21, // 21: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
+	6,  // 22: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
+	19, // 23: kvferry.v1.Catalog.endings:type_name -> kvferry.v1.Ending
+	6,  // 24: kvferry.v1.Ending.engine:type_name -> kvferry.v1.EngineRef
+	6,  // 25: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
 	0,  // 26: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
-	23, // 27: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
-	27, // 28: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
-	29, // 29: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
-	21, // 30: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
-	22, // 31: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
-	25, // 32: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
-	24, // 33: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
-	26, // 34: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
-	28, // 35: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
-	32, // 36: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
-	5,  // 37: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
-	5,  // 38: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
-	34, // 39: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
-	36, // 40: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
-	37, // 41: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
-	38, // 42: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
-	39, // 43: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
-	40, // 44: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
-	41, // 45: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
-	42, // 46: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
-	43, // 47: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
-	45, // 48: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
-	46, // 49: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
-	47, // 50: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
-	48, // 51: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
-	49, // 52: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
-	50, // 53: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
-	51, // 54: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
-	52, // 55: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
-	53, // 56: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
-	54, // 57: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
-	60, // 58: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
-	55, // 59: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
-	56, // 60: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
-	57, // 61: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
-	58, // 62: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
-	59, // 63: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
-	26, // 64: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
-	35, // 65: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
-	26, // 66: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
-	61, // 67: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
-	61, // 68: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
-	61, // 69: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
-	6,  // 70: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
-	44, // 71: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
-	6,  // 72: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
-	6,  // 73: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
-	61, // 74: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
-	61, // 75: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
-	6,  // 76: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
-	2,  // 77: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
-	3,  // 78: kvferry.v1.Inquire.expected:type_name -> kvferry.v1.Inquire.Expectation
-	61, // 79: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
-	61, // 80: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
-	51, // 81: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
-	1,  // 82: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
-	6,  // 83: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
-	63, // 84: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
-	65, // 85: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
-	66, // 86: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
-	67, // 87: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
-	68, // 88: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
-	64, // 89: kvferry.v1.Ring.wait:type_name -> kvferry.v1.RingWait
-	21, // 90: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
-	44, // 91: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
-	92, // [92:92] is the sub-list for method output_type
-	92, // [92:92] is the sub-list for method input_type
-	92, // [92:92] is the sub-list for extension type_name
-	92, // [92:92] is the sub-list for extension extendee
-	0,  // [0:92] is the sub-list for field type_name
+	24, // 27: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
+	28, // 28: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
+	30, // 29: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
+	22, // 30: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
+	23, // 31: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
+	1,  // 32: kvferry.v1.Region.verify:type_name -> kvferry.v1.Verify
+	26, // 33: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
+	25, // 34: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
+	27, // 35: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
+	29, // 36: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
+	33, // 37: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
+	6,  // 38: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
+	6,  // 39: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
+	35, // 40: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
+	37, // 41: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
+	38, // 42: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
+	39, // 43: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
+	40, // 44: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
+	41, // 45: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
+	42, // 46: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
+	43, // 47: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
+	44, // 48: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
+	47, // 49: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
+	48, // 50: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
+	49, // 51: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
+	50, // 52: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
+	51, // 53: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
+	52, // 54: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
+	53, // 55: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
+	54, // 56: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
+	55, // 57: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
+	56, // 58: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
+	62, // 59: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
+	57, // 60: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
+	58, // 61: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
+	59, // 62: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
+	60, // 63: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
+	61, // 64: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
+	27, // 65: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
+	36, // 66: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
+	27, // 67: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
+	63, // 68: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
+	63, // 69: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
+	63, // 70: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
+	7,  // 71: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
+	46, // 72: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
+	45, // 73: kvferry.v1.Done.sums:type_name -> kvferry.v1.Sum
+	7,  // 74: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
+	7,  // 75: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
+	63, // 76: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
+	63, // 77: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
+	7,  // 78: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
+	3,  // 79: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
+	4,  // 80: kvferry.v1.Inquire.expected:type_name -> kvferry.v1.Inquire.Expectation
+	63, // 81: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
+	63, // 82: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
+	53, // 83: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
+	2,  // 84: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
+	7,  // 85: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
+	65, // 86: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
+	67, // 87: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
+	68, // 88: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
+	69, // 89: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
+	70, // 90: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
+	66, // 91: kvferry.v1.Ring.wait:type_name -> kvferry.v1.RingWait
+	71, // 92: kvferry.v1.Ring.damaged:type_name -> kvferry.v1.RingDamaged
+	22, // 93: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
+	46, // 94: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
+	6,  // 95: kvferry.v1.RingDamaged.from:type_name -> kvferry.v1.EngineRef
+	6,  // 96: kvferry.v1.RingDamaged.to:type_name -> kvferry.v1.EngineRef
+	97, // [97:97] is the sub-list for method output_type
+	97, // [97:97] is the sub-list for method input_type
+	97, // [97:97] is the sub-list for extension type_name
+	97, // [97:97] is the sub-list for extension extendee
+	0,  // [0:97] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_v1_kvferry_proto_init() }
@@ -5979,21 +6245,22 @@ func file_kvferry_v1_kvferry_proto_init() {
 		(*Room_DroppedAck)(nil),
 		(*Room_Offered)(nil),
 	}
-	file_kvferry_v1_kvferry_proto_msgTypes[58].OneofWrappers = []any{
+	file_kvferry_v1_kvferry_proto_msgTypes[59].OneofWrappers = []any{
 		(*Ring_Ask)(nil),
 		(*Ring_Slot)(nil),
 		(*Ring_Filled)(nil),
 		(*Ring_Scattered)(nil),
 		(*Ring_Probed)(nil),
 		(*Ring_Wait)(nil),
+		(*Ring_Damaged)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_v1_kvferry_proto_rawDesc), len(file_kvferry_v1_kvferry_proto_rawDesc)),
-			NumEnums:      4,
-			NumMessages:   65,
+			NumEnums:      5,
+			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

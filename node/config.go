@@ -97,9 +97,14 @@ type Config struct {
 	// the default. With direct alone, short pieces go direct too, and a pair that cannot is not ready.
 	Paths []string
 
-	// Require keeps pairs from falling back. It lists the slowest acceptable provider, direct, or both. A pair
-	// that would use a slower provider, or the ring, is not ready.
+	// Require keeps pairs from falling back. It lists the slowest acceptable provider, direct, verified, or several of
+	// them. A pair that would use a slower provider or the ring, or would be unchecked, is not ready.
 	Require []string
+
+	// Verify selects the rooms whose bytes are compared by checksums, from prefill's pages to decode's: auto, all or off.
+	// The default is auto: those in which a GPU or an RDMA card takes part, or all if Require lists verified. Off on
+	// either side of a pair wins, and then all.
+	Verify string
 
 	// Verbs configures the verbs provider. The node overwrites Bind, AdvertiseHost and AdvertisePort,
 	// and supplies Log if it is nil. Start fails if a device listed in Devices is unavailable.
@@ -263,7 +268,7 @@ func (c Config) resolve() (Config, error) {
 	if err := c.resolveProviders(); err != nil {
 		return c, err
 	}
-	if c.paths, err = paths.Parse(c.Paths, c.Require, Providers()); err != nil {
+	if c.paths, err = paths.Parse(c.Paths, c.Require, c.Verify, Providers()); err != nil {
 		return c, err
 	}
 	if err := c.Checksum.Check(); err != nil {

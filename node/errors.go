@@ -25,6 +25,8 @@ var (
 	ErrPeerLost = failure("peer lost", messages.CauseKind_CAUSE_PEER_LOST, messages.CauseKind_CAUSE_ROSTER_CHANGED)
 	// ErrTransport means that a write failed or made no progress.
 	ErrTransport = failure("transport failed", messages.CauseKind_CAUSE_TRANSPORT, messages.CauseKind_CAUSE_NO_PROGRESS)
+	// ErrCorrupt means that the bytes in decode's pages were not those in prefill's; see [Config].Verify.
+	ErrCorrupt = failure("the cache arrived changed", messages.CauseKind_CAUSE_CORRUPT)
 	// ErrNotPaired means that the two instances are incompatible.
 	ErrNotPaired = failure("not paired", messages.CauseKind_CAUSE_NOT_PAIRED)
 	// ErrMismatch means that the two sides disagree about the prompt, the plan or the metadata row.

@@ -71,7 +71,7 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 				Layers: layers(&layout, a.Rank), Held: a.Held, Contacts: h.n.contacts,
 			},
 			Addresses: a.Addresses, Software: a.Software, Tell: notify, SlotBytes: a.SlotBytes, Unexported: a.Unexported,
-			Moved: func(why string) { a.Moved = why },
+			Unsummed: a.Unsummed, HostMemory: a.HostMemory, Moved: func(why string) { a.Moved = why },
 		},
 		external: true, unmaps: true, bothRoles: a.BothRoles,
 	})

@@ -88,6 +88,8 @@ type PathStatus struct {
 	Provider string
 	Path     string // mapped, direct or ring
 	Why      string // for ring: why not direct
+
+	Unchecked string // why its rooms are not verified; empty if they are
 }
 
 // PairState is the state of a pair of instances.

@@ -1,6 +1,7 @@
 package pairing
 
 import (
+	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -27,8 +28,12 @@ type (
 
 	// PairUp reports that two instances are paired and accept new rooms. At least one of
 	// their engines is on this node. After PairWaiting, PairUp is repeated with the same
-	// Pairing.
-	PairUp struct{ Pairing *messages.Pairing }
+	// Pairing. So it is when another field changes.
+	PairUp struct {
+		Pairing  *messages.Pairing
+		SameHost *paths.Nodes // the other instance's nodes that this one reaches by shared memory
+		Verified bool         // the rooms of all engines on this node are
+	}
 
 	// PairWaiting reports that the rosters are unchanged, but some node of the pair is
 	// unreachable or not ready. New rooms wait for PairUp or PairDown, within their own

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
 )
@@ -39,6 +40,7 @@ type pair struct {
 	// pairing is set from PairUp until PairDown. waiting is true while PairWaiting
 	// applies.
 	pairing *messages.Pairing
+	lastUp  PairUp
 	waiting bool
 	unfit   bool // PairUnfit has been emitted and not retracted
 }
@@ -165,7 +167,13 @@ func (d *Directory) emitUnfit(p *pair, unfit bool, outside []*messages.Reason) {
 }
 
 func (d *Directory) up(p *pair, prefill, decode *roster) {
-	if p.pairing != nil && !p.waiting {
+	e := PairUp{SameHost: &paths.Nodes{}, Verified: true}
+	for _, w := range p.ways {
+		if e.Verified = e.Verified && w.Unchecked == ""; w.Provider == paths.SameHost && !e.SameHost.Has(w.node) {
+			*e.SameHost = append(*e.SameHost, w.node)
+		}
+	}
+	if p.pairing != nil && !p.waiting && e.Verified == p.lastUp.Verified && slices.Equal(*e.SameHost, *p.lastUp.SameHost) {
 		return
 	}
 	if p.pairing == nil {
@@ -175,8 +183,9 @@ func (d *Directory) up(p *pair, prefill, decode *roster) {
 			PrefillEngine: prefill.members(), DecodeEngine: decode.members(),
 		}
 	}
-	p.waiting = false
-	d.emit(PairUp{Pairing: p.pairing})
+	e.Pairing = p.pairing
+	p.waiting, p.lastUp = false, e
+	d.emit(e)
 }
 
 // counterparts returns the nodes to which this node needs a link for the pair. These are

@@ -103,7 +103,7 @@ func (w *way) choose(from, to *claim, provider, failedProbe string) {
 	if w.failed = failedProbe != ""; w.failed && (path == paths.Direct || provider == paths.SameHost && w.direct != "") {
 		path, why = paths.Ring, failedProbe
 	}
-	w.PathStatus = PathStatus{Provider: provider, Path: string(path), Why: why}
+	w.PathStatus = PathStatus{Provider: provider, Path: string(path), Why: why, Unchecked: paths.Unchecked(from.Regions, to.Regions, provider == paths.SameHost)}
 	w.barred = path == paths.Ring && paths.RingBarred(from.Regions, to.Regions)
 }
 
@@ -114,7 +114,7 @@ func statuses(ways []way) []PathStatus {
 		all = append(all, w.PathStatus)
 	}
 	slices.SortFunc(all, func(a, b PathStatus) int {
-		return cmp.Or(cmp.Compare(a.Provider, b.Provider), cmp.Compare(a.Path, b.Path), cmp.Compare(a.Why, b.Why))
+		return cmp.Or(cmp.Compare(a.Provider, b.Provider), cmp.Compare(a.Path, b.Path), cmp.Compare(a.Why, b.Why), cmp.Compare(a.Unchecked, b.Unchecked))
 	})
 	return slices.Compact(all)
 }
@@ -147,6 +147,9 @@ func (d *Directory) fallbacks(ways []way) (rs []*messages.Reason) {
 	for _, w := range ways {
 		if !d.accepts(w.Provider) {
 			add("provider between nodes %s and %s: got %s, want %s (setting require)", d.c.Self.Name, w.node.Name, w.Provider, strings.Join(d.c.Paths.Providers, " or "))
+		}
+		if d.c.Paths.RequireVerified && w.Unchecked != "" {
+			add("rooms: got unchecked, want verified (setting require): %s", w.Unchecked)
 		}
 		switch {
 		case w.changing && (w.barred || d.c.Paths.RequireDirect): // rooms wait instead of failing

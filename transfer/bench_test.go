@@ -48,7 +48,7 @@ func BenchmarkRoom(b *testing.B) {
 			to messages.Engine
 			ev Event
 		}
-		queue := []step{{p, Paired{pairing}}, {r, Paired{pairing}}}
+		queue := []step{{p, Paired{Pairing: pairing}}, {r, Paired{Pairing: pairing}}}
 		for from := uint64(0); from < tokens; from += tokens / 16 {
 			queue = append(queue, step{p, Chunk{From: from, To: from + tokens/16, Source: pages, Last: from+tokens/16 == tokens}})
 		}

@@ -60,6 +60,17 @@
 //     routers do not contact decode before then (scenarios 116 to 118).
 //   - Sliding windows are written with the last chunk, which names their pages (scenario 119).
 //
+// # Verification
+//
+// A receiver votes only if, for each verified writer and each component, the sum of the bytes in its pages equals the sum of those in
+// the writer's pages. The metadata row has a sum too. Each side reads its own pages for that, on every path.
+//
+//   - The receiver decides at the grant, from the two engines' descriptions, and the sender obeys.
+//   - The sender orders the sum of a chunk before its writes, and does not wait for it. Done waits for all sums, and
+//     carries the same ones again after Missing. A Done without them fails the room.
+//   - The receiver sums when all arrivals are counted. A difference fails the room as corrupt, and nothing is sent again.
+//   - A sum that fails is not a difference. A room that has ended ignores late answers.
+//
 // # Votes and outcomes
 //
 //   - A participant that has not voted may fail for any cause, and then never votes. It sends Failed to the decider
@@ -132,7 +143,8 @@
 //   - A draining sender waits for Local. It then asks the transport again to quiesce the room, and requests a fence
 //     for each receiver to which a write is in flight.
 //   - A waiting or granting receiver expires after its caller's wait. A writing one fails after Stall without a
-//     byte, or at the writing limit. Checking and revoking expire after Local.
+//     byte, or at the writing limit. Reading the metadata row and revoking expire after Local. Sums have only the writing
+//     limit, because a server that compiles may not answer for longer than Local. The transport fails those of a stopped engine.
 //   - After its vote, the decider fails the room Decide after the writing limit. Every other participant ends with
 //     an unknown outcome Vote after it.
 //   - A draining receiver fences the writers of open grants after Drain, and then every Refence.

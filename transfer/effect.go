@@ -1,6 +1,8 @@
 package transfer
 
 import (
+	"time"
+
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -50,6 +52,20 @@ type (
 
 	// ReadMeta reads the room's metadata row. MetaRead answers it.
 	ReadMeta struct{ Row uint32 }
+
+	// Sum computes the checksums of rows in this engine's memory, with the keys of a grant. Summed answers it, unless
+	// Quiesce or the grant's Revoke withdraws it. It is emitted only if the descriptions of both engines allow it.
+	Sum struct {
+		Grant rdma.GrantID
+		Rows  []kv.Covered
+	}
+
+	// Damaged reports that bytes of a grant came direct, and that its sums differ. (Receiver)
+	Damaged struct {
+		Writer messages.Engine
+		Grant  rdma.GrantID
+		Since  time.Duration // the room's first byte
+	}
 
 	// Record stores the outcome in the engine, which answers peers after the machine has
 	// closed. It must be carried out before any later Send.
@@ -103,6 +119,8 @@ func (InstallGrant) effect() {}
 func (Revoke) effect()       {}
 func (Fence) effect()        {}
 func (ReadMeta) effect()     {}
+func (Sum) effect()          {}
+func (Damaged) effect()      {}
 func (Record) effect()       {}
 func (Finish) effect()       {}
 func (ReleasePages) effect() {}

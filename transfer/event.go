@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -35,7 +36,10 @@ type (
 	// Paired reports that the two instances are paired. When a decode instance sends a
 	// message to a Sender, the Sender gets the pairing with that instance. The event may
 	// recur with newer rosters, but a room keeps the first pairing that it has used.
-	Paired struct{ Pairing *messages.Pairing }
+	Paired struct {
+		Pairing  *messages.Pairing
+		SameHost *paths.Nodes // the nodes that this one reaches by shared memory
+	}
 
 	// NotPaired reports why the prefill instance is not paired yet. (Receiver)
 	NotPaired struct{ Why string }
@@ -86,6 +90,8 @@ type (
 		Outcome    rdma.Outcome
 		Err        error
 		Arrivals   []rdma.Arrival
+
+		Path, Provider string // optional: how the write has landed
 	}
 
 	// Quiesced answers Quiesce: the room no longer reads its sources. Only writes on the
@@ -127,6 +133,13 @@ type (
 	// MetaRead answers ReadMeta with the room ID stored in the row. (Receiver)
 	MetaRead struct{ Room messages.RoomID }
 
+	// Summed answers Sum, with a sum for each component.
+	Summed struct {
+		Grant rdma.GrantID
+		Sums  map[string]uint64
+		Err   error
+	}
+
 	// Abort reports that the local caller has given up.
 	Abort struct{ Cause *messages.Cause }
 
@@ -151,5 +164,6 @@ func (Arrived) event()        {}
 func (Revoked) event()        {}
 func (Fenced) event()         {}
 func (MetaRead) event()       {}
+func (Summed) event()         {}
 func (Abort) event()          {}
 func (Tick) event()           {}

@@ -13,6 +13,10 @@ type Progress struct {
 	Moving bool // a write has been posted, or has arrived
 	Landed bool // all data of this engine has landed, and the room has not ended yet
 	Main   bool // sender: it writes the decider's metadata; a complete room has exactly one such sender
+
+	// Receiver, once it has compared the bytes that have landed, or will not.
+	Check string // equal, different or unchecked
+	Path  string // mapped, direct, ring or unknown
 }
 
 // Progress returns the sender's progress.
@@ -28,6 +32,7 @@ func (r *Receiver) Progress() Progress {
 		Met:    r.announced,
 		Moving: r.announced && r.state >= ReceiverWriting && !r.ended(),
 		Landed: r.state > ReceiverWriting && !r.ended(),
+		Check:  r.result, Path: r.way.path,
 	}
 }
 
@@ -69,6 +74,8 @@ func (s *Sender) WaitsFor() string {
 			return "a data connection to " + t.receiver.Short()
 		case left > 0:
 			return fmt.Sprintf("%d of %d writes to land at %s", left, len(t.writes), t.receiver.Short())
+		case t.summing > 0:
+			return s.self.Short() + " to sum its cache"
 		}
 	}
 	switch unanswered := s.unanswered(); {
@@ -90,6 +97,9 @@ func (r *Receiver) WaitsFor() string {
 	case ReceiverGranting, ReceiverWriting:
 		return r.waitsForWriters()
 	case ReceiverChecking, ReceiverRevoking:
+		if r.summing() {
+			return r.self.Short() + " to sum its cache"
+		}
 		return "this node to close the grants"
 	case ReceiverDraining:
 		return "its grants to close, so that no write can reach the pages"

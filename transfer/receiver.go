@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -17,7 +18,7 @@ import (
 //  1. A grant is sent only after it is installed, and is revoked once.
 //  2. In the states checking, revoking and voted, every named writer has sent Done, and
 //     all arrivals listed there are counted. Every elected engine that was excused has
-//     acknowledged its excuse, or is lost.
+//     acknowledged its excuse, or is lost. In the last two states, the sums of every verified writer were equal.
 //  3. In the state voted, no grant is live.
 //  4. The decider records the outcome once, before it sends it. It completes the room
 //     only in the state voted, and only with every receiver's vote.
@@ -43,6 +44,11 @@ type Receiver struct {
 
 	votes        map[messages.Engine]bool // receivers that have voted (decider only)
 	participants []messages.Engine        // engines that get the outcome (decider only)
+
+	sameHost    *paths.Nodes // see Paired
+	firstByteAt time.Time
+	result      string // see Progress.Check
+	way         way
 
 	unpaired string // the latest reason from NotPaired, for error texts
 
@@ -86,8 +92,8 @@ func (r *Receiver) State() string { return r.state.String() }
 // Deadline implements Machine.
 func (r *Receiver) Deadline() time.Time {
 	absolute := r.absoluteBy
-	if r.state != ReceiverWriting {
-		absolute.clear() // applies only while writing; r.absoluteBy is kept to compute voteBy
+	if r.state != ReceiverWriting && (r.state != ReceiverChecking || !r.summing()) {
+		absolute.clear() // applies only while writing and summing; r.absoluteBy is kept to compute voteBy
 	}
 	return earliest(r.deadlines(), absolute.at, r.waitBy.at, r.stallBy.at, r.fenceBy.at, r.quietBy.at)
 }
@@ -121,6 +127,8 @@ func (r *Receiver) Step(now time.Time, ev Event) []Effect {
 		r.onRevoked(ev)
 	case Fenced:
 		r.onFenced(ev)
+	case Summed:
+		r.onSummed(ev)
 	case MetaRead:
 		r.onMetaRead(ev)
 	case Abort:
@@ -196,7 +204,9 @@ func (r *Receiver) expire() {
 	case ReceiverWriting:
 		r.expireWriting()
 	case ReceiverChecking, ReceiverRevoking:
-		if r.localBy.passed(r.now) {
+		if r.summing() && r.absoluteBy.passed(r.now) {
+			r.fail(r.causeOf(expired, "engine %s has not summed its cache within the limit for %d tokens", r.self, r.config.Length))
+		} else if r.localBy.passed(r.now) {
 			r.fail(r.causeOf(expired, "this node did not answer for %v while %s", r.limits.Local, r.state))
 		}
 	case ReceiverVoted:

@@ -170,6 +170,7 @@ func (r *Receiver) onArrived(ev Arrived) {
 func (r *Receiver) begin() {
 	if r.state == ReceiverGranting {
 		r.waitBy.clear()
+		r.firstByteAt = r.now
 		r.stallBy.set(r.now.Add(r.limits.Stall))
 		r.absoluteBy.set(r.now.Add(r.limits.writing(r.config.Length)))
 		r.move(ReceiverWriting)
@@ -215,6 +216,10 @@ func (r *Receiver) onDone(w *writer, d *messages.Done) {
 		}
 		r.value = string(d.GetValue())
 	}
+	if cause := r.readSums(w, d); cause != nil {
+		r.fail(cause)
+		return
+	}
 	r.known()
 	w.done, w.isDone = counts, true
 	r.box.done(outKey{w.engine, topicMissing, w.grant})
@@ -241,13 +246,20 @@ func (r *Receiver) land() {
 		return
 	}
 	r.stallBy.clear()
-	r.localBy.set(r.now.Add(r.limits.Local))
-	if r.hasMeta {
-		r.move(ReceiverChecking)
-		r.emit(ReadMeta{Row: r.config.At.MetaRow})
+	r.check()
+}
+
+// checkMeta reads the metadata row, if there is one, and otherwise goes on to the vote.
+func (r *Receiver) checkMeta() {
+	if r.noteChecked(); !r.hasMeta {
+		r.revokeAll()
 		return
 	}
-	r.revokeAll()
+	if r.state != ReceiverChecking {
+		r.move(ReceiverChecking)
+	}
+	r.localBy.set(r.now.Add(r.limits.Local))
+	r.emit(ReadMeta{Row: r.config.At.MetaRow})
 }
 
 // arrived reports whether all arrivals listed in the writer's Done have been counted.
@@ -283,7 +295,7 @@ func (r *Receiver) findMissing(w *writer) {
 
 func (r *Receiver) onMetaRead(ev MetaRead) {
 	switch {
-	case r.state != ReceiverChecking:
+	case r.state != ReceiverChecking, r.summing():
 	case ev.Room != r.id:
 		r.fail(r.causeOf(messages.CauseKind_CAUSE_META_MISMATCH, "metadata row %d belongs to room %s, want %s", r.config.At.MetaRow, ev.Room, r.id))
 	default:

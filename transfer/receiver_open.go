@@ -39,6 +39,11 @@ type writer struct {
 	done   []count // arrivals listed in Done
 	isDone bool
 
+	verified bool
+	rows     []kv.Covered      // what is left to compare
+	sums     map[string]uint64 // from Done
+	way      way               // from Done
+
 	fenced  []rdma.Generation // generations fenced here without leaving the grant open
 	stuck   string            // why the last fence could not close the grant
 	quiet   bool
@@ -53,7 +58,7 @@ func (r *Receiver) onPaired(ev Paired) {
 	if r.pairing != nil {
 		return
 	}
-	r.pairing = ev.Pairing
+	r.pairing, r.sameHost = ev.Pairing, ev.SameHost
 	routed := r.setRoute(kv.Route{PrefillDP: r.config.PrefillDP, DecodeDP: r.self.Rank.DP, Room: r.id.Room})
 	if r.state == ReceiverTelling {
 		r.declineLate()
@@ -158,11 +163,13 @@ func (r *Receiver) planFor(rank kv.Rank) (*writer, error) {
 	for i := range ranges {
 		r.hasMeta = r.hasMeta || ranges[i].Component == ""
 	}
-	return &writer{
+	w := &writer{
 		engine: m.Engine, named: true, grant: r.config.NewGrantID(), ranges: ranges, bytes: rangeBytes(ranges),
 		digest: pair.Digest(r.pairing.PrefillRoster, r.pairing.DecodeRoster, ranges),
 		value:  pair.Meta,
-	}, nil
+	}
+	r.planCheck(w, pair, m)
+	return w, nil
 }
 
 func (r *Receiver) addExcused(rank kv.Rank, gates bool) {
@@ -237,7 +244,7 @@ func (r *Receiver) grantParts(w *writer, now time.Time) []any {
 			PrefillRoster: r.pairing.PrefillRoster[:], DecodeRoster: r.pairing.DecodeRoster[:],
 			Prefix: r.config.Prefix, Length: r.config.Length, RemainingMs: r.remaining(now),
 			Digest: w.digest[:], Slot: r.config.At.Slot, MetaRow: r.config.At.MetaRow,
-			Part: uint32(part), Parts: uint32(parts), Hash: []byte(r.config.Hash),
+			Part: uint32(part), Parts: uint32(parts), Hash: []byte(r.config.Hash), Verify: w.verified,
 		}
 		writeRuns(g, r.runs[part*r.limits.GrantRuns:min(len(r.runs), (part+1)*r.limits.GrantRuns)])
 		out = append(out, g)

@@ -21,7 +21,7 @@ import (
 //  3. A write is reposted only if none of its bytes were sent, or if every generation
 //     that carried it is fenced on both sides. It is posted at most Limits.Posts times,
 //     not counting posts that sent no bytes.
-//  4. A target is done only if the last chunk is planned and all its writes have landed.
+//  4. A target is done only if the last chunk is planned, all its writes have landed, and all its sums are answered.
 //     In the state voted, every target is done or excused, and no write is in flight.
 //  5. After voting, the sender ends with the decider's outcome. If the decider is lost or
 //     does not answer in time, the outcome is unknown. Only a Missing message withdraws
@@ -43,6 +43,7 @@ type Sender struct {
 	lastWrite rdma.WriteID
 	turn      int  // round-robin cursor over targets
 	posted    bool // at least one write has been posted
+	summed    bool // at least one sum has been ordered
 	unpinned  bool
 
 	// See SenderConfig.Own.
@@ -125,6 +126,8 @@ func (s *Sender) Step(now time.Time, ev Event) []Effect {
 		s.onNotTaken(ev)
 	case Written:
 		s.onWritten(ev)
+	case Summed:
+		s.onSummed(ev)
 	case Quiesced:
 		s.onQuiesced(ev)
 	case Abort:

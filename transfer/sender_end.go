@@ -65,9 +65,9 @@ func (s *Sender) stop() {
 	}
 }
 
-// drain stops the writes that are in flight.
+// drain stops the writes and sums that are in flight.
 func (s *Sender) drain() {
-	if !s.posted {
+	if !s.posted && !s.summed {
 		s.quiet()
 		return
 	}

@@ -89,6 +89,9 @@ func (s *Sender) accept(t *target) {
 	}
 	t.state, t.grant, t.pair, t.at = granted, p.id, pair, at
 	t.prefix, t.length, t.prompt = p.prefix, p.length, p.prompt
+	if p.verify {
+		t.sums = map[string]uint64{}
+	}
 	s.waitFor(p.remaining)
 	by := s.now.Add(p.remaining)
 	if len(s.chunks) == 0 && (!s.chunkBy.isSet() || by.Before(s.chunkBy.at)) {

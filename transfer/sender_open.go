@@ -49,6 +49,10 @@ type target struct {
 	unknown []rdma.Generation // generations that carried a write with an unknown result
 	partial []count           // arrivals that those writes caused at the receiver
 
+	sums    map[string]uint64 // of the chunks so far, by component; nil unless the grant asks for them
+	summing int               // sums that are not answered
+	way     way
+
 	retryAt deadline // when posting resumes after the transport did not take a write
 	pause   int      // number of such pauses since a write last landed
 }

@@ -38,9 +38,10 @@ func (s *Sender) plan() {
 	for _, t := range s.targets {
 		for t.state == granted && t.next < len(s.chunks) {
 			c := &s.chunks[t.next]
-			copies, err := t.pair.Copies(kv.Chunk{
+			chunk := kv.Chunk{
 				From: c.From, To: c.To, Layers: s.layersOf(t.next), Source: c.Source, Last: c.Last, More: c.Layers > 0, WindowsLast: c.WindowsLast,
-			}, &t.at)
+			}
+			copies, err := t.pair.Copies(chunk, &t.at)
 			if err != nil {
 				s.fail(s.causeOf(messages.CauseKind_CAUSE_BAD_CHUNK, "chunk [%d,%d): %v", c.From, c.To, err))
 				return
@@ -51,6 +52,7 @@ func (s *Sender) plan() {
 			if !s.absoluteBy.isSet() {
 				s.absoluteBy.set(s.now.Add(s.limits.writing(t.length)))
 			}
+			s.sum(t, chunk)
 			if t.next++; s.merges(t) {
 				copies = paths.MergeCopies(copies)
 			}
@@ -172,6 +174,7 @@ func (s *Sender) onWritten(ev Written) {
 		w.state, w.arrivals = writeLanded, ev.Arrivals
 		t.landed++
 		t.pause = 0
+		t.way.add(ev.Path, ev.Provider)
 		if w.bytes > 0 && s.open() {
 			s.progressBy.set(s.now.Add(s.limits.Progress))
 		}
@@ -239,7 +242,7 @@ func (s *Sender) sendDone() {
 				return
 			}
 			t.done = true
-			done := &messages.Done{Grant: t.grant[:], Arrivals: wireArrivals(counts), Bytes: bytes}
+			done := &messages.Done{Grant: t.grant[:], Arrivals: wireArrivals(counts), Bytes: bytes, Sums: wireSums(t.sums), Path: t.way.path, Provider: t.way.provider}
 			if t.pair.Meta {
 				done.Value = []byte(s.chunks[len(s.chunks)-1].Value)
 			}
@@ -256,9 +259,9 @@ func (s *Sender) sendDone() {
 	}
 }
 
-// whole reports whether all data for a target has landed.
+// whole reports whether all data for a target has landed, and is summed.
 func (s *Sender) whole(t *target) bool {
-	return s.lastChunk() && t.next == len(s.chunks) && t.landed == len(t.writes)
+	return s.lastChunk() && t.next == len(s.chunks) && t.landed == len(t.writes) && t.summing == 0
 }
 
 // lastChunk reports whether all layers of the last chunk have been received.

@@ -26,7 +26,7 @@ const (
 	ReceiverWaiting  ReceiverState = iota // the instances are not paired yet
 	ReceiverGranting                      // sending grants and excuses; no byte has arrived
 	ReceiverWriting                       // bytes are arriving
-	ReceiverChecking                      // all data has landed; reading the metadata row
+	ReceiverChecking                      // all data has landed; comparing sums, or reading the metadata row
 	ReceiverRevoking                      // revoking the grants before the vote
 	ReceiverVoted                         // waiting for the outcome
 	ReceiverDraining                      // the room has ended, but some grants are not closed
@@ -64,10 +64,10 @@ var receiverMoves = map[[2]ReceiverState]string{
 	{ReceiverWaiting, ReceiverTelling}:   "the room is dropped before it is paired",
 	{ReceiverGranting, ReceiverWriting}:  "the first byte arrives, or a writer is done",
 	{ReceiverGranting, ReceiverDraining}: "the room fails",
-	{ReceiverWriting, ReceiverChecking}:  "every named writer is done, all arrivals are counted, and there is a metadata row",
-	{ReceiverWriting, ReceiverRevoking}:  "every named writer is done, all arrivals are counted, and there is no metadata row",
+	{ReceiverWriting, ReceiverChecking}:  "every named writer is done, all arrivals are counted, and there are sums or a metadata row",
+	{ReceiverWriting, ReceiverRevoking}:  "every named writer is done, all arrivals are counted, and there is nothing to check",
 	{ReceiverWriting, ReceiverDraining}:  "the room fails",
-	{ReceiverChecking, ReceiverRevoking}: "the metadata row belongs to this room and attempt",
+	{ReceiverChecking, ReceiverRevoking}: "the sums are equal, and the metadata row belongs to this room and attempt",
 	{ReceiverChecking, ReceiverDraining}: "the room fails",
 	{ReceiverRevoking, ReceiverVoted}:    "every revoke is answered",
 	{ReceiverRevoking, ReceiverDraining}: "the room fails",

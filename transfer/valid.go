@@ -44,6 +44,8 @@ func (s *Sender) valid() error {
 			return broken(4, "%d writes to %s landed, counted %d", landed, t.receiver, t.landed)
 		case t.done && (landed < len(t.writes) || t.state != granted && t.state != refused):
 			return broken(4, "done with %s, %d of %d landed", t.receiver, landed, len(t.writes))
+		case t.done && t.summing > 0:
+			return broken(4, "done with %s, and %d sums are not answered", t.receiver, t.summing)
 		case s.state == SenderVoted && t.state != excused && !t.done:
 			return broken(4, "voted, and not done with %s", t.receiver)
 		case s.ended() && len(t.todo) > 0:
@@ -88,6 +90,8 @@ func (r *Receiver) valid() error {
 			return broken(2, "writer %s has not landed", w.engine)
 		case landed && w.gates && !w.acked:
 			return broken(2, "%s has not acknowledged its excuse", w.engine)
+		case landed && r.state != ReceiverChecking && len(w.rows) > 0:
+			return broken(2, "the sums of %s are not compared", w.engine)
 		case r.state == ReceiverVoted && w.named && w.state < grantOpen:
 			return broken(3, "the grant for %s is live", w.engine)
 		case r.state == ReceiverDraining && w.named && w.state == grantLive:

@@ -62,6 +62,7 @@ type grantPart struct {
 	slot, metaRow  uint32
 	part, parts    uint32
 	prompt         string // the prompt's hash
+	verify         bool
 }
 
 func readGrant(g *messages.Grant, l *Limits) (p grantPart, bad *mismatch) {
@@ -75,7 +76,7 @@ func readGrant(g *messages.Grant, l *Limits) (p grantPart, bad *mismatch) {
 		return p, bad
 	}
 	p.prefix, p.length, p.slot, p.metaRow = g.GetPrefix(), g.GetLength(), g.GetSlot(), g.GetMetaRow()
-	p.part, p.parts = g.GetPart(), g.GetParts()
+	p.part, p.parts, p.verify = g.GetPart(), g.GetParts(), g.GetVerify()
 	p.remaining, p.prompt = l.remaining(g.GetRemainingMs()), string(g.GetHash())
 	switch {
 	case p.length > LengthMost:
@@ -186,7 +187,7 @@ func unpackTables(runs []tableRun, pools []kv.Pool, prefix, length uint64) ([]kv
 // and remaining time may differ.
 func (p *grantPart) sameGrant(q *grantPart) bool {
 	return p.id == q.id && p.rosters == q.rosters && p.prefix == q.prefix && p.length == q.length &&
-		p.digest == q.digest && p.prompt == q.prompt && p.slot == q.slot && p.metaRow == q.metaRow && p.parts == q.parts
+		p.digest == q.digest && p.prompt == q.prompt && p.slot == q.slot && p.metaRow == q.metaRow && p.parts == q.parts && p.verify == q.verify
 }
 
 // generations parses a list of generations and removes duplicates.

@@ -14,6 +14,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/internal/observe"
+	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/pairing"
 )
@@ -302,7 +303,12 @@ func (a *Actor) logPaths(e pairing.PathsFound) {
 		if p.Why != "" {
 			fields = append(fields, zap.String("why", p.Why))
 		}
-		a.config.Env.Log.Info("path of a pair", fields...)
+		if p.Unchecked != "" {
+			fields = append(fields, zap.String("unchecked", p.Unchecked))
+		}
+		if a.config.Env.Log.Info("path of a pair", fields...); p.Unchecked != "" && p.Unchecked != paths.HostMemory && (p.Path != string(paths.Mapped) || p.Provider == paths.Card) {
+			a.config.Env.Log.Warn("the caches of this pair are not verified", fields...)
+		}
 	}
 }
 

@@ -58,7 +58,7 @@ type Actor struct {
 	timer    *actors.Timer            // for endings
 	rings    rings
 
-	// The actor's background goroutines only poll providers, and register and deregister memory.
+	// The actor's background goroutines only poll providers, and register, sum and deregister memory.
 	sendSelf  func(m any)
 	stopPumps context.CancelFunc
 	pumps     sync.WaitGroup
@@ -137,6 +137,12 @@ func (a *Actor) Receive(c actor.Context) {
 		a.stepRings(c, ring.Received{Node: m.Node, Message: m.Body.(*messages.Ring)})
 	case engine.Done:
 		a.stepRings(c, ring.Done(m))
+	case *engine.SumFor:
+		a.onSum(c, m)
+	case *summed:
+		a.onSummed(c, m)
+	case ring.Damaged:
+		a.stepRings(c, m)
 	case *actors.Tick:
 		switch {
 		case !m.Live():

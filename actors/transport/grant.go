@@ -39,7 +39,7 @@ func (a *Actor) install(c actor.Context, m *actors.InstallGrant, slot bool) erro
 		return rdma.ErrExists
 	}
 	providers, inRing := a.providers, !slot && (hasRing(m.Regions) || m.Probed)
-	if inRing && !a.introduce(m.Owner, m.To) {
+	if inRing && !a.introduce(m.Owner.Id, m.To) {
 		return errDetached
 	}
 	if hasRing(m.Regions) {

@@ -24,6 +24,9 @@ type registration struct {
 	engine messages.Engine // set once the engine has to do with a ring, its own or a peer's
 	ring   *actors.Ring    // nil if the engine's cache is mapped
 
+	cache   []*rdma.Memory // nil unless it is mapped
+	summing int            // goroutines that read it
+
 	slots   *rdma.Memory       // the ring, or else scratch memory for probes, or nil
 	scratch []*messages.Region // set if slots is scratch memory
 }
@@ -55,6 +58,8 @@ func (a *Actor) onRegisterMemory(m *actors.RegisterMemory) {
 	a.memory[m.Owner.Id] = r
 	if m.Ring != nil {
 		r.slots = m.Memory[len(m.Memory)-1]
+	} else {
+		r.cache = m.Memory
 	}
 	a.inBackground(func() any {
 		regions, err := a.registerEngine(m)
@@ -93,6 +98,7 @@ func (a *Actor) registerEngine(m *actors.RegisterMemory) ([]*messages.Region, er
 		return nil, err
 	}
 	last := regions[len(regions)-1]
+	a.describeSums(last, m)
 	if last.NoRing = a.env.Paths.NoRing; a.env.Paths.NoDirect {
 		last.Indirect = "the setting paths does not allow the direct path"
 	}

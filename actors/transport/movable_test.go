@@ -97,7 +97,7 @@ func TestAnAMDCacheGoesDirectOnlyIfItIsNamedAndStaysOnTheGPU(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			policy, err := paths.Parse(c.paths, c.require, []string{"verbs"})
+			policy, err := paths.Parse(c.paths, c.require, "", []string{"verbs"})
 			if err != nil {
 				t.Fatal(err)
 			}

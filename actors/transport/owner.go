@@ -68,7 +68,7 @@ func (a *Actor) onEndOwner(c actor.Context, m *actors.EndOwner) {
 // endIfDone deregisters the memory once nothing is in flight. If grants stay open, it reports their number
 // and keeps the memory registered.
 func (a *Actor) endIfDone(e *ending) {
-	if e.tags > 0 || e.grants > 0 || e.frees || e.memory != nil && e.memory.busy {
+	if e.tags > 0 || e.grants > 0 || e.frees || e.memory != nil && (e.memory.busy || e.memory.summing > 0) {
 		return
 	}
 	if e.open == 0 {

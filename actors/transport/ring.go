@@ -41,8 +41,8 @@ func (a *Actor) detachRing(c actor.Context, r *registration) {
 }
 
 // introduce lets the machine name an engine, and reports whether that is still attached.
-func (a *Actor) introduce(owner *actor.PID, e messages.Engine) bool {
-	r := a.memory[owner.Id]
+func (a *Actor) introduce(owner string, e messages.Engine) bool {
+	r := a.memory[owner]
 	if r == nil || r.engine != e && (r.ring != nil || r.engine != messages.Engine{}) {
 		return false
 	}
@@ -51,7 +51,7 @@ func (a *Actor) introduce(owner *actor.PID, e messages.Engine) bool {
 }
 
 func (a *Actor) postToRing(c actor.Context, m *actors.PostWrite) error {
-	if !a.introduce(m.Owner, m.From) {
+	if !a.introduce(m.Owner.Id, m.From) {
 		return errDetached
 	}
 	a.stepRings(c, ring.Post{
@@ -82,12 +82,17 @@ func (a *Actor) carryRing(c actor.Context, effect ring.Effect) {
 	switch e := effect.(type) {
 	case ring.Order:
 		a.rings.owners[e.Engine].ring.Tell(engine.Order(e))
+	case ring.SumOrder:
+		a.orderSum(e)
+	case ring.Summed:
+		a.toRoom(c, e.Engine, e.Room, &e)
 	case ring.Written:
 		if e.Outcome == rdma.Landed {
 			a.env.Recorder.Add(observe.RingBytes, e.Bytes)
 		}
 		a.toRoom(c, e.Engine, e.Room, &actors.WriteDone{
 			Room: e.Room, Write: e.Write, Generation: e.Generation, Outcome: e.Outcome, Err: e.Err, Bytes: e.Bytes, Arrivals: e.Arrivals,
+			Path: string(paths.Ring), Provider: e.Provider,
 		})
 	case ring.Arrived:
 		a.toRoom(c, e.Engine, e.Room, &actors.GrantArrived{

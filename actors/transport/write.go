@@ -11,6 +11,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/internal/observe"
+	"kvferry/internal/paths"
 	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -28,6 +29,7 @@ type write struct {
 	owner *actor.PID
 	room  messages.RoomID
 	name  rdma.WriteID // the ID that the room uses
+	path  paths.Path   // unless it is a part
 	route
 }
 
@@ -78,7 +80,10 @@ func (a *Actor) begin(c actor.Context, s *session, m *actors.PostWrite, r route)
 	p.nextWrite++
 	w := &write{
 		Write: rdma.Write{ID: p.nextWrite, Tag: m.Tag, Grant: m.Grant, Copies: copies},
-		owner: m.Owner, room: m.Room, name: m.Write, route: r,
+		owner: m.Owner, room: m.Room, name: m.Write, path: paths.Mapped, route: r,
+	}
+	if r.direct != nil || paths.Memory(m.Source).OnDevice() || paths.Memory(m.Target).OnDevice() {
+		w.path = paths.Direct
 	}
 	t := a.tags[m.Tag]
 	if t == nil {
@@ -125,7 +130,7 @@ func (a *Actor) completed(c actor.Context, p *provider, ev rdma.Completed) {
 	} else {
 		c.Send(a.env.RoomOr(w.owner, w.room), &actors.WriteDone{
 			Room: w.room, Write: w.name, Generation: ev.Session.Generation,
-			Outcome: ev.Outcome, Err: ev.Err, Bytes: ev.Bytes, Arrivals: ev.Arrivals,
+			Outcome: ev.Outcome, Err: ev.Err, Bytes: ev.Bytes, Arrivals: ev.Arrivals, Path: string(w.path), Provider: p.Name(),
 		})
 	}
 	a.ended(w, ev.Outcome)

@@ -76,6 +76,13 @@ groups:
           summary: "The two sides of rooms on {{ $labels.instance }} do not match."
           runbook: docs/reference.md#kvferryrequestsmismatched
 
+      - alert: KVFerryCacheCorrupt
+        expr: increase(kvferry_verified_rooms_total{result="different"}[15m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A cache has arrived changed on {{ $labels.instance }}, by the path {{ $labels.path }}."
+          runbook: docs/reference.md#kvferrycachecorrupt
+
       - alert: KVFerryPairNotReady
         expr: kvferry_pair_ready == 0 unless kvferry_pair_mismatched == 1
         for: 15m

@@ -127,6 +127,9 @@ type (
 	// Order tells an engine that has a ring to copy. It comes from the transport, not from the Machine.
 	Order ring.Order
 
+	// SumOrder is like Order, for a sum.
+	SumOrder ring.SumOrder
+
 	// Broken reports an error that belongs to no single room. The notice ends the engine's connection.
 	Broken struct{ Why string }
 
@@ -134,6 +137,7 @@ type (
 	Pair struct {
 		Prefill, Decode string
 		Ready           bool
+		Verified        bool               // the rooms of the engines on this node are
 		Reasons         []*messages.Reason // set unless Ready
 	}
 
@@ -148,6 +152,7 @@ type (
 	}
 )
 
+func (SumOrder) notice() {}
 func (Order) notice()    {}
 func (Broken) notice()   {}
 func (Granted) notice()  {}

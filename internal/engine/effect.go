@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/pairing"
 	"kvferry/transfer"
@@ -8,7 +9,7 @@ import (
 )
 
 // Effect is one thing to do after a step: a type declared in this file, or *Report. A Room may also
-// return *RoomEffects and transfer.ReadMeta. Effects are carried out in order. Effects that are forwarded
+// return *RoomEffects, transfer.ReadMeta, and ring.Sum and ring.Damaged for the transport. Effects are carried out in order. Effects that are forwarded
 // as messages (ToPeer, UseLink, FenceLink, Deliver, Drop) are pointers.
 type Effect any
 
@@ -50,6 +51,12 @@ type (
 		Grant rdma.GrantID
 	}
 )
+
+// SumFor takes a room's ring.Sum to the transport. Owner is the ID of the engine's actor.
+type SumFor struct {
+	Owner string
+	ring.Sum
+}
 
 // Effects within the engine and its node.
 type (

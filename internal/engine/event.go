@@ -3,6 +3,7 @@ package engine
 import (
 	"time"
 
+	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/pairing"
 	"kvferry/transfer"
@@ -71,7 +72,11 @@ type (
 		Err        error
 		Bytes      uint64
 		Arrivals   []rdma.Arrival
+
+		Path, Provider string // of a write that has landed
 	}
+	// Summed answers a ring.Sum.
+	Summed = ring.Summed
 	// WriteNotTaken reports that a write was not started: there is no session, or the write's copies are malformed.
 	WriteNotTaken struct {
 		Room  messages.RoomID

@@ -127,7 +127,7 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		m.onQuiesced(ev)
 	case *GrantRevoked:
 		m.onRevoked(ev)
-	case *WriteDone, *WriteNotTaken, *GrantInstalled, *GrantArrived: // the room of these events no longer runs
+	case *WriteDone, *WriteNotTaken, *GrantInstalled, *GrantArrived, *Summed: // the room of these events no longer runs
 	case Attached:
 		m.attached = true
 		for _, q := range m.handles { // inherited requests count their age from the Attached event
@@ -208,7 +208,7 @@ func (m *Machine) onPeers(ev Event) {
 		case p.Decode:
 			m.pools.matchSmallest(p.Fit.Decode(), m.self.Rank.DP)
 		}
-		m.onPair(Pair{Prefill: ev.Pairing.Prefill, Decode: ev.Pairing.Decode, Ready: true})
+		m.onPair(Pair{Prefill: ev.Pairing.Prefill, Decode: ev.Pairing.Decode, Ready: true, Verified: ev.Verified})
 	case *PairWaiting:
 		m.onPair(Pair{Prefill: ev.Prefill, Decode: ev.Decode, Reasons: []*messages.Reason{{Field: "link", Text: ev.Why}}})
 	case *pairing.PairDown:

@@ -45,6 +45,8 @@ type Times struct {
 type roomTimes struct {
 	Met, Moving, Landed time.Time
 	main                bool // prefill: this rank writes the decider's metadata, which makes it the Representative
+
+	Check, Path string // decode: see transfer.Progress
 }
 
 func (t *roomTimes) note(now time.Time, p transfer.Progress) {
@@ -56,7 +58,7 @@ func (t *roomTimes) note(now time.Time, p transfer.Progress) {
 	first(&t.Met, p.Met)
 	first(&t.Moving, p.Moving)
 	first(&t.Landed, p.Landed)
-	t.main = t.main || p.Main
+	t.main, t.Check, t.Path = t.main || p.Main, p.Check, p.Path
 }
 
 // Stage is a part of a room's time. Stages follow the critical path: work that overlaps an earlier
@@ -134,6 +136,7 @@ const ClassCaller = "caller"
 //	network   a write failed
 //	peer      a node or an engine died or left
 //	mismatch  the deployments or the requests of the two sides differ
+//	corrupt   the bytes at decode were not those at prefill
 //	bug       an engine or KVFerry broke the protocol
 func (r *Report) Class() string {
 	if r.Outcome == nil || r.Outcome.GetComplete() {
@@ -158,6 +161,8 @@ func (r *Report) Class() string {
 		return "peer"
 	case messages.CauseKind_CAUSE_NOT_PAIRED, messages.CauseKind_CAUSE_PLAN_DIFFERS, messages.CauseKind_CAUSE_PROMPT_DIFFERS:
 		return "mismatch"
+	case messages.CauseKind_CAUSE_CORRUPT:
+		return "corrupt"
 	}
 	return "bug"
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kvferry/internal/paths"
+	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/pairing"
 	"kvferry/transfer"
@@ -97,7 +98,11 @@ func (r *Room) Step(now time.Time, ev Event) []Effect {
 		if ev.Outcome == rdma.Landed {
 			r.bytes += ev.Bytes
 		}
-		r.step(now, transfer.Written{Write: ev.Write, Generation: ev.Generation, Outcome: ev.Outcome, Err: ev.Err, Arrivals: ev.Arrivals})
+		r.step(now, transfer.Written{
+			Write: ev.Write, Generation: ev.Generation, Outcome: ev.Outcome, Err: ev.Err, Arrivals: ev.Arrivals, Path: ev.Path, Provider: ev.Provider,
+		})
+	case *Summed:
+		r.step(now, transfer.Summed{Grant: ev.Grant, Sums: ev.Sums, Err: ev.Err})
 	case *WriteNotTaken:
 		r.unsettled--
 		r.step(now, transfer.NotTaken{Write: ev.Write, Err: ev.Err})
@@ -206,6 +211,14 @@ func (r *Room) install(e transfer.InstallGrant, writer messages.Member) Install 
 	return Install{e, writer.Node, probed}
 }
 
+// damaged makes a pair leave the direct path, if it has a ring to take instead.
+func (r *Room) damaged(e transfer.Damaged) {
+	writer, own := mustMember(r.ID, r.pairing, e.Writer), mustMember(r.ID, r.pairing, r.self)
+	if paths.Chooses(writer.Regions, own.Regions) && !paths.RingBarred(writer.Regions, own.Regions) {
+		r.out = append(r.out, ring.Damaged{From: e.Writer, To: r.self, Node: writer.Node, Grant: e.Grant, Since: e.Since})
+	}
+}
+
 // route addresses each effect to the transport, a peer or the engine.
 func (r *Room) route(effects []transfer.Effect) {
 	for _, effect := range effects {
@@ -226,6 +239,10 @@ func (r *Room) route(effects []transfer.Effect) {
 			r.out = append(r.out, Revoke{r.ID, e.Grant})
 		case transfer.Fence:
 			r.out = append(r.out, FenceFor(r.ID, r.pairing, e))
+		case transfer.Sum:
+			r.out = append(r.out, ring.Sum{Engine: r.self, Room: r.ID, Tag: r.tag, Grant: e.Grant, Plan: ring.PlanSum(e.Grant, e.Rows)})
+		case transfer.Damaged:
+			r.damaged(e)
 		case transfer.ReadMeta:
 			r.out = append(r.out, e)
 		case transfer.Announced:

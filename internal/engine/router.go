@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transfer"
 )
@@ -43,6 +44,7 @@ type Router[R Entry] struct {
 	attempts map[uint64]uint32              // the newest open attempt of each room number
 	paused   map[string]string              // peer instances whose new rooms wait, with the reason
 	lost     map[string][]transfer.PeerLost // by peer instance: lost engines that the pairing with the peer still lists
+	sameHost map[string]*paths.Nodes        // by peer instance; see pairing.PairUp
 	suspects map[messages.Node]bool
 	used     map[messages.Node]bool // the nodes whose links stay up for this engine
 	out      []Effect
@@ -55,7 +57,7 @@ func NewRouter[R Entry](self messages.Engine, role messages.Role, l Limits) *Rou
 		Pairs:   map[string]*messages.Pairing{}, Unfit: map[string]*messages.Cause{}, Rooms: map[messages.RoomID]R{},
 		self: self, prefill: role == messages.Role_ROLE_PREFILL,
 		attempts: map[uint64]uint32{}, paused: map[string]string{}, suspects: map[messages.Node]bool{},
-		lost: map[string][]transfer.PeerLost{}, used: map[messages.Node]bool{},
+		lost: map[string][]transfer.PeerLost{}, used: map[messages.Node]bool{}, sameHost: map[string]*paths.Nodes{},
 	}
 }
 

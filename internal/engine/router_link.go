@@ -14,7 +14,7 @@ import (
 func (t *Router[R]) OnLink(ev Event) bool {
 	switch ev := ev.(type) {
 	case *pairing.PairUp:
-		t.onPairUp(ev.Pairing)
+		t.onPairUp(ev)
 	case *PairWaiting:
 		if peer, ok := t.peerIn(ev.Prefill, ev.Decode); ok {
 			t.paused[peer] = ev.Why
@@ -100,7 +100,7 @@ func (t *Router[R]) Pair(r R) {
 		return
 	}
 	r.SetPairing(p)
-	t.deliver(r, transfer.Paired{Pairing: p})
+	t.deliver(r, transfer.Paired{Pairing: p, SameHost: t.sameHost[s.Peer]})
 	for _, lost := range t.lost[s.Peer] { // the room opens between EngineLost and PairDown
 		t.deliver(r, lost)
 	}
@@ -146,12 +146,13 @@ func (t *Router[R]) onLinkUnused(node messages.Node) {
 	}
 }
 
-func (t *Router[R]) onPairUp(p *messages.Pairing) {
+func (t *Router[R]) onPairUp(ev *pairing.PairUp) {
+	p := ev.Pairing
 	peer, ok := t.peerIn(p.Prefill, p.Decode)
 	if !ok {
 		return
 	}
-	t.Pairs[peer] = p
+	t.Pairs[peer], t.sameHost[peer] = p, ev.SameHost
 	delete(t.paused, peer)
 	delete(t.lost, peer)
 	delete(t.Unfit, peer)
@@ -185,6 +186,7 @@ func (t *Router[R]) onPairDown(ev *pairing.PairDown) {
 		return
 	}
 	delete(t.Pairs, peer)
+	delete(t.sameHost, peer)
 	delete(t.paused, peer)
 	delete(t.lost, peer)
 	for r := range t.Each {

@@ -49,6 +49,9 @@ func (m Memory) last() *messages.Region {
 // HasRing reports whether the engine can copy its cache itself.
 func (m Memory) HasRing() bool { return m.last().GetSlotBytes() > 0 }
 
+// OnDevice reports whether a provider has registered the cache as device memory.
+func (m Memory) OnDevice() bool { return m.first().GetDevice() }
+
 // ReachedBy reports whether a provider has registered the cache. A provider has all its regions or none.
 func (m Memory) ReachedBy(provider string) bool {
 	return slices.ContainsFunc(m.first().GetKeys(), func(k *messages.RegionKey) bool { return k.GetProvider() == provider })
@@ -65,7 +68,7 @@ func (m Memory) whyIndirect() string {
 // Between returns the fastest path that two engines may take over a provider. If that is Ring, it also says why.
 func Between(source, target Memory, provider string) (_ Path, why string) {
 	if !source.HasRing() && !target.HasRing() {
-		if source.first().GetDevice() || target.first().GetDevice() {
+		if source.OnDevice() || target.OnDevice() {
 			return Direct, ""
 		}
 		return Mapped, ""
@@ -88,7 +91,7 @@ const SameHost = "shm"
 
 // DirectProvider returns a provider over which two caches in device memory can go direct, or "".
 func DirectProvider(source, target Memory) string {
-	if !source.first().GetDevice() || !target.first().GetDevice() {
+	if !source.OnDevice() || !target.OnDevice() {
 		return ""
 	}
 	for _, k := range source.first().GetKeys() {

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"kvferry/messages"
 )
 
 // Policy is what the operator of a node allows and demands. The zero value is the default.
@@ -13,10 +15,22 @@ type Policy struct {
 
 	RequireDirect bool     // a pair that would use the ring is not ready
 	Providers     []string // if not empty, a pair whose link has another provider is not ready
+
+	Verify          messages.Verify // zero means auto
+	RequireVerified bool            // an unchecked pair is not ready; auto then means all
 }
 
-// Parse reads the settings paths and require. providers lists all providers, fastest first.
-func Parse(allowed, required, providers []string) (p Policy, err error) {
+// verified is the word of the setting require for Policy.RequireVerified.
+const verified = "verified"
+
+var verifyNames = map[string]messages.Verify{"": 0, "auto": 0, "all": messages.Verify_VERIFY_ALL, "off": messages.Verify_VERIFY_OFF}
+
+// Parse reads the settings paths, require and verify. providers lists all providers, fastest first.
+func Parse(allowed, required []string, verify string, providers []string) (p Policy, err error) {
+	var known bool
+	if p.Verify, known = verifyNames[verify]; !known {
+		return p, fmt.Errorf("verify: got %q, want auto, all or off", verify)
+	}
 	for _, name := range allowed {
 		if Path(name) != Direct && Path(name) != Ring {
 			return p, fmt.Errorf("paths: got %q, want %s, %s or both", name, Direct, Ring)
@@ -32,8 +46,12 @@ func Parse(allowed, required, providers []string) (p Policy, err error) {
 			return p, fmt.Errorf("require: got %s, want it only if paths allows it", name)
 		case Path(name) == Direct:
 			p.RequireDirect = true
+		case name == verified && p.Verify == messages.Verify_VERIFY_OFF:
+			return p, fmt.Errorf("require: got %s, want it only if verify is not off", name)
+		case name == verified:
+			p.RequireVerified = true
 		case i < 0:
-			return p, fmt.Errorf("require: got %q, want %s, or one of the providers %s", name, Direct, strings.Join(providers, ", "))
+			return p, fmt.Errorf("require: got %q, want %s, %s, or one of the providers %s", name, Direct, verified, strings.Join(providers, ", "))
 		case p.Providers != nil:
 			return p, fmt.Errorf("require: got the providers %s and %s, want only the slowest that is acceptable", p.Providers[len(p.Providers)-1], name)
 		default:

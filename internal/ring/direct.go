@@ -20,6 +20,12 @@ type failure struct {
 	pause   time.Duration
 	retryAt time.Time // zero if the direct path is never tried again
 	over    bool      // retryAt has passed
+	at      time.Time
+
+	// After a damaged room, the failure also outlives a probe that passes: a card may damage only some writes.
+	damaged bool
+	sound   time.Duration // how long the pair has gone direct since
+	usedAt  time.Time     // of its last direct write
 }
 
 // onPost chooses the path of a write.
@@ -36,6 +42,7 @@ func (m *Machine) onPost(p Post) {
 	case path == paths.Ring, bytes == 0, !barred && bytes < m.limits.PieceBytes*paths.Pieces(p.Copies):
 		m.queue(p)
 	case k.passed[of]:
+		m.noteSound(of)
 		m.emit(Pass(p))
 	default: // the probe takes no longer than a part through the ring would
 		f := m.flowOf(p)
@@ -75,16 +82,54 @@ func (m *Machine) failureOf(of pair) *failure {
 // pass opens the direct path of a lane until its generation ends.
 func (m *Machine) pass(l *lane) {
 	l.link.passed[l.pair] = true
-	remove(&m.failures, m.failureOf(l.pair))
+	m.failures = slices.DeleteFunc(m.failures, func(f *failure) bool { return f.pair == l.pair && !f.damaged })
 	m.emit(Probed{From: l.from, To: l.to, Intact: true})
+}
+
+// noteSound counts a direct write towards the end of a pair's record of damage.
+func (m *Machine) noteSound(of pair) {
+	f := m.failureOf(of)
+	if f == nil {
+		return
+	}
+	if !f.usedAt.IsZero() {
+		f.sound += min(m.now.Sub(f.usedAt), soundGapMost)
+	}
+	if f.usedAt = m.now; f.sound >= soundFor {
+		remove(&m.failures, f)
+	}
+}
+
+// tellDamaged tells the writer's node itself, because a room's outcome has only the first cause of any rank.
+func (m *Machine) tellDamaged(ev Damaged) {
+	if k := m.linkOf(ev.Node); k != nil {
+		r := k.message(ev.Grant, 0)
+		r.Body = &messages.Ring_Damaged{Damaged: &messages.RingDamaged{From: ev.From.Ref(), To: ev.To.Ref(), SinceMs: uint64(ev.Since.Milliseconds())}}
+		m.emit(Send{ev.Node, r})
+	}
+}
+
+// onDamaged closes the direct path of a pair for a pause. A room that began before the last pause does not lengthen it.
+func (m *Machine) onDamaged(from messages.Node, d *messages.RingDamaged) {
+	of := pair{d.GetFrom().Engine(), d.GetTo().Engine()}
+	if m.slotsOf(of.from) == nil { // the engine is gone, or has never sent a probe
+		return
+	}
+	if f := m.failureOf(of); f == nil || f.over && d.GetSinceMs() <= uint64(m.now.Sub(f.at).Milliseconds()) {
+		if k := m.linkOf(from); k != nil {
+			delete(k.passed, of)
+		}
+		m.blame(of, "a cache arrived changed", false)
+	}
+	m.failureOf(of).damaged = true
 }
 
 // blame closes the direct path of a pair: for good if bytes were wrong, and otherwise for a pause that grows.
 // A probe also fails if the link breaks for another reason.
 func (m *Machine) blame(of pair, why string, forGood bool) {
-	f := &failure{pair: of, why: messages.CutText(why, paths.WhyBytesMost), pause: m.limits.Reprobe}
+	f := &failure{pair: of, why: messages.CutText(why, paths.WhyBytesMost), pause: m.limits.Reprobe, at: m.now}
 	if before := m.failureOf(f.pair); before != nil {
-		f.pause = min(reprobeGrowth*before.pause, reprobeMost)
+		f.pause, f.damaged = min(reprobeGrowth*before.pause, reprobeMost), before.damaged
 		remove(&m.failures, before)
 	}
 	e := Probed{From: of.from, To: of.to, Why: f.why}

@@ -16,6 +16,8 @@
 // If the provider can reach both caches, a write with long pieces passes the rings by. Before the first such
 // write of two engines in a generation, a probe must take the same way and arrive intact.
 //
+// The Machine also orders the sums by which rooms are verified, for engines with and without a ring.
+//
 // The Machine never waits for an engine. It ends writes and closes grants at once, and only the slot of an
 // open order stays taken. The engine itself keeps a room's pages until its orders have ended.
 //
@@ -30,6 +32,9 @@
 //   - No server holds all slots of a peer's ring, whatever its number of ranks.
 //   - If the provider refuses a direct write because it cannot reach the device, the write takes the ring, and the
 //     pair is treated as after a failed probe.
+//   - After a damaged room, a pair leaves the direct path as after a failed probe. But only the time soundFor of direct
+//     writes resets the length of that pause.
+//   - A sum takes no slot. It fails if its engine answers nothing for the time patience, or has not read all its bytes.
 //   - A node offers an exported cache and its probe region to each provider. A provider that refuses any region
 //     gets none, and the engine's description says why. For the probes of an engine without a ring, its node lends
 //     host memory.

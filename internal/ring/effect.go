@@ -22,8 +22,26 @@ type Order struct {
 	Table   Table
 }
 
+// SumOrder tells an engine to sum rows of its cache; see Sum in engine.proto. For a mapped cache, the node calls Apply.
+// Done answers it.
+type SumOrder struct {
+	Engine  messages.Engine
+	ID      uint64
+	Room    messages.RoomID
+	Columns []byte
+	Table   Table
+}
+
 // Effects for rooms.
 type (
+	// Summed answers Sum, with a sum for each component.
+	Summed struct {
+		Engine messages.Engine
+		Room   messages.RoomID
+		Grant  rdma.GrantID
+		Sums   map[string]uint64
+		Err    error
+	}
 	// Written reports the outcome of a Post, as a provider would.
 	Written struct {
 		Engine     messages.Engine
@@ -34,6 +52,7 @@ type (
 		Err        error
 		Bytes      uint64
 		Arrivals   []rdma.Arrival
+		Provider   string // unless no byte was sent
 	}
 	// Waiting reports that an engine's writes to a node wait for an engine, not for the provider. Their rooms
 	// must not take that for a broken connection.
@@ -108,7 +127,7 @@ type (
 		Grant         rdma.GrantID
 		Offset, Bytes uint64
 	}
-	// Probed reports the verdict of a probe, or that the provider has refused a direct write.
+	// Probed reports the verdict of a probe, or that a direct write was refused or damaged.
 	Probed struct {
 		From, To messages.Engine
 		Intact   bool
@@ -126,6 +145,8 @@ func (Probed) effect()      {}
 func (Reprobe) effect()     {}
 func (Pass) effect()        {}
 func (Order) effect()       {}
+func (SumOrder) effect()    {}
+func (Summed) effect()      {}
 func (Written) effect()     {}
 func (Waiting) effect()     {}
 func (Arrived) effect()     {}

@@ -1,6 +1,8 @@
 package ring
 
 import (
+	"time"
+
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -34,8 +36,16 @@ type (
 		Engine messages.Engine
 		Orders []uint64
 		Error  string
+		Sums   []SumAnswer
 	}
 )
+
+// SumAnswer answers a SumOrder; see Summed in engine.proto.
+type SumAnswer struct {
+	Order   uint64
+	Results []byte
+	Error   string
+}
 
 // Events from rooms.
 type (
@@ -52,7 +62,7 @@ type (
 		Copies         []kv.Copy
 	}
 	// Quiesce ends the writes of a room. Those with a part at the provider end when that part does, and the
-	// others at once. So the provider's own quiesce of the tag covers them all.
+	// others at once. So the provider's own quiesce of the tag covers them all. It also withdraws the room's sums.
 	Quiesce struct{ Tag rdma.Tag }
 	// Install puts a room's grant in force at an engine that has a ring, or may get a probe.
 	Install struct {
@@ -64,6 +74,21 @@ type (
 	}
 	// Revoke closes a room's grant at once: no more orders are given under it.
 	Revoke struct{ Grant rdma.GrantID }
+	// Sum has rows of any engine summed. Summed answers it, unless the Quiesce of its tag or the Revoke of its grant comes first.
+	Sum struct {
+		Engine messages.Engine
+		Room   messages.RoomID
+		Tag    rdma.Tag // 0 at a receiver
+		Grant  rdma.GrantID
+		Plan   SumPlan // has at least one row
+	}
+	// Damaged reports that the sums of a grant differ, and that the pair must leave the direct path.
+	Damaged struct {
+		From, To messages.Engine
+		Node     messages.Node // of From
+		Grant    rdma.GrantID
+		Since    time.Duration // the room's first byte
+	}
 )
 
 // Events from links and providers.
@@ -122,6 +147,8 @@ func (Post) event()        {}
 func (Quiesce) event()     {}
 func (Install) event()     {}
 func (Revoke) event()      {}
+func (Sum) event()         {}
+func (Damaged) event()     {}
 func (Connect) event()     {}
 func (Down) event()        {}
 func (Fenced) event()      {}

@@ -162,7 +162,7 @@ func (m *Machine) release(f *flow, w *write) {
 	}
 	e := Written{
 		Engine: f.From, Room: f.Room, Write: w.id, Generation: f.lane.link.generation,
-		Outcome: cmp.Or(w.outcome, rdma.Landed), Err: w.err, Bytes: w.bytes, Arrivals: w.arrivals,
+		Outcome: cmp.Or(w.outcome, rdma.Landed), Err: w.err, Bytes: w.bytes, Arrivals: w.arrivals, Provider: f.lane.link.provider,
 	}
 	if e.Outcome == rdma.NotPosted && w.landed { // only Unknown can report the arrivals of the other parts
 		e.Outcome = rdma.Unknown

@@ -41,6 +41,15 @@ const (
 	piecesMost = 1024
 	unitsMost  = 32768
 
+	// sumBytesMost bounds a SumOrder, so that a gather waits behind it for about a millisecond on a GPU. With sumUnitsMost,
+	// its table is no larger than that of a part.
+	sumBytesMost = 256 << 20
+	sumUnitsMost = 15000
+
+	// sumsOpenMost is the number of sum tables for which an engine has space. They need no slot: a stopped server that holds
+	// slots would otherwise fail healthy direct rooms.
+	sumsOpenMost = 4
+
 	// laneParts is how many parts one pair of engines may have under way. It is above the eight slots that a
 	// pair gets of a default ring, so that a freed slot finds a request for it.
 	laneParts = 12
@@ -71,7 +80,7 @@ const (
 	drain = 2 * time.Second
 )
 
-// patience is how long writes wait for an engine to carry out orders. A server that compiles a kernel keeps
+// patience is how long writes and sums wait for an engine to carry out orders. A server that compiles a kernel keeps
 // Python's lock for many seconds. A longer wait would let a stopped decode engine keep prefill's pages.
 const patience = 30 * time.Second
 
@@ -84,6 +93,13 @@ const (
 
 // reprobeGrowth lets a probe that always fails break its link eight times in the first day.
 const reprobeGrowth = 4
+
+// soundFor is how long a pair must go direct without a damaged room until its pause is back at reprobeFirst. The culprit may
+// have been the engine, so the path is never given up. A gap between two writes counts for at most soundGapMost.
+const (
+	soundFor     = time.Hour
+	soundGapMost = time.Minute
+)
 
 // Limits holds the limits of a Machine. Zero fields take their defaults.
 type Limits struct {

@@ -19,9 +19,10 @@ type Machine struct {
 	out        []Effect
 	lastID     uint64 // of parts and orders
 
-	rings  []*slots
-	links  []*link
-	orders map[uint64]*order
+	rings   []*slots
+	links   []*link
+	orders  map[uint64]*order
+	summers []*summer
 
 	// Sending.
 	flows    map[rdma.Tag][]*flow
@@ -75,6 +76,11 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		m.onDetach(ev.Engine)
 	case Done:
 		m.onDone(ev)
+		m.onSumsDone(ev)
+	case Sum:
+		m.onSum(ev)
+	case Damaged:
+		m.tellDamaged(ev)
 	case Post:
 		m.onPost(ev)
 	case Unreached:
@@ -83,10 +89,12 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		for _, f := range slices.Clone(m.flows[ev.Tag]) {
 			m.endFlow(f, rdma.Refused, errQuiesced)
 		}
+		m.withdrawSums(func(j *sumJob) bool { return j.Tag == ev.Tag })
 	case Install:
 		m.grants[ev.Grant] = &grant{Install: ev, ring: m.ringOf(ev.To)}
 	case Revoke:
 		m.onRevoke(ev.Grant)
+		m.withdrawSums(func(j *sumJob) bool { return j.Grant == ev.Grant })
 	case Connect:
 		m.links = append(m.links, &link{node: ev.Node, generation: ev.Generation, provider: ev.Provider, passed: map[pair]bool{}})
 	case Down:
@@ -106,6 +114,7 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		m.tickFailures()
 		m.tickLanes()
 		m.tickInlets()
+		m.tickSums()
 	default:
 		panic(fmt.Sprintf("ring: unknown event %T", ev))
 	}
@@ -118,9 +127,9 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 // Deadline returns when the next Tick is due, or the zero time.
 func (m *Machine) Deadline() time.Time { return m.wake }
 
-// Open counts the parts, orders, grants and taken slots. It is 0 at rest.
+// Open counts the parts, orders, sums, grants and taken slots. It is 0 at rest.
 func (m *Machine) Open() int {
-	n := len(m.flows) + len(m.parts) + len(m.orders) + len(m.grants) + len(m.inlets)
+	n := len(m.flows) + len(m.parts) + len(m.orders) + len(m.grants) + len(m.inlets) + len(m.summers)
 	for _, r := range m.rings {
 		n += r.count - len(r.free)
 	}
@@ -224,6 +233,7 @@ func (m *Machine) onDetach(e messages.Engine) {
 	slices.Sort(open)
 	m.onDone(Done{Engine: e, Orders: open, Error: errDetached.Error()})
 	remove(&m.rings, m.slotsOf(e))
+	remove(&m.summers, m.summerOf(e))
 }
 
 func (m *Machine) onDown(n messages.Node) {
@@ -250,6 +260,10 @@ func (m *Machine) onFenced(n messages.Node) {
 }
 
 func (m *Machine) onReceived(from messages.Node, r *messages.Ring) {
+	if r.GetDamaged() != nil {
+		m.onDamaged(from, r.GetDamaged())
+		return
+	}
 	k := m.linkOf(from)
 	if k == nil || generationOf(r.GetGeneration()) != k.generation || len(r.GetGrant()) != len(rdma.GrantID{}) {
 		return

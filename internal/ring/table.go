@@ -18,7 +18,7 @@ type Piece struct {
 	Bytes                      uint64
 	Count, Stride              [2]uint64
 	FirstUnit, Units           uint64
-	At                         uint64
+	At                         uint64 // in the slot; in a SumOrder, the key
 }
 
 const (
@@ -29,6 +29,14 @@ const (
 
 func (p *Piece) fields() [pieceFields]*uint64 {
 	return [...]*uint64{&p.Region, &p.Offset, &p.UnitStride, &p.Bytes, &p.Count[0], &p.Stride[0], &p.Count[1], &p.Stride[1], &p.FirstUnit, &p.Units, &p.At}
+}
+
+// append appends the piece to the pieces of a Table.
+func (p *Piece) append(to []byte) []byte {
+	for _, field := range p.fields() {
+		to = binary.LittleEndian.AppendUint64(to, *field)
+	}
+	return to
 }
 
 // Len returns the number of pieces.
@@ -82,9 +90,7 @@ func (k *packing) table(s side) Table {
 			Region: uint64(place.Region), Offset: place.Offset, UnitStride: place.UnitStride, Bytes: p.Bytes,
 			Count: [2]uint64{uint64(p.Count[0]), uint64(p.Count[1])}, Stride: place.Stride, FirstUnit: first, Units: p.units, At: p.at,
 		}
-		for _, field := range entry.fields() {
-			t.Pieces = binary.LittleEndian.AppendUint64(t.Pieces, *field)
-		}
+		t.Pieces = entry.append(t.Pieces)
 	}
 	return t
 }

@@ -60,6 +60,7 @@ func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 	} else {
 		out.Memory, out.SlotBytes = r.ring(out.Instance, a, files), a.GetRing().GetSlotBytes()
 		out.Unexported = messages.CutText(a.GetRing().GetUnexported(), paths.WhyBytesMost)
+		out.Unsummed, out.HostMemory = whyUnsummed(a.GetRing()), a.GetRing().GetHostMemory()
 	}
 	if err := r.err(); err != nil {
 		out.unmap()
@@ -278,4 +279,15 @@ func (r *refusal) facts(all []*api.Fact) []Fact {
 		}
 	}
 	return out
+}
+
+// whyUnsummed returns why an engine with a ring does not sum its cache, or "".
+func whyUnsummed(r *api.Ring) string {
+	switch {
+	case r.GetSums():
+		return ""
+	case r.GetUnsummed() == "":
+		return "the engine's package is of a release that sums nothing"
+	}
+	return messages.CutText("the engine cannot sum its cache: "+r.GetUnsummed(), paths.WhyBytesMost)
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
+	"kvferry/internal/ring"
 	"kvferry/internal/socket/api"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -34,7 +35,11 @@ func hint(m *api.ToNode) engine.Call {
 	case *api.ToNode_Starved:
 		return engine.Starved(b.Starved.GetStarved())
 	case *api.ToNode_Done:
-		return engine.Done{Orders: b.Done.GetOrders(), Error: b.Done.GetError()}
+		done := engine.Done{Orders: b.Done.GetOrders(), Error: b.Done.GetError()}
+		for _, s := range b.Done.GetSums() {
+			done.Sums = append(done.Sums, ring.SumAnswer{Order: s.GetOrder(), Results: s.GetResults(), Error: s.GetError()})
+		}
+		return done
 	}
 	return nil
 }

@@ -20,11 +20,13 @@ const (
 	FeatureGoodbye   = "goodbye"
 	FeatureParts     = "parts"
 	FeatureMovable   = "movable"
+	FeatureSum       = "sum"
 )
 
 // features lists those of this build. A released feature stays.
 var features = []string{
 	FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing, FeatureRows, FeatureContact, FeatureGoodbye, FeatureParts, FeatureMovable,
+	FeatureSum,
 }
 
 // features checks that the node has what an engine needs.

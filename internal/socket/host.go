@@ -60,6 +60,8 @@ type Attachment struct {
 	Memory     []*rdma.Memory
 	SlotBytes  uint64
 	Unexported string // why an engine with a ring has not exported its cache
+	Unsummed   string // why it does not sum its cache
+	HostMemory bool   // its cache is not on a GPU
 	Facts      []Fact // sorted by name
 	Addresses  []string
 	ValueBytes int  // size of each room's inline value

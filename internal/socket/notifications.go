@@ -31,6 +31,10 @@ func write(w engine.Notice) *api.ToEngine {
 		return &api.ToEngine{Body: &api.ToEngine_Order{Order: &api.Order{
 			Id: w.ID, Room: w.Room.Room, Scatter: w.Scatter, Offset: w.Offset, Bytes: w.Bytes, Pieces: w.Table.Pieces, Units: w.Table.Units,
 		}}}
+	case engine.SumOrder:
+		return &api.ToEngine{Body: &api.ToEngine_Sum{Sum: &api.Sum{
+			Id: w.ID, Room: w.Room.Room, Columns: w.Columns, Pieces: w.Table.Pieces, Units: w.Table.Units,
+		}}}
 	case engine.Pair:
 		return &api.ToEngine{Body: &api.ToEngine_Pair{Pair: pair(w)}}
 	}
@@ -43,7 +47,7 @@ func shared(node string) *api.ToEngine {
 }
 
 func pair(w engine.Pair) *api.Pair {
-	p := &api.Pair{Prefill: w.Prefill, Decode: w.Decode, Ready: w.Ready}
+	p := &api.Pair{Prefill: w.Prefill, Decode: w.Decode, Ready: w.Ready, Verified: w.Verified}
 	for _, r := range w.Reasons {
 		p.Reasons = append(p.Reasons, &api.PairReason{
 			Field: r.GetField(), Component: r.GetComponent(), Prefill: r.GetPrefill(), Decode: r.GetDecode(), Text: r.GetText(),

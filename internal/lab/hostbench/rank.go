@@ -1,6 +1,7 @@
 package hostbench
 
 import (
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"sync"
@@ -25,7 +26,7 @@ type rank struct {
 	ring   *rdma.Memory // the node closes it
 	probes *rdma.Memory // the only device memory that exists; nil if the cache is not exported
 	ends   sync.Map     // a channel for the result, by handle
-	orders chan engine.Order
+	orders chan engine.Notice
 	stop   chan struct{}
 	served sync.WaitGroup
 }
@@ -49,7 +50,7 @@ func (r *rank) attach(role messages.Role, instance string, layout *kv.Instance, 
 		return err
 	}
 	a.Memory, one.Engines = append(a.Memory, r.ring), []kv.Engine{own}
-	r.orders, r.stop = make(chan engine.Order, slots), make(chan struct{}) // each order holds a slot
+	r.orders, r.stop = make(chan engine.Notice, 2*slots), make(chan struct{}) // each copy holds a slot, and sums are fewer
 	if r.engine, err = socket.HostOf(r.host.node).Attach(r.host.labels, a, r.notify); err != nil {
 		return err
 	}
@@ -79,7 +80,7 @@ func (r *rank) export(sizes []uint64, gpu int) (all []*rdma.Memory, err error) {
 
 func (r *rank) notify(notice engine.Notice) {
 	switch n := notice.(type) {
-	case engine.Order:
+	case engine.Order, engine.SumOrder:
 		r.orders <- n
 	case engine.Complete:
 		r.end(n.Handle, nil)
@@ -98,16 +99,30 @@ func (r *rank) serve() {
 	for {
 		select {
 		case o := <-r.orders:
-			if o.Bytes == ring.ProbeBytes && r.probes != nil {
-				(*ring.Order)(&o).Apply(func(uint64) []byte { return r.probes.Bytes() }, r.ring.Bytes())
-			} else {
-				r.host.gathered.Add(o.Bytes)
-			}
-			r.engine.Send(engine.Done{Orders: []uint64{o.ID}})
+			r.engine.Send(r.answer(o))
 		case <-r.stop:
 			return
 		}
 	}
+}
+
+// answer carries out only probes. The rest of the cache does not exist, and counts as zeros.
+func (r *rank) answer(order engine.Notice) engine.Done {
+	if o, ok := order.(engine.SumOrder); ok {
+		var results []byte
+		for i := range o.Table.Len() {
+			p := o.Table.Piece(i)
+			results = binary.LittleEndian.AppendUint64(append(results, make([]byte, 8)...), p.Units*p.Count[0]*p.Count[1]*p.Bytes)
+		}
+		return engine.Done{Sums: []ring.SumAnswer{{Order: o.ID, Results: results}}}
+	}
+	o := order.(engine.Order)
+	if o.Bytes == ring.ProbeBytes && r.probes != nil {
+		(*ring.Order)(&o).Apply(func(uint64) []byte { return r.probes.Bytes() }, r.ring.Bytes())
+	} else {
+		r.host.gathered.Add(o.Bytes)
+	}
+	return engine.Done{Orders: []uint64{o.ID}}
 }
 
 func (r *rank) close() error {

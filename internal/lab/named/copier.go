@@ -46,13 +46,16 @@ type copier struct {
 
 func (c *copier) put(notice engine.Notice) {
 	c.later(func() {
-		o, isOrder := notice.(engine.Order)
-		if !isOrder {
+		cache := func(region uint64) []byte { return c.engine.memory[region].Bytes() }
+		switch o := notice.(type) {
+		case engine.Order:
+			(*ring.Order)(&o).Apply(cache, c.ring.Bytes())
+			c.engine.attached.Send(engine.Done{Orders: []uint64{o.ID}})
+		case engine.SumOrder:
+			c.engine.attached.Send(engine.Done{Sums: []ring.SumAnswer{(*ring.SumOrder)(&o).Apply(cache)}})
+		default:
 			c.engine.notify(notice)
-			return
 		}
-		(*ring.Order)(&o).Apply(func(region uint64) []byte { return c.engine.memory[region].Bytes() }, c.ring.Bytes())
-		c.engine.attached.Send(engine.Done{Orders: []uint64{o.ID}})
 	})
 }
 

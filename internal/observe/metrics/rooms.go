@@ -20,7 +20,11 @@ var secondsBuckets = []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .02
 type Rooms struct {
 	registry        *prometheus.Registry
 	prefill, decode side
+	verified        map[check]prometheus.Counter
 }
+
+// check is the labels of kvferry_verified_rooms_total.
+type check struct{ path, result string }
 
 // side holds the series of one role, so that counting a complete room looks up no labels.
 type side struct {
@@ -43,6 +47,7 @@ func NewRooms() *Rooms {
 		rooms        = counter("kvferry_rooms_total", "Ended rooms, once per side.", "role", "outcome")
 		failures     = counter("kvferry_room_failures_total", "Failed rooms by cause, once per side.", "role", "class", "kind")
 		rankFailures = counter("kvferry_rank_failures_total", "Failed rooms, once for each rank that saw the failure.", "role", "class")
+		checks       = counter("kvferry_verified_rooms_total", "Rooms whose bytes have all arrived, by the result of comparing their sums; once for each decode rank.", "path", "result")
 		sent         = counter("kvferry_sent_bytes_total", "Bytes of complete rooms at prefill.")
 		received     = counter("kvferry_received_bytes_total", "Bytes of complete rooms at decode.")
 		whole        = histogram("kvferry_room_duration_seconds", "Duration of complete rooms, from the call that opens the room to the outcome.", "role")
@@ -69,7 +74,13 @@ func NewRooms() *Rooms {
 		}
 		return s
 	}
-	return &Rooms{registry, newSide(true, sent), newSide(false, received)}
+	verified := map[check]prometheus.Counter{}
+	for _, path := range []string{"mapped", "direct", "ring", "unknown"} {
+		for _, result := range []string{"equal", "different", "unchecked"} {
+			verified[check{path, result}] = checks.WithLabelValues(path, result)
+		}
+	}
+	return &Rooms{registry, newSide(true, sent), newSide(false, received), verified}
 }
 
 // everyFailure returns each kind of failure in the first and in the last stage. A failure's class depends
@@ -99,6 +110,9 @@ func (m *Rooms) Record(batch []*engine.Report) {
 		s := &m.decode
 		if r.Prefill {
 			s = &m.prefill
+		}
+		if c := m.verified[check{r.Path, r.Check}]; c != nil {
+			c.Inc()
 		}
 		if r.Outcome.GetComplete() {
 			s.countComplete(r)

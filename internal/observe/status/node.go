@@ -86,6 +86,8 @@ type Path struct {
 	Provider string `json:"provider"`
 	Path     string `json:"path"`          // "mapped", "direct" or "ring"
 	Why      string `json:"why,omitempty"` // for "ring": why not direct
+
+	Unchecked string `json:"unchecked,omitempty"` // why its caches are not verified
 }
 
 // Count compares how many engines of an instance are known with how many it needs.

@@ -901,12 +901,13 @@ func (*Goodbye) Descriptor() ([]byte, []int) {
 // node may write to its last byte at any time. On AMD's GPUs it does, to order the writes that it has received.
 type Ring struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	SlotBytes     uint64                 `protobuf:"varint,1,opt,name=slot_bytes,json=slotBytes,proto3" json:"slot_bytes,omitempty"` // the size of the largest order: a multiple of 16
-	Slots         uint32                 `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"`                          // the memfd has slots * slot_bytes bytes
-	Unexported    string                 `protobuf:"bytes,3,opt,name=unexported,proto3" json:"unexported,omitempty"`                 // why the engine has not exported its cache, for operators
-	Pci           string                 `protobuf:"bytes,4,opt,name=pci,proto3" json:"pci,omitempty"`                               // optional PCI address of the GPU; NICs near it carry the ring's bytes
-	Sums          bool                   `protobuf:"varint,5,opt,name=sums,proto3" json:"sums,omitempty"`                            // the engine carries out Sum, so that its rooms can be verified
-	Unsummed      string                 `protobuf:"bytes,6,opt,name=unsummed,proto3" json:"unsummed,omitempty"`                     // why it does not, for operators
+	SlotBytes     uint64                 `protobuf:"varint,1,opt,name=slot_bytes,json=slotBytes,proto3" json:"slot_bytes,omitempty"`    // the size of the largest order: a multiple of 16
+	Slots         uint32                 `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"`                             // the memfd has slots * slot_bytes bytes
+	Unexported    string                 `protobuf:"bytes,3,opt,name=unexported,proto3" json:"unexported,omitempty"`                    // why the engine has not exported its cache, for operators
+	Pci           string                 `protobuf:"bytes,4,opt,name=pci,proto3" json:"pci,omitempty"`                                  // optional PCI address of the GPU; NICs near it carry the ring's bytes
+	Sums          bool                   `protobuf:"varint,5,opt,name=sums,proto3" json:"sums,omitempty"`                               // the engine carries out Sum, so that its rooms can be verified
+	Unsummed      string                 `protobuf:"bytes,6,opt,name=unsummed,proto3" json:"unsummed,omitempty"`                        // why it does not, for operators
+	HostMemory    bool                   `protobuf:"varint,7,opt,name=host_memory,json=hostMemory,proto3" json:"host_memory,omitempty"` // the cache is not on a GPU, so the setting verify treats it as a mapped one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -981,6 +982,13 @@ func (x *Ring) GetUnsummed() string {
 		return x.Unsummed
 	}
 	return ""
+}
+
+func (x *Ring) GetHostMemory() bool {
+	if x != nil {
+		return x.HostMemory
+	}
+	return false
 }
 
 // Order tells the engine to copy between its cache and one slot of its ring. Done answers it. The node does
@@ -3480,7 +3488,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\bfeatures\x18\x11 \x03(\tR\bfeatures\x12+\n" +
 	"\x04ring\x18\x12 \x01(\v2\x17.kvferry.engine.v1.RingR\x04ring\x12\x18\n" +
 	"\agoodbye\x18\x13 \x01(\bR\agoodbye\"\t\n" +
-	"\aGoodbye\"\x9d\x01\n" +
+	"\aGoodbye\"\xbe\x01\n" +
 	"\x04Ring\x12\x1d\n" +
 	"\n" +
 	"slot_bytes\x18\x01 \x01(\x04R\tslotBytes\x12\x14\n" +
@@ -3490,7 +3498,9 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"unexported\x12\x10\n" +
 	"\x03pci\x18\x04 \x01(\tR\x03pci\x12\x12\n" +
 	"\x04sums\x18\x05 \x01(\bR\x04sums\x12\x1a\n" +
-	"\bunsummed\x18\x06 \x01(\tR\bunsummed\"\xa1\x01\n" +
+	"\bunsummed\x18\x06 \x01(\tR\bunsummed\x12\x1f\n" +
+	"\vhost_memory\x18\a \x01(\bR\n" +
+	"hostMemory\"\xa1\x01\n" +
 	"\x05Order\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x18\n" +

@@ -51,6 +51,7 @@ func attach(a *socket.Attachment) *api.ToNode {
 	}
 	if a.SlotBytes > 0 {
 		out.Ring = &api.Ring{SlotBytes: a.SlotBytes, Slots: uint32(out.Regions[len(out.Regions)-1] / a.SlotBytes), Unexported: a.Unexported}
+		out.Ring.Sums, out.Ring.Unsummed, out.Ring.HostMemory = a.Unsummed == "", a.Unsummed, a.HostMemory
 		out.Ring.Pci = a.Memory[len(a.Memory)-1].Near().PCI
 		out.Regions, out.Features = cache, append(out.Features, socket.FeatureRing)
 	}

@@ -40,7 +40,11 @@ func message(c engine.Call) *api.ToNode {
 	case engine.Starved:
 		return &api.ToNode{Body: &api.ToNode_Starved{Starved: &api.Starved{Starved: bool(c)}}}
 	case engine.Done:
-		return &api.ToNode{Body: &api.ToNode_Done{Done: &api.Done{Orders: c.Orders, Error: c.Error}}}
+		done := &api.Done{Orders: c.Orders, Error: c.Error}
+		for _, s := range c.Sums {
+			done.Sums = append(done.Sums, &api.Summed{Order: s.Order, Results: s.Results, Error: s.Error})
+		}
+		return &api.ToNode{Body: &api.ToNode_Done{Done: done}}
 	case engine.Reach:
 		return &api.ToNode{Body: &api.ToNode_Reach{Reach: &api.Reach{Join: c.Join, Listen: c.Listen}}}
 	case engine.Abort:
@@ -78,7 +82,7 @@ func pages(tables []kv.PoolTable) []*api.Pages {
 func notification(m *api.ToEngine) engine.Notice {
 	switch b := m.GetBody().(type) {
 	case *api.ToEngine_Pair:
-		w := engine.Pair{Prefill: b.Pair.GetPrefill(), Decode: b.Pair.GetDecode(), Ready: b.Pair.GetReady()}
+		w := engine.Pair{Prefill: b.Pair.GetPrefill(), Decode: b.Pair.GetDecode(), Ready: b.Pair.GetReady(), Verified: b.Pair.GetVerified()}
 		for _, r := range b.Pair.GetReasons() {
 			w.Reasons = append(w.Reasons, &messages.Reason{
 				Field: r.GetField(), Component: r.GetComponent(), Prefill: r.GetPrefill(), Decode: r.GetDecode(), Text: r.GetText(),
@@ -103,6 +107,11 @@ func notification(m *api.ToEngine) engine.Notice {
 		return engine.Order{
 			ID: o.GetId(), Room: messages.RoomID{Room: o.GetRoom()}, Scatter: o.GetScatter(), Offset: o.GetOffset(), Bytes: o.GetBytes(),
 			Table: ring.Table{Pieces: o.GetPieces(), Units: o.GetUnits()},
+		}
+	case *api.ToEngine_Sum:
+		o := b.Sum
+		return engine.SumOrder{
+			ID: o.GetId(), Room: messages.RoomID{Room: o.GetRoom()}, Columns: o.GetColumns(), Table: ring.Table{Pieces: o.GetPieces(), Units: o.GetUnits()},
 		}
 	case *api.ToEngine_Quiet:
 		return engine.Quiet{Handle: engine.Handle(b.Quiet.GetHandle())}

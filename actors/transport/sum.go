@@ -1,0 +1,59 @@
+package transport
+
+import (
+	"slices"
+
+	"github.com/asynkron/protoactor-go/actor"
+
+	"kvferry/actors"
+	"kvferry/internal/engine"
+	"kvferry/internal/ring"
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// summed carries the sums of a mapped cache from the goroutine that has read it.
+type summed struct {
+	registration *registration
+	answer       ring.SumAnswer
+}
+
+// describeSums says in an engine's last region which of its rooms are to be verified, and whether they can be.
+func (a *Actor) describeSums(last *messages.Region, m *actors.RegisterMemory) {
+	onGPU := slices.ContainsFunc(m.Memory, func(m *rdma.Memory) bool { return m.Device() != nil })
+	switch {
+	case !m.Sums:
+		last.Unsummed = "the engine has actors of its own, which do not sum"
+	case m.Ring != nil:
+		last.Unsummed, onGPU = m.Ring.Unsummed, onGPU || !m.Ring.HostMemory
+	case onGPU:
+		last.Unsummed = "the cache is in device memory, and its engine has no ring"
+	}
+	last.Verify = a.env.Paths.Verifies(onGPU)
+}
+
+func (a *Actor) onSum(c actor.Context, m *engine.SumFor) {
+	if a.introduce(m.Owner, m.Engine) { // otherwise the room has gone with its engine
+		a.stepRings(c, m.Sum)
+	}
+}
+
+// orderSum gives an order to its engine, or carries it out if the cache is mapped. The mapping stays until it has ended.
+func (a *Actor) orderSum(o ring.SumOrder) {
+	r := a.rings.owners[o.Engine]
+	if r.ring != nil {
+		r.ring.Tell(engine.SumOrder(o))
+		return
+	}
+	r.summing++
+	a.inBackground(func() any { return &summed{r, o.Apply(func(region uint64) []byte { return r.cache[region].Bytes() })} })
+}
+
+func (a *Actor) onSummed(c actor.Context, m *summed) {
+	r := m.registration
+	if r.summing--; r.ending != nil {
+		a.endIfDone(r.ending)
+		return
+	}
+	a.stepRings(c, ring.Done{Engine: r.engine, Sums: []ring.SumAnswer{m.answer}})
+}

@@ -1,0 +1,63 @@
+package paths
+
+import (
+	"cmp"
+	"slices"
+
+	"kvferry/messages"
+)
+
+// Card is the provider for RDMA cards.
+const Card = "verbs"
+
+// HostMemory is why the setting auto leaves a pair unchecked. Tests can run such a pair, so it needs no proof.
+const HostMemory = "host memory without a card needs verify=all"
+
+// Nodes is a list of nodes. Events hold it by pointer, so that they stay comparable.
+type Nodes []messages.Node
+
+// Has reports whether the list has a node. s may be nil.
+func (s *Nodes) Has(n messages.Node) bool { return s != nil && slices.Contains(*s, n) }
+
+// Unchecked returns why the rooms of two engines are not verified, or "". sameHost is set if their link has the
+// provider SameHost. Any other link may change to a card while a room is open, so it counts as one if both nodes have cards.
+func Unchecked(source, target Memory, sameHost bool) string {
+	switch prefill, decode := source.whyUnchecked(), target.whyUnchecked(); {
+	case prefill != "" && prefill == decode:
+		return prefill
+	case prefill != "":
+		return "prefill: " + prefill
+	case decode != "":
+		return "decode: " + decode
+	case source.last().GetVerify() == messages.Verify_VERIFY_ALL, target.last().GetVerify() == messages.Verify_VERIFY_ALL:
+		return ""
+	case !sameHost && source.hasCard() && target.hasCard():
+		return ""
+	}
+	return HostMemory
+}
+
+func (m Memory) whyUnchecked() string {
+	switch last := m.last(); {
+	case last == nil: // the rank has nothing to sum
+		return ""
+	case last.GetVerify() == messages.Verify_VERIFY_UNSPECIFIED:
+		return "the node is of a release that verifies nothing"
+	case last.GetVerify() == messages.Verify_VERIFY_OFF:
+		return "the setting verify is off"
+	default:
+		return messages.CutText(last.GetUnsummed(), WhyBytesMost)
+	}
+}
+
+func (m Memory) hasCard() bool {
+	return slices.ContainsFunc(m.last().GetKeys(), func(k *messages.RegionKey) bool { return k.GetProvider() == Card })
+}
+
+// Verifies returns what an engine's description says of the setting verify.
+func (p *Policy) Verifies(onGPU bool) messages.Verify {
+	if v := cmp.Or(p.Verify, messages.Verify_VERIFY_AUTO); v == messages.Verify_VERIFY_OFF || !onGPU && !p.RequireVerified {
+		return v
+	}
+	return messages.Verify_VERIFY_ALL
+}

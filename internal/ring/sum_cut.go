@@ -1,0 +1,90 @@
+package ring
+
+import (
+	"encoding/binary"
+	"fmt"
+
+	"kvferry/kv"
+	"kvferry/transport/rdma"
+)
+
+// SumPlan is the orders that sum some rows under one grant.
+type SumPlan struct {
+	columns []byte
+	tables  []*sumTable
+}
+
+// sumTable is the table of one order.
+type sumTable struct {
+	Table
+	components []string // of each piece
+	bytes      uint64
+}
+
+// PlanSum cuts rows into orders. An order has all tensors of some pages, so that they share its list of units.
+func PlanSum(grant rdma.GrantID, rows []kv.Covered) SumPlan {
+	plan := SumPlan{columns: columnsOf(grant)}
+	for _, c := range rows {
+		for tensors := c.Tensors; len(tensors) > 0; {
+			n, perUnit := 1, unitBytesOf(&tensors[0])
+			for ; n < min(len(tensors), piecesMost) && perUnit+unitBytesOf(&tensors[n]) <= sumBytesMost; n++ {
+				perUnit += unitBytesOf(&tensors[n])
+			}
+			plan.add(grant, tensors[:n], c.Units, perUnit)
+			tensors = tensors[n:]
+		}
+	}
+	return plan
+}
+
+func unitBytesOf(t *kv.CoveredTensor) uint64 { return t.Rows * t.Heads * t.Bytes }
+
+// add adds tensors that have perUnit bytes in each unit. It fills the last order before it begins another.
+func (p *SumPlan) add(grant rdma.GrantID, tensors []kv.CoveredTensor, units []kv.CoveredUnit, perUnit uint64) {
+	keys := make([]uint64, len(tensors))
+	for i := range tensors {
+		keys[i] = keyOf(grant, tensors[i].Box, tensors[i].Layer)
+	}
+	for len(units) > 0 {
+		if n := len(p.tables); n == 0 || p.tables[n-1].space(len(tensors), perUnit) == 0 {
+			p.tables = append(p.tables, &sumTable{})
+		}
+		t := p.tables[len(p.tables)-1]
+		n, first := min(len(units), max(1, t.space(len(tensors), perUnit))), len(t.Units)/sumUnitBytes
+		for _, u := range units[:n] {
+			t.Units = binary.LittleEndian.AppendUint64(t.Units, uint64(u.First)<<32|uint64(u.Page))
+		}
+		for i, c := range tensors {
+			t.components = append(t.components, c.Component)
+			t.Pieces = (&Piece{
+				Region: uint64(c.Region), Offset: c.Offset, UnitStride: c.UnitStride, Bytes: c.Bytes,
+				Count: [2]uint64{c.Rows, c.Heads}, Stride: [2]uint64{c.RowStride, c.HeadStride},
+				FirstUnit: uint64(first), Units: uint64(n), At: keys[i],
+			}).append(t.Pieces)
+		}
+		t.bytes, units = t.bytes+uint64(n)*perUnit, units[n:]
+	}
+}
+
+// space returns how many more units of some tensors the table can take.
+func (t *sumTable) space(tensors int, perUnit uint64) int {
+	if t.Len()+tensors > piecesMost || t.bytes > sumBytesMost {
+		return 0
+	}
+	return min(sumUnitsMost-len(t.Units)/sumUnitBytes, int((sumBytesMost-t.bytes)/perUnit))
+}
+
+// addTo adds an engine's results to the sums of their components, if it has read exactly the bytes of each piece.
+func (t *sumTable) addTo(sums map[string]uint64, results []byte) error {
+	if len(results) != t.Len()*sumResultBytes {
+		return fmt.Errorf("results: got %d bytes, want %d", len(results), t.Len()*sumResultBytes)
+	}
+	for i, component := range t.components {
+		p, result := t.Piece(i), results[i*sumResultBytes:]
+		if read, want := binary.LittleEndian.Uint64(result[8:]), p.Units*p.Count[0]*p.Count[1]*p.Bytes; read != want {
+			return fmt.Errorf("bytes read of component %s: got %d, want %d", component, read, want)
+		}
+		sums[component] += binary.LittleEndian.Uint64(result)
+	}
+	return nil
+}
