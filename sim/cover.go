@@ -40,6 +40,10 @@ const (
 	coverDirect
 	coverFailedProbe
 	coverOtherRows
+	coverSum
+	coverDamagedInFlight
+	coverDamagedLanded
+	coverCorrupt
 	counters
 )
 
@@ -51,6 +55,7 @@ func (t counter) String() string {
 		"announcements late", "links gone idle", "links woken", "rooms begun as a link goes idle", "rooms after an idle peer restarted", "rooms after an idle peer forgot the link",
 		"orders carried out", "engines stopped with open orders", "rooms expected", "requests from the servers of decode to those of prefill", "receivers checked in cache groups",
 		"writes past the rings", "probes failed", "receivers checked with open rows or chunks",
+		"sums carried out", "bits flipped in flight", "bits flipped after landing", "ranks that saw a corrupt room",
 	}[t]
 }
 

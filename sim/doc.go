@@ -28,6 +28,8 @@
 // The servers may have both roles in one memory, so that requests go in both directions. Some of these runs have a
 // chunked window, or send an incomplete last row.
 //
+// Two runs in five verify their rooms. In half of those, bits flip in flight and after landing.
+//
 // # Faults
 //
 //   - messages: lost, delayed, reordered or duplicated; a message arrives again seconds later.
@@ -57,7 +59,8 @@
 //   - after-close: a byte lands after its grant was closed or its page was released.
 //   - read-after-free: a sender posts a write from released pages, or a NIC starts to read such pages for a write.
 //   - shared-page: two rooms may write the same byte.
-//   - false-alarm: a node gives up the direct path for good, although it moves the right bytes.
+//   - false-alarm: a node gives up the direct path for good, or calls a room corrupt, although the bytes are right.
+//   - unchecked: in a run that verifies, a room completes without having compared its sums.
 //   - shared-slot: a slot of a ring is reused while its order is open, or while a peer may still write it.
 //   - order-after-free: a server copies for a room whose pages it has freed.
 //   - two-owners: an engine attaches to memory that another engine still uses.

@@ -92,6 +92,8 @@ func (e *attachment) carry(effect engine.Effect) {
 		sim.trace(e.server.name, "", f.Room.String(), "pages are quarantined: %s", f.Reason)
 	case engine.Replaced:
 		sim.fail("replaced", "engine %s was replaced while it is attached", e.id)
+	case *engine.Report:
+		e.checkVerified(f)
 	case engine.Ignored:
 	default:
 		panic(fmt.Sprintf("engine %s: unknown effect %T", e.id, effect))

@@ -211,7 +211,7 @@ var directoryMutations = []mutation{
 	},
 	{
 		name: "waiting-for-ever", rule: "pairing: waiting rooms do not learn that a suspect peer has recovered",
-		edits: []edit{{"pairing/pair.go", "\tif p.pairing != nil && !p.waiting {\n\t\treturn\n\t}\n\tif p.pairing == nil {", "\tif p.pairing != nil {\n\t\treturn\n\t}\n\tif p.pairing == nil {"}},
+		edits: []edit{{"pairing/pair.go", "!p.waiting && e.Verified ==", "e.Verified =="}},
 	},
 	{
 		name: "catalog-once", rule: "messages: a catalog is not repeated",

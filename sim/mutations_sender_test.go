@@ -63,12 +63,12 @@ var senderMutations = []mutation{
 	},
 	{
 		name: "drained-queue-is-quiet", rule: "draining: Quiet is sent while writes are in flight",
-		edits: []edit{{"transfer/sender_end.go", "if !s.posted {", "if len(s.targets) >= 0 {"}},
+		edits: []edit{{"transfer/sender_end.go", "if !s.posted && !s.summed {", "if len(s.targets) >= 0 {"}},
 	},
 	{
 		name: "completions-are-quiet", rule: "draining: Quiet is sent without a Quiesce once all writes have completed",
 		why:   "the completions carry the same information",
-		edits: []edit{{"transfer/sender_end.go", "if !s.posted {", "if len(s.flying) == 0 {"}},
+		edits: []edit{{"transfer/sender_end.go", "if !s.posted && !s.summed {", "if len(s.flying) == 0 {"}},
 	},
 	{
 		name: "quiesced-list-dropped", rule: "transport: the list that Quiesce returns is dropped",

@@ -177,6 +177,9 @@ func (s *session) send(q *piece) {
 	q.eachRow(func(_, _, n uint64) { q.n += n })
 	q.bytes = make([]byte, 0, q.n)
 	q.eachRow(func(from, _, n uint64) { q.bytes = append(q.bytes, source[from:from+n]...) })
+	if !x.probe {
+		sim.damage(x.room.id, q.bytes, 32, coverDamagedInFlight)
+	}
 	injected := sim.drawDelivery()
 	if sim.isCut(data, s.nic.p.host, other.host) || q.stripe.dead && injected == arrives {
 		injected = pieceLost
@@ -261,7 +264,7 @@ func (s *session) complete(x *write, o rdma.Outcome) {
 	if o == rdma.Landed || !s.nic.sim.bug("window-leak") {
 		remove(&s.writes, x)
 	}
-	ev := &engine.WriteDone{Room: x.room.id, Write: x.id, Generation: s.gen, Outcome: o}
+	ev := &engine.WriteDone{Room: x.room.id, Write: x.id, Generation: s.gen, Outcome: o, Path: x.path(), Provider: simProvider}
 	if o != rdma.Landed {
 		ev.Err = errDown
 	}

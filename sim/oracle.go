@@ -19,6 +19,7 @@ type outcomes struct {
 	complete, failed string        // an engine with that outcome
 	writers          []*attachment // prefill engines that have acknowledged a grant, even with a refusal
 	shared           bool          // two requests use the room's number, so the outcomes may differ
+	damaged          bool          // a bit was flipped
 }
 
 func (sim *simulation) outcomesOf(id messages.RoomID) *outcomes {
@@ -92,6 +93,7 @@ func (r *room) checkEffects(effects []transfer.Effect) {
 // checkOutcome checks that all participants of a room agree. A nil cause means complete.
 func (e *attachment) checkOutcome(id messages.RoomID, cause *messages.Cause) {
 	v := e.sim.outcomesOf(id)
+	e.checkCorrupt(id, cause)
 	switch {
 	case cause.GetKind() == messages.CauseKind_CAUSE_UNKNOWN_OUTCOME:
 		if j := e.callers[id]; j != nil && j.request.connected && every(j.request.decode.jobs, (*job).reachedEngine) {

@@ -34,6 +34,9 @@ type plan struct {
 	policy linkPolicy // of one host; the others open links on demand
 	bare   bool       // one host has no engines
 
+	verifies bool // all rooms are verified
+	damages  bool // bits flip in flight and after landing
+
 	requests int
 	order    order
 	limit    time.Duration // the time limit that callers pass
@@ -53,9 +56,9 @@ func (p *plan) mild() bool { return len(p.kinds) == 0 && p.requests == 1 && p.lo
 func (p *plan) String() string {
 	var kinds []string
 	each(p.kinds, func(k faultKind) { kinds = append(kinds, k.String()) })
-	return fmt.Sprintf("prefill %+v; decode %+v as %v; naming engines: %v; groups %v and %v; both roles: %v; expectations: %v; rings %+v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v; "+
+	return fmt.Sprintf("prefill %+v; decode %+v as %v; naming engines: %v; groups %v and %v; both roles: %v; expectations: %v; rings %+v; verified: %v; damage: %v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v; "+
 		"links idle after %v, %d handshakes at a time, one host's links %s",
-		p.prefill, p.decode, p.replicas, p.naming, p.prefillGroups, p.decodeGroups, p.bothRoles, p.expects, p.rings, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest,
+		p.prefill, p.decode, p.replicas, p.naming, p.prefillGroups, p.decodeGroups, p.bothRoles, p.expects, p.rings, p.verifies, p.damages, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest,
 		p.links.IdleAfter, p.links.Handshakes, p.policy)
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
+	"kvferry/internal/paths"
 	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -94,6 +95,9 @@ func (e *attachment) register() {
 		e.copier = copier{queue: mailbox{p: e.p}, open: map[messages.RoomID]int{}, granted: map[messages.RoomID][]*grant{}}
 		e.p.nic.stepRings(ring.Attach{Engine: e.id, Regions: e.regions})
 	}
+	if e.sim.plan.verifies {
+		e.regions[len(e.regions)-1].Verify = messages.Verify_VERIFY_ALL
+	}
 }
 
 func (c *nic) postToRing(r *room, f engine.Post) {
@@ -115,7 +119,7 @@ func (c *nic) installInRing(g *grant, f engine.Install) {
 }
 
 func (c *nic) revokeInRing(id rdma.GrantID) {
-	if g := find(c.rings.grants, func(g *grant) bool { return g.id == id }); g != nil {
+	if g := find(c.rings.grants, func(g *grant) bool { return g.id == id }); g != nil || c.sim.plan.verifies {
 		remove(&c.rings.grants, g)
 		c.stepRings(ring.Revoke{Grant: id})
 	}
@@ -123,7 +127,7 @@ func (c *nic) revokeInRing(id rdma.GrantID) {
 
 func (c *nic) stepRings(ev ring.Event) {
 	r := &c.rings
-	if !c.sim.plan.rings.any() || c.p.dead {
+	if !c.sim.plan.rings.any() && !c.sim.plan.verifies || c.p.dead {
 		return
 	}
 	if d, ok := ev.(ring.Detach); ok {
@@ -146,9 +150,14 @@ func (c *nic) carryRing(effect ring.Effect) {
 	switch f := effect.(type) {
 	case ring.Order:
 		rooms[ringRoom{f.Engine, f.Room}].engine.order(f)
+	case ring.SumOrder:
+		c.engineOf(f.Engine).orderSum(f)
+	case ring.Summed:
+		c.engineOf(f.Engine).answer(f.Room, &f)
 	case ring.Written:
 		rooms[ringRoom{f.Engine, f.Room}].engine.answer(f.Room, &engine.WriteDone{
 			Room: f.Room, Write: f.Write, Generation: f.Generation, Outcome: f.Outcome, Err: f.Err, Bytes: f.Bytes, Arrivals: f.Arrivals,
+			Path: string(paths.Ring), Provider: f.Provider,
 		})
 	case ring.Arrived:
 		rooms[ringRoom{f.Engine, f.Room}].engine.answer(f.Room, &engine.GrantArrived{
@@ -203,29 +212,36 @@ type copier struct {
 	granted map[messages.RoomID][]*grant // for the oracle
 }
 
-// order sends an order to a server, which carries it out after the earlier ones.
+// order sends a copy to a server.
 func (e *attachment) order(o ring.Order) {
 	sim, k := e.sim, &e.copier
 	if slices.Contains(k.slots, o.Offset) {
 		sim.fail("shared-slot", "%s gets an order of room %s for a slot whose last order is open", e.server.name, o.Room)
 	}
 	k.slots = append(k.slots, o.Offset)
+	e.enqueue(o.Room, func() { e.carryOut(o) })
+}
+
+// enqueue sends an order of a room to a server, which carries it out after the earlier ones.
+func (e *attachment) enqueue(room messages.RoomID, carryOut func()) {
+	sim, k := e.sim, &e.copier
 	sim.overSocket(&e.notices, func() {
-		k.open[o.Room]++
+		k.open[room]++
 		k.queue.stall(sim.between(0, time.Millisecond))
 		if sim.plan.rings.stops && !sim.healed && sim.chance(12) == 0 {
 			sim.covered.add(coverStoppedEngine)
 			k.queue.stall(sim.between(0, 5*time.Second))
 		}
-		k.queue.put(func() { e.carryOut(o) })
+		k.queue.put(func() {
+			if k.open[room]--; !e.detached { // a server ends its orders before it frees the pages of a lost connection
+				carryOut()
+			}
+		})
 	})
 }
 
 func (e *attachment) carryOut(o ring.Order) {
 	sim, k, done := e.sim, &e.copier, ring.Done{Engine: e.id, Orders: []uint64{o.ID}}
-	if k.open[o.Room]--; e.detached { // a server ends its orders before it frees the pages of a lost connection
-		return
-	}
 	if e.checkOrder(o); sim.plan.rings.fails && !sim.healed && sim.chance(30) == 0 {
 		done.Error = "injected fault"
 	} else {

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
+	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/transfer"
 )
@@ -80,6 +81,10 @@ func (r *room) carry(effect engine.Effect) {
 			n.inbox.stall(sim.between(0, 2*time.Millisecond))
 		}
 		n.inbox.put(func() { n.install(r, f) })
+	case ring.Sum:
+		n.inbox.put(func() { n.sum(r, f) })
+	case ring.Damaged:
+		n.inbox.put(func() { n.stepRings(f) })
 	case transfer.ReadMeta:
 		stamped, _ := engine.Meta(e.server.metaRow(f.Row))
 		r.send(transfer.MetaRead{Room: stamped})

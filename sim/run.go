@@ -91,6 +91,7 @@ func Run(seed uint64, o Options) (r Result) {
 			sim.plan.rings.direct = drawDirect(sim.rng)
 		}
 	}
+	sim.plan.verifies, sim.plan.damages = verifies(seed), damages(seed, &sim.plan)
 	defer func() {
 		if p := recover(); p != nil { // from runFor, or from a state machine
 			sim.fail("panic", "%v", p)

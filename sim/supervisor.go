@@ -27,7 +27,7 @@ func (p *process) attach(s *server) {
 	limits, _ := engine.Limits{}.Resolve()
 	c := engine.Config{
 		Self: id, Role: s.role(), Layout: l, MetaRows: s.kv.Meta.Rows, Limits: limits, Rooms: sim.plan.limits,
-		NewTag: sim.unique, NewGrantID: sim.newGrantID,
+		NewTag: sim.unique, NewGrantID: sim.newGrantID, Reports: p.sim.plan.verifies,
 	}
 	if sim.plan.naming {
 		c.Naming = &engine.Naming{ValueBytes: valueBytes, Hashes: sim.plan.hashes, Offers: sim.plan.order == prefillFirst, Held: s.reconnect()}
