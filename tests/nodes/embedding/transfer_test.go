@@ -225,7 +225,7 @@ func TestTransferJoinsTheHeadsOfTwoRanks(t *testing.T) {
 func TestEveryCauseMatchesOneError(t *testing.T) {
 	all := []error{
 		node.ErrAborted, node.ErrSuperseded, node.ErrExpired, node.ErrNoCapacity, node.ErrUnavailable, node.ErrPeerLost, node.ErrTransport,
-		node.ErrNotPaired, node.ErrMismatch, node.ErrInvalid, node.ErrUnknownOutcome, node.ErrInternal, node.ErrDetached, node.ErrStopped,
+		node.ErrCorrupt, node.ErrNotPaired, node.ErrMismatch, node.ErrInvalid, node.ErrUnknownOutcome, node.ErrInternal, node.ErrDetached, node.ErrStopped,
 	}
 	for number, name := range messages.CauseKind_name {
 		kind := node.CauseKind(number)
