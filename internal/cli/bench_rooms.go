@@ -36,6 +36,8 @@ A room is timed at decode, from the call of Receive until Wait returns. Prefill 
 more rooms open than decode, so its data is normally ready. The rate covers the last four
 fifths of each round. If fewer than 100 rooms complete in that time, it covers the whole round.
 
+These nodes do not verify their rooms. A second pair of nodes does, in the same rounds.
+
 The baseline sends small echo requests through remoting, the layer that carries actor messages
 between nodes. It keeps --in-flight requests in flight. "round trip" is the median time of a
 single request on an idle link.
@@ -129,7 +131,7 @@ func (f *benchRoomsFlags) runRooms(ctx context.Context, c *cobra.Command) error 
 	if err := os.MkdirAll(cmp.Or(f.rooms.Profile, "."), 0o755); err != nil {
 		return fmt.Errorf("--profile: %w", err)
 	}
-	perCase := 2 // the rooms and their baseline
+	perCase := 3 // the rooms, the verified rooms, and the baseline
 	if f.bytes != "" {
 		perCase++ // the transport has a baseline of its own
 	}

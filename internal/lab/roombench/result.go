@@ -33,6 +33,8 @@ type caseResult struct {
 	RateFraction  float64 `json:"rate_fraction,omitempty"`      // rooms_per_s / remoting_per_s
 	LatencyFactor float64 `json:"latency_factor"`               // p50_us / remoting_rtt_us
 
+	Verified timing `json:"verified"` // with the setting verify=all; all other figures are without sums
+
 	GBPerS      float64 `json:"gb_per_s"`
 	LimitGBPerS float64 `json:"limit_gb_per_s,omitempty"` // measured by bench transport
 	Fraction    float64 `json:"fraction,omitempty"`
@@ -43,6 +45,7 @@ type caseResult struct {
 
 type round struct {
 	timing
+	Verified     timing  `json:"verified"`
 	RemotingPerS float64 `json:"remoting_per_s,omitempty"`
 
 	roomCPU, requestCPU float64 // microseconds, both nodes
@@ -81,6 +84,11 @@ func (r *Result) summarize(roundTripUS float64) {
 	r.RemotingRTTUS, r.LimitGBPerS = roundTripUS, median(all, func(r round) float64 { return r.limitGBPerS })
 	for _, c := range r.InFlight {
 		c.timing = medianTiming(c.Rounds)
+		var verified []round
+		for _, r := range c.Rounds {
+			verified = append(verified, round{timing: r.Verified})
+		}
+		c.Verified = medianTiming(verified)
 		c.CPUUSPerRoom = median(c.Rounds, func(r round) float64 { return r.roomCPU })
 		c.CPUUSPerReq = median(c.Rounds, func(r round) float64 { return r.requestCPU })
 		c.RemotingPerS = median(c.Rounds, func(r round) float64 { return r.RemotingPerS })
@@ -127,7 +135,12 @@ func (r *Result) WriteText(w io.Writer) {
 			fmt.Sprintf("%.1f", c.LatencyFactor), report.Grouped(uint64(c.CPUUSPerRoom)), report.Digits(c.GBPerS),
 		}, limit...)...)
 	}
-	fmt.Fprint(w, t.Text(""))
+	verified := report.Table{{"IN FLIGHT", "ROOMS/S", "P50 US", "P99 US", "P50/UNCHECKED"}}
+	for _, c := range r.InFlight {
+		v := c.Verified
+		verified.Add(c.InFlight, formatRate(v.RoomsPerS), report.Grouped(uint64(v.P50US)), report.Grouped(uint64(v.P99US)), fmt.Sprintf("%.2f", report.Ratio(v.P50US, c.P50US)))
+	}
+	fmt.Fprintf(w, "%s\nthe same rooms, verified:\n%s", t.Text(""), verified.Text(""))
 	for _, c := range r.InFlight {
 		if len(c.Messages) == 0 {
 			continue

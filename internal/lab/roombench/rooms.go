@@ -53,11 +53,13 @@ type Bench struct {
 	deployment *kv.Deployment
 	pages      uint32 // per pool
 	rooms      int    // limit of open rooms per engine
+	most       int    // rooms in flight
 	large      bool   // Config.Bytes is set
 	tokens     uint64 // per room
 	block      uint64 // bytes of one page in one tensor
 
 	prefill, decode *agent.Member
+	verified        *Bench // only for Rooms
 	next            uint64 // the first unused room number
 }
 
@@ -82,21 +84,30 @@ func (b *Bench) withNodes(ctx context.Context, sockets string, measure func() er
 	return cmp.Or(err, nodes.Close(killWait))
 }
 
-// Rooms measures the rooms and their baseline for each entry of Config.InFlight.
+// Rooms measures the rooms and their baseline for each entry of Config.InFlight. A second pair of nodes verifies its rooms.
 func (b *Bench) Rooms(ctx context.Context) (*Result, error) {
 	r := &Result{Provider: b.config.Provider, Model: b.deployment.Model.ID, Tokens: b.tokens, RoomBytes: b.RoomBytes, Rounds: b.config.Rounds}
 	for _, n := range b.config.InFlight {
 		r.InFlight = append(r.InFlight, &caseResult{InFlight: n})
 	}
-	return r, b.withNodes(ctx, "", func() error { return b.measure(ctx, r) })
+	if err := b.fitsMemory(2); err != nil {
+		return nil, err
+	}
+	verified := *b
+	b.flags, verified.flags, b.verified = []string{"--verify", "off"}, []string{"--verify", "all"}, &verified
+	return r, b.withNodes(ctx, "", func() error {
+		return verified.withNodes(ctx, "", func() error { return b.measure(ctx, r) })
+	})
 }
 
 // measure runs all rounds. Bytes are checked before and after them, outside of the timed part.
 func (b *Bench) measure(ctx context.Context, r *Result) error {
 	for _, c := range r.InFlight {
 		warmUp := agent.Load{InFlight: c.InFlight, Duration: b.config.Duration / shortRound, Check: true}
-		if _, _, err := b.loop(ctx, warmUp); err != nil {
-			return err
+		for _, pair := range []*Bench{b, b.verified} {
+			if _, _, err := pair.loop(ctx, warmUp); err != nil {
+				return err
+			}
 		}
 		if _, err := b.echo(ctx, warmUp); err != nil {
 			return err
@@ -143,7 +154,11 @@ func (b *Bench) addRound(ctx context.Context, c *caseResult) error {
 		return err
 	}
 	r := round{timing: timingOf(decode), roomCPU: report.Micros(prefill.CPU+decode.CPU) / float64(decode.Completed)}
-	if b.large {
+	_, verified, err := b.verified.loop(ctx, agent.Load{InFlight: c.InFlight, Duration: b.config.Duration})
+	if err != nil {
+		return err
+	}
+	if r.Verified = timingOf(verified); b.large {
 		config := bench.TransportConfig{Config: b.config.Config, Provider: b.config.Provider, Blocks: []uint64{b.block}, Rows: bench.Scattered}
 		config.Rounds = 1
 		limit, err := bench.MeasureTransport(ctx, config)
