@@ -115,6 +115,7 @@ class Orders(Protocol):
     slot_bytes: int
     slots: int
     pci: str  # of the GPU, as in `Exported`
+    host_memory: bool  # the cache is not on a GPU
     unsummed: str  # why it carries out no sums, or nothing
 
     def export(self, for_older_node: bool, obstacle: str) -> Sequence[Private]:

@@ -92,7 +92,7 @@ def attach(
     if private:
         message.attach.features.append("ring")
         message.attach.ring.slot_bytes, message.attach.ring.slots = private[0].ring.slot_bytes, private[0].ring.slots
-        message.attach.ring.pci = private[0].ring.pci
+        message.attach.ring.pci, message.attach.ring.host_memory = private[0].ring.pci, private[0].ring.host_memory
         message.attach.ring.sums, message.attach.ring.unsummed = not private[0].ring.unsummed, _error(private[0].ring.unsummed)
     set_regions(message.attach, regions)
     return message, regions
