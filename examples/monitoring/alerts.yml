@@ -77,7 +77,10 @@ groups:
           runbook: docs/reference.md#kvferryrequestsmismatched
 
       - alert: KVFerryCacheCorrupt
-        expr: increase(kvferry_verified_rooms_total{result="different"}[15m]) > 0
+        # The second line catches a difference before a node's first scrape.
+        expr: >
+          increase(kvferry_verified_rooms_total{result="different"}[15m]) > 0
+          or (kvferry_verified_rooms_total{result="different"} > 0 unless kvferry_verified_rooms_total offset 15m)
         labels: {severity: critical}
         annotations:
           summary: "A cache has arrived changed on {{ $labels.instance }}, by the path {{ $labels.path }}."

@@ -91,6 +91,18 @@ tests:
         eval_time: 30m
         exp_samples: [{labels: '{alertname="KVFerryRequestsMismatched",job="kvferry"}', value: 1}]
 
+  - name: KVFerryCacheCorrupt
+    interval: 1m
+    input_series:
+      - {series: 'kvferry_verified_rooms_total{job="kvferry",result="different"}', values: 0x29 1x10}
+      - {series: 'kvferry_verified_rooms_total{job="kvferry",result="different",path="from the start"}', values: _x29 1x10}
+      - {series: 'kvferry_verified_rooms_total{job="healthy",result="different"}', values: 1x40}
+      - {series: 'kvferry_verified_rooms_total{job="healthy",result="equal"}', values: 0+60x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryCacheCorrupt",job="kvferry"}', value: 2}]
+
   - name: KVFerryPairNotReady
     interval: 1m
     input_series:

@@ -16,6 +16,7 @@ PAGES, TOKENS = 32, 16
 _ports = itertools.count(20000, 5)
 _numbers = itertools.count(1)
 processes = []  # all that were started
+caches = {}  # by socket: that of its last engine
 
 
 def start(command, **options):
@@ -32,7 +33,7 @@ def until(condition, seconds=60):
 
 def attach(socket, role, instance, head_bytes=256, **more):
     region = Region(PAGES * TOKENS * head_bytes)
-    cache = region.array((PAGES, TOKENS, 1, head_bytes // 4), np.float32)
+    cache = caches[socket] = region.array((PAGES, TOKENS, 1, head_bytes // 4), np.float32)
     model = Model("m", [Component("k", [0], 1, head_bytes, "f32")])
     tensors = [Tensor.of("k", {0: cache})]
     return Engine.attach(socket, role=role, instance=instance, model=model, tensors=tensors, software="test", hashes=True, **more)

@@ -8,7 +8,7 @@ import socket
 import subprocess
 import time
 
-from cluster import PAGES, TOKENS, attach, until
+from cluster import PAGES, TOKENS, attach, caches, until
 
 from kvferry import Pages, Size, State
 
@@ -84,6 +84,17 @@ def pool_full_of_caches_that_nobody_fetches(c):
         c.second = c.server("second")
     rooms = [c.send(pages=(page,), limit=3) for page in range(PAGES)]
     until(lambda: all(room.quiet for room in rooms))
+
+
+@fault("KVFerryCacheCorrupt", once=True, flags=["--verify=all"], head_bytes=32 << 10)
+def engine_writes_into_granted_pages(c):
+    """One room fails. A miss is tried again."""
+    pages, received = range(PAGES), None
+    while received is None or received.state is State.COMPLETE:
+        sent = c.send(pages)
+        received = c.receive(sent, pages)
+        while not (sent.quiet and received.quiet):
+            caches[c.d.socket][:, 0, 0, 0] += 1
 
 
 @fault("KVFerryPairNotReady", once=True)
