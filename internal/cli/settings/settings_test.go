@@ -59,7 +59,7 @@ func TestAWrongValueOfAnyKeyIsLocated(t *testing.T) {
 		"advertise": "0.0.0.0", "advertise-actors": "a:0", "advertise-data": "a b", "advertise-verbs": "a:b", "http": "7950|true",
 		"http-token-file": "empty|words", "gossip-key-file": "empty", "actors-ca": "words", "actors-cert": "[a]", "actors-key": "[a]", "actors-name": "{a: b}",
 		"tls-ca": "words", "tls-cert": "[a]", "tls-key": "[a]", "tls-name": "{a: b}", "engine-socket-group": "no-such-group",
-		"contact-networks": "10.0.0.0/33|host", "paths": "mapped", "require": "ring|[verbs, tcp]",
+		"contact-networks": "10.0.0.0/33|host", "paths": "mapped", "verify": "on", "require": "ring|[verbs, tcp]",
 		"providers": "udp|[tcp, tcp]|[[tcp]]", "checksum": "some", "rdma-device": "a:b|mlx5_0\nproviders: tcp", "rdma-traffic-class": "256|-1", "rdma-service-level": "16",
 		"rdma-timeout": "21|1s", "rdma-retries": "7", "rdma-relaxed-ordering": "auto", "rdma-partition-key": "0x10000|-1|ffff",
 		"rdma-queue-pairs": "17", "stall-after": "5|-1s", "stalled-share": "101|75%", "drain-delay": "-1s", "drain-timeout": "soon", "gossip-dead-memory": "-1s",
