@@ -15,6 +15,7 @@ from typing import NoReturn
 from serve import environment, prepare
 
 from .report import Report
+from .verdicts import VERIFY_ALL
 
 # Each is a subpackage. Its NEEDS lists what to install.
 ENGINES = ("sglang", "vllm")
@@ -74,6 +75,7 @@ def run(module: str, release: environment.Release, names: list[str], quick: bool
         print(f"no such test: {', '.join(sorted(unknown))}. The tests are {', '.join(check.name for check in checks.CHECKS)}")
         return 2
     report = Report()
+    os.environ |= VERIFY_ALL
     with tempfile.TemporaryDirectory(prefix="kvferry-engines-") as folder:
         site = Path(folder) / "site"
         copy_package(site)
@@ -87,7 +89,8 @@ def run(module: str, release: environment.Release, names: list[str], quick: bool
         try:
             for check in checks.CHECKS:
                 if (check.name in names) if names else (check.quick or not quick):
-                    report.run(check.name, functools.partial(lab.run, check.run), lab.abandon)
+                    test = functools.partial(lab.run, check.run)
+                    report.run(check.name, functools.partial(lab.verdicts.run, test), lab.abandon)
         finally:
             lab.stop()
         if report.failed:

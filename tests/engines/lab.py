@@ -15,6 +15,7 @@ from serve.environment import Release
 from . import models
 from .models import Oracle, Shape
 from .requests import Answer
+from .verdicts import Verdicts
 
 TESTS = Path(__file__).parent.parent
 ROOT = TESTS.parent
@@ -29,6 +30,7 @@ class Workplace:
         self.site = site
         self.release = release
         self.program_log = ""  # standard error of the latest `program` and its nodes
+        self.verdicts = Verdicts(folder)
 
     @property
     def program_path(self) -> Path:
@@ -67,6 +69,7 @@ class Workplace:
         done = subprocess.run([sys.executable, "-m", module, *arguments], env=environment, check=False, capture_output=True, text=True)
         assert done.returncode == 0, done.stderr
         self.program_log = done.stderr
+        self.verdicts.read(done.stderr)
         return done.stdout.strip()
 
 

@@ -25,6 +25,7 @@ from .lab import ROOT, Workplace, wrong
 from .processes import Process, free_ports
 from .report import Skip
 from .requests import Answer, get, post
+from .verdicts import counted
 
 # The first commit whose servers work with later ones. python/tests/test_agreement.py has its values.
 RELEASE = "6aff6d24"
@@ -60,6 +61,7 @@ class Engine(Protocol):
 
 def run(lab: Workplace, engine: Engine) -> str:
     """Adds a new pair to an old one, and then takes the old servers out one at a time. No request may fail or lose its cache."""
+    lab.verdicts.expect("unchecked")  # the old servers cannot sum
     sites = {"old": install_release(lab), "new": lab.site}
     fleet: dict[str, dict[str, Any]] = {"old": {}, "new": {}}
 
@@ -84,6 +86,7 @@ def run(lab: Workplace, engine: Engine) -> str:
             for role in ROLES:
                 update.retire(f"old {role}")
                 update.serve()
+            assert _verified(fleet["new"]["decode"]) == {"equal", "unchecked"}, "want only the rooms of the new pair verified"
             return update.summary()
     except Exception:
         for server in [server for pair in fleet.values() for server in pair.values()]:
@@ -213,6 +216,11 @@ def _check_gone(name: str, server: Any, members: int) -> None:
     address = f"{_node(server)}/v1/cluster"
     _wait(lambda: sum(one["state"] != "dead" for one in get(address).content["members"]) == members, f"{name} still lists a stopped node")
     assert "server lost" not in _log(server), f"the {name} server takes a stopped one for lost"
+
+
+def _verified(server: Any) -> set[str]:
+    """Returns the results that a decode server's node has counted."""
+    return {result for _, result in +counted(_log(server))}
 
 
 def _node(server: Any) -> str:

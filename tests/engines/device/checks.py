@@ -15,6 +15,7 @@ LIMIT_S = 900
 
 def rooms(lab: Workplace) -> str:
     """Runs the tests of the device, and those of KVFerry's GPU code on it."""
+    lab.verdicts.expect("different", "unchecked")  # some of them damage a cache, or lack Triton
     return _run(lab, "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={lab.scratch()}", str(HERE / "tests"))[-1]
 
 

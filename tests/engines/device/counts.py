@@ -1,14 +1,16 @@
 """Counts what one request costs each GPU, between two real nodes: python -m engines.device.counts, on the simulated GPU.
 
-The caches have the sizes of real models. The kernel is launched but does nothing, because the interpreter would take minutes.
+The caches have the sizes of real models. The kernels are launched but do nothing, because the interpreter would take minutes.
 """
 
 from __future__ import annotations
 
+import collections
 import itertools
 import random
 import tempfile
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from unittest import mock
@@ -16,8 +18,8 @@ from unittest import mock
 import torch
 from simulated_gpu import kernels, runtime
 
-from kvferry import Component, Model, Pages, Prefill, State
-from kvferry.device import Cache, DeviceEngine, kernel
+from kvferry import Component, Model, Pages, Prefill, State, limits
+from kvferry.device import Cache, DeviceEngine, kernel, known, sum_kernel, sums
 
 from .tests.nodes import DEVICES, Nodes, started
 from .tests.support import until
@@ -69,6 +71,20 @@ CASES = (
     Case("Qwen3-Next, TP 4", (*_STATES, _rows(range(3, 48, 4), 1, 512)), 272),
 )
 numbers = itertools.count(1)
+summed: collections.Counter[int] = collections.Counter()  # launches, by device
+
+
+class Zeros(sum_kernel.SumKernel):
+    """Launches all that a real summer does, and answers as for a cache of zeros."""
+
+    def launch(self, orders: Sequence[sums.Sum]) -> None:
+        super().launch(orders)
+        summed[torch.cuda.current_device()] += 1
+        sizes = [[piece[3] * piece[4] * piece[6] * piece[9] for piece in sums.PIECE.iter_unpack(order.pieces)] for order in orders]
+        self._zeros = [b"".join(sums.RESULT.pack(0, size) for size in some) for some in sizes]
+
+    def results(self) -> list[bytes]:
+        return self._zeros
 
 
 class Side:
@@ -104,47 +120,58 @@ class Side:
         self._attached = self._totals()
 
     def _totals(self) -> tuple[int, ...]:
-        return *runtime.totals(self.gpu)[:2], torch.cuda.memory_stats(self.gpu)["allocation.all.allocated"]
+        return *runtime.totals(self.gpu)[:2], torch.cuda.memory_stats(self.gpu)["allocation.all.allocated"], summed[self.gpu]
 
     def used(self) -> tuple[int, ...]:
-        """Returns the launches, the bytes over the bus, and the allocations."""
+        """Returns the launches, the bytes over the bus, the allocations, and the launches of the kernel that sums."""
         return tuple(now - before for now, before in zip(self._totals(), self._attached, strict=True))
 
 
 def count(nodes: Nodes, case: Case) -> str:
     """Moves one request, checks each side's counts, and returns those of the side with more launches as a row."""
     prefill, decode = sides = [Side(nodes, role, case) for role in DEVICES]
-    until(lambda: any(pair.ready for pair in prefill.engine.pairs.values()))
+    until(lambda: any(pair.ready and pair.verified for pair in prefill.engine.pairs.values()))
     sent = prefill.engine.open(number := next(numbers), length=TOKENS)
     for end in range(CHUNK, TOKENS, CHUNK) if case.apart else ():  # only SGLang sends chunks
         prefill.engine.chunk(sent, end, [Pages(list(prefill.pages[0].numbers)[:end], group=1)])
     prefill.engine.chunk(sent, TOKENS, prefill.pages, last=True)
     time.sleep(0.2)
-    assert prefill.used() == (0, 0, 0), f"{case.name}: before the grant, prefill has {prefill.used()}"
+    assert prefill.used() == (0, 0, 0, 0), f"{case.name}: before the grant, prefill has {prefill.used()}"
     received = decode.engine.receive(number, Prefill(), length=TOKENS, prefix=case.prefix, pages=decode.pages)
     assert all(room.wait(60) and room.state is State.COMPLETE for room in (sent, received)), (sent, received)
     allowed = 2 * -(-case.lacking // (16 * MIB)) + 2
     for side in sides:
-        launches, bus, allocations = side.used()
+        launches, bus, allocations, summing = side.used()
+        # Each chunk of prefill begins an order of its own. A launch needs a transfer each for its tables and its results.
+        most = -(-case.lacking // limits.SUM_BYTES) + (TOKENS // CHUNK - 1 if case.apart and side is prefill else 0)
+        assert 1 <= summing <= most, f"{case.name}: got {summing} launches that sum, want 1 to {most}"
+        launches -= 3 * summing
         assert bus <= 1.05 * case.lacking and not allocations, f"{case.name}: {bus} bytes and {allocations} allocations"
         assert side.pinned <= 256 * MIB and side.buffers <= 64 * MIB, f"{case.name}: {side.pinned} pinned, {side.buffers} on the GPU"
         # The count depends on timing. At worst each write of half a slot gets an order, and each order a launch for its table.
         assert launches <= 4 * allowed, f"{case.name}: {launches} launches"
         side.engine.close()
     until(lambda: not any(runtime.totals(side.gpu)[2] for side in sides))
-    launches, bus, _ = max(side.used() for side in sides)
+    launches, bus = max((launches - 3 * summing, bus) for launches, bus, _, summing in map(Side.used, sides))
+    summing = " and ".join(str(side.used()[3]) for side in sides)
     memory = f"{prefill.pinned / MIB:.0f} | {prefill.buffers / MIB:.0f}"
-    return f"| {case.name} | {case.lacking / MIB:.0f} | {launches} | {allowed} | {bus / case.lacking:.3f} | {memory} |"
+    return f"| {case.name} | {case.lacking / MIB:.0f} | {launches} | {allowed} | {summing} | {bus / case.lacking:.3f} | {memory} |"
 
 
 def main() -> None:
     print(
-        "| 8,192 tokens, for each rank | MiB to move | launches | budget | bus / needed | pinned MiB | GPU MiB |",
-        "|---" * 7 + "|",
+        "| 8,192 tokens, for each rank | MiB to move | launches | budget | sums of each side | bus / needed | pinned MiB | GPU MiB |",
+        "|---" * 8 + "|",
         sep="\n",
     )
     nothing = mock.MagicMock(**{"__getitem__.return_value": lambda *arguments, **options: kernels.launch(lambda: None)})
-    with tempfile.TemporaryDirectory() as folder, started(Path(folder)) as nodes, mock.patch.object(kernel, "copy_orders", nothing):
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        started(Path(folder)) as nodes,
+        mock.patch.object(kernel, "copy_orders", nothing),
+        mock.patch.multiple(sum_kernel, sum_orders=nothing, SumKernel=Zeros),
+        mock.patch.object(known.Known, "compare"),
+    ):
         for case in CASES:
             print(count(nodes, case), flush=True)
     print(f"{len(CASES)} requests; nothing moves before the grant, and nothing is allocated after the attach")

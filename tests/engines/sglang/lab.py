@@ -73,6 +73,8 @@ class Lab(Workplace):
         summary = test(self)
         if self._pair is not None:
             self._pair.check_alive()
+            for server in self._running.values():
+                self.verdicts.count(server.process.log)
         return summary
 
     def stop(self) -> None:

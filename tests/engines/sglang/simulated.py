@@ -16,8 +16,8 @@ from pathlib import Path
 import torch
 
 from .. import device, tiny
+from ..device import bad_card, direct
 from ..device import checks as device_checks
-from ..device import direct
 from ..device.mutants import Mutant, mutated
 from ..lab import request_ids, wrong
 from ..requests import Answer
@@ -197,6 +197,22 @@ def by_direct(lab: Lab) -> str:
     return f"{summary}; all {directly} bytes went directly"
 
 
+def behind_a_bad_card(lab: Lab) -> str:
+    """A request whose cache the card has damaged fails. All other answers are right, and the pair moves to the ring."""
+    deployment = Deployment(lab.tiny("llama").folder, environment=bad_card.VARIABLES, order=device.LATE)
+    with direct.nodes(lab):
+        servers = lab.pair(deployment)
+    answers, damaged = bad_card.serve(lab, servers, lambda prompt: servers.ask(prompt)[1], tiny.CHUNK_TOKENS)
+    failed = [answer for _, answer in answers if answer.status != HTTPStatus.OK]
+    assert len(failed) == damaged, f"got {damaged} damaged caches, want as many failures as these: {failed}"
+    assert all(answer.status == HTTPStatus.INTERNAL_SERVER_ERROR and "[corrupt]" in str(answer.content) for answer in failed), failed
+    served = [(prompt, answer) for prompt, answer in answers if answer.status == HTTPStatus.OK]
+    assert not (errors := wrong(lab.oracle(deployment.model), *zip(*served, strict=True))), "\n".join(errors)
+    traffic.check_free(servers)
+    lab.stop()
+    return f"{damaged} of {len(answers)} caches are damaged and fail their requests; the other answers are right; the pair takes the ring"
+
+
 def recipes(lab: Lab) -> str:
     """The caches of public deployments move between the pools that SGLang builds from their flags. No server runs."""
     return lab.on_device("engines.sglang.recipes", str(lab.program_path))
@@ -247,6 +263,7 @@ CHECKS = (
     Check("weights", updates.from_disk, quick=True),
     Check("tp-2-to-1", seeded),
     Check("direct", by_direct),
+    Check("bad-card", behind_a_bad_card),
     Check("exports", exports),
     Check("windows", functools.partial(kind, name="windows", order=device.LATE)),
     Check("state", functools.partial(kind, name="mamba", order=device.LATE)),
@@ -261,4 +278,4 @@ CHECKS = (
     Check("selftest-engine", selftest.run),
 )
 # The tests that --direct runs.
-DIRECT = ("llama", "node", "leaving", "weights", "tp-2-to-1", "windows", "state", "latents")
+DIRECT = ("llama", "node", "leaving", "weights", "tp-2-to-1", "bad-card", "windows", "state", "latents")

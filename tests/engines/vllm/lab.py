@@ -79,6 +79,7 @@ class Lab(Workplace):
         summary = test(self)
         for server in self._running.values():
             server.check_alive()
+            self.verdicts.count(server.process.log)
         return summary
 
     def stop(self) -> None:

@@ -23,6 +23,7 @@ from kvferry.staging import Cache, Pool, StagedEngine
 
 from ...lab import ROOT
 from ...processes import Process
+from ...verdicts import VERIFY_ALL
 from .support import pinned, until
 
 LAYERS, PAGES, ROWS, HEADS, SIZE = 2, 16, 4, 2, 8
@@ -42,7 +43,7 @@ def started(folder: Path, path: Path | None = None, **variables: str) -> Iterato
         for role in DEVICES:
             sockets[role], address = str(folder / role), f"127.0.0.1:{_free_ports('127.0.0.1')}"
             command = [str(path or program.path()), "run", "--name", role, "--bind", address, "--engine-socket", sockets[role], *joins]
-            stack.callback(Process(role, command, variables, folder / f"{role}.log").kill)
+            stack.callback(Process(role, command, VERIFY_ALL | variables, folder / f"{role}.log").kill)
             until(Path(sockets[role]).exists)
             joins.append(f"--join={address}")
         yield sockets

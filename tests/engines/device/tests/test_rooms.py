@@ -8,13 +8,14 @@ import sys
 import threading
 from collections.abc import Callable
 from dataclasses import replace
+from typing import Any
 
 import pytest
 import torch
 from simulated_gpu import kernels, runtime
 
 from kvferry import Pages, Prefill, Room, State, limits
-from kvferry.device import gpu
+from kvferry.device import gpu, kernel
 from kvferry.staging import section
 
 from .nodes import DEVICES, HEADS, LAYERS, ROWS, SIZE, Kind, Nodes, Side
@@ -60,7 +61,9 @@ class Request:
     def check(self) -> None:
         """Checks that decode has prefill's rows, and that no other row has changed."""
         self.wait()
-        assert [room.cause for room in self.rooms] == [None, None]
+        causes = [room.cause for room in self.rooms if room.cause]
+        assert not any(cause.kind == "corrupt" for cause in causes), f"the node finds that rows are wrong: {causes}"
+        assert not causes
         begin = self._first * ROWS if self._kind.window else self._prefix
         for token in range(ROWS) if self._kind.slot else range(begin, LENGTH):
             self._want[:, :, TO[token // ROWS], token % ROWS] = self._source[:, :, FROM[token // ROWS], token % ROWS]
@@ -107,6 +110,26 @@ def test_each_kind_of_cache_arrives(nodes: Nodes, kind: Kind, prefix: int, path:
     request = Request(nodes, replace(kind, path=path.split()[0]), prefix)
     request.start()
     request.check()
+    for side in request.prefill, request.decode:
+        assert [pair.verified for pair in side.engine.pairs.values() if pair.ready] == ["without" not in path]
+
+
+@pytest.mark.parametrize("kind", [RING, Kind(elements_first=True), Kind(slot=True)], ids=["rows", "view", "state"])
+def test_a_bit_that_changes_after_its_scatter_fails_the_room(nodes: Nodes, kind: Kind, monkeypatch: pytest.MonkeyPatch) -> None:
+    request, launch = Request(nodes, kind), kernel.Kernel.launch
+
+    def flip(cache: torch.Tensor) -> None:
+        cache.view(torch.int16)[1, LAYERS - 1, TO[0], ROWS - 1, HEADS - 1, SIZE - 1] ^= 1
+
+    def launch_and_flip(mover: kernel.Kernel, orders: list[Any], ring: Any) -> None:
+        launch(mover, orders, ring)
+        if orders[0].scatter:
+            kernels.queue(flip, request.decode.cache)
+
+    monkeypatch.setattr(kernel.Kernel, "launch", launch_and_flip)
+    request.start()
+    request.wait()
+    assert all(room.cause.kind == "corrupt" and "component v" in room.cause.text for room in request.rooms), request.rooms
 
 
 def test_a_copy_that_is_larger_than_the_buffer_arrives(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:

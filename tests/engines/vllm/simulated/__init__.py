@@ -76,6 +76,7 @@ CHECKS = (
     Check("weights", lambda lab: updates.weights(lab, lab.tiny_pair())),
     Check("control", answers.control),
     Check("stopped", faults.stopped),
+    Check("bad-card", faults.behind_a_bad_card),
     Check("tp-2-to-1", answers.two_to_one),
     Check("microbatches", answers.microbatches),
     Check("seeded", answers.seeded),
@@ -93,5 +94,5 @@ CHECKS = (
 # The tests that --direct runs.
 DIRECT = (
     "both-roles", "llama", "aborts", "reset", "killed", "weights", "tp-2-to-1", "microbatches", "seeded", "offloading", "windows", "state",
-    "latents", "unlike-blocks", "fp8", "draft",
+    "latents", "unlike-blocks", "fp8", "draft", "bad-card",
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""Tests that clients that leave and nodes that die leave no page held."""
+"""Tests that clients that leave, nodes that die and cards that damage caches cause no wrong answer, and leave no page held."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 
-from ... import stops
+from ... import stops, tiny
+from ...device import bad_card, direct
 from ...requests import Answer
 from .. import routers
+from ..lab import OBSERVED
 from ..servers import Pair, Server
 from ..tiny_pairs import PATIENCE_S, check, check_moved, fresh, wait
 from ..traffic import wait_until_moving
@@ -55,6 +57,20 @@ def stopped(lab: Lab) -> str:
     summary = stops.run(lab.tiny_pair, ranks=1)
     lab.stop()
     return summary
+
+
+def behind_a_bad_card(lab: Lab) -> str:
+    """Decode computes each prompt whose cache the card has damaged. All answers are right, and the pair moves to the ring."""
+    role = lab.tiny_role("llama", connector=OBSERVED | {"kv_load_failure_policy": "recompute"}, environment=bad_card.VARIABLES)
+    with direct.nodes(lab):
+        servers = lab.pair(role, role)
+    answers, damaged = bad_card.serve(lab, servers, lambda prompt: routers.nixl(servers, prompt), tiny.CHUNK_TOKENS)
+    check(lab.tiny("llama"), *zip(*answers, strict=True))
+    want = damaged, len(answers) - damaged
+    wait(lambda: (servers.decode.failed(), servers.decode.loaded()) == want, f"decode to count {want} failed and loaded caches")
+    check_free(servers)
+    lab.stop()
+    return f"{damaged} of {len(answers)} caches are damaged and recomputed; all answers are right; the pair takes the ring"
 
 
 def check_free(servers: Pair) -> None:

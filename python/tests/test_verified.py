@@ -1,0 +1,172 @@
+"""Rooms between real nodes that verify every cache."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from conftest import Node, until
+from kvferry import Component, Model, State, limits
+from kvferry.device import indexed, sum_arrays
+from kvferry.node import program
+from test_ring import HEADS, LAYERS, Side, begin, move, numbers, started
+
+sys.path.append(str(Path(__file__).parents[2] / "tests"))
+from engines.verdicts import Verdicts
+
+BEFORE_SUMS = "6aff6d24"
+LONG = 2 * limits.SUM_UNITS + 77  # tokens
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("KVFERRY_VERIFY", "all")
+        made = started(tmp_path_factory.mktemp("verified"))
+    yield made
+    for node in made:
+        node.kill()
+
+
+@pytest.fixture
+def sides(nodes):
+    """Attaches the ranks of both roles, and checks whether their pair is verified. Each gets the arguments of Side, in a dictionary."""
+    made = []
+
+    def attach(prefill=(), decode=(), on=nodes, verified=True):
+        instance, both = next(numbers), []
+        for node, role, options in zip(on, ("prefill", "decode"), map(dict, (prefill, decode)), strict=True):
+            both.append([Side(node, role, instance, tp=tp, **options) for tp in range(options.get("ranks", 1))])
+            made.extend(both[-1])
+        for ours, theirs in (both, both[::-1]):
+            until(lambda a=ours[0], b=theirs[0]: (pair := a.engine.pairs.get(b.instance)) and pair.ready)
+            assert ours[0].engine.pairs[theirs[0].instance].verified == verified
+        return both
+
+    yield attach
+    for side in made:
+        side.engine.close()
+
+
+@pytest.fixture
+def summed(monkeypatch):
+    """Returns a list that gets the number of lines of each order that an engine sums."""
+    lines, launch = [], sum_arrays.ArraySums.launch
+    monkeypatch.setattr(sum_arrays.ArraySums, "launch", lambda *given: lines.extend(order.lines for order in given[1]) or launch(*given))
+    return lines
+
+
+@pytest.mark.parametrize(
+    ("prefill", "decode"),
+    [
+        ({"order": "pages first", "rows": 1, "ranks": 2}, {"order": "rows first", "rows": 1}),
+        ({"order": "rows first", "rows": 1}, {"order": "elements first", "rows": 16, "ranks": 2}),
+        ({"order": "strips", "rows": 8}, {"order": "rows first", "rows": 1, "ranks": 4}),
+        ({"order": "mapped", "rows": 1}, {"order": "pages first", "rows": 1}),
+    ],
+)
+def test_a_long_prompt_in_pages_of_one_token_raises_no_alarm(sides, summed, prefill, decode):
+    model = Model("long", [Component(name, range(LAYERS), HEADS, 12, "f16") for name in "kv"])
+    both = sides(*(options | {"model": model, "pages": LONG // options["rows"] + 9} for options in (prefill, decode)))
+    summed.clear()
+    move(*both, LONG, prefix=5)
+    engines = 1 if prefill["order"] == "mapped" else 2  # its node sums a mapped cache
+    assert sum(summed) == engines * 2 * LAYERS * HEADS * (LONG - 5), "want each row summed once on each side"
+
+
+@pytest.mark.parametrize("order", ["rows first", "elements first"])
+@pytest.mark.parametrize(("token", "changes"), [(6, False), (7, True), (100, True), (101, False)])
+def test_a_bit_that_changes_after_landing_fails_the_room_if_it_is_the_rooms(sides, monkeypatch, order, token, changes):
+    (prefill, decode), launch = sides({"ranks": 2}, {"order": order}), indexed.Indexed.launch
+    (target,), place = decode, (1, LAYERS - 1, decode[0].pages(101)[token // 4], token % 4, HEADS - 1, -1)
+    source = prefill[1].cache[1, LAYERS - 1, prefill[1].pages(101)[token // 4], token % 4, -1, -1]
+
+    def launch_and_flip(mover, orders, ring):
+        launch(mover, orders, ring)
+        if orders[0].scatter:
+            target.cache[place] = source ^ 1
+
+    with monkeypatch.context() as patch:
+        patch.setattr(indexed.Indexed, "launch", launch_and_flip)
+        rooms = begin(prefill, decode, 101, prefix=7)
+        assert all(room.wait(30) for room in rooms)
+    for room in rooms:
+        assert room.state is (State.FAILED if changes else State.COMPLETE), room
+        assert not changes or (room.cause.kind == "corrupt" and "component v" in room.cause.text and "by ring" in room.cause.text), room
+    move(prefill, decode, 101)
+
+
+def test_a_sum_that_fails_is_no_alarm(sides, monkeypatch):
+    prefill, decode = sides()
+    with monkeypatch.context() as patch:
+        patch.setattr(sum_arrays.ArraySums, "launch", lambda *given: 1 / 0)
+        for room in begin(prefill, decode, 20):
+            assert room.wait(30) and room.cause.kind != "corrupt" and "ZeroDivisionError" in room.cause.text, room
+    move(prefill, decode, 20)
+
+
+def test_an_engine_whose_sums_are_wrong_works_unchecked(sides, nodes, monkeypatch):
+    monkeypatch.setattr(sum_arrays, "_factors", lambda x: x)
+    move(*sides(verified=False), 20)
+    until(lambda: "numpy cannot sum the cache" in nodes[1].log.read_text())
+
+
+@pytest.mark.parametrize("result", ["different", "unchecked"])
+def test_the_checks_of_real_engines_notice_a_room_that_is_not_equal(sides, monkeypatch, short_path, result):
+    """They look at logs and at metrics, and each must be enough."""
+
+    def fails(verdicts, test):
+        try:
+            verdicts.run(test)
+        except AssertionError as e:
+            return f"got {result}: " in str(e)
+
+    def room():
+        with monkeypatch.context() as patch:
+            patch.setattr(*((sum_arrays, "_factors") if result == "unchecked" else (indexed.Indexed, "launch")), lambda *given: given[0])
+            assert all(room.wait(30) for room in begin(*sides(on=own, verified=result != "unchecked"), 20))
+
+    monkeypatch.setenv("KVFERRY_VERIFY", "all")
+    own, logs, metrics, expecting = started(short_path), Verdicts(short_path), Verdicts(short_path / "none"), Verdicts(short_path)
+    try:
+        logs.run(lambda: move(*sides(on=own), 20))
+        metrics.run(lambda: metrics.count(own[1].log))
+        room()
+        until(lambda: fails(logs, lambda: None))
+        until(lambda: fails(metrics, lambda: metrics.count(own[1].log)))
+        metrics.run(lambda: metrics.count(own[1].log))  # a room counts against one test only
+        expecting.run(lambda: expecting.expect(result))
+    finally:
+        for node in own:
+            node.kill()
+
+
+@pytest.fixture(scope="module")
+def older_program(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("older")
+    source = subprocess.run(["git", "archive", BEFORE_SUMS], cwd=Path(__file__).parents[2], capture_output=True, check=False)
+    if source.returncode:
+        pytest.skip(f"this checkout lacks the commit {BEFORE_SUMS}")
+    subprocess.run(["tar", "x"], input=source.stdout, cwd=folder, check=True)
+    subprocess.run(["go", "build", "-trimpath", "-o", "kvferry", "./cmd/kvferry"], cwd=folder, check=True)
+    return str(folder / "kvferry")
+
+
+def test_an_engine_at_an_older_node_works_unchecked(sides, older_program, short_path, monkeypatch, summed):
+    monkeypatch.setenv("KVFERRY_VERIFY", "all")
+    new = Node(short_path, "new", [])
+    with monkeypatch.context() as patch:
+        patch.setattr(program, "path", lambda: older_program)
+        old = Node(short_path, "old", [new.address])
+    try:
+        for on in (old, new), (new, old):
+            both = sides(on=on, verified=False)
+            summed.clear()
+            move(*both, 20)
+            assert not summed
+    finally:
+        old.kill()
+        new.kill()
