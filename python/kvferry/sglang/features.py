@@ -12,6 +12,7 @@ from .names import BY_NAME
 
 _ARGUMENTS = "sglang.srt.arg_groups"
 _BASE = "sglang.srt.disaggregation.base.conn"
+_CHECKSUM = "sglang.srt.disaggregation.checksum"
 _COMPRESSED = "sglang.srt.mem_cache.deepseek_v4_memory_pool"
 _CONFIGS = "sglang.srt.configs"
 _CONTEXT = "sglang.srt.runtime_context"
@@ -88,6 +89,7 @@ PLUGIN_UPDATES = [
     *members(_UPDATER, "SchedulerWeightUpdaterManager", "plugin_weight_update"),
     *members(_MESSAGES, "PluginWeightUpdateReqInput", "weight_version selector"),
 ]
+SUMS_BY_KIND = takes(_CHECKSUM, "KvChecksumComputer.compute", "state_payloads")
 # How the plug-in sees the messages that the scheduler handles.
 DISPATCHER = [
     *takes(_SCHEDULER, "TypeBasedDispatcher.__init__", "mapping"),
@@ -175,7 +177,7 @@ _CACHE = [
 # How the plug-in learns that a server uses a feature.
 _SIGNS = [
     *_flags("Parallel", "nnodes dcp_size attn_dcp_size"),
-    *_flags("Disagg", "disaggregation_ib_device disaggregation_decode_enable_radix_cache"),
+    *_flags("Disagg", "disaggregation_ib_device disaggregation_decode_enable_radix_cache disaggregation_enable_kv_checksum"),
     *_flags("ExecFeatures", "enable_memory_saver"),
     *_flags("Lora", "enable_lora lora_paths"),
     *_flags("Model", "kv_cache_dtype"),
@@ -325,6 +327,19 @@ ADAPTERS = Feature(
         *members("sglang.srt.lora.lora_config", "LoRAConfig", "r lora_alpha"),
     ],
 )
+CHECKSUMS = Feature(
+    "SGLang's checksums",
+    [
+        *takes(_CHECKSUM, "page_indices_for_request", "scheduler req end_idx"),
+        *takes(_CHECKSUM, "KvChecksumComputer.compute", "kv_page_indices_gpu"),
+        either(SUMS_BY_KIND, takes(_CHECKSUM, "KvChecksumComputer.compute", "state_indices_gpu")),
+        *uses(_PREFILL, _PREFILL_LOOP, "page_indices_for_request compute set_kv_checksum"),
+        *uses(_DECODE, "SchedulerDisaggregationDecodeMixin._verify_kv_checksums", "page_indices_for_request compute"),
+        *members(_UTILS, "MetadataBuffers", "kv_checksum"),
+        *members(_SCHEDULER, "Scheduler", "kv_checksum_computer"),
+        *_request("expected_kv_checksum"),
+    ],
+)
 
 WEIGHTS = Feature(
     "updates of the weights",
@@ -461,7 +476,7 @@ CONTRACT = Contract(
     core=CORE,
     features=(
         STAGES, HOSTS, DEVICES, COPIES, TURNS, LATENTS, QUANTIZED, WINDOWS, STATE, INDEXERS, WHOLE_PAGES, COMPRESSED, DRAFTS, ADAPTERS,
-        WEIGHTS, RECOMPUTING, REFUSALS, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED, SLEEP, ARENAS, GOODBYE,
+        CHECKSUMS, WEIGHTS, RECOMPUTING, REFUSALS, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED, SLEEP, ARENAS, GOODBYE,
     ),
     counterparts=news.COUNTERPARTS,
     unknown=messages.unknown,

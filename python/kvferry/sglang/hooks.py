@@ -13,7 +13,7 @@ from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 
 from ..reliance import Feature
 from ..unsupported import UnsupportedError
-from . import adapters, features, guard, pool, recompute, refusals, registrable, release, stops, updates, versions
+from . import adapters, checksums, features, guard, pool, recompute, refusals, registrable, release, stops, updates, versions
 from .manager import BootstrapServer, Manager
 from .names import BACKEND
 from .prompt import describe
@@ -52,6 +52,7 @@ def table() -> dict[str, Hook]:
             "LoRAManager.load_lora_weights": adapters.from_files,
             "LoRAManager.load_lora_weights_from_tensors": adapters.from_tensors,
         },
+        features.CHECKSUMS: {"page_indices_for_request": checksums.pages_of_request, "KvChecksumComputer.compute": checksums.compute},
         features.WEIGHTS: {
             f"{updater}.update_weights_from_disk": updates.from_disk,
             **{f"{updater}.{name}": updates.from_memory for name in from_memory},

@@ -18,7 +18,7 @@ from ..device.copier import Waiter
 from ..drought import Drought
 from ..room import Prefill
 from ..unsupported import UnsupportedError
-from . import features, flags, network, reach, recompute, usage, versions
+from . import checksums, features, flags, network, reach, recompute, usage, versions
 from .cache import kinds, layout, listed
 from .cache.pages import Places
 from .cache.part import Part, Pools
@@ -43,6 +43,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
     rows: Rows
     places: Places
     weights: weights.Weights
+    sums: checksums.Checksums | None = None  # with SGLang's flag for them
     drought: Drought | None = None  # on the rank that warns
     waiter: Waiter | None = None  # the thread that waits for page numbers, if SGLang may pass them while it copies them from the GPU
 
@@ -116,7 +117,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         scheduler.kvferry = self  # for the hooks on the scheduler
 
     def _describe(self, queue: Any, place: Place) -> tuple[Model, list[Part]]:
-        """Returns the model, and the parts of it that this rank holds. Sets `places`."""
+        """Returns the model, and the parts of it that this rank holds. Sets `places` and `sums`."""
         scheduler, config, verdict = queue.scheduler, queue.scheduler.model_config, features.verdict()
         if place.size.cp > 1 and not place.turns and versions.pads_shards():
             raise UnsupportedError("--cp-strategy: got one that spreads the pages of the cache over ranks, want one that copies them")
@@ -139,6 +140,12 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         held = [part for part in parts if part.arrays]
         followers = {buffer.kind for buffer in buffers if kinds.follows_tokens(buffer, pools, window)}
         self.places = Places(self.kv_args.page_size * place.stripe, held, self._states, followers)
+        if self.server_args.disaggregation_enable_kv_checksum:
+            verdict.require(features.CHECKSUMS, checksums.FLAG)
+            on_cpu, by_kind = any(part.device.type == "cpu" for part in held), verdict.takes(features.SUMS_BY_KIND)
+            checksums.check(on_cpu, self._states, by_kind, listed.is_overstated(buffers, held))
+            rows = queue.metadata_buffers.kv_checksum.numpy()
+            self.sums = checksums.Checksums(rows, held, self._states, followers, self.places.page_tokens, features.installed())
         facts["value_bytes"] = f"{self.rows.common} bytes of metadata, and any hidden states"
         name = identity.model_name(self.server_args.served_model_name, self.server_args.model_path)
         model = Model(name, [part.component for part in parts], config.revision or "", identity.facts(config.hf_text_config) | facts)

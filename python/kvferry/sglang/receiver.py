@@ -8,6 +8,7 @@ from typing import Any
 
 from ..room import State
 from . import network, recompute
+from .checksums import Span
 from .interface import BaseKVReceiver, KVPoll
 from .manager import Manager
 from .prompt import Prompt
@@ -32,6 +33,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         self._request: Any = None
         self._asked: Future[str] | None = None  # the call that has prefill compute a retracted request
         self._row = -1
+        self._span: Span | None = None  # if SGLang sums the cache
         self._declined = False
         self._arrived = False
         mgr.unbound = self
@@ -77,6 +79,8 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
             raise RuntimeError("the receiver is not bound to a request: the hook on SGLang's decode queue did not run")
         manager, prompt, prefix = self.kv_mgr, self._prompt, decode_prefix_len or 0
         self._row = aux_index or 0
+        if manager.sums:
+            self._span = Span(manager.sums, prompt.length, prefix)
         windows, slot = manager.places.state(state_indices or [], kv_indices, prompt.length)
         manager.receivers.setdefault(self.number, set()).add(self)
         self.room = manager.engine.receive(
@@ -139,3 +143,6 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
             self._arrived = True
             metadata, self._request.kvferry_prefill = recompute.unpack(self.room.value)
             self.kv_mgr.rows.write(self._row, metadata)
+            if self._span is not None:
+                self._request.kvferry_span = self._span
+                self._span.checksums.admit(self._row, self._span)

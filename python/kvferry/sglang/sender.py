@@ -15,6 +15,7 @@ from ..device.copier import Copy
 from ..pair import is_gone
 from ..room import Room, State
 from . import versions
+from .checksums import Span
 from .interface import BaseKVSender, KVPoll, KVTransferMetric
 from .manager import Manager
 from .prompt import Prompt
@@ -43,11 +44,14 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
         self._opened = time.monotonic()
         self._aborted = False  # by SGLang
         self._last_sent = False
+        self._span: Span | None = None  # if SGLang sums the cache
 
     @guarded
     def begin(self, prompt: Prompt, request: Any) -> None:
         """Opens the room. Called by our hook, because SGLang's queue does not pass the request."""
         self._length = prompt.length
+        if sums := self.kv_mgr.sums:
+            self._span = request.kvferry_span = Span(sums, prompt.length)
         self.room = self.kv_mgr.engine.open(
             self.number, length=prompt.length, hash=prompt.hash, limit=self.kv_mgr.limit, label=prompt.label
         )
@@ -108,6 +112,8 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
         if state_indices is None:  # such a chunk may come while it is computed
             after = after or manager.running_pass()
         else:
+            if self._span is not None:
+                self._span.checksums.describe(self._row, self._span)
             value, self._last_sent = manager.rows.read(self._row) + manager.http, True
         chunk = functools.partial(self._chunk, self.room, first, kv_indices, state_indices, value, after or indices_event)
         if indices_event is None or manager.waiter is None:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from ..reliance import Feature
-from . import features
+from . import checksums, features
 
 _UNQUANTIZED = "auto", "bf16", "bfloat16"
 
@@ -48,6 +48,8 @@ def _of_flags(given: Any) -> Iterator[tuple[Feature, str]]:
         yield features.QUANTIZED, f"--kv-cache-dtype {given.kv_cache_dtype}"
     if given.speculative_algorithm not in (None, "NGRAM"):
         yield features.DRAFTS, f"--speculative-algorithm {given.speculative_algorithm}"
+    if given.disaggregation_enable_kv_checksum:
+        yield features.CHECKSUMS, checksums.FLAG
     if given.enable_lora or given.lora_paths:
         yield features.ADAPTERS, "--enable-lora or --lora-paths"
 

@@ -21,7 +21,7 @@ from ..device import checks as device_checks
 from ..device.mutants import Mutant, mutated
 from ..lab import request_ids, wrong
 from ..requests import Answer
-from . import eagle, features, nodes, router, selftest, traffic, updates
+from . import checksums, eagle, features, nodes, router, selftest, traffic, updates
 from . import lab as cpu
 from .checks import Check
 from .deployments import CACHING
@@ -271,6 +271,11 @@ CHECKS = (
     Check("whole-pages", whole_pages),
     Check("fp8", fp8),
     Check("draft", draft),
+    Check("checksums", functools.partial(checksums.verified, kind="llama", components=["v"], ranks=2)),
+    Check("checksums-windows", functools.partial(checksums.verified, kind="windows", components=["k", "swa.v"])),
+    Check("checksums-state", functools.partial(checksums.verified, kind="mamba", components=["k", "ssm"])),
+    Check("checksums-draft", checksums.drafted),
+    Check("checksums-unlike", checksums.unlike),
     Check("features-refused", features.refused),
     Check("waits", waits),
     Check("counts", device_checks.counts),

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from .part import Pools
 
 _TOKENS = "kv", "dsa", "block_scale", "qsa_compressed", "minimax_index_k", "minimax_dense_kv"  # the pages of the tokens
-_WINDOW = "swa", "block_scale_swa"  # the pages of the sliding window
+WINDOW = "swa", "block_scale_swa"  # the pages of the sliding window
 _REQUEST = "qsa_pending", "request_row"  # one item for the request
 
 # The lists of which all tensor-parallel ranks hold a copy: always, and in a model with latents.
@@ -45,7 +45,7 @@ def addressing(buffer: Buffer, pools: Pools, window: int) -> Addressing:
     kind, pool = buffer.kind, pools.tokens
     if kind in _TOKENS:
         return Addressing("kv", pool.page_size)
-    if kind in _WINDOW:
+    if kind in WINDOW:
         return _window(buffer, pools, window)
     if kind == "mamba" or kind in _REQUEST:
         return Addressing(kind, 0)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import ctypes
 import importlib.machinery
 import os
 import sys
 import types
+import zlib
 from collections.abc import Callable
 from typing import Any, NoReturn
 
@@ -13,6 +15,7 @@ HOOKS = {
     "sglang.srt.environ": "for_sglang.install",
     "sglang.srt.platforms.cuda": "for_sglang.use_gloo",
     "sglang.kernels.ops.sampling.argmax_jit": "for_sglang.plain_argmax",
+    "sglang.kernels.ops.memory.adler32": "for_sglang.sums_by_zlib",
     "sglang.srt.layers.attention.mamba.causal_conv1d": "for_sglang.use_triton",
     "sglang.kernels.jit.utils.compile.loader": "for_sglang.without_nvcc",
     "sglang.kernels.ops.speculative.spec_tree": "for_sglang.trees_by_triton",
@@ -80,6 +83,20 @@ def use_triton(convolution: Any) -> None:
 def plain_argmax(kernel: Any) -> None:
     """Chooses torch's argmax for greedy sampling."""
     kernel.can_argmax = lambda logits: False
+
+
+def sums_by_zlib(kernel: Any) -> None:
+    """Makes zlib compute SGLang's checksum of a cache, from the same addresses."""
+
+    def adler32_items_checksum(addresses: Any, lengths: Any) -> int:
+        total, device_to_host = 1, 2
+        for address, length in zip(addresses.tolist(), lengths.tolist(), strict=True):
+            data = ctypes.create_string_buffer(length)
+            assert not length or not ctypes.CDLL(None).cudaMemcpy(data, ctypes.c_void_p(address), ctypes.c_size_t(length), device_to_host)
+            total = zlib.adler32(data.raw, total)
+        return total
+
+    kernel.adler32_items_checksum = adler32_items_checksum
 
 
 def trees_by_triton(trees: Any) -> None:
