@@ -90,6 +90,15 @@ PLUGIN_UPDATES = [
     *members(_MESSAGES, "PluginWeightUpdateReqInput", "weight_version selector"),
 ]
 SUMS_BY_KIND = takes(_CHECKSUM, "KvChecksumComputer.compute", "state_payloads")
+UNPROTECTED_CHUNKS = [
+    *takes(_PREFILL, f"{_PREFILL_LOOP}.send_kv_chunk", "req last_chunk end_idx"),
+    *uses(_PREFILL, _PREFILL_LOOP, "tree_cache cache_protected_len"),
+    *members("sglang.srt.mem_cache.base_prefix_cache", "BasePrefixCache", "disable"),
+]
+UNLOADED_PREFIXES = [
+    *takes(_PREFILL, f"{_PREFILL_LOOP}.maybe_send_cached_prefix_chunk", "req"),
+    *members(_SCHEDULER, "Scheduler", "enable_hierarchical_cache"),
+]
 # How the plug-in sees the messages that the scheduler handles.
 DISPATCHER = [
     *takes(_SCHEDULER, "TypeBasedDispatcher.__init__", "mapping"),
@@ -368,6 +377,18 @@ RECOMPUTING = Feature(
     ],
     otherwise="a request fails if decode drops its cache, as in a pause with `retract`",
 )
+CHUNKS = Feature(
+    "holding back pages that may still change",
+    [
+        either(uses(_PREFILL, _PREFILL_LOOP, "clamp_kv_send_end"), UNPROTECTED_CHUNKS),
+        either(
+            takes(_PREFILL, f"{_PREFILL_LOOP}.maybe_send_cached_prefix", "allow_send"),
+            takes(_PREFILL, f"{_PREFILL_LOOP}.maybe_send_cached_prefix_chunk", "allow_send"),
+            UNLOADED_PREFIXES,
+        ),
+    ],
+    otherwise="prefill relies on SGLang to hand over only pages that it neither frees nor loads",
+)
 REFUSALS = Feature(
     "passing on refusals",
     [
@@ -476,7 +497,7 @@ CONTRACT = Contract(
     core=CORE,
     features=(
         STAGES, HOSTS, DEVICES, COPIES, TURNS, LATENTS, QUANTIZED, WINDOWS, STATE, INDEXERS, WHOLE_PAGES, COMPRESSED, DRAFTS, ADAPTERS,
-        CHECKSUMS, WEIGHTS, RECOMPUTING, REFUSALS, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED, SLEEP, ARENAS, GOODBYE,
+        CHECKSUMS, WEIGHTS, RECOMPUTING, CHUNKS, REFUSALS, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED, SLEEP, ARENAS, GOODBYE,
     ),
     counterparts=news.COUNTERPARTS,
     unknown=messages.unknown,

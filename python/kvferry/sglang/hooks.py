@@ -13,7 +13,7 @@ from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 
 from ..reliance import Feature
 from ..unsupported import UnsupportedError
-from . import adapters, checksums, features, guard, pool, recompute, refusals, registrable, release, stops, updates, versions
+from . import adapters, checksums, chunks, features, guard, pool, recompute, refusals, registrable, release, stops, updates, versions
 from .manager import BootstrapServer, Manager
 from .names import BACKEND
 from .prompt import describe
@@ -29,6 +29,7 @@ def table() -> dict[str, Hook]:
     """Returns the hooks of the features that work with the installed SGLang, by their targets."""
     verdict = features.verdict()
     prefill, decode, updater = "PrefillBootstrapQueue", "DecodePreallocQueue", "SchedulerWeightUpdaterManager"
+    loop = "SchedulerDisaggregationPrefillMixin"
     from_memory = ["update_weights_from_tensor", "update_weights_from_distributed", "update_weights_from_ipc"]
     from_memory += ["plugin_weight_update"] * verdict.takes(features.PLUGIN_UPDATES)
     pools = {
@@ -64,6 +65,10 @@ def table() -> dict[str, Hook]:
             "Scheduler._add_request_to_queue": updates.queue_request,
         },
         features.RECOMPUTING: {f"{decode}._create_receiver_and_enqueue": recompute.create_receiver},
+        features.CHUNKS: {
+            **({f"{loop}.send_kv_chunk": chunks.send_chunk} if verdict.takes(features.UNPROTECTED_CHUNKS) else {}),
+            **({f"{loop}.maybe_send_cached_prefix_chunk": chunks.send_prefix} if verdict.takes(features.UNLOADED_PREFIXES) else {}),
+        },
         features.REFUSALS: {
             "TokenizerManager.generate_request": refusals.generate_request,
             "OpenAIServingBase.handle_request": refusals.handle_request,
