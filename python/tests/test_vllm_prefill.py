@@ -51,6 +51,29 @@ def test_blocks_are_named_once_when_their_request_has_finished():
     assert is_empty(server)
 
 
+def test_blocks_are_named_after_the_step_that_was_under_way_when_their_request_stopped():
+    server = Server()
+    made = server.new("a", 11, TO_PREFILL)
+    server.schedule(made)
+    server.step(a=0)
+    server.step(a=11)
+    server.step()
+    server.finish(made, more=1)
+    assert [call.step for call in server.step()] == [2]
+
+
+@pytest.mark.parametrize("is_list", [False, True])
+def test_checksums_leave_with_the_blocks_of_their_request(is_list):
+    server = Server()
+    made, other = (server.new(name, 11, TO_PREFILL) for name in ("cmpl-x-0-1234abcd", f"cmpl-{'x-1' if is_list else 'y-0'}-1234abcd"))
+    compute(server, made)
+    server.scheduler.add_checksums({made.request_id: b"sums", "one of another connector": b"other"})
+    calls = server.step()
+    assert (Send in kinds(calls)) != is_list
+    compute(server, other)
+    assert [call.checksums for call in calls + server.step() if isinstance(call, Send)] == [b"sums", b""][: 2 - is_list]
+
+
 @pytest.mark.parametrize(
     ("params", "begun", "calls"), [({}, False, []), ({}, True, [Open, Abort]), ({"transfer_id": "t"}, False, [Open, Abort])]
 )

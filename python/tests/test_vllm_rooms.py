@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import threading
 from dataclasses import replace
@@ -11,7 +12,8 @@ import numpy as np
 import pytest
 
 from conftest import Node, until
-from kvferry import Component, Model, Pages, Prefill, limits
+from kvferry import Component, Model, Pages, Prefill, limits, opaque
+from kvferry.description import Rank, Size
 from kvferry.device import Cache, DeviceEngine
 from kvferry.device.indexed import Indexed
 from kvferry.vllm.cache.groups import Group
@@ -20,6 +22,7 @@ from kvferry.vllm.calls import Abort, Decline, Drop, Expect, Open, Receive, Send
 from kvferry.vllm.prompt import Prompt
 from kvferry.vllm.stats import Numbers, summary
 from kvferry.vllm.worker.decode import Receiver
+from kvferry.vllm.worker.described import Described
 from kvferry.vllm.worker.prefill import Sender
 from test_vllm_scheduler import SETUP
 
@@ -34,10 +37,11 @@ numbers = itertools.count(1)
 class Workers:
     """A worker of each role."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, checksums=False):
+        self.setup = replace(SETUP, prefill_limit=60, checksums=checksums)
         self.nodes = [first := Node(folder, "p", []), Node(folder, "d", [first.address])]
         self.source, self.target = (np.random.default_rng(seed).random((BLOCKS, TOKENS, HEADS, ELEMENTS), np.float32) for seed in (1, 2))
-        fields = {"model": MODEL, "software": "t", "hashes": True, "ring_bytes": 8 << 20}
+        fields = {"model": MODEL, "software": "t", "hashes": True, "ring_bytes": 8 << 20, "value_bytes": limits.VALUE_BYTES * checksums}
         self.engines = [
             DeviceEngine.of(node.socket, [Cache.of("k", {0: array})], role=role, instance=role[0], **fields)
             for node, role, array in zip(self.nodes, ("prefill", "decode"), (self.source, self.target), strict=True)
@@ -47,8 +51,8 @@ class Workers:
     def renew(self, prompt=PROMPT, mark=None):
         self.sent, self.received, tables = Numbers(), Numbers(), Tables({0: Group(TOKENS)})
         self.sender, self.receiver = (
-            Sender(self.engines[0], tables, self.sent, 60, mark),
-            Receiver(self.engines[1], tables, self.received, SETUP, True),
+            Sender(self.engines[0], tables, self.sent, self.setup, mark),
+            Receiver(self.engines[1], tables, self.received, self.setup, True),
         )
         self.room, self.target[:] = next(numbers), 0
         self.sender.open(Open(7, self.room, prompt))
@@ -207,6 +211,25 @@ def test_a_cache_waits_for_the_draft_of_its_step_but_not_for_later_steps(shared)
     assert shared.end()
     assert (shared.target[TARGET[0][0]] == late[0]).all(), "the rows left before the draft had written them"
     assert waited == [5]
+
+
+@pytest.mark.parametrize(("drafts", "page_tokens", "waits"), [(False, 1, False), (True, 1, True), (False, TOKENS, True)])
+def test_drafts_and_whole_pages_wait_for_the_last_step_of_their_request(drafts, page_tokens, waits):
+    model = Model("m", [*MODEL.components, opaque.pages("index", [0], 64, page_tokens, 1)])
+    assert Described(Rank(), Size(), model, None, drafts).written_late == waits
+
+
+def test_checksums_arrive_with_their_cache_unless_they_are_too_long(tmp_path, caplog):
+    with contextlib.closing(Workers(tmp_path, checksums=True)) as workers:
+        most = limits.VALUE_BYTES - 4
+        for sums, arrives in ((b"\0sums\0", True), (b"s" * most, True), (b"", False), (b"s" * (most + 1), False)):
+            assert "--block-size" not in caplog.text
+            workers.renew()
+            workers.sender.send(Send(7, "there", PROMPT.length, SOURCE, checksums=sums))
+            workers.receive()
+            assert workers.end()
+            assert workers.receiver.take_checksums() == ({"here": sums} if arrives else {}) and not workers.receiver.take_checksums()
+    assert "--block-size" in caplog.text
 
 
 def test_each_cache_group_has_its_own_table():

@@ -29,6 +29,7 @@ class Send:
     length: int
     blocks: Blocks
     step: int = 0  # the number of the last step that has computed the request
+    checksums: bytes = b""  # vLLM's own
 
 
 @dataclass(frozen=True)

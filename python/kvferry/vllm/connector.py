@@ -175,6 +175,8 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
         cached = scheduler_output.scheduled_cached_reqs
         first = {new.req_id: new.num_computed_tokens for new in scheduler_output.scheduled_new_reqs}
         first.update(zip(cached.req_ids, cached.num_computed_tokens, strict=True))
+        if self._setup.checksums:
+            self._scheduler.add_checksums(scheduler_output.kv_checksums_to_send or {})
         return Step(*self._scheduler.step(first), self._scheduler.steps)
 
     @guarded(lambda: None)
@@ -264,6 +266,8 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
             results.finished_sending = worker.sender.finished()
         if worker and worker.receiver:
             results.finished_recving, results.failed_recving = worker.receiver.finished()
+            if self._setup.checksums:
+                results.kv_checksums = worker.receiver.take_checksums()
         return results
 
     def get_finished(self, finished_req_ids: set[str]) -> tuple[set[str] | None, set[str] | None]:

@@ -320,6 +320,11 @@ CHECKSUMS = Feature(
     [
         since(_0_32, *calls("vllm.v1", _base("get_external_cache_hit_sources")), *defines(_SOURCES, "CacheHitSource.P2P")),
         since(_0_36, *calls("vllm.distributed.kv_transfer.kv_checksum", _base("get_external_cache_hit_sources"))),
+        since(
+            _0_36,
+            *members(f"{_SCHEDULING}.output", "SchedulerOutput", "kv_checksums_to_send"),
+            *members(_BASE, "KVConnectorTransferResults", "kv_checksums"),
+        ),
     ],
 )
 

@@ -34,6 +34,7 @@ class Setup:
     running: int = 0  # the most tokens in steps that have not ended; it matters only with windows or state
     lookahead: int = 0  # the tokens after its own that a draft model reads for a row of its cache
     vocabulary: int = 0
+    checksums: bool = False  # vLLM sums each cache, and compares the sums at decode
 
     @property
     def left(self) -> int:
@@ -123,6 +124,7 @@ def read(config: Any, cache: Any) -> Setup:
         running=config.scheduler_config.max_num_batched_tokens * config.max_concurrent_batches if is_partial else 0,
         lookahead=config.num_prefill_lookahead_tokens if drafts else 0,
         vocabulary=config.model_config.get_vocab_size() if drafts else 0,
+        checksums=getattr(transfer, "enable_kv_checksum", False),
     )
 
 

@@ -161,6 +161,10 @@ class Scheduler:
         self._sends.step(starved and not self._owner.runs(), starved and self._receives.waits, self._clock())
         return self.take_calls(), starved
 
+    def add_checksums(self, checksums: Mapping[str, bytes]) -> None:
+        """Takes vLLM's checksums of the requests that have finished since the last step."""
+        self._sends.add_checksums(checksums)
+
     def take_calls(self) -> list[Call]:
         """Returns the pending calls for the workers."""
         calls, self._sends.calls = self._sends.calls, []

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Hashable, Iterable
-from dataclasses import dataclass, field
+from collections.abc import Hashable, Iterable, Mapping
+from dataclasses import dataclass, field, replace
 
 from ... import limits
 from .. import params
@@ -168,6 +168,17 @@ class Sends:
             self._settle(now)
         self._forget(room)
         return name in self._held, None if reason else room.transfer
+
+    def add_checksums(self, checksums: Mapping[str, bytes]) -> None:
+        """Adds vLLM's checksums, by request, to the calls that name blocks. vLLM gives them in the step after a request has finished."""
+        if not checksums:
+            return
+        for at, call in enumerate(self.calls):
+            if isinstance(call, Send) and call.request in checksums:
+                self.calls[at] = replace(call, checksums=checksums[call.request])
+        for name, found in checksums.items():
+            if (room := self._held.get(name)) and room.unsent:
+                room.unsent = replace(room.unsent, checksums=found)
 
     def hear(self, news: News, now: float) -> None:
         """Records what workers report."""

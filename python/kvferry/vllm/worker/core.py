@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Sequence
 from typing import Any, Literal, cast
 
-from ... import stopping
+from ... import limits, stopping
 from ...client import Engine
 from ...description import Rank
 from ...device import DeviceEngine, gpu
@@ -48,8 +48,8 @@ class Worker:
             log.info("the cache has blocks of %s tokens%s", sizes, whole and f"; these parts need an equal layout on both sides: {whole}")
         self._device = device(described.layout.caches[0].sample)
         tables = described.layout.tables
-        mark = functools.partial(gpu.after_queued, self._device) if described.drafts and self._device is not None else None
-        self.sender = Sender(self._attach("prefill"), tables, self.numbers, settings.prefill_limit, mark) if settings.sends else None
+        mark = functools.partial(gpu.after_queued, self._device) if described.written_late and self._device is not None else None
+        self.sender = Sender(self._attach("prefill"), tables, self.numbers, settings, mark) if settings.sends else None
         self.receiver = Receiver(self._attach("decode"), tables, self.numbers, settings, is_first) if settings.receives else None
         stopping.listen()
         if unannounced is not None:
@@ -74,6 +74,7 @@ class Worker:
             rank=self._described.rank,
             size=self._described.size,
             cp_split=self._described.layout.split,
+            value_bytes=limits.VALUE_BYTES * self._setup.checksums,
             hashes=True,
             both_roles=both,
         )

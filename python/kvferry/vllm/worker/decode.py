@@ -11,6 +11,7 @@ from ...client import Engine
 from ...drought import Drought
 from ...pair import is_gone
 from ...room import Cause, Prefill, Room, State
+from .. import checksums
 from ..cache.tables import Tables
 from ..calls import Decline, Drop, Expect, Receive
 from ..setup import Setup
@@ -35,6 +36,7 @@ class Receiver:
         self._tables, self._numbers, self._setup, self._is_first = tables, numbers, setup, is_first
         self._drought = Drought()
         self._loads: dict[str, _Load] = {}  # by request
+        self._checksums: dict[str, bytes] = {}  # vLLM's own, by request
 
     def expect(self, call: Expect) -> None:
         """Makes prefill keep a cache whose request waits in the queue."""
@@ -92,11 +94,18 @@ class Receiver:
             self._numbers.count(load.room, load.began)
             if self._is_first and not load.dropped:
                 self._drought.count(load.room)
+            if found := checksums.unpack(load.room.value):
+                self._checksums[name] = found
             if load.room.state is State.FAILED:
                 failed.add(name)
                 if not load.dropped:
                     log.warning("request %s did not receive prefill's cache: %s", name, load.room.cause)
         return finished, failed
+
+    def take_checksums(self) -> dict[str, bytes]:
+        """Returns vLLM's checksums that came with the loads which `finished` has reported since the last call."""
+        found, self._checksums = self._checksums, {}
+        return found
 
     def _why_not(self, prefill: Prefill) -> str:
         """Returns why no prefill instance can supply the cache, or "" if one can."""

@@ -26,6 +26,15 @@ class Described:
     layout: layout.Layout
     drafts: bool  # it has the cache of a draft model
 
+    @property
+    def written_late(self) -> bool:
+        """Whether the GPU may write bytes that move after the scheduler has a request's last token.
+
+        A draft model runs after its step's tokens have left. With asynchronous scheduling, a request that stops early has one more
+        step under way, which writes the row after the prompt. That row moves if its page moves whole.
+        """
+        return self.drafts or any(component.open_row for component in self.model.components)
+
 
 def read(config: Any, setup: Setup, tensors: Mapping[str, Any], cache: Any) -> Described:
     """Describes a worker. All workers of a server must call this together. Raises UnsupportedError.
@@ -46,6 +55,8 @@ def read(config: Any, setup: Setup, tensors: Mapping[str, Any], cache: Any) -> D
     facts = {**identity.facts(model.hf_text_config), **found.facts}
     if setup.left:
         facts["last prompt tokens that prefill leaves to decode"] = str(setup.left)
+    if setup.checksums:  # at prefill alone, vLLM would check nothing and say nothing
+        facts["enable_kv_checksum of --kv-transfer-config"] = "true"
     if any(entry.kind.is_draft for entry in entries):
         facts["draft model of --speculative-config"] = _draft(config)
     return Described(

@@ -10,20 +10,22 @@ from ... import limits
 from ...client import Engine
 from ...device import COMPUTED
 from ...room import Room, State
+from .. import checksums
 from ..cache.tables import Tables
 from ..calls import Abort, News, Open, Send
+from ..setup import Setup
 from ..stats import Numbers
 
 
 class Sender:
     """The rooms of prefill."""
 
-    def __init__(self, engine: Engine, tables: Tables, numbers: Numbers, limit: float, mark: Callable[[], Any] | None = None) -> None:
-        """mark: returns an event after the GPU's queued work. A draft model needs it: it runs after its step's tokens have left."""
+    def __init__(self, engine: Engine, tables: Tables, numbers: Numbers, setup: Setup, mark: Callable[[], Any] | None = None) -> None:
+        """mark: returns an event after the GPU's queued work. It is needed if `Described.written_late`."""
         self.engine = engine
         self._mark = mark
         self._marks: deque[tuple[int, Any]] = deque(maxlen=limits.VLLM_MARKED_STEPS)  # each with the step that it precedes
-        self._tables, self._numbers, self._limit = tables, numbers, limit
+        self._tables, self._numbers, self._setup = tables, numbers, setup
         self._rooms: dict[int, Room] = {}  # by ticket, until their end is reported
         self._granted: set[int] = set()  # tickets that are reported as granted
         self._held: dict[str, Room | None] = {}  # by request; None: its room has already failed
@@ -39,7 +41,7 @@ class Sender:
             call.room,
             length=call.prompt.length,
             hash=call.prompt.hash,
-            limit=self._limit,
+            limit=self._setup.prefill_limit,
             label=call.prompt.label,
             lease=limits.VLLM_LEASE_SECONDS,
             starved_lease=limits.VLLM_SHORT_LEASE_SECONDS,
@@ -50,8 +52,9 @@ class Sender:
         room = self._held[call.request] = self._rooms.get(call.ticket)
         if room is not None:
             after = COMPUTED if self._mark is None else next((event for step, event in self._marks if step > call.step), None)
+            value = checksums.pack(call.checksums) if self._setup.checksums else b""
             try:
-                self.engine.chunk(room, call.length, self._tables.of(0, call.length, call.blocks), last=True, after=after)
+                self.engine.chunk(room, call.length, self._tables.of(0, call.length, call.blocks), last=True, value=value, after=after)
             except ValueError as error:
                 self.engine.abort(room, str(error))
 
