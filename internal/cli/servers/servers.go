@@ -25,6 +25,7 @@ type engine struct {
 	settle   func(*server) // derives the server's fields from its flags
 	refusals []refusal
 	facts    []fact
+	doubts   []doubt
 }
 
 var engines = []*engine{&sglang, &vllm}
@@ -42,6 +43,13 @@ func (r refusal) field() string { return spelled(r.flag) }
 type fact struct {
 	name string
 	of   func(*server) string
+}
+
+// doubt is a warning about two servers that work together.
+type doubt struct {
+	field   string
+	applies func(prefill, decode *server) bool
+	text    string
 }
 
 // server is one side.
@@ -108,6 +116,11 @@ func Judge(engineName, model string, prefill, decode Command) (*Verdict, error) 
 	if len(v.Reasons) == 0 && p.draft == "" && d.draft != "" {
 		v.Warnings = append(v.Warnings, kv.Reason{Field: "draft", Decode: d.draft,
 			Text: "only decode has a draft model, so the draft gets no cache for the prompt, and fewer of its tokens may be accepted"})
+	}
+	for _, w := range e.doubts {
+		if len(v.Reasons) == 0 && w.applies(p, d) {
+			v.Warnings = append(v.Warnings, kv.Reason{Field: w.field, Text: w.text})
+		}
 	}
 	return v, nil
 }

@@ -9,7 +9,10 @@ import (
 // pair is two servers, and the field of their only reason; "" if they work together. Flags may begin with a card and a colon.
 type pair struct{ model, prefill, decode, field string }
 
-const dynamo = "python3 -m dynamo.vllm "
+const (
+	dynamo   = "python3 -m dynamo.vllm "
+	vllmSums = `--kv-transfer-config {"enable_kv_checksum":true}`
+)
 
 var pairs = map[*engine][]pair{
 	&sglang: {
@@ -44,6 +47,7 @@ var pairs = map[*engine][]pair{
 		{"qwen3-32b", "mi355x:SGLANG_AITER_KV_CACHE_LAYOUT=vectorized_5d", "SGLANG_AITER_KV_CACHE_LAYOUT=vectorized_5d --tp 2", "--tp-size of attention, for pages in that order"},
 		{"qwen3-32b", "--disaggregation-max-top-logprobs-num 256", "", "--disaggregation-max-top-logprobs-num"},
 		{"qwen3-32b", "", "--disaggregation-enable-kv-checksum", "--disaggregation-enable-kv-checksum"},
+		{"deepseek-v4-pro", "--disaggregation-enable-kv-checksum", "--disaggregation-enable-kv-checksum", "--disaggregation-enable-kv-checksum"},
 		{"qwen3-32b", "SGLANG_ENABLE_DISAGG_SAMPLING_MASK=1", "", "SGLANG_ENABLE_DISAGG_SAMPLING_MASK"},
 		{"deepseek-v4-pro", "--dsv4-attn-backend trtllm", "--dsv4-attn-backend trtllm", "--dsv4-attn-backend"},
 		{"deepseek-v4.1", "h200:", "b200:", "--dsv4-attn-backend"},
@@ -87,6 +91,9 @@ var pairs = map[*engine][]pair{
 		{"qwen3-32b", `--kv-transfer-config {"kv_role":"kv_consumer"}`, "", "kv_role of --kv-transfer-config"},
 		{"qwen3-32b", "--nnodes 2 --kv-transfer-config.engine_id p", "", ""},
 		{"qwen3-32b", "--nnodes 2", "", ""},
+		{"qwen3-32b", `--kv-transfer-config {"enable_kv_checksum":true}`, `--kv-transfer-config {"enable_kv_checksum":false}`, "enable_kv_checksum of --kv-transfer-config"},
+		{"qwen3.5-397b", vllmSums, vllmSums + " -tp 2", ""},
+		{"qwen3.5-397b", vllmSums, vllmSums + " --spec-method ngram", "enable_kv_checksum of --kv-transfer-config"},
 		{"deepseek-r1", "-pcp 2", "", "--prefill-context-parallel-size"},
 		{"deepseek-r1", "", "-tp 8 -dcp 8", ""},
 		{"qwen3-32b", "", "-tp 8 -dcp 2", "--decode-context-parallel-size"},
@@ -196,5 +203,27 @@ func TestTheCommandsMayNameTheModel(t *testing.T) {
 	}
 	if _, err := Judge("vllm", "qwen3-8b", serve, Command{}); err == nil || !strings.Contains(err.Error(), "but --model is qwen3-8b") {
 		t.Errorf("got %v, want an error for two models", err)
+	}
+}
+
+func TestChecksumsThatSGLangCannotCompareAreWarnedOf(t *testing.T) {
+	const sums = "--disaggregation-enable-kv-checksum "
+	for _, c := range []struct {
+		model, prefill, decode string
+		warns                  bool
+	}{
+		{"qwen3-32b", "--tp 2", "--tp 4 --dp 2 --enable-dp-attention", false},
+		{"deepseek-r1", "--tp 2", "--tp 8", false},
+		{"qwen3-32b", "--tp 2", "--tp 4", true},
+		{"qwen3.5-397b", "--tp 2", "--tp 4", true},
+		{"qwen3-32b", "--page-size 16", "", true},
+		{"qwen3-32b", "--pp 2", "--pp 2", true},
+		{"deepseek-r1", "--speculative-algorithm EAGLE", "", true},
+		{"deepseek-r1", "--tp 2", "--tp 2 --dcp 2", true},
+	} {
+		v, err := Judge("sglang", c.model, Command{Flags: sums + c.prefill}, Command{Flags: sums + c.decode})
+		if err != nil || len(v.Reasons) > 0 || (len(v.Warnings) > 0) != c.warns {
+			t.Errorf("%+v: got %+v, %v", c, v, err)
+		}
 	}
 }

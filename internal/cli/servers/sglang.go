@@ -76,10 +76,17 @@ var sglang = engine{
 		{"kv-cache-dtype", hasNativeScales, "another, or another --attention-backend: SGLang does not list the scales that trtllm_mha keeps on this card"},
 		{"dcp-size", func(s *server) bool { return s.dcp > 1 && (!s.latent || s.index || sglangOpaque(s)) },
 			"1: where prefill and decode are apart, ranks divide the tokens only of latents without an indexer"},
+		{"disaggregation-enable-kv-checksum", func(s *server) bool {
+			return s.on("disaggregation-enable-kv-checksum") && (s.compressed || s.latent && strings.Contains(s.format, "fp4"))
+		}, "it off: SGLang cannot sum a compressed cache or 4-bit latents"},
 		{"dcp-size", func(s *server) bool { return s.dcp > 1 && s.cp > 1 }, "1 together with --attn-cp-size"},
 		{"page-size", func(s *server) bool {
 			return s.page == 1 && sglangWindows(s) && s.on("disaggregation-decode-enable-radix-cache")
 		}, "more than 1 for a model with windows, or no --disaggregation-decode-enable-radix-cache"},
+	},
+	doubts: []doubt{
+		{"--disaggregation-enable-kv-checksum", sumsUnlikePages,
+			"SGLang compares its checksums only between equal pages, so --disaggregation-enable-kv-checksum leaves some or all of this cache unchecked"},
 	},
 	facts: []fact{
 		{"--mamba-ssm-dtype", func(s *server) string { return only(s.state, s.given("mamba-ssm-dtype", "float32")) }},
@@ -131,6 +138,12 @@ func settleSGLang(s *server) {
 	if slices.Contains([]string{"NGRAM", "UNO", "DFLY"}, s.draft) { // they have no draft model
 		s.draft = ""
 	}
+}
+
+// sumsUnlikePages reports whether a decode rank gets SGLang's checksum of other bytes than it holds. Only the last stage's sum arrives.
+func sumsUnlikePages(p, d *server) bool {
+	sameHeads := p.tp/p.cp == d.tp/d.cp || !p.state && min(p.tp/p.cp, d.tp/d.cp) >= p.heads
+	return d.on("disaggregation-enable-kv-checksum") && (!sameHeads || p.page != d.page || p.draft != d.draft || max(p.pp, d.pp, p.dcp, d.dcp) > 1)
 }
 
 // attentionDP returns the number of data-parallel ranks within --tp-size.

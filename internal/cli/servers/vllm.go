@@ -22,6 +22,7 @@ var vllm = engine{
 		{names: "overrides hf-overrides", kind: object},
 		{names: "kv-transfer-config", kind: object},
 		{names: "kv-transfer-config.kv-role", choices: "kv_producer kv_consumer kv_both"},
+		{names: "kv-transfer-config.enable-kv-checksum", kind: toggle},
 		{names: "tensor-parallel-size tp", kind: count},
 		{names: "pipeline-parallel-size pp", kind: count},
 		{names: "data-parallel-size dp", kind: count},
@@ -64,6 +65,9 @@ var vllm = engine{
 		{"cp-kv-cache-interleave-size", func(s *server) bool { return s.dcp > 1 && !vllmOpaque(s) && bits.OnesCount(uint(interleave(s))) != 1 }, "a power of two"},
 		{"attention-config.hisparse-config", func(s *server) bool { return s.summary("attention-config.hisparse-config") != "" },
 			"none: KVFerry does not move a cache that lies in two memories"},
+		{"kv-transfer-config.enable-kv-checksum", func(s *server) bool {
+			return s.on("kv-transfer-config.enable-kv-checksum") && s.state && speculates(s)
+		}, "false for a model with state and speculation: vLLM also sums the state's rows for draft tokens, which do not move"},
 		{"swa-bounded-replay", func(s *server) bool { return ofDynamo(s) && replaysWindows(s) },
 			"--no-swa-bounded-replay: Dynamo's vLLM 0.31 would compute a loaded window again"},
 		{"mamba-cache-mode", func(s *server) bool { return ofDynamo(s) && cachesAllStates(s) },
@@ -71,6 +75,7 @@ var vllm = engine{
 	},
 	facts: []fact{
 		{"--kv-cache-dtype-skip-layers", func(s *server) string { return s.given("kv-cache-dtype-skip-layers", "none") }},
+		{"enable_kv_checksum of --kv-transfer-config", func(s *server) string { return strconv.FormatBool(s.on("kv-transfer-config.enable-kv-checksum")) }},
 		{"--mamba-cache-dtype", func(s *server) string { return only(s.state, plainType(s.given("mamba-cache-dtype", s.weightsType()))) }},
 		{"--mamba-ssm-cache-dtype", func(s *server) string { return only(s.state, s.given("mamba-ssm-cache-dtype", "auto")) }},
 		{"indexer_kv_dtype of --attention-config", func(s *server) string { return only(s.index, s.given("attention-config.indexer-kv-dtype", "auto")) }},
@@ -150,6 +155,11 @@ func interleave(s *server) int { return s.count("cp-kv-cache-interleave-size") }
 func vllmOpaque(s *server) bool {
 	plain := []string{"auto", "bfloat16", "float16", "fp8", "fp8_e4m3", "fp8_e5m2"}
 	return s.index || s.compressed || shuffled(s) || !slices.Contains(plain, s.given("kv-cache-dtype", "auto"))
+}
+
+// speculates reports whether the server guesses tokens, with or without a draft model.
+func speculates(s *server) bool {
+	return s.values["spec-method"] != "" || s.values["spec-model"] != "" || s.values["spec-tokens"] != ""
 }
 
 // vllmWindows reports whether the server frees the tokens before a sliding window. Llama 4 has chunks instead.
