@@ -14,7 +14,7 @@ from .. import device, tiny
 from ..device.mutants import mutated
 from ..lab import wrong
 from ..requests import Answer
-from . import damage, eagle, traffic
+from . import eagle, flips, traffic
 from .deployments import CACHING
 from .servers import Deployment, Pair, Role, gpu_environment
 
@@ -67,8 +67,8 @@ def unlike(lab: Lab) -> str:
 def _pair(lab: Lab, model: Path, prefill: Role, decode: Role) -> Iterator[Pair]:
     """Yields servers with the flag, of which decode can damage caches. Prefill's free pages hold the rows of an earlier prompt."""
     last = "scheduler.kvferry = self"
-    with mutated(lab.site, "sglang/manager.py", last, f"__import__('damage').install(self, held); {last}") as folder:
-        shutil.copy(damage.__file__, folder)
+    with mutated(lab.site, "sglang/manager.py", last, f"__import__('flips').install(self, held); {last}") as folder:
+        shutil.copy(flips.__file__, folder)
         variables = {"PYTHONPATH": f"{folder}:{gpu_environment(lab.environment(), device.LATE)['PYTHONPATH']}", "KVFERRY_VERIFY": "off"}
         prefill, decode = (replace(role, options=(*role.options, FLAG)) for role in (prefill, decode))
         servers = lab.pair(Deployment(model, prefill, decode, environment=variables, order=device.LATE))
@@ -89,5 +89,5 @@ def _check_right(model: tiny.Tiny, servers: Pair, asked: Sequence[Sequence[int]]
 
 def _check_caught(servers: Pair, prompt: Sequence[int], component: str) -> None:
     body = servers.body(prompt)
-    answer = servers.send(body | {"rid": f"{body['bootstrap_room']}{damage.MARK}{component}"})[1]
+    answer = servers.send(body | {"rid": f"{body['bootstrap_room']}{flips.MARK}{component}"})[1]
     assert answer.status == HTTPStatus.INTERNAL_SERVER_ERROR and "KV checksum mismatch" in str(answer.content), f"{component}: {answer}"
