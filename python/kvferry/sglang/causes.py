@@ -14,6 +14,7 @@ _SUMMARIES = {
     "expired": "the other server did not take part in time",
     "no-progress": "the transfer has stalled",
     "transport": "the connection between the servers has failed",
+    "corrupt": "the cache arrived changed",
     "no-capacity": "a server has no capacity for the request",
     **dict.fromkeys(("peer-lost", "detached", "roster-changed", "unknown-outcome"), "a server has stopped or restarted"),
     **dict.fromkeys(("no-node", "node-lost", "node-silent"), "this server has lost its KVFerry node"),

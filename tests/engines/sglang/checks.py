@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from .. import quick_start, selftest, stops
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
-from . import deployments, features, nodes, pauses, platforms, refusals, rolling, traffic, updates
+from . import corrupt, deployments, features, nodes, pauses, platforms, refusals, rolling, traffic, updates
 from .lab import Lab
 from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Role, role_environment
 
@@ -108,6 +108,7 @@ CHECKS = (
     Check("prefixes", deployments.prefixes),
     Check("tp-2-to-1", deployments.two_to_one),
     Check("stages", deployments.stages),
+    Check("corrupt", corrupt.handled),
     Check("staging", staging),
     Check("selftest-engine", lambda lab: selftest.on_cpu(lab, "sglang")),
 )

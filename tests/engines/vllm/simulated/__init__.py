@@ -10,7 +10,7 @@ from serve import environment
 
 from ...device import checks as device
 from ...device import direct
-from .. import GPU_OF_DYNAMO, reliances, updates
+from .. import GPU_OF_DYNAMO, corrupt, reliances, updates
 from ..checks import Check
 from . import answers, checksums, faults, features, formats, mutants, selftest
 from .lab import Lab
@@ -87,6 +87,8 @@ CHECKS = (
     Check("draft", formats.draft),
     Check("checksums", partial(checksums.verified, kind="llama", prefill_ranks=2)),
     *(Check(f"checksums-{kind}", partial(checksums.verified, kind=kind)) for kind in ("windows", "state")),
+    Check("corrupt", partial(corrupt.handled, kind="llama", policy="fail")),
+    *(Check(f"corrupt-state-{policy}", partial(corrupt.handled, kind="state", policy=policy)) for policy in ("recompute", "fail")),
     Check("features", features.plain),
     Check("features-refused", features.refused),
     Check("selftest-engine", selftest.run),
