@@ -21,36 +21,70 @@ sys.path.append(str(ROOT / "scripts"))
 from serve import deployment, environment, machine, prepare, processes, progress, question, sglang  # noqa: E402
 
 Failure = progress.Failure
-LISTING = "GPU-aa11, 580.65.06\nGPU-aa22, 580.65.06\nGPU-bb33, 580.65.06\n"
+LISTING = "".join(f"GPU-{name}, 580.65.06, 9.0, 81000, Default\n" for name in ("aa11", "aa22", "bb33"))
 GPUS = machine.visible_gpus(LISTING, None)
 COMPLETE = machine.Machine("x86_64", (2, 36), (1, 26), (13, 0), frozenset({"cc", "c++", "lscpu"}), True, True, GPUS)
 PORTS = sglang.Ports(8000, 8001, 1, 2, 3, 4)
 
 
+def with_one(line="9.0, 81000, Default", **change):
+    """Returns a machine with one GPU. line: its compute capability, free MiB and compute mode."""
+    return dataclasses.replace(COMPLETE, gpus=machine.visible_gpus(f"GPU-aa11, 580.65.06, {line}\n", None), **change)
+
+
+GH200, GB200, SPARK = (with_one(f"{line}, Default", processor="aarch64") for line in ("9.0, 97000", "10.0, 189000", "12.1, [N/A]"))
+
+
 @pytest.mark.parametrize(
-    ("listing", "visible", "wanted", "device"),
+    ("listing", "visible", "wanted", "used"),
     [
-        (LISTING, None, "", "gpu"),
-        (LISTING, "2, 0", "gpu", "gpu"),
-        (LISTING, "GPU-bb,GPU-aa1", "", "gpu"),
-        (LISTING, None, "cpu", "cpu"),
-        (LISTING, "", "", "cpu"),
-        (LISTING, "1", "", "cpu"),
-        (LISTING, "0,-1,1", "", "cpu"),
-        (LISTING, "0,3", "", "cpu"),
-        (LISTING, "GPU-aa,2", "", "cpu"),
-        ("NVIDIA-SMI has failed because it couldn't communicate with the NVIDIA driver.\n", None, "", "cpu"),
-        ("", None, "", "cpu"),
+        (LISTING, None, "", 2),
+        (LISTING, "2, 0", "gpu", 2),
+        (LISTING, "GPU-bb,GPU-aa1", "", 2),
+        (LISTING, None, "cpu", 0),
+        (LISTING, "", "", 0),
+        (LISTING, "1", "", 1),
+        (LISTING, "1", "cpu", 0),
+        (LISTING, "0,-1,1", "", 1),
+        (LISTING, "0,3", "gpu", 1),
+        (LISTING, "GPU-aa,2", "", 0),
+        ("NVIDIA-SMI has failed because it couldn't communicate with the NVIDIA driver.\n", None, "", 0),
+        ("", None, "", 0),
     ],
 )
-def test_gpus_are_used_if_two_are_visible(listing, visible, wanted, device):
-    assert machine.choose_device(machine.visible_gpus(listing, visible), wanted)[0] == device
+def test_up_to_two_visible_gpus_are_used(listing, visible, wanted, used):
+    found = dataclasses.replace(COMPLETE, gpus=machine.visible_gpus(listing, visible))
+    device = machine.choose_device(found, wanted)[0]
+    assert (device == "gpu", sglang.shares_gpu(device, found)) == (used > 0, used == 1)
 
 
-@pytest.mark.parametrize(("wanted", "text"), [("gpu", "got 1 NVIDIA GPU, want 2"), ("tpu", "DEVICE: got tpu, want cpu or gpu")])
+@pytest.mark.parametrize("found", [GH200, GB200, SPARK])
+def test_one_gpu_on_arm64_lacks_nothing(found):
+    assert machine.choose_device(found, "")[0] == "gpu" and not machine.lacks(found, "gpu", (1, 26))
+
+
+@pytest.mark.parametrize(
+    ("found", "text"),
+    [
+        (with_one(nvcc=()), "CUDA toolkit: got none"),
+        (with_one("6.1, 8000, Default"), "compute capability: got 6.1, want 7.5"),
+        (with_one("8.6, 3800, Default"), "memory of the GPU: got 4.0 GB free, want 6.0"),
+        (with_one("9.0, 81000, Exclusive_Process"), "nvidia-smi -c DEFAULT"),
+    ],
+)
+def test_cpus_replace_a_single_gpu_that_cannot_serve_if_they_can(found, text):
+    device, reason = machine.choose_device(found, "")
+    assert device == "cpu" and text in reason
+    for stuck, wanted in ((found, "gpu"), (dataclasses.replace(found, processor="aarch64"), "")):
+        assert machine.choose_device(stuck, wanted)[0] == "gpu"
+        (line,) = machine.lacks(stuck, "gpu", (1, 26))
+        assert text in line and ("DEVICE=cpu" in line) == bool(wanted)
+
+
+@pytest.mark.parametrize(("wanted", "text"), [("gpu", "got no NVIDIA GPU, want one"), ("tpu", "DEVICE: got tpu, want cpu or gpu")])
 def test_a_device_that_cannot_be_had_is_refused(wanted, text):
     with pytest.raises(Failure, match=text):
-        machine.choose_device(GPUS[:1], wanted)
+        machine.choose_device(dataclasses.replace(COMPLETE, gpus=()), wanted)
 
 
 @pytest.mark.parametrize(
@@ -82,13 +116,35 @@ def test_memory_must_hold_the_servers_and_the_weights():
 
 
 def test_servers_on_gpus_get_one_each_and_nothing_of_the_cpu():
-    prefill, decode, _ = sglang.programs("gpu", "m", Path("/m"), PORTS, Path("/site"), 8)
+    prefill, decode, _ = sglang.programs("gpu", COMPLETE, "m", Path("/m"), PORTS, Path("/site"), 8)
     assert "--base-gpu-id" not in prefill.arguments and "--base-gpu-id 1" in " ".join(decode.arguments)
     for server in (prefill, decode):
         assert "--disaggregation-transfer-backend kvferry" in " ".join(server.arguments)
         assert not {"--device", "--dtype", "--attention-backend", "--max-total-tokens"} & set(server.arguments)
         assert server.variables["PYTHONPATH"] == "/site"
         assert not {"CUDA_VISIBLE_DEVICES", *sglang.CPU_VARIABLES} & server.variables.keys()
+
+
+@pytest.mark.parametrize(("found", "host_gb"), [(with_one("8.9, 23000, Default"), 500), (SPARK, 29)])
+def test_a_shared_gpu_must_hold_the_weights_twice(found, host_gb):
+    machine.check_shared_gpu(found.gpus[0], host_gb * 10**9, 7 * 10**9)
+    with pytest.raises(Failure, match=r"got 24\.\d GB free, want 26\.0.*smaller MODEL"):
+        machine.check_shared_gpu(found.gpus[0], host_gb * 10**9, 8 * 10**9)
+
+
+def test_servers_on_one_gpu_get_equal_shares_and_leave_memory_for_computing():
+    free, taken = 1.0, []
+    for server in sglang.programs("gpu", with_one(), "m", Path("/m"), PORTS, Path("/site"), 8)[:2]:
+        assert "--base-gpu-id" not in server.arguments and "--max-total-tokens" in server.arguments
+        taken.append(free * float(server.arguments[server.arguments.index("--mem-fraction-static") + 1]))
+        free -= taken[-1]
+    assert taken[0] == pytest.approx(taken[1], abs=0.01) and free > 0.15
+
+
+@pytest.mark.parametrize("found", [COMPLETE, with_one(), GH200, dataclasses.replace(COMPLETE, processor="aarch64"), GB200, SPARK])
+def test_only_hopper_on_arm64_needs_another_attention_backend(found):
+    needs = found.processor == "aarch64" and found not in (GB200, SPARK)
+    assert ["--attention-backend flashinfer" in flags for flags in sglang.gpu_flags(found)] == [needs] * 2
 
 
 def test_the_nodes_do_not_join_the_users_cluster():

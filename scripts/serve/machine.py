@@ -22,6 +22,14 @@ CUDA = 13
 DRIVER = 580
 # The processes of two servers and the router, without the weights.
 SERVERS_GB = 5
+# The oldest GPU that CUDA 13 and SGLang support.
+CAPABILITY = (7, 5)
+# The packages for CPUs are pinned and tested only for this one.
+CPU_PROCESSOR = "x86_64"
+# On a single GPU, each server's weights and cache get at most this part of the free memory. The rest is for computing.
+SHARE = 0.4
+# An estimate of what both servers need there beside the weights: CUDA contexts, graphs, workspaces and small caches.
+SHARED_GB = 6
 # nvidia-smi takes seconds for each GPU that is not in persistence mode, and go may have to download its toolchain.
 PROGRAM_S = 120
 
@@ -32,6 +40,9 @@ class Gpu:
 
     uuid: str
     driver: int
+    capability: tuple[int, ...] = ()  # empty: unknown
+    free: int | None = None  # bytes. None: it uses the host's memory, as in a DGX Spark
+    is_exclusive: bool = False  # only one process may use it
 
 
 @dataclass(frozen=True)
@@ -52,7 +63,8 @@ def read(project: Path) -> Machine:
     """Returns the facts of this machine."""
     go = shutil.which("go") or "/usr/local/go/bin/go"
     nvcc = shutil.which("nvcc") or os.environ.get("CUDA_HOME", "/usr/local/cuda") + "/bin/nvcc"
-    listing = _output(["nvidia-smi", "--query-gpu=uuid,driver_version", "--format=csv,noheader"], project)
+    fields = "uuid,driver_version,compute_cap,memory.free,compute_mode"
+    listing = _output(["nvidia-smi", f"--query-gpu={fields}", "--format=csv,noheader,nounits"], project)
     return Machine(
         processor=platform.machine(),
         glibc=version(platform.libc_ver()[1]),
@@ -73,7 +85,10 @@ def version(text: str) -> tuple[int, ...]:
 
 def visible_gpus(listing: str, visible: str | None) -> tuple[Gpu, ...]:
     """Returns the GPUs of nvidia-smi's listing that CUDA_VISIBLE_DEVICES leaves. CUDA stops at the first entry that names no GPU."""
-    gpus = [Gpu(uuid, int(driver)) for uuid, driver in re.findall(r"^(GPU-\S+), (\d+)", listing, re.MULTILINE)]
+    gpus = [
+        Gpu(uuid, int(driver), version(capability), int(mib) << 20 if mib.isdecimal() else None, mode.startswith("Exclusive"))
+        for uuid, driver, capability, mib, mode in re.findall(r"^(GPU-\S+), (\d+)\S*, (.*), (.*), (.*)$", listing, re.MULTILINE)
+    ]
     if visible is None:
         return tuple(gpus)
     chosen = []
@@ -85,18 +100,24 @@ def visible_gpus(listing: str, visible: str | None) -> tuple[Gpu, ...]:
     return tuple(chosen)
 
 
-def choose_device(gpus: Sequence[Gpu], wanted: str) -> tuple[str, str]:
-    """Returns cpu or gpu, and the reason. wanted is one of those, or empty."""
+def choose_device(machine: Machine, wanted: str) -> tuple[str, str]:
+    """Returns cpu or gpu, and the reason. wanted is one of those, or empty.
+
+    A single GPU that cannot serve is often a laptop's, so the CPUs take its place if they can.
+    """
     if wanted not in ("", "cpu", "gpu"):
         raise Failure(f"DEVICE: got {wanted}, want cpu or gpu")
     if wanted == "cpu":
         return "cpu", "DEVICE=cpu"
-    found = f"{len(gpus)} NVIDIA GPU{'' if len(gpus) == 1 else 's'}"
-    if len(gpus) >= 2:
-        return "gpu", f"found {found}"
-    if wanted == "gpu":
-        raise Failure(f"DEVICE=gpu: got {found}, want 2 that nvidia-smi lists and CUDA_VISIBLE_DEVICES allows")
-    return "cpu", f"found {found}, and prefill and decode need one each"
+    if not machine.gpus:
+        if wanted == "gpu":
+            raise Failure("DEVICE=gpu: got no NVIDIA GPU, want one that nvidia-smi lists and CUDA_VISIBLE_DEVICES allows")
+        return "cpu", "found no NVIDIA GPU"
+    if len(machine.gpus) > 1:
+        return "gpu", f"found {len(machine.gpus)} NVIDIA GPUs"
+    if not wanted and machine.processor == CPU_PROCESSOR and (missing := _lacks_for_gpus(machine)):
+        return "cpu", "\n  ".join(["found 1 NVIDIA GPU, but it cannot serve:", *missing])
+    return "gpu", "found 1 NVIDIA GPU, which prefill and decode share"
 
 
 def lacks(machine: Machine, device: str, go: tuple[int, ...]) -> list[str]:
@@ -109,18 +130,44 @@ def lacks(machine: Machine, device: str, go: tuple[int, ...]) -> list[str]:
     ]
     if device == "cpu":
         needs += [
-            (machine.processor == "x86_64", f"processor: got {machine.processor}, want x86_64, or two GPUs"),
+            (machine.processor == CPU_PROCESSOR, f"processor: got {machine.processor}, want {CPU_PROCESSOR}, or an NVIDIA GPU"),
             ("lscpu" in machine.programs, "lscpu: got none on PATH: apt install util-linux"),
         ]
-    else:  # SGLang compiles kernels when it starts
-        driver, otherwise = machine.gpus[0].driver, "; or run make serve DEVICE=cpu"
+    otherwise = "; or run make serve DEVICE=cpu" * (machine.processor == CPU_PROCESSOR)
+    for_gpus = _lacks_for_gpus(machine) if device == "gpu" else []
+    return [line for met, line in needs if not met] + [line + otherwise for line in for_gpus]
+
+
+def _lacks_for_gpus(machine: Machine) -> list[str]:
+    gpu = machine.gpus[0]
+    needs = [  # SGLang compiles kernels when it starts
+        (gpu.driver >= DRIVER, f"NVIDIA driver: got {gpu.driver}, want {DRIVER} or newer"),
+        (machine.nvcc >= (CUDA,), f"CUDA toolkit: got {_dotted(machine.nvcc)}, want nvcc {CUDA} on PATH or in CUDA_HOME"),
+        ("c++" in machine.programs, "C++ compiler: got no c++ on PATH: apt install build-essential"),
+        (machine.has_python_headers, "Python: got no Python.h: apt install python3-dev"),
+        ((gpu.capability or CAPABILITY) >= CAPABILITY, f"compute capability: got {_dotted(gpu.capability)}, want {_dotted(CAPABILITY)}"),
+    ]
+    if len(machine.gpus) == 1:
+        shortage = _shortage(gpu.free, 0) if gpu.free is not None else ""
         needs += [
-            (driver >= DRIVER, f"NVIDIA driver: got {driver}, want {DRIVER} or newer{otherwise}"),
-            (machine.nvcc >= (CUDA,), f"CUDA toolkit: got {_dotted(machine.nvcc)}, want nvcc {CUDA} on PATH or in CUDA_HOME{otherwise}"),
-            ("c++" in machine.programs, f"C++ compiler: got no c++ on PATH: apt install build-essential{otherwise}"),
-            (machine.has_python_headers, f"Python: got no Python.h: apt install python3-dev{otherwise}"),
+            (not gpu.is_exclusive, "compute mode of the GPU: got one for a single process, want Default: nvidia-smi -c DEFAULT"),
+            (not shortage, shortage),
         ]
     return [line for met, line in needs if not met]
+
+
+def check_shared_gpu(gpu: Gpu, host: int, weights: int) -> None:
+    """Raises unless two servers fit on a GPU. host: the host's available bytes. weights: the bytes of one server's."""
+    if shortage := _shortage(host - SERVERS_GB * 10**9 if gpu.free is None else gpu.free, weights):
+        raise Failure(shortage)
+
+
+def _shortage(free: int, weights: int) -> str:
+    """Returns why two servers do not fit into the free bytes of a GPU, or ""."""
+    if free / 1e9 >= (needed := SHARED_GB + weights / 1e9 / SHARE):
+        return ""
+    remedy = "end other programs" + (", or choose a smaller MODEL" if weights else "")
+    return f"memory of the GPU: got {free / 1e9:.1f} GB free, want {needed:.1f} for two servers: {remedy}"
 
 
 def check_memory(available: int, weights: int) -> None:

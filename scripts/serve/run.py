@@ -46,7 +46,9 @@ def main() -> int:
 def serve(model: str, port: str, wanted_device: str, cleanup: contextlib.ExitStack) -> NoReturn:
     """Checks the machine, installs, starts the programs, asks the question, and waits."""
     ports = prepare.claim_ports(port)
-    device = check_machine(wanted_device)
+    found = machine.read(PROJECT)
+    device = check_machine(found, wanted_device)
+    shares = sglang.shares_gpu(device, found)
     folder = prepare.claim_folder(PROJECT, ports.router)
 
     engine = environment.make(sglang.NEEDS[device])
@@ -55,6 +57,8 @@ def serve(model: str, port: str, wanted_device: str, cleanup: contextlib.ExitSta
     files, weights = prepare.fetch_model(python, model, folder)
     if device == "cpu":
         machine.check_memory(machine.available_memory(), weights * sglang.CPU_WEIGHT_COPIES)
+    if shares:
+        machine.check_shared_gpu(found.gpus[0], machine.available_memory(), weights)
     site = prepare.install_project(python, PROJECT, folder)
 
     # Not in the folder of the run, whose path may be too long for a socket.
@@ -63,8 +67,9 @@ def serve(model: str, port: str, wanted_device: str, cleanup: contextlib.ExitSta
     deployment = Deployment(python, variables, folder)
     cleanup.callback(deployment.stop)
     cleanup.callback(processes.freeze_descendants)  # runs first, or the nodes would log that the servers are lost
-    *servers, router = sglang.programs(device, model, files, ports, site, len(os.sched_getaffinity(0)))
-    deployment.start(servers)
+    *servers, router = sglang.programs(device, found, model, files, ports, site, len(os.sched_getaffinity(0)))
+    for together in [[server] for server in servers] if shares else [servers]:
+        deployment.start(together)
     deployment.start([router])
 
     chat = f"{sglang.url(ports.router)}/v1/chat/completions"
@@ -86,11 +91,10 @@ def serve(model: str, port: str, wanted_device: str, cleanup: contextlib.ExitSta
     deployment.watch()
 
 
-def check_machine(wanted_device: str) -> str:
+def check_machine(found: machine.Machine, wanted_device: str) -> str:
     """Returns the device for the servers. Raises if a prerequisite is missing."""
-    found = machine.read(PROJECT)
-    device, reason = machine.choose_device(found.gpus, wanted_device)
-    print(f"SGLang will run on {device.upper()}s: {reason}", flush=True)
+    device, reason = machine.choose_device(found, wanted_device)
+    print(f"SGLang will run on {'the GPU' if sglang.shares_gpu(device, found) else device.upper() + 's'}: {reason}", flush=True)
     go = machine.version((PROJECT / "go.mod").read_text().partition("\ngo ")[2])
     if lacks := machine.lacks(found, device, go):
         raise Failure("\n  ".join(["this machine lacks prerequisites:", *lacks]))

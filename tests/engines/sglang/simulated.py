@@ -15,6 +15,9 @@ from pathlib import Path
 
 import torch
 
+from serve import machine
+from serve.sglang import gpu_flags
+
 from .. import device, tiny
 from ..device import bad_card, direct
 from ..device import checks as device_checks
@@ -123,6 +126,14 @@ def kind(lab: Lab, name: str, order: str) -> str:
     """Another kind of cache."""
     decode = Role(options=() if name == "mamba" else (CACHING,))
     return serve(lab, Deployment(lab.tiny(name).folder, decode=decode, order=order))
+
+
+def one_gpu(lab: Lab) -> str:
+    """Both servers run on one GPU, with the memory flags of `make serve`."""
+    found = machine.Machine("x86_64", (), (), (), frozenset(), True, True, (machine.Gpu("GPU-0", machine.DRIVER),))
+    small = "--base-gpu-id 0 --max-running-requests 4"
+    prefill, decode = (Role(options=(*flags.split(), *small.split())) for flags in gpu_flags(found))
+    return serve(lab, Deployment(lab.tiny("llama").folder, prefill, decode, order=device.LATE))
 
 
 def whole_pages(lab: Lab) -> str:
@@ -269,6 +280,7 @@ CHECKS = (
     Check("state", functools.partial(kind, name="mamba", order=device.LATE)),
     Check("latents", functools.partial(kind, name="latents", order=SEEDED)),
     Check("whole-pages", whole_pages),
+    Check("one-gpu", one_gpu),
     Check("fp8", fp8),
     Check("draft", draft),
     Check("checksums", functools.partial(checksums.verified, kind="llama", components=["v"], ranks=2)),
