@@ -19,6 +19,7 @@ BYTES = 4096
 def handled(lab: Lab) -> str:
     """The request fails with the cause and without a token. Decode's prefix cache keeps none of its pages."""
     usual, asked = lab.usual(), lab.prompts(seed=8, lengths=(33, 70, 150))
+    lab.verdicts.expect("different")
     with damage.nodes(lab) as damaged:
         variables = damaged.environment | STAGED | {"KVFERRY_VERIFY": "all"}
         servers = lab.pair(replace(usual, decode=replace(usual.decode, tensor_parallel=2, options=(CACHING,)), environment=variables))

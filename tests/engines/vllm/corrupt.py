@@ -16,6 +16,7 @@ BYTES = 4096
 
 def handled(lab: Lab, kind: str, policy: str) -> str:
     """Decode computes the prompt or fails the request, as kv_load_failure_policy says. Its prefix cache keeps nothing of the load."""
+    lab.verdicts.expect("different")
     with damage.nodes(lab) as damaged:
         variables = damaged.environment | {"KVFERRY_VERIFY": "all"}
         role = lab.tiny_role(kind, connector=OBSERVED | {"kv_load_failure_policy": policy}, environment=variables)
