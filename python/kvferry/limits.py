@@ -265,3 +265,49 @@ SELFTEST_PROGRESS_SECONDS = 15.0
 # Log-probabilities of the selftest's model that differ by no more than this count as equal. Rounding to bfloat16 changes them by
 # up to a fifth, and a missing cache by several units.
 SELFTEST_TIE = 0.5
+
+# Each request to a rank of the selftest. The longest ones import torch from a network file system, or compile the kernels.
+SELFTEST_RANK_SECONDS = 180.0
+
+# The selftest looks for its ranks' answers at this interval, and a rank at its rooms at the shorter one.
+SELFTEST_LOOK_SECONDS = 0.005
+SELFTEST_ROOM_LOOK_SECONDS = 0.0005
+
+# Engines pair within milliseconds, or seconds if some rails are dead. A pair that is refused for the shorter time stays so.
+SELFTEST_PAIR_SECONDS = 30.0
+SELFTEST_VERDICT_SECONDS = 3.0
+
+# Waits after which the selftest goes on anyway: for a card to give up on a dead rail, an engine to detach, and its last message.
+SELFTEST_SETTLE_SECONDS = 10.0
+
+# How long one host waits for the other. The user may have to log in there first.
+SELFTEST_PEER_SECONDS = 900.0
+
+# The ports of each host: four for each of its two nodes. They lie above those of a node with the default settings.
+SELFTEST_PORT = 7960
+SELFTEST_PORTS = 8
+
+# How often the selftest plants a wrong byte, if a repeated write mends it. A pair that changes its provider does that once.
+SELFTEST_PLANT_TRIES = 3
+
+# The length of each measurement.
+SELFTEST_TIMED_SECONDS = 1.0
+
+# A plain copy, against which the ring is compared. It is far larger than a CPU's caches.
+SELFTEST_COPY_BYTES = 256 << 20
+
+# A product of such matrices fills an H100 for 2 ms, as a layer of a prefill does. The queue outlasts a few waits for the GIL.
+SELFTEST_MATRIX_ROWS = 8192
+SELFTEST_MATRIX_QUEUE = 16
+
+# How long the selftest runs Python between two looks at its rooms and products, as a scheduler does in a step.
+SELFTEST_GIL_SECONDS = 0.005
+
+# A rail is slow below this share of what it is compared with. A link with half its lanes is below it, and noise is not.
+SELFTEST_SLOW_SHARE = 0.6
+
+# A pair takes far cards if they carry this share of its bytes. They carry a few while the nearest ones connect.
+SELFTEST_FAR_SHARE = 0.25
+
+# More than PCIe 5 carries. A GPU that reads its cache more slowly, and was far faster before, reads it from host memory.
+SELFTEST_BUS_GB_PER_S = 70.0

@@ -27,7 +27,7 @@ MODEL = Model("test", [Component("k", range(LAYERS), HEADS, 4 * ELEMENTS, "f32")
 TURNS = (
     ("test_node.py",),
     ("test_lost.py",),
-    ("test_upgrade.py",),
+    ("test_upgrade.py", "test_selftest.py"),
     ("test_build.py", "test_staging_cost.py", "test_staging_failures.py"),
 )
 if _turn := os.environ.get("KVFERRY_TEST_TURN"):

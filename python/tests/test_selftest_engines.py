@@ -117,7 +117,7 @@ child = subprocess.Popen(["sh", "-c", "trap '' TERM; exec sleep 600"], start_new
 pathlib.Path(role).write_text(f"{os.getpid()} {child.pid}")
 while role == "decode" or sys.argv[-1] != "--crash" or not os.path.exists("decode"):
     time.sleep(0.1)
-sys.exit(f"no memory; KVFERRY_JOIN is {os.environ.get('KVFERRY_JOIN')}")
+sys.exit(f"no memory; KVFERRY_JOIN is {os.environ.get('KVFERRY_JOIN')}, KVFERRY_VERIFY {os.environ['KVFERRY_VERIFY']}")
 """
 
 
@@ -129,7 +129,7 @@ def check_nothing_is_left(folder, output):
 
 def test_a_server_that_ends_is_reported_with_its_log(tmp_path):
     output = end(start(tmp_path, "--engine", "sglang", "--device", "cpu", "--", "--crash", server=SERVER), 1)
-    assert "start FAILED: prefill has ended with exit code 1" in output and "no memory; KVFERRY_JOIN is None" in output
+    assert "start FAILED: prefill has ended with exit code 1" in output and "no memory; KVFERRY_JOIN is None, KVFERRY_VERIFY all" in output
     check_nothing_is_left(tmp_path, output)
 
 

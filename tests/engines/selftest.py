@@ -41,7 +41,8 @@ class Selftest:
         code, output = self._run()
         assert code == 0 and re.findall(r"^(\w+) passed", output, re.MULTILINE) == STEPS, output
         with in_place_of(self.lab.program_path, build_without_copying(ROOT, self.lab.scratch())):
-            self.fails("tokens FAILED: 5 of 5 answers differ")
+            # The sums would fail those rooms before any token is compared.
+            replace(self, environment={**self.environment, "KVFERRY_VERIFY": "off"}).fails("tokens FAILED: 5 of 5 answers differ")
         return "it passes, and fails without copies"
 
     def fails(self, symptom: str, first: Path | None = None) -> None:

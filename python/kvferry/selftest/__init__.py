@@ -1,5 +1,12 @@
-"""Checks an installation, and prints a report that can be sent to others: python -m kvferry.selftest
+"""Checks an installation on its hardware, and prints a report that can be sent to others: python -m kvferry.selftest
 
-Two processes each attach an engine to a separate node and transfer rooms. Prefill's memory is
-generated from a seed, so decode can verify every byte. With --engine, the subpackage engines runs real servers instead.
+The command's process decides, and never loads a GPU's driver. It starts a node for each side, and a process for each rank.
+Prefill's cache is generated from a seed, so decode can compare every byte.
+
+    command     runs the test, and ends every process
+    steps       what is tried, on one host or between two. `trial` moves caches for it, and `verdicts` judges
+    side        the node and the ranks of one role. `remote` stands for those of another host
+    rank        the process of a rank, with its `cache`, `rooms` and `speed`
+
+With --engine, the subpackage engines runs real servers instead.
 """

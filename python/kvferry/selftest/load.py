@@ -1,92 +1,119 @@
-"""The cache contents and requests of the selftest."""
+"""The caches and the requests of the selftest. Both sides compute them alike."""
 
 from __future__ import annotations
 
+import functools
 import random
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from .. import Component, Model
 
-COMPONENTS = ("k", "v")
+STRIPS = 2  # of a page that is stored in tiles
+_PERIOD = 1_000_003  # bytes after which prefill's content repeats. It is a prime, so no two pages are equal
 
 
 @dataclass(frozen=True)
-class Request:
-    """A request, and where its tokens are on the two sides."""
+class Part:
+    """A component of the cache."""
 
-    number: int
+    name: str
+    heads: int
+    head_bytes: int
+    # The role that stores a page in tiles, by strip, head, row and byte. The other stores it plainly, so that errors cannot cancel.
+    tiled: str = ""
+
+
+class Array(NamedTuple):
+    """One layer of a component."""
+
+    part: Part
+    layer: int
+    offset: int  # in the cache
+    page: int  # bytes
+
+
+class Request(NamedTuple):
+    """A request, and its pages on the two sides."""
+
     length: int
-    prefill: list[int]  # pages
+    prefill: list[int]
     decode: list[int]
 
 
 @dataclass(frozen=True)
 class Load:
-    """The cache shape, which is the same on both sides, and the requests."""
+    """The shape of a cache, and requests that are open at the same time."""
 
-    rooms: int
-    shortest: int  # tokens of a request
-    longest: int
+    parts: tuple[Part, ...]
+    layers: int
     pages: int
     tokens: int  # of a page
-    layers: int
-    heads: int
-    head_bytes: int
-    rounds: int = 1  # of all requests; only the last is timed
+    lengths: tuple[int, ...]  # of the requests
 
-    @property
-    def row(self) -> int:
-        return self.heads * self.head_bytes
-
-    @property
-    def page(self) -> int:
-        return self.tokens * self.row
-
-    @property
-    def tensor(self) -> int:
-        """Returns the bytes of a component of a layer."""
-        return self.pages * self.page
+    def arrays(self) -> Iterator[Array]:
+        offset = 0
+        for part in self.parts:
+            page = self.tokens * part.heads * part.head_bytes
+            for layer in range(self.layers):
+                yield Array(part, layer, offset, page)
+                offset += self.pages * page
 
     @property
     def memory(self) -> int:
-        return len(COMPONENTS) * self.layers * self.tensor
+        return sum(self.pages * array.page for array in self.arrays())
 
     def model(self) -> Model:
-        return Model("selftest", [Component(name, range(self.layers), self.heads, self.head_bytes, "uint8") for name in COMPONENTS])
+        return Model("selftest", [Component(part.name, range(self.layers), part.heads, part.head_bytes, "uint8") for part in self.parts])
 
-    def source(self) -> bytes:
-        """Returns the content of prefill's cache: one random block, repeated. The block size is not a multiple of the row size."""
-        block = random.Random(2).randbytes(1_000_003)
-        return (block * (self.memory // len(block) + 1))[: self.memory]
+    def requests(self) -> list[Request]:
+        rng, found = random.Random(1), []
+        sources, targets = (iter(rng.sample(range(self.pages), self.pages)) for _ in range(2))
+        for length in self.lengths:
+            pages = range(-(-length // self.tokens))
+            found.append(Request(length, [next(sources) for _ in pages], [next(targets) for _ in pages]))
+        return found
 
-    def requests(self) -> Iterator[Request]:
-        """Yields the requests, which are the same on both sides."""
-        rng = random.Random(1)
-        free = list(range(1, self.pages))
-        rng.shuffle(free)
-        for number in range(1, self.rooms + 1):
-            length = rng.randint(self.shortest, self.longest)
-            pages = -(-length // self.tokens)
-            taken, free = free[:pages], free[pages:]
-            yield Request(number, length, rng.sample(range(self.pages), pages), taken)
+    def source(self, array: Array, page: int, rank: int) -> bytes:
+        """Returns a page of a prefill rank, by row, head and byte."""
+        at = (array.offset + page * array.page + rank * _PERIOD // 61) % _PERIOD
+        return _block()[at : at + array.page]
 
-    def wrong_rows(self, got: bytes) -> int:
-        """Counts the wrong rows in decode's cache, including rows that must remain untouched."""
-        source, want, row = self.source(), bytearray(self.memory), self.row
-        for r in self.requests():
-            for tensor in range(0, self.memory, self.tensor):
-                for i, (target, origin) in enumerate(zip(r.decode, r.prefill, strict=True)):
-                    length = min(self.tokens, r.length - i * self.tokens) * row
-                    to, at = tensor + target * self.page, tensor + origin * self.page
-                    want[to : to + length] = source[at : at + length]
-        if got == want:
-            return 0
-        return sum(got[at : at + row] != want[at : at + row] for at in range(0, self.memory, row))
+    def wanted(self, array: Array, rank: int) -> Iterator[bytes]:
+        """Yields decode's pages after the requests have come from a prefill rank. All other rows stay zero."""
+        row, origins = array.page // self.tokens, {}
+        for request in self.requests():
+            for at, (target, source) in enumerate(zip(request.decode, request.prefill, strict=True)):
+                origins[target] = source, min(self.tokens, request.length - at * self.tokens)
+        for page in range(self.pages):
+            source, rows = origins.get(page, (0, 0))
+            yield self.source(array, source, rank)[: rows * row].ljust(array.page, b"\0")
+
+    def stored(self, array: Array, role: str, page: bytes) -> bytes:
+        """Returns the bytes of a page in the order in which a role stores them."""
+        if array.part.tiled != role:
+            return page
+        heads, size, rows = array.part.heads, array.part.head_bytes, self.tokens // STRIPS
+        starts = [((strip * rows + row) * heads + head) * size for strip in range(STRIPS) for head in range(heads) for row in range(rows)]
+        return b"".join(page[start : start + size] for start in starts)
 
 
-# Small and uneven: 24 requests of up to two pages.
-CHECK = Load(rooms=24, shortest=1, longest=32, pages=64, tokens=16, layers=4, heads=2, head_bytes=128)
-# Large and even: 16 requests of 16 MiB each. The first round pays for the page faults of new mappings.
-SPEED = Load(rooms=16, shortest=512, longest=512, pages=520, tokens=16, layers=8, heads=8, head_bytes=256, rounds=2)
-LOADS = {"check": CHECK, "speed": SPEED}
+@functools.cache
+def _block() -> bytes:
+    return 2 * random.Random(2).randbytes(_PERIOD)
+
+
+# The kernel moves words of 16, 4 or 1 bytes: the widest that divide a page. Pages of the first part are large enough to go direct.
+_PLAIN = Part("words_of_16", 4, 256), Part("words_of_4", 3, 12), Part("words_of_1", 3, 7)
+_VIEWS = tuple(replace(part, name=f"{role}_view_of_{part.name}", tiled=role) for role in ("prefill", "decode") for part in _PLAIN)
+_CHECK = Load(_PLAIN, layers=2, pages=32, tokens=6, lengths=(12, 1, 5, 7, 17, 24))
+# Eight requests of 64 MiB keep a card of 400 Gb/s busy for 10 ms, which is several times what the ranks need to open the next ones.
+_SPEED = Load((Part("k", 8, 256), Part("v", 8, 256)), layers=8, pages=1024, tokens=16, lengths=(2048,) * 8)
+
+LOADS = {
+    "check": _CHECK,
+    "views": replace(_CHECK, parts=_PLAIN + _VIEWS, layers=1, lengths=(1, 10, 17)),  # a cache with views cannot go direct
+    "speed": _SPEED,
+    "speed-on-cpu": replace(_SPEED, layers=2),
+}

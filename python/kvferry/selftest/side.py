@@ -1,117 +1,189 @@
-"""One of the two engines of the selftest."""
+"""The node and the ranks of one role, on this host."""
 
 from __future__ import annotations
 
-import mmap
+import contextlib
+import json
+import os
+import re
+import socket
+import sys
 import time
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable, Generator, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
 
-from .. import Engine, Layer, Pages, Prefill, Region, Room, State, Tensor
-from ..device import Cache, DeviceEngine
-from ..node import NodeError, for_server
-from .load import COMPONENTS, Load
+from .. import limits
+from ..node.keeper import _free_ports
+from . import nodes, versions
+from .addresses import Address
+from .engines.processes import Process
+from .report import Failure
 
-# A pair that is not ready for this long stays so. Its probe takes milliseconds, and the other side may wait for the same verdict.
-VERDICT_SECONDS = 3.0
+# Between two hosts, the ports of the node that moves caches follow those of the node that carries messages.
+CACHE_PORTS = limits.SELFTEST_PORTS // 2
 
-
-def shared(load: Load, content: bytes) -> tuple[Sequence[Tensor], Callable[[], bytes]]:
-    """Creates a cache that the node maps. Returns its tensors and a function that reads it."""
-    region = Region(load.memory)
-    region[: load.memory] = content
-    tensors = []
-    for i, name in enumerate(COMPONENTS):
-        layers = [Layer(layer, region, (i * load.layers + layer) * load.tensor, load.pages) for layer in range(load.layers)]
-        tensors.append(Tensor(name, 0, load.heads, load.tokens, load.page, load.row, load.head_bytes, layers))
-    return tensors, lambda: region[: load.memory]
+Work = Generator[None, None, Any]  # yields while it waits
 
 
-def private(load: Load, content: bytes, device: str) -> tuple[Sequence[Cache], Callable[[], bytes]]:
-    """Creates a cache that the node cannot map. Returns its description and a function that reads it."""
-    cache: Any
-    if device == "cpu":
-        import numpy
+class Way(NamedTuple):
+    """The settings of a trial's nodes. The user's apply where a field is empty."""
 
-        cache = numpy.frombuffer(mmap.mmap(-1, len(content), mmap.MAP_PRIVATE), numpy.uint8)  # aligned, as an engine's is
-        cache[:] = numpy.frombuffer(content, numpy.uint8)
-    else:
-        import torch
-
-        cache = torch.frombuffer(bytearray(content), dtype=torch.uint8).to(device)
-    cache = cache.reshape(len(COMPONENTS), load.layers, load.pages, load.tokens, load.heads, load.head_bytes)
-    caches = [Cache.of(name, dict(enumerate(cache[i]))) for i, name in enumerate(COMPONENTS)]
-    return caches, lambda: bytes((cache if device == "cpu" else cache.cpu().numpy()).tobytes())
+    path: str = ""
+    provider: str = ""
+    verify: str = ""
+    near: bool = False  # only the cards that are nearest to the side's first GPU
 
 
-def run_side(side: str, device: str, load: Load, seconds: float) -> dict[str, Any]:
-    """Runs one of the two engines and returns its results.
+class Asked(Protocol):
+    """A side on either host. It works on one request at a time, while the other side works on its own."""
 
-    device: where the cache is: "shared" (memory that the node maps), "cpu" or a CUDA device.
-    seconds: the limit of each room.
-    """
-    content = load.source() if side == "prefill" else bytes(load.memory)
-    options: dict[str, Any] = {"role": side, "instance": side, "model": load.model(), "software": "selftest", "value_bytes": 8}
-    began = time.monotonic()
-    try:
-        node = for_server("127.0.0.1", 1 if side == "prefill" else 2)
-    except NodeError as e:
-        return {"unavailable": str(e)}
-    if device == "shared":
-        tensors, read = shared(load, content)
-        engine = Engine.attach(node, tensors=tensors, **options)
-    else:
-        caches, read = private(load, content, device)
-        engine = DeviceEngine.of(node, caches, **options)
-    if why := _wait_until_paired(engine):
-        return {"unavailable": why}
-    paired, causes = time.monotonic(), set()
-    for turn in range(load.rounds):
-        started = time.monotonic()
-        rooms = _move(engine, side, load, turn * load.rooms, seconds)
-        causes |= {str(room.cause) for room in rooms if room.cause}
-        if causes:
-            break
-    ended = time.monotonic()
-    wrong = 0
-    if side == "decode":
-        wrong = load.wrong_rows(read()) + sum(room.value != room.number.to_bytes(8, "little") for room in rooms)
-    return {
-        "pair_seconds": paired - began,
-        "rooms_seconds": ended - started,
-        "complete": sum(room.state is State.COMPLETE for room in rooms),
-        "moved": sum(room.moved for room in rooms),
-        "wrong": wrong,
-        "causes": sorted(causes),
-    }
+    gossip: str  # the address of its node, once that has started
+
+    def ask(self, what: str, **arguments: Any) -> None:
+        """Begins a request: `describe`, `start`, `status` or `stop`, or a method of `Rank`."""
+
+    def poll(self) -> list[Any] | None:
+        """Returns a list with the result, or None if there is none yet. Raises Failure.
+
+        The result of a method of `Rank` has an entry for each rank that was asked.
+        """
 
 
-def _wait_until_paired(engine: Engine) -> str:
-    """Returns why the two engines do not work together, or nothing."""
-    while not engine.pairs:
-        time.sleep(0.001)
-    end, why = time.monotonic() + VERDICT_SECONDS, ""
-    while not any(pair.ready for pair in engine.pairs.values()):
-        # When the other side gives up first, it leaves, and that becomes the reason.
-        reasons = [reason.text for pair in engine.pairs.values() for reason in pair.reasons if reason.field not in ("roster", "link")]
-        why = "; ".join(reasons) or why
-        if why and time.monotonic() > end:
-            return why
-        time.sleep(0.001)
-    return ""
+class Side:
+    """An `Asked` on this host. With an address of its own, it is one of two hosts, and has a rank on each GPU."""
+
+    def __init__(self, role: str, device: str, folder: Path, logs: Path, own: Address | None = None) -> None:
+        self.gossip, self._device = "", device
+        self._role, self._folder, self._logs, self._own = role, folder, logs, own
+        self._environment = nodes.isolated(os.environ, folder)
+        if own is not None:
+            inherited = *nodes.SETTINGS, *nodes.CREDENTIALS, "KVFERRY_DATA_ADDRESS"
+            self._environment = nodes.isolated(os.environ, folder, inherited) | {"KVFERRY_CLUSTER": "selftest"}
+        self._ranks: list[_Rank] = []
+        self._node: nodes.Node | None = None
+        self._near = ""  # a value of the setting rdma-device
+        self._work: Work
+
+    def ask(self, what: str, **arguments: Any) -> None:
+        self._work = self._carry_out(what, arguments)
+
+    def poll(self) -> list[Any] | None:
+        try:
+            next(self._work)
+        except StopIteration as end:
+            return [end.value]
+        return None
+
+    def _carry_out(self, what: str, arguments: dict[str, Any]) -> Work:
+        at_once: dict[str, Callable[..., Any]] = {"start": self._start, "status": self._status, "stop": self._stop}
+        if what in at_once:
+            return at_once[what](**arguments)
+        if what == "describe":
+            return (yield from self._describe())
+        ranks = [self._ranks[arguments.pop("rank")]] if "rank" in arguments else self._ranks
+        if what == "attach" and self._node is not None:
+            arguments["socket"] = self._node.socket
+        for rank in ranks:
+            rank.ask(what, **arguments)
+        return (yield from self._collect(ranks, what))
+
+    def _add_rank(self, gpu: int) -> None:
+        name = f"{self._role}-{len(self._ranks)}"
+        self._ranks.append(_Rank(name, self._environment, self._folder, self._logs))
+        self._ranks[-1].ask("open", role=self._role, number=len(self._ranks) - 1, device=self._device, gpu=gpu)
+
+    def _collect(self, ranks: Sequence[_Rank], what: str) -> Work:
+        answers, began = dict[_Rank, Any](), time.monotonic()
+        while True:
+            if self._node is not None:
+                self._node.check()
+            answers |= {rank: found[0] for rank in ranks if rank not in answers and (found := rank.poll(what))}
+            if not (late := [rank.name for rank in ranks if rank not in answers]):
+                return [answers[rank] for rank in ranks]
+            if time.monotonic() > began + limits.SELFTEST_RANK_SECONDS:
+                raise Failure(f"waited in vain for {late[0]} to {what}, for {limits.SELFTEST_RANK_SECONDS:g} s")
+            yield
+
+    def _describe(self) -> Work:
+        """Starts the ranks. Returns the versions, the cards, and each rank's device with its nearest cards."""
+        program = nodes.output(self._environment, "version")
+        self._add_rank(int(self._own is None and self._role == "decode"))
+        ranks = yield from self._collect(self._ranks, "open")
+        if self._own is not None and self._device == "cuda":
+            for gpu in range(1, ranks[0]["gpus"]):
+                self._add_rank(gpu)
+            ranks += yield from self._collect(self._ranks[1:], "open")
+        doctor = json.loads(nodes.output(self._environment, "doctor", "-o", "json"))
+        for rank in ranks:
+            rank["near"] = doctor["used"]
+            if rank["pci"]:
+                with contextlib.suppress(Failure):  # sysfs does not have the GPU
+                    rank["near"] = json.loads(nodes.output(self._environment, "doctor", "-o", "json", "--near", rank["pci"])).get(
+                        "near", []
+                    )
+        near = [port for port in doctor["ports"] if port["name"] in ranks[0]["near"] and port["used"]]
+        self._near = ",".join(port["name"] + (f"/{port['gid']['index']}" if "gid" in port else "") for port in near)
+        fields = "name", "driver", "firmware", "link", "gbps", "numa", "state", "used", "why"
+        cards = [{field: port.get(field, "") for field in fields} for port in doctor["ports"]]
+        return {"versions": versions.line(), "program": program, "cards": cards, "warnings": doctor.get("warnings", []), "ranks": ranks}
+
+    def _start(self, way: Sequence[Any], join: str = "") -> None:
+        path, provider, verify, near = way
+        settings = {"KVFERRY_PATHS": path, "KVFERRY_PROVIDERS": provider, "KVFERRY_VERIFY": verify}
+        settings["KVFERRY_RDMA_DEVICE"] = self._near if near else ""
+        environment = self._environment | {name: value for name, value in settings.items() if value}
+        if path or provider:
+            environment |= {"KVFERRY_REQUIRE": "", "KVFERRY_PATHS": path}
+        bind = Address(nodes.LOOPBACK, _free_ports(nodes.LOOPBACK)) if self._own is None else self._own.plus(CACHE_PORTS)
+        self._node, self.gossip = nodes.Node(self._role, bind, join, environment, self._folder, self._logs), str(bind)
+
+    def _status(self) -> dict[str, Any]:
+        assert self._node is not None
+        return self._node.status()
+
+    def _stop(self) -> None:
+        node, self._node = self._node, None
+        if node is not None:
+            node.stop()
 
 
-def _move(engine: Engine, side: str, load: Load, earlier: int, seconds: float) -> list[Room]:
-    """Moves all requests once, and returns their rooms when they have ended. earlier: the number of rooms so far."""
-    rooms = []
-    for r in load.requests():
-        number = earlier + r.number
-        if side == "prefill":
-            room = engine.open(number, length=r.length, limit=seconds)
-            engine.chunk(room, r.length, [Pages(r.prefill)], last=True, value=number.to_bytes(8, "little"))
-        else:
-            room = engine.receive(number, Prefill(), length=r.length, pages=[Pages(r.decode)], limit=seconds)
-        rooms.append(room)
-    for room in rooms:
-        room.wait()
-    return rooms
+class _Rank:
+    """The process of a rank. Requests and answers are lines of JSON on a socket, because drivers and compilers print."""
+
+    def __init__(self, name: str, environment: dict[str, str], folder: Path, logs: Path) -> None:
+        self.name, path = name, folder / f"{name}.rank"
+        if len(os.fsencode(path)) + len("-messages") > limits.SOCKET_PATH_BYTES:
+            raise Failure("TMPDIR is too long for the paths of sockets", f"got {folder.parent}, want a shorter one")
+        self._listener, self._received, self._unsent = socket.socket(socket.AF_UNIX), b"", b""
+        self._listener.bind(str(path))
+        self._listener.listen()
+        self._listener.setblocking(False)
+        self._connection: socket.socket | None = None
+        self._process = Process(name, [sys.executable, "-m", "kvferry.selftest.rank", str(path)], environment, logs / f"{name}.log")
+
+    def ask(self, what: str, **arguments: Any) -> None:
+        self._unsent += json.dumps([what, arguments]).encode() + b"\n"
+        self._exchange()
+
+    def poll(self, what: str) -> list[Any] | None:
+        """Returns a list with the answer, or None if there is none yet. Raises Failure."""
+        code = self._process.exit_code
+        self._exchange()
+        if b"\n" in self._received:
+            line, _, self._received = self._received.partition(b"\n")
+            answer = json.loads(line)
+            if "failure" in answer:
+                raise Failure(f"{self.name} has failed to {what}: {answer['failure']}", answer["detail"])
+            return [answer["result"]]
+        if code is not None:
+            errors = re.findall(r"^(?:\w+Error\b|Fatal).*", self._process.tail(), re.MULTILINE)
+            raise Failure(f"{self.name} has ended with exit code {code}", errors[-1] if errors else self._process.last_line())
+        return None
+
+    def _exchange(self) -> None:
+        with contextlib.suppress(BlockingIOError, ConnectionError):  # `poll` notices if the process has ended
+            self._connection = self._connection or self._listener.accept()[0]
+            if self._unsent:
+                self._unsent = self._unsent[self._connection.send(self._unsent, socket.MSG_DONTWAIT) :]
+            self._received += self._connection.recv(limits.READ_BYTES, socket.MSG_DONTWAIT)

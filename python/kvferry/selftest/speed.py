@@ -1,45 +1,79 @@
-"""Measures each stage of a transfer alone: the copies from and to the device, and the provider."""
+"""Measures what a rank's transfers are compared with: plain copies, a kernel that reads the cache, and matrix products."""
 
 from __future__ import annotations
 
-import json
-import subprocess
+import collections
 import time
 from collections.abc import Callable
+from typing import Any
 
-from ..node import program
-from .load import SPEED
-
-BYTES = 256 << 20  # of one copy
-ROUNDS = 3  # the fastest round counts
+from .. import limits
 
 
-def copies(device: str) -> tuple[float, float]:
-    """Returns the GB/s of plain copies out of the memory of a device into ordinary memory, and back."""
+def copies(device: str, inward: bool) -> float:
+    """Returns the GB/s of plain copies out of a device's memory into ordinary memory, or back."""
+    length = limits.SELFTEST_COPY_BYTES
     if device == "cpu":
         import numpy
 
-        cache, pool = numpy.ones(BYTES, numpy.uint8), numpy.ones(BYTES, numpy.uint8)
-        return _fastest(lambda: numpy.copyto(pool, cache)), _fastest(lambda: numpy.copyto(cache, pool))
+        source, target = numpy.ones(length, numpy.uint8), numpy.ones(length, numpy.uint8)
+        return length / 1e9 / _mean_seconds(lambda: numpy.copyto(target, source))
     import torch
 
-    far, near = torch.ones(BYTES, dtype=torch.uint8, device=device), torch.ones(BYTES, dtype=torch.uint8).pin_memory()
-    return _fastest(lambda: near.copy_(far)), _fastest(lambda: far.copy_(near))  # each returns when the GPU is done
+    far, near = torch.ones(length, dtype=torch.uint8, device=device), torch.ones(length, dtype=torch.uint8).pin_memory()
+    return length / 1e9 / _mean_seconds(lambda: far.copy_(near) if inward else near.copy_(far))  # each returns when the GPU is done
 
 
-def provider(name: str) -> float:
-    """Returns the GB/s that a provider moves from one process to another."""
-    command = [program.path(), "bench", "transport", "--provider", name, "--block", str(SPEED.page), "--pool", "256MiB"]
-    command += ["--seconds", "0.3", "--rounds", str(ROUNDS), "-o", "json"]
-    result = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
-    return float(json.loads(result.stdout)["gb_per_s"])
+def reading(cache: Any) -> float:
+    """Returns the GB/s at which a kernel reads a tensor of bytes on a GPU."""
+    import torch
+
+    words = cache.view(torch.int64)
+    return len(cache) / 1e9 / _mean_seconds(lambda: words.max().item(), limits.SELFTEST_TIMED_SECONDS / 10)
 
 
-def _fastest(copy: Callable[[], object]) -> float:
-    copy()
-    times = []
-    for _ in range(ROUNDS):
-        began = time.perf_counter()
-        copy()
-        times.append(time.perf_counter() - began)
-    return BYTES / 1e9 / min(times)
+class Products:
+    """Keeps the thread's GPU busy as a model does, and the interpreter as a scheduler does."""
+
+    def __init__(self, device: str) -> None:
+        import torch
+
+        size = limits.SELFTEST_MATRIX_ROWS
+        self._stream = torch.cuda.Stream(device)
+        self._queued: collections.deque[Any] = collections.deque()
+        with torch.cuda.stream(self._stream):
+            self._factor = torch.randn(size, size, dtype=torch.float16, device=device)
+            self._product = self._factor @ self._factor  # loads the kernel
+        self._stream.synchronize()
+        self._done, self._began, self._ended = 0, 0.0, 0.0
+
+    def step(self) -> None:
+        """Fills the GPU's queue with products, and then keeps the GIL for a moment."""
+        import torch
+
+        self._began = self._began or time.monotonic()
+        while self._queued and self._queued[0].query():
+            self._queued.popleft()
+            self._done, self._ended = self._done + 1, time.monotonic()
+        with torch.cuda.stream(self._stream):
+            while len(self._queued) < limits.SELFTEST_MATRIX_QUEUE:
+                torch.mm(self._factor, self._factor, out=self._product)
+                self._queued.append(self._stream.record_event())
+        until = time.monotonic() + limits.SELFTEST_GIL_SECONDS
+        while time.monotonic() < until:
+            pass
+
+    def end(self) -> float:
+        """Waits for the queued products. Returns the products a second, from the first step to the last one that saw one end."""
+        self._stream.synchronize()
+        return self._done / (self._ended - self._began) if self._done else 0.0
+
+
+def _mean_seconds(work: Callable[[], object], seconds: float | None = None) -> float:
+    """Repeats work for some seconds, after once without the clock. Returns its mean time."""
+    work()
+    began, count = time.monotonic(), 0
+    while not count or time.monotonic() < began + (limits.SELFTEST_TIMED_SECONDS if seconds is None else seconds):
+        work()
+        count += 1
+    return (time.monotonic() - began) / count

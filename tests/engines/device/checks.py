@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 from ..lab import TESTS, Workplace
-from . import HERE, direct, environment
+from . import HERE, environment
 
 # Each test has a limit of its own. This one is for a program that hangs between them.
 LIMIT_S = 900
@@ -17,14 +17,6 @@ def rooms(lab: Workplace) -> str:
     """Runs the tests of the device, and those of KVFerry's GPU code on it."""
     lab.verdicts.expect("different", "unchecked")  # some of them damage a cache, or lack Triton
     return _run(lab, "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={lab.scratch()}", str(HERE / "tests"))[-1]
-
-
-def selftest(lab: Workplace) -> str:
-    """Runs the package's selftest for a GPU, with nodes that reach its memory."""
-    with direct.nodes(lab):
-        *lines, last = _run(lab, "kvferry.selftest", "--device", "cuda", "--no-speed")
-    assert "direct by verbs: every byte is right" in lines and "ring by tcp: every byte is right" in lines, "\n".join(lines)
-    return last
 
 
 def counts(lab: Workplace) -> str:

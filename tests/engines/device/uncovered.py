@@ -22,6 +22,8 @@ ARGUMENTS = {"Copy": (2, "after"), "Copier": (1, "streams"), "DirectEngine": (2,
 ARGUMENTS |= {"DeviceEngine": (2, "streams"), "of": (3, "streams"), "Waiter": (1, "streams")}
 # An attribute with such an ending is a stream or an event of an engine.
 ENDINGS = ("_stream", "_event")
+# The waits of these files order only the selftest's measurements, and no cache depends on them.
+MEASURING = ("selftest/speed.py", "selftest/rank.py")
 
 Span = tuple[int, int]  # of bytes in a file
 
@@ -37,6 +39,8 @@ def in_package(package: Path, mutants: Iterable[Mutant]) -> list[str]:
     mutants, found = list(mutants), []
     for path in sorted(package.rglob("*.py")):
         file = str(path.relative_to(package))
+        if file in MEASURING:
+            continue
         found += [f"{file}:{wait}" for wait in in_source(path.read_bytes(), [mutant for mutant in mutants if mutant.file == file])]
     return found
 

@@ -21,6 +21,7 @@ from serve.sglang import gpu_flags
 from .. import device, tiny
 from ..device import bad_card, direct
 from ..device import checks as device_checks
+from ..device import selftest as device_selftest
 from ..device.mutants import Mutant, mutated
 from ..lab import request_ids, wrong
 from ..requests import Answer
@@ -291,7 +292,9 @@ CHECKS = (
     Check("features-refused", features.refused),
     Check("waits", waits),
     Check("counts", device_checks.counts),
-    Check("selftest", device_checks.selftest),
+    Check("selftest", device_selftest.on_one_host),
+    Check("selftest-faults", device_selftest.with_faults),
+    Check("selftest-hosts", device_selftest.between_hosts),
     Check("selftest-engine", selftest.run),
 )
 # The tests that --direct runs.

@@ -5,15 +5,14 @@ from __future__ import annotations
 import contextlib
 import importlib.util
 import os
-import signal
 import sys
 import tempfile
 import time
 import traceback
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import NoReturn
 
+from .. import signals
 from . import devices, processes
 from .pair import Pair
 from .server import Failure
@@ -22,14 +21,11 @@ from .steps import Steps
 from .vllm import Vllm
 
 ENGINES: dict[str, Callable[[Path, Path, Sequence[int]], Pair]] = {"sglang": Sglang, "vllm": Vllm}
-_ENDING = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 
 
 def main(engine: str, device: str, flags: Sequence[str], versions: str) -> int:
     """Returns the exit code: 0 if all steps pass, 2 if the command line is wrong or the engine is missing, and otherwise 1."""
-    for number in _ENDING:
-        if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # as under nohup
-            signal.signal(number, _interrupt)
+    signals.catch()
     try:
         devices.check(device)
         if not getattr(importlib.util.find_spec(engine), "origin", None):
@@ -67,7 +63,7 @@ def _check(engine: str, gpus: Sequence[int], flags: Sequence[str]) -> bool:
         try:
             return all(_run(step, pair, logs) for step in (start, steps.tokens, steps.aborts, steps.failures, steps.again))
         finally:
-            _ignore_signals()
+            signals.ignore()
             _stop(pair)
 
 
@@ -101,14 +97,3 @@ def _stop(pair: Pair) -> None:
         for server in pair.servers:
             server.process.kill()
             later.callback(server.process.stop)
-
-
-def _interrupt(number: int, frame: object) -> NoReturn:
-    _ignore_signals()
-    raise KeyboardInterrupt
-
-
-def _ignore_signals() -> None:
-    """Keeps a further Ctrl-C from interrupting the clean-up."""
-    for number in _ENDING:
-        signal.signal(number, signal.SIG_IGN)

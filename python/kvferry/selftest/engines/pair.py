@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ... import limits
-from ..run import isolated
+from ..nodes import isolated
 from . import model
 from .processes import Process, free_ports
 from .server import HOST, Call, Failure, Server
@@ -64,6 +64,7 @@ class Pair(abc.ABC):
             command = [sys.executable, *self.arguments(role), "--host", HOST, "--port", str(port), *flags]
             variables = common | (only_gpu(self.gpus[at], common) if self.gpus else _ON_CPU) | self.variables(role)
             variables |= {"KVFERRY_HTTP": f"{HOST}:{node_port}", "KVFERRY_LOG_ROOMS": "true"}
+            variables["KVFERRY_VERIFY"] = common.get("KVFERRY_VERIFY") or "all"
             log = self._logs / f"{role}.log"
             log.write_text(f"{shlex.join(command)}\n")
             self.servers.append(Server(Process(role, command, variables, log), port, node_port))

@@ -12,10 +12,10 @@ import pytest
 import torch
 from simulated_gpu import runtime
 
-from kvferry import Region, cuda
+from kvferry import Region, cuda, limits
 from kvferry.device import gpu
 from kvferry.device.copier import Copier, Copy
-from kvferry.selftest import load, side, speed
+from kvferry.selftest.rank import Rank, Warnings
 from kvferry.staging import Cache, Pool
 
 from .nodes import SHAPE, Kind
@@ -102,9 +102,16 @@ def test_pinning_does_not_rely_on_the_device_of_its_thread() -> None:
 
 
 def test_the_selftest_uses_only_its_device(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(speed, "BYTES", 4096)
-    speed.copies("cuda:1")
-    side.private(load.LOADS["check"], bytes(load.LOADS["check"].memory), "cuda:1")
+    for name, value in {"COPY_BYTES": 4096, "MATRIX_ROWS": 8, "TIMED_SECONDS": 0.01}.items():
+        monkeypatch.setattr(limits, f"SELFTEST_{name}", value)
+    rank = Rank(Warnings())
+
+    def work() -> None:
+        rank.open("prefill", 0, "cuda", 1)
+        rank.allocate("check", mapped=False)
+        assert rank.copy() and rank.read() and rank.multiply() >= 0
+
+    on_another_thread(work)
     assert runtime.contexts() == {1}
 
 

@@ -1,0 +1,88 @@
+"""The cache of one rank of the selftest."""
+
+from __future__ import annotations
+
+import mmap
+from collections.abc import Iterable
+from typing import Any
+
+from .. import Engine, Layer, Region, Tensor
+from ..device import Cache, DeviceEngine
+from .load import STRIPS, Array, Load
+
+
+class Memory:
+    """The cache of a load, in one piece."""
+
+    def __init__(self, load: Load, role: str, rank: int, device: str) -> None:
+        """device: "shared" for memory that the node maps, "cpu", or a GPU. Prefill's cache gets its content."""
+        self.load, self.role, self._device = load, role, device
+        self._on_gpu = device.startswith("cuda")
+        self.bytes: Any
+        if self._on_gpu:
+            import torch
+
+            spare = torch.empty(load.memory + 2 * mmap.PAGESIZE, dtype=torch.uint8, device=device)  # no other tensor is in its pages
+            self.bytes = spare[-spare.data_ptr() % mmap.PAGESIZE :][: load.memory]
+        else:
+            self.bytes = Region(load.memory) if device == "shared" else mmap.mmap(-1, load.memory, mmap.MAP_PRIVATE)
+        for array in load.arrays() if role == "prefill" else ():
+            self.write(array.offset, self._stored(array, (load.source(array, page, rank) for page in range(load.pages))))
+
+    def attach(self, socket: str, **options: Any) -> Engine:
+        load, options = self.load, options | {"role": self.role, "model": self.load.model()}
+        arrays = {part: [array for array in load.arrays() if array.part == part] for part in load.parts}
+        if self._device != "shared":
+            caches = [Cache.of(part.name, {array.layer: self._view(array) for array in some}) for part, some in arrays.items()]
+            return DeviceEngine.of(socket, caches, **options)
+        tensors = []
+        for part, some in arrays.items():
+            layers, page = [Layer(array.layer, self.bytes, array.offset, load.pages) for array in some], some[0].page
+            tensors.append(Tensor(part.name, 0, part.heads, load.tokens, page, page // load.tokens, part.head_bytes, layers))
+        return Engine.attach(socket, tensors=tensors, **options)
+
+    def read(self, offset: int, length: int) -> bytes | bytearray:
+        if not self._on_gpu:
+            return bytes(self.bytes[offset : offset + length])
+        import torch
+
+        torch.frombuffer(found := bytearray(length), dtype=torch.uint8).copy_(self.bytes[offset : offset + length])
+        return found
+
+    def write(self, offset: int, content: bytes) -> None:
+        if not self._on_gpu:
+            self.bytes[offset : offset + len(content)] = content
+            return
+        import torch
+
+        self.bytes[offset : offset + len(content)].copy_(torch.frombuffer(bytearray(content), dtype=torch.uint8))
+
+    def clear(self) -> None:
+        if self._on_gpu:
+            self.bytes.zero_()  # the engine waits for it before it lets a room write
+            return
+        for array in self.load.arrays():
+            self.write(array.offset, bytes(self.load.pages * array.page))
+
+    def wrong_parts(self, rank: int) -> list[str]:
+        """Returns the components that differ from what a prefill rank has sent, also in rows that must stay untouched."""
+        wrong = []
+        for array in self.load.arrays():
+            if self.read(array.offset, self.load.pages * array.page) != self._stored(array, self.load.wanted(array, rank)):
+                wrong.append(array.part.name)
+        return list(dict.fromkeys(wrong))
+
+    def _stored(self, array: Array, pages: Iterable[bytes]) -> bytes:
+        return b"".join(self.load.stored(array, self.role, page) for page in pages)
+
+    def _view(self, array: Array) -> Any:
+        """Returns an array as `Cache.of` takes it."""
+        flat, load, part = self.bytes, self.load, array.part
+        if not self._on_gpu:
+            import numpy
+
+            flat = numpy.frombuffer(flat, numpy.uint8)
+        flat = flat[array.offset : array.offset + load.pages * array.page]
+        if part.tiled == self.role:
+            return flat.reshape(load.pages, STRIPS, part.heads, load.tokens // STRIPS, part.head_bytes).swapaxes(2, 3)
+        return flat.reshape(load.pages, load.tokens, part.heads, part.head_bytes)

@@ -1,0 +1,167 @@
+"""The process of one rank of the selftest: python -m kvferry.selftest.rank SOCKET
+
+It imports torch once, and then attaches to one node after another.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import logging
+import socket
+import sys
+import time
+from typing import Any
+
+from .. import AttachError, Engine, Room, limits
+from ..device import drivers
+from ..memory import DmaBuf
+from . import speed
+from .cache import Memory
+from .load import LOADS
+from .rooms import VALUE, Rooms, rest
+
+
+class Rank:
+    """The public methods are the requests that a rank takes. Their arguments and results are JSON."""
+
+    _engine: Engine
+    _memory: Memory
+    _planted: tuple[Rooms, Room]
+
+    def __init__(self, warnings: Warnings) -> None:
+        self._memories: dict[tuple[str, bool], Memory] = {}  # kept, because a driver may not export the same pages in other ranges
+        self._warnings = warnings
+        self._attached = False
+
+    def open(self, role: str, number: int, device: str, gpu: int) -> dict[str, Any]:
+        """Selects the device, and describes it. gpu: which to take, if the device is "cuda" and there are enough."""
+        self._role, self._number, self._device = role, number, device
+        found = {"gpu": None, "gpus": 0, "model": "", "pci": "", "numa": None, "device": device}
+        if device == "cpu":
+            import numpy  # noqa: F401
+        if not device.startswith("cuda"):
+            return found
+        import torch
+
+        torch.cuda.init()
+        index = gpu % torch.cuda.device_count() if device == "cuda" else int(device.partition(":")[2])
+        if index >= torch.cuda.device_count():
+            raise ValueError(f"--device {device}: torch sees {torch.cuda.device_count()} GPUs, want at least {index + 1}")
+        self._device = f"cuda:{index}"
+        torch.cuda.set_device(self._device)
+        pci, numa = drivers.place(self._device)
+        runtime = f"ROCm {torch.version.hip}" if torch.version.hip else f"CUDA {torch.version.cuda}"
+        model = f"{torch.cuda.get_device_name(self._device)} with {runtime}"
+        return found | {"gpu": index, "gpus": torch.cuda.device_count(), "model": model, "pci": pci, "numa": numa, "device": "cuda"}
+
+    def allocate(self, load: str, mapped: bool) -> None:
+        """Chooses the cache for the next requests. mapped: it lies in memory that the node maps, whatever the device."""
+        if (load, mapped) not in self._memories:
+            self._memories[load, mapped] = Memory(LOADS[load], self._role, self._number, "shared" if mapped else self._device)
+        self._memory = self._memories[load, mapped]
+
+    def attach(self, socket: str) -> dict[str, Any] | None:
+        """Attaches the cache. Returns why that is refused, or what its ring works with if it has one."""
+        options = {"instance": f"{self._role}-{self._number}", "software": "selftest", "value_bytes": VALUE.size}
+        try:
+            self._engine, self._attached = self._memory.attach(socket, **options), True
+        except AttachError as error:
+            return {"refused": str(error)}
+        ring: Any = self._engine._link._ring
+        exported = any(isinstance(file, DmaBuf) for file in self._engine._link._files)
+        return ring and dataclasses.asdict(ring.means()) | {"exported": exported}
+
+    def pair(self, peers: int) -> dict[str, Any]:
+        """Waits until the rank works with all of the other side. Returns why it does not, and whether its rooms are verified."""
+        began, refused, why = time.monotonic(), 0.0, ""
+        while sum(pair.ready for pair in self._engine.pairs.values()) < peers:
+            reasons, now = [reason for pair in self._engine.pairs.values() for reason in pair.reasons], time.monotonic()
+            lasting = [reason for reason in reasons if reason.field not in ("roster", "link")]
+            refused = (refused or now) if lasting else 0.0
+            why = "; ".join(dict.fromkeys(reason.text for reason in lasting or reasons))
+            if now > began + limits.SELFTEST_PAIR_SECONDS or (refused and now > refused + limits.SELFTEST_VERDICT_SECONDS):
+                return {"why": why or "the nodes have not met", "verified": False}
+            rest()
+        return {"why": "", "verified": all(pair.verified for pair in self._engine.pairs.values())}
+
+    def move(self, prefill: int, first: int, seconds: float, beside: bool) -> dict[str, Any]:
+        """Moves the load from a prefill rank, repeatedly for some seconds, and checks it. beside: the GPU multiplies meanwhile."""
+        products = speed.Products(self._device) if beside else None
+        found = Rooms(self._engine, self._memory, prefill).move(first, seconds, products.step if products else rest)
+        found["products"] = products.end() if products else 0.0
+        if self._role == "decode" and not found["causes"]:
+            found["wrong"] += self._memory.wrong_parts(prefill)
+        return found
+
+    def plant(self, prefill: int, number: int) -> None:
+        """Begins a room in which decode changes a byte."""
+        rooms = Rooms(self._engine, self._memory, prefill)
+        self._planted = rooms, rooms.begin_planted(number)
+
+    def finish(self) -> list[str] | None:
+        """Ends that room. See `Rooms.end_planted`."""
+        return self._planted[0].end_planted(self._planted[1])
+
+    def warn(self) -> list[str]:
+        """Returns the new warnings of the package."""
+        return self._warnings.take()
+
+    def detach(self) -> None:
+        if self._attached:
+            self._attached = False
+            self._engine.close()
+            self._engine._link.ended.wait(limits.SELFTEST_SETTLE_SECONDS)
+        self._warnings.take()
+
+    def copy(self) -> float:
+        """Returns the GB/s of plain copies in the direction of this rank's ring."""
+        return speed.copies(self._device, inward=self._role == "decode")
+
+    def read(self) -> float:
+        """Returns the GB/s at which the GPU reads the cache."""
+        return speed.reading(self._memory.bytes)
+
+    def multiply(self) -> float:
+        """Returns the matrix products a second without a transfer."""
+        products, until = speed.Products(self._device), time.monotonic() + limits.SELFTEST_TIMED_SECONDS
+        while time.monotonic() < until:
+            products.step()
+        return products.end()
+
+
+class Warnings(logging.Handler):
+    """Keeps the package's warnings."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self._kept: list[str] = []
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if " do not work together: " not in (text := record.getMessage()):  # `Rank.pair` returns that, if it lasts
+            self._kept.append(text)
+
+    def take(self) -> list[str]:
+        kept, self._kept = self._kept, []
+        return kept
+
+
+def main(path: str) -> None:
+    """Answers the requests at a socket."""
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    logging.getLogger("kvferry").addHandler(warnings := Warnings())
+    rank, connection = Rank(warnings), socket.socket(socket.AF_UNIX)
+    connection.connect(path)
+    for line in connection.makefile():
+        what, arguments = json.loads(line)
+        try:
+            answer = {"result": getattr(rank, what.lstrip("_"))(**arguments)}
+        except Exception as error:
+            logging.exception("cannot %s", what)
+            missing = isinstance(error, ModuleNotFoundError) and error.name in ("numpy", "torch", "triton")
+            answer = {"failure": f"{getattr(error, 'name', '')} is missing" if missing else type(error).__name__, "detail": str(error)}
+        connection.sendall(json.dumps(answer).encode() + b"\n")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -1,0 +1,156 @@
+"""What the selftest tries, on one host and between two."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections.abc import Iterator
+
+from . import verdicts
+from .nodes import Unavailable
+from .report import Failure, Finding, Report
+from .side import Asked, Way
+from .trial import Sides, Wrong
+from .verdicts import Measured
+
+# The paths and providers that a cache can take if its node cannot map it, fastest between hosts first.
+WAYS = (("direct", "verbs"), ("ring", "verbs"), ("ring", "shm"), ("ring", "tcp"))
+RIGHT = "every byte is right; a planted wrong byte fails its room"
+
+
+def on_one_host(report: Report, prefill: Asked, decode: Asked, timed: bool) -> None:
+    """Tries the user's settings, each width of the kernel, and each way."""
+    sides = Sides(report, prefill, decode)
+    device = sides.hosts[0]["ranks"][0]["device"]
+    report.add(*verdicts.topology(sides.hosts, one_host=True))
+    with _step(report, "with your settings"), sides.trial(Way(verify="all"), "check"):
+        sides.move()
+        way = verdicts.way(sides.both("status"))
+        sides.plant()
+        report.add(Finding(f"with your settings, {way.text}: {RIGHT}"), *_why(way))
+    if device == "shared":
+        return
+    with _step(report, "words of 16, 4 and 1 bytes, and views"), sides.trial(Way("ring", verify="all"), "views"):
+        sides.move()
+        report.add(Finding("words of 16, 4 and 1 bytes, and views: every byte is right"))
+    clock = _Clock(report, sides, device == "cuda") if timed else None
+    for path, provider in WAYS[device == "cpu" :]:
+        name = f"{path} by {provider}"
+        with _step(report, name):
+            try:
+                with sides.trial(Way(path, provider, "all"), "check"):
+                    sides.move()
+                    sides.plant()
+            except Unavailable as why:
+                report.add(Finding(f"{name}: not available", why.detail))
+                continue
+            report.add(Finding(f"{name}: {RIGHT}"))
+            if clock is not None:
+                clock.time(path, provider)
+
+
+def between_hosts(report: Report, prefill: Asked, decode: Asked, timed: bool) -> None:
+    """Tries the user's settings between each rank of prefill and each of decode."""
+    sides = Sides(report, prefill, decode)
+    hosts = sides.hosts
+    report.add(*verdicts.topology(hosts, one_host=False))
+    if fault := verdicts.of_hosts(hosts):
+        raise Failure(fault.text, fault.detail)
+    timed = timed and hosts[1]["timed"]
+    with _step(report, "between the hosts"):
+        with sides.trial(Way(verify="all"), "check"):
+            try:
+                count = len(_each_pair(report, sides, "checking"))
+            except Wrong:
+                report.add(*verdicts.dead_rails(hosts, sides.rails(settled=True)))
+                raise
+            report.add(*verdicts.dead_rails(hosts, sides.rails(settled=True)))
+            if not timed:
+                report.add(*verdicts.far_rails(hosts, _each_pair(report, sides, "looking for far cards with")))
+            way = verdicts.way(sides.both("status"))
+            sides.plant()
+            report.add(Finding(f"between the hosts, {way.text}, for {count} of {count} pairs of ranks: {RIGHT}"), *_why(way))
+        if timed:
+            _time_pairs(report, sides)
+
+
+def _time_pairs(report: Report, sides: Sides) -> None:
+    hosts, on_gpu = sides.hosts, sides.hosts[0]["ranks"][0]["device"] == "cuda"
+    with sides.trial(Way(), "speed" if on_gpu else "speed-on-cpu"):
+        _each_pair(report, sides, "warming up")
+        measured = _each_pair(report, sides, "timing", timed=True)
+        way, rails = verdicts.way(sides.both("status")).text, sides.rails()
+        report.add(*verdicts.table(hosts, measured, way + ("" if sides.verified else " without sums")))
+        if all(rails):
+            report.add(*verdicts.far_rails(hosts, measured), *verdicts.slow_rails(hosts, measured, direct=way == "direct by verbs"))
+        if on_gpu:
+            alone, busy = sides.both("multiply", (0, 0)), sides.move(timed=True, beside=True)
+            report.add(Finding(f"the first pair, {verdicts.beside(busy.gb_per_s, busy.products, alone)}"))
+
+
+def _each_pair(report: Report, sides: Sides, doing: str, timed: bool = False) -> list[Measured]:
+    """Moves the load between one pair after the other. Raises Wrong at the first that fails, since each may take a room's limit."""
+    measured = []
+    for (prefill, source), (decode, target) in itertools.product(*(enumerate(host["ranks"]) for host in sides.hosts)):
+        report.progress(f"{doing} {verdicts.rank_name('prefill', source)}")
+        try:
+            measured.append(sides.move((prefill, decode), timed))
+        except Wrong as wrong:
+            names = f"from {verdicts.rank_name('prefill', source)} to {verdicts.rank_name('decode', target)}"
+            raise Wrong(f"{names}, {wrong.text}", wrong.detail) from None
+    return measured
+
+
+class _Clock:
+    """Times the ways on one host. It compares each with its parts, which it times for as long and with the same settings."""
+
+    def __init__(self, report: Report, sides: Sides, on_gpu: bool) -> None:
+        self._report, self._sides, self._on_gpu, self._load = report, sides, on_gpu, "speed" if on_gpu else "speed-on-cpu"
+        self._providers: dict[str, float] = {}
+        report.progress("timing plain copies" + " and matrix products" * on_gpu)
+        sides.both("allocate", load=self._load, mapped=False)
+        self._copies = sides.both("copy", (0, 0))  # at once, as in a transfer
+        self._products = sides.both("multiply", (0, 0)) if on_gpu else []
+        self._reading = sides.in_turn("read") if on_gpu else []
+
+    def time(self, path: str, provider: str) -> None:
+        sides, name = self._sides, f"{path} by {provider}"
+        with sides.trial(Way(path, provider), self._load):
+            name += "" if sides.verified else " without sums"
+            sides.move()
+            alone = sides.move(timed=True)
+            busy = sides.move(timed=True, beside=True) if self._on_gpu else None
+            moved = verdicts.moved_caches(self._reading, sides.in_turn("read")) if self._on_gpu else []
+        parts = {"copies out": self._copies[0], "copies in": self._copies[1]} if path == "ring" else {}
+        if rate := self._provider(provider):
+            parts[f"{provider} between host memory"] = rate
+        self._report.add(Finding(f"{name}, {verdicts.alone(alone.gb_per_s, parts)}"))
+        if busy is not None:
+            self._report.add(Finding(f"{name}, {verdicts.beside(busy.gb_per_s, busy.products, self._products)}"))
+        self._report.add(*moved, *verdicts.far_rails(sides.hosts, [alone]))
+
+    def _provider(self, name: str) -> float:
+        """Returns the GB/s of the same rooms without a GPU, a ring or sums, by the cards of the same GPUs. It is 0 if they cannot run."""
+        if name not in self._providers:
+            self._providers[name] = 0
+            try:
+                with self._sides.trial(Way(provider=name, verify="off", near=name == "verbs"), self._load, mapped=True):
+                    self._sides.move()
+                    self._providers[name] = self._sides.move(timed=True).gb_per_s
+            except Unavailable as why:
+                self._report.add(Finding(f"{name} between host memory: not available", why.detail))
+        return self._providers[name]
+
+
+def _why(way: Finding) -> list[Finding]:
+    return [Finding(f"    {way.detail}", level="progress")] if way.detail else []
+
+
+@contextlib.contextmanager
+def _step(report: Report, name: str) -> Iterator[None]:
+    """Reports a failure after which the test can go on."""
+    report.progress(name)
+    try:
+        yield
+    except (Unavailable, Wrong) as failure:
+        report.add(Finding(f"{name}: {failure.text}", failure.detail, "failure"))

@@ -1,0 +1,160 @@
+"""Runs `python -m kvferry.selftest --device cuda` on the simulated GPU, with the simulated cards of the software fabric."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from ..fault import in_place_of
+from ..lab import ROOT, Workplace
+from ..processes import Process, free_ports
+from . import HERE, environment
+
+LIMIT_S = 900
+RIGHT = "every byte is right; a planted wrong byte fails its room"
+
+# Runs in each process of the selftest. Triton's interpreter and a CPU's products need far smaller loads than a GPU.
+SITE = """
+import dataclasses, os, sys
+import simulated_gpu
+simulated_gpu.install()
+if "kvferry.selftest.rank" in sys.orig_argv:
+    import torch
+    from kvferry import limits
+    from kvferry.device import gpu, kernel
+    from kvferry.selftest.load import LOADS
+    limits.SELFTEST_COPY_BYTES, limits.SELFTEST_MATRIX_ROWS = 1 << 20, 64
+    LOADS["speed"] = dataclasses.replace(LOADS["speed"], layers=1, pages=16, lengths=(64, 64))
+    role = os.path.basename(sys.orig_argv[-1]).partition("-")[0]
+    def refuse(*args, **options):
+        raise RuntimeError("refused on purpose")
+{}
+"""
+
+# Notes each way through the kernel.
+WATCHED = """
+    move = kernel._move
+    def watched(piece, units, region, slot, scatter, turn, width):
+        with open({!r}, "a") as file:
+            print(width, bool(kernel.tl.load(region + 2) != 0), bool(scatter != 0), file=file)
+        move(piece, units, region, slot, scatter, turn, width)
+    kernel._move = watched
+"""
+
+NO_EXPORT = """
+    from kvferry.device import drivers
+    drivers.Nvidia.export = lambda *args: open("/no/such/driver")
+"""
+
+# Each run has a fault at either side, and must fail with these lines. The first has one GPU, and its faults have no other effect.
+FAULTS = {
+    """
+    torch.cuda.device_count = lambda: 1
+    setattr(*((gpu, "pin") if role == "prefill" else (gpu.Graph, "__init__")), refuse)
+    """: ["prefill GPU 0: the ring cannot be pinned", "decode GPU 0: the kernel cannot be launched as a graph"],
+    """
+    if role == "prefill":
+        sys.modules["kvferry.device.kernel"] = sys.modules["triton"] = None
+    else:
+        from kvferry.device.sum_kernel import SumKernel
+        SumKernel.results = lambda self, right=SumKernel.results: [bytes([found[0] ^ 1]) + found[1:] for found in right(self)]
+    """: ["prefill GPU 0: the kernel does not run", "prefill GPU 0: the sums do not work", "decode GPU 1: the sums do not work"],
+}
+
+
+def on_one_host(lab: Workplace) -> str:
+    """The selftest passes by every way, and its kernel gathers and scatters in each width, with and without a view."""
+    seen = lab.scratch() / "seen"
+    with _fabric(lab, {}) as variables:
+        code, output = _end(_start(lab, WATCHED.format(str(seen)), variables | {"FABRIC_HOST": "prefill"}))
+    assert code == 0 and "WARNING" not in output, output
+    wanted = [f"{rank}: copies by Triton, graph yes, pinned yes, sums yes, exported yes" for rank in ("prefill GPU 0", "decode GPU 1")]
+    wanted += ["nearest card 1: mlx5_1:1", "and views: every byte is right"]
+    for way in "direct by verbs", "ring by verbs", "ring by shm", "ring by tcp":
+        wanted += [f"{way}: {RIGHT}", f"{way}, alone: ", f"{way}, beside matrix products: ", f"{way.split()[-1]} between host memory "]
+    assert not (missing := [line for line in wanted if line not in output]), f"want {missing}:\n{output}"
+    ways = {f"{width} {view} {scatter}" for width in (16, 4, 1) for view in (False, True) for scatter in (False, True)}
+    assert set(seen.read_text().splitlines()) == ways, f"the kernel has run only as {set(seen.read_text().splitlines())}"
+    return f"four ways, and {len(ways)} ways through the kernel"
+
+
+def with_faults(lab: Workplace) -> str:
+    """The selftest fails if a rank does without its kernel, its graph, pinning or sums. It only reports a driver that exports nothing."""
+    for fault, wanted in FAULTS.items():
+        with _fabric(lab, {}) as variables:
+            code, output = _end(_start(lab, NO_EXPORT + fault, variables | {"FABRIC_HOST": "prefill"}, "--no-speed"))
+        report = output.partition("---- The report")[2]
+        got = [line for line in re.findall("^FAILED: (.*)", report, re.MULTILINE)[:-1] if "not verified" not in line]
+        assert code == 1 and got == wanted and "direct by verbs: not available\n" in report, f"want {wanted}:\n{output}"
+        assert "do not work together" not in output, output
+    return f"{sum(map(len, FAULTS.values()))} failures are named"
+
+
+def between_hosts(lab: Workplace) -> str:
+    """Between two hosts with three GPUs each, the selftest names the rail that is dead, the far one and the slow one."""
+    three, address = "    torch.cuda.device_count = lambda: 3", f"127.0.0.2:{free_ports(1)[0]}"
+    with _fabric(lab, {"decode": {"Dropping": [1]}, "prefill": {"Crawling": [2]}}) as variables:
+        variables |= {"KVFERRY_VERIFY": "off"}  # for the rates, which would else be those of Triton's interpreter
+        decode = _start(lab, three, variables | {"FABRIC_HOST": "decode"}, "--listen", address)
+        try:
+            prefill = _end(_start(lab, three, variables | {"FABRIC_HOST": "prefill"}, "--peer", address))
+            ends = prefill, _end(decode)
+        finally:
+            decode.stop()
+    for code, output in ends:
+        report = output.partition("---- The report")[2]
+        assert code == 0 and f"direct by verbs, for 9 of 9 pairs of ranks: {RIGHT}" in report, output
+        assert re.findall("dead rail: (.*) does not", report) == ["decode card 1"], output
+        assert re.findall("far rail: bytes of (.*) took", report) == ["decode GPU 1"], output
+        assert re.search("slow rail: prefill GPU 2 by card 2 reaches .* the best pair", report), output
+        assert len(re.findall(r"from prefill GPU \d: +[\d.e-]+ +[\d.e-]+\* +[\d.e-]+\n", report)) == 3, output
+    return "a dead, a far and a slow rail are named on both hosts"
+
+
+@contextlib.contextmanager
+def _fabric(lab: Workplace, faults: Mapping[str, Mapping[str, list[int]]]) -> Iterator[dict[str, str]]:
+    """Gives the package a program whose nodes have simulated cards. Yields the variables that it needs."""
+    folder = lab.scratch()
+    subprocess.run(["go", "test", "-trimpath", "-c", "-o", str(folder / "hosts"), "./transport/rdma/verbs"], cwd=ROOT, check=True)
+    shutil.copy2(lab.program_path, folder / "real")
+    (stand_in := folder / "stand-in").write_text(f'#!/bin/sh\nLD_PRELOAD= exec {sys.executable} -I {HERE / "on_fabric.py"} "$@"\n')
+    stand_in.chmod(0o755)
+    command = [str(folder / "hosts"), "-test.run=TestHostNodesOfTheSelftest"]
+    variables = {"KVFERRY_TEST_SOCKETS": str(folder), "KVFERRY_TEST_FAULTS": json.dumps(faults)}
+    with (
+        (folder / "hosts.log").open("w") as log,
+        subprocess.Popen(command, env=variables, stdin=subprocess.PIPE, stdout=log) as hosts,
+        in_place_of(lab.program_path, stand_in),
+    ):
+        while not (folder / "decode").exists():
+            assert hosts.poll() is None, "the simulated hosts have not started"
+            time.sleep(0.1)
+        yield {"FABRIC_FOLDER": str(folder), "FABRIC_PROGRAM": str(folder / "real")}
+
+
+def _start(lab: Workplace, change: str, variables: Mapping[str, str], *arguments: str) -> Process:
+    """Starts the selftest. change: further lines for the processes of its ranks."""
+    folder = lab.scratch()
+    (folder / "sitecustomize.py").write_text(SITE.format(change))
+    base = {name: os.environ[name] for name in ("PATH", "HOME")} | {"PYTHONPATH": f"{folder}:{lab.site}", "TMPDIR": str(folder)}
+    command = [sys.executable, "-m", "kvferry.selftest", "--device", "cuda", *arguments]
+    return Process("selftest", command, environment(base | dict(variables)), folder / "selftest.log")
+
+
+def _end(process: Process) -> tuple[int | None, str]:
+    """Waits for the selftest, and returns its exit code and its output."""
+    until = time.monotonic() + LIMIT_S
+    while process.alive() and time.monotonic() < until:
+        time.sleep(0.5)
+    process.stop()
+    output = Path(process.log).read_text()
+    assert "Traceback" not in output, output
+    return process.exit_code, output
