@@ -2,7 +2,7 @@ package docs
 
 // pageNames lists the pages under docs. A new topic belongs in one of them.
 var pageNames = []string{
-	"getting-started", "engines", "kubernetes", "kv", "operating", "security", "rdma", "failures", "performance", "reference",
+	"getting-started", "first-day", "engines", "kubernetes", "kv", "operating", "security", "rdma", "failures", "performance", "reference",
 	"other-engines", "go", "protocol", "testing",
 }
 
@@ -65,6 +65,8 @@ var commandRules = []rule{
 	{match: `python -m kvferry.compatibility`, ci: "scripts/engines sglang starts"},
 	{match: `python -m kvferry.selftest --engine vllm$`, ci: "scripts/engines vllm selftest-engine"},
 	{match: `python -m kvferry.selftest --device cuda$`, ci: "scripts/engines sglang --device simulated selftest"},
+	{match: `python -m kvferry.selftest --device cuda --(listen|peer) \S+$`, ci: "scripts/engines sglang --device simulated selftest-hosts"},
+	{page: "docs/first-day.md", match: `kvferry (preflight|pairs)$`, ci: "scripts/engines vllm getting-started"},
 	{page: "docs/engines.md", match: `python -m sglang`, ci: "scripts/engines sglang quick-start"},
 	{page: "docs/engines.md", match: `(\w+=\S+ )?vllm`, ci: "scripts/engines vllm quick-start"},
 }
