@@ -18,7 +18,6 @@ import pytest
 
 from conftest import until
 from kvferry.node import program
-from kvferry.node.keeper import _free_ports
 from kvferry.selftest.engines.processes import free_ports
 
 RIGHT = "every byte is right; a planted wrong byte fails its room"
@@ -64,7 +63,7 @@ class Selftest:
         assert [str(path) for path in self.folder.glob("kvferry-*")] == re.findall("The logs are in (.*)", output)
         report = output.partition("---- The report")[2]
         assert code == 2 or report.splitlines()[-1].startswith("FAILED" if code else "Every byte is where it belongs."), output
-        private = *PRIVATE, socket.gethostname(), getpass.getuser(), "127.0.0."
+        private = *PRIVATE, socket.gethostname(), getpass.getuser(), "127."
         assert not [word for word in private if re.search(rf"(?<!\w){re.escape(word)}", report)] and not re.search(r"(?<!\w)/\w", report), (
             report
         )
@@ -82,10 +81,10 @@ def stalled(then="time.sleep(600)"):
 
 
 def two_hosts(folder, *arguments, decode=None, prefill=None):
-    address = f"127.0.0.2:{_free_ports('127.0.0.2')}"
-    return Selftest(folder, "--peer", address, *arguments, **prefill or {}), Selftest(
-        folder, "--listen", address, *arguments, **decode or {}
-    )
+    # Loopback addresses of their own, so that no other test has their ports.
+    own, other = (f"127.{os.getpid() >> 8 & 127 | 128}.{os.getpid() & 255}.{last}" for last in (1, 2))
+    sender = Selftest(folder, "--listen", own, "--peer", other, *arguments, **prefill or {})
+    return sender, Selftest(folder, "--listen", other, *arguments, **decode or {})
 
 
 def key(folder, name):
