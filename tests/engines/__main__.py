@@ -75,7 +75,7 @@ def run(module: str, release: environment.Release, names: list[str], quick: bool
         print(f"no such test: {', '.join(sorted(unknown))}. The tests are {', '.join(check.name for check in checks.CHECKS)}")
         return 2
     report = Report()
-    os.environ |= VERIFY_ALL
+    os.environ |= VERIFY_ALL | os.environ  # a measurement may want the setting off
     with tempfile.TemporaryDirectory(prefix="kvferry-engines-") as folder:
         site = Path(folder) / "site"
         copy_package(site)
