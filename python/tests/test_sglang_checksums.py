@@ -140,11 +140,13 @@ def test_ranks_that_take_turns_warn(caplog):
     assert "--dcp-size" in admitted(caplog, Rank(page=2 * PAGE), Rank(page=2 * PAGE))
 
 
-@pytest.mark.parametrize(
-    ("arguments", "refusal"),
-    [((True, [], True, False), "CPU"), ((False, [], True, True), "4-bit"), ((False, ["mamba", "dsa"], False, False), "mamba, dsa")],
-)
-def test_what_sglang_cannot_sum_is_refused(arguments, refusal):
-    with pytest.raises(UnsupportedError, match=refusal):
-        checksums.check(*arguments)
-    checksums.check(False, arguments[1], True, False)
+def test_what_sglang_cannot_sum_is_refused():
+    checksums.check_flags("cuda", True, "fp8_e4m3")
+    checksums.check_flags("cuda", False, "nvfp4")
+    checksums.check_alike(["swa", "block_scale_swa"])
+    with pytest.raises(UnsupportedError, match="--device cpu"):
+        checksums.check_flags("cpu", False, "auto")
+    with pytest.raises(UnsupportedError, match="4-bit latents"):
+        checksums.check_flags("cuda", True, "fp4_mx_block16")
+    with pytest.raises(UnsupportedError, match="mamba, dsa"):
+        checksums.check_alike(["mamba", "dsa"])

@@ -97,17 +97,17 @@ class Checksums:
         return _last(pages, count), lists if is_listed else next(iter(lists), None)
 
 
-def check(on_cpu: bool, states: Collection[str], by_kind: bool, is_overstated: bool) -> None:
-    """Raises UnsupportedError if SGLang cannot sum a cache at all.
-
-    by_kind: SGLang reads each kind of state at its own indices.
-    is_overstated: SGLang lists a buffer as longer than it is.
-    """
-    if on_cpu:
-        raise UnsupportedError(f"{FLAG}: got it with a cache on the CPU, want it off: SGLang sums only on a GPU")
-    if is_overstated:
+def check_flags(device: str, has_latents: bool, cache_type: str) -> None:
+    """Raises UnsupportedError if SGLang cannot sum such a cache at all."""
+    if device == "cpu":
+        raise UnsupportedError(f"{FLAG}: got it with --device cpu, want it off: SGLang sums only on a GPU")
+    if has_latents and "fp4" in cache_type:
         raise UnsupportedError(f"{FLAG}: got it with 4-bit latents, want it off: SGLang would sum them with the size of 8-bit ones")
-    if not by_kind and not any(set(states) <= alike for alike in _ADDRESSED_ALIKE):
+
+
+def check_alike(states: Collection[str]) -> None:
+    """Raises UnsupportedError unless SGLang 0.5 can sum these kinds of state."""
+    if not any(set(states) <= alike for alike in _ADDRESSED_ALIKE):
         raise UnsupportedError(
             f"{FLAG}: got it with the state {', '.join(states)}, want it off or SGLang 1.0: this SGLang would sum other requests' state"
         )

@@ -347,6 +347,7 @@ CHECKSUMS = Feature(
         *members(_UTILS, "MetadataBuffers", "kv_checksum"),
         *members(_SCHEDULER, "Scheduler", "kv_checksum_computer"),
         *_request("expected_kv_checksum"),
+        *_flags("Device", "device"),
     ],
 )
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ..unsupported import UnsupportedError
-from . import features, versions
+from . import checksums, features, versions
 from .names import BACKEND
 
 _OFF = {
@@ -55,6 +55,9 @@ def check_with_model(arguments: Any) -> None:
     given = resolving_view(arguments)
     if given.dcp_size > 1 and (why := _whole_pages(model_config_of(arguments), given)):
         raise UnsupportedError(f"--dcp-size: got {given.dcp_size} with {why}, want 1: KVFerry cannot divide its pages among ranks")
+    if given.disaggregation_enable_kv_checksum and features.verdict().has(features.CHECKSUMS):
+        has_latents = model_config_of(arguments).attention_arch == features.verdict().load("AttentionArch").MLA
+        checksums.check_flags(given.device, has_latents, given.kv_cache_dtype)
     keeps_prefixes = given.disaggregation_mode == "decode" and given.disaggregation_decode_enable_radix_cache
     if keeps_prefixes and model_config_of(arguments).is_hybrid_swa and (given.page_size == 1 or not versions.trims_windows()):
         raise prefixes_with_gaps()

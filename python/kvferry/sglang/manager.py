@@ -142,8 +142,8 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         self.places = Places(self.kv_args.page_size * place.stripe, held, self._states, followers)
         if self.server_args.disaggregation_enable_kv_checksum:
             verdict.require(features.CHECKSUMS, checksums.FLAG)
-            on_cpu, by_kind = any(part.device.type == "cpu" for part in held), verdict.takes(features.SUMS_BY_KIND)
-            checksums.check(on_cpu, self._states, by_kind, listed.is_overstated(buffers, held))
+            if not verdict.takes(features.SUMS_BY_KIND):
+                checksums.check_alike(self._states)
             rows = queue.metadata_buffers.kv_checksum.numpy()
             self.sums = checksums.Checksums(rows, held, self._states, followers, self.places.page_tokens, features.installed())
         facts["value_bytes"] = f"{self.rows.common} bytes of metadata, and any hidden states"

@@ -58,12 +58,6 @@ def _as_allocated(buffer: Buffer, arrays: Iterable[Any]) -> Buffer:
     return replace(buffer, length=length, item=length // max(1, buffer.items)) if length < buffer.length else buffer
 
 
-def is_overstated(listed: Sequence[Buffer], parts: Sequence[Part]) -> bool:
-    """Reports whether SGLang lists a buffer as longer than its tensor."""
-    arrays = [array for part in parts for array in part.arrays.values()]
-    return any(_as_allocated(buffer, arrays) != buffer for buffer in listed)
-
-
 def cut(parts: Sequence[Part], listed: Sequence[Buffer]) -> list[Part]:
     """Returns the parts without the pages after the end of their buffers.
 

@@ -77,6 +77,7 @@ MTP = "--speculative-algorithm EAGLE --speculative-num-steps 3 --speculative-eag
 LONGER_MTP = MTP.replace("steps 3", "steps 7").replace("tokens 4", "tokens 8")
 EAGLE3 = f"{MTP.replace('EAGLE', 'EAGLE3')} --speculative-draft-model-path EAGLE3"
 PREFIXES = "--disaggregation-decode-enable-radix-cache"
+SUMS = "--disaggregation-enable-kv-checksum"
 CP = "--tp-size 2 --attn-cp-size 2 --enable-prefill-cp --cp-strategy"
 AMD = "mi355x mi355x"
 UNIFIED = {"SGLANG_HACK_FLASHMLA_BACKEND": "unified_kv_triton"}
@@ -115,7 +116,9 @@ OWN = [
     _case("qwen4-longer-draft", "Qwen4", MTP, LONGER_MTP, "layout of qsa_pending differs"),
     _case("v4-longer-draft", V4, MTP, LONGER_MTP),
     _case("v4-trtllm-at-decode", V4, "", "--dsv4-attn-backend trtllm", "does not support PD", gpus="b200 b200"),
-    _case("checksum-at-decode", LLAMA, "", "--disaggregation-enable-kv-checksum", "value_bytes differs"),
+    _case("checksum-at-decode", LLAMA, "", SUMS, "value_bytes differs"),
+    _case("checksum-of-4-bit-latents", V3, refused="4-bit", both=f"{SUMS} --kv-cache-dtype fp4_mx_block16 --attention-backend flashinfer"),
+    _case("checksum-on-both-sides", GLM, TP, both=SUMS),
     _case("more-log-probabilities", LLAMA, "--disaggregation-max-top-logprobs-num 256", refused="value_bytes differs"),
     _case("draft-at-prefill", V3, MTP),
     _case("draft-stages", GLM, STAGES, TP, both=MTP),

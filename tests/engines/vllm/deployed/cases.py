@@ -7,6 +7,7 @@ from ...recipes import Recipe
 FP8 = "--kv-cache-dtype fp8"
 INT8 = "--kv-cache-dtype int8_per_token_head"
 DCP = "-tp 4 -dcp 4"
+SUMS = '--kv-transfer-config {"kv_connector":"KVFerryConnector","kv_role":"kv_both","enable_kv_checksum":true}'
 B200 = ("b200", "b200")
 
 
@@ -58,6 +59,8 @@ CASES = (
     _case("windows-with-unlike-blocks", "gpt-oss-120b", "--block-size 32", "--block-size 64", refused="block_size"),
     _case("windows-with-a-default", "gpt-oss-120b", "--block-size 16", "", refused="block_size"),
     _case("indexer-by-tokens", GLM, FP8, f"{FP8} {DCP}", B200, "--cp-kv-cache-interleave-size"),
+    _case("checksums-at-prefill", LLAMA, SUMS, "", refused="enable_kv_checksum"),
+    _case("checksums-with-state-and-ngram", QWEN, SUMS, f"{SUMS} {_draft('ngram', 3)}", refused="enable_kv_checksum"),
     _case("prefill-context", V3, "-pcp 2", "", refused="--prefill-context-parallel-size"),
 )  # fmt: skip
 

@@ -168,6 +168,7 @@ def _config(name: str, role: str, model: str, flags: str, folder: Path) -> Any:
     transfer = KVTransferConfig(
         kv_connector="KVFerryConnector", kv_connector_module_path="kvferry.vllm", engine_id=name, kv_load_failure_policy="fail",
         kv_role=given.kv_transfer_config.kv_role if given.kv_transfer_config else role,
+        **({"enable_kv_checksum": True} if getattr(given.kv_transfer_config, "enable_kv_checksum", False) else {}),
     )  # fmt: skip
     vars(given).update(
         kv_transfer_config=transfer, skip_tokenizer_init=True, load_format="dummy", distributed_executor_backend="mp",
