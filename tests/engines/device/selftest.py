@@ -88,6 +88,7 @@ def on_one_host(lab: Workplace) -> str:
 
 def with_faults(lab: Workplace) -> str:
     """The selftest fails if a rank does without its kernel, its graph, pinning or sums. It only reports a driver that exports nothing."""
+    lab.verdicts.expect("different", "unchecked")  # a selftest that fails keeps its nodes' logs, with its planted byte
     for fault, wanted in FAULTS.items():
         with _fabric(lab, {}) as variables:
             code, output = _end(_start(lab, NO_EXPORT + fault, variables | {"FABRIC_HOST": "prefill"}, "--no-speed"))
