@@ -227,6 +227,18 @@ class Calls:
             time.sleep(0.05)
         assert ended.result() == ("it failed on another rank", False), ended.result()
 
+    def cause_comes_late(self, room: int) -> None:
+        """A decode rank that learns of a failure from the other ranks first still names the cause."""
+        sender, receiver = self.both(room)
+        receiver.send_metadata(self.pages(), 1, [])
+        until(sender, KVPoll.WaitingForInput)
+        with ThreadPoolExecutor(1) as thread, mock.patch("kvferry.sglang.receiver._CAUSE_SECONDS", NOTIFIED_S):
+            cause = thread.submit(why, receiver)
+            time.sleep(0.05)
+            sender.abort()
+        assert "prefill gave the request up" in cause.result(), cause.result()
+        self.release(receiver)
+
     def adapters_differ(self, room: int) -> None:
         """Two adapters that were loaded under one name never share a cache."""
         lora = SimpleNamespace(configs={})
@@ -408,7 +420,7 @@ def main(path: str, names: Sequence[str]) -> None:
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
         calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.monokernel, calls.more_than_tokens,
-        calls.not_recomputed, calls.gets_no_caches, calls.ib_devices,
+        calls.cause_comes_late, calls.not_recomputed, calls.gets_no_caches, calls.ib_devices,
         calls.alone, calls.behind_a_proxy, calls.node_dies,
     ]  # fmt: skip
     if unknown := set(names) - {case.__name__ for case in cases}:
