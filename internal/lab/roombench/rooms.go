@@ -94,7 +94,8 @@ func (b *Bench) Rooms(ctx context.Context) (*Result, error) {
 		return nil, err
 	}
 	verified := *b
-	b.flags, verified.flags, b.verified = []string{"--verify", "off"}, []string{"--verify", "all"}, &verified
+	b.flags, verified.flags = append(slices.Clip(b.flags), "--verify", "off"), append(slices.Clip(b.flags), "--verify", "all")
+	b.verified = &verified
 	return r, b.withNodes(ctx, "", func() error {
 		return verified.withNodes(ctx, "", func() error { return b.measure(ctx, r) })
 	})
