@@ -105,7 +105,9 @@ type (
 
 	// Granted reports that every expected grant or excuse has arrived. It is emitted
 	// once, and only if the engine names its own pages. (Sender)
-	Granted struct{}
+	Granted struct {
+		Prefix uint64 // the most leading tokens that one of the receivers already has
+	}
 
 	// Closed is the last effect: the machine has nothing left to do.
 	Closed struct{}

@@ -59,7 +59,11 @@ func (s *Sender) emitGranted() {
 		return
 	}
 	s.granted = true
-	s.emit(Granted{})
+	var prefix uint64
+	for _, t := range s.targets {
+		prefix = max(prefix, t.prefix)
+	}
+	s.emit(Granted{Prefix: prefix})
 	if s.allExcused() { // restart the deadline, to wait for the last chunk
 		s.awaitAnswers(0)
 	}

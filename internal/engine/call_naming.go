@@ -105,7 +105,10 @@ type Notice interface{ notice() }
 type (
 	// Granted reports to prefill that decode has pages for the room, or that decode needs nothing from this
 	// rank.
-	Granted struct{ Handle Handle }
+	Granted struct {
+		Handle Handle
+		Prefix uint64 // see transfer.Granted
+	}
 
 	// Complete reports that every byte has arrived. The room no longer touches its pages.
 	Complete struct {

@@ -153,7 +153,7 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 			}
 		case transfer.Granted:
 			if q := r.request; q != nil && !q.ended {
-				m.emit(Tell{Granted{q.handle}})
+				m.emit(Tell{Granted{q.handle, e.Prefix}})
 			}
 		case transfer.Record:
 			if q := r.request; q != nil && m.prefill && len(m.asked[r.ID]) > 0 { // the request is still in decode's queue

@@ -100,7 +100,7 @@ func TestCallsAndNotificationsArriveUnchanged(t *testing.T) {
 	}
 	for _, w := range []engine.Notice{
 		engine.Pair{Prefill: "p0", Decode: "d0", Reasons: []*messages.Reason{{Field: "layers", Component: "k", Prefill: "15", Decode: "16", Text: "15 and 16"}}},
-		engine.Granted{Handle: 1},
+		engine.Granted{Handle: 1, Prefix: 32},
 		engine.Failed{Handle: 1, Cause: messages.NewCause(messages.CauseKind_CAUSE_PEER_LOST, "it died", "n2")},
 		engine.Quiet{Handle: 1},
 		engine.Complete{Handle: 4, Bytes: 99, Value: "\x00\xff"},

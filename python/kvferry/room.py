@@ -99,7 +99,21 @@ class Room:
     quiet when nothing can access its pages any more, and never because of a timeout.
     """
 
-    __slots__ = ("__weakref__", "cause", "deadline", "handle", "limit", "missed", "moved", "number", "quiet", "sources", "state", "value")
+    __slots__ = (
+        "__weakref__",
+        "cause",
+        "deadline",
+        "handle",
+        "limit",
+        "missed",
+        "moved",
+        "number",
+        "prefix",
+        "quiet",
+        "sources",
+        "state",
+        "value",
+    )
 
     def __init__(self, number: int, handle: int, limit: float) -> None:
         self.number = number  # identifies the request on both sides
@@ -109,6 +123,7 @@ class Room:
         self.cause: Cause | None = None  # set before state is FAILED
         self.value = b""  # the extra bytes sent with the last chunk; at decode, set before state is COMPLETE
         self.moved = 0  # bytes, by this rank; set before state is COMPLETE
+        self.prefix = 0  # prefill: the leading tokens that decode already has; set before state is GRANTED
         self.sources = 0  # prefill: source pages before this token are free already
         self.limit = limit  # seconds
         self.deadline = time.monotonic() + limit

@@ -102,6 +102,14 @@ def test_only_what_decode_lacks_moves(workers):
     assert workers.sent.take()["bytes"] == [7 * ROW] and summary(workers.received.take())["rooms"] == 1
 
 
+def test_a_grant_tells_prefill_the_prefix(workers):
+    workers.receive(prefix=4)
+    until(lambda: workers.sender.news().granted == [7])
+    assert workers.sender._rooms[7].prefix == 4
+    workers.send()
+    assert workers.end()
+
+
 def test_a_grant_and_a_failure_are_each_reported_once(workers):
     workers.receive()
     until(lambda: workers.sender.news().granted == [7])

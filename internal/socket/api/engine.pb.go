@@ -2990,6 +2990,7 @@ func (x *PairReason) GetText() string {
 type Granted struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Handle        uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
+	Prefix        uint64                 `protobuf:"varint,2,opt,name=prefix,proto3" json:"prefix,omitempty"` // the largest Receive.prefix among the ranks that this rank writes to; 0 from a node before this field
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3027,6 +3028,13 @@ func (*Granted) Descriptor() ([]byte, []int) {
 func (x *Granted) GetHandle() uint64 {
 	if x != nil {
 		return x.Handle
+	}
+	return 0
+}
+
+func (x *Granted) GetPrefix() uint64 {
+	if x != nil {
+		return x.Prefix
 	}
 	return 0
 }
@@ -3668,9 +3676,10 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\tcomponent\x18\x02 \x01(\tR\tcomponent\x12\x18\n" +
 	"\aprefill\x18\x03 \x01(\tR\aprefill\x12\x16\n" +
 	"\x06decode\x18\x04 \x01(\tR\x06decode\x12\x12\n" +
-	"\x04text\x18\x05 \x01(\tR\x04text\"!\n" +
+	"\x04text\x18\x05 \x01(\tR\x04text\"9\n" +
 	"\aGranted\x12\x16\n" +
-	"\x06handle\x18\x01 \x01(\x04R\x06handle\"9\n" +
+	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\x04R\x06prefix\"9\n" +
 	"\aSources\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06tokens\x18\x02 \x01(\x04R\x06tokens\"N\n" +

@@ -90,7 +90,7 @@ func notification(m *api.ToEngine) engine.Notice {
 		}
 		return w
 	case *api.ToEngine_Granted:
-		return engine.Granted{Handle: engine.Handle(b.Granted.GetHandle())}
+		return engine.Granted{Handle: engine.Handle(b.Granted.GetHandle()), Prefix: b.Granted.GetPrefix()}
 	case *api.ToEngine_Complete:
 		return engine.Complete{Handle: engine.Handle(b.Complete.GetHandle()), Bytes: b.Complete.GetBytes(), Value: string(b.Complete.GetValue())}
 	case *api.ToEngine_Failed:

@@ -88,6 +88,8 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
 
     def init(self, num_kv_indices: int, aux_index: int | None = None) -> None:
         self._row = aux_index or 0
+        if self._span is not None and self.room is not None:
+            self._span.prefix = self.room.prefix
 
     @property
     def supports_host_tensor_indices(self) -> bool:

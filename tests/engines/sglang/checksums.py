@@ -34,10 +34,11 @@ def verified(lab: Lab, kind: str, components: Sequence[str], ranks: int = 1) -> 
         for prompt, component in zip(tiny.prompts(3, [37] * len(components)), components, strict=True):
             _check_caught(servers, prompt, component)
             _check_right(model, servers, [prompt])  # the prefix cache has not kept the damage
-        assert UNCHECKED not in servers.decode.process.log.read_text()
         servers.prefill.forget()  # so that cached_tokens counts only what decode has
         hits = [answer.content["meta_info"]["cached_tokens"] for answer in _check_right(model, servers, tiny.continued(first[1:], 2))]
         assert all(hits) or not caches, f"tokens from decode's prefix cache: {hits}"
+        _check_caught(servers, tiny.continued(first[-1:], 5)[0], components[-1])
+        assert UNCHECKED not in servers.decode.process.log.read_text()
         traffic.check_free(servers)
     return f"all answers are right; a changed bit fails its request in {', '.join(components)}"
 
