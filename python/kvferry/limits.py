@@ -45,6 +45,10 @@ GRACE_SECONDS = 5.0
 # Interval at which the client checks for overdue rooms, and whether its node answers.
 LOOK_SECONDS = 1.0
 
+# SGLang's ranks may agree on a failure before the node has told them all why, and only the first rank answers the client.
+# The cause takes about a millisecond. The scheduler waits, so the limit is short.
+CAUSE_SECONDS = 0.05
+
 # After this many looks without an answer, an engine fails its rooms. By then the node's peers have given it up too.
 SILENT_LOOKS = 4
 

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any
 
+from .. import limits
 from ..room import State
 from . import network, recompute
 from .checksums import Span
@@ -14,10 +15,6 @@ from .interface import BaseKVReceiver, KVPoll
 from .manager import Manager
 from .prompt import Prompt
 from .side import Side, guarded
-
-# SGLang's ranks may agree on a failure before the node has told them all why, and only the first rank answers the client.
-# The cause takes about a millisecond. The scheduler waits, so the limit is short.
-_CAUSE_SECONDS = 0.05
 
 
 class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
@@ -123,7 +120,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
 
     def failure_exception(self) -> None:
         """Raises like `Side.failure_exception`. If another rank has failed, it first waits for the node to pass on the cause."""
-        until = time.monotonic() + _CAUSE_SECONDS
+        until = time.monotonic() + limits.CAUSE_SECONDS
         while self.room is not None and self.room.state < State.COMPLETE and not self.given_up and time.monotonic() < until:
             time.sleep(0.001)
         super().failure_exception()
