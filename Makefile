@@ -3,7 +3,7 @@
 
 MODEL = HuggingFaceTB/SmolLM2-135M-Instruct
 PORT = 8000
-# cpu or gpu. Without it, the servers run on GPUs if there are two.
+# cpu or gpu. Without it, the servers run on a GPU if one can serve.
 DEVICE =
 PYTHON = python3
 
