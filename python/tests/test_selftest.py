@@ -277,6 +277,8 @@ def test_a_port_in_use_is_reported(short_path):
         ("--device tpu", "--device: got tpu"),
         ("--listen 0.0.0.0", "want the one address"),
         ("--peer 127.0.0.1:65535", "--peer: got the port 65535"),
+        ("--listen 127.0.0.1:0", "--listen: got the port 0"),
+        ("--listen 127.0.0.1 --peer 127.0.0.1", "want the address of the other host"),
         ("--listen 127.0.0.1 --engine vllm", "--engine runs on one host"),
     ],
 )

@@ -26,6 +26,8 @@ class Address(NamedTuple):
 def of(listen: str | None, peer: str | None) -> tuple[Address | None, Address | None]:
     """Returns this host's address and the peer's, from the command line. Raises ValueError."""
     own, other = None if listen is None else parse("--listen", listen), None if peer is None else parse("--peer", peer)
+    if own is not None and own == other:
+        raise ValueError(f"--peer: got {other}, as for --listen, want the address of the other host")
     if own is None and other is not None:
         own = Address(_source(other), other.port)
         if own == other:  # both commands run on one host
@@ -37,7 +39,8 @@ def parse(flag: str, text: str) -> Address:
     """Returns the address that a flag names. Raises ValueError."""
     found = re.fullmatch(r"\[(.+)\](?::([0-9]+))?", text) or re.fullmatch(r"([^:]+)(?::([0-9]+))?", text)
     host, port = (found[1], int(found[2] or limits.SELFTEST_PORT)) if found else (text, limits.SELFTEST_PORT)
-    if not 0 < port <= (highest := 65536 - 2 * limits.SELFTEST_PORTS):
+    highest = 65536 - 2 * limits.SELFTEST_PORTS
+    if not 0 < port <= highest:
         raise ValueError(f"{flag}: got the port {port}, want 1 to {highest}")
     try:
         ip = str(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)[0][4][0])
