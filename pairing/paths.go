@@ -65,7 +65,7 @@ func (d *Directory) ways(p *pair, prefill, decode *roster) (all []way) {
 	if !prefill.whole() || !decode.whole() || !p.fit.Compatible() {
 		return nil
 	}
-	own := d.failedProbe(prefill, decode)
+	own, unchecked := d.failedProbe(prefill, decode), cmp.Or(prefill.unchecked("prefill"), decode.unchecked("decode"))
 	for _, from := range prefill.claims {
 		if !from.local && !decode.local {
 			continue
@@ -79,13 +79,25 @@ func (d *Directory) ways(p *pair, prefill, decode *roster) (all []way) {
 				w.node, failed = from.node, d.reportedProbe(p, from.node, prefill, decode)
 			}
 			if n := d.remotes[w.node]; n != nil && n.provider != "" {
-				if w.choose(from, to, n.provider, failed); !slices.Contains(all, w) {
+				w.choose(from, to, n.provider, failed)
+				if w.Unchecked = cmp.Or(w.Unchecked, unchecked); !slices.Contains(all, w) {
 					all = append(all, w)
 				}
 			}
 		}
 	}
 	return all
+}
+
+// unchecked returns why some engine of a roster is never verified, or "". Engines on other nodes count too, because they hold
+// parts of the same caches.
+func (r *roster) unchecked(side string) string {
+	for _, c := range r.claims {
+		if why := paths.Memory(c.Regions).WhyUnchecked(); why != "" {
+			return side + ": " + why
+		}
+	}
+	return ""
 }
 
 // reportedProbe returns the failed probe in a prefill node's report, unless that is about other engines.

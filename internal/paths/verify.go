@@ -13,6 +13,12 @@ const Card = "verbs"
 // HostMemory is why the setting auto leaves a pair unchecked. Tests can run such a pair, so it needs no proof.
 const HostMemory = "host memory without a card needs verify=all"
 
+// SumsVersion is the first protocol version whose nodes verify. OldNode is why the rooms of earlier ones are unchecked.
+const (
+	SumsVersion = 4
+	OldNode     = "the node is of a release that verifies nothing"
+)
+
 // Nodes is a list of nodes. Events hold it by pointer, so that they stay comparable.
 type Nodes []messages.Node
 
@@ -22,7 +28,7 @@ func (s *Nodes) Has(n messages.Node) bool { return s != nil && slices.Contains(*
 // Unchecked returns why the rooms of two engines are not verified, or "". sameHost is set if their link has the
 // provider SameHost. Any other link may change to a card while a room is open, so it counts as one if both nodes have cards.
 func Unchecked(source, target Memory, sameHost bool) string {
-	switch prefill, decode := source.whyUnchecked(), target.whyUnchecked(); {
+	switch prefill, decode := source.WhyUnchecked(), target.WhyUnchecked(); {
 	case prefill != "" && prefill == decode:
 		return prefill
 	case prefill != "":
@@ -37,12 +43,13 @@ func Unchecked(source, target Memory, sameHost bool) string {
 	return HostMemory
 }
 
-func (m Memory) whyUnchecked() string {
+// WhyUnchecked returns why no room of the engine is verified, whatever the other side is, or "".
+func (m Memory) WhyUnchecked() string {
 	switch last := m.last(); {
 	case last == nil: // the rank has nothing to sum
 		return ""
 	case last.GetVerify() == messages.Verify_VERIFY_UNSPECIFIED:
-		return "the node is of a release that verifies nothing"
+		return OldNode
 	case last.GetVerify() == messages.Verify_VERIFY_OFF:
 		return "the setting verify is off"
 	default:

@@ -218,3 +218,35 @@ func TestADirectRoomWaitsForAnEngineThatCompilesAndNamesOneThatHasStopped(t *tes
 		})
 	}
 }
+
+func TestAPairIsUncheckedAtEveryNodeIfOneRankIs(t *testing.T) {
+	for _, side := range []string{"prefill", "decode"} {
+		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			const strict, lax = "10.0.0.1", "10.0.0.2"
+			w.Mode, w.Config = harness.Ring, func(host string, c *node.Config) {
+				switch host {
+				case strict:
+					c.Require = []string{"verified"}
+				case lax:
+					c.Verify = "off"
+				}
+			}
+			_, nodes := w.AttachAll("split", harness.Layout(t, harness.SmallModel(), 2, 1, 16, kv.NHD, 8), 1, side == "prefill")
+			_, others := w.AttachAll("other", harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 8), 3, side != "prefill")
+			time.Sleep(5 * time.Second)
+			for _, n := range append(nodes, others...) {
+				s, err := n.Status(w.Ctx(time.Second))
+				if err != nil {
+					t.Fatal(err)
+				}
+				p, why := s.Pairs[0], side+": the setting verify is off"
+				if len(p.Paths) != 1 || p.Paths[0].Unchecked != why {
+					t.Errorf("%s: got %+v, want unchecked %q", n.Self(), p.Paths, why)
+				}
+				if n != nodes[1] && p.State.String() != "waiting" { // prefill nodes do not report to each other
+					t.Errorf("%s: got %s, want waiting", n.Self(), p.State)
+				}
+			}
+		})
+	}
+}
