@@ -11,6 +11,7 @@ import (
 
 	"kvferry/cluster"
 	"kvferry/internal/observe/status"
+	"kvferry/internal/paths"
 )
 
 func missing(all []result) (list []status.Missing) {
@@ -37,6 +38,7 @@ func enginesOf(all []result) []status.Engine {
 // mergeCluster merges answers of KindPairs. Unless they are from the whole cluster, the pairs stay as each
 // node reports them.
 func mergeCluster(now time.Time, all []result, whole bool) status.Cluster {
+	all = markUnchecked(all)
 	c := status.Cluster{Members: []status.Member{}, Engines: enginesOf(all), Pairs: []status.Pair{}, Missing: missing(all)}
 	for _, r := range all {
 		c.Members = append(c.Members, memberOf(now, r))
@@ -48,6 +50,26 @@ func mergeCluster(now time.Time, all []result, whole bool) status.Cluster {
 		c.Pairs = mergePairs(all)
 	}
 	return c
+}
+
+// markUnchecked adds what nodes from before verification cannot say. Otherwise a pair of two such nodes would look verified.
+// It changes only copies, because callers share the answers.
+func markUnchecked(all []result) []result {
+	all = slices.Clone(all)
+	for i := range all {
+		if all[i].member.VersionMax >= paths.SumsVersion {
+			continue
+		}
+		pairs := slices.Clone(all[i].Node.Pairs)
+		for p := range pairs {
+			pairs[p].Paths = slices.Clone(pairs[p].Paths)
+			for n := range pairs[p].Paths {
+				pairs[p].Paths[n].Unchecked = paths.OldNode
+			}
+		}
+		all[i].Node.Pairs = pairs
+	}
+	return all
 }
 
 func memberOf(now time.Time, r result) status.Member {

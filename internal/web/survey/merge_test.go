@@ -182,3 +182,22 @@ func TestEachNodeDescribesItsOwnEndOfTheRails(t *testing.T) {
 		}
 	}
 }
+
+func TestThePathsOfANodeFromBeforeSumsAreUnchecked(t *testing.T) {
+	for _, whole := range []bool{true, false} {
+		for version, want := range map[uint32]bool{3: true, 4: false} {
+			all := healthy()
+			for i := range all {
+				all[i].member.VersionMax, all[i].pair().Paths = version, []status.Path{{Provider: "verbs", Path: "direct"}}
+			}
+			for _, p := range mergeCluster(time.Time{}, all, whole).Pairs {
+				if len(p.Paths) != 1 || (p.Paths[0].Unchecked != "") != want {
+					t.Errorf("protocol version %d, whole cluster %v: got %+v, want one path that is unchecked: %v", version, whole, p.Paths, want)
+				}
+			}
+			if got := all[0].pair().Paths[0].Unchecked; got != "" {
+				t.Errorf("the shared answer has changed: got %q", got)
+			}
+		}
+	}
+}
