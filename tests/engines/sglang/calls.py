@@ -232,7 +232,7 @@ class Calls:
         sender, receiver = self.both(room)
         receiver.send_metadata(self.pages(), 1, [])
         until(sender, KVPoll.WaitingForInput)
-        with ThreadPoolExecutor(1) as thread, mock.patch("kvferry.sglang.receiver._CAUSE_SECONDS", NOTIFIED_S):
+        with ThreadPoolExecutor(1) as thread, mock.patch("kvferry.limits.CAUSE_SECONDS", NOTIFIED_S):
             cause = thread.submit(why, receiver)
             time.sleep(0.05)
             sender.abort()
