@@ -93,7 +93,7 @@ func New(env *actors.Env, self messages.Node, providers []rdma.Provider) (*actor
 			memory:   map[string]*registration{},
 			endings:  map[*ending]bool{},
 			stale:    map[string]uint64{},
-			rings:    rings{machine: ring.New(ring.Limits{}, env.NewGrantID), owners: map[messages.Engine]*registration{}},
+			rings:    rings{machine: ring.New(ring.Limits{NeedsDirect: env.Paths.RequireDirect}, env.NewGrantID), owners: map[messages.Engine]*registration{}},
 		}
 		for _, p := range providers {
 			a.providers = append(a.providers, &provider{Provider: p, writes: map[rdma.WriteID]*write{}})

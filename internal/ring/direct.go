@@ -102,7 +102,7 @@ func (m *Machine) noteSound(of pair) {
 
 // tellDamaged tells the writer's node itself, because a room's outcome has only the first cause of any rank.
 func (m *Machine) tellDamaged(ev Damaged) {
-	if k := m.linkOf(ev.Node); k != nil {
+	if k := m.linkOf(ev.Node); k != nil && !m.limits.NeedsDirect {
 		r := k.message(ev.Grant, 0)
 		r.Body = &messages.Ring_Damaged{Damaged: &messages.RingDamaged{From: ev.From.Ref(), To: ev.To.Ref(), SinceMs: uint64(ev.Since.Milliseconds())}}
 		m.emit(Send{ev.Node, r})
@@ -112,7 +112,7 @@ func (m *Machine) tellDamaged(ev Damaged) {
 // onDamaged closes the direct path of a pair for a pause. A room that began before the last pause does not lengthen it.
 func (m *Machine) onDamaged(from messages.Node, d *messages.RingDamaged) {
 	of := pair{d.GetFrom().Engine(), d.GetTo().Engine()}
-	if m.slotsOf(of.from) == nil { // the engine is gone, or has never sent a probe
+	if m.limits.NeedsDirect || m.slotsOf(of.from) == nil { // an engine without slots is gone, or has never sent a probe
 		return
 	}
 	if f := m.failureOf(of); f == nil || f.over && d.GetSinceMs() <= uint64(m.now.Sub(f.at).Milliseconds()) {

@@ -108,11 +108,12 @@ type Limits struct {
 	Patience                time.Duration // how long a pair of engines may land nothing because of an engine
 	Reprobe                 time.Duration // the first pause after a failed probe
 	PieceBytes              uint64        // the least mean size of a direct write's pieces
+	NeedsDirect             bool          // the node refuses pairs on the ring, so a pause after damage would fail rooms that can go on, checked
 }
 
 func (l Limits) resolve() Limits {
 	return Limits{
 		cmp.Or(l.ResendFirst, resendFirst), cmp.Or(l.ResendMost, resendMost), cmp.Or(l.Drain, drain), cmp.Or(l.Patience, patience),
-		cmp.Or(l.Reprobe, reprobeFirst), cmp.Or(l.PieceBytes, directBytes),
+		cmp.Or(l.Reprobe, reprobeFirst), cmp.Or(l.PieceBytes, directBytes), l.NeedsDirect,
 	}
 }

@@ -181,14 +181,22 @@ func TestADamagingCardIsLeftForEverLongerPausesUntilItHasWorkedForAnHour(t *test
 }
 
 func TestWithoutARingToTakeRoomsGoOnDirectAndChecked(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-		w.Config = on(decodeHost, func(c *node.Config) { c.Paths = []string{"direct"} })
-		d := newDamaging(w, harness.Direct)
-		d.damage()
-		d.carries("direct")
-		d.counts("direct", "different", 1)
-		d.counts("direct", "equal", 1)
-	})
+	for _, host := range []string{prefillHost, decodeHost} {
+		for _, bar := range []func(*node.Config){
+			func(c *node.Config) { c.Paths = []string{"direct"} },
+			func(c *node.Config) { c.Require = []string{"direct"} },
+		} {
+			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+				w.Config = on(host, bar)
+				d := newDamaging(w, harness.Direct)
+				d.damage()
+				d.shows("ready", "direct", "")
+				d.carries("direct")
+				d.counts("direct", "different", 1)
+				d.counts("direct", "equal", 1)
+			})
+		}
+	}
 }
 
 func TestADirectRoomWaitsForAnEngineThatCompilesAndNamesOneThatHasStopped(t *testing.T) {
