@@ -2,10 +2,22 @@ package kvfile
 
 import (
 	"fmt"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
+
+// threadTime returns the CPU time of the calling thread. On a busy machine, wall time would favour a run that fits in one time slice.
+func threadTime(t *testing.T) time.Duration {
+	var now unix.Timespec
+	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &now); err != nil {
+		t.Fatal(err)
+	}
+	return time.Duration(now.Nano())
+}
 
 // Rejecting a file with too many components, layers, stages or unknown fields takes linear time, and
 // the error stays short. A quadratic parser would take a hundred times as long for ten times the input.
@@ -46,13 +58,15 @@ func TestTenTimesTheFileTakesTenTimesTheTime(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			const few, times = 4_000, 10
+			runtime.LockOSThread()
+			defer runtime.UnlockOSThread()
 			took := func(n int) time.Duration {
 				text := []byte(tc.text(n))
 				least := time.Hour
 				for range 3 { // other processes may disturb one run
-					begin := time.Now()
+					begin := threadTime(t)
 					_, err := Parse("f", text)
-					least = min(least, time.Since(begin))
+					least = min(least, threadTime(t)-begin)
 					if err == nil || len(err.Error()) > 20_000 {
 						t.Fatalf("%d entries: want a short error", n)
 					}
