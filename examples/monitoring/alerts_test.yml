@@ -95,7 +95,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'kvferry_verified_rooms_total{job="kvferry",result="different"}', values: 0x29 1x10}
-      - {series: 'kvferry_verified_rooms_total{job="kvferry",result="different",path="from the start"}', values: _x29 1x10}
+      - {series: 'kvferry_verified_rooms_total{job="kvferry",result="different",path="ring"}', values: _x29 1x10} # before its first scrape
       - {series: 'kvferry_verified_rooms_total{job="healthy",result="different"}', values: 1x40}
       - {series: 'kvferry_verified_rooms_total{job="healthy",result="equal"}', values: 0+60x40}
     promql_expr_test:

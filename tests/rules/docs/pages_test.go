@@ -70,7 +70,7 @@ func ruleFor(p page, command string) rule {
 }
 
 // engineChecks matches a command that runs only some checks of an engine, or those of a device.
-var engineChecks = regexp.MustCompile(`^(scripts/engines (\w+)(?: --device \w+| --version \S+)*)((?: \w[\w-]*)*)$`)
+var engineChecks = regexp.MustCompile(`^(?:KVFERRY_VERIFY=off )?(scripts/engines (\w+)(?: --device \w+| --version \S+)*)((?: \w[\w-]*)*)$`)
 
 // inCI reports whether one command of .ci/run has all words of the command, in order. An engine's checks count
 // if they exist, and .ci/run runs all checks of that engine.
