@@ -59,7 +59,7 @@ var commandRules = []rule{
 	{match: `make wheels$`, ci: "tests/wheels/run"},
 	{match: `\.ci/run`, test: "TestTheCommandLineSelectsTheSteps"},
 	{match: `scripts/record-names`, test: "TestRecordingAddsNamesAndNeverDropsOne"},
-	{match: `(\w+=\S+ )?go test|scripts/|tests/processes/softroce/run`, ci: itself},
+	{match: `(\w+=\S+ )?(go test|scripts/)|tests/processes/softroce/run`, ci: itself},
 
 	{match: `pip install \.( \w+-router)?$`, ci: "scripts/python-checks"},
 	{match: `python -m kvferry.compatibility`, ci: "scripts/engines sglang starts"},
