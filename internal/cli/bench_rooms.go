@@ -36,7 +36,7 @@ A room is timed at decode, from the call of Receive until Wait returns. Prefill 
 more rooms open than decode, so its data is normally ready. The rate covers the last four
 fifths of each round. If fewer than 100 rooms complete in that time, it covers the whole round.
 
-These nodes do not verify their rooms. A second pair of nodes does, in the same rounds.
+These nodes do not verify their rooms. Afterwards the rooms run again, between nodes that do.
 
 The baseline sends small echo requests through remoting, the layer that carries actor messages
 between nodes. It keeps --in-flight requests in flight. "round trip" is the median time of a

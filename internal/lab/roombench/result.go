@@ -45,7 +45,6 @@ type caseResult struct {
 
 type round struct {
 	timing
-	Verified     timing  `json:"verified"`
 	RemotingPerS float64 `json:"remoting_per_s,omitempty"`
 
 	roomCPU, requestCPU float64 // microseconds, both nodes
@@ -84,11 +83,6 @@ func (r *Result) summarize(roundTripUS float64) {
 	r.RemotingRTTUS, r.LimitGBPerS = roundTripUS, median(all, func(r round) float64 { return r.limitGBPerS })
 	for _, c := range r.InFlight {
 		c.timing = medianTiming(c.Rounds)
-		var verified []round
-		for _, r := range c.Rounds {
-			verified = append(verified, round{timing: r.Verified})
-		}
-		c.Verified = medianTiming(verified)
 		c.CPUUSPerRoom = median(c.Rounds, func(r round) float64 { return r.roomCPU })
 		c.CPUUSPerReq = median(c.Rounds, func(r round) float64 { return r.requestCPU })
 		c.RemotingPerS = median(c.Rounds, func(r round) float64 { return r.RemotingPerS })

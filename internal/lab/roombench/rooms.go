@@ -53,13 +53,11 @@ type Bench struct {
 	deployment *kv.Deployment
 	pages      uint32 // per pool
 	rooms      int    // limit of open rooms per engine
-	most       int    // rooms in flight
 	large      bool   // Config.Bytes is set
 	tokens     uint64 // per room
 	block      uint64 // bytes of one page in one tensor
 
 	prefill, decode *agent.Member
-	verified        *Bench // only for Rooms
 	next            uint64 // the first unused room number
 }
 
@@ -84,31 +82,44 @@ func (b *Bench) withNodes(ctx context.Context, sockets string, measure func() er
 	return cmp.Or(err, nodes.Close(killWait))
 }
 
-// Rooms measures the rooms and their baseline for each entry of Config.InFlight. A second pair of nodes verifies its rooms.
+// Rooms measures the rooms and their baseline for each entry of Config.InFlight. Then it measures verified rooms, with new
+// nodes: the pools of two pairs may not fit into memory together.
 func (b *Bench) Rooms(ctx context.Context) (*Result, error) {
 	r := &Result{Provider: b.config.Provider, Model: b.deployment.Model.ID, Tokens: b.tokens, RoomBytes: b.RoomBytes, Rounds: b.config.Rounds}
 	for _, n := range b.config.InFlight {
 		r.InFlight = append(r.InFlight, &caseResult{InFlight: n})
 	}
-	if err := b.fitsMemory(2); err != nil {
-		return nil, err
+	flags := slices.Clip(b.flags)
+	b.flags = append(flags, "--verify", "off")
+	if err := b.withNodes(ctx, "", func() error { return b.measure(ctx, r) }); err != nil {
+		return r, err
 	}
-	verified := *b
-	b.flags, verified.flags = append(slices.Clip(b.flags), "--verify", "off"), append(slices.Clip(b.flags), "--verify", "all")
-	b.verified = &verified
-	return r, b.withNodes(ctx, "", func() error {
-		return verified.withNodes(ctx, "", func() error { return b.measure(ctx, r) })
-	})
+	b.flags = append(flags, "--verify", "all")
+	return r, b.withNodes(ctx, "", func() error { return b.measureVerified(ctx, r) })
+}
+
+func (b *Bench) measureVerified(ctx context.Context, r *Result) error {
+	for _, c := range r.InFlight {
+		var rounds []round
+		load := agent.Load{InFlight: c.InFlight, Duration: b.config.Duration / shortRound, Check: true}
+		for range 1 + b.config.Rounds { // the first warms up and checks the bytes
+			_, decode, err := b.loop(ctx, load)
+			if err != nil {
+				return err
+			}
+			rounds, load.Duration, load.Check = append(rounds, round{timing: timingOf(decode)}), b.config.Duration, false
+		}
+		c.Verified = medianTiming(rounds[1:])
+	}
+	return nil
 }
 
 // measure runs all rounds. Bytes are checked before and after them, outside of the timed part.
 func (b *Bench) measure(ctx context.Context, r *Result) error {
 	for _, c := range r.InFlight {
 		warmUp := agent.Load{InFlight: c.InFlight, Duration: b.config.Duration / shortRound, Check: true}
-		for _, pair := range []*Bench{b, b.verified} {
-			if _, _, err := pair.loop(ctx, warmUp); err != nil {
-				return err
-			}
+		if _, _, err := b.loop(ctx, warmUp); err != nil {
+			return err
 		}
 		if _, err := b.echo(ctx, warmUp); err != nil {
 			return err
@@ -155,11 +166,7 @@ func (b *Bench) addRound(ctx context.Context, c *caseResult) error {
 		return err
 	}
 	r := round{timing: timingOf(decode), roomCPU: report.Micros(prefill.CPU+decode.CPU) / float64(decode.Completed)}
-	_, verified, err := b.verified.loop(ctx, agent.Load{InFlight: c.InFlight, Duration: b.config.Duration})
-	if err != nil {
-		return err
-	}
-	if r.Verified = timingOf(verified); b.large {
+	if b.large {
 		config := bench.TransportConfig{Config: b.config.Config, Provider: b.config.Provider, Blocks: []uint64{b.block}, Rows: bench.Scattered}
 		config.Rounds = 1
 		limit, err := bench.MeasureTransport(ctx, config)

@@ -97,21 +97,20 @@ func New(c Config) (_ *Bench, err error) {
 		return nil, fmt.Errorf("--in-flight is %d with rooms of %d pages, which needs %d pages, want at most %d", most, pages, all, uint64(1)<<31)
 	}
 	b.pages, b.deployment.MetaRows = uint32(all), uint32(rows)+1
-	b.most = most
-	return b, b.fitsMemory(1)
+	return b, b.fitsMemory(most)
 }
 
-// fitsMemory checks that the open rooms of some pairs of nodes fit into free memory. Untouched pages cost
+// fitsMemory checks that the open rooms of both sides fit into free memory. Untouched pages cost
 // nothing.
-func (b *Bench) fitsMemory(pairs int) error {
+func (b *Bench) fitsMemory(most int) error {
 	free, err := hostmem.Free(hostmem.Host)
 	if err != nil {
 		return err
 	}
-	need := b.RoomBytes * uint64(pairs*2*(b.most+agent.Ahead(b.most)))
+	need := b.RoomBytes * uint64(2*most+2*agent.Ahead(most))
 	if need > free/10*9 {
 		return fmt.Errorf("%d rooms of %s in flight need %s of memory (--in-flight, --bytes, --tokens), want at most %s, which is 90%% of the free memory",
-			b.most, report.Bytes(b.RoomBytes), report.Bytes(need), report.Bytes(free/10*9))
+			most, report.Bytes(b.RoomBytes), report.Bytes(need), report.Bytes(free/10*9))
 	}
 	return nil
 }
