@@ -67,7 +67,7 @@ class Program:
 
     def __init__(self, ptx: str) -> None:
         self._threads = int(re.findall(r"\.reqntid (\d+)", ptx)[0])
-        body = re.sub(r"//.*|\.loc.*|\.pragma.*", "", ptx[ptx.index("\n{") + 2 : ptx.index("\n}")])
+        body = re.sub(r"//.*|\.loc.*|\.pragma.*|::cta", "", ptx[ptx.index("\n{") + 2 : ptx.index("\n}")])
         lines = body.replace("$", "").replace("%", "").replace(".x", "_x").splitlines()
         source = PROGRAM.replace("BODY", "\n".join(_line(line.strip()) for line in lines if line.strip()))
         with tempfile.TemporaryDirectory() as folder:
