@@ -15,7 +15,7 @@ from kvferry.sglang import features
 from kvferry.unsupported import UnsupportedError
 
 from .__main__ import RefusedError, prepare, run
-from .cases import CP, EAGLE3, FP8, GLM, LLAMA, OSS, STAGES, TP, TURNS, V3, V4, Case, _case
+from .cases import CP, EAGLE3, FP8, GLM, LLAMA, OSS, STAGES, SUMS, TP, TURNS, V3, V4, Case, _case
 
 # The flags or the model's configuration show these features, so the servers are refused before they build anything.
 EARLY = [
@@ -32,6 +32,7 @@ EARLY = [
     _case(features.COMPRESSED.name, V4),
     _case(features.DRAFTS.name, LLAMA, EAGLE3),
     _case(features.ADAPTERS.name, LLAMA, "--enable-lora --max-lora-rank 8 --lora-target-modules all"),
+    _case(features.CHECKSUMS.name, LLAMA, both=SUMS),
 ]
 # Only the pools show this one.
 LATE = [_case(features.WHOLE_PAGES.name, "MiniMax-M3", both="--page-size 128")]
