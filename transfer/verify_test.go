@@ -139,3 +139,22 @@ func TestASumMayTakeLongerThanLocalButNotThanTheRoom(t *testing.T) {
 		}
 	}
 }
+
+// The first chunk's sum is ordered, and the second chunk fails the room before anything is posted.
+func TestASenderThatHasOnlySummedWaitsUntilItsPagesAreQuiet(t *testing.T) {
+	v := runVerified(t, func(_ *verified, _ Machine, ev Event) Event {
+		switch e := ev.(type) {
+		case Chunk:
+			if e.Last {
+				e.Source = kv.AllTokens(kv.PageTable{Pages: []uint32{0, 99}}, 0)
+			}
+			return e
+		case Quiesced:
+			return nil
+		}
+		return ev
+	})
+	if s := v.sender; s.posted || !s.summed || s.State() != "draining" {
+		t.Errorf("posted: %t, summed: %t, state: %s; want a sender that has only summed, and is draining", s.posted, s.summed, s.State())
+	}
+}

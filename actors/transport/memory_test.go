@@ -5,6 +5,10 @@ import (
 	"time"
 
 	"kvferry/actors"
+	"kvferry/internal/engine"
+	"kvferry/internal/ring"
+	"kvferry/kv"
+	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
 
@@ -46,5 +50,33 @@ func TestRegistrationDoesNotBlockTheActor(t *testing.T) {
 	}
 	if len(g.shm.gone) != 1 || len(g.tcp.gone) != 1 {
 		t.Errorf("%d and %d regions were deregistered, want 1 with each provider", len(g.shm.gone), len(g.tcp.gone))
+	}
+}
+
+// The owner unmaps its memory as soon as it is free. A sum that still read it would end this test with a fault.
+func TestMemoryIsNotFreeWhileASumReadsIt(t *testing.T) {
+	const size = 1 << 20
+	g := newGrants(t)
+	m, err := rdma.NewMemory("summed", size)
+	if err != nil {
+		t.Fatal(err)
+	}
+	owner := g.system.Root.Spawn(g.recorderProps())
+	g.send(&actors.RegisterMemory{Owner: owner, Memory: []*rdma.Memory{m}, Sums: true})
+	expect[*actors.MemoryRegistered](g)
+	plan := ring.PlanSum(g.id, []kv.Covered{{
+		Units:   make([]kv.CoveredUnit, 1024), // the same page again and again, so that the sum takes a while
+		Tensors: []kv.CoveredTensor{{Bytes: 1024, Rows: size / 1024, RowStride: 1024, Heads: 1}},
+	}})
+	g.send(&engine.SumFor{Owner: owner.Id, Sum: ring.Sum{Engine: messages.Engine{Instance: "d"}, Grant: g.id, Plan: plan}})
+	closed := make(chan error, 1)
+	g.send(&actors.EndOwner{Owner: owner, Done: func(int) { closed <- m.Close() }})
+	select {
+	case err := <-closed:
+		if err != nil {
+			t.Error(err)
+		}
+	case <-time.After(time.Minute):
+		t.Fatal("the memory is never free")
 	}
 }

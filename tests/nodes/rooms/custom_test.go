@@ -13,6 +13,7 @@ import (
 	"kvferry/actors/peers"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/node"
 	"kvferry/tests/support/harness"
 	"kvferry/transfer"
 )
@@ -82,6 +83,11 @@ func (e *eagerPrefill) carry(c actor.Context, r *actors.RoomBase, effect transfe
 func TestACustomEngineActorMovesARoom(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		talked := watchEnvelopes(w)
+		others := w.Config
+		w.Config = func(name string, c *node.Config) { // a custom actor cannot sum, so its rooms must go unchecked
+			others(name, c)
+			verifyAll(name, c)
+		}
 		o := harness.NewOne(w)
 		if err := o.P.Prefill.Detach(w.Ctx(time.Minute)); err != nil {
 			t.Fatal(err)
