@@ -306,7 +306,9 @@ func (a *Actor) logPaths(e pairing.PathsFound) {
 		if p.Unchecked != "" {
 			fields = append(fields, zap.String("unchecked", p.Unchecked))
 		}
-		if a.config.Env.Log.Info("path of a pair", fields...); p.Unchecked != "" && p.Unchecked != paths.HostMemory && (p.Path != string(paths.Mapped) || p.Provider == paths.Card) {
+		a.config.Env.Log.Info("path of a pair", fields...)
+		hostMemory := p.Unchecked == paths.HostMemory || p.Path == string(paths.Mapped) && p.Provider != paths.Card
+		if p.Unchecked != "" && !hostMemory { // nobody expects sums for host memory without a card
 			a.config.Env.Log.Warn("the caches of this pair are not verified", fields...)
 		}
 	}
