@@ -32,7 +32,7 @@ type (
 	PairUp struct {
 		Pairing  *messages.Pairing
 		SameHost *paths.Nodes // the other instance's nodes that this one reaches by shared memory
-		Verified bool         // the rooms of all engines on this node are, and no other engine rules that out
+		Verified bool         // the rooms of all engines on this node are verified, and no other engine rules that out
 	}
 
 	// PairWaiting reports that the rosters are unchanged, but some node of the pair is

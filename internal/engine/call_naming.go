@@ -140,7 +140,7 @@ type (
 	Pair struct {
 		Prefill, Decode string
 		Ready           bool
-		Verified        bool               // the rooms of the engines on this node are
+		Verified        bool               // the rooms of this node's engines are verified
 		Reasons         []*messages.Reason // set unless Ready
 	}
 
