@@ -328,6 +328,56 @@ func (Inquire_Expectation) EnumDescriptor() ([]byte, []int) {
 	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{52, 1}
 }
 
+// Roll is what the latest roll of this engine's server says about the room: see Roll in engine.proto.
+type Inquired_Roll int32
+
+const (
+	Inquired_SILENT  Inquired_Roll = 0 // there is no recent roll
+	Inquired_PRESENT Inquired_Roll = 1
+	Inquired_ABSENT  Inquired_Roll = 2
+)
+
+// Enum value maps for Inquired_Roll.
+var (
+	Inquired_Roll_name = map[int32]string{
+		0: "SILENT",
+		1: "PRESENT",
+		2: "ABSENT",
+	}
+	Inquired_Roll_value = map[string]int32{
+		"SILENT":  0,
+		"PRESENT": 1,
+		"ABSENT":  2,
+	}
+)
+
+func (x Inquired_Roll) Enum() *Inquired_Roll {
+	p := new(Inquired_Roll)
+	*p = x
+	return p
+}
+
+func (x Inquired_Roll) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Inquired_Roll) Descriptor() protoreflect.EnumDescriptor {
+	return file_kvferry_v1_kvferry_proto_enumTypes[5].Descriptor()
+}
+
+func (Inquired_Roll) Type() protoreflect.EnumType {
+	return &file_kvferry_v1_kvferry_proto_enumTypes[5]
+}
+
+func (x Inquired_Roll) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Inquired_Roll.Descriptor instead.
+func (Inquired_Roll) EnumDescriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{53, 0}
+}
+
 // NodeRef identifies one incarnation of a node. Each restart begins a new incarnation.
 type NodeRef struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3284,10 +3334,11 @@ type Grant struct {
 	MetaRow       uint32                 `protobuf:"varint,10,opt,name=meta_row,json=metaRow,proto3" json:"meta_row,omitempty"`
 	Part          uint32                 `protobuf:"varint,11,opt,name=part,proto3" json:"part,omitempty"` // 0-based; the grant takes effect when all parts have arrived
 	Parts         uint32                 `protobuf:"varint,12,opt,name=parts,proto3" json:"parts,omitempty"`
-	Windows       []*WindowPages         `protobuf:"bytes,13,rep,name=windows,proto3" json:"windows,omitempty"` // the pages of the other pools, by group and window
-	Slot          uint32                 `protobuf:"varint,14,opt,name=slot,proto3" json:"slot,omitempty"`      // the request's slot, for slot components
-	Hash          []byte                 `protobuf:"bytes,15,opt,name=hash,proto3" json:"hash,omitempty"`       // the prompt's hash, if the engine gives one
-	Verify        bool                   `protobuf:"varint,16,opt,name=verify,proto3" json:"verify,omitempty"`  // Done must carry sums
+	Windows       []*WindowPages         `protobuf:"bytes,13,rep,name=windows,proto3" json:"windows,omitempty"`                               // the pages of the other pools, by group and window
+	Slot          uint32                 `protobuf:"varint,14,opt,name=slot,proto3" json:"slot,omitempty"`                                    // the request's slot, for slot components
+	Hash          []byte                 `protobuf:"bytes,15,opt,name=hash,proto3" json:"hash,omitempty"`                                     // the prompt's hash, if the engine gives one
+	Verify        bool                   `protobuf:"varint,16,opt,name=verify,proto3" json:"verify,omitempty"`                                // Done must carry sums
+	PortableHash  []byte                 `protobuf:"bytes,17,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"` // compared in place of hash, if the writer's caller gave one too
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3432,6 +3483,13 @@ func (x *Grant) GetVerify() bool {
 		return x.Verify
 	}
 	return false
+}
+
+func (x *Grant) GetPortableHash() []byte {
+	if x != nil {
+		return x.PortableHash
+	}
+	return nil
 }
 
 // WindowPages lists the decode pages in the pool of one sliding window, or of one group.
@@ -3667,9 +3725,10 @@ type Excused struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	PrefillRoster []byte                 `protobuf:"bytes,1,opt,name=prefill_roster,json=prefillRoster,proto3" json:"prefill_roster,omitempty"`
 	DecodeRoster  []byte                 `protobuf:"bytes,2,opt,name=decode_roster,json=decodeRoster,proto3" json:"decode_roster,omitempty"`
-	RemainingMs   uint64                 `protobuf:"varint,3,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"` // time that the room has left
-	Length        uint64                 `protobuf:"varint,4,opt,name=length,proto3" json:"length,omitempty"`                              // tokens of the prompt; 0 from nodes that predate the field
-	Hash          []byte                 `protobuf:"bytes,5,opt,name=hash,proto3" json:"hash,omitempty"`                                   // the prompt's hash, if the engine gives one
+	RemainingMs   uint64                 `protobuf:"varint,3,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`   // time that the room has left
+	Length        uint64                 `protobuf:"varint,4,opt,name=length,proto3" json:"length,omitempty"`                                // tokens of the prompt; 0 from nodes that predate the field
+	Hash          []byte                 `protobuf:"bytes,5,opt,name=hash,proto3" json:"hash,omitempty"`                                     // the prompt's hash, if the engine gives one
+	PortableHash  []byte                 `protobuf:"bytes,6,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"` // as in Grant
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3735,6 +3794,13 @@ func (x *Excused) GetLength() uint64 {
 func (x *Excused) GetHash() []byte {
 	if x != nil {
 		return x.Hash
+	}
+	return nil
+}
+
+func (x *Excused) GetPortableHash() []byte {
+	if x != nil {
+		return x.PortableHash
 	}
 	return nil
 }
@@ -4551,7 +4617,8 @@ func (*QuietAck) Descriptor() ([]byte, []int) {
 // Inquire reports that a request waits at a decode engine, and asks for its state at a prefill
 // engine or at the decider. Neither side needs to have opened the room. The message is repeated
 // while the request waits. The decider also sends it to the other decode ranks when a room has
-// reached its time limit.
+// reached its time limit. Prefill sends it to look for a request that may have gone to a lost
+// decode instance.
 type Inquire struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Queue         Inquire_Queue          `protobuf:"varint,1,opt,name=queue,proto3,enum=kvferry.v1.Inquire_Queue" json:"queue,omitempty"`
@@ -4619,6 +4686,7 @@ type Inquired struct {
 	Failed        *Cause                 `protobuf:"bytes,3,opt,name=failed,proto3" json:"failed,omitempty"`    // the room has failed here
 	Crowded       bool                   `protobuf:"varint,4,opt,name=crowded,proto3" json:"crowded,omitempty"` // prefill's pool cannot hold both this request and the rooms that still wait for a grant
 	Turn          uint64                 `protobuf:"varint,5,opt,name=turn,proto3" json:"turn,omitempty"`       // the order in which requests got their pages here; 0 if the engine does not say
+	Roll          Inquired_Roll          `protobuf:"varint,6,opt,name=roll,proto3,enum=kvferry.v1.Inquired_Roll" json:"roll,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4686,6 +4754,13 @@ func (x *Inquired) GetTurn() uint64 {
 		return x.Turn
 	}
 	return 0
+}
+
+func (x *Inquired) GetRoll() Inquired_Roll {
+	if x != nil {
+		return x.Roll
+	}
+	return Inquired_SILENT
 }
 
 // Dropped reports that decode will never grant this room (decode engine -> every engine
@@ -5801,7 +5876,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\vdropped_ack\x18! \x01(\v2\x16.kvferry.v1.DroppedAckH\x00R\n" +
 	"droppedAck\x12/\n" +
 	"\aoffered\x18\" \x01(\v2\x13.kvferry.v1.OfferedH\x00R\aofferedB\x06\n" +
-	"\x04body\"\xcf\x03\n" +
+	"\x04body\"\xf4\x03\n" +
 	"\x05Grant\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12%\n" +
 	"\x0eprefill_roster\x18\x02 \x01(\fR\rprefillRoster\x12#\n" +
@@ -5820,7 +5895,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\awindows\x18\r \x03(\v2\x17.kvferry.v1.WindowPagesR\awindows\x12\x12\n" +
 	"\x04slot\x18\x0e \x01(\rR\x04slot\x12\x12\n" +
 	"\x04hash\x18\x0f \x01(\fR\x04hash\x12\x16\n" +
-	"\x06verify\x18\x10 \x01(\bR\x06verify\"\x84\x01\n" +
+	"\x06verify\x18\x10 \x01(\bR\x06verify\x12#\n" +
+	"\rportable_hash\x18\x11 \x01(\fR\fportableHash\"\x84\x01\n" +
 	"\vWindowPages\x12\x16\n" +
 	"\x06window\x18\x01 \x01(\x04R\x06window\x12\x1f\n" +
 	"\vfirst_token\x18\x02 \x01(\x04R\n" +
@@ -5836,13 +5912,14 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\rdecode_roster\x18\x06 \x01(\fR\fdecodeRoster\"\a\n" +
 	"\x05Known\"\n" +
 	"\n" +
-	"\bKnownAck\"\xa4\x01\n" +
+	"\bKnownAck\"\xc9\x01\n" +
 	"\aExcused\x12%\n" +
 	"\x0eprefill_roster\x18\x01 \x01(\fR\rprefillRoster\x12#\n" +
 	"\rdecode_roster\x18\x02 \x01(\fR\fdecodeRoster\x12!\n" +
 	"\fremaining_ms\x18\x03 \x01(\x04R\vremainingMs\x12\x16\n" +
 	"\x06length\x18\x04 \x01(\x04R\x06length\x12\x12\n" +
-	"\x04hash\x18\x05 \x01(\fR\x04hash\"O\n" +
+	"\x04hash\x18\x05 \x01(\fR\x04hash\x12#\n" +
+	"\rportable_hash\x18\x06 \x01(\fR\fportableHash\"O\n" +
 	"\n" +
 	"ExcusedAck\x12\x14\n" +
 	"\x05known\x18\x01 \x01(\bR\x05known\x12+\n" +
@@ -5906,13 +5983,20 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x04NONE\x10\x00\x12\n" +
 	"\n" +
 	"\x06QUEUED\x10\x01\x12\f\n" +
-	"\bSTANDING\x10\x02\"\x93\x01\n" +
+	"\bSTANDING\x10\x02\"\xef\x01\n" +
 	"\bInquired\x12\x14\n" +
 	"\x05known\x18\x01 \x01(\bR\x05known\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12)\n" +
 	"\x06failed\x18\x03 \x01(\v2\x11.kvferry.v1.CauseR\x06failed\x12\x18\n" +
 	"\acrowded\x18\x04 \x01(\bR\acrowded\x12\x12\n" +
-	"\x04turn\x18\x05 \x01(\x04R\x04turn\"2\n" +
+	"\x04turn\x18\x05 \x01(\x04R\x04turn\x12-\n" +
+	"\x04roll\x18\x06 \x01(\x0e2\x19.kvferry.v1.Inquired.RollR\x04roll\"+\n" +
+	"\x04Roll\x12\n" +
+	"\n" +
+	"\x06SILENT\x10\x00\x12\v\n" +
+	"\aPRESENT\x10\x01\x12\n" +
+	"\n" +
+	"\x06ABSENT\x10\x02\"2\n" +
 	"\aDropped\x12'\n" +
 	"\x05cause\x18\x01 \x01(\v2\x11.kvferry.v1.CauseR\x05cause\"\f\n" +
 	"\n" +
@@ -6017,7 +6101,7 @@ func file_kvferry_v1_kvferry_proto_rawDescGZIP() []byte {
 	return file_kvferry_v1_kvferry_proto_rawDescData
 }
 
-var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
 var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(Role)(0),                 // 0: kvferry.v1.Role
@@ -6025,177 +6109,179 @@ var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(CauseKind)(0),            // 2: kvferry.v1.CauseKind
 	(Inquire_Queue)(0),        // 3: kvferry.v1.Inquire.Queue
 	(Inquire_Expectation)(0),  // 4: kvferry.v1.Inquire.Expectation
-	(*NodeRef)(nil),           // 5: kvferry.v1.NodeRef
-	(*EngineRef)(nil),         // 6: kvferry.v1.EngineRef
-	(*Generation)(nil),        // 7: kvferry.v1.Generation
-	(*Envelope)(nil),          // 8: kvferry.v1.Envelope
-	(*QueryPart)(nil),         // 9: kvferry.v1.QueryPart
-	(*Endpoint)(nil),          // 10: kvferry.v1.Endpoint
-	(*Hello)(nil),             // 11: kvferry.v1.Hello
-	(*HelloAck)(nil),          // 12: kvferry.v1.HelloAck
-	(*Ping)(nil),              // 13: kvferry.v1.Ping
-	(*Pong)(nil),              // 14: kvferry.v1.Pong
-	(*Bye)(nil),               // 15: kvferry.v1.Bye
-	(*ByeAck)(nil),            // 16: kvferry.v1.ByeAck
-	(*NotFit)(nil),            // 17: kvferry.v1.NotFit
-	(*Catalog)(nil),           // 18: kvferry.v1.Catalog
-	(*Ending)(nil),            // 19: kvferry.v1.Ending
-	(*CatalogAck)(nil),        // 20: kvferry.v1.CatalogAck
-	(*EngineDescription)(nil), // 21: kvferry.v1.EngineDescription
-	(*Region)(nil),            // 22: kvferry.v1.Region
-	(*RegionKey)(nil),         // 23: kvferry.v1.RegionKey
-	(*Model)(nil),             // 24: kvferry.v1.Model
-	(*Fact)(nil),              // 25: kvferry.v1.Fact
-	(*Component)(nil),         // 26: kvferry.v1.Component
-	(*Span)(nil),              // 27: kvferry.v1.Span
-	(*Shard)(nil),             // 28: kvferry.v1.Shard
-	(*LayerTensor)(nil),       // 29: kvferry.v1.LayerTensor
-	(*MetaRows)(nil),          // 30: kvferry.v1.MetaRows
-	(*Readiness)(nil),         // 31: kvferry.v1.Readiness
-	(*ReadinessAck)(nil),      // 32: kvferry.v1.ReadinessAck
-	(*Reason)(nil),            // 33: kvferry.v1.Reason
-	(*Room)(nil),              // 34: kvferry.v1.Room
-	(*Grant)(nil),             // 35: kvferry.v1.Grant
-	(*WindowPages)(nil),       // 36: kvferry.v1.WindowPages
-	(*GrantAck)(nil),          // 37: kvferry.v1.GrantAck
-	(*Known)(nil),             // 38: kvferry.v1.Known
-	(*KnownAck)(nil),          // 39: kvferry.v1.KnownAck
-	(*Excused)(nil),           // 40: kvferry.v1.Excused
-	(*ExcusedAck)(nil),        // 41: kvferry.v1.ExcusedAck
-	(*Declined)(nil),          // 42: kvferry.v1.Declined
-	(*DeclinedAck)(nil),       // 43: kvferry.v1.DeclinedAck
-	(*Done)(nil),              // 44: kvferry.v1.Done
-	(*Sum)(nil),               // 45: kvferry.v1.Sum
-	(*Arrivals)(nil),          // 46: kvferry.v1.Arrivals
-	(*Missing)(nil),           // 47: kvferry.v1.Missing
-	(*MissingAck)(nil),        // 48: kvferry.v1.MissingAck
-	(*Landed)(nil),            // 49: kvferry.v1.Landed
-	(*LandedAck)(nil),         // 50: kvferry.v1.LandedAck
-	(*Failed)(nil),            // 51: kvferry.v1.Failed
-	(*FailedAck)(nil),         // 52: kvferry.v1.FailedAck
-	(*Outcome)(nil),           // 53: kvferry.v1.Outcome
-	(*OutcomeAck)(nil),        // 54: kvferry.v1.OutcomeAck
-	(*Quiet)(nil),             // 55: kvferry.v1.Quiet
-	(*QuietAck)(nil),          // 56: kvferry.v1.QuietAck
-	(*Inquire)(nil),           // 57: kvferry.v1.Inquire
-	(*Inquired)(nil),          // 58: kvferry.v1.Inquired
-	(*Dropped)(nil),           // 59: kvferry.v1.Dropped
-	(*DroppedAck)(nil),        // 60: kvferry.v1.DroppedAck
-	(*Offered)(nil),           // 61: kvferry.v1.Offered
-	(*Answer)(nil),            // 62: kvferry.v1.Answer
-	(*Cause)(nil),             // 63: kvferry.v1.Cause
-	(*Ring)(nil),              // 64: kvferry.v1.Ring
-	(*RingAsk)(nil),           // 65: kvferry.v1.RingAsk
-	(*RingWait)(nil),          // 66: kvferry.v1.RingWait
-	(*RingSlot)(nil),          // 67: kvferry.v1.RingSlot
-	(*RingFilled)(nil),        // 68: kvferry.v1.RingFilled
-	(*RingScattered)(nil),     // 69: kvferry.v1.RingScattered
-	(*RingProbed)(nil),        // 70: kvferry.v1.RingProbed
-	(*RingDamaged)(nil),       // 71: kvferry.v1.RingDamaged
+	(Inquired_Roll)(0),        // 5: kvferry.v1.Inquired.Roll
+	(*NodeRef)(nil),           // 6: kvferry.v1.NodeRef
+	(*EngineRef)(nil),         // 7: kvferry.v1.EngineRef
+	(*Generation)(nil),        // 8: kvferry.v1.Generation
+	(*Envelope)(nil),          // 9: kvferry.v1.Envelope
+	(*QueryPart)(nil),         // 10: kvferry.v1.QueryPart
+	(*Endpoint)(nil),          // 11: kvferry.v1.Endpoint
+	(*Hello)(nil),             // 12: kvferry.v1.Hello
+	(*HelloAck)(nil),          // 13: kvferry.v1.HelloAck
+	(*Ping)(nil),              // 14: kvferry.v1.Ping
+	(*Pong)(nil),              // 15: kvferry.v1.Pong
+	(*Bye)(nil),               // 16: kvferry.v1.Bye
+	(*ByeAck)(nil),            // 17: kvferry.v1.ByeAck
+	(*NotFit)(nil),            // 18: kvferry.v1.NotFit
+	(*Catalog)(nil),           // 19: kvferry.v1.Catalog
+	(*Ending)(nil),            // 20: kvferry.v1.Ending
+	(*CatalogAck)(nil),        // 21: kvferry.v1.CatalogAck
+	(*EngineDescription)(nil), // 22: kvferry.v1.EngineDescription
+	(*Region)(nil),            // 23: kvferry.v1.Region
+	(*RegionKey)(nil),         // 24: kvferry.v1.RegionKey
+	(*Model)(nil),             // 25: kvferry.v1.Model
+	(*Fact)(nil),              // 26: kvferry.v1.Fact
+	(*Component)(nil),         // 27: kvferry.v1.Component
+	(*Span)(nil),              // 28: kvferry.v1.Span
+	(*Shard)(nil),             // 29: kvferry.v1.Shard
+	(*LayerTensor)(nil),       // 30: kvferry.v1.LayerTensor
+	(*MetaRows)(nil),          // 31: kvferry.v1.MetaRows
+	(*Readiness)(nil),         // 32: kvferry.v1.Readiness
+	(*ReadinessAck)(nil),      // 33: kvferry.v1.ReadinessAck
+	(*Reason)(nil),            // 34: kvferry.v1.Reason
+	(*Room)(nil),              // 35: kvferry.v1.Room
+	(*Grant)(nil),             // 36: kvferry.v1.Grant
+	(*WindowPages)(nil),       // 37: kvferry.v1.WindowPages
+	(*GrantAck)(nil),          // 38: kvferry.v1.GrantAck
+	(*Known)(nil),             // 39: kvferry.v1.Known
+	(*KnownAck)(nil),          // 40: kvferry.v1.KnownAck
+	(*Excused)(nil),           // 41: kvferry.v1.Excused
+	(*ExcusedAck)(nil),        // 42: kvferry.v1.ExcusedAck
+	(*Declined)(nil),          // 43: kvferry.v1.Declined
+	(*DeclinedAck)(nil),       // 44: kvferry.v1.DeclinedAck
+	(*Done)(nil),              // 45: kvferry.v1.Done
+	(*Sum)(nil),               // 46: kvferry.v1.Sum
+	(*Arrivals)(nil),          // 47: kvferry.v1.Arrivals
+	(*Missing)(nil),           // 48: kvferry.v1.Missing
+	(*MissingAck)(nil),        // 49: kvferry.v1.MissingAck
+	(*Landed)(nil),            // 50: kvferry.v1.Landed
+	(*LandedAck)(nil),         // 51: kvferry.v1.LandedAck
+	(*Failed)(nil),            // 52: kvferry.v1.Failed
+	(*FailedAck)(nil),         // 53: kvferry.v1.FailedAck
+	(*Outcome)(nil),           // 54: kvferry.v1.Outcome
+	(*OutcomeAck)(nil),        // 55: kvferry.v1.OutcomeAck
+	(*Quiet)(nil),             // 56: kvferry.v1.Quiet
+	(*QuietAck)(nil),          // 57: kvferry.v1.QuietAck
+	(*Inquire)(nil),           // 58: kvferry.v1.Inquire
+	(*Inquired)(nil),          // 59: kvferry.v1.Inquired
+	(*Dropped)(nil),           // 60: kvferry.v1.Dropped
+	(*DroppedAck)(nil),        // 61: kvferry.v1.DroppedAck
+	(*Offered)(nil),           // 62: kvferry.v1.Offered
+	(*Answer)(nil),            // 63: kvferry.v1.Answer
+	(*Cause)(nil),             // 64: kvferry.v1.Cause
+	(*Ring)(nil),              // 65: kvferry.v1.Ring
+	(*RingAsk)(nil),           // 66: kvferry.v1.RingAsk
+	(*RingWait)(nil),          // 67: kvferry.v1.RingWait
+	(*RingSlot)(nil),          // 68: kvferry.v1.RingSlot
+	(*RingFilled)(nil),        // 69: kvferry.v1.RingFilled
+	(*RingScattered)(nil),     // 70: kvferry.v1.RingScattered
+	(*RingProbed)(nil),        // 71: kvferry.v1.RingProbed
+	(*RingDamaged)(nil),       // 72: kvferry.v1.RingDamaged
 }
 var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
-	5,  // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
-	5,  // 1: kvferry.v1.Envelope.to:type_name -> kvferry.v1.NodeRef
-	11, // 2: kvferry.v1.Envelope.hello:type_name -> kvferry.v1.Hello
-	12, // 3: kvferry.v1.Envelope.hello_ack:type_name -> kvferry.v1.HelloAck
-	13, // 4: kvferry.v1.Envelope.ping:type_name -> kvferry.v1.Ping
-	14, // 5: kvferry.v1.Envelope.pong:type_name -> kvferry.v1.Pong
-	15, // 6: kvferry.v1.Envelope.bye:type_name -> kvferry.v1.Bye
-	16, // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
-	17, // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
-	18, // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
-	20, // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
-	31, // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
-	32, // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
-	34, // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
-	64, // 14: kvferry.v1.Envelope.ring:type_name -> kvferry.v1.Ring
-	9,  // 15: kvferry.v1.Envelope.query:type_name -> kvferry.v1.QueryPart
-	10, // 16: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
-	7,  // 17: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
-	10, // 18: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
-	7,  // 19: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
-	7,  // 20: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
-	21, // 21: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
-	6,  // 22: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
-	19, // 23: kvferry.v1.Catalog.endings:type_name -> kvferry.v1.Ending
-	6,  // 24: kvferry.v1.Ending.engine:type_name -> kvferry.v1.EngineRef
-	6,  // 25: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
+	6,  // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
+	6,  // 1: kvferry.v1.Envelope.to:type_name -> kvferry.v1.NodeRef
+	12, // 2: kvferry.v1.Envelope.hello:type_name -> kvferry.v1.Hello
+	13, // 3: kvferry.v1.Envelope.hello_ack:type_name -> kvferry.v1.HelloAck
+	14, // 4: kvferry.v1.Envelope.ping:type_name -> kvferry.v1.Ping
+	15, // 5: kvferry.v1.Envelope.pong:type_name -> kvferry.v1.Pong
+	16, // 6: kvferry.v1.Envelope.bye:type_name -> kvferry.v1.Bye
+	17, // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
+	18, // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
+	19, // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
+	21, // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
+	32, // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
+	33, // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
+	35, // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
+	65, // 14: kvferry.v1.Envelope.ring:type_name -> kvferry.v1.Ring
+	10, // 15: kvferry.v1.Envelope.query:type_name -> kvferry.v1.QueryPart
+	11, // 16: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
+	8,  // 17: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
+	11, // 18: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
+	8,  // 19: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
+	8,  // 20: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
+	22, // 21: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
+	7,  // 22: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
+	20, // 23: kvferry.v1.Catalog.endings:type_name -> kvferry.v1.Ending
+	7,  // 24: kvferry.v1.Ending.engine:type_name -> kvferry.v1.EngineRef
+	7,  // 25: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
 	0,  // 26: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
-	24, // 27: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
-	28, // 28: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
-	30, // 29: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
-	22, // 30: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
-	23, // 31: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
+	25, // 27: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
+	29, // 28: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
+	31, // 29: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
+	23, // 30: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
+	24, // 31: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
 	1,  // 32: kvferry.v1.Region.verify:type_name -> kvferry.v1.Verify
-	26, // 33: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
-	25, // 34: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
-	27, // 35: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
-	29, // 36: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
-	33, // 37: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
-	6,  // 38: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
-	6,  // 39: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
-	35, // 40: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
-	37, // 41: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
-	38, // 42: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
-	39, // 43: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
-	40, // 44: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
-	41, // 45: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
-	42, // 46: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
-	43, // 47: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
-	44, // 48: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
-	47, // 49: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
-	48, // 50: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
-	49, // 51: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
-	50, // 52: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
-	51, // 53: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
-	52, // 54: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
-	53, // 55: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
-	54, // 56: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
-	55, // 57: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
-	56, // 58: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
-	62, // 59: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
-	57, // 60: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
-	58, // 61: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
-	59, // 62: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
-	60, // 63: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
-	61, // 64: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
-	27, // 65: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
-	36, // 66: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
-	27, // 67: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
-	63, // 68: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
-	63, // 69: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
-	63, // 70: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
-	7,  // 71: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
-	46, // 72: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
-	45, // 73: kvferry.v1.Done.sums:type_name -> kvferry.v1.Sum
-	7,  // 74: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
-	7,  // 75: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
-	63, // 76: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
-	63, // 77: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
-	7,  // 78: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
+	27, // 33: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
+	26, // 34: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
+	28, // 35: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
+	30, // 36: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
+	34, // 37: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
+	7,  // 38: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
+	7,  // 39: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
+	36, // 40: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
+	38, // 41: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
+	39, // 42: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
+	40, // 43: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
+	41, // 44: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
+	42, // 45: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
+	43, // 46: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
+	44, // 47: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
+	45, // 48: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
+	48, // 49: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
+	49, // 50: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
+	50, // 51: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
+	51, // 52: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
+	52, // 53: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
+	53, // 54: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
+	54, // 55: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
+	55, // 56: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
+	56, // 57: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
+	57, // 58: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
+	63, // 59: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
+	58, // 60: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
+	59, // 61: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
+	60, // 62: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
+	61, // 63: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
+	62, // 64: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
+	28, // 65: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
+	37, // 66: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
+	28, // 67: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
+	64, // 68: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
+	64, // 69: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
+	64, // 70: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
+	8,  // 71: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
+	47, // 72: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
+	46, // 73: kvferry.v1.Done.sums:type_name -> kvferry.v1.Sum
+	8,  // 74: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
+	8,  // 75: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
+	64, // 76: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
+	64, // 77: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
+	8,  // 78: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
 	3,  // 79: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
 	4,  // 80: kvferry.v1.Inquire.expected:type_name -> kvferry.v1.Inquire.Expectation
-	63, // 81: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
-	63, // 82: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
-	53, // 83: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
-	2,  // 84: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
-	7,  // 85: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
-	65, // 86: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
-	67, // 87: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
-	68, // 88: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
-	69, // 89: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
-	70, // 90: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
-	66, // 91: kvferry.v1.Ring.wait:type_name -> kvferry.v1.RingWait
-	71, // 92: kvferry.v1.Ring.damaged:type_name -> kvferry.v1.RingDamaged
-	22, // 93: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
-	46, // 94: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
-	6,  // 95: kvferry.v1.RingDamaged.from:type_name -> kvferry.v1.EngineRef
-	6,  // 96: kvferry.v1.RingDamaged.to:type_name -> kvferry.v1.EngineRef
-	97, // [97:97] is the sub-list for method output_type
-	97, // [97:97] is the sub-list for method input_type
-	97, // [97:97] is the sub-list for extension type_name
-	97, // [97:97] is the sub-list for extension extendee
-	0,  // [0:97] is the sub-list for field type_name
+	64, // 81: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
+	5,  // 82: kvferry.v1.Inquired.roll:type_name -> kvferry.v1.Inquired.Roll
+	64, // 83: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
+	54, // 84: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
+	2,  // 85: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
+	8,  // 86: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
+	66, // 87: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
+	68, // 88: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
+	69, // 89: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
+	70, // 90: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
+	71, // 91: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
+	67, // 92: kvferry.v1.Ring.wait:type_name -> kvferry.v1.RingWait
+	72, // 93: kvferry.v1.Ring.damaged:type_name -> kvferry.v1.RingDamaged
+	23, // 94: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
+	47, // 95: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
+	7,  // 96: kvferry.v1.RingDamaged.from:type_name -> kvferry.v1.EngineRef
+	7,  // 97: kvferry.v1.RingDamaged.to:type_name -> kvferry.v1.EngineRef
+	98, // [98:98] is the sub-list for method output_type
+	98, // [98:98] is the sub-list for method input_type
+	98, // [98:98] is the sub-list for extension type_name
+	98, // [98:98] is the sub-list for extension extendee
+	0,  // [0:98] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_v1_kvferry_proto_init() }
@@ -6259,7 +6345,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_v1_kvferry_proto_rawDesc), len(file_kvferry_v1_kvferry_proto_rawDesc)),
-			NumEnums:      5,
+			NumEnums:      6,
 			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   0,

@@ -98,7 +98,7 @@ var namingMutations = []mutation{
 	},
 	{
 		name: "hash-not-compared", rule: "opening: a writer does not compare the hash of its prompt with decode's",
-		edits: []edit{{"transfer/sender_own.go", "case hash != s.prompt.Hash:", "case hash != s.prompt.Hash && s.unpinned:"}},
+		edits: []edit{{"transfer/sender_own.go", "case hash != own:", "case hash != own && s.unpinned:"}},
 	},
 	{
 		name: "early-grant-not-compared", rule: "opening: a writer does not compare its prompt with a grant that came first",

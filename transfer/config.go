@@ -33,6 +33,9 @@ type SenderConfig struct {
 type Prompt struct {
 	Length uint64
 	Hash   string // covers everything that the cache depends on; may be empty
+	// PortableHash is compared in place of Hash if both sides give one. It lets an engine change its
+	// hash, and still work with servers that know only the earlier one.
+	PortableHash string
 	// Limit, unless zero, replaces Limits.Wait, Stall and Grace. On the prefill side it
 	// restarts at the last chunk.
 	Limit time.Duration
@@ -54,13 +57,14 @@ type ReceiverConfig struct {
 	// Wait is how long the room may wait for prefill. Zero means Limits.Wait.
 	Wait time.Duration
 
-	// Own is true if the engine names its own pages. Hash and Limit are as in Prompt.
+	// Own is true if the engine names its own pages. The hashes and Limit are as in Prompt.
 	// ValueBytes is the expected size of Chunk.Value. If ValuesVary is true, it is the largest size.
-	Own        bool
-	Hash       string
-	Limit      time.Duration
-	ValueBytes int
-	ValuesVary bool
+	Own          bool
+	Hash         string
+	PortableHash string
+	Limit        time.Duration
+	ValueBytes   int
+	ValuesVary   bool
 
 	// NewGrantID returns a random grant ID. The caller supplies it, so that the machine
 	// stays deterministic.

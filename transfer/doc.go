@@ -51,7 +51,9 @@
 //     before its first write, and fails the room if they differ (scenarios 111, 112).
 //   - A hash may name its parts. If it begins with kvf1, four bytes follow for each of the tokens, weights,
 //     adapter, cache salt and media. They only choose the text of a failure; hashes are compared whole.
-//   - An inline value of up to 64 KiB replaces the metadata row. One elected writer sends it in Done (scenarios
+//   - If both sides also give a portable hash, the writer compares only those. The ranks of decode still compare
+//     their plain hashes (scenario 135).
+//   - An inline value of up to 192 KiB replaces the metadata row. One elected writer sends it in Done (scenarios
 //     110, 120).
 //   - A prefill engine sees the room's state become GRANTED once every expected grant or excuse has arrived. This
 //     also holds for an excused engine, which completes only after its own last chunk (scenario 113).

@@ -57,7 +57,7 @@ func (e *engine) receive(wait time.Duration) {
 	m, effects, err := NewReceiver(e.w.now, ReceiverConfig{
 		Self: e.id, Room: e.w.room, Limits: e.w.limits, Prefill: "p", PrefillDP: e.w.setting.dp - 1, Prefix: e.prefix, Length: e.w.setting.length,
 		At: e.targetPages(), Wait: wait, NewGrantID: e.w.newGrantID,
-		Own: e.w.setting.own, Hash: prompt.Hash, Limit: prompt.Limit, ValueBytes: len(ownValue(e.w)),
+		Own: e.w.setting.own, Hash: prompt.Hash, PortableHash: prompt.PortableHash, Limit: prompt.Limit, ValueBytes: len(ownValue(e.w)),
 	})
 	if err != nil {
 		e.w.t.Fatal(err)

@@ -17,6 +17,24 @@ const (
 
 var hashParts = [...]string{"tokens", weightsPart: "weights", "adapters", "cache salts", "media"}
 
+// hashes are a Prompt's Hash and PortableHash.
+type hashes struct{ plain, portable string }
+
+func readHashes(m interface {
+	GetHash() []byte
+	GetPortableHash() []byte
+}) hashes {
+	return hashes{string(m.GetHash()), string(m.GetPortableHash())}
+}
+
+// compared returns the hashes of two sides that must be equal.
+func compared(a, b hashes) (string, string) {
+	if a.portable != "" && b.portable != "" {
+		return a.portable, b.portable
+	}
+	return a.plain, b.plain
+}
+
 // hashDifference says how the unequal hashes of two places differ.
 func hashDifference(a string, atA any, b string, atB any) string {
 	codesA, codesB := hashCodes(a), hashCodes(b)

@@ -169,6 +169,8 @@ func (p *player) harness(args []string) {
 			s.own, s.noMeta = true, true
 		case strings.HasPrefix(key, "hash."):
 			s.prompt(strings.TrimPrefix(key, "hash.")).Hash = value
+		case strings.HasPrefix(key, "portable."):
+			s.prompt(strings.TrimPrefix(key, "portable.")).PortableHash = value
 		case strings.HasPrefix(key, "length."):
 			s.prompt(strings.TrimPrefix(key, "length.")).Length = p.number(value)
 		default:

@@ -187,7 +187,7 @@ func (s *Sender) onExcused(from messages.Engine, e *messages.Excused) {
 		s.fail(cause)
 	default:
 		t.state = excused
-		t.length, t.prompt = e.GetLength(), string(e.GetHash())
+		t.length, t.prompt = e.GetLength(), readHashes(e)
 		s.waitFor(s.limits.remaining(e.GetRemainingMs()))
 		differs := s.otherPrompt(t)
 		s.send(from, &messages.ExcusedAck{Known: s.announced, Refused: differs})

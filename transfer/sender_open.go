@@ -36,7 +36,7 @@ type target struct {
 	grant          rdma.GrantID
 	answer         *messages.GrantAck // the refusal, if the grant was refused
 	prefix, length uint64
-	prompt         string // the prompt's hash
+	prompt         hashes
 	pair           *kv.Pair
 	at             kv.Placement // the receiver's pages
 	knownSent      bool         // the room's announcement has been sent to the receiver

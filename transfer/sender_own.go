@@ -11,14 +11,15 @@ import (
 // last chunk even when excused.
 
 // differs returns how a receiver's prompt differs from the caller's, or nil.
-func (s *Sender) differs(receiver messages.Engine, length uint64, hash string) *messages.Cause {
+func (s *Sender) differs(receiver messages.Engine, length uint64, theirs hashes) *messages.Cause {
+	own, hash := compared(hashes{s.prompt.Hash, s.prompt.PortableHash}, theirs)
 	switch {
 	case length != s.prompt.Length:
 		return s.causeOf(messages.CauseKind_CAUSE_PROMPT_DIFFERS,
 			"the prompts differ: %d tokens at prefill, %d at decode (%s)", s.prompt.Length, length, receiver)
-	case hash != s.prompt.Hash:
+	case hash != own:
 		return s.causeOf(messages.CauseKind_CAUSE_PROMPT_DIFFERS,
-			"%s (%s), both of %d tokens", hashDifference(s.prompt.Hash, "prefill", hash, "decode"), receiver, length)
+			"%s (%s), both of %d tokens", hashDifference(own, "prefill", hash, "decode"), receiver, length)
 	}
 	return nil
 }

@@ -61,7 +61,7 @@ type grantPart struct {
 	runs           []tableRun
 	slot, metaRow  uint32
 	part, parts    uint32
-	prompt         string // the prompt's hash
+	prompt         hashes
 	verify         bool
 }
 
@@ -77,7 +77,7 @@ func readGrant(g *messages.Grant, l *Limits) (p grantPart, bad *mismatch) {
 	}
 	p.prefix, p.length, p.slot, p.metaRow = g.GetPrefix(), g.GetLength(), g.GetSlot(), g.GetMetaRow()
 	p.part, p.parts, p.verify = g.GetPart(), g.GetParts(), g.GetVerify()
-	p.remaining, p.prompt = l.remaining(g.GetRemainingMs()), string(g.GetHash())
+	p.remaining, p.prompt = l.remaining(g.GetRemainingMs()), readHashes(g)
 	switch {
 	case p.length > LengthMost:
 		return p, differs("length", p.length, fmt.Sprintf("at most %d", uint64(LengthMost)))

@@ -24,6 +24,9 @@ type (
 		Label  Label
 
 		StarvedLease time.Duration // takes the place of Lease while the engine is starved; 0 means Lease
+		GrantedLimit time.Duration // takes the place of Limit for all but the wait for a grant; 0 means Limit
+		PortableHash string        // see transfer.Prompt
+		Concurrent   bool          // the router has sent the request to decode too; see roll.go
 	}
 
 	// Chunk reports what prefill has computed.
@@ -50,6 +53,9 @@ type (
 		Limit   time.Duration
 		Label   Label
 		Opened  bool // prefill has already opened the room
+
+		PortableHash string // see transfer.Prompt
+		Concurrent   bool   // the router has sent the request to prefill too; see roll.go
 	}
 
 	// Abort gives up a request. If the engine never called Open or Receive for the request, Room identifies
@@ -70,6 +76,9 @@ type (
 
 	// Starved reports at prefill whether the engine cannot admit a request for lack of pages.
 	Starved bool
+
+	// Roll lists the rooms of all requests that the engine's server has now.
+	Roll []uint64
 
 	// Done answers orders. It goes to the transport, not to the Machine.
 	Done ring.Done
@@ -95,6 +104,7 @@ func (Receive) call() {}
 func (Abort) call()   {}
 func (Expect) call()  {}
 func (Starved) call() {}
+func (Roll) call()    {}
 func (Done) call()    {}
 func (Reach) call()   {}
 func (Freed) call()   {}

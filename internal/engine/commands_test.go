@@ -45,6 +45,13 @@ func (p *player) play(args []string) {
 			p.step(Tick{})
 		}
 		p.now = end
+	case "repeat": // the rest of the line, once a second
+		for range number(args[1]) {
+			p.play([]string{"run", "for=1s", "silently"})
+			for command := range strings.SplitSeq(strings.Join(args[2:], " "), " and ") {
+				p.play(strings.Fields(command))
+			}
+		}
 	case "count":
 		h := p.m.Holding()
 		p.logf("%d rooms, %d pages, next tick %s", max(len(p.m.handles), len(p.m.requests)), h.PagesTotal-h.PagesFree+h.SlotsTotal-h.SlotsFree, p.until(p.m.Deadline()))
@@ -108,10 +115,12 @@ func (p *player) namingCall(name string, f fields) Event {
 	case "open":
 		return Open{
 			Handle: handle, Room: room, Length: prompt.Length, Hash: prompt.Hash, Limit: prompt.Limit,
-			Lease: f.duration("lease", 0), StarvedLease: f.duration("starved", 0),
+			Lease: f.duration("lease", 0), StarvedLease: f.duration("starved", 0), Concurrent: f.has("concurrent"),
 		}
 	case "expect":
 		return Expect{Room: room, Prefill: f.prefill(), Limit: prompt.Limit}
+	case "roll":
+		return Roll{room + 1, room}
 	case "starved", "fed":
 		return Starved(name == "starved")
 	case "chunk":
@@ -120,6 +129,7 @@ func (p *player) namingCall(name string, f fields) Event {
 		return Receive{
 			Handle: handle, Room: room, Prefill: f.prefill(), Length: prompt.Length, Prefix: uint64(f.number("prefix", 0)),
 			Pages: f.pages("pages"), Slot: uint32(f.number("slot", 0)), Hash: prompt.Hash, Limit: prompt.Limit, Opened: f.has("opened"),
+			Concurrent: f.has("concurrent"),
 		}
 	case "abort":
 		return Abort{Handle: handle, Reason: "the caller gave up", Room: room, Prefill: f.prefill()}
@@ -179,6 +189,8 @@ func (p *player) ofPeer(name string, f fields) Event {
 		"offered":     &messages.Offered{Length: f.prompt().Length, Hash: []byte(f.prompt().Hash)},
 		"found":       &messages.Inquired{Known: true, Turn: uint64(f.number("turn", 0))},
 		"absent":      &messages.Inquired{Crowded: f.has("crowded")},
+		"listed":      &messages.Inquired{Roll: messages.Inquired_PRESENT},
+		"unlisted":    &messages.Inquired{Roll: messages.Inquired_ABSENT},
 		"queued":      &messages.Inquired{Waiting: true},
 		"given-up":    &messages.Inquired{Failed: aReason},
 		"inquire":     &messages.Inquire{Length: f.prompt().Length, Queue: messages.Inquire_Queue(messages.Inquire_Queue_value[f["queue"]])},

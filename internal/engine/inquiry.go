@@ -193,12 +193,16 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 // the room's state can be reported to the decode engine.
 func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 	answer := m.answer(a.ID)
+	answer.Roll = m.roll.says(m.now, a.ID.Room)
 	// Crowded stays false while another decode replica is backlogged. Prefill can then free pages by failing
 	// the requests that wait for that replica; see stall.go.
 	if m.prefill && !m.naming() && !answer.Known && !m.backlogBeside(a.From) {
 		answer.Crowded = !m.pools.Within(m.pools.Claim(0, min(body.GetLength(), transfer.LengthMost)), m.unannounced, 100)
 	}
 	m.reply(a, answer)
+	if !m.prefill && a.From.Instance != m.self.Instance { // prefill searches for the request, and asks again
+		return
+	}
 	i := &inquiry{from: a.From, queue: body.GetQueue(), expected: body.GetExpected() != messages.Inquire_NONE, at: m.now}
 	if body.GetExpected() == messages.Inquire_STANDING {
 		i.queue = messages.Inquire_FULL

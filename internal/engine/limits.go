@@ -110,6 +110,18 @@ const (
 	expectEvery = inquirySlow
 	leaseLeast  = 3 * expectEvery
 
+	// rollLasts is how long a roll, or an answer from one, is trusted. Both come every searchEvery, and one may be late.
+	searchEvery = time.Second
+	rollLasts   = 5 * searchEvery / 2
+
+	// absentFor is how long a concurrent request must be missing from the other side's rolls before it fails. That allows for
+	// two lost attempts of the router to connect, after which TCP tries again at 1 s and at 3 s.
+	absentFor = 5 * time.Second
+
+	// lossLasts is how long prefill expects requests for a decode instance that it has lost. SGLang's router
+	// drops a server after three failed checks, which are a minute apart.
+	lossLasts = 5 * time.Minute
+
 	// routerSkew is how much later a request may reach one side than the other when a router asks both sides
 	// at once. An engine draws conclusions from the other side's silence only after routerSkew has passed.
 	routerSkew = 200 * time.Millisecond

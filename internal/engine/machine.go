@@ -82,6 +82,8 @@ type Machine struct {
 	pages    pages
 	expected expectations // decode
 	starved  bool         // prefill: see Starved
+	roll     roll
+	lastLoss loss // prefill
 
 	// Decode only.
 	votes    *transfer.EarlyVotes
@@ -194,6 +196,7 @@ func (m *Machine) onTick() {
 	if m.leads() {
 		m.checkSiblings()
 	}
+	m.searchAll()
 	m.wakeBy(m.queue.Due())
 }
 
@@ -212,6 +215,7 @@ func (m *Machine) onPeers(ev Event) {
 	case *PairWaiting:
 		m.onPair(Pair{Prefill: ev.Prefill, Decode: ev.Decode, Reasons: []*messages.Reason{{Field: "link", Text: ev.Why}}})
 	case *pairing.PairDown:
+		m.noteLoss(ev)
 		m.onPair(Pair{Prefill: ev.Prefill, Decode: ev.Decode, Reasons: []*messages.Reason{{Field: "roster", Text: ev.Cause.GetText()}}})
 	case *PairUnfit:
 		pair := Pair{Prefill: ev.Prefill, Decode: ev.Decode}

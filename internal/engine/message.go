@@ -26,6 +26,8 @@ func (m *Machine) onMessageAtPrefill(a Arrival, r *entry) {
 	switch body := a.Body.(type) {
 	case *messages.Inquire:
 		m.onInquire(a, body)
+	case *messages.Inquired:
+		m.onSearchAnswer(a, body)
 	case *messages.Dropped:
 		m.onDropped(a, body.GetCause())
 	}
@@ -101,6 +103,7 @@ func (m *Machine) onMessageAtDecode(a Arrival, r *entry) {
 		m.onInquire(a, body)
 	case *messages.Inquired:
 		m.onInquired(a, body)
+		m.onSearchAnswer(a, body)
 	case *messages.Offered:
 		m.onOffered(a, body)
 	case *messages.Outcome:

@@ -1,7 +1,9 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"kvferry/kv"
@@ -13,8 +15,8 @@ func (m *Machine) onNamingCall(call Call) {
 	switch c := call.(type) {
 	case Open:
 		q := &request{
-			id: messages.RoomID{Room: c.Room}, handle: c.Handle, prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, Limit: c.Limit},
-			label: c.Label,
+			id: messages.RoomID{Room: c.Room}, handle: c.Handle, label: c.Label, wait: c.Limit,
+			prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, PortableHash: c.PortableHash, Limit: cmp.Or(c.GrantedLimit, c.Limit)},
 		}
 		if c.Lease > 0 {
 			q.lease = max(c.Lease, leaseLeast)
@@ -25,11 +27,12 @@ func (m *Machine) onNamingCall(call Call) {
 		if m.admitNaming(true, q) {
 			m.open(q)
 			m.offer(q)
+			m.beginSearch(q, c.Concurrent)
 		}
 	case Receive:
 		q := &request{
-			id: messages.RoomID{Room: c.Room}, handle: c.Handle, prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, Limit: c.Limit},
-			from: c.Prefill, prefix: c.Prefix, label: c.Label,
+			id: messages.RoomID{Room: c.Room}, handle: c.Handle, from: c.Prefill, prefix: c.Prefix, label: c.Label,
+			prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, PortableHash: c.PortableHash, Limit: c.Limit},
 		}
 		m.expected.end(m.now, q.id)
 		if c.Opened {
@@ -39,6 +42,7 @@ func (m *Machine) onNamingCall(call Call) {
 		if m.admitNaming(false, q) && m.place(q, c) {
 			m.beginMeeting(q)
 			m.enqueue(q)
+			m.beginSearch(q, c.Concurrent)
 		}
 	case Chunk:
 		if q := m.handles[c.Handle]; q != nil && !q.ended && m.prefill {
@@ -58,6 +62,8 @@ func (m *Machine) onNamingCall(call Call) {
 		}
 	case Expect:
 		m.onExpect(c)
+	case Roll:
+		m.roll = roll{slices.Sorted(slices.Values(c)), m.now}
 	case Starved:
 		if m.starved = bool(c); m.starved {
 			m.wakeFrom(m.now)
@@ -95,14 +101,15 @@ func (m *Machine) admitNaming(send bool, q *request) bool {
 		m.refuse(q, m.wrongRole())
 		return false
 	case m.used(q.id.Room, q.prompt.Limit):
-		m.refuse(q, m.cause(protocol, "room %d was used before: a room number is used once", q.id.Room))
+		// A router's retry looks like this, so it is no fault of the engine.
+		m.refuse(q, m.cause(messages.CauseKind_CAUSE_SUPERSEDED, "room %d was used before: a room number is used once", q.id.Room))
 		return false
 	case len(m.handles) >= RoomsMost:
 		refusal = m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "%d rooms are open, the limit is %d", len(m.handles), RoomsMost)
 	case q.prompt.Length == 0 || q.prompt.Length > transfer.LengthMost:
 		refusal = m.cause(protocol, "length is %d, want 1 to %d", q.prompt.Length, uint64(transfer.LengthMost))
 	case !m.config.Naming.Hashes:
-		q.prompt.Hash = ""
+		q.prompt.Hash, q.prompt.PortableHash = "", ""
 	case q.prompt.Hash == "":
 		refusal = m.cause(protocol, "hash is missing, but the engine attached with prompt hashes")
 	}

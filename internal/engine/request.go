@@ -17,7 +17,8 @@ type request struct {
 	since  time.Time // the time of the call, from which prompt.Limit counts
 	claim  Claim
 	at     kv.Placement
-	room   *entry // nil until the request leaves the queue
+	room   *entry  // nil until the request leaves the queue
+	search *search // nil unless the request is concurrent
 
 	ended, failed bool // the caller has the result
 	released      bool // the room no longer touches the pages
@@ -43,6 +44,7 @@ type request struct {
 	lease    time.Duration // see Open
 
 	starvedLease time.Duration
+	wait         time.Duration // how long the room waits for a grant; 0 means prompt.Limit
 
 	// Decode only.
 	from        Prefill

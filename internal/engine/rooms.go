@@ -59,19 +59,21 @@ func (m *Machine) spent(id messages.RoomID) bool {
 func (m *Machine) open(q *request) {
 	m.dequeue(q)
 	q.queued = m.now.Sub(q.since)
+	wait := cmp.Or(q.wait, q.prompt.Limit)
 	switch q.room = m.Rooms[q.id]; {
 	case !m.prefill:
 		q.room = m.addRoom(q.id, q)
 		m.startReceiver(q.room, q.since, transfer.ReceiverConfig{
-			Prefix: q.prefix, Length: q.prompt.Length, Hash: q.prompt.Hash, At: q.at, Wait: q.prompt.Limit, Limit: q.prompt.Limit,
+			Prefix: q.prefix, Length: q.prompt.Length, Hash: q.prompt.Hash, PortableHash: q.prompt.PortableHash,
+			At: q.at, Wait: wait, Limit: q.prompt.Limit,
 		})
 	case q.room == nil:
 		q.room = m.addRoom(q.id, q)
-		m.startSender(q.room, q.since, transfer.SenderConfig{Announced: true, Wait: q.prompt.Limit, Prompt: q.prompt})
+		m.startSender(q.room, q.since, transfer.SenderConfig{Announced: true, Wait: wait, Prompt: q.prompt})
 	default:
 		m.unopened--
 		q.room.request, q.released = q, q.room.released
-		if d := m.deliver(q.room, transfer.Open{Wait: q.prompt.Limit, Waited: m.now.Sub(q.since), Prompt: q.prompt}); d != nil {
+		if d := m.deliver(q.room, transfer.Open{Wait: wait, Waited: m.now.Sub(q.since), Prompt: q.prompt}); d != nil {
 			d.traceparent = q.label.Traceparent
 		}
 	}

@@ -34,6 +34,8 @@ func hint(m *api.ToNode) engine.Call {
 		return engine.Expect{Room: b.Expect.GetRoom(), Prefill: prefill(b.Expect.GetPrefill()), Limit: min(limit, limitMax)}
 	case *api.ToNode_Starved:
 		return engine.Starved(b.Starved.GetStarved())
+	case *api.ToNode_Roll:
+		return engine.Roll(b.Roll.GetRooms())
 	case *api.ToNode_Done:
 		done := engine.Done{Orders: b.Done.GetOrders(), Error: b.Done.GetError()}
 		for _, s := range b.Done.GetSums() {
@@ -78,9 +80,11 @@ func (r *callReader) open(m *api.Open) (engine.Call, error) {
 		Handle: engine.Handle(m.GetHandle()), Room: m.GetRoom(), Length: m.GetLength(),
 		Hash: string(m.GetHash()), Limit: time.Duration(m.GetLimitMs()) * time.Millisecond,
 		Lease: time.Duration(m.GetLeaseMs()) * time.Millisecond, StarvedLease: time.Duration(m.GetStarvedLeaseMs()) * time.Millisecond,
-		Label: engine.NewLabel(string(m.GetRequestId()), string(m.GetTraceparent())),
+		Label:        engine.NewLabel(string(m.GetRequestId()), string(m.GetTraceparent())),
+		GrantedLimit: min(time.Duration(m.GetGrantedLimitMs())*time.Millisecond, limitMax),
+		PortableHash: string(m.GetPortableHash()), Concurrent: m.GetConcurrent(),
 	}
-	return c, checkRoom(c.Room, c.Hash, c.Limit)
+	return c, checkRoom(c.Room, c.Hash, c.PortableHash, c.Limit)
 }
 
 func (r *callReader) chunk(m *api.Chunk) (engine.Call, error) {
@@ -100,11 +104,12 @@ func (r *callReader) receive(m *api.Receive) (engine.Call, error) {
 		Handle: engine.Handle(m.GetHandle()), Room: m.GetRoom(), Prefill: prefill(m.GetPrefill()),
 		Length: m.GetLength(), Prefix: m.GetPrefix(), Slot: m.GetSlot(), Opened: m.GetOpened(),
 		Hash: string(m.GetHash()), Limit: time.Duration(m.GetLimitMs()) * time.Millisecond,
-		Label: engine.NewLabel(string(m.GetRequestId()), string(m.GetTraceparent())),
+		Label:        engine.NewLabel(string(m.GetRequestId()), string(m.GetTraceparent())),
+		PortableHash: string(m.GetPortableHash()), Concurrent: m.GetConcurrent(),
 	}
 	var err error
 	c.Pages, err = r.tables(m.GetPages())
-	return c, errors.Join(checkRoom(c.Room, c.Hash, c.Limit), err)
+	return c, errors.Join(checkRoom(c.Room, c.Hash, c.PortableHash, c.Limit), err)
 }
 
 func abort(m *api.Abort) engine.Call {
@@ -134,12 +139,14 @@ func prefill(m *api.Prefill) engine.Prefill {
 }
 
 // checkRoom checks the fields that Open and Receive share.
-func checkRoom(room uint64, hash string, limit time.Duration) error {
+func checkRoom(room uint64, hash, portable string, limit time.Duration) error {
 	switch {
 	case room == 0:
 		return errors.New("room is 0, want the number that both sides were given")
 	case len(hash) > engine.HashBytesMost:
 		return fmt.Errorf("hash is %d bytes long, want at most %d", len(hash), engine.HashBytesMost)
+	case len(portable) > engine.HashBytesMost:
+		return fmt.Errorf("portable_hash is %d bytes long, want at most %d", len(portable), engine.HashBytesMost)
 	case limit < limitMin || limit > limitMax:
 		return fmt.Errorf("limit is %s, want %s to %s", limit, limitMin, limitMax)
 	}

@@ -13,5 +13,5 @@ func CheckEmbedded(valueBytes uint32, addresses []string) error {
 
 // CheckRoom applies the socket's limits to a request of such an engine.
 func CheckRoom(room uint64, hash string, limit time.Duration) error {
-	return checkRoom(room, hash, limit)
+	return checkRoom(room, hash, "", limit)
 }

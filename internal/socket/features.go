@@ -21,12 +21,13 @@ const (
 	FeatureParts     = "parts"
 	FeatureMovable   = "movable"
 	FeatureSum       = "sum"
+	FeatureRoll      = "roll"
 )
 
 // features lists those of this build. A released feature stays.
 var features = []string{
 	FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing, FeatureRows, FeatureContact, FeatureGoodbye, FeatureParts, FeatureMovable,
-	FeatureSum,
+	FeatureSum, FeatureRoll,
 }
 
 // features checks that the node has what an engine needs.

@@ -42,7 +42,7 @@ const (
 	// sends it at once; one that is swapped out needs seconds.
 	firstMessageWait = 10 * time.Second
 
-	// queueBytesMax limits unsent data. It fits 1,000 results with the largest inline value, or calls with 16
+	// queueBytesMax limits unsent data. It fits 300 results with the largest inline value, or calls with 16
 	// million pages. A larger backlog means that the peer has stopped reading.
 	queueBytesMax = 64 << 20
 
@@ -84,9 +84,9 @@ const (
 	// normally takes less than a millisecond.
 	lockWait = 2 * time.Second
 
-	// valueBytesMax limits a room's inline value. Larger data belongs in a slot component, which moves over
-	// shared memory or RDMA.
-	valueBytesMax = 64 << 10
+	// valueBytesMax limits a room's inline value. It leaves 64 KiB for the rest of a Done in one message between nodes.
+	// Larger data belongs in a slot component, which moves over shared memory or RDMA.
+	valueBytesMax = 192 << 10
 
 	// limitMin and limitMax bound a room's time limit. The minimum is one timer tick. The maximum is a day,
 	// because an ended room's number stays blocked for at least the room's time limit.

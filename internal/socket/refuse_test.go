@@ -26,7 +26,7 @@ func TestARefusalHasEveryReasonAtOnce(t *testing.T) {
 	a.Layout = &layout
 	a.Instance, a.ValueBytes, a.Addresses = "no/name", 1<<20, []string{"10.0.0.1"}
 	got := refusal(t, path, a)
-	for _, want := range []string{"no/name", "1048576", "at most 65536", `"10.0.0.1"`, "host:port", "dtype 99", "[0,3)"} {
+	for _, want := range []string{"no/name", "1048576", "at most 196608", `"10.0.0.1"`, "host:port", "dtype 99", "[0,3)"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("the refusal does not name %s: %s", want, got)
 		}

@@ -63,14 +63,15 @@ var sglang = engine{
 			"a multiple of the ranks of dp attention and context parallelism, which SGLang counts within it"},
 		{"enable-hisparse", nil, "it off: KVFerry does not move a cache that lies in two memories"},
 		{"enable-unified-memory", nil, "it off: SGLang may move a page while KVFerry reads it"},
-		{"enable-dsa-cache-layer-split", nil, "it off: KVFerry does not move layers that are spread over ranks"},
+		{"enable-dsa-cache-layer-split", func(s *server) bool {
+			return s.on("enable-dsa-cache-layer-split") && (s.side == kv.Decode || !s.index || s.pp > 1)
+		}, "it off: SGLang allows it only at prefill, for a model with an indexer, and without pipeline stages"},
 		{"enable-kv-cache-sharding", nil, "it off: KVFerry does not move pages that are spread over ranks"},
 		{"enable-pd-role-switch", nil, "it off: with KVFerry, a server keeps its role"},
 		{"enable-amd-monokernel", nil, "it off: its kernels need the whole GPU, and can hang beside a copy"},
 		{"disaggregation-decode-allocation-policy", func(s *server) bool { return s.values["disaggregation-decode-allocation-policy"] == "prefill_complete" },
 			"the default: SGLang has this policy only for its own backends"},
 		{"disaggregation-decode-host-receive-threshold", receivesOnHost, "1: KVFerry does not receive into SGLang's host pool"},
-		{"$SGLANG_DISAGG_STAGING_BUFFER", nil, "it unset: KVFerry has its own ring"},
 		{"$SGLANG_USE_HND_KVCACHE", func(s *server) bool { return sglangOrder(s) == "hnd" }, "it unset: SGLang does not list such pages for transfer"},
 		{"dsv4-attn-backend", func(s *server) bool { return compressedBackend(s) == "trtllm" }, "another: SGLang does not allow it where prefill and decode are apart"},
 		{"kv-cache-dtype", hasNativeScales, "another, or another --attention-backend: SGLang does not list the scales that trtllm_mha keeps on this card"},

@@ -93,6 +93,7 @@ type ToNode struct {
 	//	*ToNode_Done
 	//	*ToNode_Reach
 	//	*ToNode_Goodbye
+	//	*ToNode_Roll
 	Body          isToNode_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -225,6 +226,15 @@ func (x *ToNode) GetGoodbye() *Goodbye {
 	return nil
 }
 
+func (x *ToNode) GetRoll() *Roll {
+	if x != nil {
+		if x, ok := x.Body.(*ToNode_Roll); ok {
+			return x.Roll
+		}
+	}
+	return nil
+}
+
 type isToNode_Body interface {
 	isToNode_Body()
 }
@@ -269,6 +279,10 @@ type ToNode_Goodbye struct {
 	Goodbye *Goodbye `protobuf:"bytes,10,opt,name=goodbye,proto3,oneof"`
 }
 
+type ToNode_Roll struct {
+	Roll *Roll `protobuf:"bytes,11,opt,name=roll,proto3,oneof"`
+}
+
 func (*ToNode_Attach) isToNode_Body() {}
 
 func (*ToNode_Open) isToNode_Body() {}
@@ -288,6 +302,8 @@ func (*ToNode_Done) isToNode_Body() {}
 func (*ToNode_Reach) isToNode_Body() {}
 
 func (*ToNode_Goodbye) isToNode_Body() {}
+
+func (*ToNode_Roll) isToNode_Body() {}
 
 // An engine ignores a ToEngine whose body it does not know. One without a body is a sign of life.
 type ToEngine struct {
@@ -652,7 +668,7 @@ type Attach struct {
 	// The host:port names that requests use for this server. Decode finds a prefill instance by
 	// matching Prefill.address against these names. The names of a decode instance are not used.
 	Addresses  []string `protobuf:"bytes,11,rep,name=addresses,proto3" json:"addresses,omitempty"`
-	ValueBytes uint32   `protobuf:"varint,12,opt,name=value_bytes,json=valueBytes,proto3" json:"value_bytes,omitempty"` // size of each room's inline value, 0 to 65536; equal on both sides, unless a fact "value_bytes" replaces that rule: then decode gives the most that it accepts
+	ValueBytes uint32   `protobuf:"varint,12,opt,name=value_bytes,json=valueBytes,proto3" json:"value_bytes,omitempty"` // size of each room's inline value, 0 to 196608, or to 65536 at a node without the feature roll; equal on both sides, unless a fact "value_bytes" replaces that rule: then decode gives the most that it accepts
 	Hashes     bool     `protobuf:"varint,13,opt,name=hashes,proto3" json:"hashes,omitempty"`                           // Open and Receive carry the hash of the prompt; equal on both sides
 	// For routers that contact decode only after prefill has answered. A prefill engine sets this to
 	// offer its requests in advance, and a decode engine sets it to receive Offered.
@@ -682,6 +698,8 @@ type Attach struct {
 	//	            uses the export of an engine with a ring only if its settings name the direct path, and only if the
 	//	            memory stays on the GPU. It tries the probe first, which should be an allocation of its own.
 	//	sum:        Ring.sums, Sum and Done.sums. As with expect, an engine need not list this.
+	//	roll:       Roll. As with expect, an engine need not list this. A node without it also ignores the fields concurrent,
+	//	            portable_hash and granted_limit_ms.
 	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
 	Ring          *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"`        // set if the node cannot map the cache
 	Goodbye       bool     `protobuf:"varint,19,opt,name=goodbye,proto3" json:"goodbye,omitempty"` // the engine sends Goodbye before a planned end, so any other end is shown as a loss
@@ -1926,8 +1944,14 @@ type Open struct {
 	// last chunk. The node raises it to at least 3 s. It never extends limit_ms.
 	LeaseMs        uint32 `protobuf:"varint,8,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	StarvedLeaseMs uint32 `protobuf:"varint,9,opt,name=starved_lease_ms,json=starvedLeaseMs,proto3" json:"starved_lease_ms,omitempty"` // if not 0, takes the place of lease_ms while the engine is starved
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// If not 0, it takes the place of limit_ms for all but the wait for decode's pages before the last chunk.
+	GrantedLimitMs uint32 `protobuf:"varint,10,opt,name=granted_limit_ms,json=grantedLimitMs,proto3" json:"granted_limit_ms,omitempty"`
+	// A second hash, for prompts whose `hash` can differ between servers that could share the cache. If both sides give one,
+	// only these are compared. Up to 64 bytes; only with Attach.hashes.
+	PortableHash  []byte `protobuf:"bytes,11,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"`
+	Concurrent    bool   `protobuf:"varint,12,opt,name=concurrent,proto3" json:"concurrent,omitempty"` // the router has sent the request to both sides at once: see Roll
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Open) Reset() {
@@ -2021,6 +2045,27 @@ func (x *Open) GetStarvedLeaseMs() uint32 {
 		return x.StarvedLeaseMs
 	}
 	return 0
+}
+
+func (x *Open) GetGrantedLimitMs() uint32 {
+	if x != nil {
+		return x.GrantedLimitMs
+	}
+	return 0
+}
+
+func (x *Open) GetPortableHash() []byte {
+	if x != nil {
+		return x.PortableHash
+	}
+	return nil
+}
+
+func (x *Open) GetConcurrent() bool {
+	if x != nil {
+		return x.Concurrent
+	}
+	return false
 }
 
 // Chunk reports computed tokens. (prefill)
@@ -2263,7 +2308,9 @@ type Receive struct {
 	Traceparent []byte                 `protobuf:"bytes,11,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
 	// Prefill has already opened the room. If the named instance does not know it, the room fails within a
 	// second instead of at its limit. A node from before this field waits for the limit.
-	Opened        bool `protobuf:"varint,12,opt,name=opened,proto3" json:"opened,omitempty"`
+	Opened        bool   `protobuf:"varint,12,opt,name=opened,proto3" json:"opened,omitempty"`
+	PortableHash  []byte `protobuf:"bytes,13,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"` // as in Open
+	Concurrent    bool   `protobuf:"varint,14,opt,name=concurrent,proto3" json:"concurrent,omitempty"`                        // as in Open
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2382,6 +2429,70 @@ func (x *Receive) GetOpened() bool {
 	return false
 }
 
+func (x *Receive) GetPortableHash() []byte {
+	if x != nil {
+		return x.PortableHash
+	}
+	return nil
+}
+
+func (x *Receive) GetConcurrent() bool {
+	if x != nil {
+		return x.Concurrent
+	}
+	return false
+}
+
+// Roll lists the rooms of all requests that the whole server has now, also those that are queued or still load their media.
+// The server's first rank sends it every second. A server that may have requests of which it does not know yet sends none.
+// It gets no reply.
+//
+// A concurrent room fails if it is missing for 5 s from the rolls of every instance that could have it. Prefill applies that
+// rule only for some minutes after it has lost a decode instance. Without recent rolls, a room waits for its limit.
+type Roll struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Rooms         []uint64               `protobuf:"fixed64,1,rep,packed,name=rooms,proto3" json:"rooms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Roll) Reset() {
+	*x = Roll{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Roll) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Roll) ProtoMessage() {}
+
+func (x *Roll) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Roll.ProtoReflect.Descriptor instead.
+func (*Roll) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *Roll) GetRooms() []uint64 {
+	if x != nil {
+		return x.Rooms
+	}
+	return nil
+}
+
 // Expect reports that a request waits in the engine's queue, and has no pages yet. Prefill then keeps its
 // cache beyond the lease. One rank is enough. The expectation ends with a Receive or an Abort that names
 // the room, or after limit_ms. It gets no reply. (decode)
@@ -2396,7 +2507,7 @@ type Expect struct {
 
 func (x *Expect) Reset() {
 	*x = Expect{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2408,7 +2519,7 @@ func (x *Expect) String() string {
 func (*Expect) ProtoMessage() {}
 
 func (x *Expect) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2421,7 +2532,7 @@ func (x *Expect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expect.ProtoReflect.Descriptor instead.
 func (*Expect) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Expect) GetRoom() uint64 {
@@ -2456,7 +2567,7 @@ type Starved struct {
 
 func (x *Starved) Reset() {
 	*x = Starved{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2468,7 +2579,7 @@ func (x *Starved) String() string {
 func (*Starved) ProtoMessage() {}
 
 func (x *Starved) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2481,7 +2592,7 @@ func (x *Starved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Starved.ProtoReflect.Descriptor instead.
 func (*Starved) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Starved) GetStarved() bool {
@@ -2506,7 +2617,7 @@ type Abort struct {
 
 func (x *Abort) Reset() {
 	*x = Abort{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2518,7 +2629,7 @@ func (x *Abort) String() string {
 func (*Abort) ProtoMessage() {}
 
 func (x *Abort) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2531,7 +2642,7 @@ func (x *Abort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Abort.ProtoReflect.Descriptor instead.
 func (*Abort) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Abort) GetHandle() uint64 {
@@ -2582,7 +2693,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2594,7 +2705,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2607,7 +2718,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Attached) GetVersion() uint32 {
@@ -2669,7 +2780,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2681,7 +2792,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2694,7 +2805,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Held) GetHandle() uint64 {
@@ -2722,7 +2833,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2734,7 +2845,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2747,7 +2858,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Refused) GetReasons() []*Reason {
@@ -2776,7 +2887,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2788,7 +2899,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2801,7 +2912,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Reason) GetField() string {
@@ -2847,7 +2958,7 @@ type Pair struct {
 
 func (x *Pair) Reset() {
 	*x = Pair{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2859,7 +2970,7 @@ func (x *Pair) String() string {
 func (*Pair) ProtoMessage() {}
 
 func (x *Pair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2872,7 +2983,7 @@ func (x *Pair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pair.ProtoReflect.Descriptor instead.
 func (*Pair) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Pair) GetPrefill() string {
@@ -2923,7 +3034,7 @@ type PairReason struct {
 
 func (x *PairReason) Reset() {
 	*x = PairReason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2935,7 +3046,7 @@ func (x *PairReason) String() string {
 func (*PairReason) ProtoMessage() {}
 
 func (x *PairReason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2948,7 +3059,7 @@ func (x *PairReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PairReason.ProtoReflect.Descriptor instead.
 func (*PairReason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PairReason) GetField() string {
@@ -2997,7 +3108,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3009,7 +3120,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3022,7 +3133,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Granted) GetHandle() uint64 {
@@ -3051,7 +3162,7 @@ type Sources struct {
 
 func (x *Sources) Reset() {
 	*x = Sources{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3063,7 +3174,7 @@ func (x *Sources) String() string {
 func (*Sources) ProtoMessage() {}
 
 func (x *Sources) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3076,7 +3187,7 @@ func (x *Sources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sources.ProtoReflect.Descriptor instead.
 func (*Sources) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Sources) GetHandle() uint64 {
@@ -3105,7 +3216,7 @@ type Complete struct {
 
 func (x *Complete) Reset() {
 	*x = Complete{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3117,7 +3228,7 @@ func (x *Complete) String() string {
 func (*Complete) ProtoMessage() {}
 
 func (x *Complete) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3130,7 +3241,7 @@ func (x *Complete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Complete.ProtoReflect.Descriptor instead.
 func (*Complete) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Complete) GetHandle() uint64 {
@@ -3167,7 +3278,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3179,7 +3290,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3192,7 +3303,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Failed) GetHandle() uint64 {
@@ -3233,7 +3344,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3245,7 +3356,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3258,7 +3369,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Quiet) GetHandle() uint64 {
@@ -3279,7 +3390,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3291,7 +3402,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3304,7 +3415,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
 }
 
 // Offered reports that prefill has begun a request. The engine may receive it into spare pages
@@ -3323,7 +3434,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3335,7 +3446,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3348,7 +3459,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -3399,7 +3510,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3411,7 +3522,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3424,7 +3535,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Shared) GetNode() string {
@@ -3438,7 +3549,7 @@ var File_kvferry_engine_v1_engine_proto protoreflect.FileDescriptor
 
 const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
-	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\x96\x04\n" +
+	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xc5\x04\n" +
 	"\x06ToNode\x123\n" +
 	"\x06attach\x18\x01 \x01(\v2\x19.kvferry.engine.v1.AttachH\x00R\x06attach\x12-\n" +
 	"\x04open\x18\x02 \x01(\v2\x17.kvferry.engine.v1.OpenH\x00R\x04open\x120\n" +
@@ -3450,7 +3561,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x04done\x18\b \x01(\v2\x17.kvferry.engine.v1.DoneH\x00R\x04done\x120\n" +
 	"\x05reach\x18\t \x01(\v2\x18.kvferry.engine.v1.ReachH\x00R\x05reach\x126\n" +
 	"\agoodbye\x18\n" +
-	" \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbyeB\x06\n" +
+	" \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbye\x12-\n" +
+	"\x04roll\x18\v \x01(\v2\x17.kvferry.engine.v1.RollH\x00R\x04rollB\x06\n" +
 	"\x04body\"\x84\x06\n" +
 	"\bToEngine\x129\n" +
 	"\battached\x18\x01 \x01(\v2\x1b.kvferry.engine.v1.AttachedH\x00R\battached\x126\n" +
@@ -3590,7 +3702,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\vfirst_token\x18\x02 \x01(\x04R\n" +
 	"firstToken\x12\x14\n" +
 	"\x05pages\x18\x03 \x01(\fR\x05pages\x12\x14\n" +
-	"\x05group\x18\x04 \x01(\rR\x05group\"\xff\x01\n" +
+	"\x05group\x18\x04 \x01(\rR\x05group\"\xee\x02\n" +
 	"\x04Open\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x16\n" +
@@ -3601,7 +3713,13 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"request_id\x18\x06 \x01(\fR\trequestId\x12 \n" +
 	"\vtraceparent\x18\a \x01(\fR\vtraceparent\x12\x19\n" +
 	"\blease_ms\x18\b \x01(\rR\aleaseMs\x12(\n" +
-	"\x10starved_lease_ms\x18\t \x01(\rR\x0estarvedLeaseMs\"\xbd\x01\n" +
+	"\x10starved_lease_ms\x18\t \x01(\rR\x0estarvedLeaseMs\x12(\n" +
+	"\x10granted_limit_ms\x18\n" +
+	" \x01(\rR\x0egrantedLimitMs\x12#\n" +
+	"\rportable_hash\x18\v \x01(\fR\fportableHash\x12\x1e\n" +
+	"\n" +
+	"concurrent\x18\f \x01(\bR\n" +
+	"concurrent\"\xbd\x01\n" +
 	"\x05Chunk\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06tokens\x18\x02 \x01(\x04R\x06tokens\x12.\n" +
@@ -3618,7 +3736,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x03_dp\"3\n" +
 	"\x05Reach\x12\x12\n" +
 	"\x04join\x18\x01 \x01(\tR\x04join\x12\x16\n" +
-	"\x06listen\x18\x02 \x01(\tR\x06listen\"\xe7\x02\n" +
+	"\x06listen\x18\x02 \x01(\tR\x06listen\"\xac\x03\n" +
 	"\aReceive\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x124\n" +
@@ -3633,7 +3751,13 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"request_id\x18\n" +
 	" \x01(\fR\trequestId\x12 \n" +
 	"\vtraceparent\x18\v \x01(\fR\vtraceparent\x12\x16\n" +
-	"\x06opened\x18\f \x01(\bR\x06opened\"m\n" +
+	"\x06opened\x18\f \x01(\bR\x06opened\x12#\n" +
+	"\rportable_hash\x18\r \x01(\fR\fportableHash\x12\x1e\n" +
+	"\n" +
+	"concurrent\x18\x0e \x01(\bR\n" +
+	"concurrent\"\x1c\n" +
+	"\x04Roll\x12\x14\n" +
+	"\x05rooms\x18\x01 \x03(\x06R\x05rooms\"m\n" +
 	"\x06Expect\x12\x12\n" +
 	"\x04room\x18\x01 \x01(\x04R\x04room\x124\n" +
 	"\aprefill\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\x12\x19\n" +
@@ -3723,7 +3847,7 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(Role)(0),          // 0: kvferry.engine.v1.Role
 	(*ToNode)(nil),     // 1: kvferry.engine.v1.ToNode
@@ -3748,75 +3872,77 @@ var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(*Prefill)(nil),    // 20: kvferry.engine.v1.Prefill
 	(*Reach)(nil),      // 21: kvferry.engine.v1.Reach
 	(*Receive)(nil),    // 22: kvferry.engine.v1.Receive
-	(*Expect)(nil),     // 23: kvferry.engine.v1.Expect
-	(*Starved)(nil),    // 24: kvferry.engine.v1.Starved
-	(*Abort)(nil),      // 25: kvferry.engine.v1.Abort
-	(*Attached)(nil),   // 26: kvferry.engine.v1.Attached
-	(*Held)(nil),       // 27: kvferry.engine.v1.Held
-	(*Refused)(nil),    // 28: kvferry.engine.v1.Refused
-	(*Reason)(nil),     // 29: kvferry.engine.v1.Reason
-	(*Pair)(nil),       // 30: kvferry.engine.v1.Pair
-	(*PairReason)(nil), // 31: kvferry.engine.v1.PairReason
-	(*Granted)(nil),    // 32: kvferry.engine.v1.Granted
-	(*Sources)(nil),    // 33: kvferry.engine.v1.Sources
-	(*Complete)(nil),   // 34: kvferry.engine.v1.Complete
-	(*Failed)(nil),     // 35: kvferry.engine.v1.Failed
-	(*Quiet)(nil),      // 36: kvferry.engine.v1.Quiet
-	(*Released)(nil),   // 37: kvferry.engine.v1.Released
-	(*Offered)(nil),    // 38: kvferry.engine.v1.Offered
-	(*Shared)(nil),     // 39: kvferry.engine.v1.Shared
+	(*Roll)(nil),       // 23: kvferry.engine.v1.Roll
+	(*Expect)(nil),     // 24: kvferry.engine.v1.Expect
+	(*Starved)(nil),    // 25: kvferry.engine.v1.Starved
+	(*Abort)(nil),      // 26: kvferry.engine.v1.Abort
+	(*Attached)(nil),   // 27: kvferry.engine.v1.Attached
+	(*Held)(nil),       // 28: kvferry.engine.v1.Held
+	(*Refused)(nil),    // 29: kvferry.engine.v1.Refused
+	(*Reason)(nil),     // 30: kvferry.engine.v1.Reason
+	(*Pair)(nil),       // 31: kvferry.engine.v1.Pair
+	(*PairReason)(nil), // 32: kvferry.engine.v1.PairReason
+	(*Granted)(nil),    // 33: kvferry.engine.v1.Granted
+	(*Sources)(nil),    // 34: kvferry.engine.v1.Sources
+	(*Complete)(nil),   // 35: kvferry.engine.v1.Complete
+	(*Failed)(nil),     // 36: kvferry.engine.v1.Failed
+	(*Quiet)(nil),      // 37: kvferry.engine.v1.Quiet
+	(*Released)(nil),   // 38: kvferry.engine.v1.Released
+	(*Offered)(nil),    // 39: kvferry.engine.v1.Offered
+	(*Shared)(nil),     // 40: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
 	18, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
 	19, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
 	22, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
-	25, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
-	23, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
-	24, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
+	26, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
+	24, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
+	25, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
 	9,  // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
 	21, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
 	5,  // 9: kvferry.engine.v1.ToNode.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	26, // 10: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
-	28, // 11: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
-	30, // 12: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
-	32, // 13: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
-	33, // 14: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
-	34, // 15: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
-	35, // 16: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
-	36, // 17: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	39, // 18: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	38, // 19: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
-	7,  // 20: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
-	37, // 21: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
-	5,  // 22: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	8,  // 23: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
-	0,  // 24: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
-	3,  // 25: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
-	3,  // 26: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
-	12, // 27: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	15, // 28: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
-	11, // 29: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
-	6,  // 30: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
-	10, // 31: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
-	13, // 32: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	14, // 33: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	16, // 34: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	17, // 35: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	20, // 36: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	17, // 37: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	20, // 38: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
-	20, // 39: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	27, // 40: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	17, // 41: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	29, // 42: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	31, // 43: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	20, // 44: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	45, // [45:45] is the sub-list for method output_type
-	45, // [45:45] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	23, // 10: kvferry.engine.v1.ToNode.roll:type_name -> kvferry.engine.v1.Roll
+	27, // 11: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
+	29, // 12: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
+	31, // 13: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
+	33, // 14: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
+	34, // 15: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
+	35, // 16: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
+	36, // 17: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
+	37, // 18: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
+	40, // 19: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	39, // 20: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	7,  // 21: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
+	38, // 22: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
+	5,  // 23: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
+	8,  // 24: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
+	0,  // 25: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
+	3,  // 26: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
+	3,  // 27: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
+	12, // 28: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
+	15, // 29: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	11, // 30: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
+	6,  // 31: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
+	10, // 32: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
+	13, // 33: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	14, // 34: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	16, // 35: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	17, // 36: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	20, // 37: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	17, // 38: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	20, // 39: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	20, // 40: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	28, // 41: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	17, // 42: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	30, // 43: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	32, // 44: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	20, // 45: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	46, // [46:46] is the sub-list for method output_type
+	46, // [46:46] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -3835,6 +3961,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToNode_Done)(nil),
 		(*ToNode_Reach)(nil),
 		(*ToNode_Goodbye)(nil),
+		(*ToNode_Roll)(nil),
 	}
 	file_kvferry_engine_v1_engine_proto_msgTypes[1].OneofWrappers = []any{
 		(*ToEngine_Attached)(nil),
@@ -3859,7 +3986,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   39,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

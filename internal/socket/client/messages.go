@@ -22,7 +22,8 @@ func message(c engine.Call) *api.ToNode {
 		return &api.ToNode{Body: &api.ToNode_Open{Open: &api.Open{
 			Handle: uint64(c.Handle), Room: c.Room, Length: c.Length, Hash: []byte(c.Hash), LimitMs: milliseconds(c.Limit),
 			RequestId: []byte(c.Label.RequestID), Traceparent: []byte(c.Label.Traceparent),
-			LeaseMs: milliseconds(c.Lease), StarvedLeaseMs: milliseconds(c.StarvedLease),
+			LeaseMs: milliseconds(c.Lease), StarvedLeaseMs: milliseconds(c.StarvedLease), GrantedLimitMs: milliseconds(c.GrantedLimit),
+			PortableHash: []byte(c.PortableHash), Concurrent: c.Concurrent,
 		}}}
 	case engine.Chunk:
 		return &api.ToNode{Body: &api.ToNode_Chunk{Chunk: &api.Chunk{
@@ -33,12 +34,15 @@ func message(c engine.Call) *api.ToNode {
 		return &api.ToNode{Body: &api.ToNode_Receive{Receive: &api.Receive{
 			Handle: uint64(c.Handle), Room: c.Room, Prefill: prefill(c.Prefill), Length: c.Length, Prefix: c.Prefix,
 			Pages: pages(c.Pages), Slot: c.Slot, Hash: []byte(c.Hash), LimitMs: milliseconds(c.Limit), Opened: c.Opened,
+			PortableHash: []byte(c.PortableHash), Concurrent: c.Concurrent,
 			RequestId: []byte(c.Label.RequestID), Traceparent: []byte(c.Label.Traceparent),
 		}}}
 	case engine.Expect:
 		return &api.ToNode{Body: &api.ToNode_Expect{Expect: &api.Expect{Room: c.Room, Prefill: prefill(c.Prefill), LimitMs: milliseconds(c.Limit)}}}
 	case engine.Starved:
 		return &api.ToNode{Body: &api.ToNode_Starved{Starved: &api.Starved{Starved: bool(c)}}}
+	case engine.Roll:
+		return &api.ToNode{Body: &api.ToNode_Roll{Roll: &api.Roll{Rooms: c}}}
 	case engine.Done:
 		done := &api.Done{Orders: c.Orders, Error: c.Error}
 		for _, s := range c.Sums {
