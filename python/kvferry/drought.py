@@ -12,8 +12,8 @@ from .room import Cause, Room, State
 
 log = logging.getLogger("kvferry")
 
-# Clients and routers give requests up, which says nothing about the transfer.
-_GIVEN_UP = "aborted", "declined"
+# Clients and routers give requests up or repeat them, which says nothing about the transfer.
+_GIVEN_UP = "aborted", "declined", "superseded"
 
 _ADVICE = {
     "not-paired": "Run `kvferry pairs` on this host. If it lacks the prefill server, give all servers the same KVFERRY_GOSSIP_KEY_FILE, "

@@ -159,8 +159,12 @@ RESERVE_BYTES = 4 << 20
 RESERVE_LOOK = 64 << 20
 RESERVE_SPARE = 512 << 20
 
-# The largest value that a room carries: the node's own bound.
+# The largest value that a room carries: the bound of every node, and that of a node after release 0.2.0.
 VALUE_BYTES = 64 << 10
+VALUE_BYTES_MOST = 192 << 10
+
+# The longest limit of a room: the node's own bound. Engines ask for more when they mean no limit.
+ROOM_SECONDS = 24 * 3600.0
 
 # Seconds that vLLM's prefill keeps a computed prompt that no decode server has in its queue. A decode server takes no request while it
 # compiles a kernel or loads weights. If prefill needs the blocks or must pause, it allows only for the way through a router.
@@ -240,6 +244,14 @@ VLLM_UNROUTED_REQUESTS = 20
 # Decode makes contact as soon as it has the request, and once in SGLANG_GREET_SECONDS for each address.
 SGLANG_ALONE_SECONDS = 20.0
 SGLANG_GREET_SECONDS = 1.0
+
+# The interval between the rolls of an HTTP server, which the node expects. An event loop that is later than ROLL_LATE_SECONDS
+# may not have read all requests, and sends none. The roll of one of several such processes lasts until its next one is overdue.
+ROLL_SECONDS = 1.0
+ROLL_LATE_SECONDS = 0.5
+
+# SGLang's decode server ends a request this long after its time-out. The node's own limit comes first, and knows more of the cause.
+SGLANG_LATE_SECONDS = 1.0
 
 # The default --port of a host's first SGLang worker under Dynamo, which is SGLang's own, and the distance to the next worker's.
 # With DP attention, SGLang derives fewer ports than that from --port.

@@ -330,7 +330,7 @@ NUMBER: Any = 3
 @pytest.mark.parametrize(
     ("change", "why"),
     [
-        ({"value_bytes": -1}, "value_bytes: got -1, want 0 to 65536"),
+        ({"value_bytes": -1}, "value_bytes: got -1, want 0 to 196608"),
         ({"model": Model("m", [Component("k", NUMBER, 2, 64, "f32")])}, "layers of component k"),
     ],
 )

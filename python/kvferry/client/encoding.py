@@ -83,7 +83,7 @@ def attach(
                 for tensor in tensors
             ],
             "addresses": list(addresses),
-            "value_bytes": _whole("value_bytes", value_bytes, 0, limits.VALUE_BYTES),
+            "value_bytes": _whole("value_bytes", value_bytes, 0, limits.VALUE_BYTES_MOST),
             "hashes": hashes,
             "offers": offers,
             "features": _features(model, both_roles),
@@ -177,6 +177,9 @@ def open(
     label: Label,
     lease: float | None = None,
     starved_lease: float | None = None,
+    wait: float | None = None,
+    portable_hash: bytes = b"",
+    concurrent: bool = False,
 ) -> Any:
     return ToNode(
         open={
@@ -186,7 +189,10 @@ def open(
             "room": _room(room),
             "length": _tokens("length", length),
             "hash": _bytes("hash", hash),
-            "limit_ms": _milliseconds(limit),
+            "portable_hash": _bytes("portable_hash", portable_hash),
+            "concurrent": concurrent,
+            "limit_ms": _limit(limit) if wait is None else _limit(wait, "wait"),
+            "granted_limit_ms": 0 if wait is None else _limit(limit),
             "request_id": _label(label.request_id),
             "traceparent": _label(label.traceparent),
         }
@@ -218,6 +224,8 @@ def receive(
     hash: bytes,
     limit: float,
     label: Label,
+    portable_hash: bytes = b"",
+    concurrent: bool = False,
 ) -> Any:
     return ToNode(
         receive={
@@ -230,7 +238,9 @@ def receive(
             "pages": _tables(pages),
             "slot": _whole("slot", slot, 0, _U32),
             "hash": _bytes("hash", hash),
-            "limit_ms": _milliseconds(limit),
+            "portable_hash": _bytes("portable_hash", portable_hash),
+            "concurrent": concurrent,
+            "limit_ms": _limit(limit),
             "request_id": _label(label.request_id),
             "traceparent": _label(label.traceparent),
         }
@@ -238,7 +248,11 @@ def receive(
 
 
 def expect(room: int, prefill: Prefill, limit: float) -> Any:
-    return ToNode(expect={"room": _room(room), "prefill": _prefill(prefill), "limit_ms": _milliseconds(limit)})
+    return ToNode(expect={"room": _room(room), "prefill": _prefill(prefill), "limit_ms": _limit(limit)})
+
+
+def roll(rooms: Iterable[int]) -> Any:
+    return ToNode(roll={"rooms": [room for room in rooms if isinstance(room, int) and 0 < room <= _U64]})
 
 
 def goodbye() -> Any:
@@ -301,7 +315,11 @@ def _tokens(field: str, got: int) -> int:
     return _whole(field, got, 0, _U64)
 
 
-def _milliseconds(limit: float, field: str = "limit") -> int:
+def _limit(limit: float, field: str = "limit") -> int:
+    return _milliseconds(min(seconds(field, limit), limits.ROOM_SECONDS), field)
+
+
+def _milliseconds(limit: float, field: str) -> int:
     return _whole(f"{field} in ms", int(seconds(field, limit) * 1000), 1, _U32)
 
 

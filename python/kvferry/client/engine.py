@@ -13,12 +13,13 @@ can poll a room without a lock or a system call.
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
 import logging
 import math
 import secrets
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Literal
 
@@ -111,7 +112,7 @@ class Engine:
             "tokens" (they take turns of one row) or "tokens/N" (turns of N rows). It does not apply to state or to `unsplit` components.
         addresses: the host:port names that requests use for this server. Only prefill needs them.
         value_bytes: length of each room's value: extra bytes, such as metadata, that prefill sends along with the cache.
-            Up to 65,536; equal on both sides, unless the model has a fact `value_bytes`. Then decode gives the most that it accepts.
+            Up to 196,608; equal on both sides, unless the model has a fact `value_bytes`. Then decode gives the most that it accepts.
         hashes: whether the engine passes the prompt's hash to `open` and `receive`; equal on both sides.
         offers: prefill announces requests to decode, for routers that contact decode only after the prompt is computed.
             Decode handles the offers with `on_offer`.
@@ -159,23 +160,28 @@ class Engine:
         label: Label = NO_LABEL,
         lease: float | None = None,
         starved_lease: float | None = None,
+        wait: float | None = None,
+        portable_hash: bytes = b"",
+        concurrent: bool = False,
     ) -> Room:
         """Opens a room for a request on this rank. (prefill)
 
         number: the room number, which is the same on both sides; not 0.
         length: the exact number of prompt tokens.
         hash: a hash of everything that the cache depends on (tokens, adapter, images, salt, weights), up to 64 bytes.
-        limit: seconds that the room may take; the timer restarts at the last chunk.
+        limit: seconds that the room may take; the timer restarts at the last chunk. More than a day counts as a day.
         label: the request's ID and trace context, for the node's log, commands and traces.
         lease: seconds, at least 3, after the last chunk or decode's last `expect`, until the room fails if decode has no pages for it.
             Without a lease, the pages of a request that its router forgets stay until the limit.
         starved_lease: takes the place of `lease` while the engine is `starved`.
+        wait: seconds that the room waits for decode's pages before its last chunk, if that is less than `limit`.
+        portable_hash: compared in place of `hash` if both sides give one. It lets an engine change its hash during a rolling update.
+        concurrent: the router has sent the request to both sides at once, so the room fails if the other side's `roll` lacks it.
         """
-
         return self._begin(
             number,
             limit,
-            lambda handle: encoding.open(handle, number, length, hash, limit, label, lease, starved_lease),
+            lambda handle: encoding.open(handle, number, length, hash, limit, label, lease, starved_lease, wait, portable_hash, concurrent),
             lambda reason: (encoding.decline(next(self._handles), number, Prefill(), reason),),
         )
 
@@ -225,18 +231,24 @@ class Engine:
         hash: bytes = b"",
         limit: float = 300.0,
         label: Label = NO_LABEL,
+        portable_hash: bytes = b"",
+        concurrent: bool = False,
+        after: Any = None,
     ) -> Room:
         """Requests the cache of a prompt. The room owns the given pages until it is quiet. (decode)
 
         prefix: the number of tokens already cached here; the pages hold the tokens after them.
+        after: as in `chunk`, for the GPU work that last used the pages.
         The other arguments are as in `open` and `chunk`.
         """
         return self._begin(
             number,
             limit,
-            lambda handle: encoding.receive(handle, number, prefill, length, prefix, pages, slot, hash, limit, label),
+            lambda handle: encoding.receive(
+                handle, number, prefill, length, prefix, pages, slot, hash, limit, label, portable_hash, concurrent
+            ),
             lambda reason: (encoding.decline(next(self._handles), number, prefill, reason),),
-            self._ask,
+            functools.partial(self._ask, after=after),
         )
 
     def expect(self, number: int, prefill: Prefill, *, limit: float = 300.0) -> None:
@@ -248,6 +260,14 @@ class Engine:
             self._link.hint(encoding.expect(number, prefill, limit))
         except Exception as e:
             log.warning("cannot expect room %s: %s", number, e)
+
+    def roll(self, numbers: Iterable[int]) -> None:
+        """Lists the rooms of all requests that the whole server has now, also those that are queued or still load their media.
+
+        Call it every second on the server's first rank, but not while requests may wait where the server cannot see them.
+        The other side fails a concurrent room that is missing for 5 s. Without these calls, such a room waits for its limit.
+        """
+        self._link.hint(encoding.roll(numbers), "roll")
 
     def starved(self, now: bool) -> None:
         """Says whether the engine cannot admit a request for lack of pages. It may be called in every step. (prefill)
@@ -290,7 +310,7 @@ class Engine:
         """Sends a chunk message, which allows the node to read the pages."""
         self._link.send(message)
 
-    def _ask(self, room: Room, message: Any) -> None:
+    def _ask(self, room: Room, message: Any, after: Any) -> None:
         """Sends a receive message, which allows the node to write the pages."""
         self._link.begin(room, message)
 

@@ -109,9 +109,9 @@ class Link:
         if connection is not None:
             connection.send(message)
 
-    def hint(self, message: Any) -> None:
-        """Sends a message of the feature `expect`, which only makes rooms end sooner or later. An older node does not get it."""
-        if "expect" in self.features:
+    def hint(self, message: Any, feature: str = "expect") -> None:
+        """Sends a message that only makes rooms end sooner or later. A node without its feature does not get it."""
+        if feature in self.features:
             self.send(message)
 
     def starved(self, now: bool) -> None:

@@ -10,7 +10,7 @@ from ..client import Engine, encoding
 from ..room import Cause, Room
 from .copier import Copy, Waiter
 
-# For `after` in `chunk`: the host has already seen the GPU finish the chunk, so nothing waits for the work that was queued since.
+# For `after`: the host has already seen the GPU finish with the pages, so nothing waits for the work that was queued since.
 COMPUTED = object()
 
 
@@ -55,9 +55,9 @@ class GatedEngine(Engine):
         def send(error: Exception | None) -> None:
             self._link.send(message if error is None else encoding.abort(message.chunk.handle, _failed(error)))
 
-        self._when(() if after is COMPUTED else [after] if after else self._gpu.now(), send)
+        self._when(self._events(after), send)
 
-    def _ask(self, room: Room, message: Any) -> None:
+    def _ask(self, room: Room, message: Any, after: Any) -> None:
         def ask(error: Exception | None) -> None:
             if error is not None:  # abort frees the pages although the GPU may still write them; the engine is about to end anyway
                 self.abort(room, _failed(error))
@@ -71,7 +71,10 @@ class GatedEngine(Engine):
             return
         with self._lock:
             self._waiting.add(room.handle)
-        self._when(self._gpu.now(), ask)
+        self._when(self._events(after), ask)
+
+    def _events(self, after: Any) -> Sequence[Any]:
+        return () if after is COMPUTED else [after] if after else self._gpu.now()
 
     def _when(self, events: Sequence[Any], send: Callable[[Exception | None], None]) -> None:
         """Sends a message after events and after all earlier messages. If there are none, it saves the way through the thread."""
