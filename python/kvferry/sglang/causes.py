@@ -8,7 +8,7 @@ from ..printable import printable
 from ..room import Cause
 
 # The kinds whose texts say what is wrong with the request or the deployment. Other texts tell only where and when.
-_TELLING = "aborted", "declined", "prompt-differs", "not-paired", "protocol", "bad-call"
+_TELLING = "aborted", "declined", "superseded", "prompt-differs", "not-paired", "protocol", "bad-call"
 
 _SUMMARIES = {
     "expired": "the other server did not take part in time",
@@ -39,7 +39,7 @@ def for_client(cause: Cause, instance: str, role: str) -> str:
     if cause.kind in _TELLING:
         text = without_names(cause.text, instance, role)
     else:
-        remedies = [clause for clause in cause.text.split("; ") if "KVFERRY_" in clause]
+        remedies = [clause for clause in cause.text.split("; ") if "KVFERRY_" in clause or "the router" in clause]
         text = "; ".join([_SUMMARIES.get(cause.kind, _ANY_SUMMARY), *(without_names(one, instance, role) for one in remedies)])
     return f"{text} [{cause.kind}]"
 

@@ -188,6 +188,7 @@ _SIGNS = [
     *_flags("Parallel", "nnodes dcp_size attn_dcp_size"),
     *_flags("Disagg", "disaggregation_ib_device disaggregation_decode_enable_radix_cache disaggregation_enable_kv_checksum"),
     *_flags("ExecFeatures", "enable_memory_saver"),
+    *_flags("ExecMoe", "elastic_ep_backend"),
     *_flags("Lora", "enable_lora lora_paths"),
     *_flags("Model", "kv_cache_dtype"),
     *_flags("Spec", "speculative_algorithm"),
@@ -203,7 +204,6 @@ _SIGNS = [
 _REFUSED_FLAGS: list[Need] = [
     *_flags("Disagg", "enable_pd_role_switch disaggregation_decode_host_receive_threshold"),
     *_flags("Memory", "enable_hisparse enable_unified_memory"),
-    *_flags("Parallel", "enable_dsa_cache_layer_split"),
     *members("sglang.srt.environ", "Envs", "SGLANG_DISAGG_STAGING_BUFFER"),
     since(_0_5_23, *LATER_FLAGS),
 ]
@@ -241,7 +241,12 @@ DEVICES = Feature(
 )
 COPIES = Feature(
     "prefill context parallelism",
-    [since(_0_5_23, *_flags("Parallel", "enable_cp_tp_group_sharing")), since(_1_0, *PADDED_SHARDS)],
+    [
+        *_flags("Parallel", "enable_dsa_cache_layer_split attn_cp_group"),
+        *members("sglang.srt.distributed.parallel_state", "GroupCoordinator", "all_gather_object"),
+        since(_0_5_23, *_flags("Parallel", "enable_cp_tp_group_sharing")),
+        since(_1_0, *PADDED_SHARDS),
+    ],
 )
 TURNS = Feature("decode context parallelism", [since(_1_0, *SPLIT_INDEX, *members(_POOLS, "KVCache", "rows_are_dcp_collapsed"))])
 LATENTS = Feature("latents", members(_POOLS, "MLATokenToKVPool", "kv_buffer kv_cache_dim"))
@@ -402,8 +407,21 @@ REFUSALS = Feature(
         *members(_SCHEDULER, "FINISH_ABORT", "message status_code"),
         *_request("bootstrap_port to_finish finished_reason"),
         *takes(_UTILS, "prepare_abort", "error_message status_code"),
+        *takes(_TOKENIZER, "TokenizerManager.generate_request", "request"),
+        *_flags("Serving", "tokenizer_worker_num"),
     ],
-    otherwise="a request that only one server refuses waits at the other until its time-out",
+    otherwise="a request that one server refuses or never gets waits at the other until its time-out",
+)
+MEDIA = Feature(
+    "comparing media as the client sent them",
+    [
+        *members(_TOKENIZER, "TokenizerManager", "_tokenize_one_request"),
+        *members(_MESSAGES, "GenerateReqInput", "image_data video_data audio_data cache_salt contains_mm_input"),
+        *members(_MESSAGES, "TokenizedGenerateReqInput", "routing_key"),
+        *defines(_MESSAGES, "ImageData.url VideoData.url"),
+        *_request("routing_key"),
+    ],
+    otherwise="a request with media fails unless both servers have equal paths and libraries, and neither has an encoder server",
 )
 SAMPLES = Feature(
     "refusing several samples",
@@ -498,7 +516,7 @@ CONTRACT = Contract(
     core=CORE,
     features=(
         STAGES, HOSTS, DEVICES, COPIES, TURNS, LATENTS, QUANTIZED, WINDOWS, STATE, INDEXERS, WHOLE_PAGES, COMPRESSED, DRAFTS, ADAPTERS,
-        CHECKSUMS, WEIGHTS, RECOMPUTING, CHUNKS, REFUSALS, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED, SLEEP, ARENAS, GOODBYE,
+        CHECKSUMS, WEIGHTS, RECOMPUTING, CHUNKS, REFUSALS, MEDIA, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED, SLEEP, ARENAS, GOODBYE,
     ),
     counterparts=news.COUNTERPARTS,
     unknown=messages.unknown,

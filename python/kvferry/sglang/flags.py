@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+import os
 from collections.abc import Callable
 from typing import Any
 
@@ -9,11 +11,12 @@ from ..unsupported import UnsupportedError
 from . import checksums, features, versions
 from .names import BACKEND
 
+log = logging.getLogger("kvferry")
+
 _OFF = {
     "enable_amd_monokernel": "its kernels need the whole GPU, and can hang beside a copy",
     "enable_hisparse": "its pages are spread over the GPU and the host",
     "enable_unified_memory": "SGLang may move a page while it is transferred",
-    "enable_dsa_cache_layer_split": "its layers are spread over ranks",
     "enable_kv_cache_sharding": "its pages are spread over ranks",
     "enable_pd_role_switch": "a rank keeps the role with which it attached",
 }
@@ -32,7 +35,7 @@ def as_own_backend(arguments: Any, step: Callable[[Any], None]) -> None:
 
 
 def check(arguments: Any) -> None:
-    """Raises UnsupportedError for a flag that no model can have."""
+    """Raises UnsupportedError for a flag that no model can have, and turns off a hint that only SGLang's backends can follow."""
     from sglang.srt.arg_groups.model_override_base import resolving_view
     from sglang.srt.environ import envs
 
@@ -45,7 +48,8 @@ def check(arguments: Any) -> None:
     if (threshold := given.disaggregation_decode_host_receive_threshold) != (off := versions.no_host_receive()):
         raise UnsupportedError(f"--disaggregation-decode-host-receive-threshold: got {threshold} with KVFerry, want {off}")
     if envs.SGLANG_DISAGG_STAGING_BUFFER.get():
-        raise UnsupportedError("SGLANG_DISAGG_STAGING_BUFFER: got it with KVFerry, want it unset: KVFerry has its own ring")
+        log.warning("SGLANG_DISAGG_STAGING_BUFFER is ignored: KVFerry joins small pieces of a cache by itself")
+        os.environ["SGLANG_DISAGG_STAGING_BUFFER"] = "0"  # SGLang's other processes inherit this
 
 
 def check_with_model(arguments: Any) -> None:

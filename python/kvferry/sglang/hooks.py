@@ -13,7 +13,7 @@ from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 
 from ..reliance import Feature
 from ..unsupported import UnsupportedError
-from . import adapters, checksums, chunks, features, guard, pool, recompute, refusals, registrable, release, stops, updates, versions
+from . import adapters, checksums, chunks, features, guard, media, pool, recompute, refusals, registrable, release, stops, updates, versions
 from .manager import BootstrapServer, Manager
 from .names import BACKEND
 from .prompt import describe
@@ -64,6 +64,7 @@ def table() -> dict[str, Hook]:
             "Scheduler._maybe_namespace_elastic_radix_cache": updates.name_request,
             "Scheduler._add_request_to_queue": updates.queue_request,
         },
+        features.MEDIA: {"TokenizerManager._tokenize_one_request": media.tokenize},
         features.RECOMPUTING: {f"{decode}._create_receiver_and_enqueue": recompute.create_receiver},
         features.CHUNKS: {
             **({f"{loop}.send_kv_chunk": chunks.send_chunk} if verdict.takes(features.UNPROTECTED_CHUNKS) else {}),

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import logging
+import secrets
 import time
 import weakref
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
 from sglang.srt.configs.model_config import is_deepseek_dsa
@@ -13,12 +16,13 @@ from sglang.srt.runtime_context import get_parallel
 from .. import identity, limits, weights
 from ..client import Engine
 from ..description import Model, Rank
-from ..device import DeviceEngine, gpu
+from ..device import COMPUTED, DeviceEngine, gpu
 from ..device.copier import Waiter
 from ..drought import Drought
+from ..pair import Pair, is_gone
 from ..room import Prefill
 from ..unsupported import UnsupportedError
-from . import checksums, features, flags, network, reach, recompute, usage, versions
+from . import checksums, features, flags, network, reach, recompute, roll, usage, versions
 from .cache import kinds, layout, listed
 from .cache.pages import Places
 from .cache.part import Part, Pools
@@ -30,6 +34,8 @@ from .refusals import Refusal
 if TYPE_CHECKING:
     from .receiver import Receiver
     from .side import Side
+
+log = logging.getLogger("kvferry")
 
 
 class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
@@ -57,7 +63,10 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         self.prefill_info_table = AnyAddress()
         self.enable_deferred_decode_kv_release = envs.SGLANG_DISAGGREGATION_DEFERRED_DECODE_KV_RELEASE.get()
         waits = envs.SGLANG_DISAGGREGATION_BOOTSTRAP_TIMEOUT if self.prefill else envs.SGLANG_DISAGGREGATION_WAITING_TIMEOUT
-        self.limit = float(waits.get())  # seconds that a request may take
+        # As with SGLang's backends, prefill's limit is for the wait for decode's pages, and decode's for all that follows.
+        self.limit = float(waits.get())
+        self._rolls: roll.Rolls | None = None
+        self._alone: tuple[Mapping[str, Pair] | None, bool] = None, True  # the pairs, and whether all have gone
         # Receivers whose pages the node may write, by room. If a client gives two requests the same room, the node
         # refuses one of them. Even the refused request keeps its pages until the node reports that its room is quiet.
         self.receivers: dict[int, set[Receiver]] = {}
@@ -76,6 +85,10 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         rank, size = place.rank, place.size
         self._first = not (rank.tp or rank.cp or rank.pp)
         self.drought = Drought() if self._first else None
+        if rank == Rank() and features.verdict().has(features.REFUSALS):
+            self._rolls = roll.Rolls(arguments.tokenizer_worker_num)
+        if rank == Rank() and arguments.elastic_ep_backend:
+            log.warning("with elastic expert parallelism, a lost rank ends all pairs of this server: no cache moves until the rank is back")
         if (device := queue.metadata_buffers.output_ids.device).type != "cpu":  # `Rows` would crash the process
             raise UnsupportedError(f"metadata of requests: got it on {device}, want cpu: unset SGLANG_MOONCAKE_CUSTOM_MEM_POOL")
         hidden = queue.metadata_buffers.output_hidden_states.data_ptr()
@@ -93,8 +106,10 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         self._forward = scheduler.forward_stream if any(part.device.type != "cpu" for part in held) else None
         self._overlaps = self.prefill and versions.overlaps(scheduler)
         # With stages, SGLang would also send the last chunk before its metadata exists.
-        if self._overlaps and self._forward is not None and size.pp == 1:
+        if self._overlaps and self._forward is not None and get_parallel().pp_size == 1:
             self.waiter = Waiter(held[0].device, (), lambda copy, error: copy.end(error))
+        self._is_ordered = versions.orders_its_passes()
+        self.granting = COMPUTED if self._is_ordered else None  # what decode's pages wait for before prefill may write them
         streams = [] if self._overlaps else [scheduler.forward_stream]
         self.instance = network.instance(arguments)
         self.engine = reach.attach(
@@ -110,7 +125,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             size=size,
             cp_split="tokens" if place.turns else "copies",
             addresses=network.addresses(arguments.host, queue.bootstrap_port) if self.prefill else (),
-            value_bytes=self.rows.bytes + limits.ADDRESS_BYTES if self.prefill else limits.VALUE_BYTES,
+            value_bytes=self._value_bytes(),
             hashes=True,
         )
         network.reach(self.engine, arguments, queue.bootstrap_port if self.prefill and rank == Rank() else None)
@@ -122,6 +137,8 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         if place.size.cp > 1 and not place.turns and versions.pads_shards():
             raise UnsupportedError("--cp-strategy: got one that spreads the pages of the cache over ranks, want one that copies them")
         requests, draft = scheduler.req_to_token_pool, queue.draft_token_to_kv_pool
+        if place.split_layers and place.rank.pp < place.size.pp - 1:  # each has the draft's cache, and SGLang lists it on the last
+            draft = None
         if draft is not None:
             verdict.require(features.DRAFTS, "one")
         whole = verdict.has(features.WHOLE_PAGES)
@@ -135,7 +152,9 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             (whole and getattr(self.kv_args, "kv_layout", None)) or "",
         )
         buffers, window = listed.buffers(self.kv_args), versions.window(scheduler)
-        gather = get_parallel().pp_group.all_gather_object if place.size.pp > 1 else lambda own: [own]
+        gather: layout.Gather = lambda own: [own]  # noqa: E731
+        if place.size.pp > 1:
+            gather = (get_parallel().attn_cp_group if place.split_layers else get_parallel().pp_group).all_gather_object
         parts, facts = layout.describe(pools, buffers, config, window, place, gather)
         held = [part for part in parts if part.arrays]
         followers = {buffer.kind for buffer in buffers if kinds.follows_tokens(buffer, pools, window)}
@@ -151,9 +170,35 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         model = Model(name, [part.component for part in parts], config.revision or "", identity.facts(config.hf_text_config) | facts)
         return model, held
 
+    def _value_bytes(self) -> int:
+        """Returns the size of prefill's values, or the most that decode accepts. Only a server that needs more asks for a newer node."""
+        own = self.rows.bytes + limits.ADDRESS_BYTES
+        if own > limits.VALUE_BYTES_MOST:
+            raise UnsupportedError(
+                f"metadata of a request: got {own} bytes, want at most {limits.VALUE_BYTES_MOST}: "
+                "lower --sampling-mask-max-tokens or --disaggregation-max-top-logprobs-num"
+            )
+        return own if self.prefill else limits.VALUE_BYTES if own <= limits.VALUE_BYTES else limits.VALUE_BYTES_MOST
+
     def running_pass(self) -> Any:
-        """Returns an event that follows the running forward pass, or None if the engine waits for that pass by itself."""
-        return gpu.after(self._forward) if self._overlaps and self._forward is not None else None
+        """Returns an event that follows the running forward pass, or None if SGLang or the engine sees to that order."""
+        return gpu.after(self._forward) if self._overlaps and self._forward is not None and not self._is_ordered else None
+
+    def is_alone(self) -> bool:
+        """Reports whether no server of the other side is known. Each poll asks, so it is decided only when the pairs change."""
+        if (pairs := self.engine.pairs) is not self._alone[0]:
+            self._alone = pairs, all(map(is_gone, pairs.values()))
+        return self._alone[1]
+
+    def call_roll(self, process: int, rooms: list[int], named: list[tuple[str, int]]) -> None:
+        """Takes the roll of an HTTP process. named: the prefill servers of its new requests."""
+        if self._rolls is None:
+            return
+        if (everything := self._rolls.add(process, rooms, time.monotonic())) is not None:
+            self.engine.roll(everything)
+        for host, port in () if self.prefill else named:
+            # Not the request's own number: prefill would wait for this rank, and another data-parallel rank may get the request.
+            self.greet(secrets.randbits(63) | 1, network.prefill_at(NetworkAddress(host, port).to_host_port_str()))
 
     def refuse(self, refusal: Refusal) -> None:
         """Notifies the other side that this server refused a request."""

@@ -23,7 +23,7 @@ def _counterpart(module: str, name: str, variables: str, left_out: Mapping[str, 
 
 
 _FOR_OWN = "SGLang uses it only with its own backends"
-_FOR_STAGING = "only SGLANG_DISAGG_STAGING_BUFFER needs it, which is refused"
+_FOR_STAGING = "only SGLANG_DISAGG_STAGING_BUFFER needs it, which is ignored"
 
 _MANAGER = {
     **dict.fromkeys(("awaits_dequeued_chunk", "request_status", "send_counts", "attn_cp_rank", "attn_cp_size"), _FOR_OWN),

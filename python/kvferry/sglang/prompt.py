@@ -13,6 +13,7 @@ import numpy
 from ..identity import Inputs, digest
 from ..room import NO_LABEL, Label
 from ..weights import Weights
+from . import media
 from .updates import without_namespace
 
 
@@ -23,6 +24,8 @@ class Prompt:
     length: int
     hash: bytes  # of all that the cache depends on
     label: Label = field(default=NO_LABEL, compare=False)  # each side has its own
+    # With media, `hash` has values that are private to a server. Only servers of release 0.2.0 still compare it.
+    portable_hash: bytes = b""
 
 
 def describe(request: Any, adapters: Mapping[str, str], weights: Weights, retracted: bool = False) -> Prompt:
@@ -33,12 +36,14 @@ def describe(request: Any, adapters: Mapping[str, str], weights: Weights, retrac
     """
     from sglang.srt.environ import envs
 
-    tokens = request.origin_input_ids
+    tokens, received = request.origin_input_ids, media.take(request)
+    length = len(tokens)
     if envs.SGLANG_MM_SKIP_COMPUTE_HASH.get():
         # If SGLang does not hash images, it pads the prompt with random image tokens. The original tokens are equal on both sides.
         tokens = request.origin_input_ids_unpadded
     if retracted:
         tokens = request.build_rebootstrap_payload()["input_ids"]
+        length = len(tokens)
     # SGLang appends the current number of expert ranks, which differs between servers.
     adapter, key = "", re.sub(r"\|?elastic_ep_size=\d+$", "", without_namespace(request.extra_key))
     if request.lora_id is not None:
@@ -47,7 +52,11 @@ def describe(request: Any, adapters: Mapping[str, str], weights: Weights, retrac
         key = key.removesuffix(request.lora_id)
     embeddings = b"" if request.input_embeds is None else numpy.asarray(request.input_embeds, "<f8").tobytes()
     inputs = Inputs(digest(numpy.asarray(tokens, "<i8").tobytes(), embeddings), adapter, json.dumps([key, request.cache_salt]))
-    return Prompt(len(tokens), inputs.hash(weights), Label(request.rid, _traceparent(request)))
+    portable = b""
+    if received is not None:
+        unpadded = digest(numpy.asarray(request.origin_input_ids_unpadded, "<i8").tobytes(), embeddings)
+        portable = Inputs(unpadded, adapter, json.dumps([key, received.salt]), received.media).hash(weights)
+    return Prompt(length, inputs.hash(weights), Label(request.rid, _traceparent(request)), portable)
 
 
 def _traceparent(request: Any) -> str:

@@ -11,10 +11,10 @@ from .. import limits
 from ..room import State
 from . import network, recompute
 from .checksums import Span
-from .interface import BaseKVReceiver, KVPoll
+from .interface import BaseKVReceiver
 from .manager import Manager
 from .prompt import Prompt
-from .side import Side, guarded
+from .side import DECODE_ABORTS, FAILED, SUCCESS, TRANSFERRING, WAITING, Side, guarded
 
 
 class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
@@ -52,15 +52,20 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
     def poll(self) -> int:
         room = self.room
         if room is None:
-            return int(KVPoll.Failed if self.given_up else KVPoll.WaitingForInput)
-        if self._asked is not None and self._asked.done() and room.state < State.COMPLETE and (problem := self._asked.result()):
-            self.give_up(problem)
+            return FAILED if self.given_up else WAITING
+        if room.state < State.COMPLETE and not self.given_up:
+            if self._asked is not None and self._asked.done() and (problem := self._asked.result()):
+                self.give_up(problem)
+            elif time.monotonic() > room.deadline + limits.SGLANG_LATE_SECONDS:  # the node's limit starts again with the first byte
+                self.give_up(f"the cache has not arrived within SGLANG_DISAGGREGATION_WAITING_TIMEOUT, {room.limit:g} s")
+            else:
+                return TRANSFERRING
         if room.state is State.COMPLETE and not self.given_up:
             self._arrive()  # may abort the request
         if self.given_up or room.state is State.FAILED:
             late = not self.kv_mgr.enable_deferred_decode_kv_release and not room.quiet
-            return int(KVPoll.Transferring if late else KVPoll.Failed)
-        return int(KVPoll.Success if self._arrived else KVPoll.Transferring)
+            return TRANSFERRING if late else FAILED
+        return SUCCESS if self._arrived else TRANSFERRING
 
     @property
     def quiet(self) -> bool:
@@ -93,8 +98,11 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
             prefix=prefix,
             slot=slot,
             hash=prompt.hash,
+            portable_hash=prompt.portable_hash,
             limit=manager.limit,
             label=prompt.label,
+            concurrent=not self.retracted,  # the call to prefill may wait for a thread
+            after=manager.granting,
         )
         if self.given_up:
             manager.engine.abort(self.room, self.given_up)
@@ -110,7 +118,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         self._decline(reason)
 
     def abort(self) -> None:
-        self.give_up("decode gave the request up")
+        self.give_up(DECODE_ABORTS)
         self.abort_notified = True
 
     def ensure_abort_notified(self, *, force_arm: bool = False) -> None:

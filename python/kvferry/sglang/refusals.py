@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import functools
 import json
 import logging
 import re
@@ -19,11 +20,12 @@ from typing import Any
 from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 
 from .. import limits
-from . import features
+from . import features, roll
 
 log = logging.getLogger("kvferry")
 
 _NO_REQUEST = "kvferry-refusal"
+_ROLL = "kvferry-roll"
 # The other side's refusal, and the causes of a room whose number the request should not have had.
 _CLIENT_ERROR = re.compile(r"refused by (?:prefill|decode) with status 4\d\d: |a room number is used once|number: got -?\d+, want 1 to")
 
@@ -52,12 +54,17 @@ def of_request(request: Any) -> Refusal:
 
 
 def of_body(body: Any, status: int, message: str) -> list[Refusal]:
-    """Returns a refusal for each room that an HTTP request names. A batch has a list in some or all of its fields."""
+    """Returns a refusal for each room that an HTTP request names."""
+    return [Refusal(*entry, status, message[: limits.REFUSAL_CHARACTERS]) for entry in _entries(body)]
+
+
+def _entries(body: Any) -> list[roll.Entry]:
+    """Returns the rooms that an HTTP request names. A batch has a list in some or all of its fields."""
     rooms, hosts, ports = (getattr(body, name, None) for name in ("bootstrap_room", "bootstrap_host", "bootstrap_port"))
     rooms = rooms if isinstance(rooms, list) else [rooms]
     hosts, ports = (field if isinstance(field, list) else [field] * len(rooms) for field in (hosts, ports))
     return [
-        Refusal(room, host, port, status, message[: limits.REFUSAL_CHARACTERS])
+        (room, host, port)
         for room, host, port in dict.fromkeys(zip(rooms, hosts, ports, strict=False))
         if room is not None and host not in (None, FAKE_BOOTSTRAP_HOST)
     ]
@@ -65,15 +72,21 @@ def of_body(body: Any, status: int, message: str) -> list[Refusal]:
 
 # Hooks in the HTTP server's process.
 
+_caller = roll.Caller(_entries)
+
 
 async def generate_request(original: Callable[..., Any], tokenizer: Any, obj: Any, *args: Any, **options: Any) -> AsyncIterator[Any]:
     """Reports a request that ends with an error, such as a prompt that is too long. A stream gets some errors as its last part."""
+    # A program that embeds SGLang, such as Dynamo, passes no HTTP request. It may queue requests where no roll can see them.
+    if (args[0] if args else options.get("request")) is not None:
+        _caller.start(functools.partial(_tell_scheduler, tokenizer, _ROLL))
     try:
-        async with contextlib.aclosing(original(tokenizer, obj, *args, **options)) as responses:
-            async for response in responses:
-                if reason := _error_of(response):
-                    _report(tokenizer, obj, reason["status_code"], str(reason.get("message")))
-                yield response
+        with _caller.holding(obj):
+            async with contextlib.aclosing(original(tokenizer, obj, *args, **options)) as responses:
+                async for response in responses:
+                    if reason := _error_of(response):
+                        _report(tokenizer, obj, reason["status_code"], str(reason.get("message")))
+                    yield response
     except Exception as error:
         usual = HTTPStatus.BAD_REQUEST if isinstance(error, ValueError) else HTTPStatus.INTERNAL_SERVER_ERROR
         _report(tokenizer, obj, getattr(error, "status_code", usual), str(error))
@@ -91,7 +104,8 @@ async def handle_batch(original: Callable[..., Any], tokenizer: Any, obj: Any, *
 
 async def handle_request(original: Callable[..., Awaitable[Any]], serving: Any, request: Any, *args: Any, **options: Any) -> Any:
     """Reports a request that the OpenAI API rejects. It checks some limits before `generate_request`."""
-    response = await original(serving, request, *args, **options)
+    with _caller.holding(request):
+        response = await original(serving, request, *args, **options)
     if HTTPStatus.BAD_REQUEST <= (status := getattr(response, "status_code", 0)) < HTTPStatus.INTERNAL_SERVER_ERROR:
         _report(serving.tokenizer_manager, request, status, bytes(response.body).decode(errors="replace"))
     return response
@@ -106,24 +120,30 @@ def _error_of(response: Any) -> dict[str, Any] | None:
 def _report(tokenizer: Any, body: Any, status: Any, message: str) -> None:
     try:
         if refusals := of_body(body, int(status), message):
-            text = json.dumps([dataclasses.asdict(refusal) for refusal in refusals])
-            tokenizer._dispatch_to_scheduler(features.verdict().load("AbortReq")(rid=_NO_REQUEST, abort_message=text))
+            _tell_scheduler(tokenizer, _NO_REQUEST, json.dumps([dataclasses.asdict(refusal) for refusal in refusals]))
     except Exception:  # the client must get the original error
         log.exception("failed to notify the other side of a refused request")
+
+
+def _tell_scheduler(tokenizer: Any, kind: str, text: str) -> None:
+    tokenizer._dispatch_to_scheduler(features.verdict().load("AbortReq")(rid=kind, abort_message=text))
 
 
 # Hooks in the scheduler's process.
 
 
 def abort_request(original: Callable[..., Any], scheduler: Any, recv_req: Any, *args: Any, **options: Any) -> Any:
-    """Passes the HTTP server's refusals to the other side."""
-    if recv_req.rid != _NO_REQUEST or not recv_req.abort_message:
+    """Passes the HTTP server's refusals and rolls to the node."""
+    if recv_req.rid not in (_NO_REQUEST, _ROLL) or not recv_req.abort_message:
         return original(scheduler, recv_req, *args, **options)
     try:
-        for fields in json.loads(recv_req.abort_message):
-            scheduler.kvferry.refuse(Refusal(**fields))
+        if recv_req.rid == _ROLL:
+            scheduler.kvferry.call_roll(**json.loads(recv_req.abort_message))
+        else:
+            for fields in json.loads(recv_req.abort_message):
+                scheduler.kvferry.refuse(Refusal(**fields))
     except Exception:  # an exception would stop the server
-        log.exception("failed to notify the other side of a refused request")
+        log.exception("failed to pass the message %s to the node", recv_req.rid)
     return None
 
 

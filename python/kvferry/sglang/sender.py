@@ -12,17 +12,17 @@ import numpy
 
 from .. import limits
 from ..device.copier import Copy
-from ..pair import is_gone
 from ..room import Room, State
 from . import versions
 from .checksums import Span
-from .interface import BaseKVSender, KVPoll, KVTransferMetric
+from .interface import BaseKVSender, KVTransferMetric
 from .manager import Manager
 from .prompt import Prompt
-from .side import Side, guarded
+from .side import BOOTSTRAPPING, DECODE_ABORTS, FAILED, SUCCESS, TRANSFERRING, WAITING, Side, guarded
 
 log = logging.getLogger("kvferry")
 
+_OPEN, _GRANTED, _COMPLETE, _FAILED = State.OPEN, State.GRANTED, State.COMPLETE, State.FAILED
 _ALONE = (
     "this prefill server has no decode server: if one runs, give all servers the same KVFERRY_GOSSIP_KEY_FILE, "
     "and look for the reason in its log"
@@ -53,26 +53,31 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
         if sums := self.kv_mgr.sums:
             self._span = request.kvferry_span = Span(sums, prompt.length)
         self.room = self.kv_mgr.engine.open(
-            self.number, length=prompt.length, hash=prompt.hash, limit=self.kv_mgr.limit, label=prompt.label
+            self.number,
+            length=prompt.length,
+            hash=prompt.hash,
+            portable_hash=prompt.portable_hash,
+            wait=self.kv_mgr.limit,
+            limit=limits.ROOM_SECONDS,
+            label=prompt.label,
+            concurrent=True,
         )
 
     def poll(self) -> int:
         room = self.room
         if room is None or (self.given_up and not self._last_sent):
-            return int(KVPoll.Failed)
+            return FAILED
         state = room.state
-        if state is State.COMPLETE:
-            return int(KVPoll.Success)
-        if state is State.OPEN and time.monotonic() > self._opened + limits.SGLANG_ALONE_SECONDS and self._is_alone():
-            self.give_up(_ALONE)  # the router waits for both servers, and a decode server that is dead or cannot join cannot say so
-        if state is State.FAILED and not self.holds_pages:
-            return int(KVPoll.Failed)
+        if state is _OPEN:
+            if self.kv_mgr.is_alone() and time.monotonic() > self._opened + limits.SGLANG_ALONE_SECONDS:
+                self.give_up(_ALONE)  # the router waits for both servers, and a decode server that is dead or cannot join cannot say so
+        elif state is _COMPLETE:
+            return SUCCESS
+        elif state is _FAILED and not self.holds_pages:
+            return FAILED
         if self._row >= 0:  # after `init`, SGLang treats Bootstrapping as an error
-            return int(KVPoll.Transferring)
-        return int(KVPoll.WaitingForInput if state is State.GRANTED else KVPoll.Bootstrapping)
-
-    def _is_alone(self) -> bool:
-        return all(is_gone(pair) for pair in self.kv_mgr.engine.pairs.values())
+            return TRANSFERRING
+        return WAITING if state is _GRANTED else BOOTSTRAPPING
 
     @property
     def holds_pages(self) -> bool:
@@ -140,11 +145,13 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
         engine.chunk(room, self._length, pages + windows, slot=slot, last=True, value=value, after=after)
 
     def abort(self) -> None:
-        self._aborted = self._aborted or self.poll() != KVPoll.Failed
+        self._aborted = self._aborted or self.poll() != FAILED
         self.give_up("prefill gave the request up")
 
     def failed_by_requested_abort(self) -> bool:
-        return self._aborted
+        """Reports whether a client of either server has aborted the request. SGLang then counts no failed transfer."""
+        cause = self.room.cause if self.room is not None else None
+        return self._aborted or (cause is not None and cause.kind == "aborted" and DECODE_ABORTS in cause.text)
 
     def failure_exception(self) -> None:
         """Raises like `Side.failure_exception`, but only when SGLang may reclaim the pages.

@@ -18,6 +18,13 @@ from .manager import Manager
 
 log = logging.getLogger("kvferry")
 
+# SGLang polls each waiting request in each step, and converting its enum would be most of that work.
+FAILED, BOOTSTRAPPING, WAITING, TRANSFERRING, SUCCESS = map(
+    int, (KVPoll.Failed, KVPoll.Bootstrapping, KVPoll.WaitingForInput, KVPoll.Transferring, KVPoll.Success)
+)
+# The reason of an abort that a client of decode has asked for.
+DECODE_ABORTS = "decode gave the request up"
+
 Call = TypeVar("Call", bound=Callable[..., None])
 
 
@@ -47,7 +54,7 @@ class Side:
     def conclude_state(self) -> int | None:
         """How the request ended, or None."""
         state = self.poll()
-        return state if state in (KVPoll.Success, KVPoll.Failed) else None
+        return state if state in (SUCCESS, FAILED) else None
 
     def poll(self) -> int:
         raise NotImplementedError

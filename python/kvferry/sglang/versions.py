@@ -75,6 +75,14 @@ def overlaps(scheduler: Any) -> bool:
     return bool(get_schedule().launches_before_result)
 
 
+def orders_its_passes() -> bool:
+    """Reports whether SGLang hands over pages only after the passes that use them, or else with an event.
+
+    No name shows that, so it holds only for the tested versions from 1.0 on.
+    """
+    return verdict().version in features.CONTRACT.tested and _agrees()
+
+
 def window(scheduler: Any) -> int:
     """Returns the tokens that layers with a sliding window keep, or 0. A draft model may read further back than the model."""
     if not scheduler.sliding_window_size:

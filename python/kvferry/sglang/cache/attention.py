@@ -123,18 +123,24 @@ def _rows(
 ) -> dict[str, Rows]:
     """Returns the rows of keys, values or latents. If they are quantized in blocks, also returns their scales."""
     # SGLang's tensors have one row per token. Group the rows by page.
-    arrays = {layer: buffer.unflatten(0, (-1, page)) for layer, buffer in zip(layers.rank, buffers, strict=True)}
+    arrays = {layer: buffer.unflatten(0, (-1, page)) for layer, buffer in _held(layers, buffers).items()}
+    buffers = [buffer for buffer in buffers if len(buffer)]
     # Prefer the size of a real row to `width`: a 4-bit cache packs two elements into one byte.
     row_bytes = buffers[0][0, 0].nbytes if buffers else width * pool.store_dtype.itemsize
     if scales is None:
         return {"": Rows(layers.model, row_bytes, dtype_name(pool.dtype), arrays)}
     if not arrays:
         raise UnsupportedError("KVFerry cannot move a cache with scales if a pipeline stage has none of its layers")
-    blocks = {layer: _scales(pool, buffer, buffers[0].shape[1], page) for layer, buffer in zip(layers.rank, scales, strict=True)}
+    blocks = {layer: _scales(pool, buffer, buffers[0].shape[1], page) for layer, buffer in _held(layers, scales).items()}
     return {
         "": Rows(layers.model, row_bytes, DTYPES.get(pool.dtype, "uint8"), arrays),
         ".scale": Rows(layers.model, next(iter(blocks.values())).shape[-1], "uint8", blocks),
     }
+
+
+def _held(layers: Layers, buffers: Sequence[torch.Tensor]) -> dict[int, torch.Tensor]:
+    """Returns a pool's buffers by layer. If ranks split the layers, the pool has an empty buffer for each layer of another rank."""
+    return {layer: buffer for layer, buffer in zip(layers.rank, buffers, strict=True) if len(buffer)}
 
 
 def _scales(pool: Any, buffer: torch.Tensor, heads: int, page: int) -> torch.Tensor:
@@ -157,7 +163,7 @@ def _knows_index(pool: Any, place: Place) -> bool:
 
 def _index(pool: Any, layers: Layers, indexed: Collection[int]) -> dict[str, Rows]:
     """Returns the keys of an indexer and their scales."""
-    buffers = {layer: buffer for layer, buffer in zip(layers.rank, pool.index_k_with_scale_buffer, strict=True) if layer in indexed}
+    buffers = {layer: buffer for layer, buffer in _held(layers, pool.index_k_with_scale_buffer).items() if layer in indexed}
     elements = pool.index_head_dim
     if getattr(pool, "use_fp4_indexer", False):  # with one exponent for 32 elements
         kinds = ("index.k", elements // 2, "uint8"), ("index.scale", elements // 32, "uint8")

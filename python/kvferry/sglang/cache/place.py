@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ...description import Rank, Size
+from ...unsupported import UnsupportedError
 from .. import features, versions
 
 
@@ -17,6 +18,7 @@ class Place:
     size: Size = Size()
     turns: bool = False  # the CP ranks hold the tokens in turn; otherwise each has a copy
     shared_state: bool = False  # the CP ranks divide the heads of the state too
+    split_layers: bool = False  # SGLang's CP ranks each keep some layers, so the node counts them as pipeline stages
 
     @classmethod
     def of(cls, parallel: Any) -> Place:
@@ -29,6 +31,10 @@ class Place:
         if size.cp == 1:
             return cls(rank, size)
         features.verdict().require(features.COPIES, f"{size.cp} such ranks")
+        if parallel.enable_dsa_cache_layer_split:
+            if size.pp > 1:
+                raise UnsupportedError(f"--pp-size: got {size.pp} with --enable-dsa-cache-layer-split, want 1")
+            return cls(replace(rank, pp=rank.cp, cp=0), replace(size, pp=size.cp, cp=1), split_layers=True)
         return cls(rank, size, shared_state=getattr(parallel, "enable_cp_tp_group_sharing", False))
 
     @property
