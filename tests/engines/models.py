@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import torch
-from transformers import AutoTokenizer, LlamaConfig, LlamaForCausalLM
+from transformers import AutoModelForImageTextToText, AutoTokenizer, LlamaConfig, LlamaForCausalLM
 from transformers.utils import logging
 
 logging.disable_progress_bar()
@@ -80,7 +80,7 @@ class Oracle:
     """Computes expected answers with transformers, one prompt at a time and without a prefix cache."""
 
     def __init__(self, folder: Path) -> None:
-        model: Any = LlamaForCausalLM
+        model: Any = AutoModelForImageTextToText if (folder / "preprocessor_config.json").exists() else LlamaForCausalLM
         self._model = model.from_pretrained(folder, dtype=torch.float32).eval()
         self._answers: dict[tuple[int, ...], list[int]] = {}
         # The models are small. Several threads would wait for each other, and for the servers.

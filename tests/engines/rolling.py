@@ -58,6 +58,9 @@ class Engine(Protocol):
     def body(self, prompt: Sequence[int]) -> Mapping[str, object]:
         """Returns the request for a prompt."""
 
+    def mixed(self, prefill: Any, decode: Any) -> None:
+        """Tries what else must work between an old server and a new one."""
+
 
 def run(lab: Workplace, engine: Engine) -> str:
     """Adds a new pair to an old one, and then takes the old servers out one at a time. No request may fail or lose its cache."""
@@ -83,6 +86,9 @@ def run(lab: Workplace, engine: Engine) -> str:
                 engine.announce(router, role, server)
             update.admit("new", fleet["new"])
             update.serve()
+            for prefill, decode in (("old", "new"), ("new", "old")):
+                with update.beside():
+                    engine.mixed(fleet[prefill]["prefill"], fleet[decode]["decode"])
             for role in ROLES:
                 update.retire(f"old {role}")
                 update.serve()
@@ -140,7 +146,7 @@ class _Update:
         self._engine, self._router, self._oracle = engine, router, lab.oracle(engine.model)
         self._servers: dict[str, Any] = {}  # by names such as "old prefill"
         self._routed: set[str] = set()  # the names of those that get requests
-        self._asked = 0
+        self._asked = self._beside = 0
 
     def admit(self, age: str, pair: Mapping[str, Any]) -> None:
         """Waits until the router uses a pair's servers."""
@@ -176,6 +182,13 @@ class _Update:
         for other in self._routed:
             _check_gone(other, self._servers[other], members=len(self._routed))
 
+    @contextlib.contextmanager
+    def beside(self) -> Iterator[None]:
+        """Runs a block whose caches do not pass the router."""
+        before = sum(self._moved().values())
+        yield
+        self._beside += sum(self._moved().values()) - before
+
     def summary(self) -> str:
         """Returns the outcome of the whole update."""
         return f"{self._asked} of {self._asked} answers are right, from {RELEASE} on; caches: {_listed(self._moved())}"
@@ -190,7 +203,7 @@ class _Update:
         errors = wrong(self._oracle, asked, list(answers))
         assert not errors, "\n".join(errors)
         self._asked += len(asked)
-        _wait(lambda: sum(self._moved().values()) == self._asked, f"not all of {self._asked} requests got their cache")
+        _wait(lambda: sum(self._moved().values()) == self._asked + self._beside, f"not all of {self._asked} requests got their cache")
 
     def _ask(self, prompt: Sequence[int]) -> Answer:
         return post(self._router + self._engine.route, self._engine.body(prompt))

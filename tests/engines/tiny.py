@@ -26,6 +26,7 @@ COMMON = {
 # By kind of cache: the model's type and settings. The engines assume that Gemma and LFM2 tie their embeddings.
 KINDS: dict[str, tuple[str, dict[str, Any]]] = {
     "llama": ("llama", {"initializer_range": 0.5}),
+    "qwen3": ("qwen3", {"initializer_range": 0.5}),  # SGLang has no data-parallel attention for Llama
     "windows": (
         "gemma3_text",
         {"tie_word_embeddings": True, "sliding_window": 32, "layer_types": ["sliding_attention", "full_attention"]},
@@ -71,11 +72,11 @@ class Tiny:
             self._model.get_input_embeddings().weight.data *= 0.05
         self._model.save_pretrained(folder)
 
-    def answer(self, prompt: Sequence[int]) -> list[int]:
+    def answer(self, prompt: Sequence[int], count: int = TOKENS) -> list[int]:
         """Returns the most probable tokens after the prompt, computed by transformers without any cache."""
         tokens = list(prompt)
         with torch.no_grad():
-            for _ in range(TOKENS):
+            for _ in range(count):
                 mask = self.mask(len(prompt), len(tokens))
                 tokens.append(int(self._model(torch.tensor([tokens]), attention_mask=mask, use_cache=False).logits[0, -1].argmax()))
         return tokens[len(prompt) :]

@@ -8,13 +8,12 @@ from __future__ import annotations
 import contextlib
 import functools
 import secrets
-import socket
 import subprocess
 import sys
 import tempfile
 import time
 import traceback
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from http import HTTPStatus
@@ -44,10 +43,8 @@ from kvferry.unsupported import UnsupportedError
 
 from ..processes import free_ports
 from . import engine
-from .queues import LENGTH, PAGE, Server
-
-# A notification takes milliseconds. This allows for a busy machine, and is shorter than any of SGLang's time-outs.
-NOTIFIED_S = 10
+from .queues import LENGTH, NOTIFIED_S, PAGE, Server, until, wait, why
+from .timeouts import Timeouts
 
 
 class Calls:
@@ -383,27 +380,6 @@ class Calls:
         receiver.clear()
 
 
-def until(side: Any, state: int) -> None:
-    wait(lambda: side.poll() == state, f"{type(side).__name__} is {side.poll()}, and should become {state}: {side.room}")
-
-
-def wait(condition: Callable[[], bool], otherwise: str) -> None:
-    end = time.monotonic() + NOTIFIED_S
-    while not condition():
-        assert time.monotonic() < end, otherwise
-        time.sleep(0.001)
-
-
-def why(side: Any) -> str:
-    """Returns the cause that SGLang puts into the HTTP answer."""
-    try:
-        side.failure_exception()
-    except RuntimeError as error:
-        assert "#" not in str(error) and socket.gethostname() + "_" not in str(error), f"the client learns names: {error}"
-        return str(error)
-    raise AssertionError("failure_exception did not raise")
-
-
 def both_servers(path: str) -> tuple[Server, Server]:
     """Creates a prefill and a decode Server, each with its own node. path is the model's folder."""
     model = ModelConfig.from_server_args(engine.start(path))
@@ -416,11 +392,13 @@ def both_servers(path: str) -> tuple[Server, Server]:
 
 def main(path: str, names: Sequence[str]) -> None:
     calls = Calls(*both_servers(path))
+    timeouts = Timeouts(calls)
     cases = [
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
         calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.monokernel, calls.more_than_tokens,
         calls.cause_comes_late, calls.not_recomputed, calls.gets_no_caches, calls.ib_devices,
+        timeouts.as_in_recipes, timeouts.bootstrap, timeouts.waiting, timeouts.aborted_at_decode,
         calls.alone, calls.behind_a_proxy, calls.node_dies,
     ]  # fmt: skip
     if unknown := set(names) - {case.__name__ for case in cases}:

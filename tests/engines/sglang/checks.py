@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from .. import quick_start, selftest, stops
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
-from . import corrupt, deployments, features, nodes, pauses, platforms, refusals, rolling, traffic, updates
+from . import beside, corrupt, deployments, features, media, nodes, pauses, platforms, refusals, rolling, strays, traffic, updates
 from .lab import Lab
 from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Role, role_environment
 
@@ -86,6 +86,7 @@ CHECKS = (
     Check("pools", pools),
     Check("calls", calls, quick=True),
     Check("latency", latency),
+    Check("polls", lambda lab: lab.program("engines.sglang.polls", str(lab.model(FOUR_LAYERS)))),
     Check("quick-start", one_host),
     Check("first-contact", platforms.first_contact),
     Check("hosts", lambda lab: platforms.first_contact(lab, spread=True)),
@@ -108,6 +109,10 @@ CHECKS = (
     Check("prefixes", deployments.prefixes),
     Check("tp-2-to-1", deployments.two_to_one),
     Check("stages", deployments.stages),
+    Check("strays", strays.ended),
+    Check("images", media.images),
+    Check("optimistic", beside.optimistic),
+    Check("dp-attention", beside.dp_attention),
     Check("corrupt", corrupt.handled),
     Check("staging", staging),
     Check("selftest-engine", lambda lab: selftest.on_cpu(lab, "sglang")),

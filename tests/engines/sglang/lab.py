@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from serve.environment import Release
@@ -36,6 +36,11 @@ class Lab(Workplace):
         # On a CPU, 0.5.21 can allocate only pages of one token.
         role = Role(page_tokens=1) if self.release.version == "0.5.21" else Role()
         return Deployment(self.model(FOUR_LAYERS), role, role)
+
+    def patched(self, variables: Mapping[str, str] | None = None) -> dict[str, str]:
+        """Adds to these variables what a server on a CPU needs for images, or for data-parallel attention."""
+        path = f"{(variables or self.environment())['PYTHONPATH']}:{Path(__file__).parent / 'site'}"
+        return {**(variables or {}), "PYTHONPATH": path, "TORCHDYNAMO_DISABLE": "1"}
 
     def tuned(self) -> Path:
         """Returns a model that differs from the usual one only in its weights. Its folder has the same name."""

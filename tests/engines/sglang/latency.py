@@ -13,8 +13,8 @@ import time
 import numpy
 from sglang.srt.disaggregation.base.conn import KVPoll
 
-from .calls import Calls, both_servers, until
-from .queues import LENGTH, PAGE
+from .calls import Calls, both_servers
+from .queues import LENGTH, PAGE, until
 
 ROOMS = 300
 # The first rooms pay for connection setup and imports.

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import socket
+import time
 from array import array
+from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
@@ -19,6 +22,8 @@ from . import engine
 
 PAGE = 16
 LENGTH = 40
+# A notification takes milliseconds. This allows for a busy machine, and is shorter than any of SGLang's time-outs.
+NOTIFIED_S = 10
 
 
 class Server:
@@ -39,6 +44,7 @@ class Server:
         server = SimpleNamespace(
             host="127.0.0.1", port=port, served_model_name=None, model_path=path, nnodes=1, disaggregation_decode_enable_radix_cache=False,
             revision=None, download_dir=None, weight_version="default", enable_memory_saver=False, disaggregation_enable_kv_checksum=False,
+            tokenizer_worker_num=1,
         )  # fmt: skip
         self.manager = Manager(arguments, mode, server)
         self.bootstrap_port = bootstrap_port
@@ -80,3 +86,24 @@ class Server:
         made = make(mgr=self.manager, bootstrap_addr=f"127.0.0.1:{self.bootstrap_port}", bootstrap_room=request.bootstrap_room)
         hooks._bind(self.queue, request, made)
         return made
+
+
+def until(side: Any, state: int) -> None:
+    wait(lambda: side.poll() == state, f"{type(side).__name__} is {side.poll()}, and should become {state}: {side.room}")
+
+
+def wait(condition: Callable[[], bool], otherwise: str) -> None:
+    end = time.monotonic() + NOTIFIED_S
+    while not condition():
+        assert time.monotonic() < end, otherwise
+        time.sleep(0.001)
+
+
+def why(side: Any) -> str:
+    """Returns the cause that SGLang puts into the HTTP answer."""
+    try:
+        side.failure_exception()
+    except RuntimeError as error:
+        assert "#" not in str(error) and socket.gethostname() + "_" not in str(error), f"the client learns names: {error}"
+        return str(error)
+    raise AssertionError("failure_exception did not raise")

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from http import HTTPStatus
 
-from .. import rolling
+from .. import rolling, vision
 from ..requests import post
+from . import media
 from .lab import Lab
-from .servers import STAGED, Server, start
+from .servers import STAGED, Deployment, Pair, Server, start
 
 
 def update(lab: Lab) -> str:
@@ -24,11 +27,14 @@ class _SGLang:
     route = "/generate"
 
     def __init__(self, lab: Lab) -> None:
-        self._lab, self._deployment = lab, replace(lab.usual(), environment=STAGED)
-        self.model = self._deployment.model
+        self._lab, self.model = lab, vision.make(lab.scratch() / "vision")
+        role = replace(lab.usual().prefill, options=media.ROLE.options)
+        self._deployment = Deployment(self.model, role, role, environment=STAGED)
+        self._old: list[Server] = []
 
     def start(self, age: str, variables: Mapping[str, str], running: dict[str, Server]) -> None:
-        start(self._deployment, variables, self._lab.scratch(), running)
+        start(self._deployment, self._lab.patched(variables), self._lab.scratch(), running)
+        self._old = list(running.values()) if age == "old" else self._old
 
     def router(self, old: Mapping[str, Server]) -> Sequence[str]:
         servers = ["--prefill", old["prefill"].url, str(old["prefill"].bootstrap_port), "--decode", old["decode"].url]
@@ -41,3 +47,17 @@ class _SGLang:
 
     def body(self, prompt: Sequence[int]) -> Mapping[str, object]:
         return {"input_ids": list(prompt), "sampling_params": self._deployment.sampling}
+
+    def mixed(self, prefill: Server, decode: Server) -> None:
+        """An image gets its cache. So does a request that reaches prefill late, because an old server sends no roll."""
+        servers = Pair(prefill, decode, self._deployment)
+        media.check(servers, self.model, seed=1)
+        if prefill not in self._old:
+            return
+        (prompt,) = self._lab.prompts(seed=1, lengths=[20])
+        body = servers.body(prompt)
+        with ThreadPoolExecutor(1) as thread:
+            waiting = thread.submit(decode.generate, body)
+            time.sleep(media.SLOW_S)
+            prefill.generate(body)
+        assert waiting.result().tokens == self._lab.oracle(self.model).answer(prompt), str(waiting.result())

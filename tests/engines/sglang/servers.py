@@ -173,12 +173,12 @@ def start(deployment: Deployment, environment: Mapping[str, str], logs: Path, ru
 
 
 @contextlib.contextmanager
-def alone(deployment: Deployment, environment: Mapping[str, str], logs: Path) -> Iterator[Server]:
-    """Runs one server with decode's settings, which computes its prompts itself."""
+def alone(deployment: Deployment, environment: Mapping[str, str], logs: Path, name: str = "alone") -> Iterator[Server]:
+    """Runs one more server: "prefill", "decode", or by default one with decode's settings that computes its prompts itself."""
     running: dict[str, Server] = {}
     try:
-        servers.start({"alone": functools.partial(_launch, deployment, "alone", environment, logs)}, running)
-        yield running["alone"]
+        servers.start({name: functools.partial(_launch, deployment, name, environment, logs)}, running)
+        yield running[name]
     finally:
         servers.stop(running)
 

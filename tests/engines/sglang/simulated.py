@@ -25,7 +25,7 @@ from ..device import selftest as device_selftest
 from ..device.mutants import Mutant, mutated
 from ..lab import request_ids, wrong
 from ..requests import Answer
-from . import checksums, eagle, features, nodes, router, selftest, traffic, updates
+from . import beside, checksums, eagle, features, nodes, router, selftest, traffic, updates
 from . import lab as cpu
 from .checks import Check
 from .deployments import CACHING
@@ -282,6 +282,7 @@ CHECKS = (
     Check("latents", functools.partial(kind, name="latents", order=SEEDED)),
     Check("whole-pages", whole_pages),
     Check("one-gpu", one_gpu),
+    Check("hicache", beside.hicache),
     Check("fp8", fp8),
     Check("draft", draft),
     Check("checksums", functools.partial(checksums.verified, kind="llama", components=["v"], ranks=2)),

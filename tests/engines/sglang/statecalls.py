@@ -24,8 +24,7 @@ from kvferry.sglang.sender import Sender
 
 from ..processes import free_ports
 from . import engine
-from .calls import until
-from .queues import LENGTH, PAGE, Server
+from .queues import LENGTH, PAGE, Server, until
 
 SLOTS = 3, 6  # prefill's and decode's
 

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import secrets
 import sys
+from dataclasses import replace
 from typing import Any
+from unittest import mock
 
 import numpy
 import torch
@@ -17,7 +19,7 @@ from sglang.srt.disaggregation.utils import DisaggregationMode
 from simulated_gpu import runtime
 
 from kvferry import Model, node
-from kvferry.sglang import reach
+from kvferry.sglang import features, reach, versions
 from kvferry.sglang.cache import layout
 from kvferry.sglang.cache.part import Pools
 from kvferry.sglang.cache.place import Place
@@ -26,8 +28,7 @@ from kvferry.sglang.sender import Sender
 
 from ..processes import free_ports
 from . import engine
-from .calls import until
-from .queues import LENGTH, PAGE, Server
+from .queues import LENGTH, PAGE, Server, until
 
 SOURCE, TARGET = numpy.array([3, 4, 9]), numpy.array([7, 2, 5])
 FLAGS = ["--device", "cuda", "--attention-backend", "triton", "--sampling-backend", "pytorch"]
@@ -40,10 +41,13 @@ class OnGpu(Server):
 
     device = "cuda"
 
-    def __init__(self, mode: Any, path: str, bootstrap_port: int, overlaps: bool) -> None:
+    def __init__(self, mode: Any, path: str, bootstrap_port: int, overlaps: bool, tested: bool = False) -> None:
+        """tested: the plug-in knows this version of SGLang."""
         self.model = ModelConfig.from_server_args(engine.start(path, FLAGS + ["--disable-overlap-schedule"] * (not overlaps)))
         self.overlaps, self.forward = overlaps, torch.cuda.Stream()
-        super().__init__(mode, self.model, path, free_ports(1)[0], bootstrap_port)
+        verdict = features.verdict() if tested else replace(features.verdict(), version="9.9")
+        with mock.patch.object(versions, "verdict", return_value=verdict):
+            super().__init__(mode, self.model, path, free_ports(1)[0], bootstrap_port)
 
     def compute(self, stream: Any, pages: Any, value: int) -> None:
         """Queues a pass that fills pages."""
@@ -149,6 +153,23 @@ class Cases:
         sender.send(SOURCE, [])
         self.check(sender, receiver, value)
 
+    def tested(self) -> None:
+        """A tested SGLang 1.0 orders its passes itself. Neither the grant nor a chunk without an event waits for the running one."""
+        if engine.IS_0_5:
+            return
+        prefill = OnGpu(DisaggregationMode.PREFILL, self._path, free_ports(1)[0], overlaps=True, tested=True)
+        with mock.patch.object(self, "decode", OnGpu(DisaggregationMode.DECODE, self._path, 0, overlaps=True, tested=True)):
+            self.decode.compute(self.decode.forward, [20], -1)
+            sender, receiver, value = self.begin(prefill)
+            assert not self.decode.forward.query(), "the grant waited for decode's step"
+            prefill.compute(torch.cuda.current_stream(), SOURCE, value)
+            prefill.compute(prefill.forward, [20], value)
+            sender.send(SOURCE[:2])
+            sender.send(SOURCE[2:], [])
+            until(receiver, KVPoll.Success)
+            assert not prefill.forward.query(), "a chunk waited for the next chunk's pass"
+            self.check(sender, receiver, value)
+
     def attach(self, replaceable: bool) -> Any:
         """Attaches decode's pool once more, and returns the message that the node has accepted."""
         parts, _ = layout.describe(Pools(self.decode.pool), [], self.decode.model, 0, Place())
@@ -170,7 +191,7 @@ class Cases:
         assert not message.devices and "can replace" in message.ring.unexported
 
 
-CASES = ("given_event", "no_event", "last_chunk", "late_numbers", "no_overlap", "earlier_writes", "exported", "memory_saver")
+CASES = ("given_event", "no_event", "last_chunk", "late_numbers", "no_overlap", "earlier_writes", "tested", "exported", "memory_saver")
 
 if __name__ == "__main__":
     torch.cuda.set_device(1)

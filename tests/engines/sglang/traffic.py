@@ -99,7 +99,7 @@ class Leave:
             wait_for_chunk(self._servers, body, answers[0])
             abort(leaver, body["rid"])
             answers[1].result()
-            if answers[0].result().status != HTTPStatus.OK:
+            if answers[0].result().status != HTTPStatus.OK or answers[0].result().content["meta_info"]["finish_reason"]["type"] == "abort":
                 return self._expect_cause(answers[0].result(), leaver)
         raise AssertionError(f"{other.process.name} succeeds although {leaver.process.name} aborts after the first chunk")
 
@@ -121,6 +121,9 @@ class Leave:
         """Checks that the answer names the side that aborted."""
         self.requests += 1
         name = leaver.process.name
+        if name == "decode" and answer.status == HTTPStatus.OK:  # after its last chunk, prefill answers as for an abort of its own
+            assert answer.content["meta_info"]["finish_reason"]["type"] == "abort", f"decode aborted, but prefill answered {answer}"
+            return
         assert answer.status == HTTPStatus.INTERNAL_SERVER_ERROR and f"{name} gave the request up" in str(answer.content), (
             f"{name} aborted, but the other side answered {answer}"
         )

@@ -46,3 +46,6 @@ class _VLLM:
 
     def body(self, prompt: Sequence[int]) -> Mapping[str, object]:
         return GREEDY | {"prompt": list(prompt)}
+
+    def mixed(self, prefill: Server, decode: Server) -> None:
+        """Does nothing: the requests through the router cover all that differs from the release."""

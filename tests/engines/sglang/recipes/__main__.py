@@ -27,7 +27,7 @@ from kvferry.unsupported import UnsupportedError
 from ... import recipes
 from ...processes import free_ports
 from ...turns import in_turn
-from ..calls import wait, why
+from ..queues import wait, why
 from . import cards, cases, families, ranks, tree
 from .cases import Case
 from .expected import Transfer

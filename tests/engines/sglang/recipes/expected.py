@@ -113,7 +113,7 @@ def _listed_without_draft(rank: Rank) -> set[int]:
 def _partners(sources: list[Buffer], targets: list[Buffer], earlier: int) -> list[Buffer]:
     """Returns decode's buffer for each of a prefill stage. earlier: the buffers that the stages before it have in this list."""
     first = sources[0]
-    if first.rank.parallel.pp_size == 1 or first.draft:
+    if (first.rank.parallel.pp_size == 1 and not first.rank.splits) or first.draft:
         return targets
     if first.layer is not None:
         pairs = utils.build_transfer_entry_pairs([one.layer for one in sources], [one.layer for one in targets], len(sources), len(targets))
@@ -141,7 +141,7 @@ class Transfer:
             for key, buffers in self._lists[rank].items():
                 for number, buffer in enumerate(buffers):
                     shard = buffer.heads if buffer.rows is not None else buffer.share
-                    stage = rank.parallel.pp_rank if buffer.layer is None else buffer.layer  # several stages may list one layer
+                    stage = rank.stage if buffer.layer is None else buffer.layer  # several stages may list one layer
                     same = sum(other.layer == buffer.layer for other in buffers[:number])
                     seed = zlib.crc32(repr((key, stage, same, shard, length)).encode())
                     buffer.bytes[:] = numpy.frombuffer(numpy.random.default_rng(seed).bytes(len(buffer.bytes)), numpy.uint8) >> 1
@@ -187,7 +187,7 @@ class Transfer:
         """Returns prefill's buffers for each of a decode rank, by its id."""
         found = collections.defaultdict(list)
         for sender in self._prefill:
-            before = [one for one in self._prefill if one.parallel.tp_rank == sender.parallel.tp_rank][: sender.parallel.pp_rank]
+            before = [one for one in self._prefill if one.parallel.tp_rank == sender.parallel.tp_rank or one.splits][: sender.stage]
             for key, sources in self._lists[sender].items():
                 if targets := self._lists[rank].get(key):
                     earlier = sum(len(self._lists[one].get(key, ())) for one in before)

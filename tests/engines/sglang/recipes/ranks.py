@@ -59,18 +59,21 @@ class _Unanswered(Exception):
 
 
 class _Stages:
-    """Stands in for the group of a rank's pipeline stages, which here run one after the other."""
+    """Stands in for the group of a rank's pipeline stages, or of the ranks that split the layers. Here they run one after the other."""
 
-    def __init__(self, size: int) -> None:
-        self.world_size = size
+    def __init__(self, size: int, rank: str = "pp_rank") -> None:
+        self.world_size, self._rank = size, rank
         self._said: dict[int, Any] = {}
+
+    def get_available_pynccl_comm(self) -> None:
+        return None
 
     @property
     def rank_in_group(self) -> int:
-        return get_parallel().pp_rank
+        return getattr(get_parallel(), self._rank)
 
     def all_gather_object(self, own: Any) -> list[Any]:
-        self._said[get_parallel().pp_rank] = pickle.dumps(own)  # as torch sends it
+        self._said[self.rank_in_group] = pickle.dumps(own)  # as torch sends it
         if len(self._said) < self.world_size:
             raise _Unanswered
         return [pickle.loads(self._said[stage]) for stage in range(self.world_size)]
@@ -79,20 +82,20 @@ class _Stages:
 def start(role: str, arguments: Any, undo: contextlib.ExitStack) -> list[Rank]:
     """Returns the attached ranks of a server."""
     sizes = runtime_context.create_context(arguments, role="scheduler").parallel
-    ranks = []
+    ranks, splitting = [], _Stages(sizes.attn_cp_size, "attn_cp_rank")
     for tp in range(sizes.tp_size):
-        stages = _Stages(sizes.pp_size)
-        waiting = [
-            Rank(role, arguments, stage * sizes.tp_size + tp, tp * sizes.attn_dp_size // sizes.tp_size, stages)
+        groups = {"pp_group": _Stages(sizes.pp_size)} | ({"attn_cp_group": splitting} if sizes.enable_dsa_cache_layer_split else {})
+        ranks += [
+            Rank(role, arguments, stage * sizes.tp_size + tp, tp * sizes.attn_dp_size // sizes.tp_size, groups)
             for stage in range(sizes.pp_size)
         ]
-        ranks += waiting
-        for rank in waiting[1:]:
+    for rank in ranks:
+        if rank.stage:
             with contextlib.suppress(_Unanswered):
                 rank.attach()
-        for rank in waiting:
-            rank.attach()
-            undo.callback(rank.manager.engine.close)
+    for rank in ranks:
+        rank.attach()
+        undo.callback(rank.manager.engine.close)
     return ranks
 
 
@@ -117,13 +120,15 @@ class Rank:
     pages: list[int]  # that SGLang has given the side
     states: Sequence[Any]  # and the indices for each list of state
 
-    def __init__(self, role: str, arguments: Any, number: int, dp: int, stages: _Stages) -> None:
+    def __init__(self, role: str, arguments: Any, number: int, dp: int, groups: dict[str, _Stages]) -> None:
         self.role, self.arguments, self.dp = role, arguments, dp
         self._context = runtime_context.create_context(
             arguments, role="scheduler", ranks=runtime_context.SpawnRanks(number, dp_rank=dp, gpu_id=0)
         )
         self.parallel = self._context.parallel
-        self._groups = {"pp_group": stages, "world_group": SimpleNamespace(cpu_group=None)}
+        self._groups = groups | {"world_group": SimpleNamespace(cpu_group=None)}
+        self.splits = self.parallel.enable_dsa_cache_layer_split
+        self.stage = self.parallel.attn_cp_rank if self.splits else self.parallel.pp_rank  # the position of its layers
         self.config = ModelConfig.from_server_args(arguments)
         with self.running():
             self._algorithm = SpeculativeAlgorithm.from_string(get_spec().speculative_algorithm)
@@ -132,7 +137,7 @@ class Rank:
             if not self._algorithm.is_none():
                 path = get_spec().speculative_draft_model_path
                 self.draft_config = ModelConfig.from_server_args(arguments, model_path=path, is_draft_model=True)
-                if self.parallel.pp_rank == stages.world_size - 1:
+                if self.parallel.pp_rank == self.parallel.pp_size - 1:
                     self.draft = self._build(self.draft_config, self.runner.pools).pools.token_to_kv_pool
             pools = self.runner.pools
             self.pool, self.requests, self.allocator = pools.token_to_kv_pool, pools.req_to_token_pool, pools.token_to_kv_pool_allocator

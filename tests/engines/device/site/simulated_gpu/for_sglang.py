@@ -19,6 +19,7 @@ HOOKS = {
     "sglang.srt.layers.attention.mamba.causal_conv1d": "for_sglang.use_triton",
     "sglang.kernels.jit.utils.compile.loader": "for_sglang.without_nvcc",
     "sglang.kernels.ops.speculative.spec_tree": "for_sglang.trees_by_triton",
+    "sglang.srt.mem_cache.pool_host.mha": "for_sglang.pages_by_torch",
 }
 
 
@@ -102,3 +103,14 @@ def sums_by_zlib(kernel: Any) -> None:
 def trees_by_triton(trees: Any) -> None:
     """Chooses Triton's kernels to build and verify the tree of a draft model's tokens."""
     trees._is_cuda, trees._is_xpu = False, True
+
+
+def pages_by_torch(pool: Any) -> None:
+    """Makes torch copy HiCache's pages between the GPU and the host."""
+
+    def transfer_kv_direct(src_layers: Any, dst_layers: Any, src_indices: Any, dst_indices: Any, page_size: int) -> None:
+        for source, target in zip(src_layers, dst_layers, strict=True):
+            for there, here in zip(src_indices[::page_size].tolist(), dst_indices[::page_size].tolist(), strict=True):
+                target[here : here + page_size].copy_(source[there : there + page_size], non_blocking=True)
+
+    pool.transfer_kv_direct = transfer_kv_direct
