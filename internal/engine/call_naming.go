@@ -54,8 +54,9 @@ type (
 		Label   Label
 		Opened  bool // prefill has already opened the room
 
-		PortableHash string // see transfer.Prompt
-		Concurrent   bool   // the router has sent the request to prefill too; see roll.go
+		PortableHash string        // see transfer.Prompt
+		Concurrent   bool          // the router has sent the request to prefill too; see roll.go
+		OpenedLimit  time.Duration // with Concurrent, takes the place of Limit once prefill has opened the room; 0 means Limit
 	}
 
 	// Abort gives up a request. If the engine never called Open or Receive for the request, Room identifies

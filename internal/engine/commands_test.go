@@ -129,7 +129,7 @@ func (p *player) namingCall(name string, f fields) Event {
 		return Receive{
 			Handle: handle, Room: room, Prefill: f.prefill(), Length: prompt.Length, Prefix: uint64(f.number("prefix", 0)),
 			Pages: f.pages("pages"), Slot: uint32(f.number("slot", 0)), Hash: prompt.Hash, Limit: prompt.Limit, Opened: f.has("opened"),
-			Concurrent: f.has("concurrent"),
+			Concurrent: f.has("concurrent"), OpenedLimit: f.duration("then", 0),
 		}
 	case "abort":
 		return Abort{Handle: handle, Reason: "the caller gave up", Room: room, Prefill: f.prefill()}

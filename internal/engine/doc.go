@@ -80,8 +80,8 @@
 //   - Decode may expect a room whose request waits in the engine's own queue. It then sends Inquire every second,
 //     and each one renews the lease of prefill's pages. A lease lasts at least three seconds, so that two inquiries
 //     may be lost.
-//   - A request that its router has sent to both sides fails if the other side's server does not have it. Only that
-//     server's own rolls can show this, never its silence (scenario 15).
+//   - A request that its router has sent to both sides fails if the other side's server does not have it. That server's
+//     rolls can show this, or another prefill instance that has the request, but never silence (scenario 15).
 //   - Decode may open a room before its router asks. Some routers contact decode only after prefill has answered.
 //     If only one decode instance is paired, prefill offers it each request as the request begins. Decode compares
 //     hash and length when the router's request arrives.

@@ -27,12 +27,15 @@ func (m *Machine) onNamingCall(call Call) {
 		if m.admitNaming(true, q) {
 			m.open(q)
 			m.offer(q)
-			m.beginSearch(q, c.Concurrent)
+			m.beginSearch(q, c.Concurrent, 0)
 		}
 	case Receive:
 		q := &request{
 			id: messages.RoomID{Room: c.Room}, handle: c.Handle, from: c.Prefill, prefix: c.Prefix, label: c.Label,
 			prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, PortableHash: c.PortableHash, Limit: c.Limit},
+		}
+		if c.Concurrent && c.OpenedLimit > 0 {
+			q.prompt.Limit = c.OpenedLimit
 		}
 		m.expected.end(m.now, q.id)
 		if c.Opened {
@@ -42,7 +45,7 @@ func (m *Machine) onNamingCall(call Call) {
 		if m.admitNaming(false, q) && m.place(q, c) {
 			m.beginMeeting(q)
 			m.enqueue(q)
-			m.beginSearch(q, c.Concurrent)
+			m.beginSearch(q, c.Concurrent, c.Limit)
 		}
 	case Chunk:
 		if q := m.handles[c.Handle]; q != nil && !q.ended && m.prefill {

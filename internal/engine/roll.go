@@ -2,6 +2,7 @@ package engine
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -14,7 +15,8 @@ import (
 // A concurrent request is one that its router has sent to both sides at once. It cannot succeed if the other half went
 // to a lost server, or to another server than the request names. But a room that the other engine does not know proves
 // nothing: the request may still wait in front of that engine, for example for its media. So a server lists all its
-// requests in a roll, and the first rank of the other side searches those rolls.
+// requests in a roll, and the first rank of the other side searches those rolls. Decode also asks the prefill instances
+// that the request does not name, which needs no roll.
 //
 // Prefill searches only after a loss. A router may hold decode's half back until a decode server has space.
 
@@ -42,19 +44,35 @@ type loss struct {
 
 // search is what the other side has said about a concurrent request.
 type search struct {
-	askAt  time.Time
-	holder string             // the instance that had the request in its last answer
-	absent map[string]absence // by instance
+	askAt   time.Time
+	limit   time.Duration     // decode: how long prefill may take to open the room
+	holder  string            // the instance that had the request in its last answer
+	against map[string]series // by instance: one that should have the request denies it, or one that should not has it
 }
 
-// absence is an unbroken series of answers that an instance does not have a request.
-type absence struct{ first, last time.Time }
+// series is a run of equal answers without a gap.
+type series struct{ first, last time.Time }
 
-func (m *Machine) beginSearch(q *request, concurrent bool) {
+func (s series) proves(now time.Time) bool {
+	return now.Sub(s.last) < rollLasts && s.last.Sub(s.first) >= absentFor
+}
+
+func (s *search) count(instance string, now time.Time) {
+	run := s.against[instance]
+	if now.Sub(run.last) >= rollLasts {
+		run.first = now
+	}
+	if s.against == nil {
+		s.against = map[string]series{}
+	}
+	s.against[instance] = series{run.first, now}
+}
+
+func (m *Machine) beginSearch(q *request, concurrent bool, limit time.Duration) {
 	if !concurrent || !isFirst(m.self.Rank) {
 		return
 	}
-	if q.search = (&search{askAt: m.now.Add(confirmAfter)}); m.searches(q) {
+	if q.search = (&search{askAt: m.now.Add(confirmAfter), limit: limit}); m.searches(q) {
 		m.wakeBy(q.search.askAt)
 	}
 }
@@ -100,18 +118,26 @@ func (m *Machine) searchAll() {
 	})
 	limit := len(m.out) + inquiriesMost
 	for _, q := range all {
-		if !m.now.Before(q.search.askAt) && len(m.out) < limit {
+		s := q.search
+		if s.limit > 0 && s.limit < q.prompt.Limit && m.now.Sub(q.since) >= s.limit {
+			m.failUnknown(q, fmt.Sprintf("has been unknown there for %v; the router has sent the request to another prefill server or to none", s.limit))
+			continue
+		}
+		if !m.now.Before(s.askAt) && len(m.out) < limit {
 			m.searchFor(q)
 		}
-		m.wakeFrom(q.search.askAt)
+		m.wakeFrom(s.askAt)
 	}
 }
 
-// searchFor asks the instances that may have a request. Once one has it, only that one is asked, and less often.
+// searchFor asks the instances that may have a request, and from the second time on all. Once one that may have it does, only that
+// one is asked, and less often.
 func (m *Machine) searchFor(q *request) {
 	names, pause := m.mayHave(q), searchEvery
 	if slices.Contains(names, q.search.holder) {
 		names, pause = []string{q.search.holder}, absentFor
+	} else if m.now.Sub(q.since) >= searchEvery {
+		names = slices.Sorted(maps.Keys(m.Pairs))
 	}
 	q.search.askAt = m.now.Add(pause)
 	for _, name := range names {
@@ -122,50 +148,44 @@ func (m *Machine) searchFor(q *request) {
 	}
 }
 
-// onSearchAnswer fails a request once every instance that may have it has long denied it.
+// onSearchAnswer fails a request once every instance that may have it has long denied it, or another one has long had it.
 func (m *Machine) onSearchAnswer(a Arrival, answer *messages.Inquired) {
 	q, from := m.requests[a.ID], a.From.Instance
 	if q == nil || !m.searches(q) || from == m.self.Instance || a.From.Rank != (kv.Rank{}) {
 		return
 	}
-	s := q.search
-	if has := answer.GetKnown() || answer.GetWaiting() || answer.GetRoll() == messages.Inquired_PRESENT; has || answer.GetRoll() != messages.Inquired_ABSENT {
-		if delete(s.absent, from); has {
+	s, names := q.search, m.mayHave(q)
+	has := answer.GetKnown() || answer.GetWaiting() || answer.GetRoll() == messages.Inquired_PRESENT
+	switch right := slices.Contains(names, from); {
+	case !right && !m.prefill && has && answer.GetFailed() == nil && s.holder == "":
+		if s.count(from, m.now); s.against[from].proves(m.now) {
+			m.failUnknown(q, fmt.Sprintf("is at instance %s; the router has sent the request to another prefill server than it names", from))
+		}
+	case right && !has && answer.GetRoll() == messages.Inquired_ABSENT:
+		if s.holder == from {
+			s.holder, s.askAt = "", m.now
+			m.wakeFrom(m.now)
+		}
+		if s.count(from, m.now); !slices.ContainsFunc(names, func(name string) bool { return !s.against[name].proves(m.now) }) {
+			m.failUnknown(q, fmt.Sprintf("has been unknown there for %v; the router has sent the request to another prefill server or to none", absentFor))
+		}
+	default:
+		if delete(s.against, from); right && has {
 			s.holder = from
 		}
-		return
-	}
-	if s.holder == from {
-		s.holder, s.askAt = "", m.now
-		m.wakeFrom(m.now)
-	}
-	if s.absent == nil {
-		s.absent = map[string]absence{}
-	}
-	if was := s.absent[from]; m.now.Sub(was.last) < rollLasts {
-		s.absent[from] = absence{was.first, m.now}
-	} else {
-		s.absent[from] = absence{m.now, m.now}
-	}
-	unproven := func(name string) bool {
-		at := s.absent[name]
-		return m.now.Sub(at.last) >= rollLasts || at.last.Sub(at.first) < absentFor
-	}
-	if names := m.mayHave(q); len(names) > 0 && !slices.ContainsFunc(names, unproven) {
-		m.failUnknown(q)
 	}
 }
 
-func (m *Machine) failUnknown(q *request) {
+// failUnknown fails a request that its search has not found. At decode, evidence continues "the request names X, and".
+func (m *Machine) failUnknown(q *request, evidence string) {
 	q.search = nil
 	if m.prefill {
 		m.abort(q, m.cause(messages.CauseKind_CAUSE_PEER_LOST, "decode instance %s was lost %v ago, and no other one has the request",
 			m.lastLoss.instance, m.now.Sub(m.lastLoss.at).Round(time.Second)))
 		return
 	}
-	cause := m.cause(messages.CauseKind_CAUSE_EXPIRED, "the request names %s, and has been unknown there for %v; "+
-		"the router has sent the request to another prefill server or to none, so check the address and bootstrap port that it has for each",
-		m.describe(q.from), absentFor)
+	cause := m.cause(messages.CauseKind_CAUSE_EXPIRED, "the request names %s, and %s, so check the address and bootstrap port that it has for each",
+		m.describe(q.from), evidence)
 	m.drop(q.id, Prefill{DP: -1}, cause, nil) // another instance may have the request
 	m.abort(q, cause)
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -62,6 +63,9 @@ func (t *Router[R]) Arrive(now time.Time, m *FromPeer, opens func(body any) bool
 	if record := t.Records.Get(now, a.ID); record != nil && (!open || s.Closed) && forRoom(a.Body) {
 		t.reply(a, transfer.AnswerFor(record, a.Body))
 		return a, false
+	}
+	if _, answers := a.Body.(*messages.Inquired); answers && a.From.Instance != t.self.Instance {
+		s.Pairing = cmp.Or(t.Pairs[a.From.Instance], s.Pairing) // a search also asks instances that the room is not with
 	}
 	if !t.fromMember(a, t.PairingOf(s.Pairing, a.From.Instance)) {
 		return a, false

@@ -105,6 +105,7 @@ func (r *callReader) receive(m *api.Receive) (engine.Call, error) {
 		Length: m.GetLength(), Prefix: m.GetPrefix(), Slot: m.GetSlot(), Opened: m.GetOpened(),
 		Hash: string(m.GetHash()), Limit: time.Duration(m.GetLimitMs()) * time.Millisecond,
 		Label:        engine.NewLabel(string(m.GetRequestId()), string(m.GetTraceparent())),
+		OpenedLimit:  min(time.Duration(m.GetOpenedLimitMs())*time.Millisecond, limitMax),
 		PortableHash: string(m.GetPortableHash()), Concurrent: m.GetConcurrent(),
 	}
 	var err error

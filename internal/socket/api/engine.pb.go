@@ -699,7 +699,7 @@ type Attach struct {
 	//	            memory stays on the GPU. It tries the probe first, which should be an allocation of its own.
 	//	sum:        Ring.sums, Sum and Done.sums. As with expect, an engine need not list this.
 	//	roll:       Roll. As with expect, an engine need not list this. A node without it also ignores the fields concurrent,
-	//	            portable_hash and granted_limit_ms.
+	//	            portable_hash, granted_limit_ms and opened_limit_ms.
 	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
 	Ring          *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"`        // set if the node cannot map the cache
 	Goodbye       bool     `protobuf:"varint,19,opt,name=goodbye,proto3" json:"goodbye,omitempty"` // the engine sends Goodbye before a planned end, so any other end is shown as a loss
@@ -2308,9 +2308,11 @@ type Receive struct {
 	Traceparent []byte                 `protobuf:"bytes,11,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
 	// Prefill has already opened the room. If the named instance does not know it, the room fails within a
 	// second instead of at its limit. A node from before this field waits for the limit.
-	Opened        bool   `protobuf:"varint,12,opt,name=opened,proto3" json:"opened,omitempty"`
-	PortableHash  []byte `protobuf:"bytes,13,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"` // as in Open
-	Concurrent    bool   `protobuf:"varint,14,opt,name=concurrent,proto3" json:"concurrent,omitempty"`                        // as in Open
+	Opened       bool   `protobuf:"varint,12,opt,name=opened,proto3" json:"opened,omitempty"`
+	PortableHash []byte `protobuf:"bytes,13,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"` // as in Open
+	Concurrent   bool   `protobuf:"varint,14,opt,name=concurrent,proto3" json:"concurrent,omitempty"`                        // as in Open
+	// If not 0, it takes the place of limit_ms once prefill has opened the room. Only with `concurrent`.
+	OpenedLimitMs uint32 `protobuf:"varint,15,opt,name=opened_limit_ms,json=openedLimitMs,proto3" json:"opened_limit_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2443,12 +2445,20 @@ func (x *Receive) GetConcurrent() bool {
 	return false
 }
 
+func (x *Receive) GetOpenedLimitMs() uint32 {
+	if x != nil {
+		return x.OpenedLimitMs
+	}
+	return 0
+}
+
 // Roll lists the rooms of all requests that the whole server has now, also those that are queued or still load their media.
 // The server's first rank sends it every second. A server that may have requests of which it does not know yet sends none.
 // It gets no reply.
 //
 // A concurrent room fails if it is missing for 5 s from the rolls of every instance that could have it. Prefill applies that
-// rule only for some minutes after it has lost a decode instance. Without recent rolls, a room waits for its limit.
+// rule only for some minutes after it has lost a decode instance. Without recent rolls, a room waits for its limit,
+// unless another prefill instance than the one that it names has had it for 5 s.
 type Roll struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rooms         []uint64               `protobuf:"fixed64,1,rep,packed,name=rooms,proto3" json:"rooms,omitempty"`
@@ -3736,7 +3746,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x03_dp\"3\n" +
 	"\x05Reach\x12\x12\n" +
 	"\x04join\x18\x01 \x01(\tR\x04join\x12\x16\n" +
-	"\x06listen\x18\x02 \x01(\tR\x06listen\"\xac\x03\n" +
+	"\x06listen\x18\x02 \x01(\tR\x06listen\"\xd4\x03\n" +
 	"\aReceive\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x124\n" +
@@ -3755,7 +3765,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\rportable_hash\x18\r \x01(\fR\fportableHash\x12\x1e\n" +
 	"\n" +
 	"concurrent\x18\x0e \x01(\bR\n" +
-	"concurrent\"\x1c\n" +
+	"concurrent\x12&\n" +
+	"\x0fopened_limit_ms\x18\x0f \x01(\rR\ropenedLimitMs\"\x1c\n" +
 	"\x04Roll\x12\x14\n" +
 	"\x05rooms\x18\x01 \x03(\x06R\x05rooms\"m\n" +
 	"\x06Expect\x12\x12\n" +

@@ -34,7 +34,7 @@ func message(c engine.Call) *api.ToNode {
 		return &api.ToNode{Body: &api.ToNode_Receive{Receive: &api.Receive{
 			Handle: uint64(c.Handle), Room: c.Room, Prefill: prefill(c.Prefill), Length: c.Length, Prefix: c.Prefix,
 			Pages: pages(c.Pages), Slot: c.Slot, Hash: []byte(c.Hash), LimitMs: milliseconds(c.Limit), Opened: c.Opened,
-			PortableHash: []byte(c.PortableHash), Concurrent: c.Concurrent,
+			PortableHash: []byte(c.PortableHash), Concurrent: c.Concurrent, OpenedLimitMs: milliseconds(c.OpenedLimit),
 			RequestId: []byte(c.Label.RequestID), Traceparent: []byte(c.Label.Traceparent),
 		}}}
 	case engine.Expect:

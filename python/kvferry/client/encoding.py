@@ -226,6 +226,7 @@ def receive(
     label: Label,
     portable_hash: bytes = b"",
     concurrent: bool = False,
+    wait: float | None = None,
 ) -> Any:
     return ToNode(
         receive={
@@ -240,7 +241,8 @@ def receive(
             "hash": _bytes("hash", hash),
             "portable_hash": _bytes("portable_hash", portable_hash),
             "concurrent": concurrent,
-            "limit_ms": _limit(limit),
+            "limit_ms": _limit(limit) if wait is None else _limit(wait, "wait"),
+            "opened_limit_ms": 0 if wait is None else _limit(limit),
             "request_id": _label(label.request_id),
             "traceparent": _label(label.traceparent),
         }
