@@ -171,10 +171,15 @@ ROOM_SECONDS = 24 * 3600.0
 VLLM_LEASE_SECONDS = 120.0
 VLLM_SHORT_LEASE_SECONDS = 30.0
 
-# The defaults of vLLM's setting `limit`. Prefill's runs while a request waits in decode's queue, so it is as long as common clients
-# wait. Decode's runs while its blocks wait for prefill to compute the prompt, which prefill may never have got.
-VLLM_PREFILL_SECONDS = 600.0
-VLLM_DECODE_SECONDS = 120.0
+# Seconds that the blocks of vLLM's decode wait for prefill to compute a prompt: the default of VLLM_MOONCAKE_ABORT_REQUEST_TIMEOUT.
+# Prefill gets less time to show that it has the request at all. That is still far more than vLLM allows for fetching media.
+VLLM_DECODE_SECONDS = 480.0
+VLLM_UNKNOWN_SECONDS = 120.0
+
+# vLLM's HTTP server sends the samples of a prompt one by one. A load that they copy waits until none has come for this long.
+VLLM_SAMPLES_SECONDS = 0.02
+# Such a copy passes through a temporary tensor of at most this size, for which vLLM has not planned.
+VLLM_COPY_BYTES = 16 << 20
 
 # Decode's limit for a prompt that prefill has computed. Only the transfer is left.
 VLLM_TRANSFER_SECONDS = 30.0

@@ -16,8 +16,8 @@ PAGE = (Path(__file__).parents[2] / "docs" / "failures.md").read_text()
     ("row", "column", "seconds"),
     [
         ("for a pair to form", 2, [6, limits.SGLANG_ALONE_SECONDS]),
-        ("at prefill, for decode's pages", 3, [limits.VLLM_PREFILL_SECONDS, limits.VLLM_LEASE_SECONDS, limits.VLLM_SHORT_LEASE_SECONDS]),
-        ("at decode, for prefill to compute it", 3, [limits.VLLM_DECODE_SECONDS]),
+        ("at prefill, for decode's pages", 3, [limits.VLLM_LEASE_SECONDS, limits.VLLM_SHORT_LEASE_SECONDS]),
+        ("at decode, for prefill to compute it", 3, [limits.VLLM_DECODE_SECONDS, limits.VLLM_UNKNOWN_SECONDS]),
         ("at decode, if prefill has already answered", 3, [limits.VLLM_TRANSFER_SECONDS]),
         ("while two full caches", 3, [limits.VLLM_DEADLOCK_SECONDS]),
     ],

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from kvferry import Prefill
+from kvferry import Prefill, limits
 from kvferry.vllm.cache.groups import Group
-from kvferry.vllm.calls import Decline, Drop, Expect, Receive
+from kvferry.vllm.calls import Copy, Decline, Drop, Expect, Open, Receive, Refuse
 from kvferry.vllm.params import room_of
 from kvferry.vllm.scheduler.core import Scheduler
 from kvferry.vllm.setup import Setup
@@ -158,6 +158,76 @@ def test_the_second_request_of_a_room_waits_for_the_first() -> None:
     server.finish(first)
     server.finish(second)
     assert server.step() == []
+
+
+def samples(**more: Any) -> tuple[Server, list[Any]]:
+    """Returns a server without a prefix cache, at which the first of three samples loads and the second waits to copy that."""
+    server = Server(caches_prefixes=False, **more)
+    made = [server.new(f"{sample}_a", 11, FROM) for sample in range(3)]
+    assert server.schedule(made[0]) is None, "further samples may be on their way"
+    server.now += limits.VLLM_SAMPLES_SECONDS
+    assert [server.schedule(one) for one in made[:2]] == [11, 11]
+    assert [type(call) for call in server.step()] == [Receive]
+    return server, made
+
+
+def test_samples_copy_a_load_only_until_its_request_runs() -> None:
+    server, made = samples()
+    server.scheduler.hear_loads(["0_a"], [])
+    assert server.scheduler.has_calls
+    server.scheduler.allocate("0_a", 0, list)
+    assert server.schedule(made[2], computed=4) == 7
+    blocks = {name: [own] for name, own in server.blocks.items()}
+    assert server.step() == [Copy("1_a", 11, 0, blocks["1_a"], blocks["0_a"]), Copy("2_a", 11, 4, blocks["2_a"], blocks["0_a"])]
+    assert server.schedule(server.new("late", 11, FROM)) == 0
+
+
+@pytest.mark.parametrize("landed", [False, True])
+@pytest.mark.parametrize("fault", ["the load fails", "the first leaves", "the second leaves", "new weights"])
+def test_a_copy_without_a_source_fails_once(fault: str, landed: bool) -> None:
+    server, made = samples()
+    if landed or fault == "the load fails":
+        server.scheduler.hear_loads(["0_a"], ["0_a"] * (fault == "the load fails"))
+    if fault.endswith("leaves"):
+        server.finish(made["second" in fault], Status.FINISHED_ABORTED)
+    elif fault == "new weights":
+        server.scheduler.use(Weights("files b"))
+        assert "1_a" in server.owner.unloaded
+    calls = server.step()
+    server.scheduler.hear_loads(["0_a"], [])
+    assert [call for call in calls + server.step() if isinstance(call, Copy)] == [Copy("1_a", 11, 0, [server.blocks["1_a"]])]
+
+
+def test_another_prompt_does_not_copy_a_load() -> None:
+    server, _ = samples()
+    assert server.schedule(server.new("b", 11, FROM, cache_salt="other")) is None
+
+
+@pytest.mark.parametrize(
+    ("windows", "more", "completes", "copies"),
+    [
+        ([0], {}, True, False),
+        ([0], {"caches_prefixes": False}, True, True),
+        ([0, None, None], {}, True, True),
+        ([0, None], {"checksums": True}, True, False),
+        ([0, None], {"moves_all_groups": False}, False, True),
+        ([0, 0, None], {}, False, True),
+        ([0, 8, None], {}, False, True),
+    ],
+)
+def test_what_decode_may_reuse_depends_on_its_groups(windows: list[Any], more: dict[str, Any], completes: bool, copies: bool) -> None:
+    setup = dataclasses.replace(SETUP, groups=[Group(SIZE, window) for window in windows], **more)
+    assert (setup.completes_prefixes, setup.copies_samples) == (completes, copies)
+
+
+def test_a_refusal_reaches_decode_unless_the_room_is_here() -> None:
+    server = Server()
+    refused = TO_PREFILL | {"transfer_id": "t", "kvferry_refusal": "too long"}
+    server.finish(server.new("a", 1, refused), Status.FINISHED_ABORTED)
+    assert server.step() == [Refuse(room_of("t"), "too long")]
+    server.new("b", 11, TO_PREFILL | {"transfer_id": "u"})
+    server.new("c", 1, refused | {"transfer_id": "u"})
+    assert [type(call) for call in server.step()] == [Open]
 
 
 def test_one_request_of_a_room_is_chosen_before_it_has_blocks() -> None:

@@ -41,6 +41,14 @@ class Abort:
 
 
 @dataclass(frozen=True)
+class Refuse:
+    """Prefill will never open a room."""
+
+    room: int
+    reason: str
+
+
+@dataclass(frozen=True)
 class Expect:
     """A request waits in decode's queue."""
 
@@ -61,6 +69,17 @@ class Receive:
 
 
 @dataclass(frozen=True)
+class Copy:
+    """A request takes its cache from one that has loaded the same prompt, and has not run yet. Workers report it as received."""
+
+    request: str
+    length: int
+    prefix: int  # tokens that this request has already
+    blocks: Blocks
+    source: Blocks | None = None  # None: there is nothing to copy, and the request's load fails
+
+
+@dataclass(frozen=True)
 class Drop:
     """Decode gives up a load."""
 
@@ -77,7 +96,7 @@ class Decline:
     reason: str
 
 
-Call = Open | Send | Abort | Expect | Receive | Drop | Decline
+Call = Open | Send | Abort | Refuse | Expect | Receive | Copy | Drop | Decline
 
 
 @dataclass

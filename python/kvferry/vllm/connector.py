@@ -122,6 +122,11 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
         """Whether a request that was preempted must be computed again before it finishes, because decode takes its blocks."""
         return self._setup.sends
 
+    @property
+    def supports_divergent_local_hybrid_hits(self) -> bool:
+        """Whether decode may count a prefix for which it has the rows of attention, but no state."""
+        return self._setup.completes_prefixes and VLLM.has(features.PREFIXES)
+
     def bind_kv_cache_manager(self, kv_cache_manager: Any) -> None:
         super().bind_kv_cache_manager(kv_cache_manager)
         self._owner.manager = kv_cache_manager
@@ -182,6 +187,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
     @guarded(lambda: None)
     def update_connector_output(self, connector_output: Any) -> None:
         self._scheduler.hear(connector_output.kv_connector_worker_meta, connector_output.finished_sending or ())
+        self._scheduler.hear_loads(connector_output.finished_recving or (), connector_output.failed_recving or ())
 
     def request_finished_all_groups(self, request: Any, block_ids: tuple[list[int], ...]) -> tuple[bool, dict[str, Any] | None]:
         """Is not guarded: after an error, neither keeping the blocks nor freeing them is known to be safe."""

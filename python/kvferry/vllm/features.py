@@ -24,6 +24,7 @@ _WORKERS = "vllm.v1.worker"
 _WORKER = f"{_WORKERS}.gpu_worker"
 _ATTENTION = "vllm.model_executor.layers.attention"
 _MAMBA = "vllm.model_executor.layers.mamba"
+_SERVING = "vllm.entrypoints.generate.base.serving"
 _SOURCES = "vllm.v1.metrics.cache_hit_source"
 
 
@@ -59,7 +60,7 @@ _INTERFACE: list[Need] = [
     *calls(_SCHEDULING, defines(_BASE, "SupportsHMA.request_finished_all_groups")),
     *calls(_WORKERS, _base(f"register_kv_caches {_STEP_HOOKS}")),
     since(_0_35, *calls(_WORKERS, _base("on_kv_cache_ready"))),
-    *calls(_SCHEDULING, members("vllm.v1.outputs", "KVConnectorOutput", "finished_sending failed_recving")),
+    *calls(_SCHEDULING, members("vllm.v1.outputs", "KVConnectorOutput", "finished_sending finished_recving failed_recving")),
     *members("vllm.v1.outputs", "KVConnectorOutput", "kv_connector_worker_meta"),
 ]
 
@@ -103,7 +104,9 @@ _LAYERS: list[Need] = [
 # How the connector learns that a server uses a feature, or one that it refuses.
 _SIGNS = [
     *members(_CONFIG, "VllmConfig", "speculative_config lora_config attention_config cache_config"),
-    *defines(_CONFIG, "AttentionConfig.hisparse_config CacheConfig.cache_dtype KVTransferConfig.kv_connector"),
+    *defines(
+        _CONFIG, "AttentionConfig.hisparse_config CacheConfig.cache_dtype CacheConfig.enable_prefix_caching KVTransferConfig.kv_connector"
+    ),
     *members(_CONFIG, "ParallelConfig", "decode_context_parallel_size prefill_context_parallel_size"),
     *members(_CONFIG, "ModelConfig", "multimodal_config use_mla is_encoder_decoder enable_sleep_mode"),
     *members(_CACHE, "KVCacheConfig", "needs_kv_cache_zeroing"),
@@ -351,6 +354,26 @@ DIRECT = Feature(
     ],
     otherwise="a GPU's cache passes through host memory",
 )
+PREFIXES = Feature(
+    "prefixes of models with state",
+    [
+        *calls(_SCHEDULING, _base("supports_divergent_local_hybrid_hits")),
+        *calls(_SCHEDULING, members("vllm.v1.core.kv_cache_manager", "KVCacheManager", "get_computed_blocks_for_connector")),
+    ],
+    otherwise="with state, each turn of a conversation moves its whole cache",
+)
+FRONTEND = Feature(
+    "requests as clients send them",
+    [
+        *takes(_SERVING, "GenerateBaseServing._with_kv_transfer_rejection_cleanup", "awaitable request raw_request"),
+        *members(_SERVING, "GenerateBaseServing", "engine_client create_error_response _get_data_parallel_rank"),
+        *takes(
+            "vllm.v1.engine.async_llm", "AsyncLLM.notify_kv_transfer_request_rejected", "request_id kv_transfer_params data_parallel_rank"
+        ),
+        *members(_SERVING, "ErrorResponse", "error"),
+    ],
+    otherwise="media need the same path of the model on both sides, and decode waits for a request that prefill has refused",
+)
 POLLING = Feature(
     "polls between steps",
     [since(_0_35, *calls(_WORKERS, _base("supports_transfer_polling")))],
@@ -399,7 +422,7 @@ CONTRACT = Contract(
     core=CORE,
     features=(
         RANKS, LATENTS, QUANTIZED, LOADED, WINDOWS, STATE, WHOLE_PAGES, DRAFTS, TURNS, MEDIA, ADAPTERS, WEIGHTS, RESETS, MULTI, CHECKSUMS,
-        ROWS, DIRECT, POLLING, CONTACT, METRICS, GOODBYE,
+        ROWS, DIRECT, PREFIXES, FRONTEND, POLLING, CONTACT, METRICS, GOODBYE,
     ),
     counterparts=[news.CONNECTOR],
     unknown=news.unknown_calls,

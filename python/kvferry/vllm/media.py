@@ -47,11 +47,20 @@ class Support:
 
 def of(request: Any) -> Media:
     """Returns the media that a request of vLLM has."""
-    # The identifier of an image is a hash of its content.
+    # The identifier of an image is a hash of its content and of the model's path.
     items = [[f.modality, f.identifier, f.mm_position.offset, f.mm_position.length] for f in request.mm_features]
     if not items:
         return Media()
     return Media(identity.digest(json.dumps(items).encode()).hex(), max(offset + length for _, _, offset, length in items))
+
+
+def portable(request: Any, count: int, digest: str) -> str:
+    """Returns a digest of a request's media that has nothing private to this server, or "".
+
+    count, digest: of the media in the HTTP request. If vLLM has found more, some are in a form that the digest does not cover.
+    """
+    places = [[f.modality, f.mm_position.offset, f.mm_position.length] for f in request.mm_features]
+    return identity.digest(digest.encode(), json.dumps(places).encode()).hex() if 0 < len(places) <= count else ""
 
 
 def obstacle(request: Any, at_prefill: Media | None, support: Support) -> str:

@@ -25,7 +25,6 @@ CONNECTOR = Counterpart(
         "get_finished_count": "every worker reports, as by default",
         "has_unordered_loads": "only decode loads, as by default",
         "set_host_xfer_buffer_ops": "the ring has its own copies",
-        "supports_divergent_local_hybrid_hits": "decode takes only a prefix that all its cache groups have",
         "supports_sleep_mode": "sleep works, as by default",
     },
 )

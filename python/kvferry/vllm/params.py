@@ -7,6 +7,7 @@ Only fields that common routers pass on are read and written:
                  remote_host and remote_port or remote_bootstrap_addr
 
 Prefill's answer also has remote_media, which decode needs only if it does not get the prompt's media.
+The server's own HTTP process adds the fields of frontend.py.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ from .media import Media
 ID_CHARACTERS = 1024
 # The value of remote_media for a prompt of text. Some routers drop empty fields.
 NO_MEDIA = "none"
+# From the HTTP process: the number and a digest of a request's media, and why it has refused a request.
+SENT_MEDIA, REFUSAL = "kvferry_media", "kvferry_refusal"
 
 
 class ParamsError(ValueError):
@@ -35,6 +38,7 @@ class Send:
     """Prefill: another server decodes the request."""
 
     transfer_id: str | None  # None: decode learns the request's own id from the answer
+    refusal: str = ""  # the request only stands for one that the HTTP process has refused
 
 
 @dataclass(frozen=True)
@@ -58,7 +62,7 @@ def read(params: Any) -> Send | Receive | None:
     if sends and receives:
         raise ParamsError("do_remote_decode and do_remote_prefill: got both true, want one of them")
     if sends:
-        return Send(_identifier(params, "transfer_id"))
+        return Send(_identifier(params, "transfer_id"), _identifier(params, REFUSAL) or "")
     if not receives:
         return None
     transfer, request = _identifier(params, "transfer_id"), _identifier(params, "remote_request_id")
@@ -108,13 +112,23 @@ def instance_of(engine_id: str) -> str:
     return name + rank
 
 
+def sent_media(params: Mapping[Any, Any]) -> tuple[int, str]:
+    """Returns the number and the digest of the media that the client has sent, or zero values if they are unknown."""
+    return _counted(params.get(SENT_MEDIA))
+
+
 def _media(params: Mapping[Any, Any]) -> Media | None:
     """Returns prefill's media. An invalid value counts as unknown, because a ParamsError would make decode compute the prompt."""
     value = params.get("remote_media")
     if value == NO_MEDIA:
         return Media()
+    end, digest = _counted(value)
+    return Media(digest, end) if digest else None
+
+
+def _counted(value: Any) -> tuple[int, str]:
     found = re.fullmatch("([0-9]{1,10}):([0-9a-f]{64})", value) if isinstance(value, str) else None
-    return Media(found[2], int(found[1])) if found else None
+    return (int(found[1]), found[2]) if found else (0, "")
 
 
 def _contact(params: Mapping[Any, Any]) -> str:

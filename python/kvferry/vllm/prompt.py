@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import array
 import copy
+import functools
 import secrets
 from dataclasses import dataclass, field
 from typing import Any
@@ -20,6 +21,8 @@ class Prompt:
     length: int
     hash: bytes  # of all that the cache depends on
     label: Label = field(default=NO_LABEL, compare=False)  # each side has its own
+    # With media, `hash` depends on the model's path. It is compared only if a side has no portable hash.
+    portable_hash: bytes = b""
 
 
 @dataclass(frozen=True)
@@ -31,17 +34,21 @@ class Description:
     salt: str
     media: str
     label: Label
+    portable_media: str = ""
 
     def prompt(self, weights: Weights, adapter: str = "") -> Prompt:
         """Returns the prompt as these weights compute it. adapter: from `Adapters`."""
-        return Prompt(self.length, identity.Inputs(self.tokens, adapter, self.salt, self.media).hash(weights), self.label)
+        inputs = functools.partial(identity.Inputs, self.tokens, adapter, self.salt)
+        portable = inputs(self.portable_media).hash(weights) if self.portable_media else b""
+        return Prompt(self.length, inputs(self.media).hash(weights), self.label, portable)
 
 
-def describe(request: Any, media: str = "", left: int = 0) -> Description:
+def describe(request: Any, media: str = "", left: int = 0, portable_media: str = "") -> Description:
     """Describes a request of vLLM, alike on prefill and decode.
 
     media: `Media.digest`.
     left: see `Setup`. The transfer ends before these tokens.
+    portable_media: from `media.portable`.
     """
     embeddings = b"" if request.prompt_embeds is None else request.prompt_embeds.float().contiguous().cpu().numpy().tobytes()
     tokens = identity.digest(array.array("q", request.prompt_token_ids or ()).tobytes(), embeddings)
@@ -50,7 +57,7 @@ def describe(request: Any, media: str = "", left: int = 0) -> Description:
     is_whole = left and (request.sampling_params or request.pooling_params).skip_reading_prefix_cache
     length = 0 if is_whole or (left and is_mixed) else max(0, request.num_prompt_tokens - left)
     label = Label(request.request_id, (request.trace_headers or {}).get("traceparent", ""))
-    return Description(length, tokens, request.cache_salt or "", media, label)
+    return Description(length, tokens, request.cache_salt or "", media, label, portable_media)
 
 
 def isolate(request: Any) -> None:

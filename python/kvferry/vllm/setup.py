@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -12,6 +13,8 @@ from . import features, media, usage, versions
 from .cache.groups import Group
 from .cache.part import EIGHT_BITS, UNQUANTIZED
 from .params import instance_of
+
+_MOONCAKE_LIMIT = "VLLM_MOONCAKE_ABORT_REQUEST_TIMEOUT"
 
 
 @dataclass(frozen=True)
@@ -26,8 +29,10 @@ class Setup:
     longest: int  # tokens of a request
     workers: int
     sizes: Mapping[str, int]  # of the server, as routers pass them on
-    prefill_limit: float = limits.VLLM_PREFILL_SECONDS
+    prefill_limit: float = limits.ROOM_SECONDS  # as with vLLM's connectors, only the lease limits the wait in decode's queue
     decode_limit: float = limits.VLLM_DECODE_SECONDS
+    unknown_limit: float = 0  # for a request that prefill does not have; 0: the default
+    lease: float = 0  # 0: the defaults
     adapters: int = 1  # the number of LoRA adapters that a worker holds
     numbers_prompts: bool = True  # the name of a request tells which prompt of a list it has
     media_support: media.Support = field(default_factory=media.Support)
@@ -35,6 +40,24 @@ class Setup:
     lookahead: int = 0  # the tokens after its own that a draft model reads for a row of its cache
     vocabulary: int = 0
     checksums: bool = False  # vLLM sums each cache, and compares the sums at decode
+    caches_prefixes: bool = True
+    moves_all_groups: bool = True
+
+    @property
+    def completes_prefixes(self) -> bool:
+        """Whether decode can use a prefix of which only full attention has the rows, because a load always brings the state.
+
+        A second group of rows could lack a part of that prefix, and no load would fill it.
+        """
+        return self.moves_all_groups and [group.window for group in self.groups if group.window is not None] == [0]
+
+    @property
+    def copies_samples(self) -> bool:
+        """Whether the further samples of a prompt copy the first one's load, because the prefix cache would not give it to them.
+
+        vLLM would fail such a copy if it compares checksums.
+        """
+        return not self.checksums and (not self.caches_prefixes or any(group.window != 0 for group in self.groups))
 
     @property
     def left(self) -> int:
@@ -100,7 +123,12 @@ def read(config: Any, cache: Any) -> Setup:
 
     check(config)
     transfer, parallel = config.kv_transfer_config, config.parallel_config
-    limit, dcp = _seconds(transfer.get_from_extra_config("limit", None)), parallel.decode_context_parallel_size
+    limit, lease = (
+        _seconds(f"{name} in kv_connector_extra_config", transfer.get_from_extra_config(name, None))
+        for name in ("limit", "kv_lease_duration")
+    )
+    mooncakes = _seconds(_MOONCAKE_LIMIT, os.environ.get(_MOONCAKE_LIMIT))
+    dcp = parallel.decode_context_parallel_size
     groups = [versions.group(group, dcp) for group in cache.transfer_groups]
     if cache.needs_kv_cache_zeroing or any(group.replayed for group in groups):
         features.verdict().require(features.LOADED, "such a cache")
@@ -116,8 +144,10 @@ def read(config: Any, cache: Any) -> Setup:
         longest=config.model_config.max_model_len,
         workers=parallel.world_size,
         sizes={"tp_size": parallel.tensor_parallel_size, "pp_size": parallel.pipeline_parallel_size, "dcp_size": dcp},
-        prefill_limit=limit or limits.VLLM_PREFILL_SECONDS,
-        decode_limit=limit or limits.VLLM_DECODE_SECONDS,
+        prefill_limit=limit or limits.ROOM_SECONDS,
+        decode_limit=limit or mooncakes or limits.VLLM_DECODE_SECONDS,
+        unknown_limit=limit,
+        lease=lease,
         adapters=config.lora_config.max_cpu_loras if config.lora_config else 1,
         numbers_prompts=not vllm.envs.VLLM_USE_RUST_FRONTEND,
         media_support=media.Support.of(config.model_config),
@@ -125,11 +155,13 @@ def read(config: Any, cache: Any) -> Setup:
         lookahead=config.num_prefill_lookahead_tokens if drafts else 0,
         vocabulary=config.model_config.get_vocab_size() if drafts else 0,
         checksums=getattr(transfer, "enable_kv_checksum", False),
+        caches_prefixes=bool(config.cache_config.enable_prefix_caching),
+        moves_all_groups=len(groups) == len(cache.kv_cache_groups),
     )
 
 
-def _seconds(given: Any) -> float:
-    """Returns the setting `limit`, or 0 if there is none."""
+def _seconds(name: str, given: Any) -> float:
+    """Returns a setting in seconds, or 0 if there is none."""
     if given is None:
         return 0
     try:
@@ -137,4 +169,4 @@ def _seconds(given: Any) -> float:
             return float(given)
     except (TypeError, ValueError):
         pass
-    raise UnsupportedError(f"limit in kv_connector_extra_config: got {given!r}, want a number of seconds above 0")
+    raise UnsupportedError(f"{name}: got {given!r}, want a number of seconds above 0")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -60,7 +60,7 @@ class Scheduler:
         self._requests: dict[str, _Request] = {}
         # Requests whose media only prefill has, each with the first token that decode may compute.
         self._without_media: dict[str, int] = {}
-        self._sends, self._receives = Sends(setup), Receives(setup.replayed)
+        self._sends, self._receives = Sends(setup), Receives(setup.replayed, setup.copies_samples)
         self._unrouted: float = 0  # the requests without parameters; infinite after one with
         self._lacks_blocks = False  # in this step, vLLM has asked about a request and then not admitted it
         self._shortage = Shortage()
@@ -90,16 +90,20 @@ class Scheduler:
         self._count_unrouted(wish)
         if wish is None:
             return
+        if isinstance(wish, params.Send) and wish.refusal and wish.transfer_id:
+            self._sends.refuse(wish.transfer_id, wish.refusal)
+            return
         own = media.of(request)
         hashed = wish.media if isinstance(wish, params.Receive) and wish.media and not own.digest else own
-        description = prompt.describe(request, hashed.digest, self._setup.left)
+        portable = media.portable(request, *params.sent_media(request.kv_transfer_params))
+        description = prompt.describe(request, hashed.digest, self._setup.left, portable)
         self._requests[name] = _Request(description, request.lora_request, own)
         found = description.prompt(self._weights, adapter)
         place = names.place(name, self._setup.numbers_prompts)
         if isinstance(wish, params.Receive):
             self._sends.decodes = True
             if place.is_first:
-                self._receives.begin(name, wish, found)
+                self._receives.begin(name, wish, found, self._clock() if place.prompt != name else None)
             if not own.digest:
                 self._begin_without_media(request, wish.media)
         # Without a transfer, the answer has no parameters, and decode computes the prompt.
@@ -131,7 +135,8 @@ class Scheduler:
 
     def match(self, name: str, computed: int) -> int | None:
         """Returns how many tokens can be loaded after the `computed` ones, or None to ask again later."""
-        tokens = self._receives.match(name, computed) if self._sends.may_begin(name, self._clock()) else None
+        now = self._clock()
+        tokens = self._receives.match(name, computed, now) if self._sends.may_begin(name, now) else None
         self._lacks_blocks |= tokens is not None
         return tokens
 
@@ -175,6 +180,11 @@ class Scheduler:
         self._sends.end(sent)
         if news is not None:
             self._sends.hear(news, self._clock())
+
+    def hear_loads(self, ended: Iterable[str], failed: Collection[str]) -> None:
+        """Records the loads that have ended at all workers."""
+        for name in ended:
+            self._receives.hear(name, name in failed)
 
     def release(self, reason: str, after: float = 0, lasts: bool = False) -> None:
         """Drops the caches that prefill keeps, unless decode takes them within `after` seconds. Their blocks are free a few steps later.

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
+from ... import limits
 from ...room import Prefill
 from .. import params
-from ..calls import Blocks, Call, Decline, Drop, Expect, Receive
+from ..calls import Blocks, Call, Copy, Decline, Drop, Expect, Receive
 from ..prompt import Prompt
 
 
@@ -27,6 +28,10 @@ class _Room:
     requests: set[str] = field(default_factory=set)  # unfinished requests with this room number
     loading: str = ""  # the request that is loading, or will load when it has blocks
     used: bool = False
+    gathers_until: float = 0  # further samples may still come
+    source: Receive | None = None  # the load, while other requests may copy it
+    # By request. They go with the first step after the load, whose forward pass changes the state in the source.
+    copies: dict[str, Copy] = field(default_factory=dict)
 
 
 @dataclass
@@ -35,23 +40,25 @@ class _Request:
     prompt: Prompt
     state: _State = _State.WAITS
     prefix: int = 0  # locally cached tokens at the time of the match, in whole blocks
+    copies: bool = False  # it takes the cache from the request that loads
 
 
 class Receives:
     """The requests that other servers prefill."""
 
-    def __init__(self, replayed: int = 0) -> None:
-        """replayed: see `Setup`."""
-        self._replayed = replayed
+    def __init__(self, replayed: int = 0, copies_samples: bool = False) -> None:
+        """The arguments are as in `Setup`."""
+        self._replayed, self._copies_samples = replayed, copies_samples
         self._calls: list[Call] = []  # for the workers
         self._requests: dict[str, _Request] = {}
         self._rooms: dict[int, _Room] = {}
         self._new: list[_Room] = []  # since the last calls were taken
+        self._due: list[_Room] = []  # those whose copies go with the next calls
 
     @property
     def has_calls(self) -> bool:
         """Whether calls are pending. A paused server makes steps only for them."""
-        return bool(self._calls or self._new)
+        return bool(self._calls or self._new or self._due)
 
     @property
     def waits(self) -> bool:
@@ -62,12 +69,14 @@ class Receives:
         """Reports whether a request has got blocks for a load, and has not moved on."""
         return name in self._requests and self._requests[name].state is _State.LOADS
 
-    def begin(self, name: str, wish: params.Receive, prompt: Prompt) -> None:
-        """Registers a new request."""
+    def begin(self, name: str, wish: params.Receive, prompt: Prompt, sampled: float | None = None) -> None:
+        """Registers a new request. sampled: the time, if it is one of several samples."""
         if (room := self._rooms.get(wish.room)) is None:
             room = self._rooms[wish.room] = _Room(wish.room, Prefill(wish.instance, opened=wish.computed, contact=wish.contact))
             self._new.append(room)
         room.requests.add(name)
+        if sampled is not None and self._copies_samples:
+            room.gathers_until = sampled + limits.VLLM_SAMPLES_SECONDS
         self._requests[name] = _Request(room, prompt)
 
     def renew(self, name: str, prompt: Prompt, reason: str) -> bool:
@@ -79,11 +88,10 @@ class Receives:
         if request is None or request.state is _State.OVER:
             return False
         request.prompt = prompt
-        if request.state is _State.LOADS:
-            self._calls.append(Drop(name, reason))
-        return request.room.loading == name
+        self._drop(name, request, reason)
+        return request.room.loading == name or request.copies
 
-    def match(self, name: str, computed: int) -> int | None:
+    def match(self, name: str, computed: int, now: float = 0) -> int | None:
         """Returns how many tokens can be loaded after the `computed` ones, or None to ask again later."""
         request = self._requests.get(name)
         if request is None or request.state is _State.OVER:
@@ -94,13 +102,14 @@ class Receives:
             self._end(name, request, "its load has failed")
             return None
         room = request.room
-        if room.loading not in ("", name):
+        request.copies = room.source is not None and room.source.prompt == request.prompt
+        if not request.copies and (room.loading not in ("", name) or now < room.gathers_until):
             return None  # after the other load, shared tokens will be in the prefix cache
-        if room.used or computed >= request.prompt.length:
+        if (room.used and not request.copies) or computed >= request.prompt.length:
             return 0
         if computed > max(0, request.prompt.length - self._replayed):
             return 0  # a load would lack the part of the window before the prefix. vLLM computes that window and the few tokens after it
-        room.loading, request.prefix = name, computed
+        room.loading, request.prefix = room.loading if request.copies else name, computed
         return request.prompt.length - computed
 
     def allocate(self, name: str, loaded: int, blocks: Callable[[], Blocks]) -> None:
@@ -111,14 +120,29 @@ class Receives:
         if loaded == 0:
             self._end(name, request, "decode computes the prompt itself")
         elif request.state is _State.WAITS:
-            room = request.room
+            room, own = request.room, blocks()
             room.used, request.state = True, _State.LOADS
-            self._calls.append(Receive(name, room.number, room.prefill, request.prompt, request.prefix, blocks()))
+            if request.copies:
+                room.copies[name] = Copy(name, request.prompt.length, request.prefix, own)
+            else:
+                self._calls.append(load := Receive(name, room.number, room.prefill, request.prompt, request.prefix, own))
+                room.source = load if self._copies_samples else None
+
+    def hear(self, name: str, failed: bool) -> None:
+        """Records that a load has ended."""
+        if (request := self._requests.get(name)) and request.room.loading == name and request.room.source is not None:
+            self._due.append(request.room)
+            if failed:
+                request.room.source = None
 
     def take_calls(self) -> list[Call]:
         """Returns the pending calls. Prefill learns of the new requests that are still in the queue."""
-        calls = [*self._calls, *(Expect(room.number, room.prefill) for room in self._new if not room.used)]
-        self._calls, self._new = [], []
+        calls: list[Call] = []
+        for room in self._due:
+            calls += [replace(copy, source=room.source.blocks if room.source else None) for copy in room.copies.values()]
+            room.source, room.copies = None, {}
+        calls += [*self._calls, *(Expect(room.number, room.prefill) for room in self._new if not room.used)]
+        self._calls, self._new, self._due = [], [], []
         return calls
 
     def finish(self, name: str, reason: str) -> None:
@@ -126,12 +150,22 @@ class Receives:
         request = self._requests.pop(name, None)
         if request is None:
             return
-        if request.state is _State.LOADS:
-            self._calls.append(Drop(name, reason))
+        self._drop(name, request, reason)
         self._end(name, request, reason)
         request.room.requests.discard(name)
         if not request.room.requests:
             del self._rooms[request.room.number]
+
+    def _drop(self, name: str, request: _Request, reason: str) -> None:
+        """Aborts a request's load or copy, if it has one, and the copies from it."""
+        room = request.room
+        if copy := room.copies.pop(name, None):
+            self._calls.append(copy)
+        elif request.state is _State.LOADS and not request.copies:
+            self._calls.append(Drop(name, reason))
+            if room.source is not None:
+                room.source = None
+                self._due.append(room)
 
     def _end(self, name: str, request: _Request, reason: str) -> None:
         """Detaches a request from its room. Declines an unused room that no other request waits for, so that prefill does not wait."""

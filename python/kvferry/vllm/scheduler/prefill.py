@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 
 from ... import limits
 from .. import params
-from ..calls import Abort, Blocks, Call, News, Open, Send
+from ..calls import Abort, Blocks, Call, News, Open, Refuse, Send
 from ..prompt import Prompt
 from ..setup import Setup
 from .names import Place
@@ -85,6 +85,11 @@ class Sends:
         if room.is_known:
             self._open(room)
         return True
+
+    def refuse(self, transfer: str, reason: str) -> None:
+        """Tells decode of a request that will not come, unless another one has brought its room."""
+        if transfer not in self._by_key:
+            self.calls.append(Refuse(params.room_of(transfer), reason))
 
     def renew(self, name: str, prompt: Prompt, reason: str) -> None:
         """Replaces a request's prompt after its hash has changed. An open room has the old hash, and is aborted."""

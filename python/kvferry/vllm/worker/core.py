@@ -15,10 +15,10 @@ from ...device import DeviceEngine, gpu
 from ...device.cache import device
 from .. import features, host, setup, versions
 from ..callers import caller
-from ..calls import Abort, Call, Decline, Drop, Expect, Open, Receive, Send
+from ..calls import Abort, Call, Copy, Decline, Drop, Expect, Open, Receive, Refuse, Send
 from ..params import instance_of
 from ..stats import Numbers
-from . import sleep
+from . import copies, sleep
 from .decode import Receiver
 from .described import Described
 from .prefill import Sender
@@ -50,15 +50,22 @@ class Worker:
         tables = described.layout.tables
         mark = functools.partial(gpu.after_queued, self._device) if described.written_late and self._device is not None else None
         self.sender = Sender(self._attach("prefill"), tables, self.numbers, settings, mark) if settings.sends else None
-        self.receiver = Receiver(self._attach("decode"), tables, self.numbers, settings, is_first) if settings.receives else None
+        copy = functools.partial(copies.copy, described.layout)
+        self.receiver = Receiver(self._attach("decode"), tables, self.numbers, settings, is_first, copy) if settings.receives else None
         stopping.listen()
         if unannounced is not None:
             sleep.follow(unannounced, self.release, self.restore)
         self._acts: dict[type, Callable[[Any], None]] = {}
         if sender := self.sender:
-            self._acts |= {Open: sender.open, Send: sender.send, Abort: sender.abort}
+            self._acts |= {Open: sender.open, Send: sender.send, Abort: sender.abort, Refuse: sender.refuse}
         if receiver := self.receiver:
-            self._acts |= {Expect: receiver.expect, Receive: receiver.receive, Drop: receiver.drop, Decline: receiver.decline}
+            self._acts |= {
+                Expect: receiver.expect,
+                Receive: receiver.receive,
+                Drop: receiver.drop,
+                Decline: receiver.decline,
+                Copy: receiver.copy,
+            }
 
     def _attach(self, role: Role) -> Engine:
         """Attaches one role. A server with both is two instances, and requests name only the one for prefill."""

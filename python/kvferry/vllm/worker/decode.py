@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from ... import limits
@@ -13,7 +14,7 @@ from ...pair import is_gone
 from ...room import Cause, Prefill, Room, State
 from .. import checksums
 from ..cache.tables import Tables
-from ..calls import Decline, Drop, Expect, Receive
+from ..calls import Copy, Decline, Drop, Expect, Receive
 from ..setup import Setup
 from ..stats import Numbers
 
@@ -30,9 +31,12 @@ class _Load:
 class Receiver:
     """The rooms of decode."""
 
-    def __init__(self, engine: Engine, tables: Tables, numbers: Numbers, setup: Setup, is_first: bool) -> None:
-        """is_first: this worker speaks for the server."""
-        self.engine = engine
+    def __init__(
+        self, engine: Engine, tables: Tables, numbers: Numbers, setup: Setup, is_first: bool, copy: Callable[[Copy], None] | None = None
+    ) -> None:
+        """is_first: this worker speaks for the server. copy: queues a copy within the cache, before the model's next work."""
+        self.engine, self._copy = engine, copy
+        self._copied: dict[str, bool] = {}  # by request, whether that has succeeded
         self._tables, self._numbers, self._setup, self._is_first = tables, numbers, setup, is_first
         self._drought = Drought()
         self._loads: dict[str, _Load] = {}  # by request
@@ -63,6 +67,9 @@ class Receiver:
                     hash=prompt.hash,
                     limit=limit,
                     label=prompt.label,
+                    portable_hash=prompt.portable_hash,
+                    concurrent=not call.prefill.opened,
+                    wait=min(limit, self._setup.unknown_limit or limits.VLLM_UNKNOWN_SECONDS),
                 )
         except ValueError as error:
             reason = str(error)
@@ -74,6 +81,13 @@ class Receiver:
         room.quiet = True
         room.fail(Cause("not-paired", reason))
         return room
+
+    def copy(self, call: Copy) -> None:
+        """Gives a request the cache that another one has loaded."""
+        self._copied[call.request] = False  # also after an exception, or vLLM would wait for ever
+        if call.source is not None and self._copy is not None:
+            self._copy(call)
+            self._copied[call.request] = True
 
     def decline(self, call: Decline) -> None:
         """Notifies prefill that decode will not fetch a request's cache."""
@@ -100,7 +114,8 @@ class Receiver:
                 failed.add(name)
                 if not load.dropped:
                     log.warning("request %s did not receive prefill's cache: %s", name, load.room.cause)
-        return finished, failed
+        copied, self._copied = self._copied, {}
+        return finished | set(copied), failed | {name for name, succeeded in copied.items() if not succeeded}
 
     def take_checksums(self) -> dict[str, bytes]:
         """Returns vLLM's checksums that came with the loads which `finished` has reported since the last call."""

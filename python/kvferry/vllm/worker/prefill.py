@@ -9,10 +9,10 @@ from typing import Any
 from ... import limits
 from ...client import Engine
 from ...device import COMPUTED
-from ...room import Room, State
+from ...room import Prefill, Room, State
 from .. import checksums
 from ..cache.tables import Tables
-from ..calls import Abort, News, Open, Send
+from ..calls import Abort, News, Open, Refuse, Send
 from ..setup import Setup
 from ..stats import Numbers
 
@@ -43,9 +43,14 @@ class Sender:
             hash=call.prompt.hash,
             limit=self._setup.prefill_limit,
             label=call.prompt.label,
-            lease=limits.VLLM_LEASE_SECONDS,
-            starved_lease=limits.VLLM_SHORT_LEASE_SECONDS,
+            lease=self._setup.lease or limits.VLLM_LEASE_SECONDS,
+            starved_lease=self._setup.lease or limits.VLLM_SHORT_LEASE_SECONDS,
+            portable_hash=call.prompt.portable_hash,
         )
+
+    def refuse(self, call: Refuse) -> None:
+        """Fails a room that will never be opened."""
+        self.engine.decline(call.room, Prefill(), call.reason)
 
     def send(self, call: Send) -> None:
         """Names a request's blocks. The scheduler has its token, so the model has computed them, whatever the GPU works on by now."""
