@@ -80,7 +80,7 @@ class Oracle:
     """Computes expected answers with transformers, one prompt at a time and without a prefix cache."""
 
     def __init__(self, folder: Path) -> None:
-        model: Any = AutoModelForImageTextToText if (folder / "preprocessor_config.json").exists() else LlamaForCausalLM
+        model: Any = AutoModelForImageTextToText if any(folder.glob("*processor_config.json")) else LlamaForCausalLM
         self._model = model.from_pretrained(folder, dtype=torch.float32).eval()
         self._answers: dict[tuple[int, ...], list[int]] = {}
         # The models are small. Several threads would wait for each other, and for the servers.

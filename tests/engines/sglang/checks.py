@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from .. import quick_start, selftest, stops
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
-from . import beside, corrupt, deployments, features, media, nodes, pauses, platforms, refusals, rolling, strays, traffic, updates
+from . import beside, corrupt, deployments, features, media, mixed, nodes, pauses, platforms, refusals, rolling, strays, traffic, updates
 from .lab import Lab
 from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Role, role_environment
 
@@ -111,6 +111,7 @@ CHECKS = (
     Check("stages", deployments.stages),
     Check("strays", strays.ended),
     Check("images", media.images),
+    Check("mixed", mixed.run),
     Check("optimistic", beside.optimistic),
     Check("dp-attention", beside.dp_attention),
     Check("corrupt", corrupt.handled),

@@ -53,7 +53,7 @@ def images(lab: Lab) -> str:
 def check(servers: Pair, model: Path, seed: int) -> list[int]:
     """Raises unless a request with an image gets its cache and the right tokens, which it returns."""
     want = vision.answer(model, seed)
-    _check_arrived(servers, servers.send(_body(servers, vision.inline(seed)))[1], want)
+    _check_arrived(servers, servers.send(with_image(servers, vision.inline(seed)))[1], want)
     return want
 
 
@@ -62,13 +62,13 @@ def _check_arrived(servers: Pair, answer: Answer, want: list[int]) -> None:
     assert answer.content["meta_info"]["id"] in request_ids(servers.decode.process.log.read_text(), "decode"), "no cache has arrived"
 
 
-def _body(servers: Pair, image: str) -> dict[str, object]:
+def with_image(servers: Pair, image: str) -> dict[str, object]:
     return servers.body([]) | {"input_ids": None, "text": vision.TEXT, "image_data": image}
 
 
 def _other_image(servers: Pair) -> None:
     """Two images of one size, under one room number."""
-    body = _body(servers, vision.inline(1))
+    body = with_image(servers, vision.inline(1))
     with ThreadPoolExecutor(1) as thread:
         thread.submit(servers.prefill.generate, body)
         answer = servers.decode.generate(body | {"image_data": vision.inline(2)})
@@ -77,7 +77,7 @@ def _other_image(servers: Pair) -> None:
 
 def _send(servers: Pair, image: str, first: int) -> list[Answer]:
     """Sends a request to prefill (0) or decode (1), and a second later to the other."""
-    body, both = _body(servers, image), (servers.prefill, servers.decode)
+    body, both = with_image(servers, image), (servers.prefill, servers.decode)
 
     def send(at: int) -> Answer:
         time.sleep(at != first)

@@ -65,12 +65,15 @@ Role = Literal["kv_producer", "kv_consumer"]
 class Engine:
     """One engine, which runs in the thread that calls `step`."""
 
-    def __init__(self, role: Role, model: Path, name: str, places: Places = FULL, ahead: int = 0, policy: str = "recompute") -> None:
+    def __init__(
+        self, role: Role, model: Path, name: str, places: Places = FULL, ahead: int = 0, policy: str = "recompute", caching: bool = True
+    ) -> None:
         """model: a model's folder. Only its configuration is read.
 
         places: each layer's cache group and window.
         ahead: how many steps are scheduled before the scheduler gets an earlier step's result.
         policy: vLLM's kv_load_failure_policy.
+        caching: whether it has a prefix cache.
         """
         self.name = name
         self._ahead = ahead
@@ -84,7 +87,7 @@ class Engine:
         )  # fmt: skip
         config = EngineArgs(
             model=str(model), dtype="float32", enforce_eager=True, max_model_len=LONGEST, block_size=BLOCK, max_num_seqs=8,
-            max_num_batched_tokens=CHUNK, async_scheduling=ahead > 0, kv_transfer_config=transfer,
+            max_num_batched_tokens=CHUNK, async_scheduling=ahead > 0, kv_transfer_config=transfer, enable_prefix_caching=caching,
         ).create_engine_config()  # fmt: skip
         config.scheduler_config.async_scheduling = ahead > 0  # the CPU platform turns it off
         config.cache_config.num_gpu_blocks = BLOCKS

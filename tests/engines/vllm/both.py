@@ -24,12 +24,12 @@ FROM_PREFILL = {"do_remote_prefill": True}
 class Both:
     """Both engines, with helpers that run requests on them."""
 
-    def __init__(self, model: Path, places: Places = FULL, ahead: int = 0, policy: str = "recompute") -> None:
-        """Starts both. places, ahead, policy: as for `Engine`."""
+    def __init__(self, model: Path, places: Places = FULL, ahead: int = 0, policy: str = "recompute", caching: bool = True) -> None:
+        """Starts both. The other arguments are as for `Engine`."""
         # Nodes find each other through this folder, and each pair keeps to itself.
         with mock.patch.object(tempfile, "tempdir", tempfile.mkdtemp()), mock.patch.dict(os.environ, KVFERRY_RING_MIB="8"):
             self.prefill = Engine("kv_producer", model, f"prefill-{secrets.token_hex(4)}", places, ahead)
-            self.decode = Engine("kv_consumer", model, f"decode-{secrets.token_hex(4)}", places, ahead, policy)
+            self.decode = Engine("kv_consumer", model, f"decode-{secrets.token_hex(4)}", places, ahead, policy, caching)
         self._model, self._requests = model, 0
         self.until_moving()
 
@@ -69,6 +69,15 @@ class Both:
         name = f"request-{self._requests}"
         engine.ask(name, prompt, params, tokens)
         return name
+
+    def ask_samples(self, prompt: Sequence[int], params: object, count: int, tokens: int = 1) -> list[str]:
+        """Adds the samples of one prompt at decode, with a step after each as if they came slowly. Returns their names."""
+        self._requests += 1
+        names = [f"{sample}_request-{self._requests}" for sample in range(count)]
+        for name in names:
+            self.decode.ask(name, prompt, params, tokens)
+            self.step()
+        return names
 
     def step(self) -> None:
         """Runs a step of both engines. As vLLM does, it then lets other threads run if nothing was computed."""

@@ -57,9 +57,12 @@ class Chance:
             self._random.choice((self._both.prefill, self._both.decode)).step()
 
     def _go_on(self) -> None:
-        """Forwards prefill's finished requests to decode, sometimes twice and sometimes with a different prompt."""
+        """Forwards prefill's finished requests to decode, sometimes as samples, twice, or with a different prompt."""
         for name in [name for name in self._next if name in self._both.prefill.answers]:
             prompt, params = self._next.pop(name), self._both.prefill.answers[name]
+            if self._random.random() < 0.25:
+                self._open += [(self._both.decode, sample) for sample in self._both.ask_samples(prompt, params, 3, tokens=2)]
+                continue
             for _ in range(self._random.choice((1, 1, 1, 2))):
                 self._ask(self._both.decode, self._random.choice((prompt, prompt, prompt, prompt, self._prompt())), params)
 

@@ -13,7 +13,7 @@ from .. import selftest
 from ..fault import build_without_copying
 from ..lab import ROOT, request_ids
 from ..models import WIDE_HEADS
-from . import NEWEST, deployments, faults, multi, platforms, reliances, rolling, text_only, traffic, updates
+from . import NEWEST, deployments, faults, media, mixed, multi, platforms, reliances, rolling, strays, traffic, updates
 from .compare import compare
 from .getting_started import one_host, walk
 from .lab import Lab
@@ -121,7 +121,11 @@ CHECKS = (
     Check("sleep", lambda lab: updates.reset(lab, with_adapters(lab), "/sleep?level=1", undo="/wake_up")),
     Check("weights", lambda lab: updates.weights(lab, with_adapters(lab))),
     Check("adapters", lambda lab: updates.adapters(lab, with_adapters(lab))),
-    Check("text-only", text_only.images),
+    Check("text-only", media.text_only),
+    Check("images", media.elsewhere),
+    Check("strays", strays.ended),
+    Check("state", deployments.with_state),
+    Check("mixed", mixed.run),
     Check("compare", compare),
     Check("selftest-engine", lambda lab: selftest.on_cpu(lab, "vllm")),
 )

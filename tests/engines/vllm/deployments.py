@@ -6,12 +6,13 @@ import os
 import time
 from collections.abc import Sequence
 
+from .. import tiny
 from ..models import WIDE_HEADS, prompts
 from ..requests import Answer
-from . import routers
+from . import routers, tiny_pairs
 from .lab import Lab
-from .servers import KVFERRY, STAGES_ON_CPU, Pair, Role
-from .tiny_pairs import check_moved, fresh
+from .servers import BLOCK, KVFERRY, STAGES_ON_CPU, Pair, Role
+from .tiny_pairs import check_moved, fresh, wait
 from .traffic import LENGTHS, all_moved, base, check, check_free, together
 
 # vLLM refuses n > 1 with greedy sampling. These parameters avoid that check and still select the most probable token.
@@ -67,12 +68,40 @@ def several(lab: Lab) -> str:
     return f"two prompts of one length get their own answers; {summary}"
 
 
+def with_state(lab: Lab) -> str:
+    """A model with state moves only the new rows of a conversation, and its samples share one cache."""
+    servers, model = lab.pair(*(lab.tiny_role("state", core=core) for core in (0, 1))), lab.tiny("state")
+    history, new = fresh(12 * BLOCK + 5, 40)
+    moved = []
+    for prompt in (history, history + new):
+        before = servers.decode.metrics().get("vllm:kvferry_bytes_total", 0)
+        check_moved(model, servers, [prompt])
+        moved.append(servers.decode.metrics()["vllm:kvferry_bytes_total"] - before)
+    assert moved[1] < moved[0] / 4, f"bytes of two turns: got {moved}, want far fewer in the second"
+    return f"the second turn moves {moved[1] / moved[0]:.0%} of the first one's bytes; {samples(model, servers)}"
+
+
+def samples(model: tiny.Tiny, servers: Pair) -> str:
+    """Raises unless three samples share one cache, and decode computes at most a block for each."""
+
+    def spared() -> float:
+        return sum(servers.decode.metrics()[f"vllm:{source}prefix_cache_hits_total"] for source in ("", "external_"))
+
+    for prompt in fresh(150, 4 * BLOCK + 1):
+        least = spared() + 3 * (len(prompt) - BLOCK)
+        with all_moved(servers, [prompt]):
+            tiny_pairs.check(model, [prompt] * 3, choices(routers.nixl(servers, prompt, n=3, **SAMPLED)))
+        wait(lambda least=least: spared() >= least, "decode to count the tokens that its samples have not computed")
+    return "three samples share one cache"
+
+
 def two_answers(lab: Lab, servers: Pair) -> str:
     """Asks for two answers to one prompt."""
     took = []
     for length in (20, 100, 500):
         (prompt,) = prompts(time.time_ns(), [length])
-        answer = routers.nixl(servers, prompt, n=2, **SAMPLED)
+        with all_moved(servers, [prompt]):
+            answer = routers.nixl(servers, prompt, n=2, **SAMPLED)
         check(lab, [prompt, prompt], choices(answer))
         took.append(answer.seconds)
     return f"two answers come within {max(took):.1f} s"

@@ -6,10 +6,10 @@ import functools
 from collections.abc import Mapping, Sequence
 
 from .. import rolling, servers
-from ..models import WIDE_HEADS
 from ..processes import free_ports
+from . import llava, media
 from .lab import Lab
-from .servers import GREEDY, KVFERRY, Role, Server, launch
+from .servers import GREEDY, KVFERRY, Pair, Role, Server, launch
 
 
 def update(lab: Lab) -> str:
@@ -24,12 +24,15 @@ class _VLLM:
     route = "/v1/completions"
 
     def __init__(self, lab: Lab) -> None:
-        self._lab, self.model = lab, lab.model(WIDE_HEADS)
+        self._lab, self.model = lab, llava.make(lab.scratch())
+        self._colors = iter(("red", "blue"))
         self._new_ports = dict(zip(rolling.ROLES, free_ports(2), strict=True))
 
     def start(self, age: str, variables: Mapping[str, str], running: dict[str, Server]) -> None:
         def one(side: str) -> Server:
-            role = Role(self.model, connector=KVFERRY | {"kv_load_failure_policy": "fail"}, core=rolling.ROLES.index(side))
+            role = Role(
+                self.model, options=llava.OPTIONS, connector=KVFERRY | {"kv_load_failure_policy": "fail"}, core=rolling.ROLES.index(side)
+            )
             port = self._new_ports[side] if age == "new" else 0
             return launch(f"{age} {side}", side, role, self._lab.options(), variables, self._lab.scratch(), port)
 
@@ -48,4 +51,5 @@ class _VLLM:
         return GREEDY | {"prompt": list(prompt)}
 
     def mixed(self, prefill: Server, decode: Server) -> None:
-        """Does nothing: the requests through the router cover all that differs from the release."""
+        """An image gets its cache, although only one side has a portable hash."""
+        media.check(Pair(prefill, decode), next(self._colors))

@@ -15,7 +15,7 @@ from unittest import mock
 
 import vllm
 
-from kvferry import limits
+from kvferry import Engine, limits
 
 from . import withheld
 from .bare import CHUNK, LONGEST, EngineArgs, KVTransferConfig, start_alone  # vLLM's, imported after the platform is set
@@ -181,6 +181,33 @@ class Cases(Both):
             computed = [self.decode.computed[name] for name in names]
             assert computed == [1, length % BLOCK or BLOCK], f"decode computed {computed} of {length} tokens"
 
+    def samples(self) -> None:
+        """Samples copy a load that the prefix cache would not give them, before the first one has changed its state."""
+        for places, ahead in ((FULL, 0), (HALF, 1), (STATE, 0), (STATE, 1), (STATE_AND_WINDOWS, 1)):
+            both = Both(self._model, places, ahead, caching=places is not FULL)
+            for length in (2, BLOCK, BLOCK + 1, 3 * BLOCK + 1, 150):
+                prompt = both.prompt(length)
+                params = both.until(both.prefill, both.ask(both.prefill, prompt, TO_PREFILL))
+                with mock.patch.object(limits, "VLLM_SAMPLES_SECONDS", 60):
+                    names = both.ask_samples(prompt, params, 2, tokens=3)
+                both.decode.ask(last := f"2{names[0][1:]}", prompt, params, 3)
+                for name in (*names, last):
+                    both.until(both.decode, name)
+                    assert both.decode.computed[name] == 3, f"with {places}, {name} has computed {both.decode.computed[name]} tokens"
+            both.check_free()
+
+    def conversations(self) -> None:
+        """With state, a later turn loads only its new rows. Beside windows it loads all, because the prefix may lack their rows."""
+        for places, kept in ((STATE, 5 * BLOCK), (STATE_AND_WINDOWS, 0)):
+            both = Both(self._model, places, ahead=1)
+            both.go(history := both.prompt(5 * BLOCK + 9))
+            with mock.patch.object(Engine, "receive", autospec=True, side_effect=Engine.receive) as receive:
+                both.go([*history, *both.prompt(40)])
+            assert (got := receive.call_args.kwargs["prefix"]) == kept, f"with {places}: got a prefix of {got} tokens, want {kept}"
+            gone = FROM_PREFILL | {"remote_engine_id": "gone", "remote_request_id": "r"}  # without a load, that prefix has no state
+            both.until(both.decode, both.ask(both.decode, [*history, *both.prompt(70)], gone))
+            both.check_free()
+
     def two_prompts(self) -> None:
         """A router gives two prompts of one request the same parameters. Decode itself computes the prompt that does not match."""
         prompts = [self.prompt(100) for _ in range(2)]
@@ -290,7 +317,7 @@ def main(model: str, names: Sequence[str]) -> None:
     cases = Cases(Path(model))
     every: list[Callable[[], None]] = [
         cases.moves, cases.short, cases.both_at_once, cases.in_turn_with_an_id, cases.prefill_preempted, cases.decode_preempted,
-        cases.prefix, cases.poisoned,
+        cases.prefix, cases.poisoned, cases.samples, cases.conversations,
         cases.windows, cases.several_groups, cases.state, cases.planned_ahead, cases.at_random, cases.two_answers, cases.two_prompts,
         cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_cache, cases.full_caches,
         cases.failed_loads, cases.node_suspended,

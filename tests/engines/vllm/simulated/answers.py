@@ -8,6 +8,7 @@ from ... import tiny
 from ...fault import build_without_copying, in_place_of
 from ...lab import ROOT
 from .. import multi, routers
+from ..deployments import samples
 from ..servers import Pair
 from ..tiny_pairs import check, fresh, wait
 from ..traffic import all_moved, restart_nodes, together
@@ -23,7 +24,7 @@ def late(lab: Lab, kind: str) -> str:
     """Queued work runs only when the host waits for it."""
     servers = lab.tiny_pair(kind)
     assert "Extended KV cache" in servers.prefill.log()
-    return _through_router(lab, kind, servers)
+    return f"{_through_router(lab, kind, servers)}; {samples(lab.tiny(kind), servers)}"
 
 
 def seeded(lab: Lab) -> str:

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from ...lab import TESTS, request_ids
 from ...servers import START_S
-from .. import multi, routers, text_only
+from .. import llava, multi, routers
 from ..servers import Role
 from ..tiny_pairs import check, fresh, wait
 from .answers import OFFLOADING
@@ -50,7 +50,7 @@ def refused(lab: Lab) -> str:
     lab.stop()
     variables, changed = _copy(lab, "refusing")
     lab.tiny("llama")  # so that no two threads make it
-    text_only.make(pictures := lab.scratch())
+    llava.make(pictures := lab.scratch())
 
     def role(*options: str, kind: str = "llama", environment: Mapping[str, str] = variables, **fields: object) -> Role:
         return lab.tiny_role(kind, options=options, environment=dict(environment), **fields)
