@@ -123,10 +123,8 @@ def read(config: Any, cache: Any) -> Setup:
 
     check(config)
     transfer, parallel = config.kv_transfer_config, config.parallel_config
-    limit, lease = (
-        _seconds(f"{name} in kv_connector_extra_config", transfer.get_from_extra_config(name, None))
-        for name in ("limit", "kv_lease_duration")
-    )
+    limit = _seconds("limit in kv_connector_extra_config", transfer.get_from_extra_config("limit", None))
+    lease = _seconds("kv_lease_duration in kv_connector_extra_config", transfer.get_from_extra_config("kv_lease_duration", None))
     mooncakes = _seconds(_MOONCAKE_LIMIT, os.environ.get(_MOONCAKE_LIMIT))
     dcp = parallel.decode_context_parallel_size
     groups = [versions.group(group, dcp) for group in cache.transfer_groups]

@@ -16,7 +16,7 @@ from pathlib import Path
 from .. import vision
 from ..lab import request_ids
 from ..processes import free_ports
-from ..requests import Answer
+from ..requests import Answer, post
 from .lab import Lab
 from .servers import Deployment, Pair, Role, alone
 from .traffic import check_free
@@ -34,6 +34,7 @@ def images(lab: Lab) -> str:
     servers = lab.pair(deployment)
     assert len({tuple(check(servers, here, seed)) for seed in (1, 2)}) == 2, "the answer does not depend on the image"
     _other_image(servers)
+    _chat(servers)
     for slow in range(2):
         with _slow_image(3 + slow) as url:
             _check_arrived(servers, _send(servers, url, first=slow)[1], vision.answer(here, 3 + slow))
@@ -73,6 +74,18 @@ def _other_image(servers: Pair) -> None:
         thread.submit(servers.prefill.generate, body)
         answer = servers.decode.generate(body | {"image_data": vision.inline(2)})
     assert answer.status == HTTPStatus.INTERNAL_SERVER_ERROR and "the media differ" in str(answer.content), str(answer)
+
+
+def _chat(servers: Pair) -> None:
+    """The OpenAI API hands an image on in another form."""
+    rooms = {name: value for name, value in servers.body([]).items() if name.startswith("bootstrap")}
+    image = {"type": "image_url", "image_url": {"url": vision.inline(6)}}
+    body = rooms | {"model": "m", "max_tokens": 2, "messages": [{"role": "user", "content": [image]}]}
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(post, f"{servers.prefill.url}/v1/chat/completions", body)
+        answer = post(f"{servers.decode.url}/v1/chat/completions", body)
+    assert answer.status == HTTPStatus.OK, str(answer)
+    assert answer.content["id"] in request_ids(servers.decode.process.log.read_text(), "decode"), "no cache has arrived"
 
 
 def _send(servers: Pair, image: str, first: int) -> list[Answer]:
