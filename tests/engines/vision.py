@@ -26,6 +26,7 @@ def make(folder: Path) -> Path:
     tokenizer = AutoTokenizer.from_pretrained(TOKENIZER)
     tokenizer.add_special_tokens({"additional_special_tokens": [f"<|{name}|>" for name in _SPECIAL]})
     tokenizer.chat_template = "{% for message in messages %}{% for content in message['content'] %}{% endfor %}{% endfor %}" + TEXT
+    tokenizer.pad_token = tokenizer.eos_token
     start, end, image, video = (tokenizer.convert_tokens_to_ids(f"<|{name}|>") for name in _SPECIAL)
     text = {
         "vocab_size": len(tokenizer), "hidden_size": 128, "intermediate_size": 256, "num_hidden_layers": 2, "num_attention_heads": 4,
