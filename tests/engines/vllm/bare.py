@@ -197,7 +197,7 @@ class Engine:
         for name, count in scheduled.items():
             request = self.scheduler.requests[name]
             blocks = self.scheduler.kv_cache_manager.get_block_ids(name)[self._groups[layer]]
-            tokens = list(request.all_token_ids)[: request.num_computed_tokens]
+            tokens = [*request.all_token_ids, *[TOKEN] * self._ahead][: request.num_computed_tokens]  # it may not have the last ones yet
             wrong = self._layers[layer].compute(torch.tensor(blocks), tokens, count)
             assert not wrong, f"{name}, {layer}: {wrong}"
         if hasattr(self._layers[layer].layer, "impl"):  # vLLM calls this hook only for attention layers
