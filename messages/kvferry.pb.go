@@ -4687,6 +4687,7 @@ type Inquired struct {
 	Crowded       bool                   `protobuf:"varint,4,opt,name=crowded,proto3" json:"crowded,omitempty"` // prefill's pool cannot hold both this request and the rooms that still wait for a grant
 	Turn          uint64                 `protobuf:"varint,5,opt,name=turn,proto3" json:"turn,omitempty"`       // the order in which requests got their pages here; 0 if the engine does not say
 	Roll          Inquired_Roll          `protobuf:"varint,6,opt,name=roll,proto3,enum=kvferry.v1.Inquired_Roll" json:"roll,omitempty"`
+	Unclaimed     bool                   `protobuf:"varint,7,opt,name=unclaimed,proto3" json:"unclaimed,omitempty"` // prefill has the room open, and no decode engine has pages for it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4761,6 +4762,13 @@ func (x *Inquired) GetRoll() Inquired_Roll {
 		return x.Roll
 	}
 	return Inquired_SILENT
+}
+
+func (x *Inquired) GetUnclaimed() bool {
+	if x != nil {
+		return x.Unclaimed
+	}
+	return false
 }
 
 // Dropped reports that decode will never grant this room (decode engine -> every engine
@@ -5983,14 +5991,15 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x04NONE\x10\x00\x12\n" +
 	"\n" +
 	"\x06QUEUED\x10\x01\x12\f\n" +
-	"\bSTANDING\x10\x02\"\xef\x01\n" +
+	"\bSTANDING\x10\x02\"\x8d\x02\n" +
 	"\bInquired\x12\x14\n" +
 	"\x05known\x18\x01 \x01(\bR\x05known\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12)\n" +
 	"\x06failed\x18\x03 \x01(\v2\x11.kvferry.v1.CauseR\x06failed\x12\x18\n" +
 	"\acrowded\x18\x04 \x01(\bR\acrowded\x12\x12\n" +
 	"\x04turn\x18\x05 \x01(\x04R\x04turn\x12-\n" +
-	"\x04roll\x18\x06 \x01(\x0e2\x19.kvferry.v1.Inquired.RollR\x04roll\"+\n" +
+	"\x04roll\x18\x06 \x01(\x0e2\x19.kvferry.v1.Inquired.RollR\x04roll\x12\x1c\n" +
+	"\tunclaimed\x18\a \x01(\bR\tunclaimed\"+\n" +
 	"\x04Roll\x12\n" +
 	"\n" +
 	"\x06SILENT\x10\x00\x12\v\n" +

@@ -115,7 +115,7 @@ func (p *player) namingCall(name string, f fields) Event {
 	case "open":
 		return Open{
 			Handle: handle, Room: room, Length: prompt.Length, Hash: prompt.Hash, Limit: prompt.Limit,
-			Lease: f.duration("lease", 0), StarvedLease: f.duration("starved", 0), Concurrent: f.has("concurrent"),
+			Lease: f.duration("lease", 0), StarvedLease: f.duration("starved", 0), Concurrent: f.has("concurrent"), GrantedLimit: f.duration("then", 0),
 		}
 	case "expect":
 		return Expect{Room: room, Prefill: f.prefill(), Limit: prompt.Limit}
@@ -189,6 +189,7 @@ func (p *player) ofPeer(name string, f fields) Event {
 		"offered":     &messages.Offered{Length: f.prompt().Length, Hash: []byte(f.prompt().Hash)},
 		"found":       &messages.Inquired{Known: true, Turn: uint64(f.number("turn", 0))},
 		"absent":      &messages.Inquired{Crowded: f.has("crowded")},
+		"unclaimed":   &messages.Inquired{Known: true, Unclaimed: true},
 		"listed":      &messages.Inquired{Roll: messages.Inquired_PRESENT},
 		"unlisted":    &messages.Inquired{Roll: messages.Inquired_ABSENT},
 		"queued":      &messages.Inquired{Waiting: true},

@@ -103,7 +103,7 @@ func describeMessage(m *messages.Room) string {
 		return strings.TrimSuffix(fmt.Sprintf("ask %s for room %d: %s", to, n, b.GetQueue()), ": MOVING")
 	case *messages.Inquired:
 		if b.GetRoll() != messages.Inquired_SILENT {
-			return fmt.Sprintf("answer %s on room %d: known %t, %s", to, n, b.GetKnown(), b.GetRoll())
+			return fmt.Sprintf("answer %s on room %d: known %t, unclaimed %t, %s", to, n, b.GetKnown(), b.GetUnclaimed(), b.GetRoll())
 		}
 		if b.GetTurn() > 0 {
 			return fmt.Sprintf("answer %s on room %d: known %t, turn %d", to, n, b.GetKnown(), b.GetTurn())

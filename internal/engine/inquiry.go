@@ -237,6 +237,7 @@ func (m *Machine) answer(id messages.RoomID) *messages.Inquired {
 	}
 	q := m.requests[id]
 	answer := &messages.Inquired{Known: q != nil && q.room != nil, Waiting: q != nil && q.room == nil}
+	answer.Unclaimed = m.prefill && answer.Known && !q.ended && q.room.Peer == ""
 	if answer.Known && m.leads() {
 		answer.Turn = q.turn
 	}

@@ -110,6 +110,9 @@ const (
 	expectEvery = inquirySlow
 	leaseLeast  = 3 * expectEvery
 
+	// leasedRemembered is how long the number of a room with a lease stays used. Common clients wait that long.
+	leasedRemembered = 10 * time.Minute
+
 	// rollLasts is how long a roll, or an answer from one, is trusted. Both come every searchEvery, and one may be late.
 	searchEvery = time.Second
 	rollLasts   = 5 * searchEvery / 2

@@ -103,7 +103,7 @@ func (m *Machine) admitNaming(send bool, q *request) bool {
 	case send != m.prefill:
 		m.refuse(q, m.wrongRole())
 		return false
-	case m.used(q.id.Room, q.prompt.Limit):
+	case m.used(q.id.Room, q.remembered()):
 		// A router's retry looks like this, so it is no fault of the engine.
 		m.refuse(q, m.cause(messages.CauseKind_CAUSE_SUPERSEDED, "room %d was used before: a room number is used once", q.id.Room))
 		return false
@@ -117,8 +117,18 @@ func (m *Machine) admitNaming(send bool, q *request) bool {
 		refusal = m.cause(protocol, "hash is missing, but the engine attached with prompt hashes")
 	}
 	m.handles[q.handle] = q
-	m.Records.KeepFor(q.prompt.Limit) // the other side's caller may come as late as the end of the time limit
+	m.Records.KeepFor(q.remembered())
 	return m.admit(q, refusal)
+}
+
+// remembered returns how long a request's room is remembered after its end. The other side's caller may come as late as the end of
+// the wait for it. With a lease, that wait is long only for a caller that has come already.
+func (q *request) remembered() time.Duration {
+	wait := cmp.Or(q.wait, q.prompt.Limit)
+	if q.lease > 0 {
+		return min(wait, max(q.lease, leasedRemembered))
+	}
+	return wait
 }
 
 func (m *Machine) wrongRole() *messages.Cause {

@@ -157,11 +157,11 @@ func (m *Machine) onSearchAnswer(a Arrival, answer *messages.Inquired) {
 	s, names := q.search, m.mayHave(q)
 	has := answer.GetKnown() || answer.GetWaiting() || answer.GetRoll() == messages.Inquired_PRESENT
 	switch right := slices.Contains(names, from); {
-	case !right && !m.prefill && has && answer.GetFailed() == nil && s.holder == "":
+	case !right && answer.GetUnclaimed() && s.holder == "":
 		if s.count(from, m.now); s.against[from].proves(m.now) {
 			m.failUnknown(q, fmt.Sprintf("is at instance %s; the router has sent the request to another prefill server than it names", from))
 		}
-	case right && !has && answer.GetRoll() == messages.Inquired_ABSENT:
+	case right && !has && answer.GetRoll() == messages.Inquired_ABSENT && !m.meeting(q):
 		if s.holder == from {
 			s.holder, s.askAt = "", m.now
 			m.wakeFrom(m.now)
@@ -180,7 +180,7 @@ func (m *Machine) onSearchAnswer(a Arrival, answer *messages.Inquired) {
 func (m *Machine) failUnknown(q *request, evidence string) {
 	q.search = nil
 	if m.prefill {
-		m.abort(q, m.cause(messages.CauseKind_CAUSE_PEER_LOST, "decode instance %s was lost %v ago, and no other one has the request",
+		m.abort(q, m.cause(messages.CauseKind_CAUSE_PEER_LOST, "decode instance %s has been gone for %v, and no other one has the request",
 			m.lastLoss.instance, m.now.Sub(m.lastLoss.at).Round(time.Second)))
 		return
 	}
