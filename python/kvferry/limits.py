@@ -255,6 +255,9 @@ SGLANG_GREET_SECONDS = 1.0
 ROLL_SECONDS = 1.0
 ROLL_LATE_SECONDS = 0.5
 
+# Linux's bound for the path of a file.
+PATH_BYTES = 4096
+
 # SGLang's decode server ends a request this long after its time-out. The node's own limit comes first, and knows more of the cause.
 SGLANG_LATE_SECONDS = 1.0
 

@@ -39,7 +39,13 @@ def test_no_roll_is_sent_by_a_late_event_loop_or_if_it_is_turned_off(monkeypatch
 
 def test_a_server_is_silent_unless_all_its_processes_speak():
     rolls = roll.Rolls(processes=2)
-    assert rolls.add(1, [10], now=0) is None
-    assert sorted(rolls.add(2, [20], now=0.5)) == [10, 20]
-    assert sorted(rolls.add(1, [], now=1)) == [20]
-    assert rolls.add(1, [], now=2.1) is None
+    assert rolls.add(1, [10], made=0, now=0) is None
+    assert sorted(rolls.add(2, [20], made=0.5, now=0.5)) == [10, 20]
+    assert sorted(rolls.add(1, [], made=1, now=1)) == [20]
+    assert rolls.add(1, [], made=2.1, now=2.1) is None
+
+
+def test_a_scheduler_that_is_behind_its_input_is_silent():
+    rolls = roll.Rolls(processes=1)
+    assert [rolls.add(1, [], made=second, now=second + 6) for second in range(3)] == [None] * 3
+    assert rolls.add(1, [7], made=9, now=9.1) == [7]

@@ -155,7 +155,10 @@ def _bind(queue: Any, request: Any, side: Any) -> None:
         elif side.retracted and (obstacle := recompute.obstacle(request)):
             side.give_up(obstacle)
         else:
-            side.begin(describe(request, adapters.loaded, queue.kv_manager.weights, side.retracted), request)
+            received = media.take(request)
+            side.begin(describe(request, adapters.loaded, queue.kv_manager.weights, side.retracted, received), request)
+            if isinstance(side, Receiver):
+                media.isolate(request, received)
     except Exception as error:  # an exception would stop the server
         log.exception("failed to set up room %s", request.bootstrap_room)
         if side is not None:

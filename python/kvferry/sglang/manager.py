@@ -190,11 +190,11 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             self._alone = pairs, all(map(is_gone, pairs.values()))
         return self._alone[1]
 
-    def call_roll(self, process: int, rooms: list[int], named: list[tuple[str, int]]) -> None:
+    def call_roll(self, process: int, made: float, rooms: list[int], named: list[tuple[str, int]]) -> None:
         """Takes the roll of an HTTP process. named: the prefill servers of its new requests."""
         if self._rolls is None:
             return
-        if (everything := self._rolls.add(process, rooms, time.monotonic())) is not None:
+        if (everything := self._rolls.add(process, rooms, made, time.monotonic())) is not None:
             self.engine.roll(everything)
         for host, port in () if self.prefill else named:
             # Not the request's own number: prefill would wait for this rank, and another data-parallel rank may get the request.

@@ -11,14 +11,18 @@ import dataclasses
 import hashlib
 import logging
 import re
+import secrets
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any
+
+from .. import limits
 
 log = logging.getLogger("kvferry")
 
 _FIELDS = "image_data", "video_data", "audio_data"
 # SGLang's message to its scheduler has no spare field. The routing key matters only after the request has left our hook.
-_TAGGED = re.compile(r"(.*)\|kvferry:([0-9a-f]{64}):([0-9a-f]{64})", re.DOTALL)
+_TAGGED = re.compile(r"(.*)\|kvferry:([0-9a-f]{64}):([0-9a-f]{64}):([01])", re.DOTALL)
+_LINK = b"link"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -27,6 +31,7 @@ class Received:
 
     media: str
     salt: str
+    has_links: bool
 
 
 async def tokenize(original: Callable[..., Awaitable[Any]], tokenizer: Any, obj: Any, *args: Any, **options: Any) -> Any:
@@ -34,8 +39,7 @@ async def tokenize(original: Callable[..., Awaitable[Any]], tokenizer: Any, obj:
     tag = ""
     if getattr(obj, "bootstrap_room", None) is not None and obj.contains_mm_input():
         try:
-            media = await asyncio.to_thread(digest, [getattr(obj, name) for name in _FIELDS])  # a video may have hundreds of megabytes
-            tag = f"|kvferry:{media}:{digest(obj.cache_salt)}"
+            tag = await asyncio.to_thread(_tag, [getattr(obj, name) for name in _FIELDS], obj.cache_salt)  # a video may be large
         except TypeError as error:
             log.warning("request %s needs equal paths, libraries and settings on both servers: %s", obj.rid, error)
     tokenized = await original(tokenizer, obj, *args, **options)
@@ -50,7 +54,21 @@ def take(request: Any) -> Received | None:
     if found is None:
         return None
     request.routing_key = found[1] or None
-    return Received(found[2], found[3])
+    return Received(found[2], found[3], found[4] == "1")
+
+
+def isolate(request: Any, received: Received | None) -> None:
+    """Keeps a request with links from sharing pages with any other at decode.
+
+    A link may give each server other bytes, and prefill may leave it to an encoder. Decode would then keep prefill's cache
+    under the hash of its own image.
+    """
+    if received is not None and received.has_links:
+        request.extra_key = f"{secrets.token_hex(16)}|{request.extra_key or ''}"
+
+
+def _tag(media: Any, salt: Any) -> str:
+    return f"|kvferry:{digest(media)}:{digest(salt)}:{any(part is _LINK for part in _parts(media)):d}"
 
 
 def digest(value: Any) -> str:
@@ -67,7 +85,8 @@ def _parts(value: Any) -> Iterator[bytes]:
     if value is None:
         yield b"[0"
     elif isinstance(value, str):
-        yield from (b"text", value.encode(errors="surrogatepass"))
+        is_link = "://" in value[:16] or (len(value) < limits.PATH_BYTES and not value.startswith("data:"))  # longer ones are base64
+        yield from (_LINK if is_link else b"text", value.encode(errors="surrogatepass"))
     elif isinstance(value, bytes):
         yield from (b"bytes", value)
     elif isinstance(value, int | float):

@@ -28,15 +28,18 @@ class Prompt:
     portable_hash: bytes = b""
 
 
-def describe(request: Any, adapters: Mapping[str, str], weights: Weights, retracted: bool = False) -> Prompt:
+def describe(
+    request: Any, adapters: Mapping[str, str], weights: Weights, retracted: bool = False, received: media.Received | None = None
+) -> Prompt:
     """Describes a request (SGLang's Req) as it enters a queue, alike on prefill and decode.
 
     adapters: what identifies each adapter on both sides, by the ID that this server gave it.
     retracted: the prompt is what decode sends to prefill again, with the tokens that it has generated.
+    received: from `media.take`.
     """
     from sglang.srt.environ import envs
 
-    tokens, received = request.origin_input_ids, media.take(request)
+    tokens = request.origin_input_ids
     length = len(tokens)
     if envs.SGLANG_MM_SKIP_COMPUTE_HASH.get():
         # If SGLang does not hash images, it pads the prompt with random image tokens. The original tokens are equal on both sides.

@@ -12,6 +12,7 @@ import contextlib
 import json
 import logging
 import os
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -56,7 +57,7 @@ class Caller:
         rooms = [room for body in self._bodies.values() for room, _, _ in self._entries(body)]
         named = {(host, port) for key in self._new for _, host, port in self._entries(self._bodies[key]) if port is not None}
         self._new.clear()
-        return json.dumps({"process": os.getpid(), "rooms": rooms, "named": list(named)})
+        return json.dumps({"process": os.getpid(), "made": time.monotonic(), "rooms": rooms, "named": list(named)})
 
     def _plan(self, send: Callable[[str], None]) -> None:
         loop = asyncio.get_running_loop()
@@ -78,8 +79,11 @@ class Rolls:
         self._processes = processes
         self._latest: dict[int, tuple[float, list[int]]] = {}
 
-    def add(self, process: int, rooms: list[int], now: float) -> list[int] | None:
-        """Returns the rooms of the whole server, or None unless every process has sent a recent roll."""
+    def add(self, process: int, rooms: list[int], made: float, now: float) -> list[int] | None:
+        """Returns the rooms of the whole server, or None unless every process has made a recent roll.
+
+        A scheduler that is behind its input gets old rolls, which lack the requests that wait behind them.
+        """
         since = now - limits.ROLL_SECONDS - limits.ROLL_LATE_SECONDS
-        self._latest = {one: roll for one, roll in self._latest.items() if roll[0] > since} | {process: (now, rooms)}
+        self._latest = {one: roll for one, roll in (self._latest | {process: (made, rooms)}).items() if roll[0] > since}
         return [room for _, some in self._latest.values() for room in some] if len(self._latest) >= self._processes else None

@@ -371,6 +371,8 @@ FRONTEND = Feature(
             "vllm.v1.engine.async_llm", "AsyncLLM.notify_kv_transfer_request_rejected", "request_id kv_transfer_params data_parallel_rank"
         ),
         *members(_SERVING, "ErrorResponse", "error"),
+        *takes("vllm.multimodal.media.connector", "MediaConnector.load_from_url_async", "url media_io"),
+        *members("vllm.multimodal.media.base", "MediaIO", "load_bytes load_file"),
     ],
     otherwise="media need the same path of the model on both sides, and decode waits for a request that prefill has refused",
 )

@@ -3,29 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import functools
-import hashlib
-import json
 import logging
-import re
 import secrets
-from collections.abc import Awaitable, Iterator, Mapping
+from collections.abc import Awaitable
 from http import HTTPStatus
 from typing import Any
 
 from .. import limits
-from . import features, params
+from . import features, params, sent
 
 log = logging.getLogger("kvferry")
 
-# The parts of a message that have media have such a type, or such a key in place of a type.
-_MEDIA = re.compile(r"(input_)?(image|video|audio)(_url|_embeds)?")
+_media: contextvars.ContextVar[sent.Media | None] = contextvars.ContextVar("media", default=None)  # of the request that is being served
 # A router may send such a request again, under the same transfer_id.
 _PASSING = HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS
 
 
 def install() -> None:
-    """Wraps the method through which the routes for chat, completions and responses pass."""
+    """Wraps the method through which the routes for chat, completions and responses pass, and the one that fetches their media."""
     kind = features.verdict().load("GenerateBaseServing")
     original = kind._with_kv_transfer_rejection_cleanup
 
@@ -49,35 +46,25 @@ def install() -> None:
         return result
 
     kind._with_kv_transfer_rejection_cleanup = serve
+    fetcher = features.verdict().load("MediaConnector")
+    load = fetcher.load_from_url_async
 
+    @functools.wraps(load)
+    async def fetch(connector: Any, url: str, media_io: Any, **options: Any) -> Any:
+        media = _media.get()
+        return await load(connector, url, media.watch(url, media_io) if media else media_io, **options)
 
-def media_of(value: Any) -> Iterator[Any]:
-    """Yields what identifies each image, video and sound in the messages of a request.
-
-    That is its `uuid`, if it has one: vLLM then lets a router leave the data out.
-    """
-    if isinstance(value, list):
-        for item in value:
-            yield from media_of(item)
-    elif isinstance(value, Mapping):
-        if any(_MEDIA.fullmatch(str(name)) for name in ([value["type"]] if "type" in value else value)):
-            yield value.get("uuid") or value
-        else:
-            yield from media_of([value.get("content"), value.get("output")])
-
-
-def digest(items: list[Any]) -> str:
-    """Returns the value of `params.SENT_MEDIA`."""
-    return f"{len(items)}:{hashlib.sha256(json.dumps(items, sort_keys=True).encode()).hexdigest()}"
+    fetcher.load_from_url_async = fetch
 
 
 async def _add_media(wish: dict[str, Any], raw_request: Any) -> None:
     for name in (params.SENT_MEDIA, params.REFUSAL):
         wish.pop(name, None)
+    _media.set(None)
     try:
         body = await raw_request.json()  # FastAPI has parsed it already
-        if items := list(media_of([body.get("messages"), body.get("input")])):
-            wish[params.SENT_MEDIA] = await asyncio.to_thread(digest, items)  # a video may have hundreds of megabytes
+        if items := list(sent.media_of([body.get("messages"), body.get("input")])):
+            _media.set(await asyncio.to_thread(sent.Media, items, wish))  # a video may have hundreds of megabytes
     except Exception as error:  # such as a batch, which has no HTTP request. vLLM's own hashes are then compared
         log.debug("the media of a request are unknown: %r", error)
 

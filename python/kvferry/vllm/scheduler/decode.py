@@ -124,6 +124,8 @@ class Receives:
             room.used, request.state = True, _State.LOADS
             if request.copies:
                 room.copies[name] = Copy(name, request.prompt.length, request.prefix, own)
+                if room.source is None:  # vLLM may allocate some steps after the match
+                    self._due.append(room)
             else:
                 self._calls.append(load := Receive(name, room.number, room.prefill, request.prompt, request.prefix, own))
                 room.source = load if self._copies_samples else None
