@@ -11,11 +11,11 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 from .. import device, tiny
-from ..lab import request_ids, wrong
+from ..lab import wrong
 from .deployments import CACHING
 from .lab import Lab
 from .servers import Deployment, Pair, Role
-from .traffic import abort, check_free
+from .traffic import abort, check_arrived, check_free
 
 if TYPE_CHECKING:
     from . import simulated
@@ -46,7 +46,10 @@ def dp_attention(lab: Lab) -> str:
 def crowd(lab: Lab, at_prefill: str, at_decode: str, tensor_parallel: int = 1) -> str:
     """Sends requests with shared prefixes, and aborts a third of them. All others must be right, and no page may stay in use."""
     model, source = tiny.Tiny("qwen3", lab.scratch() / "qwen3"), random.Random(1)
-    roles = (Role(tensor_parallel, options=("--skip-tokenizer-init", *flags.split())) for flags in (at_prefill, at_decode))
+    roles = (
+        Role(tensor_parallel, options=("--skip-tokenizer-init", "--context-length", "512", *flags.split()))
+        for flags in (at_prefill, at_decode)
+    )
     servers = lab.pair(Deployment(model.folder, *roles, environment=lab.patched()))
     stems, endings = tiny.prompts(1, [130] * 3), tiny.prompts(2, [source.randrange(1, 70) for _ in range(12)])
     asked = [source.choice(stems)[: source.choice((0, 16, 50, 128))] + ending for ending in endings]
@@ -63,7 +66,7 @@ def crowd(lab: Lab, at_prefill: str, at_decode: str, tensor_parallel: int = 1) -
         if at % 3 == 0 and (last.status != HTTPStatus.OK or last.content["meta_info"]["finish_reason"]["type"] == "abort"):
             return "aborted"
         assert last.tokens == wanted[at % len(asked)], f"request {at}: want {wanted[at % len(asked)]}, got {last}"
-        assert body["rid"] in request_ids(servers.decode.process.log.read_text(), "decode"), f"request {at} got no cache"
+        check_arrived(servers.decode, body["rid"])
         return "right"
 
     with ThreadPoolExecutor(AT_ONCE) as clients:

@@ -14,12 +14,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 from .. import vision
-from ..lab import request_ids
 from ..processes import free_ports
 from ..requests import Answer, post
 from .lab import Lab
 from .servers import Deployment, Pair, Role, alone
-from .traffic import check_free
+from .traffic import check_arrived, check_free
 
 ROLE = Role(options=("--mm-attention-backend", "sdpa"))
 # Longer than a room may be missing from the other side's roll.
@@ -37,7 +36,7 @@ def images(lab: Lab) -> str:
     _chat(servers)
     for slow in range(2):
         with _slow_image(3 + slow) as url:
-            _check_arrived(servers, _send(servers, url, first=slow)[1], vision.answer(here, 3 + slow))
+            _check_right(servers, _send(servers, url, first=slow)[1], vision.answer(here, 3 + slow))
     encoding = replace(ROLE, options=(*ROLE.options, "--encoder-only"))
     with alone(replace(deployment, decode=encoding, decode_model=None), lab.environment(), lab.scratch()) as encoder:
         flags = "--language-only", "--encoder-urls", encoder.url, "--encoder-bootstrap-port", str(free_ports(1)[0])
@@ -54,13 +53,13 @@ def images(lab: Lab) -> str:
 def check(servers: Pair, model: Path, seed: int) -> list[int]:
     """Raises unless a request with an image gets its cache and the right tokens, which it returns."""
     want = vision.answer(model, seed)
-    _check_arrived(servers, servers.send(with_image(servers, vision.inline(seed)))[1], want)
+    _check_right(servers, servers.send(with_image(servers, vision.inline(seed)))[1], want)
     return want
 
 
-def _check_arrived(servers: Pair, answer: Answer, want: list[int]) -> None:
+def _check_right(servers: Pair, answer: Answer, want: list[int]) -> None:
     assert answer.tokens == want, f"want {want}, got {answer}"
-    assert answer.content["meta_info"]["id"] in request_ids(servers.decode.process.log.read_text(), "decode"), "no cache has arrived"
+    check_arrived(servers.decode, answer.content["meta_info"]["id"])
 
 
 def with_image(servers: Pair, image: str) -> dict[str, object]:
@@ -85,7 +84,7 @@ def _chat(servers: Pair) -> None:
         thread.submit(post, f"{servers.prefill.url}/v1/chat/completions", body)
         answer = post(f"{servers.decode.url}/v1/chat/completions", body)
     assert answer.status == HTTPStatus.OK, str(answer)
-    assert answer.content["id"] in request_ids(servers.decode.process.log.read_text(), "decode"), "no cache has arrived"
+    check_arrived(servers.decode, answer.content["id"])
 
 
 def _send(servers: Pair, image: str, first: int) -> list[Answer]:

@@ -12,14 +12,13 @@ from dataclasses import replace
 from http import HTTPStatus
 
 from .. import mixed, vision
-from ..lab import request_ids
 from ..requests import Answer
 from . import media, strays
 from .beside import CHUNKS
 from .deployments import CACHING
 from .lab import Lab
 from .servers import Deployment
-from .traffic import check_free
+from .traffic import check_arrived, check_free
 
 TOKENS, LONGEST_AT_PREFILL = 48, 400
 SMALL = "--max-total-tokens 640 --num-reserved-decode-tokens 4"
@@ -86,10 +85,10 @@ class _Traffic:
             raise mixed.UnansweredError(answer)
 
     def _tokens(self, body: Mapping[str, object], source: random.Random, leaves: float | None) -> list[int]:
-        log, answer = self._servers.decode.process.log, self._send(body, source, leaves)
+        decode, answer = self._servers.decode, self._send(body, source, leaves)
         if answer.tokens is None or _is_abort(answer):
             raise mixed.UnansweredError(answer)
-        assert answer.content["meta_info"]["id"] in request_ids(log.read_text(), "decode"), "no cache has arrived"
+        check_arrived(decode, answer.content["meta_info"]["id"])
         return answer.tokens
 
     def _send(self, body: Mapping[str, object], source: random.Random, leaves: float | None) -> Answer:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from http import HTTPStatus
 
-from ..lab import wrong
+from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
 from ..requests import NO_ANSWER, Answer
 from .lab import Lab
@@ -153,6 +153,11 @@ def _wait(condition: Callable[[], bool], otherwise: str) -> None:
     while not condition():
         assert time.monotonic() < until, f"{otherwise} in {IDLE_S} s"
         time.sleep(0.05)
+
+
+def check_arrived(server: Server, request: object) -> None:
+    """Raises unless a decode server's node logs a request's room as complete. That line may come after the answer."""
+    _wait(lambda: request in request_ids(server.process.log.read_text(), "decode"), f"no cache has arrived for {request}")
 
 
 def check_free(servers: Pair) -> None:

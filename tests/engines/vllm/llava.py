@@ -22,12 +22,17 @@ TEMPLATE = "<image> What is this?"
 OPTIONS = "--max-num-batched-tokens", "256"
 
 
-def body(color: str) -> dict[str, object]:
-    """Returns the messages of a request with an image of one color."""
+def image(color: str) -> bytes:
+    """Returns a PNG file of one color."""
     file = io.BytesIO()
     Image.new("RGB", (SIDE, SIDE), color).save(file, "PNG")
-    image = {"type": "image_url", "image_url": {"url": f"data:image/png;base64,{base64.b64encode(file.getvalue()).decode()}"}}
-    return {"messages": [{"role": "user", "content": [image]}]}
+    return file.getvalue()
+
+
+def body(color: str, link: str = "") -> dict[str, object]:
+    """Returns the messages of a request with such an image, or with a link."""
+    url = link or f"data:image/png;base64,{base64.b64encode(image(color)).decode()}"
+    return {"messages": [{"role": "user", "content": [{"type": "image_url", "image_url": {"url": url}}]}]}
 
 
 def chat(server: Server, color: str, **fields: object) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import uuid
+from pathlib import Path
 
 from ..requests import post
 from . import llava, routers
@@ -17,12 +18,30 @@ def elsewhere(lab: Lab) -> str:
     """Decode has the model in another folder, which is part of vLLM's own hash of an image."""
     here = llava.make(lab.scratch() / "model")
     there = shutil.copytree(here, lab.scratch() / "model")
-    servers = lab.pair(*(Role(model, options=llava.OPTIONS, connector=OBSERVED, core=core) for core, model in enumerate((here, there))))
+    options = *llava.OPTIONS, "--allowed-local-media-path", str(here.parent)
+    servers = lab.pair(*(Role(model, options=options, connector=OBSERVED, core=core) for core, model in enumerate((here, there))))
     assert check(servers, "red") != check(servers, "blue"), "the answer does not depend on the image"
     since, params = len(servers.decode.log()), llava.chat(servers.prefill, "green", max_tokens=1, kv_transfer_params=routers.TO_PREFILL)
     other = servers.decode.sampling | llava.body("white") | {"kv_transfer_params": params["kv_transfer_params"]}
     check_failed(post(f"{servers.decode.url}/v1/chat/completions", other), servers.decode, since, "the media differ")
-    return "two images get their caches and their own answers; another image at decode is refused"
+    _linked(servers, here.parent)
+    return "two images get their caches and their own answers, and so does a link; another image at decode is refused, also behind one link"
+
+
+def _linked(servers: Pair, folder: Path) -> None:
+    """A file that a link names is equal for both servers, and then changes between their requests."""
+    file = folder / "now.png"
+    body = llava.body("", f"file://{file}")
+    for colors in (("yellow", "yellow"), ("black", "gray")):
+        since, params = len(servers.decode.log()), routers.TO_PREFILL
+        for server, color in zip((servers.prefill, servers.decode), colors, strict=True):
+            file.write_bytes(llava.image(color))
+            answer = post(f"{server.url}/v1/chat/completions", server.sampling | body | {"max_tokens": 1, "kv_transfer_params": params})
+            params = answer.content.get("kv_transfer_params")
+        if colors[0] == colors[1]:
+            assert answer.tokens is not None, str(answer)
+        else:
+            check_failed(answer, servers.decode, since, "the media differ")
 
 
 def check(servers: Pair, color: str) -> list[int]:
