@@ -180,6 +180,8 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
         cached = scheduler_output.scheduled_cached_reqs
         first = {new.req_id: new.num_computed_tokens for new in scheduler_output.scheduled_new_reqs}
         first.update(zip(cached.req_ids, cached.num_computed_tokens, strict=True))
+        if self._setup.receives and not getattr(self._config, "use_v2_model_runner", True):
+            self._keep_media(scheduler_output.scheduled_new_reqs)
         if self._setup.checksums:
             self._scheduler.add_checksums(scheduler_output.kv_checksums_to_send or {})
         return Step(*self._scheduler.step(first), self._scheduler.steps)
@@ -205,6 +207,15 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
         """Drops the caches that prefill keeps. vLLM calls it for a reset with reset_external, and when it pauses or sleeps."""
         self._scheduler.release("the server's caches were reset")
         return True
+
+    def _keep_media(self, new_requests: Sequence[Any]) -> None:
+        """Gives the workers the media whose tokens are loaded, which vLLM leaves out.
+
+        Its old model runner never gets them later, and crashes if it has to compute them after a preemption.
+        """
+        for new in new_requests:
+            if media := self._owner.requests[new.req_id].mm_features:
+                new.mm_features = media
 
     def _transferred(self, blocks: Any) -> Any:
         """Returns the blocks of the cache groups that move."""

@@ -261,6 +261,10 @@ MEDIA = Feature(
         *members("vllm.multimodal.inputs", "MultiModalFeatureSpec", "modality identifier mm_position"),
         *members("vllm.multimodal.inputs", "PlaceholderRange", "offset length"),
         since(_0_35, *uses(f"{_CONNECTORS}.utils", "get_transferred_mrope_position_delta", "MROPE_POSITION_DELTA_KEY")),
+        either(
+            [*members(_CONFIG, "VllmConfig", "use_v2_model_runner"), *members(f"{_SCHEDULING}.output", "NewRequestData", "mm_features")],
+            _0_34,
+        ),
         *members(_REQUEST, "Request", "block_hashes update_block_hashes"),
         *uses("vllm.v1.core.kv_cache_utils", "generate_block_hash_extra_keys", "cache_salt"),
         *FAILING,
