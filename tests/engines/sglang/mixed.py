@@ -22,6 +22,8 @@ from .traffic import check_arrived, check_free
 
 TOKENS, LONGEST_AT_PREFILL = 48, 400
 SMALL = "--max-total-tokens 640 --num-reserved-decode-tokens 4"
+# SGLang admits requests so cautiously that a full pool alone seldom retracts one.
+RETRACTING = {"SGLANG_TEST_RETRACT": "1", "SGLANG_TEST_RETRACT_INTERVAL": "20"}
 
 
 def run(lab: Lab) -> str:
@@ -40,7 +42,7 @@ class _Traffic:
         prefill, decode = (replace(media.ROLE, options=(*media.ROLE.options, *own.split())) for own in flags)
         limits = {name: value for name, value in strays.RECIPES.items() if name.endswith("TIMEOUT")}
         self._deployment = Deployment(
-            self._model, prefill, decode, shutil.copytree(self._model, lab.scratch() / "vision"), lab.patched() | limits
+            self._model, prefill, decode, shutil.copytree(self._model, lab.scratch() / "vision"), lab.patched() | limits | RETRACTING
         )
         self._servers = lab.pair(self._deployment)
         self._images = {seed: vision.answer(self._model, seed) for seed in range(3)}
@@ -54,7 +56,7 @@ class _Traffic:
         self._servers = self._lab.revived(self._deployment)
 
     def preempted(self) -> int:
-        return len(re.findall("Retract requests", self._servers.decode.process.log.read_text()))
+        return sum(map(int, re.findall(r"#retracted_reqs: (\d+)", self._servers.decode.process.log.read_text())))
 
     def check_free(self) -> None:
         check_free(self._servers)
