@@ -73,7 +73,7 @@ func TestExhaustiveSearchFindsMutations(t *testing.T) {
 func exploreMutation(t *testing.T, binary mutationBinary, name, subtest string) (where, what string, took time.Duration) {
 	t.Helper()
 	began := time.Now()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute) // fence-not-heard takes two on a busy machine
 	defer cancel()
 	test := "TestAllInterleavings/" + strings.ReplaceAll(subtest, " ", "_")
 	run := exec.CommandContext(ctx, string(binary), "-test.run="+test, "-test.failfast", "-snapshots=20000")
