@@ -263,7 +263,7 @@ MEDIA = Feature(
         since(_0_35, *uses(f"{_CONNECTORS}.utils", "get_transferred_mrope_position_delta", "MROPE_POSITION_DELTA_KEY")),
         either(
             [*members(_CONFIG, "VllmConfig", "use_v2_model_runner"), *members(f"{_SCHEDULING}.output", "NewRequestData", "mm_features")],
-            _0_34,
+            *([mark] for mark in _0_34),  # it has no old runner
         ),
         *members(_REQUEST, "Request", "block_hashes update_block_hashes"),
         *uses("vllm.v1.core.kv_cache_utils", "generate_block_hash_extra_keys", "cache_salt"),
@@ -349,7 +349,7 @@ DIRECT = Feature(
     "the direct path",
     [
         since(
-            _0_34,
+            *([mark] for mark in _0_34),  # it has no old runner
             *_base("kv_cache_access"),
             *members("vllm.config.kv_transfer", "KVCacheAccess", "REGISTERS EXPORTS_FABRIC"),
             *SLEEP_HOOKS,

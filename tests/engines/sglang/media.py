@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from importlib.metadata import version
 from pathlib import Path
 
 from .. import vision
@@ -30,7 +29,7 @@ def images(lab: Lab) -> str:
     """Decode has the model in another folder. Prefill processes the images itself, and then leaves that to an encoder server."""
     here = vision.make(lab.scratch() / "vision")
     there = shutil.copytree(here, lab.scratch() / "vision")
-    fetching = ROLE if version("sglang").startswith("0.") else replace(ROLE, options=(*ROLE.options, "--allow-private-media-hosts"))
+    fetching = ROLE if lab.release.version.startswith("0.") else replace(ROLE, options=(*ROLE.options, "--allow-private-media-hosts"))
     deployment = Deployment(here, fetching, fetching, there, lab.patched() | {"REQUEST_TIMEOUT": "60"})
     servers = lab.pair(deployment)
     assert len({tuple(check(servers, here, seed)) for seed in (1, 2)}) == 2, "the answer does not depend on the image"
