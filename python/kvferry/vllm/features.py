@@ -349,7 +349,7 @@ DIRECT = Feature(
     "the direct path",
     [
         since(
-            *([mark] for mark in _0_34),  # it has no old runner
+            _0_34,
             *_base("kv_cache_access"),
             *members("vllm.config.kv_transfer", "KVCacheAccess", "REGISTERS EXPORTS_FABRIC"),
             *SLEEP_HOOKS,
