@@ -48,7 +48,7 @@ class StagedEngine(Engine):
         self._link.changed = self._follow_node
         _engines.add(self)
 
-    def open(
+    def open(  # type: ignore[override]  # this class is deprecated, and gets no new arguments
         self,
         number: int,
         *,
@@ -100,7 +100,7 @@ class StagedEngine(Engine):
                 sending.fail(Cause("bad-call", f"chunk: {e}"))
             self._look([room.handle])
 
-    def receive(
+    def receive(  # type: ignore[override]
         self,
         number: int,
         prefill: Prefill,
