@@ -65,6 +65,8 @@ HYBRIDS = {
             "num_hidden_layers": 5, "layer_types": ["conv", "conv", "full_attention", "conv", "full_attention"], "conv_L_cache": 3,
             "conv_dim": 128, "block_dim": 128, "initializer_range": 0.5,
         },
+        # On CPUs, this model's log-probabilities depend on their batch, and decode's batches depend on when the caches arrive.
+        least=0.75,
     ),
     "Mamba 2": Hybrid(
         FalconH1Config,

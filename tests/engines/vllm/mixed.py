@@ -20,8 +20,8 @@ from .servers import Role, Server
 from .traffic import check_free, wait_until_moving
 
 TOKENS, LONGEST_AT_PREFILL = 48, 320
-# In log-probabilities. On CPUs, a server's own answers differ by this much when its batches change.
-NEAR_TIE = 0.02
+# In log-probabilities. On CPUs, those of the model with state change by up to 0.022 with their batch, also without a connector.
+NEAR_TIE = 0.06
 AT_PREFILL = "--max-model-len", str(LONGEST_AT_PREFILL)
 AT_DECODE = "--max-model-len", "384", "--num-gpu-blocks-override", "24"
 # Prefill frees the cache of a client that has left between the two requests only after its lease.
