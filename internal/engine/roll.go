@@ -181,7 +181,7 @@ func (m *Machine) failUnknown(q *request, evidence string) {
 	q.search = nil
 	if m.prefill {
 		m.abort(q, m.cause(messages.CauseKind_CAUSE_PEER_LOST, "decode instance %s has been gone for %v, and no other one has the request",
-			m.lastLoss.instance, m.now.Sub(m.lastLoss.at).Round(time.Second)))
+			m.lastLoss.instance, m.now.Sub(m.lastLoss.at).Round(searchEvery)))
 		return
 	}
 	cause := m.cause(messages.CauseKind_CAUSE_EXPIRED, "the request names %s, and %s, so check the address and bootstrap port that it has for each",
