@@ -75,7 +75,7 @@ MUTANTS = [
     Mutant("gate-no-given-event", GATE, "[after] if after else self._gpu.now()", "self._gpu.now()", _prefill("unknown-ring")),
     Mutant("gate-chunk", GATE, "else self._gpu.now()", "else ()", _prefill("current-ring")),
     Mutant("gate-no-wait", GATE, "send_delayed, events)", "send_delayed)", _prefill("current-ring")),
-    Mutant("gate-receive", GATE, "self._gpu.now(), ask)", "(), ask)", _decode("current-ring")),
+    Mutant("gate-receive", GATE, "self._events(after), ask)", "(), ask)", _decode("current-ring")),
     Mutant("export-on-first-device", "device/drivers.py", "with torch.cuda.device(self._device):", "if True:",
            _copier("any_thread_exports_tensors_of_any_size"), "invalid device context"),
     Mutant("spare-on-first-device", "device/gpu.py", "with torch.cuda.device(device):", "if True:",

@@ -118,7 +118,7 @@ class _Traffic:
     def _compare(self, body: Mapping[str, object], got: list[int]) -> None:
         """Raises unless an answer equals that of one server alone, up to a near tie."""
         is_chat = "messages" in body
-        fields = {"logprobs": True, "top_logprobs": 2} if is_chat else {"logprobs": 2}
+        fields = {"logprobs": True, "top_logprobs": 10} if is_chat else {"logprobs": 10}
         alone = _ask(self._servers.prefill, body, None, n=1, temperature=0, top_k=0, return_tokens_as_token_ids=True, **fields)
         assert alone.tokens is not None and len(got) == TOKENS, f"got {got}, and alone {alone}"
         if got != alone.tokens:
