@@ -3,6 +3,7 @@ package node
 import (
 	"cmp"
 	"fmt"
+	"strings"
 
 	decide "kvferry/internal/engine"
 	"kvferry/messages"
@@ -13,7 +14,8 @@ import (
 var (
 	// ErrAborted means that the caller of one side gave up, or that its callback failed.
 	ErrAborted = failure("aborted", messages.CauseKind_CAUSE_ABORTED, messages.CauseKind_CAUSE_DECLINED)
-	// ErrSuperseded means that a later attempt of the room began.
+	// ErrSuperseded means that a later attempt of the room began, or that the room's number was used before. The latter
+	// also matches [ErrInvalid].
 	ErrSuperseded = failure("superseded", messages.CauseKind_CAUSE_SUPERSEDED)
 	// ErrExpired means that a time limit passed, usually because the other side did not open the room.
 	ErrExpired = failure("expired", messages.CauseKind_CAUSE_EXPIRED)
@@ -59,8 +61,12 @@ type roomError struct {
 	text string
 }
 
-func (e *roomError) Error() string        { return "room failed: " + e.text }
-func (e *roomError) Is(target error) bool { return decide.IsFailure(e.kind, target) }
+func (e *roomError) Error() string { return "room failed: " + e.text }
+
+func (e *roomError) Is(target error) bool {
+	repeated := e.kind == messages.CauseKind_CAUSE_SUPERSEDED && strings.Contains(e.text, decide.UsedBefore)
+	return decide.IsFailure(e.kind, target) || repeated && target == ErrInvalid
+}
 
 func invalid(format string, a ...any) error {
 	return fmt.Errorf("%w: %s", ErrInvalid, fmt.Sprintf(format, a...))

@@ -91,6 +91,9 @@ func (m *Machine) inherit(rooms []Held) {
 
 func (m *Machine) inherited(q *request) bool { return m.requests[q.id] != q }
 
+// UsedBefore is part of the cause of a request that repeats a room number.
+const UsedBefore = "was used before: a room number is used once"
+
 // admitNaming checks the handle, role, room number and prompt of a request, and reports whether the
 // request is admitted.
 func (m *Machine) admitNaming(send bool, q *request) bool {
@@ -105,7 +108,7 @@ func (m *Machine) admitNaming(send bool, q *request) bool {
 		return false
 	case m.used(q.id.Room, q.remembered()):
 		// A router's retry looks like this, so it is no fault of the engine.
-		m.refuse(q, m.cause(messages.CauseKind_CAUSE_SUPERSEDED, "room %d was used before: a room number is used once", q.id.Room))
+		m.refuse(q, m.cause(messages.CauseKind_CAUSE_SUPERSEDED, "room %d %s", q.id.Room, UsedBefore))
 		return false
 	case len(m.handles) >= RoomsMost:
 		refusal = m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "%d rooms are open, the limit is %d", len(m.handles), RoomsMost)

@@ -12,7 +12,7 @@ import pytest
 
 from kvferry import Prefill, limits
 from kvferry.vllm.cache.groups import Group
-from kvferry.vllm.calls import Copy, Decline, Drop, Expect, Open, Receive, Refuse
+from kvferry.vllm.calls import Clone, Decline, Drop, Expect, Open, Receive, Refuse
 from kvferry.vllm.params import room_of
 from kvferry.vllm.scheduler.core import Scheduler
 from kvferry.vllm.setup import Setup
@@ -178,7 +178,7 @@ def test_samples_copy_a_load_only_until_its_request_runs() -> None:
     server.scheduler.allocate("0_a", 0, list)
     assert server.schedule(made[2], computed=4) == 7
     blocks = {name: [own] for name, own in server.blocks.items()}
-    assert server.step() == [Copy("1_a", 11, 0, blocks["1_a"], blocks["0_a"]), Copy("2_a", 11, 4, blocks["2_a"], blocks["0_a"])]
+    assert server.step() == [Clone("1_a", 11, 0, blocks["1_a"], blocks["0_a"]), Clone("2_a", 11, 4, blocks["2_a"], blocks["0_a"])]
     assert server.schedule(server.new("late", 11, FROM)) == 0
 
 
@@ -195,7 +195,7 @@ def test_a_copy_without_a_source_fails_once(fault: str, landed: bool) -> None:
         assert "1_a" in server.owner.unloaded
     calls = server.step()
     server.scheduler.hear_loads(["0_a"], [])
-    assert [call for call in calls + server.step() if isinstance(call, Copy)] == [Copy("1_a", 11, 0, [server.blocks["1_a"]])]
+    assert [call for call in calls + server.step() if isinstance(call, Clone)] == [Clone("1_a", 11, 0, [server.blocks["1_a"]])]
 
 
 def test_another_prompt_does_not_copy_a_load() -> None:

@@ -69,7 +69,7 @@ class Receive:
 
 
 @dataclass(frozen=True)
-class Copy:
+class Clone:
     """A request takes its cache from one that has loaded the same prompt, and has not run yet. Workers report it as received."""
 
     request: str
@@ -96,7 +96,7 @@ class Decline:
     reason: str
 
 
-Call = Open | Send | Abort | Refuse | Expect | Receive | Copy | Drop | Decline
+Call = Open | Send | Abort | Refuse | Expect | Receive | Clone | Drop | Decline
 
 
 @dataclass

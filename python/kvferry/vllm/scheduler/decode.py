@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from ... import limits
 from ...room import Prefill
 from .. import params
-from ..calls import Blocks, Call, Copy, Decline, Drop, Expect, Receive
+from ..calls import Blocks, Call, Clone, Decline, Drop, Expect, Receive
 from ..prompt import Prompt
 
 
@@ -31,7 +31,7 @@ class _Room:
     gathers_until: float = 0  # further samples may still come
     source: Receive | None = None  # the load, while other requests may copy it
     # By request. They go with the first step after the load, whose forward pass changes the state in the source.
-    copies: dict[str, Copy] = field(default_factory=dict)
+    copies: dict[str, Clone] = field(default_factory=dict)
 
 
 @dataclass
@@ -123,7 +123,7 @@ class Receives:
             room, own = request.room, blocks()
             room.used, request.state = True, _State.LOADS
             if request.copies:
-                room.copies[name] = Copy(name, request.prompt.length, request.prefix, own)
+                room.copies[name] = Clone(name, request.prompt.length, request.prefix, own)
                 if room.source is None:  # vLLM may allocate some steps after the match
                     self._due.append(room)
             else:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from ... import limits
 from ..cache.layout import Layout
-from ..calls import Copy
+from ..calls import Clone
 
 
-def copy(layout: Layout, call: Copy) -> None:
+def copy(layout: Layout, call: Clone) -> None:
     """Queues the copy on the current stream, without waiting for it. It covers the bytes that a load would bring."""
     import torch
 

@@ -15,7 +15,7 @@ from ...device import DeviceEngine, gpu
 from ...device.cache import device
 from .. import features, host, setup, versions
 from ..callers import caller
-from ..calls import Abort, Call, Copy, Decline, Drop, Expect, Open, Receive, Refuse, Send
+from ..calls import Abort, Call, Clone, Decline, Drop, Expect, Open, Receive, Refuse, Send
 from ..params import instance_of
 from ..stats import Numbers
 from . import copies, sleep
@@ -64,7 +64,7 @@ class Worker:
                 Receive: receiver.receive,
                 Drop: receiver.drop,
                 Decline: receiver.decline,
-                Copy: receiver.copy,
+                Clone: receiver.copy,
             }
 
     def _attach(self, role: Role) -> Engine:

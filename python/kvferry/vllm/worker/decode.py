@@ -14,7 +14,7 @@ from ...pair import is_gone
 from ...room import Cause, Prefill, Room, State
 from .. import checksums
 from ..cache.tables import Tables
-from ..calls import Copy, Decline, Drop, Expect, Receive
+from ..calls import Clone, Decline, Drop, Expect, Receive
 from ..setup import Setup
 from ..stats import Numbers
 
@@ -32,7 +32,7 @@ class Receiver:
     """The rooms of decode."""
 
     def __init__(
-        self, engine: Engine, tables: Tables, numbers: Numbers, setup: Setup, is_first: bool, copy: Callable[[Copy], None] | None = None
+        self, engine: Engine, tables: Tables, numbers: Numbers, setup: Setup, is_first: bool, copy: Callable[[Clone], None] | None = None
     ) -> None:
         """is_first: this worker speaks for the server. copy: queues a copy within the cache, before the model's next work."""
         self.engine, self._copy = engine, copy
@@ -82,7 +82,7 @@ class Receiver:
         room.fail(Cause("not-paired", reason))
         return room
 
-    def copy(self, call: Copy) -> None:
+    def copy(self, call: Clone) -> None:
         """Gives a request the cache that another one has loaded."""
         self._copied[call.request] = False  # also after an exception, or vLLM would wait for ever
         if call.source is not None and self._copy is not None:
