@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -84,6 +85,9 @@ type engine struct {
 
 	storage *storage    // nil for an engine in another process
 	named   *namedRooms // nil without OwnPages
+
+	bothRoles bool                       // see socket.Attachment
+	heard     *atomic.Pointer[time.Time] // the latest sign of life of an engine in another process
 }
 
 // send posts a message to the engine's actor.
@@ -257,7 +261,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		pid *actor.PID
 		err error
 	}
-	gone := make(chan struct{})
+	gone, heard := make(chan struct{}), new(atomic.Pointer[time.Time])
 	s, err := ask(ctx, n, n.engines, func(reply func(spawned)) any {
 		m.Gone = func() {
 			close(gone)
@@ -265,7 +269,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		}
 		m.Reply = func(pid *actor.PID, err error) {
 			if err == nil {
-				n.setEngine(id, &engine{node: n, id: id, pid: pid, gone: gone})
+				n.setEngine(id, &engine{node: n, id: id, pid: pid, gone: gone, bothRoles: how.bothRoles, heard: heard})
 			} else {
 				release()
 			}
@@ -297,7 +301,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		n.stopEngine(id, how.unmaps)
 		return nil, err
 	}
-	return &engine{node: n, id: id, pid: s.pid, gone: gone, quiet: quiet}, nil
+	return &engine{node: n, id: id, pid: s.pid, gone: gone, quiet: quiet, heard: heard}, nil
 }
 
 // announceWait is how long an attach waits in case another node attaches the same rank at the same moment.

@@ -1,23 +1,23 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
-	"kvferry/actors/registry"
 	decide "kvferry/internal/engine"
 	"kvferry/internal/observe"
 	"kvferry/internal/observe/metrics"
 	"kvferry/internal/observe/status"
 	"kvferry/internal/observe/tracing"
-	"kvferry/pairing"
 )
 
 // startObserving creates the recorder that the actors report to, with its log, metrics and traces.
@@ -118,12 +118,17 @@ func (n *Node) localStatus(ctx context.Context) (status.Node, error) {
 	if err != nil {
 		return status.Node{}, err
 	}
-	losses, err := ask(ctx, n, n.registry, func(reply func([]pairing.Loss)) any { return &registry.Losses{Reply: reply} })
+	losses, err := operated{n}.Losses(ctx)
 	if err != nil {
 		return status.Node{}, err
 	}
 	n.recordRails()
 	s := n.env.Recorder.Node(n.env.Clock.Now(), known.Pairs, known.Engines, engines)
+	var processes []observe.Process
+	for _, e := range n.attachedEngines() {
+		processes = append(processes, observe.Process{Engine: e.id, BothRoles: e.bothRoles, Heard: *cmp.Or(e.heard.Load(), &time.Time{})})
+	}
+	observe.AddProcesses(n.env.Clock.Now(), &s, processes)
 	n.env.Recorder.AddLosses(n.env.Clock.Now(), &s, losses, known.Engines)
 	s.Incarnation, s.Started, s.Build = n.self.Incarnation, n.started, n.build
 	s.Counters = n.counters()

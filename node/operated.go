@@ -8,11 +8,13 @@ import (
 	"time"
 
 	"kvferry/actors"
+	"kvferry/actors/registry"
 	"kvferry/cluster"
 	"kvferry/internal/observe/status"
 	"kvferry/internal/web/preflight"
 	"kvferry/internal/web/survey"
 	"kvferry/messages"
+	"kvferry/pairing"
 )
 
 // operated implements survey.Node and web.Node, without adding their methods to Node's public API.
@@ -36,6 +38,18 @@ func (o operated) Pages(ctx context.Context, limit int) (status.Pages, error) {
 
 func (o operated) Ask(ctx context.Context, m cluster.Member, q survey.Query) (survey.Answer, error) {
 	return askNode[survey.Answer](ctx, o.n, m, query{Survey: &q})
+}
+
+func (o operated) Losses(ctx context.Context) ([]pairing.Loss, error) {
+	return ask(ctx, o.n, o.n.registry, func(reply func([]pairing.Loss)) any { return &registry.Losses{Reply: reply} })
+}
+
+func (o operated) Hear(ctx context.Context, losses []pairing.Loss) ([]messages.Engine, error) {
+	return ask(ctx, o.n, o.n.registry, func(reply func([]messages.Engine)) any { return &registry.HearLosses{Losses: losses, Reply: reply} })
+}
+
+func (o operated) Dismiss(engines []messages.Engine) {
+	o.n.env.System.Root.Send(o.n.registry, &pairing.Dismiss{Engines: engines})
 }
 
 // Status returns the node's status. It also waits for the transport actor, because a node whose transport

@@ -38,6 +38,16 @@ func (n *Node) startQueries() (err error) {
 	return err
 }
 
+// shareLosses keeps the node's losses in step with those of the others, until it has stopped.
+func (n *Node) shareLosses() {
+	ctx, cancel := context.WithCancel(context.Background())
+	go n.survey.ShareLosses(ctx)
+	go func() {
+		<-n.stopped
+		cancel()
+	}()
+}
+
 // addressOf returns the actor address of a member, or "".
 func (n *Node) addressOf(node messages.Node) string {
 	if g := n.gossip.Load(); g != nil {

@@ -144,12 +144,14 @@ func layers(layout *kv.Instance, rank kv.Rank) (n int) {
 // attached implements socket.Engine.
 type attached struct{ *engine }
 
-// Send forwards a call to the engine's actor, except those that are for the transport and for gossip.
+// Send forwards a call to the engine's actor, except those that are for the transport, for gossip and for the node itself.
 func (a *attached) Send(call decide.Call) {
 	switch call := call.(type) {
 	case decide.Done:
 		call.Engine = a.id
 		a.node.env.System.Root.Send(a.node.transport, call)
+	case decide.Alive:
+		a.heard.Store(new(a.node.env.Clock.Now()))
 	case decide.Reach:
 		go a.node.reach(a.engine, call)
 	default:

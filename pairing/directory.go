@@ -136,6 +136,10 @@ func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
 		d.onDetach(ev)
 	case Ending:
 		d.onEnding(ev)
+	case LossesHeard:
+		d.onLossesHeard(ev)
+	case Dismiss:
+		d.onDismiss(ev)
 	case LinkUp:
 		d.onLinkUp(ev)
 	case NodeListed:

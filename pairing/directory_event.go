@@ -26,6 +26,12 @@ type (
 		Lost   bool
 	}
 
+	// LossesHeard carries the losses that another node has. Those without Why are ignored.
+	LossesHeard struct{ Losses []Loss }
+
+	// Dismiss ends the losses of engines, because their end was planned or an operator has dealt with it.
+	Dismiss struct{ Engines []messages.Engine }
+
 	// LinkUp reports that a generation with Node is up. Address is the node's actor
 	// address. Two incarnations with the same address cannot both be alive.
 	LinkUp struct {
@@ -133,3 +139,5 @@ func (NodeFound) directoryEvent()         {}
 func (PathProbed) directoryEvent()        {}
 func (LinkIdle) directoryEvent()          {}
 func (Ending) directoryEvent()            {}
+func (LossesHeard) directoryEvent()       {}
+func (Dismiss) directoryEvent()           {}

@@ -16,6 +16,8 @@ type Loss struct {
 	Ranks           int // of its instance
 	At              time.Time
 	Why             string
+	WithNode        bool // nothing is known but that its node went
+	Servers         int  // the loss ends when so many servers with its role and model run
 }
 
 // fate says how an engine ends. Of two fates, the later in this list counts.
@@ -42,10 +44,11 @@ type departure struct {
 func (o departure) lost(now time.Time) bool { return o.Why != "" && now.Sub(o.At) < LossShown }
 
 // Losses returns the engines that are lost, oldest first. A loss ends after LossShown, when the rank is back, or when its
-// instance has no rank left and a new one has taken its place, as a pod does. Only engines that this node knew are listed.
+// instance has no rank left and a new one has taken its place, as a pod does. hearsay.go has what other nodes add.
 func (d *Directory) Losses(now time.Time) (all []Loss) {
 	for _, gone := range d.departures {
 		if name := gone.Engine.Instance; gone.lost(now) && !(d.servers.Replaced(name) && d.rosters[name] == nil) {
+			gone.Servers = d.servers.Needed(name)
 			all = append(all, gone.Loss)
 		}
 	}
@@ -61,7 +64,7 @@ func (d *Directory) lacksRank(instance string) bool {
 func (d *Directory) depart(c *claim) {
 	gone := departure{fate: c.fate, Loss: Loss{
 		Engine: c.Engine, Role: c.Role, Node: c.node, Model: c.Model.ID, Revision: c.Model.Revision,
-		Ranks: c.DP * c.PP * c.CP * c.TP, At: d.now, Why: whyLost[c.fate],
+		Ranks: c.DP * c.PP * c.CP * c.TP, At: d.now, Why: whyLost[c.fate], WithNode: c.fate == nodeDied,
 	}}
 	if d.stops(c.Engine.Instance) {
 		gone.Why = ""

@@ -42,6 +42,12 @@ type Status struct {
 // Losses asks the registry for the engines that are lost.
 type Losses struct{ Reply func([]pairing.Loss) }
 
+// HearLosses passes on the losses that another node has. Reply gets the engines among them that are not lost.
+type HearLosses struct {
+	Losses []pairing.Loss
+	Reply  func([]messages.Engine)
+}
+
 // AwaitPair waits until two instances are paired. Ready is called at most once.
 type AwaitPair struct {
 	Prefill, Decode string
@@ -132,6 +138,11 @@ func (a *Actor) Receive(c actor.Context) {
 		a.step(c, *m)
 	case *Losses:
 		m.Reply(a.directory.Losses(a.config.Env.Clock.Now()))
+	case *HearLosses:
+		m.Reply(a.directory.Excused(a.config.Env.Clock.Now(), m.Losses))
+		a.step(c, pairing.LossesHeard{Losses: m.Losses})
+	case *pairing.Dismiss:
+		a.step(c, *m)
 	case *AwaitPair:
 		a.awaiting = append(a.awaiting, m)
 		a.answerPaired()

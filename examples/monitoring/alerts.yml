@@ -10,7 +10,7 @@ groups:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
           runbook: docs/reference.md#kvferrynodedown
 
-      # The nodes that worked with the server report this, so it fires although the server's own node is gone.
+      # The other nodes report this, so it fires although the server's own node is gone.
       - alert: KVFerryServerLost
         expr: max by (job, role, engine) (kvferry_engine_lost_ranks) > 0
         for: 30s
@@ -18,6 +18,14 @@ groups:
         annotations:
           summary: "The {{ $labels.role }} server {{ $labels.engine }} has crashed or is cut off, and nothing has replaced it."
           runbook: docs/reference.md#kvferryserverlost
+
+      - alert: KVFerryServerSilent
+        expr: max by (job, role, engine) (kvferry_engine_silent) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A process of the {{ $labels.role }} server {{ $labels.engine }} is frozen."
+          runbook: docs/reference.md#kvferryserversilent
 
       - alert: KVFerryNodeStuck
         expr: kvferry_node_responsive == 0

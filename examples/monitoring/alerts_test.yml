@@ -21,6 +21,16 @@ tests:
         eval_time: 1m
         exp_samples: [{labels: '{alertname="KVFerryServerLost",job="kvferry"}', value: 1}]
 
+  - name: KVFerryServerSilent
+    interval: 1m
+    input_series:
+      - {series: 'kvferry_engine_silent{job="kvferry",role="decode",engine="d"}', values: 1x40}
+      - {series: 'kvferry_engine_silent{job="healthy",role="decode",engine="d"}', values: 0x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="KVFerryServerSilent",job="kvferry"}', value: 1}]
+
   - name: KVFerryNodeStuck
     interval: 1m
     input_series:

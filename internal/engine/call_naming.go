@@ -87,6 +87,9 @@ type (
 	// Reach tells the node how its server's hosts and peers find each other. It does not go to the Machine either.
 	Reach struct{ Join, Listen string }
 
+	// Alive says that the engine's process runs. Only the node takes note.
+	Alive struct{}
+
 	// Freed reports that a room of an earlier attachment no longer touches its pages.
 	Freed struct{ Handle Handle }
 )
@@ -108,6 +111,7 @@ func (Starved) call() {}
 func (Roll) call()    {}
 func (Done) call()    {}
 func (Reach) call()   {}
+func (Alive) call()   {}
 func (Freed) call()   {}
 
 // Notice is a notice to a naming engine.

@@ -28,12 +28,7 @@ func (r *Recorder) AddLosses(now time.Time, node *status.Node, losses []pairing.
 				r.ensurePair(now, node, e, lost, l.Ranks, known)
 			}
 		}
-		for i := range node.Pairs {
-			if p := &node.Pairs[i]; p.Prefill == lost.Instance || p.Decode == lost.Instance {
-				p.Ready, p.State = false, status.Lost
-				p.Why = append(p.Why, fmt.Sprintf("%s/%s on node %s is lost: %s", lost.Instance, lost.Rank, lost.Node, lost.Why))
-			}
-		}
+		markPairs(node, lost.Instance, status.Lost, fmt.Sprintf("%s/%s on node %s is lost: %s", lost.Instance, lost.Rank, lost.Node, lost.Why))
 	}
 }
 

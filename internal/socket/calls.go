@@ -36,6 +36,8 @@ func hint(m *api.ToNode) engine.Call {
 		return engine.Starved(b.Starved.GetStarved())
 	case *api.ToNode_Roll:
 		return engine.Roll(b.Roll.GetRooms())
+	case *api.ToNode_Alive:
+		return engine.Alive{}
 	case *api.ToNode_Done:
 		done := engine.Done{Orders: b.Done.GetOrders(), Error: b.Done.GetError()}
 		for _, s := range b.Done.GetSums() {

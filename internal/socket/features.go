@@ -22,12 +22,13 @@ const (
 	FeatureMovable   = "movable"
 	FeatureSum       = "sum"
 	FeatureRoll      = "roll"
+	FeatureAlive     = "alive"
 )
 
 // features lists those of this build. A released feature stays.
 var features = []string{
 	FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing, FeatureRows, FeatureContact, FeatureGoodbye, FeatureParts, FeatureMovable,
-	FeatureSum, FeatureRoll,
+	FeatureSum, FeatureRoll, FeatureAlive,
 }
 
 // features checks that the node has what an engine needs.

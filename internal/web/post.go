@@ -3,6 +3,7 @@ package web
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"mime"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 
 	"kvferry/internal/observe/status"
 	"kvferry/internal/web/preflight"
+	"kvferry/internal/web/survey"
 )
 
 // readCommand decodes the body of a POST request, which may be empty, and logs the client's address.
@@ -79,6 +81,20 @@ func (s *Server) join(w *response, r *http.Request) error {
 		return refuse(http.StatusBadRequest, "addresses: %v", err)
 	}
 	return w.result(joined, nil)
+}
+
+func (s *Server) forget(w *response, r *http.Request) error {
+	var body struct {
+		Name string `json:"name"`
+	}
+	if err := s.readCommand(w, r, &body); err != nil {
+		return err
+	}
+	forgotten, err := s.config.Survey.Forget(body.Name)
+	if errors.Is(err, survey.ErrNotLost) {
+		return refusal{err, http.StatusNotFound}
+	}
+	return w.result(forgotten, err)
 }
 
 func (s *Server) preflight(w *response, r *http.Request) error {

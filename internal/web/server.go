@@ -102,7 +102,7 @@ func (s *Server) routes() http.Handler {
 		api.Handle(path, only(http.MethodGet, s.limited(h)))
 	}
 	for path, h := range map[string]handler{
-		"/v1/drain": s.drain(false), "/v1/leave": s.drain(true), "/v1/join": s.join, "/v1/preflight": s.preflight,
+		"/v1/drain": s.drain(false), "/v1/leave": s.drain(true), "/v1/join": s.join, "/v1/preflight": s.preflight, "/v1/forget": s.forget,
 	} {
 		api.Handle(path, only(http.MethodPost, h))
 	}

@@ -47,6 +47,13 @@ def killed_server(c):
     c.server("doomed").kill()
 
 
+@fault("KVFerryServerSilent", once=True)
+def frozen_server(c):
+    server = c.server("frozen")
+    time.sleep(2)  # for its first sign of life
+    server.send_signal(signal.SIGSTOP)
+
+
 @fault("KVFerryNodeStuck", once=True, embedded=True)
 def blocked_logger(c):
     """The program that embeds decode's node has a log that blocks, and the node has a new pair to report."""

@@ -43,17 +43,24 @@ func drawMembers(s *screen, c status.Cluster) {
 		if m.Name == c.Self {
 			note = "(this node)"
 		}
-		t.add(m.Name, m.State, m.Gossip, engines, uptime, releaseOf(m), m.Build.Commit, cmp.Or(m.Build.Protocols, fmt.Sprint(m.Protocol)), m.Build.RDMA, note)
+		t.add(m.Name, m.State, m.Gossip, engines, uptime, releaseOf(m), m.Build.Commit, protocolsOf(m), m.Build.RDMA, note)
 	}
 	s.table(t, "No members.")
 }
 
 // releaseOf returns a member's release, as far as it is known. Nodes report theirs since 0.2.0, which brought protocol 3.
 func releaseOf(m status.Member) string {
-	if m.Protocol < 3 {
+	if m.Protocol > 0 && m.Protocol < 3 {
 		return "<0.2.0"
 	}
 	return m.Build.Release
+}
+
+func protocolsOf(m status.Member) string {
+	if m.Protocol == 0 { // a node that died before this one started
+		return ""
+	}
+	return cmp.Or(m.Build.Protocols, fmt.Sprint(m.Protocol))
 }
 
 func drawEngines(s *screen, c status.Cluster) {

@@ -94,6 +94,46 @@ func joinCommand(o *options) *cobra.Command {
 	}
 }
 
+func forgetCommand(o *options) *cobra.Command {
+	return &cobra.Command{
+		Use:   "forget NAME",
+		Short: "End the loss of a server that you have dealt with",
+		Long: `Make all nodes forget a lost server or a dead node, which also ends its alert.
+NAME is a server as in "kvferry pairs", or a node as in "kvferry members".
+The exit code is 3 if some nodes did not answer.`,
+		Example: "  kvferry forget decode-2",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(c *cobra.Command, names []string) error {
+			node, err := o.anyNode()
+			if o.node != "" {
+				node, err = o.oneNode(c.Context())
+			}
+			if err != nil {
+				return err
+			}
+			var missing []status.Missing
+			err = post(c.Context(), node, "forget", map[string]any{"name": names[0]}, func(f status.Forgotten) error {
+				missing = f.Missing
+				return o.print(c.OutOrStdout(), f, "  ", func(s *screen) {
+					for _, name := range f.Servers {
+						s.printf("Forgot the lost server %s.", name)
+					}
+					for _, name := range f.Nodes {
+						s.printf("Forgot the dead node %s.", name)
+					}
+					for _, m := range f.Missing {
+						s.hang("Not told: ", "node "+m.Node+": "+m.Why)
+					}
+				})
+			})
+			if err == nil && len(missing) > 0 {
+				return exitPartial
+			}
+			return err
+		},
+	}
+}
+
 func preflightCommand(o *options) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "preflight",

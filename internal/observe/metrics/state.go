@@ -145,6 +145,7 @@ func (s series) engines(engines []status.Engine) (roles map[string]string) {
 	for _, e := range ranks {
 		s := s.with("role", e.Role).with("engine", e.Instance).with("rank", e.Rank) // Prometheus sets "instance" itself
 		s.send("kvferry_engine_enrolled", oneIf(enrolled(e)), "1 if the engine is a member of its instance.")
+		s.send("kvferry_engine_silent", oneIf(e.State == status.Silent), "1 while the engine's process gives no sign of life.")
 		s.send("kvferry_engine_open_rooms", float64(e.Rooms), "Rooms without an outcome.")
 		s.send("kvferry_engine_queued_requests", float64(e.Queued), "Requests that have no room yet.")
 		s.send("kvferry_engine_oldest_request_seconds", e.OldestSeconds, "Age of the oldest request without an outcome.")
@@ -167,7 +168,9 @@ func (s series) lost(engines []status.Engine) {
 	}
 }
 
-func enrolled(e status.Engine) bool { return e.State == pairing.Enrolled.String() }
+func enrolled(e status.Engine) bool {
+	return e.State == pairing.Enrolled.String() || e.State == status.Silent
+}
 
 func (s series) pair(role string, p status.Pair) {
 	s = s.with("prefill", p.Prefill).with("decode", p.Decode)

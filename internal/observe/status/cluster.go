@@ -39,6 +39,13 @@ type Joined struct {
 	Errors    []string `json:"errors,omitempty"`
 }
 
+// Forgotten lists the lost servers and the dead nodes that a command has made the cluster forget.
+type Forgotten struct {
+	Servers []string  `json:"servers,omitempty"`
+	Nodes   []string  `json:"nodes,omitempty"`
+	Missing []Missing `json:"missing,omitempty"`
+}
+
 // Check is one result of a preflight.
 type Check struct {
 	Kind     string  `json:"kind"` // "fit" for two instances, "data" for two nodes, "node" for one node

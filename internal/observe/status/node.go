@@ -35,6 +35,9 @@ const (
 // Lost is the state of an engine that went without warning and that nothing has replaced, and of its pairs.
 const Lost = "lost"
 
+// Silent is the state of an engine whose process has stopped giving signs of life, and of its pairs.
+const Silent = "silent"
+
 // Engine is one rank of an instance.
 type Engine struct {
 	Node          string    `json:"node"`
@@ -44,9 +47,11 @@ type Engine struct {
 	Model         string    `json:"model"`
 	ModelRevision string    `json:"model_revision,omitempty"`
 	Software      string    `json:"software,omitempty"` // such as "sglang 1.0.1"
-	State         string    `json:"state"`              // a pairing.EngineState, or Lost
+	State         string    `json:"state"`              // a pairing.EngineState, Silent or Lost
 	Why           string    `json:"why,omitempty"`      // why it is not in service
 	LostAt        time.Time `json:"lost_at,omitzero"`
+	// SameServer is the instance of the other role, if the server has both. The two form no pair.
+	SameServer string `json:"same_server,omitempty"`
 	// Addresses are the host:port pairs by which requests name the instance, if the engine gave any.
 	Addresses []string `json:"addresses,omitempty"`
 	Load
@@ -70,7 +75,7 @@ type Pair struct {
 	Prefill        string   `json:"prefill"`
 	Decode         string   `json:"decode"`
 	Ready          bool     `json:"ready"`
-	State          string   `json:"state"` // a pairing.PairState, "draining", "unreachable" or Lost
+	State          string   `json:"state"` // a pairing.PairState, "draining", "unreachable", Silent or Lost
 	Why            []string `json:"why,omitempty"`
 	PrefillEngines Count    `json:"prefill_engines"`
 	DecodeEngines  Count    `json:"decode_engines"`

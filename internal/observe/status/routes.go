@@ -16,6 +16,7 @@ type Instance struct {
 	Role          string   `json:"role"`
 	Model         string   `json:"model"`
 	ModelRevision string   `json:"model_revision,omitempty"`
+	SameServer    string   `json:"same_server,omitempty"` // see Engine
 	Addresses     []string `json:"addresses,omitempty"`
 	Nodes         []string `json:"nodes"`
 	Engines       int      `json:"engines"` // in service, on nodes that answer

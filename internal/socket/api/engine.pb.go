@@ -94,6 +94,7 @@ type ToNode struct {
 	//	*ToNode_Reach
 	//	*ToNode_Goodbye
 	//	*ToNode_Roll
+	//	*ToNode_Alive
 	Body          isToNode_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -235,6 +236,15 @@ func (x *ToNode) GetRoll() *Roll {
 	return nil
 }
 
+func (x *ToNode) GetAlive() *Alive {
+	if x != nil {
+		if x, ok := x.Body.(*ToNode_Alive); ok {
+			return x.Alive
+		}
+	}
+	return nil
+}
+
 type isToNode_Body interface {
 	isToNode_Body()
 }
@@ -283,6 +293,10 @@ type ToNode_Roll struct {
 	Roll *Roll `protobuf:"bytes,11,opt,name=roll,proto3,oneof"`
 }
 
+type ToNode_Alive struct {
+	Alive *Alive `protobuf:"bytes,12,opt,name=alive,proto3,oneof"`
+}
+
 func (*ToNode_Attach) isToNode_Body() {}
 
 func (*ToNode_Open) isToNode_Body() {}
@@ -304,6 +318,8 @@ func (*ToNode_Reach) isToNode_Body() {}
 func (*ToNode_Goodbye) isToNode_Body() {}
 
 func (*ToNode_Roll) isToNode_Body() {}
+
+func (*ToNode_Alive) isToNode_Body() {}
 
 // An engine ignores a ToEngine whose body it does not know. One without a body is a sign of life.
 type ToEngine struct {
@@ -700,6 +716,7 @@ type Attach struct {
 	//	sum:        Ring.sums, Sum and Done.sums. As with expect, an engine need not list this.
 	//	roll:       Roll. As with expect, an engine need not list this. A node without it also ignores the fields concurrent,
 	//	            portable_hash, granted_limit_ms and opened_limit_ms.
+	//	alive:      Alive. As with expect, an engine need not list this.
 	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
 	Ring          *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"`        // set if the node cannot map the cache
 	Goodbye       bool     `protobuf:"varint,19,opt,name=goodbye,proto3" json:"goodbye,omitempty"` // the engine sends Goodbye before a planned end, so any other end is shown as a loss
@@ -908,6 +925,44 @@ func (*Goodbye) Descriptor() ([]byte, []int) {
 	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{4}
 }
 
+// Alive says that the engine's process runs. An engine that sends it does so every second. If it stays away for 10 s, the
+// node shows the engine and its pairs as silent. That fails no room. It gets no reply.
+type Alive struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Alive) Reset() {
+	*x = Alive{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Alive) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Alive) ProtoMessage() {}
+
+func (x *Alive) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Alive.ProtoReflect.Descriptor instead.
+func (*Alive) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{5}
+}
+
 // Ring describes host memory through which the engine itself copies its cache, as the node orders. Its
 // descriptor is the last one that accompanies Attach: a memfd that is sealed against shrinking. Each
 // attachment needs a new ring, and the orders of an earlier attachment must have ended.
@@ -932,7 +987,7 @@ type Ring struct {
 
 func (x *Ring) Reset() {
 	*x = Ring{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -944,7 +999,7 @@ func (x *Ring) String() string {
 func (*Ring) ProtoMessage() {}
 
 func (x *Ring) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -957,7 +1012,7 @@ func (x *Ring) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ring.ProtoReflect.Descriptor instead.
 func (*Ring) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{5}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Ring) GetSlotBytes() uint64 {
@@ -1034,7 +1089,7 @@ type Order struct {
 
 func (x *Order) Reset() {
 	*x = Order{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1046,7 +1101,7 @@ func (x *Order) String() string {
 func (*Order) ProtoMessage() {}
 
 func (x *Order) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1059,7 +1114,7 @@ func (x *Order) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Order.ProtoReflect.Descriptor instead.
 func (*Order) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{6}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Order) GetId() uint64 {
@@ -1136,7 +1191,7 @@ type Sum struct {
 
 func (x *Sum) Reset() {
 	*x = Sum{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1148,7 +1203,7 @@ func (x *Sum) String() string {
 func (*Sum) ProtoMessage() {}
 
 func (x *Sum) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1161,7 +1216,7 @@ func (x *Sum) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sum.ProtoReflect.Descriptor instead.
 func (*Sum) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{7}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Sum) GetId() uint64 {
@@ -1211,7 +1266,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1223,7 +1278,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1236,7 +1291,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{8}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Done) GetOrders() []uint64 {
@@ -1274,7 +1329,7 @@ type Summed struct {
 
 func (x *Summed) Reset() {
 	*x = Summed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1286,7 +1341,7 @@ func (x *Summed) String() string {
 func (*Summed) ProtoMessage() {}
 
 func (x *Summed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1299,7 +1354,7 @@ func (x *Summed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Summed.ProtoReflect.Descriptor instead.
 func (*Summed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{9}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Summed) GetOrder() uint64 {
@@ -1339,7 +1394,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1351,7 +1406,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1364,7 +1419,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{10}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Device) GetRegion() uint32 {
@@ -1422,7 +1477,7 @@ type Model struct {
 
 func (x *Model) Reset() {
 	*x = Model{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1434,7 +1489,7 @@ func (x *Model) String() string {
 func (*Model) ProtoMessage() {}
 
 func (x *Model) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1447,7 +1502,7 @@ func (x *Model) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Model.ProtoReflect.Descriptor instead.
 func (*Model) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{11}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Model) GetId() string {
@@ -1490,7 +1545,7 @@ type Fact struct {
 
 func (x *Fact) Reset() {
 	*x = Fact{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1502,7 +1557,7 @@ func (x *Fact) String() string {
 func (*Fact) ProtoMessage() {}
 
 func (x *Fact) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1515,7 +1570,7 @@ func (x *Fact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fact.ProtoReflect.Descriptor instead.
 func (*Fact) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{12}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Fact) GetName() string {
@@ -1562,7 +1617,7 @@ type Component struct {
 
 func (x *Component) Reset() {
 	*x = Component{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1574,7 +1629,7 @@ func (x *Component) String() string {
 func (*Component) ProtoMessage() {}
 
 func (x *Component) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1587,7 +1642,7 @@ func (x *Component) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Component.ProtoReflect.Descriptor instead.
 func (*Component) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{13}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Component) GetName() string {
@@ -1707,7 +1762,7 @@ type Tensor struct {
 
 func (x *Tensor) Reset() {
 	*x = Tensor{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1719,7 +1774,7 @@ func (x *Tensor) String() string {
 func (*Tensor) ProtoMessage() {}
 
 func (x *Tensor) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1732,7 +1787,7 @@ func (x *Tensor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tensor.ProtoReflect.Descriptor instead.
 func (*Tensor) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{14}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Tensor) GetComponent() string {
@@ -1803,7 +1858,7 @@ type Layer struct {
 
 func (x *Layer) Reset() {
 	*x = Layer{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1815,7 +1870,7 @@ func (x *Layer) String() string {
 func (*Layer) ProtoMessage() {}
 
 func (x *Layer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1828,7 +1883,7 @@ func (x *Layer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layer.ProtoReflect.Descriptor instead.
 func (*Layer) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{15}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Layer) GetLayer() uint32 {
@@ -1872,7 +1927,7 @@ type Pages struct {
 
 func (x *Pages) Reset() {
 	*x = Pages{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1884,7 +1939,7 @@ func (x *Pages) String() string {
 func (*Pages) ProtoMessage() {}
 
 func (x *Pages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1897,7 +1952,7 @@ func (x *Pages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pages.ProtoReflect.Descriptor instead.
 func (*Pages) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{16}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Pages) GetWindow() uint64 {
@@ -1956,7 +2011,7 @@ type Open struct {
 
 func (x *Open) Reset() {
 	*x = Open{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1968,7 +2023,7 @@ func (x *Open) String() string {
 func (*Open) ProtoMessage() {}
 
 func (x *Open) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1981,7 +2036,7 @@ func (x *Open) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Open.ProtoReflect.Descriptor instead.
 func (*Open) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Open) GetHandle() uint64 {
@@ -2088,7 +2143,7 @@ type Chunk struct {
 
 func (x *Chunk) Reset() {
 	*x = Chunk{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2100,7 +2155,7 @@ func (x *Chunk) String() string {
 func (*Chunk) ProtoMessage() {}
 
 func (x *Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2113,7 +2168,7 @@ func (x *Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
 func (*Chunk) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Chunk) GetHandle() uint64 {
@@ -2182,7 +2237,7 @@ type Prefill struct {
 
 func (x *Prefill) Reset() {
 	*x = Prefill{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2194,7 +2249,7 @@ func (x *Prefill) String() string {
 func (*Prefill) ProtoMessage() {}
 
 func (x *Prefill) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2207,7 +2262,7 @@ func (x *Prefill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prefill.ProtoReflect.Descriptor instead.
 func (*Prefill) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Prefill) GetInstance() string {
@@ -2250,7 +2305,7 @@ type Reach struct {
 
 func (x *Reach) Reset() {
 	*x = Reach{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2262,7 +2317,7 @@ func (x *Reach) String() string {
 func (*Reach) ProtoMessage() {}
 
 func (x *Reach) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2275,7 +2330,7 @@ func (x *Reach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reach.ProtoReflect.Descriptor instead.
 func (*Reach) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Reach) GetJoin() string {
@@ -2319,7 +2374,7 @@ type Receive struct {
 
 func (x *Receive) Reset() {
 	*x = Receive{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2331,7 +2386,7 @@ func (x *Receive) String() string {
 func (*Receive) ProtoMessage() {}
 
 func (x *Receive) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2344,7 +2399,7 @@ func (x *Receive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receive.ProtoReflect.Descriptor instead.
 func (*Receive) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Receive) GetHandle() uint64 {
@@ -2468,7 +2523,7 @@ type Roll struct {
 
 func (x *Roll) Reset() {
 	*x = Roll{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2480,7 +2535,7 @@ func (x *Roll) String() string {
 func (*Roll) ProtoMessage() {}
 
 func (x *Roll) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2493,7 +2548,7 @@ func (x *Roll) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roll.ProtoReflect.Descriptor instead.
 func (*Roll) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Roll) GetRooms() []uint64 {
@@ -2517,7 +2572,7 @@ type Expect struct {
 
 func (x *Expect) Reset() {
 	*x = Expect{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2529,7 +2584,7 @@ func (x *Expect) String() string {
 func (*Expect) ProtoMessage() {}
 
 func (x *Expect) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2542,7 +2597,7 @@ func (x *Expect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expect.ProtoReflect.Descriptor instead.
 func (*Expect) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Expect) GetRoom() uint64 {
@@ -2577,7 +2632,7 @@ type Starved struct {
 
 func (x *Starved) Reset() {
 	*x = Starved{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2589,7 +2644,7 @@ func (x *Starved) String() string {
 func (*Starved) ProtoMessage() {}
 
 func (x *Starved) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2602,7 +2657,7 @@ func (x *Starved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Starved.ProtoReflect.Descriptor instead.
 func (*Starved) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Starved) GetStarved() bool {
@@ -2627,7 +2682,7 @@ type Abort struct {
 
 func (x *Abort) Reset() {
 	*x = Abort{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2639,7 +2694,7 @@ func (x *Abort) String() string {
 func (*Abort) ProtoMessage() {}
 
 func (x *Abort) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2652,7 +2707,7 @@ func (x *Abort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Abort.ProtoReflect.Descriptor instead.
 func (*Abort) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Abort) GetHandle() uint64 {
@@ -2703,7 +2758,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2715,7 +2770,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2728,7 +2783,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Attached) GetVersion() uint32 {
@@ -2790,7 +2845,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2802,7 +2857,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2815,7 +2870,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Held) GetHandle() uint64 {
@@ -2843,7 +2898,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2855,7 +2910,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2868,7 +2923,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Refused) GetReasons() []*Reason {
@@ -2897,7 +2952,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2909,7 +2964,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2922,7 +2977,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Reason) GetField() string {
@@ -2968,7 +3023,7 @@ type Pair struct {
 
 func (x *Pair) Reset() {
 	*x = Pair{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2980,7 +3035,7 @@ func (x *Pair) String() string {
 func (*Pair) ProtoMessage() {}
 
 func (x *Pair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2993,7 +3048,7 @@ func (x *Pair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pair.ProtoReflect.Descriptor instead.
 func (*Pair) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Pair) GetPrefill() string {
@@ -3044,7 +3099,7 @@ type PairReason struct {
 
 func (x *PairReason) Reset() {
 	*x = PairReason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3056,7 +3111,7 @@ func (x *PairReason) String() string {
 func (*PairReason) ProtoMessage() {}
 
 func (x *PairReason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3069,7 +3124,7 @@ func (x *PairReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PairReason.ProtoReflect.Descriptor instead.
 func (*PairReason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PairReason) GetField() string {
@@ -3118,7 +3173,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3130,7 +3185,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3143,7 +3198,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Granted) GetHandle() uint64 {
@@ -3172,7 +3227,7 @@ type Sources struct {
 
 func (x *Sources) Reset() {
 	*x = Sources{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3184,7 +3239,7 @@ func (x *Sources) String() string {
 func (*Sources) ProtoMessage() {}
 
 func (x *Sources) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3197,7 +3252,7 @@ func (x *Sources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sources.ProtoReflect.Descriptor instead.
 func (*Sources) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Sources) GetHandle() uint64 {
@@ -3226,7 +3281,7 @@ type Complete struct {
 
 func (x *Complete) Reset() {
 	*x = Complete{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3238,7 +3293,7 @@ func (x *Complete) String() string {
 func (*Complete) ProtoMessage() {}
 
 func (x *Complete) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3251,7 +3306,7 @@ func (x *Complete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Complete.ProtoReflect.Descriptor instead.
 func (*Complete) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Complete) GetHandle() uint64 {
@@ -3288,7 +3343,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3300,7 +3355,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3313,7 +3368,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Failed) GetHandle() uint64 {
@@ -3354,7 +3409,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3366,7 +3421,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3379,7 +3434,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Quiet) GetHandle() uint64 {
@@ -3400,7 +3455,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3412,7 +3467,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3425,7 +3480,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
 }
 
 // Offered reports that prefill has begun a request. The engine may receive it into spare pages
@@ -3444,7 +3499,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3456,7 +3511,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3469,7 +3524,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -3520,7 +3575,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3532,7 +3587,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3545,7 +3600,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Shared) GetNode() string {
@@ -3559,7 +3614,7 @@ var File_kvferry_engine_v1_engine_proto protoreflect.FileDescriptor
 
 const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
-	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xc5\x04\n" +
+	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xf7\x04\n" +
 	"\x06ToNode\x123\n" +
 	"\x06attach\x18\x01 \x01(\v2\x19.kvferry.engine.v1.AttachH\x00R\x06attach\x12-\n" +
 	"\x04open\x18\x02 \x01(\v2\x17.kvferry.engine.v1.OpenH\x00R\x04open\x120\n" +
@@ -3572,7 +3627,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x05reach\x18\t \x01(\v2\x18.kvferry.engine.v1.ReachH\x00R\x05reach\x126\n" +
 	"\agoodbye\x18\n" +
 	" \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbye\x12-\n" +
-	"\x04roll\x18\v \x01(\v2\x17.kvferry.engine.v1.RollH\x00R\x04rollB\x06\n" +
+	"\x04roll\x18\v \x01(\v2\x17.kvferry.engine.v1.RollH\x00R\x04roll\x120\n" +
+	"\x05alive\x18\f \x01(\v2\x18.kvferry.engine.v1.AliveH\x00R\x05aliveB\x06\n" +
 	"\x04body\"\x84\x06\n" +
 	"\bToEngine\x129\n" +
 	"\battached\x18\x01 \x01(\v2\x1b.kvferry.engine.v1.AttachedH\x00R\battached\x126\n" +
@@ -3618,7 +3674,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\bfeatures\x18\x11 \x03(\tR\bfeatures\x12+\n" +
 	"\x04ring\x18\x12 \x01(\v2\x17.kvferry.engine.v1.RingR\x04ring\x12\x18\n" +
 	"\agoodbye\x18\x13 \x01(\bR\agoodbye\"\t\n" +
-	"\aGoodbye\"\xbe\x01\n" +
+	"\aGoodbye\"\a\n" +
+	"\x05Alive\"\xbe\x01\n" +
 	"\x04Ring\x12\x1d\n" +
 	"\n" +
 	"slot_bytes\x18\x01 \x01(\x04R\tslotBytes\x12\x14\n" +
@@ -3858,7 +3915,7 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(Role)(0),          // 0: kvferry.engine.v1.Role
 	(*ToNode)(nil),     // 1: kvferry.engine.v1.ToNode
@@ -3866,94 +3923,96 @@ var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(*Rank)(nil),       // 3: kvferry.engine.v1.Rank
 	(*Attach)(nil),     // 4: kvferry.engine.v1.Attach
 	(*Goodbye)(nil),    // 5: kvferry.engine.v1.Goodbye
-	(*Ring)(nil),       // 6: kvferry.engine.v1.Ring
-	(*Order)(nil),      // 7: kvferry.engine.v1.Order
-	(*Sum)(nil),        // 8: kvferry.engine.v1.Sum
-	(*Done)(nil),       // 9: kvferry.engine.v1.Done
-	(*Summed)(nil),     // 10: kvferry.engine.v1.Summed
-	(*Device)(nil),     // 11: kvferry.engine.v1.Device
-	(*Model)(nil),      // 12: kvferry.engine.v1.Model
-	(*Fact)(nil),       // 13: kvferry.engine.v1.Fact
-	(*Component)(nil),  // 14: kvferry.engine.v1.Component
-	(*Tensor)(nil),     // 15: kvferry.engine.v1.Tensor
-	(*Layer)(nil),      // 16: kvferry.engine.v1.Layer
-	(*Pages)(nil),      // 17: kvferry.engine.v1.Pages
-	(*Open)(nil),       // 18: kvferry.engine.v1.Open
-	(*Chunk)(nil),      // 19: kvferry.engine.v1.Chunk
-	(*Prefill)(nil),    // 20: kvferry.engine.v1.Prefill
-	(*Reach)(nil),      // 21: kvferry.engine.v1.Reach
-	(*Receive)(nil),    // 22: kvferry.engine.v1.Receive
-	(*Roll)(nil),       // 23: kvferry.engine.v1.Roll
-	(*Expect)(nil),     // 24: kvferry.engine.v1.Expect
-	(*Starved)(nil),    // 25: kvferry.engine.v1.Starved
-	(*Abort)(nil),      // 26: kvferry.engine.v1.Abort
-	(*Attached)(nil),   // 27: kvferry.engine.v1.Attached
-	(*Held)(nil),       // 28: kvferry.engine.v1.Held
-	(*Refused)(nil),    // 29: kvferry.engine.v1.Refused
-	(*Reason)(nil),     // 30: kvferry.engine.v1.Reason
-	(*Pair)(nil),       // 31: kvferry.engine.v1.Pair
-	(*PairReason)(nil), // 32: kvferry.engine.v1.PairReason
-	(*Granted)(nil),    // 33: kvferry.engine.v1.Granted
-	(*Sources)(nil),    // 34: kvferry.engine.v1.Sources
-	(*Complete)(nil),   // 35: kvferry.engine.v1.Complete
-	(*Failed)(nil),     // 36: kvferry.engine.v1.Failed
-	(*Quiet)(nil),      // 37: kvferry.engine.v1.Quiet
-	(*Released)(nil),   // 38: kvferry.engine.v1.Released
-	(*Offered)(nil),    // 39: kvferry.engine.v1.Offered
-	(*Shared)(nil),     // 40: kvferry.engine.v1.Shared
+	(*Alive)(nil),      // 6: kvferry.engine.v1.Alive
+	(*Ring)(nil),       // 7: kvferry.engine.v1.Ring
+	(*Order)(nil),      // 8: kvferry.engine.v1.Order
+	(*Sum)(nil),        // 9: kvferry.engine.v1.Sum
+	(*Done)(nil),       // 10: kvferry.engine.v1.Done
+	(*Summed)(nil),     // 11: kvferry.engine.v1.Summed
+	(*Device)(nil),     // 12: kvferry.engine.v1.Device
+	(*Model)(nil),      // 13: kvferry.engine.v1.Model
+	(*Fact)(nil),       // 14: kvferry.engine.v1.Fact
+	(*Component)(nil),  // 15: kvferry.engine.v1.Component
+	(*Tensor)(nil),     // 16: kvferry.engine.v1.Tensor
+	(*Layer)(nil),      // 17: kvferry.engine.v1.Layer
+	(*Pages)(nil),      // 18: kvferry.engine.v1.Pages
+	(*Open)(nil),       // 19: kvferry.engine.v1.Open
+	(*Chunk)(nil),      // 20: kvferry.engine.v1.Chunk
+	(*Prefill)(nil),    // 21: kvferry.engine.v1.Prefill
+	(*Reach)(nil),      // 22: kvferry.engine.v1.Reach
+	(*Receive)(nil),    // 23: kvferry.engine.v1.Receive
+	(*Roll)(nil),       // 24: kvferry.engine.v1.Roll
+	(*Expect)(nil),     // 25: kvferry.engine.v1.Expect
+	(*Starved)(nil),    // 26: kvferry.engine.v1.Starved
+	(*Abort)(nil),      // 27: kvferry.engine.v1.Abort
+	(*Attached)(nil),   // 28: kvferry.engine.v1.Attached
+	(*Held)(nil),       // 29: kvferry.engine.v1.Held
+	(*Refused)(nil),    // 30: kvferry.engine.v1.Refused
+	(*Reason)(nil),     // 31: kvferry.engine.v1.Reason
+	(*Pair)(nil),       // 32: kvferry.engine.v1.Pair
+	(*PairReason)(nil), // 33: kvferry.engine.v1.PairReason
+	(*Granted)(nil),    // 34: kvferry.engine.v1.Granted
+	(*Sources)(nil),    // 35: kvferry.engine.v1.Sources
+	(*Complete)(nil),   // 36: kvferry.engine.v1.Complete
+	(*Failed)(nil),     // 37: kvferry.engine.v1.Failed
+	(*Quiet)(nil),      // 38: kvferry.engine.v1.Quiet
+	(*Released)(nil),   // 39: kvferry.engine.v1.Released
+	(*Offered)(nil),    // 40: kvferry.engine.v1.Offered
+	(*Shared)(nil),     // 41: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
-	18, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
-	19, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
-	22, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
-	26, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
-	24, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
-	25, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
-	9,  // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
-	21, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
+	19, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
+	20, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
+	23, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
+	27, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
+	25, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
+	26, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
+	10, // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
+	22, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
 	5,  // 9: kvferry.engine.v1.ToNode.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	23, // 10: kvferry.engine.v1.ToNode.roll:type_name -> kvferry.engine.v1.Roll
-	27, // 11: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
-	29, // 12: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
-	31, // 13: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
-	33, // 14: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
-	34, // 15: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
-	35, // 16: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
-	36, // 17: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
-	37, // 18: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	40, // 19: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	39, // 20: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
-	7,  // 21: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
-	38, // 22: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
-	5,  // 23: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	8,  // 24: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
-	0,  // 25: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
-	3,  // 26: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
-	3,  // 27: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
-	12, // 28: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	15, // 29: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
-	11, // 30: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
-	6,  // 31: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
-	10, // 32: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
-	13, // 33: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	14, // 34: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	16, // 35: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	17, // 36: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	20, // 37: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	17, // 38: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	20, // 39: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
-	20, // 40: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	28, // 41: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	17, // 42: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	30, // 43: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	32, // 44: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	20, // 45: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	46, // [46:46] is the sub-list for method output_type
-	46, // [46:46] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	24, // 10: kvferry.engine.v1.ToNode.roll:type_name -> kvferry.engine.v1.Roll
+	6,  // 11: kvferry.engine.v1.ToNode.alive:type_name -> kvferry.engine.v1.Alive
+	28, // 12: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
+	30, // 13: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
+	32, // 14: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
+	34, // 15: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
+	35, // 16: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
+	36, // 17: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
+	37, // 18: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
+	38, // 19: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
+	41, // 20: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	40, // 21: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	8,  // 22: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
+	39, // 23: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
+	5,  // 24: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
+	9,  // 25: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
+	0,  // 26: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
+	3,  // 27: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
+	3,  // 28: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
+	13, // 29: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
+	16, // 30: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	12, // 31: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
+	7,  // 32: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
+	11, // 33: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
+	14, // 34: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	15, // 35: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	17, // 36: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	18, // 37: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	21, // 38: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	18, // 39: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	21, // 40: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	21, // 41: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	29, // 42: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	18, // 43: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	31, // 44: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	33, // 45: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	21, // 46: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	47, // [47:47] is the sub-list for method output_type
+	47, // [47:47] is the sub-list for method input_type
+	47, // [47:47] is the sub-list for extension type_name
+	47, // [47:47] is the sub-list for extension extendee
+	0,  // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -3973,6 +4032,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToNode_Reach)(nil),
 		(*ToNode_Goodbye)(nil),
 		(*ToNode_Roll)(nil),
+		(*ToNode_Alive)(nil),
 	}
 	file_kvferry_engine_v1_engine_proto_msgTypes[1].OneofWrappers = []any{
 		(*ToEngine_Attached)(nil),
@@ -3990,14 +4050,14 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToEngine_Goodbye)(nil),
 		(*ToEngine_Sum)(nil),
 	}
-	file_kvferry_engine_v1_engine_proto_msgTypes[19].OneofWrappers = []any{}
+	file_kvferry_engine_v1_engine_proto_msgTypes[20].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   40,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

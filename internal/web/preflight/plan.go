@@ -86,7 +86,9 @@ func fitChecks(routes status.Routes) (checks []status.Check, paths map[path]bool
 		}
 	}
 	for _, in := range routes.Instances {
-		if !paired[in.Name] {
+		if !paired[in.Name] && in.SameServer != "" {
+			checks = append(checks, status.Check{Kind: "fit", From: in.Name, Why: "the cluster has no other server"})
+		} else if !paired[in.Name] {
 			checks = append(checks, status.Check{Kind: "fit", From: in.Name, Why: "the cluster has only " + in.Role + " instances"})
 		}
 	}

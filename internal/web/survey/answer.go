@@ -23,6 +23,8 @@ const (
 	KindRooms  Kind = "rooms"
 	KindPages  Kind = "pages"
 	KindEvents Kind = "events"
+	KindLosses Kind = "losses" // tells Query.Missed, and asks for Answer.Excused
+	KindForget Kind = "forget" // tells Query.Forget
 )
 
 // Query asks one node about itself.
@@ -30,6 +32,9 @@ type Query struct {
 	Kind  Kind             `json:"kind"`
 	Limit int              `json:"limit,omitempty"`
 	Rooms status.RoomQuery `json:"rooms,omitzero"`
+
+	Missed Missed           `json:"missed,omitzero"`
+	Forget status.Forgotten `json:"forget,omitzero"`
 
 	// Router marks a query that is made for a router. If a node with engines starts to drain soon after such
 	// a query, it by default accepts rooms for a while longer, so that the router has time to notice.
@@ -51,6 +56,7 @@ type Answer struct {
 	Rooms        status.Rooms   `json:"rooms,omitzero"`
 	Pages        status.Pages   `json:"pages,omitzero"`
 	Events       []status.Event `json:"events,omitempty"`
+	Excused      Excused        `json:"excused,omitzero"`
 }
 
 // Local is what a node knows about itself.
@@ -106,6 +112,10 @@ func (s *Survey) answerNow(ctx context.Context, q Query) (a Answer, changed <-ch
 	case KindEvents:
 		a.Events, changed = s.node.Events(q.After)
 		a.Events = lastOf(a.Events, limit)
+	case KindLosses:
+		a.Excused, err = s.hear(ctx, q.Missed)
+	case KindForget:
+		err = s.forget(ctx, q.Forget)
 	default:
 		err = fmt.Errorf("kind: got %q, which this version does not know", q.Kind)
 	}

@@ -49,6 +49,9 @@ func (a *Answer) check(node string) error {
 	if n := len(a.Node.Lost); n > pairing.LossesMost {
 		return fmt.Errorf("answer: got %d lost engines, want at most %d", n, pairing.LossesMost)
 	}
+	if n := max(len(a.Excused.Engines), len(a.Excused.Nodes)); n > pairing.LossesMost {
+		return fmt.Errorf("answer: got %d excused engines or nodes, want at most %d", n, pairing.LossesMost)
+	}
 	authors := []string{a.Node.Name}
 	for _, e := range a.Node.Engines {
 		if n := len(e.Addresses); n > addressesMost {

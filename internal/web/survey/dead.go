@@ -10,6 +10,7 @@ import (
 	"kvferry/cluster"
 	"kvferry/internal/observe/status"
 	"kvferry/internal/succession"
+	"kvferry/messages"
 	"kvferry/pairing"
 )
 
@@ -17,6 +18,7 @@ import (
 type deaths struct {
 	mu      sync.Mutex
 	list    []death             // oldest first
+	excused []excuse            // oldest first
 	members map[string]lifetime // by name
 	nodes   *succession.Ledger  // of the members that have engines
 }
@@ -29,7 +31,30 @@ type lifetime struct {
 
 type death struct {
 	status.Member
+	id    messages.Node
 	roles [2]bool
+}
+
+// deadState is the state of a member that has died.
+const deadState = "dead"
+
+// end says how a node has gone, as far as this node knows.
+type end uint8
+
+const (
+	died      end = iota // or has not gone at all
+	stopped              // as planned
+	dismissed            // another node or an operator has said that it is not missed
+)
+
+type excuse struct {
+	id  messages.Node
+	end end
+	at  time.Time
+}
+
+func idOf(m cluster.Member) messages.Node {
+	return messages.Node{Name: m.Name, Incarnation: m.Incarnation}
 }
 
 // kindOf returns the kind of a node with the given roles. Gossip tells no models.
@@ -57,6 +82,7 @@ func (d *deaths) step(now time.Time, event cluster.Event) {
 			d.list = slices.Delete(d.list, i, i+1)
 		}
 		d.members[e.Member.Name] = lifetime{}
+		d.excused = slices.DeleteFunc(d.excused, func(x excuse) bool { return x.id == idOf(e.Member) })
 	case cluster.Announced:
 		life, roles := d.members[e.Member.Name], [2]bool{e.Engines.Prefill, e.Engines.Decode}
 		if roles != [2]bool{} {
@@ -69,13 +95,55 @@ func (d *deaths) step(now time.Time, event cluster.Event) {
 		m, life := e.Member, d.members[e.Member.Name]
 		delete(d.members, m.Name)
 		if e.Reason == cluster.Dead && life.end != cluster.Planned || e.Reason == cluster.Left && life.end == cluster.Lost {
-			dead := status.Member{Name: m.Name, Gossip: m.Gossip, State: "dead", Died: now, Protocol: m.VersionMax}
-			d.list = lastOf(append(d.list, death{dead, life.roles}), pairing.LossesMost)
+			dead := status.Member{Name: m.Name, Gossip: m.Gossip, State: deadState, Died: now, Protocol: m.VersionMax}
+			d.list = lastOf(append(d.list, death{dead, idOf(m), life.roles}), pairing.LossesMost)
 			d.nodes.Lose(now, m.Name, kindOf(life.roles))
 		} else {
 			d.nodes.Stop(now, m.Name)
+			if e.Reason == cluster.Left || life.end == cluster.Planned {
+				d.excused = lastOf(append(d.excused, excuse{idOf(m), stopped, now}), pairing.LossesMost)
+			}
 		}
 	}
+}
+
+func (d *deaths) endOf(now time.Time, id messages.Node) end {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if i := slices.IndexFunc(d.excused, func(x excuse) bool { return x.id == id && now.Sub(x.at) < pairing.LossShown }); i >= 0 {
+		return d.excused[i].end
+	}
+	return died
+}
+
+// dismiss ends the deaths of the nodes that it is told to.
+func (d *deaths) dismiss(now time.Time, named func(messages.Node) bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.list = slices.DeleteFunc(d.list, func(m death) bool {
+		if !named(m.id) {
+			return false
+		}
+		d.nodes.Forget(m.Name)
+		d.excused = lastOf(append(d.excused, excuse{m.id, dismissed, now}), pairing.LossesMost)
+		return true
+	})
+}
+
+func (d *deaths) shows(now time.Time, m death) bool {
+	return now.Sub(m.Died) < pairing.LossShown && !d.nodes.Replaced(m.Name)
+}
+
+// ids returns the nodes that died within pairing.LossShown, and have not been replaced.
+func (d *deaths) ids(now time.Time) (list []messages.Node) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, dead := range d.list {
+		if d.shows(now, dead) {
+			list = append(list, dead.id)
+		}
+	}
+	return list
 }
 
 // recent returns the nodes that died within pairing.LossShown, have not been replaced, and are not among the members.
@@ -83,8 +151,7 @@ func (d *deaths) recent(now time.Time, members []status.Member) (list []status.M
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, dead := range d.list {
-		if now.Sub(dead.Died) < pairing.LossShown && !d.nodes.Replaced(dead.Name) &&
-			!slices.ContainsFunc(members, func(m status.Member) bool { return m.Name == dead.Name }) {
+		if d.shows(now, dead) && !slices.ContainsFunc(members, func(m status.Member) bool { return m.Name == dead.Name }) {
 			list = append(list, dead.Member)
 		}
 	}
@@ -93,6 +160,16 @@ func (d *deaths) recent(now time.Time, members []status.Member) (list []status.M
 
 // Dead returns the nodes that have died recently.
 func (s *Survey) Dead() []status.Member { return s.dead.recent(time.Now(), nil) }
+
+// withHosts adds, as dead, the nodes of lost engines that are no members. They may have died before this node started.
+func withHosts(members []status.Member, engines []status.Engine) []status.Member {
+	for _, e := range engines {
+		if e.State == status.Lost && !slices.ContainsFunc(members, func(m status.Member) bool { return m.Name == e.Node }) {
+			members = append(members, status.Member{Name: e.Node, State: deadState, Died: e.LostAt})
+		}
+	}
+	return members
+}
 
 // lostEngines returns each rank that some node reports as lost, once, unless it is attached to a node that answers.
 func lostEngines(all []result) (lost []status.Engine) {

@@ -41,6 +41,16 @@ const (
 	enginesMost   = 1024
 	addressesMost = 64
 
+	// A node with losses tells tellMost members at a time, which reaches any cluster in a few rounds, because those tell others.
+	// The pause between rounds doubles until the losses or the members change. tellDelay merges bursts of changes.
+	tellMost       = 3
+	tellPauseLeast = time.Second
+	tellPauseMost  = time.Minute
+	tellDelay      = 250 * time.Millisecond
+
+	// lossTextMost limits the texts of a loss that another node tells. It is more than a model's name and revision may have.
+	lossTextMost = 4 << 10
+
 	// reasonsMost limits the reasons that are listed for one pair.
 	reasonsMost = 256
 )

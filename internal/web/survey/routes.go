@@ -13,7 +13,7 @@ import (
 type pairName struct{ prefill, decode string }
 
 // states lists the states of a pair. If several apply, the later one is shown.
-var states = []string{"ready", "waiting", "gathering", "unreachable", "draining", "mismatched", status.Lost}
+var states = []string{"ready", "waiting", "gathering", "unreachable", "draining", status.Silent, "mismatched", status.Lost}
 
 func routesOf(pairs []status.Pair) []status.Route {
 	routes := make([]status.Route, len(pairs))
@@ -57,12 +57,12 @@ func instancesOf(all []result) []status.Instance {
 	byName := map[string]status.Instance{}
 	for _, r := range all {
 		for _, e := range r.Node.Engines {
-			if e.State != "enrolled" && e.State != "fencing" {
+			if e.State != "enrolled" && e.State != "fencing" && e.State != status.Silent {
 				continue
 			}
 			in := byName[e.Instance]
 			byName[e.Instance] = status.Instance{
-				Name: e.Instance, Role: e.Role, Model: e.Model, ModelRevision: e.ModelRevision,
+				Name: e.Instance, Role: e.Role, Model: e.Model, ModelRevision: e.ModelRevision, SameServer: cmp.Or(in.SameServer, e.SameServer),
 				Addresses: appendNew(in.Addresses, e.Addresses...), Nodes: appendNew(in.Nodes, r.member.Name),
 				Engines: in.Engines + 1, Draining: in.Draining || r.Node.Draining, Load: highest(in.Load, e.Load),
 			}
@@ -119,7 +119,9 @@ func judgePairs(all []result, instances []status.Instance) []status.Route {
 			views[name] = append(views[name], view{r.member.Name, &r.Routes[i]})
 		}
 	}
-	maps.DeleteFunc(views, func(n pairName, _ []view) bool { return omitted[n.prefill] || omitted[n.decode] })
+	maps.DeleteFunc(views, func(n pairName, _ []view) bool {
+		return omitted[n.prefill] || omitted[n.decode] || byName[n.prefill].SameServer == n.decode
+	})
 	routes := make([]status.Route, 0, len(views))
 	for _, n := range slices.SortedFunc(maps.Keys(views), pairName.compare) {
 		routes = append(routes, judge(n, byName[n.prefill], byName[n.decode], views[n], draining))

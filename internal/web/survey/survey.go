@@ -1,6 +1,6 @@
-// Package survey asks the nodes of a cluster about themselves and merges their answers. Nothing runs
-// while no caller asks, and concurrent callers share their queries. A node that does not answer in
-// time is listed as missing.
+// Package survey asks the nodes of a cluster about themselves and merges their answers. Nothing is sent
+// while no caller asks and nothing is lost. Concurrent callers share their queries. A node that does not
+// answer in time is listed as missing.
 package survey
 
 import (
@@ -21,6 +21,7 @@ import (
 // Node is the local node.
 type Node interface {
 	Local
+	Witness
 	Self() cluster.Member
 	// Members returns all members, including Self, sorted by name.
 	Members() []cluster.Member
@@ -79,7 +80,7 @@ func (s *Survey) Cluster(name string) (status.Cluster, error) {
 	c := mergeCluster(time.Now(), all, name == "")
 	c.Name, c.Self = s.node.Self().Label, s.node.Self().Name
 	if name == "" {
-		c.Members = append(c.Members, s.dead.recent(time.Now(), c.Members)...)
+		c.Members = withHosts(append(c.Members, s.dead.recent(time.Now(), c.Members)...), c.Engines)
 	}
 	return c, err
 }

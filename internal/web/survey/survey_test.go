@@ -23,6 +23,7 @@ type network struct {
 
 type fakeNode struct {
 	Local
+	Witness
 	*network
 	survey           *Survey
 	status           status.Node

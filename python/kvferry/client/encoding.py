@@ -261,6 +261,10 @@ def goodbye() -> Any:
     return ToNode(goodbye={})
 
 
+def alive() -> Any:
+    return ToNode(alive={})
+
+
 def starved(now: bool) -> Any:
     return ToNode(starved={"starved": now})
 

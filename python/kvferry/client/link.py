@@ -1,4 +1,4 @@
-"""A background thread that keeps an engine attached to its node and updates its rooms."""
+"""A background thread that keeps an engine attached to its node and updates its rooms. attachment.py has its states."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ from ..memory import DmaBuf, Exported, Private, Region
 from ..pair import Pair, Reason, updated
 from ..pulse import Pulse
 from ..room import Cause, Held, Offer, Prefill, Room, State
-from . import encoding, quiet
+from . import attachment, encoding, quiet
+from .attachment import Act, Event
 from .connection import Connection
 from .exports import Exports
 from .goodbye import Goodbye
@@ -37,7 +38,6 @@ class Link:
         self.name = ""
         self.node = ""
         self.gossip = ""
-        self.connected = False  # attached, and the node answers
         self.pairs: Mapping[str, Pair] = {}
         self.held: tuple[Held, ...] = ()
         self.refused = ""  # the node's latest reason for refusing or detaching the engine
@@ -59,16 +59,15 @@ class Link:
         self._ring = next((region.ring for region in regions if isinstance(region, Private)), None)
         self._exports = Exports(any(isinstance(file, DmaBuf) for file in self._files))
         self._wake = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        # Held while beginning a room or ending the connection, so that a room is either sent to a live node and
+        # Held while beginning a room or changing the state, so that a room is either sent to a live node and
         # recorded here, or fails at once.
         self._lock = threading.Lock()
         self._connection: Connection | None = None
-        self._attached = False  # the node has accepted the connection
+        self._state = attachment.State.DETACHED
         self._pairs: Mapping[str, Pair] = {}  # kept while the node is silent
         self._tenure = Tenure("", None)  # the current or most recent node
         self._past: list[Tenure] = []  # earlier nodes that still have rooms
         self._earlier: list[Tenure] = []  # of any engine at this socket: those that had rooms before the connection began
-        self._lingers = False  # closed or going to sleep, and still reading
         # Failure notices to send through the next node, so that the other side does not wait for those rooms.
         self._missed: deque[Callable[[], Sequence[Any]]] = deque(maxlen=limits.MISSED_ROOMS)
         self._starved = False  # as the node was told
@@ -79,6 +78,11 @@ class Link:
         exits.start("kvferry-reader", self._run, self._is_ending)
 
     # Called from the engine's threads. Only await_memory, sleep and wake block.
+
+    @property
+    def connected(self) -> bool:
+        """Whether the engine is attached, and the node answers."""
+        return self._state is attachment.State.SERVING
 
     def begin(self, room: Room, message: Any) -> None:
         """Sends a new room to the node, or fails the room if no node is connected."""
@@ -103,7 +107,7 @@ class Link:
     def send(self, message: Any, also_later: bool = False) -> None:
         """Sends a message if the engine is attached. Otherwise drops it or, with also_later, queues it for the next node."""
         with self._lock:
-            connection = self._connection if self._attached else None
+            connection = self._accepted()
             if connection is None and also_later:
                 self._missed.append(lambda: (message,))
         if connection is not None:
@@ -117,9 +121,9 @@ class Link:
     def starved(self, now: bool) -> None:
         """Tells the current attachment whether the engine lacks pages, unless it knows."""
         with self._lock:
-            if now != self._starved and self._connection is not None and self._attached and "expect" in self.features:
+            if now != self._starved and (connection := self._accepted("expect")):
                 self._starved = now
-                self._connection.send(encoding.starved(now))
+                connection.send(encoding.starved(now))
 
     def reach(self, message: Any) -> None:
         """Sends a Reach to this attachment and to all later ones. Raises ValueError for a second one."""
@@ -129,13 +133,17 @@ class Link:
             self._reach = message
             self._send_reach()
 
+    def _accepted(self, feature: str = "") -> Connection | None:
+        """Returns the connection if the node has accepted it, and has the feature. The caller holds the lock."""
+        return self._connection if self._state.is_accepted and (not feature or feature in self.features) else None
+
     def _send_reach(self) -> None:
-        if self._reach is not None and self._connection is not None and self._attached and "contact" in self.features:
-            self._connection.send(self._reach)
+        if self._reach is not None and (connection := self._accepted("contact")):
+            connection.send(self._reach)
 
     def _send_goodbye(self) -> bool:
         with self._lock:
-            connection = self._connection if self._attached and "goodbye" in self.features and self.goodbye.said else None
+            connection = self._accepted("goodbye") if self.goodbye.said else None
         if connection is not None:
             connection.send(encoding.goodbye())
         return connection is not None
@@ -269,6 +277,7 @@ class Link:
         self._attach.attach.awaited[:] = sorted({node for tenure in self._earlier for node in tenure.awaited()})
         connection.attach(self._attach, [file.fd for file in files])
         self._connection = connection
+        self._step(connection, Event.DIALED)
         try:
             while not (self.closed or self._exports.stale):
                 if self._wait(connection, limits.LOOK_SECONDS):
@@ -285,80 +294,80 @@ class Link:
             log.exception("%s: failed to handle a message from the node", self.name)
             reason = repr(e)
         self._pulse.stop()
-        attached = self._attached
-        sleeps = self._exports.stale
-        self._disconnect(ASLEEP if sleeps else Cause("node-lost", f"the KVFerry node is lost: {reason}", self.node), attached=False)
-        self._lingers = sleeps or bool(self.closed and attached and self._files and self._tenure.rooms)
-        if sleeps and attached and "goodbye" in self.features:
-            connection.send(encoding.goodbye())
-        if self._lingers:
-            connection.finish()
-        else:
-            connection.close()
-        if attached and self._ring is not None:
-            with contextlib.suppress(RuntimeError):  # the GPU is broken, and copies nothing more
-                self._ring.retire()
-            if not self._files:  # only the orders have touched the pages
-                self._tenure.free()
-        if self._lingers:
-            self._await_release(connection)
-            self._lingers = False
+        self._step(connection, Event.ENDED, Cause("node-lost", f"the KVFerry node is lost: {reason}", self.node))
+        if self._state is attachment.State.RELEASING:
+            self._step(connection, self._await_release(connection))
         return reason
 
-    def _await_release(self, connection: Connection) -> None:
+    def _await_release(self, connection: Connection) -> Event:
         """Reads until the node says that nothing can touch the engine's memory, or until the connection ends."""
-        with contextlib.closing(connection), contextlib.suppress(ConnectionError):
+        with contextlib.suppress(ConnectionError):
             while self._tenure.rooms or (self._exports.stale and not self.closed):
                 for message, descriptor in connection.read() if self._wait(connection, limits.LOOK_SECONDS) else ():
                     if message.HasField("released"):
-                        self._tenure.free()
-                        return
+                        return Event.RELEASED
                     if message.HasField("shared"):
                         self._handle(connection, message, descriptor)
+        return Event.ENDED
 
     def _follow_pulse(self, connection: Connection) -> None:
-        """Fails the rooms when the node stops answering, and accepts new ones when it answers again.
-
-        The connection stays: only the node can say when the rooms are quiet, and a new attachment would make a node
-        that is merely overloaded register the whole cache again.
-        """
+        """Fails the rooms when the node stops answering, and accepts new ones when it answers again."""
         answers = self._pulse.missed < limits.SILENT_LOOKS
-        if not self._attached or answers == self.connected:
+        if not self._state.is_accepted or answers == self.connected:
             return
         if answers:
             log.info("%s: the KVFerry node answers again", self.name)
-            self._connect(connection)
+            self._step(connection, Event.ANSWERED)
             return
         text = f"the KVFerry node has not answered for {limits.SILENT_LOOKS * limits.LOOK_SECONDS:g} s"
-        for room in self._disconnect(Cause("node-silent", text, self.node), attached=True):
-            connection.send(encoding.abort(room.handle, text))
-        if not self._files:  # the node reaches only the ring, so the rooms are quiet as soon as the attachment has ended
-            raise ConnectionError(text)
+        self._step(connection, Event.FELL_SILENT, Cause("node-silent", text, self.node))
         log.warning("%s: %s; rooms fail, and keep their pages until it resumes or exits", self.name, text)
 
-    def _connect(self, connection: Connection) -> None:
-        """Accepts new rooms, and tells the other side of those that have failed meanwhile."""
-        self.pairs = self._pairs
-        with self._lock:  # switch atomically, so that no notice is lost
-            self.connected = True
-            missed, self._missed = self._missed, deque(maxlen=limits.MISSED_ROOMS)
+    def _step(self, connection: Connection, event: Event, cause: Cause | None = None) -> None:
+        """Changes the state, and carries out the acts. cause: why rooms fail from now on. Raises ConnectionError to hang up."""
+        missed: Sequence[Callable[[], Sequence[Any]]] = ()
+        with self._lock:  # so that no room begins in between, and no failure notice is lost
+            facts = attachment.Facts(self._ring is not None, bool(self._files), bool(self._tenure.rooms), self.closed, self._exports.stale)
+            state, acts = attachment.step(self._state, event, facts)
+            if cause is not None:
+                self.why_not = cause = ASLEEP if facts.sleeps else cause
+            if event is Event.ENDED:
+                self._connection, self._pairs = None, {}
+            if Act.RESUME in acts:
+                missed, self._missed = self._missed, deque(maxlen=limits.MISSED_ROOMS)
+            self.pairs = self._pairs if state is attachment.State.SERVING else {}
+            self._state = state
+            if event is Event.ACCEPTED:
+                self._starved = False
+                self._send_reach()
         for messages in missed:
             with contextlib.suppress(Exception):  # the missed call may have had invalid arguments
                 for message in messages():
                     connection.send(message)
+        for act in acts:
+            self._act(connection, act, cause or self.why_not)
 
-    def _disconnect(self, cause: Cause, attached: bool) -> list[Room]:
-        """Refuses new rooms. Fails the open ones, and returns them."""
-        with self._lock:
-            self.connected, self._attached, self.why_not = False, attached, cause
-            if not attached:
-                self._connection, self._pairs = None, {}
-        self.pairs = {}
-        rooms = [room for room in self._tenure.rooms.values() if room.state < State.COMPLETE]
-        for room in rooms:
-            self._miss(room, cause)
-            room.fail(cause)
-        return rooms
+    def _act(self, connection: Connection, act: Act, cause: Cause) -> None:
+        match act:
+            case Act.FAIL_ROOMS | Act.ABORT_ROOMS:
+                for room in [room for room in self._tenure.rooms.values() if room.state < State.COMPLETE]:
+                    self._miss(room, cause)
+                    room.fail(cause)
+                    if act is Act.ABORT_ROOMS:
+                        connection.send(encoding.abort(room.handle, cause.text))
+            case Act.HANG_UP:
+                raise ConnectionError(cause.text)
+            case Act.SAY_GOODBYE if "goodbye" in self.features:
+                connection.send(encoding.goodbye())
+            case Act.STOP_SENDING:
+                connection.finish()
+            case Act.CLOSE:
+                connection.close()
+            case Act.RETIRE_RING if self._ring is not None:
+                with contextlib.suppress(RuntimeError):  # the GPU is broken, and copies nothing more
+                    self._ring.retire()
+            case Act.FREE_PAGES:
+                self._tenure.free()
 
     def _miss(self, room: Room, cause: Cause) -> None:
         """Queues a room's failure notice for the next node."""
@@ -367,18 +376,18 @@ class Link:
     def _wait(self, connection: Connection | None, seconds: float) -> bool:
         """Waits up to `seconds` for the connection to become readable, and reports whether it is.
 
-        Also releases the rooms of exited nodes and fails overdue rooms.
+        Also releases the rooms of exited nodes, fails overdue rooms, and gives the node a sign of life.
         """
         self.changed()
         files = [] if self.closed else [self._wake]
         if connection is not None:
             files.append(connection.fileno())
-        # An unread message may name a further process, so the current node's rooms wait for the end of the connection.
-        ready = quiet.wait(self._past if self._attached or self._lingers else [*self._past, self._tenure], files, seconds)
+        ready = quiet.wait([*self._past, self._tenure] if self._state.exits_count else self._past, files, seconds)
         if not self.closed and self._wake in ready:
             os.eventfd_read(self._wake)
         if self.connected and (now := time.monotonic()) >= self._looked + limits.LOOK_SECONDS:
             self._looked = now
+            self.hint(encoding.alive(), "alive")
             for room in self._tenure.overdue(now):
                 room.fail(Cause("node-silent", "the room's limit has passed, and the KVFerry node has not ended it", self.node))
                 self.send(encoding.abort(room.handle, "its limit has passed"))
@@ -447,11 +456,9 @@ class Link:
         self.features = frozenset(body.features)
         if body.moved:
             self._exports.moved, self._exports.due = body.moved, True
-        with self._lock:
-            self._attached, self._starved = True, False
-            self._send_reach()
+        self._step(connection, Event.ACCEPTED)
         self._send_goodbye()
-        self._connect(connection)
+        self.hint(encoding.alive(), "alive")
         self.answered.set()
 
     def _handle_room(self, kind: str, body: Any) -> None:
@@ -462,7 +469,7 @@ class Link:
     def forked(self) -> None:
         """Closes the connection in a forked child. Otherwise the node would not notice when the parent exits."""
         connection, self._connection, self.closed = self._connection, None, True
-        self.connected = self._attached = False
+        self._state = attachment.State.DETACHED
         self._lock = threading.Lock()  # another thread may have held it during the fork
         self.why_not = Cause("forked", "this process was forked from the one that is attached")
         if connection is not None:

@@ -35,7 +35,7 @@ export function duration(seconds) {
 export const symbols = {good: '✓', busy: '●', warn: '!', bad: '✕'};
 const tones = {
   ready: 'good', alive: 'good', complete: 'good', live: 'busy', room: 'busy',
-  failed: 'bad', dead: 'bad', lost: 'bad', unreachable: 'bad', mismatched: 'bad', quarantine: 'bad',
+  failed: 'bad', dead: 'bad', lost: 'bad', silent: 'bad', unreachable: 'bad', mismatched: 'bad', quarantine: 'bad',
 };
 export const toneOf = state => tones[state] ?? 'warn';
 export const badge = (text, tone = toneOf(text)) => h('span.badge', {class: tone}, h('span', {'aria-hidden': true}, symbols[tone]), text);

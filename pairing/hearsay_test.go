@@ -1,0 +1,78 @@
+package pairing
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"kvferry/messages"
+)
+
+// The host is a node that has started after the loss. The peer has seen d and e run, and d die.
+func TestALossOutlivesItsWitnesses(t *testing.T) {
+	for steps, want := range map[string]string{
+		"lists c#1 e, hear":                                    "d/tp0",
+		"lists c#1 e, hear, hear":                              "d/tp0",
+		"hear, lists c#1 e":                                    "d/tp0",
+		"prefill, lists c#1 e, hear, tells c#1 e":              "d/tp0",
+		"lists c#1 e, hear, gone c#1, lists x#1 e2":            "d/tp0",
+		"lists c#1 e, hear, lists x#1 e2, gone c#1":            "d/tp0",
+		"hear, start e2":                                       "d/tp0", // it restarts e, which it has never seen
+		"lists c#1 e, hear, start pod:other":                   "d/tp0",
+		"lists c#1 e, wait 20m, hear, wait 9m":                 "d/tp0",
+		"lists c#1 e, wait 20m, hear, wait 10m":                "",
+		"lists c#1 e, hear, lists x#1 pod":                     "",
+		"lists c#1 e, hear, start pod":                         "",
+		"lists c#1 e, start pod, hear":                         "",
+		"lists c#1 e, hear, lists x#1 d":                       "",
+		"lists x#1 d, hear":                                    "",
+		"lists c#1 e, hear, lists x#1 pod, wait 5m, gone c#1":  "",
+		"lists c#1 e, hear, dismiss, hear":                     "",
+		"start e, hear, dismiss, kill e, start pod, wait 1s":   "",
+		"lists c#1 e, hear, dismiss, start d, kill d, wait 1s": "d/tp0",
+	} {
+		seen := newWitnesses(t)
+		for _, step := range []string{"start d", "start e", "kill d"} {
+			seen.do(step)
+		}
+		losses := seen.peer.Losses(seen.now)
+		w := newWitnesses(t)
+		w.held, w.starts = true, 10
+		for step := range strings.SplitSeq(steps, ", ") {
+			switch step {
+			case "hear":
+				w.atHost(LossesHeard{losses})
+			case "dismiss":
+				w.atHost(Dismiss{[]messages.Engine{losses[0].Engine}})
+			default:
+				w.do(step)
+			}
+		}
+		if got := w.lost(w.host); got != want {
+			t.Errorf("%s: got %q, want %q", steps, got, want)
+		}
+	}
+}
+
+func TestOnlyAPlannedOrDismissedEndIsExcused(t *testing.T) {
+	for steps, want := range map[string]bool{
+		"start d": false, "start d, kill d": false, "start d, detach d": false, "start d, node-dies": false, "start d, kill d, start pod": false,
+		"start d, stop d": true, "start d, goodbye d, node-dies": true, "start d, kill d, dismiss": true,
+		"start d, stop d, wait 30m": false,
+	} {
+		w := newWitnesses(t)
+		for step := range strings.SplitSeq(steps, ", ") {
+			if step == "dismiss" {
+				w.atPeer(Dismiss{[]messages.Engine{w.engines["d"]}})
+			} else {
+				w.do(step)
+			}
+		}
+		later := w.engines["d"]
+		later.Incarnation++
+		excused := w.peer.Excused(w.now, []Loss{{Engine: w.engines["d"]}, {Engine: later}})
+		if slices.Contains(excused, w.engines["d"]) != want || slices.Contains(excused, later) {
+			t.Errorf("%s: got %v, want d to be excused: %v", steps, excused, want)
+		}
+	}
+}

@@ -1,0 +1,155 @@
+"""What all nodes of a cluster say about its health. Each server is a process with a node of its own, as in a pod."""
+
+import contextlib
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from conftest import until
+from kvferry.node import program
+
+# Arguments: name, roles. It prints its node's gossip address.
+SERVER = """
+import logging, signal, sys, time, types
+from conftest import Side
+from kvferry import node
+logging.basicConfig(level=logging.INFO)
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+name, *roles = sys.argv[1:]
+at, both = types.SimpleNamespace(socket=node.for_server("127.0.0.1", name)), len(roles) > 1
+sides = [Side(at, role, f"{name}.{role}" if both else name, both_roles=both) for role in roles]
+print(sides[0].engine.gossip, flush=True)
+time.sleep(600)
+"""
+
+
+class Pod:
+    def __init__(self, folder, name, roles, seed):
+        (home := folder / name).mkdir()
+        environment = {"TMPDIR": str(home), "KVFERRY_NAME": name, "KVFERRY_JOIN": seed.gossip if seed else "", "KVFERRY_HTTP": "127.0.0.1:0"}
+        with (home / "log").open("w") as log:
+            self.process = subprocess.Popen(
+                [sys.executable, "-c", SERVER, name, *roles],
+                cwd=Path(__file__).parent, env=os.environ | environment, stdout=subprocess.PIPE, stderr=log, text=True,
+            )  # fmt: skip
+        self.gossip = self.process.stdout.readline().strip()
+        assert self.gossip, (home / "log").read_text()
+        tasks = Path(f"/proc/{self.process.pid}/task").glob("*/children")
+        self.pidfds = [os.pidfd_open(int(pid)) for pid in (self.process.pid, *(pid for task in tasks for pid in task.read_text().split()))]
+        until(lambda: "serving HTTP" in (home / "log").read_text())
+        self.http = re.search(r'serving HTTP.*"address": ?"([^"]+)"', (home / "log").read_text())[1]
+
+    def signal(self, number):
+        for pidfd in self.pidfds:
+            with contextlib.suppress(ProcessLookupError):
+                signal.pidfd_send_signal(pidfd, number)
+
+    def kill(self):
+        self.signal(signal.SIGSTOP)
+        self.signal(signal.SIGKILL)
+        self.process.wait()
+
+    def stop(self):
+        self.process.terminate()
+        self.process.wait()
+        self.signal(signal.SIGKILL)
+
+    def get(self, path):
+        return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{self.http}{path}", timeout=30).read().decode()
+
+    def command(self, *words):
+        return subprocess.run([program.path(), *words, "--address", self.http], capture_output=True, text=True, check=False)
+
+    def lost(self):
+        """Returns the servers for which this node would raise the alert."""
+        return re.findall(r'kvferry_engine_lost_ranks{engine="(.*?)"', self.get("/metrics"))
+
+    def states(self, kind):
+        return sorted(each["state"] for each in json.loads(self.get("/v1/cluster"))[kind])
+
+
+@pytest.fixture
+def start(short_path):
+    pods = []
+
+    def one(name, *roles):
+        running = [pod for pod in pods if pod.process.poll() is None]
+        pods.append(Pod(short_path, name, roles, running[-1] if running else None))
+        return pods[-1]
+
+    yield one
+    for pod in pods:
+        pod.kill()
+        pod.process.stdout.close()
+        for pidfd in pod.pidfds:
+            os.close(pidfd)
+
+
+def is_green(pod, nodes, pairs):
+    return not pod.lost() and pod.states("members") == ["alive"] * nodes and pod.states("pairs") == ["ready"] * pairs
+
+
+def test_the_two_roles_of_a_server_form_no_pair(start):
+    a = start("a", "prefill", "decode")
+    alone = a.command("preflight")
+    assert alone.returncode == 2 and "the cluster has no other server" in alone.stdout
+    b = start("b", "prefill", "decode")
+    for pod in a, b:
+        until(lambda pod=pod: is_green(pod, 2, 2), 30)
+        assert re.findall(r"kvferry_pair_ready{.*} (\d)", pod.get("/metrics")) == ["1", "1"]
+        assert [pair["ready"] for pair in json.loads(pod.get("/v1/routes"))["pairs"]] == [True, True]
+        assert pod.command("preflight").returncode == 0
+
+
+def test_a_planned_stop_that_a_frozen_node_has_missed_is_no_loss(start):
+    p1, p2, d1, d2 = start("p1", "prefill"), start("p2", "prefill"), start("d1", "decode"), start("d2", "decode")
+    until(lambda: is_green(p2, 4, 4), 30)
+    p2.signal(signal.SIGSTOP)
+    until(lambda: d1.states("members") == ["alive"] * 3 + ["dead"], 60)
+    d1.stop()
+    until(lambda: p1.states("members") == ["alive", "alive", "dead"], 60)
+    p2.signal(signal.SIGCONT)
+    for pod in p2, p1, d2:
+        until(lambda pod=pod: is_green(pod, 3, 2), 60)
+    assert p2.command("preflight").returncode == 0
+
+
+def test_a_loss_outlasts_a_restart_of_all_others_until_it_is_forgotten(start):
+    p1, d1, d2 = start("p1", "prefill"), start("d1", "decode"), start("d2", "decode")
+    until(lambda: is_green(p1, 3, 2), 30)
+    d2.kill()
+    until(lambda: p1.lost() == d1.lost() == ["d2"], 60)
+    p1.stop()
+    p2 = start("p2", "prefill")
+    until(lambda: p2.lost() == ["d2"], 30)
+    d1.stop()
+    d3 = start("d3", "decode")
+    until(lambda: d3.lost() == p2.lost() == ["d2"] and d3.states("pairs") == ["lost", "ready"], 30)
+    assert d3.states("members") == ["alive", "alive", "dead"] and d3.command("preflight").returncode == 2
+
+    wrong = p2.command("forget", "d3")
+    assert wrong.returncode == 1 and 'got "d3", want the name of a lost server or of a dead node: d2' in wrong.stderr
+    assert p2.command("forget", "d2").stdout == "Forgot the lost server d2.\nForgot the dead node d2.\n"
+    time.sleep(2)  # for a node to tell it again
+    assert is_green(p2, 2, 1) and is_green(d3, 2, 1) and d3.command("preflight").returncode == 0
+
+
+def test_a_frozen_server_is_silent_until_it_thaws(start):
+    p, d = start("p", "prefill"), start("d", "decode")
+    until(lambda: is_green(p, 2, 1), 30)
+    d.process.send_signal(signal.SIGSTOP)
+    until(lambda: p.states("pairs") == ["silent"], 30)
+    assert p.states("engines") == ["enrolled", "silent"] and re.search(r'kvferry_engine_silent{engine="d".*} 1', d.get("/metrics"))
+    assert [pair["ready"] for pair in json.loads(p.get("/v1/routes"))["pairs"]] == [False]
+    preflight = p.command("preflight")
+    assert preflight.returncode == 2 and "engine d tp0 is silent: its process has given no sign" in preflight.stdout
+    d.process.send_signal(signal.SIGCONT)
+    until(lambda: is_green(p, 2, 1), 30)
