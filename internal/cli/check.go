@@ -49,6 +49,7 @@ type checkJSON struct {
 	Reasons    []reasonJSON   `json:"reasons"`
 	Warnings   []reasonJSON   `json:"warnings,omitempty"` // unsent data and avoidable costs
 	Receivers  []receiverJSON `json:"receivers"`
+	Unchecked  []string       `json:"unchecked,omitempty"` // only with --engine
 }
 
 func newCheckCommand() *cobra.Command {
@@ -118,7 +119,7 @@ func checkOf(fit *kv.Fit, reasons, warnings []kv.Reason) checkJSON {
 	for _, r := range warnings {
 		out.Warnings = append(out.Warnings, reasonJSON{r.Field, r.Component, r.Prefill, r.Decode, r.Text})
 	}
-	if !out.Compatible {
+	if !out.Compatible || fit == nil {
 		return out
 	}
 	for _, r := range fit.Receivers(kv.Route{}) {

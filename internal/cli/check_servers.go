@@ -20,7 +20,8 @@ type serverFlags struct {
 
 const serversHelp = `With --engine, check takes the servers' own flags, or their whole commands, and ignores the
 flags that do not bear on the cache. It reports what KVFerry's plug-in would refuse, and what
-would keep the two servers from pairing. --model may be left out if the commands name it.`
+would keep the two servers from pairing. --model may be left out if the commands name it.
+With --engine it may also be a folder with a config.json, or any name on the hub.`
 
 // unseen says what the flags of a server do not show.
 const unseen = `The servers also compare what flags do not show, such as their weights and the scales of a quantized cache.
@@ -55,7 +56,9 @@ func (f *serverFlags) run(c *cobra.Command, model string, o output) (err error) 
 	if err != nil {
 		return err
 	}
-	err = o.print(c.OutOrStdout(), jsonIndented(checkOf(v.Fit, v.Reasons, v.Warnings)), func(w io.Writer) { writeVerdict(w, v) })
+	verdict := checkOf(v.Fit, v.Reasons, v.Warnings)
+	verdict.Unchecked = v.Unchecked
+	err = o.print(c.OutOrStdout(), jsonIndented(verdict), func(w io.Writer) { writeVerdict(w, v) })
 	if err == nil && len(v.Reasons) > 0 {
 		return exitCode(exitImpossible)
 	}
@@ -64,11 +67,21 @@ func (f *serverFlags) run(c *cobra.Command, model string, o output) (err error) 
 
 func writeVerdict(w io.Writer, v *servers.Verdict) {
 	fmt.Fprintf(w, "prefill  %s\ndecode   %s\n\n", serverLine(v.Prefill), serverLine(v.Decode))
+	var unchecked []kv.Reason
+	for _, text := range v.Unchecked {
+		unchecked = append(unchecked, kv.Reason{Text: text})
+	}
 	if len(v.Reasons) > 0 {
 		writeReasons(w, v.Reasons)
+		writeList(w, "\nNot checked", unchecked, "")
 		return
 	}
-	fmt.Fprint(w, "These deployments work together.\n\n")
+	if len(unchecked) > 0 {
+		fmt.Fprint(w, "What could be checked works together.\n\n")
+	} else {
+		fmt.Fprint(w, "These deployments work together.\n\n")
+	}
+	writeList(w, "Not checked", unchecked, "\n")
 	writeList(w, "Not all of a request is sent", v.Warnings, "\n")
 	fmt.Fprintln(w, unseen)
 }

@@ -53,6 +53,29 @@ func TestServersGetTheOutputOfDeployments(t *testing.T) {
 	}
 }
 
+func TestWhatWasNotReadIsListed(t *testing.T) {
+	const command = "vllm serve $MODEL_PATH -tp 2 $MORE"
+	code, stdout, _ := checkServers("vllm", "", command, command)
+	for _, want := range []string{"What could be checked works", "Not checked:", "decode's command: $MODEL_PATH, $MORE", "--model can name one"} {
+		if code != 0 || !strings.Contains(stdout, want) || strings.Contains(stdout, "deployments work together") {
+			t.Errorf("got exit code %d and %s, want 0 and %q", code, stdout, want)
+		}
+	}
+	var got checkJSON
+	if _, stdout, _ = checkServers("vllm", "", command, command, "-o", "json"); json.Unmarshal([]byte(stdout), &got) != nil || len(got.Unchecked) < 3 {
+		t.Errorf("got %s, want the same in JSON", stdout)
+	}
+}
+
+func TestAProviderThatIsRequiredMustBeAllowed(t *testing.T) {
+	for flags, want := range map[string]int{"verbs tcp": 1, "shm verbs,tcp": 1, "verbs shm,tcp": 0, "tcp tcp": 0, "direct tcp": 0} {
+		required, providers, _ := strings.Cut(flags, " ")
+		if code, _, stderr := kvferry("config", "check", "--bind=127.0.0.1:7000", "--require", required, "--providers", providers); code != want {
+			t.Errorf("%s: got exit code %d and %q, want %d", flags, code, stderr, want)
+		}
+	}
+}
+
 func TestTheTwoFormsOfCheckDoNotMix(t *testing.T) {
 	for args, want := range map[string]string{
 		"--model qwen3-8b --prefill-flags=--tp=2":                           "--engine is missing",
@@ -60,7 +83,7 @@ func TestTheTwoFormsOfCheckDoNotMix(t *testing.T) {
 		"--engine vllm --model qwen3-8b --prefill tp=2":                     "--prefill conflicts with --engine",
 		"--engine trtllm --model qwen3-8b":                                  `--engine is "trtllm", want sglang or vllm`,
 		"--engine vllm":                                                     "--model is missing",
-		"--engine vllm --model Qwen/Qwen3-14B":                              "the nearest are qwen3-",
+		"--engine vllm --model qwen3-14b":                                   "the nearest are qwen3-",
 		"--engine vllm --model qwen3-8b --decode-gpu tpu":                   `--decode-gpu is "tpu", want one of a100`,
 	} {
 		if code, _, stderr := kvferry(strings.Fields("check " + args)...); code != 1 || !strings.Contains(stderr, want) {

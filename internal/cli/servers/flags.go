@@ -66,48 +66,7 @@ func (v values) under(name string, match *regexp.Regexp) string {
 	return strings.Join(found, " ")
 }
 
-var (
-	anyKey   = regexp.MustCompile(``)
-	variable = regexp.MustCompile(`^[A-Z][A-Z0-9_]*=`)
-	isFlag   = regexp.MustCompile(`^--?[a-zA-Z]`).MatchString
-	// launcher matches the word after which a server's own arguments begin.
-	launcher = regexp.MustCompile(`^(serve|sglang\.launch_server|(kvferry\.)?dynamo\.(vllm|sglang)|vllm\.entrypoints\.[a-z_.]+)$`).MatchString
-)
-
-// parse reads a command, or only its flags. It reports all bad values.
-func (e *engine) parse(text string) (values, error) {
-	words, err := split(text)
-	if err != nil {
-		return nil, err
-	}
-	words = slices.DeleteFunc(words, func(w string) bool { return w == "-" }) // of a list in YAML
-	v := values{}
-	for _, w := range words {
-		if name := variable.FindString(w); name != "" {
-			v["$"+name[:len(name)-1]] = w[len(name):]
-		}
-	}
-	if at := slices.IndexFunc(words, launcher); at >= 0 {
-		command := strings.Join(words[max(0, at-1):at+1], " ")
-		for _, other := range engines {
-			if other != e && strings.Contains(command, other.name) && !strings.Contains(command, e.name) {
-				return nil, fmt.Errorf("%q starts %s, but --engine is %s", command, other.name, e.name)
-			}
-		}
-		v["launcher"] = words[at]
-		if words = words[at+1:]; len(words) > 0 && !isFlag(words[0]) {
-			v["model"] = words[0]
-		}
-	}
-	var errs []error
-	for ; len(words) > 0; words = words[1:] {
-		if isFlag(words[0]) {
-			n := slices.IndexFunc(append(slices.Clip(words[1:]), "--end"), isFlag)
-			errs = append(errs, e.set(v, words[0], words[1:1+n]))
-		}
-	}
-	return v, errors.Join(errs...)
-}
+var anyKey = regexp.MustCompile(``)
 
 // set records a flag, unless it does not bear on the cache. after holds the words up to the next flag.
 func (e *engine) set(v values, given string, after []string) error {
@@ -120,7 +79,7 @@ func (e *engine) set(v values, given string, after []string) error {
 	negated, _ := e.find(strings.TrimPrefix(name, "no-"))
 	switch {
 	case name == "config":
-		return fmt.Errorf("%s names a file that may have more flags: give those flags instead", given)
+		return fmt.Errorf("%s names a file that may have more flags: give those flags instead, as on a command line", given)
 	case slices.Contains(strings.Fields(e.foreign), name):
 		return fmt.Errorf("%s is not a flag of %s: check --engine", given, e.name)
 	case !known && negated.kind == toggle:

@@ -20,6 +20,11 @@ func TestEverySpellingOfACommandMeansTheSame(t *testing.T) {
 			`docker run -p 80:80 -n x image vllm serve org/m -tp 2 --tensor-parallel 4 --kv-cache-dtype fp8 --seed -1 -O3 --spec-method mtp --spec-tokens 3`,
 			`python3 -m vllm.entrypoints.openai.api_server --model org/m -tp 4 --no-enable-chunked-prefill --kv-cache-dtype fp8 -dpl 2 -sc ` + spec,
 			`["--model", "org/m", "-tp", "4", "--kv-cache-dtype", "fp8", "--spec-method=mtp", "--spec-tokens=3"]`,
+			`bash -lc "cd /a && exec vllm serve org/m -tp 4 --kv-cache-dtype fp8 --spec-method mtp --spec-tokens 3; echo -tp 8"`,
+			`ssh host "srun -n 2 bash -c 'vllm serve org/m -tp 4 --kv-cache-dtype fp8 --spec-method mtp --spec-tokens 3&'"`,
+			`command: ["sh", "-c", "vllm serve org/m -tp 4 --kv-cache-dtype fp8 --spec-method mtp --spec-tokens 3|tee log"]`,
+			`args: ["--model", "org/m", "-tp", "4", "--kv-cache-dtype", "fp8", "--spec-method=mtp", "--spec-tokens=3"]`,
+			"args:\n- |\n  vllm serve org/m -tp 4 --kv-cache-dtype fp8 \\\n  --spec-method mtp --spec-tokens 3 >& log",
 			"- --model\n- org/m\n- -tp\n- \"4\"\n- --kv-cache-dtype=fp8\n- -sc\n- '" + spec + "'",
 		},
 		&sglang: {
@@ -30,9 +35,9 @@ func TestEverySpellingOfACommandMeansTheSame(t *testing.T) {
 			`python3 -m dynamo.sglang --model-path org/m --tp 8 --dp 2 --speculative-algorithm EAGLE --cuda-graph-bs 1 2 4 --enable-dp-attention &`,
 		},
 	} {
-		want, _ := e.parse(commands[0])
+		want, _, _ := e.parse(commands[0])
 		for _, command := range commands {
-			got, err := e.parse(command)
+			got, _, err := e.parse(command)
 			delete(got, "launcher")
 			if err != nil || len(got) != 5 || !maps.Equal(got, want) {
 				t.Errorf("%s:\n got %v, %v\nwant %v", command, got, err, want)
@@ -44,7 +49,7 @@ func TestEverySpellingOfACommandMeansTheSame(t *testing.T) {
 func TestTheLastOfAFlagAndItsNegationCounts(t *testing.T) {
 	const name = "disable-hybrid-kv-cache-manager"
 	for command, want := range map[string]bool{"--X": true, "--no-X": false, "--X --no-X": false, "--no-X --X": true, "--X=False": false, "--X true": true} {
-		if v, err := vllm.parse(strings.ReplaceAll(command, "X", name)); err != nil || v.on(name) != want {
+		if v, _, err := vllm.parse(strings.ReplaceAll(command, "X", name)); err != nil || v.on(name) != want {
 			t.Errorf("%s: got %v and %v, want %v", command, v, err, want)
 		}
 	}
@@ -52,26 +57,45 @@ func TestTheLastOfAFlagAndItsNegationCounts(t *testing.T) {
 
 func TestBadFlagsAreNamed(t *testing.T) {
 	for command, want := range map[string]string{
-		"-tp eight":                            `-tp is "eight", want a whole number`,
-		"-tp $TP":                              `-tp is "$TP", want a whole number`,
-		"-tp 0":                                `-tp is "0", want a whole number from 1`,
-		"-tp -2":                               `-tp is "-2"`,
-		"--block-size 99999999999999999999":    "want a whole number from 1 to 65536",
-		"-tp --block-size 16":                  "-tp has no value",
-		"--kv-cache-dtype fp9":                 `--kv-cache-dtype is "fp9", want one of auto,`,
-		"--speculative-config {method:mtp}":    "want a JSON object",
-		`-sc {"num_speculative_tokens":"few"}`: `num_speculative_tokens of --speculative-config is "few"`,
-		`--kv-transfer-config.kv_role sender`:  `kv_role of --kv-transfer-config is "sender"`,
-		"--served-model-name 'a":               "a quote is not closed",
-		"—tensor-parallel-size 2":              "typographic dash",
-		"--config serve.yaml":                  "give those flags instead",
-		"--page-size 64":                       "not a flag of vllm",
-		"python -m sglang.launch_server":       "starts sglang, but --engine is vllm",
-		"-tp x -pp y":                          "\n-pp is",
+		"-tp eight":                               `-tp is "eight", want a whole number`,
+		"-tp $TP":                                 `-tp is "$TP", want a whole number`,
+		"-tp 0":                                   `-tp is "0", want a whole number from 1`,
+		"-tp -2":                                  `-tp is "-2"`,
+		"--block-size 99999999999999999999":       "want a whole number from 1 to 65536",
+		"-tp --block-size 16":                     "-tp has no value",
+		"--kv-cache-dtype fp9":                    `--kv-cache-dtype is "fp9", want one of auto,`,
+		"--speculative-config {method:mtp}":       "want a JSON object",
+		`-sc {"num_speculative_tokens":"few"}`:    `num_speculative_tokens of --speculative-config is "few"`,
+		`--kv-transfer-config.kv_role sender`:     `kv_role of --kv-transfer-config is "sender"`,
+		"--served-model-name 'a":                  "a quote is not closed",
+		"—tensor-parallel-size 2":                 "typographic dash",
+		"--config serve.yaml":                     "give those flags instead",
+		"--page-size 64":                          "not a flag of vllm",
+		"python -m sglang.launch_server":          "starts sglang, but --engine is vllm",
+		"tensor-parallel-size: 2":                 "the YAML key tensor-parallel-size:",
+		"args:\n- -tp=2\nenv:\n- name: X":         "the YAML key env:",
+		`{"tensor-parallel-size": 2}`:             "and no flag",
+		"prefill.sh":                              `got "prefill.sh" and no flag`,
+		"vllm serve m $ARGS":                      `got "$ARGS" and no flag`,
+		`CMD="vllm serve m -tp 2"; $CMD`:          `got "$CMD" and no flag`,
+		`vllm serve m "--block-size 16"`:          "as one word",
+		"--port 1 [--block-size, 16]":             "as one word",
+		"-tp 2 ['--block-size', '16']":            "as one word",
+		`--port 1 "x --block-size 16"`:            "as one word",
+		"vllm serve a -tp 2 & vllm serve a":       "two servers",
+		"--x " + strings.Repeat(`{"a": `, 20_000): "want a JSON object",
+		"-tp x -pp y":                             "\n-pp is",
 	} {
-		if _, err := vllm.parse(command); err == nil || !strings.Contains(err.Error(), want) {
+		if _, _, err := vllm.parse(command); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want an error with %q", command, err, want)
 		}
+	}
+}
+
+func TestVariablesAndScriptsAreNamed(t *testing.T) {
+	v, skipped, err := sglang.parse("export A=1; B=$C bash start.sh --tp 2 --port ${PORT:-1} $(cat more) `more`")
+	if got := strings.Join(skipped, " "); err != nil || v["$A"] != "1" || got != "$(cat $C ${PORT:-1} `more` start.sh" {
+		t.Errorf("got %v, %q and %v", v, got, err)
 	}
 }
 
@@ -80,7 +104,7 @@ func FuzzJudge(f *testing.F) {
 	f.Add(`--tp 3 --dp 65536 --enable-dp-attention --attn-cp-size 65536 --dcp 65536 --pp 65536 --page 65536 --x=' "`)
 	f.Fuzz(func(t *testing.T, flags string) {
 		for _, e := range engines {
-			if v, err := Judge(e.name, "kimi-linear", Command{Flags: flags}, Command{}); err == nil && len(v.Reasons) == 0 && !v.Fit.Compatible() {
+			if v, err := Judge(e.name, "kimi-linear", Command{Flags: flags}, Command{}); err == nil && len(v.Reasons) == 0 && v.Fit != nil && !v.Fit.Compatible() {
 				t.Errorf("%s: got no reason, and the caches do not fit", e.name)
 			}
 		}

@@ -8,13 +8,11 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"path"
 	"regexp"
 	"slices"
 	"strings"
 
 	"kvferry/kv"
-	"kvferry/kv/kvfile"
 )
 
 // engine holds all that is known of one engine.
@@ -56,9 +54,10 @@ type doubt struct {
 type server struct {
 	values
 	traits
-	side  kv.Side
-	model kv.Model
-	gpu   family
+	checkpoint
+	side    kv.Side
+	gpu     family
+	skipped []string // see parse
 
 	tp, pp, dp int    // tp counts the ranks of one stage of one dp rank
 	cp, dcp    int    // ranks within tp that hold copies of the tokens, and that divide them
@@ -82,9 +81,10 @@ type Side struct {
 // Verdict says whether two servers work together: they do if it has no Reasons.
 type Verdict struct {
 	Prefill, Decode Side
-	Fit             *kv.Fit
+	Fit             *kv.Fit // nil if the two have different models, or one whose cache is unknown
 	Reasons         []kv.Reason
 	Warnings        []kv.Reason
+	Unchecked       []string // what could not be read, and so may still keep the servers apart
 }
 
 // Judge reads the commands of both sides. If model is "", they must name it. An error means bad input, and
@@ -100,19 +100,31 @@ func Judge(engineName, model string, prefill, decode Command) (*Verdict, error) 
 	if err := errors.Join(errP, errD); err != nil {
 		return nil, err
 	}
-	if err := findModel(model, p, d); err != nil {
+	v := &Verdict{}
+	if err := v.findModels(model, p, d); err != nil {
 		return nil, err
 	}
-	v := &Verdict{}
 	for _, s := range []*server{p, d} {
 		s.values["launcher"] = cmp.Or(s.values["launcher"], p.values["launcher"], d.values["launcher"]) // a side may be only flags
 		e.settle(s)
-		v.Reasons = append(v.Reasons, e.refuse(s)...)
+		if len(s.skipped) > 0 {
+			v.Unchecked = append(v.Unchecked, fmt.Sprintf("what these stand for in %v's command: %s", s.side, strings.Join(s.skipped, ", ")))
+		}
 	}
-	v.Reasons = append(v.Reasons, e.compare(p, d)...)
 	v.Prefill, v.Decode = p.deployed(), d.deployed()
-	v.Fit = kv.MatchDeployments(v.Prefill.Deployment, v.Decode.Deployment, 1, 1)
-	v.Reasons = append(v.Reasons, v.Fit.Reasons()...)
+	if formats := []string{p.format, d.format}; slices.Contains(formats, enginesChoice) && slices.ContainsFunc(formats, isUnquantized) {
+		v.Unchecked = append(v.Unchecked, "whether the engine chooses the type of the cache that only one side names")
+		p.format = d.format
+	}
+	switch {
+	case len(v.Reasons) > 0: // two models
+		return v, nil
+	case p.unknown != "":
+		v.judgeFlags(e, p, d)
+	default:
+		v.Fit = kv.MatchDeployments(v.Prefill.Deployment, v.Decode.Deployment, 1, 1)
+		v.Reasons = slices.Concat(e.refuse(p), e.refuse(d), e.compare(p, d), v.Fit.Reasons())
+	}
 	if len(v.Reasons) == 0 && p.draft == "" && d.draft != "" {
 		v.Warnings = append(v.Warnings, kv.Reason{Field: "draft", Decode: d.draft,
 			Text: "only decode has a draft model, so the draft gets no cache for the prompt, and fewer of its tokens may be accepted"})
@@ -128,7 +140,7 @@ func Judge(engineName, model string, prefill, decode Command) (*Verdict, error) 
 func (e *engine) read(side kv.Side, c Command, otherGPU string) (*server, error) {
 	s := &server{side: side}
 	var errFlags, errGPU error
-	if s.values, errFlags = e.parse(c.Flags); errFlags != nil { // one line for each bad value
+	if s.values, s.skipped, errFlags = e.parse(c.Flags); errFlags != nil { // one line for each bad value
 		where := "--" + side.String() + "-flags: "
 		errFlags = errors.New(where + strings.ReplaceAll(errFlags.Error(), "\n", "\n"+where))
 	}
@@ -136,27 +148,6 @@ func (e *engine) read(side kv.Side, c Command, otherGPU string) (*server, error)
 		return nil, errors.Join(errFlags, fmt.Errorf("--%v-gpu %w", side, errGPU))
 	}
 	return s, errFlags
-}
-
-// findModel gives both servers their model. A server whose flags name no checkpoint gets the other's.
-func findModel(name string, p, d *server) error {
-	checkpoint := cmp.Or(p.values["model"], d.values["model"], name)
-	if checkpoint == "" {
-		return errors.New("--model is missing: want a built-in model, such as deepseek-r1 (see kvferry models)")
-	}
-	m, err := kvfile.Model(cmp.Or(name, checkpoint))
-	if err != nil {
-		return fmt.Errorf("--model: %w", err)
-	}
-	for _, s := range []*server{p, d} {
-		if own, ok := kv.LookupModel(s.values["model"]); ok && name != "" && own.ID != strings.TrimSuffix(m.ID, "-fp8") && own.ID != m.ID {
-			return fmt.Errorf("--%v-flags start %s, but --model is %s", s.side, s.values["model"], name)
-		}
-		s.model, s.traits = m, traitsOf(m)
-		s.values["model"] = cmp.Or(s.values["model"], checkpoint)
-		s.values["checkpoint"] = s.values["model"] + " " + name
-	}
-	return nil
 }
 
 // refuse returns why a server does not start.
@@ -202,12 +193,7 @@ func (s *server) servedName() string {
 	if served, _, _ := strings.Cut(s.values["served-model-name"], " "); served != "" && served != checkpoint {
 		return served
 	}
-	for part := range strings.SplitSeq(checkpoint, "/") {
-		if strings.HasPrefix(part, "models--") { // the hub's cache
-			return part[strings.LastIndex(part, "--")+2:]
-		}
-	}
-	return path.Base(checkpoint)
+	return baseName(checkpoint)
 }
 
 // declaresCache matches the names of checkpoints that often ask for an 8-bit cache.
@@ -216,7 +202,7 @@ var declaresCache = regexp.MustCompile(`(?i)[-_ ](nv)?fp4|[-_]kv\b`)
 // cacheType returns the type of the cache that the engines choose for most models.
 func (s *server) cacheType() string {
 	switch given := cmp.Or(s.values["kv-cache-dtype"], "auto"); {
-	case given == "auto" && declaresCache.MatchString(s.values["checkpoint"]):
+	case given == "auto" && (declaresCache.MatchString(s.values["checkpoint"]) || s.config.declaresCache()):
 		return "the checkpoint's choice (perhaps " + s.gpu.fp8() + ")"
 	case given == "auto":
 		return s.weightsType()
@@ -227,8 +213,18 @@ func (s *server) cacheType() string {
 	}
 }
 
+// enginesChoice stands for a type that neither the flags nor the checkpoint name.
+const enginesChoice = "the engine's choice"
+
+func isUnquantized(format string) bool {
+	t, err := kv.ParseDType(format)
+	return err == nil && t.Bytes() >= 2
+}
+
 // weightsType returns the type in which the model computes. All built-in models have bf16.
-func (s *server) weightsType() string { return plainType(s.given("dtype", "bf16")) }
+func (s *server) weightsType() string {
+	return plainType(s.given("dtype", cmp.Or(s.config.weightsType(), only(s.builtIn, "bf16"), enginesChoice)))
+}
 
 // given returns a flag's value, or another if it is auto or not set.
 func (v values) given(name, otherwise string) string {

@@ -1,9 +1,11 @@
 package servers
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"unicode"
 )
@@ -11,14 +13,18 @@ import (
 // pasted undoes what web pages and Windows do to a command.
 var pasted = strings.NewReplacer("\r\n", "\n", "\u00a0", " ", "\ufeff", "", "\u200b", "")
 
+var listOfWords = regexp.MustCompile(`^\[\s*["\]]`)
+
+// brokenJSONMost is how far into a word an error of JSON may lie for the word to count as other text. It keeps the time linear.
+const brokenJSONMost = 1 << 10
+
+// end is the word that split returns for the operators that end a command. No argument of a program can be equal to it.
+const end = "\x00"
+
 // split returns the words of a command as a shell finds them, but expands nothing. It also takes JSON values
-// that have lost their quotes, and a whole command as a JSON list, as in a manifest.
+// that have lost their quotes, and words in a JSON list, as in a manifest.
 func split(text string) (words []string, err error) {
-	text = pasted.Replace(text)
-	if json.Unmarshal([]byte(text), &words) == nil {
-		return words, nil
-	}
-	for words = nil; ; {
+	for text = pasted.Replace(text); ; {
 		var word string
 		switch text = strings.TrimLeftFunc(text, unicode.IsSpace); {
 		case text == "":
@@ -27,6 +33,15 @@ func split(text string) (words []string, err error) {
 			_, text, _ = strings.Cut(text, "\n")
 		case text[0] == '\\' && (len(text) == 1 || unicode.IsSpace(rune(text[1]))): // the line goes on
 			text = text[1:]
+		case strings.IndexByte(";&|", text[0]) >= 0:
+			words, text = append(words, end), text[1:]
+		case listOfWords.MatchString(text):
+			var list []string
+			decoder := json.NewDecoder(strings.NewReader(text))
+			if err := decoder.Decode(&list); err != nil {
+				return nil, fmt.Errorf("got %.40q, want a JSON list of strings: %w", text, err)
+			}
+			words, text = append(words, list...), text[decoder.InputOffset():]
 		default:
 			if word, text, err = firstWord(text); err != nil {
 				return nil, err
@@ -55,12 +70,16 @@ func firstWord(text string) (word, rest string, err error) {
 			b = append(b, c)
 		case c == '\'' || c == '"':
 			quote = c
-		case c == ' ' || c == '\t' || c == '\n':
+		case strings.IndexByte(" \t\n;|", c) >= 0, c == '&' && !bytes.HasSuffix(b, []byte(">")):
 			return string(b), text, nil
 		case c == '{' && (len(b) == 0 || b[len(b)-1] == '='):
 			var value json.RawMessage
-			if json.NewDecoder(strings.NewReader(text)).Decode(&value) == nil {
+			err := json.NewDecoder(strings.NewReader(text)).Decode(&value)
+			if err == nil {
 				return string(b) + string(value), text[len(value):], nil
+			}
+			if syntax, ok := errors.AsType[*json.SyntaxError](err); !ok || syntax.Offset > brokenJSONMost {
+				return "", "", fmt.Errorf("got %.40q, want a JSON object: %w", text, err)
 			}
 			fallthrough
 		default:

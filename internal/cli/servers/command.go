@@ -1,0 +1,121 @@
+package servers
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// nestingMost limits the commands within commands, as in ssh host "bash -c '...'".
+const nestingMost = 4
+
+var (
+	assignment = regexp.MustCompile(`^[A-Z][A-Z0-9_]*=`)
+	expansion  = regexp.MustCompile("\\$(\\{[^}]*\\}|\\([^)]*\\)?|[A-Za-z_]\\w*|[@*1-9])|`[^`]*`?")
+	isFlag     = regexp.MustCompile(`^--?[a-zA-Z]`).MatchString
+	isWellMade = regexp.MustCompile(`^--?[\w.+-]+(=|$)`).MatchString
+	flagWithin = regexp.MustCompile(`[\s\[,]--?([a-zA-Z][\w-]*)`)
+	isYAMLKey  = regexp.MustCompile(`^[A-Za-z_][\w-]*:$`).MatchString
+	isScript   = regexp.MustCompile(`^[^=]+\.(sh|bash|py|sbatch|slurm)$`).MatchString
+	// launcher matches the word after which a server's own arguments begin.
+	launcher = regexp.MustCompile(`^(serve|sglang\.launch_server|(kvferry\.)?dynamo\.(vllm|sglang)|vllm\.entrypoints\.[a-z_.]+)$`).MatchString
+)
+
+// parse reads a command, or only its flags. It reports all bad values. skipped lists the variables and scripts, which it cannot read.
+func (e *engine) parse(text string) (v values, skipped []string, err error) {
+	words, err := unfold(text, nestingMost)
+	if err != nil {
+		return nil, nil, err
+	}
+	v, at := values{}, slices.IndexFunc(words, launcher)
+	for i, w := range words {
+		if name := assignment.FindString(w); name != "" {
+			v["$"+name[:len(name)-1]] = w[len(name):]
+		} else if isYAMLKey(w) && w != "args:" && w != "command:" {
+			return nil, nil, fmt.Errorf("got the YAML key %s, want a command or flags, such as NAME=1 %s serve MODEL --tp 2", w, e.name)
+		} else if isScript(w) && (i == 0 || !strings.HasPrefix(words[i-1], "--")) && (at < 0 || i < at) {
+			skipped = append(skipped, w)
+		}
+		skipped = append(skipped, expansion.FindAllString(w, -1)...)
+	}
+	if at >= 0 {
+		if words, err = e.arguments(v, words, at); err != nil {
+			return nil, nil, err
+		}
+	}
+	// Without any flag, a word that was not understood is probably where the flags are.
+	unread := func(w string) bool {
+		return at < 0 && !assignment.MatchString(w) && w != "export" && w != end || expansion.MatchString(w)
+	}
+	if i := slices.IndexFunc(words, unread); i >= 0 && !slices.ContainsFunc(words, isFlag) {
+		return nil, nil, fmt.Errorf("got %.80q and no flag, want the flags themselves: variables and scripts are not read", words[i])
+	}
+	slices.Sort(skipped)
+	return v, slices.Compact(skipped), e.setAll(v, words)
+}
+
+// unfold returns the words of a command, with those of a quoted command in place of it.
+func unfold(text string, depth int) ([]string, error) {
+	outer, err := split(text)
+	var words []string
+	launched := false
+	for i, w := range outer {
+		forShell := i > 0 && (outer[i-1] == "-c" || outer[i-1] == "-lc")
+		launches := !assignment.MatchString(w) && slices.ContainsFunc(strings.Fields(w), launcher)
+		if !launched && depth > 0 && strings.ContainsAny(w, " \t\n") && (forShell || launches) {
+			inner, err := unfold(w, depth-1)
+			if err != nil {
+				return nil, err
+			}
+			words, launched = append(words, inner...), slices.ContainsFunc(inner, launcher)
+		} else if w != "-" { // of a list in YAML
+			words, launched = append(words, w), launched || launcher(w)
+		}
+	}
+	return words, err
+}
+
+// arguments records the launcher at an index and its model, and returns the server's other arguments.
+func (e *engine) arguments(v values, words []string, at int) ([]string, error) {
+	command := strings.Join(words[max(0, at-1):at+1], " ")
+	for _, other := range engines {
+		if other != e && strings.Contains(command, other.name) && !strings.Contains(command, e.name) {
+			return nil, fmt.Errorf("%q starts %s, but --engine is %s", command, other.name, e.name)
+		}
+	}
+	v["launcher"], words = words[at], words[at+1:]
+	for i, w := range words {
+		if launcher(w) && i > 0 && !strings.HasPrefix(words[i-1], "--") {
+			return nil, errors.New("got the commands of two servers, want one")
+		}
+	}
+	if i := slices.Index(words, end); i >= 0 {
+		words = words[:i]
+	}
+	if len(words) > 0 && !isFlag(words[0]) && !strings.ContainsAny(words[0], "<>") {
+		v["model"], words = words[0], words[1:]
+	}
+	return words, nil
+}
+
+// setAll records the flags among words.
+func (e *engine) setAll(v values, words []string) error {
+	var errs []error
+	for i, w := range words {
+		hides := func(found []string) bool { _, known := e.exact(strings.ReplaceAll(found[1], "_", "-")); return known }
+		switch {
+		case isFlag(w) && !isWellMade(w) && !expansion.MatchString(w),
+			!assignment.MatchString(w) && slices.ContainsFunc(flagWithin.FindAllStringSubmatch(w, -1), hides):
+			errs = append(errs, fmt.Errorf("got %.80q as one word, want each flag and each value as a word of its own", w))
+		case isFlag(w):
+			after := words[i+1:]
+			if n := slices.IndexFunc(after, func(w string) bool { return isFlag(w) || w == end }); n >= 0 {
+				after = after[:n]
+			}
+			errs = append(errs, e.set(v, w, after))
+		}
+	}
+	return errors.Join(errs...)
+}

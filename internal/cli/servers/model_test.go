@@ -1,0 +1,114 @@
+package servers
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+const (
+	qwen   = `"model_type": "qwen3", "torch_dtype": "bfloat16", "num_hidden_layers": 36, "num_attention_heads": 32, "num_key_value_heads": 8, "head_dim": 128`
+	narrow = `{"hidden_size": 2560, ` + qwen + `}`
+)
+
+// withModels makes a folder and a hub's cache the only places where models are found.
+func withModels(t *testing.T, files map[string]string) {
+	t.Chdir(t.TempDir())
+	t.Setenv("HF_HUB_CACHE", "hub")
+	for name, text := range files {
+		if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil || os.WriteFile(name, []byte(text), 0o600) != nil {
+			t.Fatal(name, err)
+		}
+	}
+}
+
+func TestAConfigGivesTheCacheOrSaysWhyNot(t *testing.T) {
+	const sizes = `"num_hidden_layers": 4, "num_attention_heads": 8, "hidden_size": 512`
+	for text, want := range map[string]string{
+		narrow:                     "k 36x8x256 v 36x8x256",
+		"\ufeff" + narrow + "\r\n": "k 36x8x256 v 36x8x256",
+		`{"text_config": ` + narrow + `, "vision_config": {"window_size": 7}}`:                                    "k 36x8x256 v 36x8x256",
+		`{"n_layer": 12, "n_head": 12, "n_embd": 768, "multi_query": true}`:                                       "k 12x1x128 v 12x1x128",
+		`{` + sizes + `, "limit": [0, Infinity], "layer_types": ["full_attention"], "is_encoder_decoder": false}`: "k 4x8x128 v 4x8x128",
+		`{` + sizes + `, "sliding_window": 9, "use_sliding_window": false, "max_window_layers": 2}`:               "k 4x8x128 v 4x8x128",
+		`{` + sizes + `, "sliding_window": 99, "max_position_embeddings": 99, "v_head_dim": 16}`:                  "k 4x8x128 v 4x8x32",
+		`{` + sizes + `, "kv_lora_rank": 512, "qk_rope_head_dim": 64}`:                                            "latent 4x1x1152",
+		`{` + sizes + `, "kv_lora_rank": 512, "index_topk": 2048}`:                                                "it has index_topk",
+		`{` + sizes + `, "sliding_window": 9, "max_position_embeddings": 99}`:                                     "it has sliding_window",
+		`{` + sizes + `, "layer_types": ["full_attention", "linear_attention"]}`:                                  "it has layer_types",
+		`{` + sizes + `, "mamba_d_state": 16}`:                                                                    "it has mamba_d_state",
+		`{` + sizes + `, "attention_chunk_size": 8192}`:                                                           "it has attention_chunk_size",
+		`{"num_hidden_layers": 1e9, "num_attention_heads": 8, "hidden_size": 512}`:                                "it lacks",
+		`{}`:   "it lacks",
+		`null`: "want a JSON object",
+		`{"a"`: "want a JSON object",
+	} {
+		withModels(t, map[string]string{"m/config.json": text})
+		c, err := lookUp("m", "")
+		var got []string
+		for _, part := range c.model.Components {
+			got = append(got, fmt.Sprintf("%s %dx%dx%d", part.Name, len(part.Layers), part.Heads, part.HeadBytes))
+		}
+		if all := fmt.Sprint(strings.Join(got, " "), c.unknown, err); !strings.Contains(all, want) {
+			t.Errorf("%s: got %s, want %s", text, all, want)
+		}
+	}
+}
+
+func TestEachSideHasItsOwnModel(t *testing.T) {
+	withModels(t, map[string]string{
+		"a/config.json": narrow, "b/config.json": narrow, "wide/config.json": `{"hidden_size": 4096, ` + qwen + `}`,
+		"qwen3-32b/config.json": narrow, "half/config.json": strings.Replace(narrow, "bfloat16", "float16", 1),
+		"hybrid/config.json":               `{"mamba_d_state": 16, ` + qwen + `}`,
+		"hub/models--org--Small/refs/main": "1\n", "hub/models--org--Small/snapshots/1/config.json": narrow,
+		"hub/models--org--Small/snapshots/2/config.json": `{"mamba_d_state": 16}`,
+	})
+	for _, c := range []struct{ model, prefill, decode, want string }{
+		{"", "a", "a -tp 2", "works"},
+		{"./a", "", "-tp 8", "works"},
+		{"a/config.json", "$M", "$M", "unchecked: what these stand for"},
+		{"org/Small", "", "", "works"},
+		{"", "org/Small", "hub/models--org--Small/snapshots/1 -tp 4", "works"},
+		{"", "/x/models--Qwen--Qwen3-32B/snapshots/1", "Qwen/Qwen3-32B", "works"},
+		{"", "org/Small", "org/Small -tp 3", "reason: heads"},
+		{"", "org/Small --revision 2", "org/Small --revision 2", "unchecked: it has mamba_d_state"},
+		{"", "a", "b", "unchecked: whether a and b have the same weights"},
+		{"", "half", "half --dtype half", "works"},
+		{"", "a", "a --dtype half", "reason: the cache's type"},
+
+		{"", "a", "wide", "reason: the model"},
+		{"", "qwen3-32b", "Qwen/Qwen3-32B", "reason: the model"}, // the folder's name lies
+		{"", "Qwen/Qwen3-32B", "Qwen/Qwen3-8B", "reason: the model"},
+		{"", "deepseek-ai/DeepSeek-V3", "/m/Qwen3-8B", "reason: the model"},
+		{"", "Qwen/Qwen3-32B", "Qwen/Qwen3-4B", "reason: the model"},
+		{"qwen3-32b-fp8", "Qwen/Qwen3-32B", "Qwen/Qwen3-4B", "reason: the model"},
+		{"", "Qwen/Qwen3-32B", "/m/other", "error: name it with --model"},
+		{"Qwen/Qwen3-32B", "Qwen/Qwen3-32B", "/m/other", "unchecked: have the same weights"},
+		{"Qwen/Qwen3-32B", "a", "a", "error: but --model is"},
+		{"./missing/m", "", "", "error: has no config.json"},
+
+		{"org/New", "", "-tp 3", "unchecked: whether the ranks can divide"},
+		{"", "hybrid", "hybrid --mamba-cache-dtype float32", "unchecked: --mamba-cache-dtype"},
+		{"org/New", "", "--dtype bfloat16", "unchecked: whether the engine chooses"},
+		{"org/New", "", "--kv-cache-dtype fp8", "reason: the cache's type"},
+		{"org/New", "-pcp 2", "", "reason: --prefill-context-parallel-size"},
+		{"org/New", "", "-tp 8 -dcp 2", "unchecked: --decode-context-parallel-size"},
+	} {
+		command := func(text string) Command { return Command{Flags: "vllm serve " + text + " --served-model-name m"} }
+		v, err := Judge("vllm", c.model, command(c.prefill), command(c.decode))
+		got := "works"
+		switch {
+		case err != nil:
+			got = "error: " + err.Error()
+		case len(v.Reasons) > 0:
+			got = "reason: " + v.Reasons[0].Field
+		case len(v.Unchecked) > 0:
+			got = "unchecked: " + strings.Join(v.Unchecked, "; ")
+		}
+		if kind, text, _ := strings.Cut(c.want, ": "); !strings.HasPrefix(got, kind) || !strings.Contains(got, text) {
+			t.Errorf("%+v: got %s", c, got)
+		}
+	}
+}
