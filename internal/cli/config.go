@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"kvferry/internal/cli/settings"
+	"kvferry/node"
 )
 
 // configJSON is the output of "config print -o json".
@@ -48,15 +50,27 @@ beside a node. It does not check that ports are free, or that addresses and devi
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
 			s, err := loadSettings(c, args)
-			if err == nil {
-				_, err = s.Config()
+			if err != nil {
+				return err
 			}
-			if err == nil {
+			config, err := s.Config()
+			if err = cmp.Or(err, unmet(config.Require, config.Providers)); err == nil {
 				_, err = fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", cmp.Or(s.File, "flags and variables, without a file"))
 			}
 			return err
 		},
 	})
+}
+
+// unmet returns an error if none of the providers is as fast as the one that is required. Such a node starts, but never pairs.
+func unmet(required, providers []string) error {
+	for i, name := range node.Providers() {
+		fast := func(p string) bool { return slices.Contains(node.Providers()[:i+1], p) }
+		if slices.Contains(required, name) && len(providers) > 0 && !slices.ContainsFunc(providers, fast) {
+			return fmt.Errorf("require: got %s, want it only if providers has it or a faster one, and that has %s", name, strings.Join(providers, ", "))
+		}
+	}
+	return nil
 }
 
 func newConfigPrintCommand() *cobra.Command {

@@ -251,6 +251,18 @@ def test_a_wrong_argument_is_named_and_leaves_no_thread(nodes, array, options, w
     until(lambda: copiers() <= before)
 
 
+@pytest.mark.parametrize("order", list(itertools.permutations(range(4)))[::5])
+@pytest.mark.parametrize("axis", range(4))
+def test_decode_refuses_an_array_whose_elements_overlap(nodes, order, axis):
+    shape = (4, 4, HEADS, ELEMENTS)
+    array = np.zeros([shape[at] for at in order], np.int16).transpose(np.argsort(order))
+    for stride in 0, array.strides[axis - 1]:
+        strides = [stride if at == axis else own for at, own in enumerate(array.strides)]
+        caches = [Cache.of("k", [np.lib.stride_tricks.as_strided(array, shape, strides)] * LAYERS)]
+        with pytest.raises(AttachError, match="in which elements overlap"):
+            DeviceEngine.of(nodes[0].socket, caches, role="decode", instance="wrong", model=MODEL, software="t")
+
+
 def test_an_engine_keeps_its_arrays_until_it_is_closed(nodes):
     stored = np.zeros((2, LAYERS, 4, 4, HEADS, ELEMENTS), np.int16)
     caches, kept = [Cache.of(name, dict(enumerate(part))) for name, part in zip("kv", stored, strict=True)], weakref.ref(stored)

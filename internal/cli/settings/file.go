@@ -20,6 +20,9 @@ import (
 // Example writes is about 6 KB.
 const fileBytesMost = 1 << 20
 
+// problemsMost bounds the problems that are listed for a file. With so many, it is probably another program's.
+const problemsMost = 100
+
 // readText returns the text of a file, in any encoding that package textfile reads.
 func readText(path string) ([]byte, error) {
 	f, err := os.Open(path)
@@ -47,6 +50,10 @@ func (s *Settings) readFile() map[string]any {
 	entries, lines := map[string]any{}, map[string]int{}
 	for i := 0; i < len(pairs); i += 2 {
 		name, value, from := pairs[i].Value, pairs[i+1], origin{s.File, pairs[i].Line}
+		if len(s.problems) >= problemsMost {
+			s.problems = append(s.problems, problem{from, "", "the rest of the file was not read, because of the problems before"})
+			break
+		}
 		k, known := s.key(name)
 		text, err := textOf(k, value)
 		switch {

@@ -111,6 +111,9 @@ func TestAMalformedFileIsExplained(t *testing.T) {
 			t.Errorf("%.40q: got %v, want %q", file, err, want)
 		}
 	}
+	if _, err := load(t, strings.Repeat("a: b\n", 80_000), loopback).Config(); strings.Count(fmt.Sprint(err), "\n") > problemsMost+2 {
+		t.Errorf("a file of another program: got %d bytes of problems, want %d lines and a last one", len(fmt.Sprint(err)), problemsMost)
+	}
 	if err := load(t, "", "--config=missing").Err(); fmt.Sprint(err) != "missing: no such file or directory" {
 		t.Errorf("a missing file: got %v", err)
 	}

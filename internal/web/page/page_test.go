@@ -195,14 +195,14 @@ func TestPageWorksByKeyboardAndKeepsTextAsText(t *testing.T) {
 	const request, reason = `"><img src=x onerror=alert(1)>&amp;#+%`, `<script>alert(2)</script><b>bold</b>`
 	c, prefill, decode := twoNodes(t, 1)
 	c.Receive(prefill, decode, 1, request)
-	c.Abort(prefill, decode, 2, request, reason)
+	c.Abort(prefill, decode, 2, request, reason+"\u202e\x1b")
 	proxy := httptest.NewServer(http.StripPrefix("/kv", httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: decode.Node.HTTPAddress()})))
 	t.Cleanup(proxy.Close)
 	p := open(t, proxy.URL+"/kv/")
 	for _, region := range []string{"#live", "#pages", "#ended", "#failures"} {
 		p.WaitText(region, request)
 	}
-	p.WaitText("#pairs", reason)
+	p.WaitText("#pairs", reason+`\u202e\u001b`)
 
 	p.tabTo("input")
 	p.Type(request)

@@ -32,13 +32,15 @@ class Cache:
         return int(self.sample.shape[1] * self.sample.shape[2])
 
     @classmethod
-    def of(cls, component: str, arrays: Mapping[int, Any], *, head_low: int = 0) -> Cache:
-        """Describes torch tensors on any device, or numpy arrays.
+    def of(cls, component: str, arrays: Mapping[int, Any] | Sequence[Any], *, head_low: int = 0) -> Cache:
+        """Describes torch tensors on any device, or numpy arrays: by the number of their layer, or in a list that begins with layer 0.
 
         They may be views with any strides: keys and values in one tensor, heads before rows, elements before rows.
         They are indexed by page, row, head and element. Where the rows of a page are not evenly spaced, they are indexed by
         page, strip, row, head and element, where a strip is a run of evenly spaced rows.
         """
+        if not isinstance(arrays, Mapping):
+            arrays = dict(enumerate(arrays))
         given = [arrays[number] for number in sorted(arrays)]
         layers = dict(zip(sorted(arrays), _integers([array[:, None] if len(array.shape) == 4 else array for array in given]), strict=True))
         kinds = {(*array.shape[1:], array.dtype) for array in layers.values()}

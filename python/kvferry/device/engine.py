@@ -14,7 +14,7 @@ from ..description import Model
 from . import export
 from .cache import Cache, device
 from .gate import GatedEngine
-from .layout import describe
+from .layout import check_writable, describe
 from .ring import Ring, Sizes
 
 log = logging.getLogger("kvferry")
@@ -53,6 +53,8 @@ class DeviceEngine(GatedEngine):
                 devices = {device(array) for cache in caches for array in cache.layers.values()}
                 if len(devices) != 1:
                     raise ValueError(f"caches: got arrays on {len(devices)} devices, want them on one")
+                if options.get("role") == "decode":
+                    check_writable(caches)
                 (where,), (tensors, regions) = devices, describe(caches, model)
                 sizes = Sizes.of(_ring_bytes() if ring_bytes is None else ring_bytes, roles=2 if options.get("both_roles") else 1)
                 undo.callback(Ring(export.attempt(regions, where, sizes.slots, replaceable), where, sizes).close)

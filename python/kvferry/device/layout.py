@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -38,6 +39,14 @@ class View:
     def extent(self) -> int:
         """The bytes from the first to the last element."""
         return self.item + sum((size - 1) * stride for size, stride in zip(self.shape, self.strides, strict=True))
+
+    @property
+    def repeats(self) -> bool:
+        """Whether some steps along one axis lead where a step along another does, or nowhere, as after torch's `expand`."""
+        axes = sorted((stride, size) for stride, size in zip(self.strides, self.shape, strict=True) if size > 1)
+        return any(stride < self.item for stride, _ in axes) or any(
+            outer % inner == 0 and outer // inner < size for (inner, size), (outer, _) in itertools.combinations(axes, 2)
+        )
 
     @property
     def row_bytes(self) -> int:
@@ -90,6 +99,17 @@ def describe(caches: Sequence[Cache], model: Model) -> tuple[list[Tensor], list[
         tokens, low = 0 if cache.component in slots else strips * rows * _row_tokens(model, cache), cache.head_low
         tensors.append(Tensor(cache.component, low, low + heads, tokens, page_stride, row_stride, head_stride, described, first.row_bytes))
     return tensors, list(dict.fromkeys(cast(Memory, layer.region) for tensor in tensors for layer in tensor.layers))
+
+
+def check_writable(caches: Sequence[Cache]) -> None:
+    """Raises ValueError for an array whose elements share memory. The node cannot see that in a region that stands for a view."""
+    for cache in caches:
+        for layer, array in cache.layers.items():
+            if (view := View.of(array)).repeats:
+                raise ValueError(
+                    f"layer {layer} of {cache.component}: got the shape {view.shape} with the strides {view.strides}, "
+                    "in which elements overlap, want a place for each"
+                )
 
 
 def _row_tokens(model: Model, cache: Cache) -> int:

@@ -53,16 +53,20 @@ function create(parent, tag) {
   return tag ? document.createElementNS(tag === 'svg' ? SVG : parent.namespaceURI, tag) : new Text();
 }
 
+// printable escapes the characters that are invisible or reorder a line. Clients choose some of the texts.
+const printable = value => String(value).replace(/(?![\n\t])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, c => `\\u${c.codePointAt(0).toString(16).padStart(4, '0')}`);
+
 function patch(node, child, focused) {
   if (!child.tag) {
-    if (node.data !== String(child)) node.data = child;
+    if (node.data !== printable(child)) node.data = printable(child);
     return;
   }
   for (const name of node.getAttributeNames()) {
     if (!(name in child.attributes)) node.removeAttribute(name);
   }
   for (const [name, value] of Object.entries(child.attributes)) {
-    if (node.getAttribute(name) !== String(value)) node.setAttribute(name, value);
+    const text = name === 'value' ? String(value) : printable(value);
+    if (node.getAttribute(name) !== text) node.setAttribute(name, text);
   }
   for (const [name, value] of Object.entries(child.style)) node.style.setProperty(name, value);
   patchChildren(node, child.children, focused);
