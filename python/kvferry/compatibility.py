@@ -11,10 +11,10 @@ import importlib.util
 import sys
 from collections.abc import Iterator
 
-from .contract import Contract, Verdict
-from .reliance import Feature
+from .plugin.contract import Contract, Verdict
+from .plugin.reliance import Feature
+from .plugin.source import Source
 from .sglang.features import CONTRACT as SGLANG
-from .source import Source
 from .vllm.features import CONTRACT as VLLM
 
 _CONTRACTS = {contract.package: contract for contract in (SGLANG, VLLM)}

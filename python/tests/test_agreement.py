@@ -16,12 +16,12 @@ import numpy as np
 import pytest
 
 import kvferry
-from kvferry import identity, opaque, weights
+from kvferry.plugin import identity, opaque, weights
+from kvferry.plugin.weights import Weights
 from kvferry.sglang import prompt as sglang_prompt
 from kvferry.sglang import recompute
 from kvferry.vllm import media, params
 from kvferry.vllm import prompt as vllm_prompt
-from kvferry.weights import Weights
 from test_vllm_scheduler import request
 
 WEIGHTS = Weights("files 0123", "v1")

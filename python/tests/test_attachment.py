@@ -30,14 +30,20 @@ SCENARIOS = {
         "mapped",
         ATTACH + "ended closed -> releasing fail_rooms stop_sending; released -> detached free_pages close",
     ),
-    "the node dies before it has released": ("mapped", ATTACH + "ended closed -> releasing fail_rooms stop_sending; ended -> detached close"),
+    "the node dies before it has released": (
+        "mapped",
+        ATTACH + "ended closed -> releasing fail_rooms stop_sending; ended -> detached close",
+    ),
     "the engine closes without rooms": ("mapped", ATTACH + "ended closed -has_rooms -> detached fail_rooms close"),
     "the engine sleeps and wakes": (
         "exported",
         ATTACH + "ended sleeps -has_rooms -> releasing fail_rooms say_goodbye stop_sending retire_ring; "
         "released -> detached free_pages close; dialed -sleeps -> greeting; accepted -> serving resume",
     ),
-    "the engine sleeps while the node registers its exports": ("exported", "dialed -> greeting; ended sleeps -> releasing fail_rooms stop_sending"),
+    "the engine sleeps while the node registers its exports": (
+        "exported",
+        "dialed -> greeting; ended sleeps -> releasing fail_rooms stop_sending",
+    ),
 }
 
 

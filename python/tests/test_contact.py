@@ -12,8 +12,8 @@ import pytest
 
 from conftest import Node, Side, until
 from kvferry import Cause, Pages, Prefill, Rank, Room, Size, State, limits
-from kvferry.drought import Drought
 from kvferry.node.keeper import _free_ports
+from kvferry.plugin.drought import Drought
 from kvferry.vllm import host, params
 from kvferry.vllm.media import Media
 

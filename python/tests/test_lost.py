@@ -14,15 +14,16 @@ from pathlib import Path
 import pytest
 
 from conftest import Node, Side, until
-from kvferry import stopping
 from kvferry.node import program
 from kvferry.pair import is_gone
+from kvferry.plugin import stopping
 
 # Arguments: socket or "own", instance, rank, ranks. It executes the lines of its input.
 RANK = """
 import os, sys, types
 from conftest import Side
-from kvferry import Rank, Size, node, stopping
+from kvferry import Rank, Size, node
+from kvferry.plugin import stopping
 from kvferry.client import encoding
 socket, instance, rank, ranks = sys.argv[1:]
 if instance == "old":

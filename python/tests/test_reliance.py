@@ -7,11 +7,11 @@ import sys
 
 import pytest
 
-from kvferry.contract import Contract
-from kvferry.gaps import Counterpart
-from kvferry.reliance import Feature, Reliance, calls, defines, either, members, since, uses
-from kvferry.source import Source
-from kvferry.unsupported import UnsupportedError
+from kvferry.plugin.contract import Contract
+from kvferry.plugin.gaps import Counterpart
+from kvferry.plugin.reliance import Feature, Reliance, calls, defines, either, members, since, uses
+from kvferry.plugin.source import Source
+from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.vllm import news
 
 FILES = {

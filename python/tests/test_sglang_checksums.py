@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from kvferry import Component
+from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.sglang import checksums
 from kvferry.sglang.checksums import Checksums, Span
-from kvferry.unsupported import UnsupportedError
 
 PAGE, PAGES, WINDOW = 8, 12, 16
 

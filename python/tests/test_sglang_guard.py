@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from kvferry.plugin.source import Source
+from kvferry.plugin.unsupported import UnsupportedError
+from kvferry.plugin.weights import Weights
 from kvferry.sglang import guard, messages
-from kvferry.source import Source
-from kvferry.unsupported import UnsupportedError
-from kvferry.weights import Weights
 
 START = Weights("files a")
 

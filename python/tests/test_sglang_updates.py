@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from kvferry.plugin.weights import Weights
 from kvferry.sglang import updates
-from kvferry.weights import Weights
 
 
 class Server:

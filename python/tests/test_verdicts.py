@@ -34,7 +34,12 @@ time.sleep(600)
 class Pod:
     def __init__(self, folder, name, roles, seed):
         (home := folder / name).mkdir()
-        environment = {"TMPDIR": str(home), "KVFERRY_NAME": name, "KVFERRY_JOIN": seed.gossip if seed else "", "KVFERRY_HTTP": "127.0.0.1:0"}
+        environment = {
+            "TMPDIR": str(home),
+            "KVFERRY_NAME": name,
+            "KVFERRY_JOIN": seed.gossip if seed else "",
+            "KVFERRY_HTTP": "127.0.0.1:0",
+        }
         with (home / "log").open("w") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-c", SERVER, name, *roles],

@@ -10,7 +10,7 @@ import pytest
 
 torch = pytest.importorskip("torch")
 
-from kvferry.unsupported import UnsupportedError  # noqa: E402
+from kvferry.plugin.unsupported import UnsupportedError  # noqa: E402
 from kvferry.vllm.cache import listed, share  # noqa: E402
 from kvferry.vllm.cache.groups import Group  # noqa: E402
 from kvferry.vllm.cache.layout import describe  # noqa: E402

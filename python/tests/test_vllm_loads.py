@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvferry.unsupported import UnsupportedError
+from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.vllm import setup, versions
 from kvferry.vllm.cache.groups import Group
 from kvferry.vllm.scheduler import zeroing

@@ -12,10 +12,11 @@ import numpy as np
 import pytest
 
 from conftest import Node, until
-from kvferry import Component, Model, Pages, Prefill, limits, opaque
+from kvferry import Component, Model, Pages, Prefill, limits
 from kvferry.description import Rank, Size
 from kvferry.device import Cache, DeviceEngine
 from kvferry.device.indexed import Indexed
+from kvferry.plugin import opaque
 from kvferry.vllm.cache.groups import Group
 from kvferry.vllm.cache.tables import Tables
 from kvferry.vllm.calls import Abort, Decline, Drop, Expect, Open, Receive, Send

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from kvferry import Prefill, limits
+from kvferry.plugin.weights import Weights
 from kvferry.vllm.cache.groups import Group
 from kvferry.vllm.calls import Clone, Decline, Drop, Expect, Open, Receive, Refuse
 from kvferry.vllm.params import room_of
 from kvferry.vllm.scheduler.core import Scheduler
 from kvferry.vllm.setup import Setup
-from kvferry.weights import Weights
 
 SIZE = 4  # tokens of a block
 SETUP = Setup("p", True, True, [Group(SIZE)], blocks=21, longest=32, workers=1, sizes={"tp_size": 1})

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvferry.contract import Verdict
-from kvferry.unsupported import UnsupportedError
+from kvferry.plugin.contract import Verdict
+from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.vllm import features, usage
 
 SERVE = ["/env/bin/vllm", "serve", "model"]

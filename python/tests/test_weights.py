@@ -7,9 +7,10 @@ from dataclasses import replace
 import pytest
 
 from conftest import Pair
-from kvferry import Pages, Prefill, checkpoint, limits, weights
-from kvferry.identity import Inputs, digest
-from kvferry.weights import Weights
+from kvferry import Pages, Prefill, limits
+from kvferry.plugin import checkpoint, weights
+from kvferry.plugin.identity import Inputs, digest
+from kvferry.plugin.weights import Weights
 
 
 def tensors(seed=0, layers=3, size=10_000):

@@ -17,9 +17,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from kvferry import compatibility
-from kvferry.contract import Contract, Verdict
-from kvferry.reliance import Either, Feature, Need, Reliance, names
-from kvferry.source import Source
+from kvferry.plugin.contract import Contract, Verdict
+from kvferry.plugin.reliance import Either, Feature, Need, Reliance, names
+from kvferry.plugin.source import Source
 
 # The fields in which Python's syntax tree holds identifiers and strings.
 NAMES = ("id", "attr", "name", "arg", "value")

@@ -180,7 +180,7 @@ func (e *engine) compare(p, d *server) (reasons []kv.Reason) {
 // ofCache matches the keys of a model's configuration that change its cache.
 var ofCache = regexp.MustCompile(`rope|layer|head|window|lora-rank|chunk-size`)
 
-// identity holds the facts of both engines; see python/kvferry/identity.py.
+// identity holds the facts of both engines; see python/kvferry/plugin/identity.py.
 var identity = []fact{
 	{"the model's name (--served-model-name)", (*server).servedName},
 	{"--revision", func(s *server) string { return cmp.Or(s.values["revision"], "none") }},

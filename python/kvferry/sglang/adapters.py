@@ -8,7 +8,8 @@ from typing import Any
 
 import torch
 
-from .. import identity, limits, weights
+from .. import limits
+from ..plugin import identity, weights
 
 # The name and fingerprint of each loaded adapter, by the ID that this server gave it.
 loaded: dict[str, str] = {}

@@ -12,8 +12,8 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from .. import identity
-from ..unsupported import UnsupportedError
+from ..plugin import identity
+from ..plugin.unsupported import UnsupportedError
 from .cache import kinds
 
 if TYPE_CHECKING:

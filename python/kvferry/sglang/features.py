@@ -5,8 +5,8 @@ from __future__ import annotations
 import functools
 from dataclasses import replace
 
-from ..contract import Contract, Verdict
-from ..reliance import Feature, Need, Reliance, defines, either, members, since, takes, uses
+from ..plugin.contract import Contract, Verdict
+from ..plugin.reliance import Feature, Need, Reliance, defines, either, members, since, takes, uses
 from . import messages, news
 from .names import BY_NAME
 

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from ..unsupported import UnsupportedError
+from ..plugin.unsupported import UnsupportedError
 from . import checksums, features, versions
 from .names import BACKEND
 

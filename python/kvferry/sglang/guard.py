@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ..unsupported import UnsupportedError
+from ..plugin.unsupported import UnsupportedError
 from . import features, messages, updates
 
 log = logging.getLogger("kvferry")

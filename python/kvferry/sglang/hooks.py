@@ -11,8 +11,8 @@ from typing import Any
 
 from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 
-from ..reliance import Feature
-from ..unsupported import UnsupportedError
+from ..plugin.reliance import Feature
+from ..plugin.unsupported import UnsupportedError
 from . import adapters, checksums, chunks, features, guard, media, pool, recompute, refusals, registrable, release, stops, updates, versions
 from .manager import BootstrapServer, Manager
 from .names import BACKEND

@@ -13,15 +13,16 @@ from sglang.srt.configs.model_config import is_deepseek_dsa
 from sglang.srt.environ import envs
 from sglang.srt.runtime_context import get_parallel
 
-from .. import identity, limits, weights
+from .. import limits
 from ..client import Engine
 from ..description import Model, Rank
 from ..device import COMPUTED, DeviceEngine, gpu
 from ..device.copier import Waiter
-from ..drought import Drought
 from ..pair import Pair, is_gone
+from ..plugin import identity, weights
+from ..plugin.drought import Drought
+from ..plugin.unsupported import UnsupportedError
 from ..room import Prefill
-from ..unsupported import UnsupportedError
 from . import checksums, features, flags, network, reach, recompute, roll, usage, versions
 from .cache import kinds, layout, listed
 from .cache.pages import Places

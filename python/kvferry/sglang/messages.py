@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 
-from ..source import Source
+from ..plugin.source import Source
 
 _SCHEDULER = "sglang.srt.managers.scheduler"
 

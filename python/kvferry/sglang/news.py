@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ..gaps import Counterpart
+from ..plugin.gaps import Counterpart
 
 _DISAGGREGATION = "sglang.srt.disaggregation"
 # The modules that use a backend.

@@ -10,9 +10,9 @@ from typing import Any
 
 import numpy
 
-from ..identity import Inputs, digest
+from ..plugin.identity import Inputs, digest
+from ..plugin.weights import Weights
 from ..room import NO_LABEL, Label
-from ..weights import Weights
 from . import media
 from .updates import without_namespace
 

@@ -14,7 +14,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from http import HTTPStatus
 from typing import Any
 
-from .. import identity, limits
+from .. import limits
+from ..plugin import identity
 
 # The attributes of a request that its cache depends on, and that SGLang does not send to prefill again.
 _NOT_SENT = {

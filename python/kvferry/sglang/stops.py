@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from .. import stopping
+from ..plugin import stopping
 
 
 def run_event_loop(original: Callable[..., Any], scheduler: Any, *args: Any, **options: Any) -> Any:

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from .. import weights
-from ..weights import Weights
+from ..plugin import weights
+from ..plugin.weights import Weights
 
 REASON = "the weights were updated while the request waited for its cache to move"
 _NAMESPACE = re.compile(r"\|kvferry_weights=[0-9a-f.]+\|")

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from ..reliance import Feature
+from ..plugin.reliance import Feature
 from . import checksums, features
 
 _UNQUANTIZED = "auto", "bf16", "bfloat16"

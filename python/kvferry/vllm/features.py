@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import functools
 
-from ..contract import Contract, Verdict
-from ..reliance import Absent, Feature, Need, Reliance, calls, defines, either, members, since, takes, uses
+from ..plugin.contract import Contract, Verdict
+from ..plugin.reliance import Absent, Feature, Need, Reliance, calls, defines, either, members, since, takes, uses
 from . import news
 
 _CONFIG = "vllm.config"

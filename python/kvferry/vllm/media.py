@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from .. import identity
+from ..plugin import identity
 from . import versions
 
 # The keys under which a model's configuration has its placeholder tokens.

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import ast
 
-from ..gaps import Counterpart
-from ..source import Source
+from ..plugin.gaps import Counterpart
+from ..plugin.source import Source
 from .scheduler.updates import CHANGE_WEIGHTS, KEEP_WEIGHTS
 
 _CONNECTORS = "vllm.distributed.kv_transfer.kv_connector.v1"

@@ -9,9 +9,9 @@ import secrets
 from dataclasses import dataclass, field
 from typing import Any
 
-from .. import identity
+from ..plugin import identity
+from ..plugin.weights import Weights
 from ..room import NO_LABEL, Label
-from ..weights import Weights
 
 
 @dataclass(frozen=True)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from .. import limits
-from ..unsupported import UnsupportedError
+from ..plugin.unsupported import UnsupportedError
 from . import features, media, usage, versions
 from .cache.groups import Group
 from .cache.part import EIGHT_BITS, UNQUANTIZED

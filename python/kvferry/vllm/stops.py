@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from typing import Any
 
-from .. import stopping
+from ..plugin import stopping
 from . import features
 
 

@@ -6,8 +6,8 @@ import logging
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from ..reliance import Feature
-from ..unsupported import UnsupportedError
+from ..plugin.reliance import Feature
+from ..plugin.unsupported import UnsupportedError
 from . import features, host
 from .cache.part import UNQUANTIZED
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from ..unsupported import UnsupportedError
+from ..plugin.unsupported import UnsupportedError
 from . import features
 from .cache.groups import Group
 from .features import installed as installed

@@ -35,11 +35,12 @@ from sglang.srt.observability.req_time_stats import SchedulerReqTimeStats
 from sglang.srt.observability.trace import TraceReqContext
 from sglang.srt.server_args import ServerArgs
 
-from kvferry import Label, NodeError, Pair, Reason, drought, limits
+from kvferry import Label, NodeError, Pair, Reason, limits
+from kvferry.plugin import drought
+from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.sglang import adapters, features, hooks, network, prompt, recompute
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
-from kvferry.unsupported import UnsupportedError
 
 from ..processes import free_ports
 from . import engine

@@ -73,7 +73,7 @@ def _words_of_others(more: list[Path]) -> set[str]:
     import torch
     import transformers
 
-    from kvferry.source import Source
+    from kvferry.plugin.source import Source
     from serve.sglang import STAND_IN
 
     models = Path(transformers.__file__).parent
@@ -86,8 +86,8 @@ def _words_of_others(more: list[Path]) -> set[str]:
 
 def main(folder: Path, every: bool) -> None:
     """Writes a copy, and prints the number of changed names and the features that they cost. every: also the comforts."""
+    from kvferry.plugin.source import Source
     from kvferry.sglang.features import CONTRACT, verdict
-    from kvferry.source import Source
 
     from ..renamed import copy_renaming
 

@@ -28,12 +28,12 @@ from sglang.srt.mem_cache.swa_memory_pool import SWAKVPool
 from sglang.srt.runtime_context import get_parallel
 
 from kvferry import Engine, Model, Pages, Prefill, State, node
+from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.sglang import versions
 from kvferry.sglang.cache import kinds, layout, listed
 from kvferry.sglang.cache.pages import Places
 from kvferry.sglang.cache.part import Pools
 from kvferry.sglang.cache.place import Place
-from kvferry.unsupported import UnsupportedError
 
 from ..processes import free_ports
 from . import engine, states

@@ -61,7 +61,7 @@ def refused(lab: Lab) -> str:
 
 
 if __name__ == "__main__":
-    from kvferry.reliance import Reliance
+    from kvferry.plugin.reliance import Reliance
 
     from ..renamed import copy_with
 

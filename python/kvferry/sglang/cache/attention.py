@@ -9,7 +9,7 @@ from typing import Any
 import torch
 
 from ...description import Component
-from ...unsupported import UnsupportedError
+from ...plugin.unsupported import UnsupportedError
 from .. import features, usage, versions
 from .kinds import UNSPLIT_GROUP
 from .part import DTYPES, Layers, Part, dtype_name

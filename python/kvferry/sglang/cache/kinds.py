@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from ...unsupported import UnsupportedError
+from ...plugin.unsupported import UnsupportedError
 
 if TYPE_CHECKING:
     from .listed import Buffer

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from ...unsupported import UnsupportedError
+from ...plugin.unsupported import UnsupportedError
 from .. import features, usage
 from . import attention, listed, rotation, state, unknown
 from .attention import Heads

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ...unsupported import UnsupportedError
+from ...plugin.unsupported import UnsupportedError
 from .. import features
 from .part import Part
 

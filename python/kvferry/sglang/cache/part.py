@@ -11,7 +11,7 @@ import torch
 from ... import memory
 from ...description import Component, Tensor
 from ...device import Cache
-from ...unsupported import UnsupportedError
+from ...plugin.unsupported import UnsupportedError
 from .kinds import Addressing
 
 DTYPES = {

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ...description import Rank, Size
-from ...unsupported import UnsupportedError
+from ...plugin.unsupported import UnsupportedError
 from .. import features, versions
 
 

@@ -10,8 +10,8 @@ from typing import Any
 import torch
 
 from ...description import Component
-from ...reliance import Feature
-from ...unsupported import UnsupportedError
+from ...plugin.reliance import Feature
+from ...plugin.unsupported import UnsupportedError
 from .. import features
 from .part import Layers, Part, dtype_name
 from .place import Share

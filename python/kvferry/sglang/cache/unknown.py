@@ -15,9 +15,9 @@ from typing import Any
 
 import torch
 
-from ... import opaque
 from ...description import Component
-from ...unsupported import UnsupportedError
+from ...plugin import opaque
+from ...plugin.unsupported import UnsupportedError
 from .. import features
 from . import attention, kinds, owners
 from .kinds import Addressing

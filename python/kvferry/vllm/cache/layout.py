@@ -6,10 +6,10 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from ... import identity
 from ...description import Component
 from ...device import Cache
-from ...unsupported import UnsupportedError
+from ...plugin import identity
+from ...plugin.unsupported import UnsupportedError
 from .groups import Group
 from .share import Entry, Held, Kind
 from .tables import Tables

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ...unsupported import UnsupportedError
+from ...plugin.unsupported import UnsupportedError
 from .. import versions
 from .part import Layer, parted
 from .share import Held

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from ...contract import Verdict
 from ...description import Component
+from ...plugin.contract import Verdict
 from ..features import CONTRACT
 
 # The element types that KVFerry has names for.

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
-from ... import opaque
 from ...description import Component
+from ...plugin import opaque
 from .. import features
 from .part import DTYPES, EIGHT_BITS, UNQUANTIZED, Layer, Part, Server, first_head
 

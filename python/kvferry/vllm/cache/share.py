@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ... import opaque
 from ...description import Component
+from ...plugin import opaque
 from .. import features
 from . import rows, state, unknown
 from .groups import Group

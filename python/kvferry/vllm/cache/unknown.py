@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from ... import opaque
-from ...unsupported import UnsupportedError
+from ...plugin import opaque
+from ...plugin.unsupported import UnsupportedError
 from .. import features, versions
 from .groups import Group
 from .part import Layer, Part, Server, first_head, parted

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from ...weights import of_adapter
+from ...plugin.weights import of_adapter
 
 
 @dataclass(frozen=True)

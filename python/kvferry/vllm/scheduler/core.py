@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from ... import limits
-from ...weights import Weights
+from ...plugin.weights import Weights
 from .. import media, params, prompt
 from ..calls import Blocks, Call, News
 from ..setup import Setup

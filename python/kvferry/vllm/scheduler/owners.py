@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from typing import Any
 
 from ... import limits
-from ...unsupported import UnsupportedError
+from ...plugin.unsupported import UnsupportedError
 from .. import features
 from ..callers import caller
 from ..calls import Call

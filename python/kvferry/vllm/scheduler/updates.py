@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ...weights import Weights, of_files
+from ...plugin.weights import Weights, of_files
 
 log = logging.getLogger("kvferry")
 

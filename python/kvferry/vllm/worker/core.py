@@ -8,11 +8,12 @@ import os
 from collections.abc import Callable, Sequence
 from typing import Any, Literal, cast
 
-from ... import limits, stopping
+from ... import limits
 from ...client import Engine
 from ...description import Rank
 from ...device import DeviceEngine, gpu
 from ...device.cache import device
+from ...plugin import stopping
 from .. import features, host, setup, versions
 from ..callers import caller
 from ..calls import Abort, Call, Clone, Decline, Drop, Expect, Open, Receive, Refuse, Send

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 
 from ... import limits
 from ...client import Engine
-from ...drought import Drought
 from ...pair import is_gone
+from ...plugin.drought import Drought
 from ...room import Cause, Prefill, Room, State
 from .. import checksums
 from ..cache.tables import Tables

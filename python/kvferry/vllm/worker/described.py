@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ... import identity, weights
 from ...description import Model, Rank, Size
-from ...unsupported import UnsupportedError
+from ...plugin import identity, weights
+from ...plugin.unsupported import UnsupportedError
 from .. import features, versions
 from ..cache import layout, listed, share
 from ..cache.part import Server

@@ -20,9 +20,9 @@ from sglang.srt.disaggregation.base.conn import KVPoll
 from sglang.srt.plugins.hook_registry import HookRegistry
 
 from kvferry import node
+from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.sglang import activate, hooks
 from kvferry.sglang.cache import attention
-from kvferry.unsupported import UnsupportedError
 
 from ... import recipes
 from ...processes import free_ports

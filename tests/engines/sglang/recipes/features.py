@@ -11,8 +11,8 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
+from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.sglang import features
-from kvferry.unsupported import UnsupportedError
 
 from .__main__ import RefusedError, prepare, run
 from .cases import CP, EAGLE3, FP8, GLM, LLAMA, OSS, STAGES, SUMS, TP, TURNS, V3, V4, Case, _case

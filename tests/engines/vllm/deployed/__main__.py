@@ -20,8 +20,9 @@ from unittest import mock
 import pytest
 import torch
 
-from kvferry import AttachError, node, opaque
-from kvferry.unsupported import UnsupportedError
+from kvferry import AttachError, node
+from kvferry.plugin import opaque
+from kvferry.plugin.unsupported import UnsupportedError
 
 from ... import recipes
 from ...recipes import Recipe

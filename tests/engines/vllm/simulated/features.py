@@ -113,7 +113,7 @@ def main(folder: Path, which: list[str]) -> None:
     import torch
     import transformers
 
-    from kvferry.source import Source
+    from kvferry.plugin.source import Source
     from kvferry.vllm.features import CONTRACT, verdict
 
     from ...renamed import copy_renaming, old_name

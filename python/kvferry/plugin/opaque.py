@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from . import identity, limits
-from .description import Component
-from .device.cache import library
+from .. import limits
+from ..description import Component
+from ..device.cache import library
+from . import identity
 from .unsupported import UnsupportedError
 
 

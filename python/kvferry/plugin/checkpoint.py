@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
-from . import limits
+from .. import limits
 
 # A folder may hold the same weights in several formats. Engines load the first of these that it has.
 _FORMATS = ("*.safetensors", "*.bin", "*.pt", "*.pth", "*.gguf", "*.tensors")

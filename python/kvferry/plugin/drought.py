@@ -7,8 +7,8 @@ import math
 import time
 from collections.abc import Callable
 
-from . import limits
-from .room import Cause, Room, State
+from .. import limits
+from ..room import Cause, Room, State
 
 log = logging.getLogger("kvferry")
 

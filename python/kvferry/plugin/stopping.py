@@ -16,8 +16,8 @@ import threading
 import time
 from pathlib import Path
 
-from . import limits
-from .client.goodbye import say_all
+from .. import limits
+from ..client.goodbye import say_all
 
 log = logging.getLogger("kvferry")
 
