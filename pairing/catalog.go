@@ -255,12 +255,12 @@ func (d *Directory) serve(n *remoteNode) {
 
 // apply replaces a node's claims with those of its new catalog. Known engines keep their
 // descriptions. New engines are added before old ones are removed, so that an engine that
-// reattaches on the same node gets its slot ahead of contenders on other nodes.
+// reattaches on the same node gets its position ahead of contenders on other nodes.
 func (d *Directory) apply(n *remoteNode, claims []*claim) {
 	stays := map[messages.Engine]bool{}
 	for _, c := range claims {
 		stays[c.Engine] = true
-		s := d.slot(c.place())
+		s := d.position(c.place())
 		known := slices.IndexFunc(s.claims(), func(o *claim) bool { return o.Engine == c.Engine })
 		if known >= 0 {
 			o := s.claims()[known]

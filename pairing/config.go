@@ -141,10 +141,10 @@ const (
 	// Fencing means that the engine is on the roster, but cannot be paired until its
 	// predecessor is fenced.
 	Fencing
-	// Contending means that the engine waits while the holder of its slot is probed or
+	// Contending means that the engine waits while the holder of its position is probed or
 	// detached.
 	Contending
-	// Turned means that the engine was rejected. It is reconsidered when its slot or its
+	// Turned means that the engine was rejected. It is reconsidered when its position or its
 	// instance's roster changes.
 	Turned
 )

@@ -135,7 +135,7 @@ func (d *Directory) checkCatalog(n *remoteNode) {
 	}
 }
 
-// admitArriving lets local engines contend for their slots. An engine first waits for the catalogs of the
+// admitArriving lets local engines contend for their positions. An engine first waits for the catalogs of the
 // other nodes of its instance, so that it cannot take the rank of a running engine.
 func (d *Directory) admitArriving() {
 	for _, c := range slices.Clone(d.arriving) {

@@ -23,15 +23,15 @@ type Directory struct {
 	now time.Time
 	out []DirectoryEffect
 
-	remotes map[messages.Node]*remoteNode
-	owners  map[string]*remoteNode // by address: the node whose link last came up there
-	slots   map[place]*slot
-	ordered []*slot            // the slots, sorted by place
-	rosters map[string]*roster // by instance name; each has at least one engine
-	pairs   map[pairName]*pair
-	byName  []*pair // the pairs, sorted
+	remotes   map[messages.Node]*remoteNode
+	owners    map[string]*remoteNode // by address: the node whose link last came up there
+	positions map[place]*position
+	ordered   []*position        // the positions, sorted by place
+	rosters   map[string]*roster // by instance name; each has at least one engine
+	pairs     map[pairName]*pair
+	byName    []*pair // the pairs, sorted
 
-	arriving []*claim // local engines that do not contend for a slot yet; see admitArriving
+	arriving []*claim // local engines that do not contend for a position yet; see admitArriving
 	local    []*claim // engines attached to this node, sorted by place
 	version  uint64   // version of the local catalog
 	parts    [][]*claim
@@ -51,8 +51,8 @@ type Directory struct {
 	inbound, outbound permits       // separate, or two nodes could deadlock, each with no permit left to answer
 	pace              time.Duration // see paceWeight
 
-	unsettled []*slot // sorted by place; includes every slot that is not settled
-	reaches   []reach // scratch buffer for updateReport
+	unsettled []*position // sorted by place; includes every position that is not settled
+	reaches   []reach     // scratch buffer for updateReport
 
 	departures []departure        // oldest first
 	endings    []ending           // oldest first
@@ -63,7 +63,7 @@ type Directory struct {
 	causes  map[string]*messages.Cause // why each instance last lost an engine
 }
 
-// place identifies one rank of one instance. It is the key of a slot.
+// place identifies one rank of one instance. It is the key of a position.
 type place struct {
 	instance string
 	rank     kv.Rank
@@ -111,7 +111,7 @@ func NewDirectory(c DirectoryConfig) *Directory {
 	return &Directory{
 		c:            c,
 		remotes:      map[messages.Node]*remoteNode{},
-		slots:        map[place]*slot{},
+		positions:    map[place]*position{},
 		rosters:      map[string]*roster{},
 		pairs:        map[pairName]*pair{},
 		version:      c.FirstVersion + 1,
@@ -222,14 +222,14 @@ func (d *Directory) onAttach(w *messages.EngineDescription) {
 	}
 }
 
-// admit makes a local engine a contender for its slot.
+// admit makes a local engine a contender for its position.
 func (d *Directory) admit(c *claim) {
 	e := c.Engine
 	if err := d.checkSpace(c.wire); err != nil {
 		d.emit(Refused{Engine: e, Err: err})
 		return
 	}
-	s := d.slot(c.place())
+	s := d.position(c.place())
 	for _, o := range s.claims() {
 		if o.Engine != e {
 			continue
@@ -277,7 +277,7 @@ func (d *Directory) Heard(version uint64) bool {
 func (d *Directory) onDetach(ev Detach) {
 	d.forgetProbes(ev.Engine)
 	d.arriving = slices.DeleteFunc(d.arriving, func(c *claim) bool { return c.Engine == ev.Engine })
-	s := d.slots[place{ev.Engine.Instance, ev.Engine.Rank}]
+	s := d.positions[place{ev.Engine.Instance, ev.Engine.Rank}]
 	if s == nil {
 		return
 	}

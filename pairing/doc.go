@@ -8,7 +8,7 @@
 // which none of its writes can land.
 //
 // A Directory tracks all engines known to one node. Nodes exchange catalogs, the lists of
-// their attached engines. Each rank of an instance has a slot that one engine holds, and
+// their attached engines. Each rank of an instance has a position that one engine holds, and
 // the holders form the instance's roster. Two instances are paired when their rosters are
 // complete and compatible, and the nodes involved have reported that they are ready. The
 // pair then accepts rooms, which are the transfers of single requests.
@@ -160,22 +160,22 @@
 //   - C6. When a forgotten peer returns, the node contacts it once, even if the two are no longer related. The peer
 //     may still hold the node's old catalog, and would otherwise never learn of a change.
 //
-// # Slots
+// # Positions
 //
-// Each rank of an instance has a slot. One engine holds it, and any other engine of that rank is a contender.
+// Each rank of an instance has a position. One engine holds it, and any other engine of that rank is a contender.
 //
 //   - P1. Repeating the description of an engine incarnation changes nothing. A different description is a
 //     conflict: the first difference is reported, and the original stays.
-//   - P2. A contender gets a slot whose holder was detached or whose holder's node is gone. It also replaces the
+//   - P2. A contender gets a position whose holder was detached or whose holder's node is gone. It also replaces the
 //     holder if both are on the same node, or if the contender's node has taken over the address of the holder's
 //     node. Otherwise the holder's node is probed. If the probe fails, the holder is replaced. If it succeeds, the
 //     contender is rejected with the holder's name. A rejected remote contender is reconsidered every ReprobeEvery
-//     and when the slot becomes free.
+//     and when the position becomes free.
 //   - P3. Except in P6, incarnations are compared only for equality.
 //   - P4. Every generation with a former holder's node is fenced before the roster counts as complete again. A
 //     local former holder must be detached before the contender is attached.
 //   - P5. A node is ignored once another node has taken over its address.
-//   - P6. Two nodes may attach an engine to the same slot before they have met. When they meet, they compare the
+//   - P6. Two nodes may attach an engine to the same position before they have met. When they meet, they compare the
 //     timestamps in the two engines' incarnations. The newer engine ends with an error that names the older one. If
 //     the newer engine has already been attached for Settle, however, each node keeps its own engine.
 //
@@ -219,7 +219,7 @@
 //
 //   - enrolled: the engine is on the roster.
 //   - fencing: it is on the roster, and a former holder's generation is not fenced yet.
-//   - contending: the slot's holder is being probed or detached.
-//   - refused: another engine holds the slot.
+//   - contending: the position's holder is being probed or detached.
+//   - refused: another engine holds the position.
 //   - unknown, gone: the Directory does not have the engine.
 package pairing

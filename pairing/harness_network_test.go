@@ -171,10 +171,10 @@ func (n *node) submit(peer messages.Node) {
 	}})
 }
 
-// checkPair checks that the former holders of a pairing's slots are fenced here.
+// checkPair checks that the former holders of a pairing's positions are fenced here.
 func (n *node) checkPair(p *messages.Pairing) {
 	for _, m := range append(slices.Clone(p.PrefillEngine), p.DecodeEngine...) {
-		s := n.dir.slots[place{m.Engine.Instance, m.Engine.Rank}]
+		s := n.dir.positions[place{m.Engine.Instance, m.Engine.Rank}]
 		if s.holder.Engine != m.Engine {
 			n.w.violate("%s: pairs %s, which %s has replaced", n.id, m.Engine, s.holder.Engine)
 		}

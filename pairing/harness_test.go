@@ -298,7 +298,7 @@ func (w *harness) checkReviewed(n *node, ev DirectoryEvent) {
 	d.out = nil
 	for _, s := range slices.Clone(d.ordered) {
 		if !s.settled() && !slices.Contains(d.unsettled, s) {
-			w.violate("%s: after %T slot %s is not listed as unsettled", n.id, ev, s.place)
+			w.violate("%s: after %T position %s is not listed as unsettled", n.id, ev, s.place)
 		}
 		d.touch(s.place.instance)
 	}

@@ -41,7 +41,7 @@ type Limits struct {
 	// ReprobeEvery is how often the Directory reconsiders a rejected engine whose rank is held by
 	// another engine.
 	ReprobeEvery time.Duration
-	// Settle is how long a newly attached engine may still lose its slot to an engine
+	// Settle is how long a newly attached engine may still lose its position to an engine
 	// that attached earlier on another node.
 	Settle time.Duration
 	// PartBytes limits the size of a catalog part and is capped at partBytesMost. Parts

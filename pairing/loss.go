@@ -35,7 +35,7 @@ var whyLost = map[fate]string{
 	processDied: "its process ended without a goodbye",
 }
 
-// departure is an engine that has left its slot. Why is empty unless it was lost.
+// departure is an engine that has left its position. Why is empty unless it was lost.
 type departure struct {
 	Loss
 	fate fate
@@ -60,7 +60,7 @@ func (d *Directory) lacksRank(instance string) bool {
 	return slices.ContainsFunc(d.departures, func(o departure) bool { return o.Engine.Instance == instance && o.lost(d.now) })
 }
 
-// depart records the end of a slot's holder.
+// depart records the end of a position's holder.
 func (d *Directory) depart(c *claim) {
 	gone := departure{fate: c.fate, Loss: Loss{
 		Engine: c.Engine, Role: c.Role, Node: c.node, Model: c.Model.ID, Revision: c.Model.Revision,
@@ -89,7 +89,7 @@ func (d *Directory) remember(gone departure) {
 
 // stops reports whether some rank of an instance has just said goodbye. Servers kill the ranks that are slow to follow.
 func (d *Directory) stops(instance string) bool {
-	return slices.ContainsFunc(d.heldSlots(instance), func(s *slot) bool { return s.holder.fate == planned }) ||
+	return slices.ContainsFunc(d.heldPositions(instance), func(s *position) bool { return s.holder.fate == planned }) ||
 		slices.ContainsFunc(d.departures, func(o departure) bool {
 			return o.Engine.Instance == instance && o.fate == planned && d.now.Sub(o.At) < EndSpan
 		})

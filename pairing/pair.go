@@ -21,7 +21,7 @@ type pair struct {
 	prefill, decode messages.RosterHash
 
 	report   *messages.Readiness                // the local readiness report; replaced, never modified
-	rejected map[messages.Node]*messages.Reason // nodes with an engine whose slot is held by another engine
+	rejected map[messages.Node]*messages.Reason // nodes with an engine whose position is held by another engine
 
 	recipients []*remoteNode // of the report
 	heldUntil  time.Time     // see holdsBack
@@ -61,7 +61,7 @@ func (d *Directory) review() {
 		}
 	}
 	d.touched = d.touched[:0]
-	d.unsettled = slices.DeleteFunc(d.unsettled, (*slot).settled)
+	d.unsettled = slices.DeleteFunc(d.unsettled, (*position).settled)
 }
 
 // formPairs removes obsolete pairs and adds the missing ones.

@@ -104,7 +104,7 @@ func shared(prefill, decode *roster) []*messages.Reason {
 	return rs
 }
 
-// rejected returns the remote nodes that have a contender for one of the pair's slots,
+// rejected returns the remote nodes that have a contender for one of the pair's positions,
 // each with a reason that names the holder.
 func (d *Directory) rejected(name pairName) map[messages.Node]*messages.Reason {
 	var all map[messages.Node]*messages.Reason

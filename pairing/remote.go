@@ -161,7 +161,7 @@ func (d *Directory) onLinkLost(ev LinkLost) {
 	if d.owners[n.address] == n {
 		delete(d.owners, n.address)
 	}
-	// Contenders that were waiting for a probe of this node can take its slots.
+	// Contenders that were waiting for a probe of this node can take its positions.
 	delete(d.remotes, ev.Node)
 	d.eachUnsettled(d.settle)
 	for _, instance := range n.instances() {
@@ -169,11 +169,11 @@ func (d *Directory) onLinkLost(ev LinkLost) {
 	}
 }
 
-// withdraw removes the given claims of a node from their slots.
+// withdraw removes the given claims of a node from their positions.
 func (d *Directory) withdraw(n *remoteNode, gone []*claim, cause *messages.Cause) {
 	for _, c := range slices.Clone(gone) {
 		d.forget(c)
-		if s := d.slots[c.place()]; s != nil {
+		if s := d.positions[c.place()]; s != nil {
 			d.leave(s, c, cause)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 type roster struct {
 	instance string
 	role     messages.Role
-	claims   []*claim // the holders of the instance's slots, sorted by rank
+	claims   []*claim // the holders of the instance's positions, sorted by rank
 	want     int      // expected number of ranks, from the first engine's sizes
 	local    bool     // at least one engine is on this node
 	nodes    []messages.Node
@@ -58,10 +58,10 @@ func (d *Directory) rebuild() {
 	regroup := false
 	for _, instance := range sorted(d.stale, strings.Compare) {
 		before := d.rosters[instance]
-		if slots := d.heldSlots(instance); len(slots) == 0 {
+		if positions := d.heldPositions(instance); len(positions) == 0 {
 			delete(d.rosters, instance)
 		} else {
-			d.rosters[instance] = gather(instance, slots)
+			d.rosters[instance] = gather(instance, positions)
 		}
 		after := d.rosters[instance]
 		regroup = regroup || before == nil || after == nil || before.role != after.role || before.local != after.local
@@ -78,9 +78,9 @@ func (d *Directory) rebuild() {
 	}
 }
 
-// heldSlots returns the slots of an instance that have a holder, sorted by rank.
-func (d *Directory) heldSlots(instance string) (held []*slot) {
-	i, _ := slices.BinarySearchFunc(d.ordered, place{instance: instance}, slotAt)
+// heldPositions returns the positions of an instance that have a holder, sorted by rank.
+func (d *Directory) heldPositions(instance string) (held []*position) {
+	i, _ := slices.BinarySearchFunc(d.ordered, place{instance: instance}, positionAt)
 	for ; i < len(d.ordered) && d.ordered[i].place.instance == instance; i++ {
 		if d.ordered[i].holder != nil {
 			held = append(held, d.ordered[i])
@@ -110,26 +110,26 @@ func (d *Directory) sees(r *roster) bool {
 		(d.c.SeeAll || slices.ContainsFunc(r.claims[0].Model.Facts, func(f kv.Fact) bool { return f.Name == kv.FactPages }))
 }
 
-// gather builds an instance's roster from the holders of its slots. If the engines that
+// gather builds an instance's roster from the holders of its positions. If the engines that
 // agree with the first one form a complete instance, the others are left out. A running
 // instance is therefore not disturbed by an engine that starts with the same instance
 // name but different parallel sizes.
-func gather(instance string, slots []*slot) *roster {
-	r := rosterOf(instance, slots)
+func gather(instance string, positions []*position) *roster {
+	r := rosterOf(instance, positions)
 	if r.whole() {
 		return r
 	}
-	var like []*slot
+	var like []*position
 	var outside []gap
-	for _, s := range slots {
+	for _, s := range positions {
 		differs := roster{instance: instance}
-		if differs.agree(slots[0].holder, s.holder); len(differs.gaps) == 0 {
+		if differs.agree(positions[0].holder, s.holder); len(differs.gaps) == 0 {
 			like = append(like, s)
 		} else if s.holder.local {
 			outside = append(outside, differs.gaps...)
 		}
 	}
-	if len(like) == len(slots) {
+	if len(like) == len(positions) {
 		return r
 	}
 	if some := rosterOf(instance, like); some.whole() {
@@ -143,11 +143,11 @@ func gather(instance string, slots []*slot) *roster {
 	return r
 }
 
-// rosterOf builds a roster from the holders of all the given slots.
-func rosterOf(instance string, slots []*slot) *roster {
-	first := slots[0].holder
+// rosterOf builds a roster from the holders of all the given positions.
+func rosterOf(instance string, positions []*position) *roster {
+	first := positions[0].holder
 	r := &roster{instance: instance, role: first.Role, want: first.DP * first.PP * first.CP * first.TP}
-	for _, s := range slots {
+	for _, s := range positions {
 		c := s.holder
 		r.claims = append(r.claims, c)
 		r.local = r.local || c.local

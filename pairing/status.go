@@ -59,7 +59,7 @@ func (d *Directory) Engines() []EngineStatus {
 	return all
 }
 
-func (s *slot) state(c *claim) (EngineState, string) {
+func (s *position) state(c *claim) (EngineState, string) {
 	switch {
 	case c == s.holder && len(s.unfenced) > 0:
 		return Fencing, fmt.Sprintf("writes of this rank's previous engine may still land in generation %s with node %s", s.unfenced[0].generation, s.unfenced[0].node)

@@ -156,12 +156,12 @@ var directoryMutations = []mutation{
 	{
 		name: "replaced-though-alive", rule: "pairing: a contender replaces a live engine",
 		why:   "no two live nodes claim one rank in the simulator",
-		edits: []edit{{"pairing/slot.go", "case ev.Alive:\n\t\t\td.rejectContenders(s)", "case ev.Alive && len(s.contenders) == 0:\n\t\t\td.rejectContenders(s)"}},
+		edits: []edit{{"pairing/position.go", "case ev.Alive:\n\t\t\td.rejectContenders(s)", "case ev.Alive && len(s.contenders) == 0:\n\t\t\td.rejectContenders(s)"}},
 	},
 	{
 		name: "contender-never-reconsidered", rule: "pairing: a rejected contender is never reconsidered",
 		why:   "no two live nodes claim one rank in the simulator",
-		edits: []edit{{"pairing/slot.go", "\t\t\ts.asked, s.retryAt = false, time.Time{}\n\t\t\td.settle(s)\n", "\t\t\ts.retryAt = time.Time{}\n"}},
+		edits: []edit{{"pairing/position.go", "\t\t\ts.asked, s.retryAt = false, time.Time{}\n\t\t\td.settle(s)\n", "\t\t\ts.retryAt = time.Time{}\n"}},
 	},
 	{
 		name: "superseded-heard", rule: "pairing: messages of a replaced incarnation are accepted",
@@ -174,11 +174,11 @@ var directoryMutations = []mutation{
 	{
 		name: "same-address-not-replaced", rule: "pairing: another incarnation at the same address does not replace the old one",
 		why:   "gossip declares the old incarnation dead",
-		edits: []edit{{"pairing/slot.go", "if c.node == s.holder.node || d.supersedes(c.node, s.holder.node) {", "if c.node == s.holder.node {"}},
+		edits: []edit{{"pairing/position.go", "if c.node == s.holder.node || d.supersedes(c.node, s.holder.node) {", "if c.node == s.holder.node {"}},
 	},
 	{
 		name: "loss-not-reported", rule: "draining: engines do not learn that another engine is lost",
-		edits: []edit{{"pairing/slot.go", "\td.emit(EngineLost{Engine: old.Engine, Cause: cause})\n", ""}},
+		edits: []edit{{"pairing/position.go", "\td.emit(EngineLost{Engine: old.Engine, Cause: cause})\n", ""}},
 	},
 	{
 		name: "pairing-kept", rule: "pairing: a pairing survives a change of its rosters",

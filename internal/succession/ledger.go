@@ -72,11 +72,11 @@ func (l *Ledger) Run(now time.Time, name string, kind Kind) {
 		l.cancel(v)
 	case s == nil:
 		l.running[name] = &server{kind: kind, since: now, turn: l.turn}
-		l.seat(l.running[name])
+		l.assign(l.running[name])
 	case s.kind != kind && (s.kind.AnyModel || !kind.AnyModel):
 		if s.kind = kind; s.fills != nil && !s.fills.kind.fits(kind) {
 			s.fills.heir = nil
-			l.seat(s)
+			l.assign(s)
 		}
 	}
 }
@@ -195,12 +195,12 @@ func (l *Ledger) vacate(now time.Time, name string, kind Kind, lost bool) *vacan
 func (l *Ledger) cancel(v *vacancy) {
 	l.forget(func(o *vacancy) bool { return o == v })
 	if v.heir != nil {
-		l.seat(v.heir)
+		l.assign(v.heir)
 	}
 }
 
-// seat gives a new server the vacancy that it fills, if any.
-func (l *Ledger) seat(s *server) {
+// assign gives a new server the vacancy that it fills, if any.
+func (l *Ledger) assign(s *server) {
 	var stopped, lost *vacancy // the latest and the oldest
 	for _, v := range l.vacancies {
 		switch {

@@ -10,14 +10,14 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// slot records which engine holds one rank of an instance, and which engines contend for
+// position records which engine holds one rank of an instance, and which engines contend for
 // it.
-type slot struct {
+type position struct {
 	place      place
-	holder     *claim   // nil if the slot is free
+	holder     *claim   // nil if the position is free
 	contenders []*claim // in arrival order
 
-	// asked is true while the holder's node is being probed. retryAt is when the slot is
+	// asked is true while the holder's node is being probed. retryAt is when the position is
 	// reconsidered. It applies if the probe gets no result, or if contenders were rejected.
 	asked   bool
 	retryAt time.Time
@@ -26,7 +26,7 @@ type slot struct {
 	// current holder is not paired until all are fenced.
 	unfenced []carrier
 
-	// ending is a local former holder that has not been detached yet. The slot stays free
+	// ending is a local former holder that has not been detached yet. The position stays free
 	// until it is.
 	ending messages.Engine
 }
@@ -40,55 +40,55 @@ type carrier struct {
 }
 
 // claims returns the holder, followed by the contenders.
-func (s *slot) claims() []*claim {
+func (s *position) claims() []*claim {
 	if s.holder == nil {
 		return slices.Clone(s.contenders)
 	}
 	return append([]*claim{s.holder}, s.contenders...)
 }
 
-func (s *slot) empty() bool {
+func (s *position) empty() bool {
 	return s.holder == nil && len(s.contenders) == 0 && len(s.unfenced) == 0 && s.ending == messages.Engine{}
 }
 
-// settled reports whether a slot has a holder and waits for nothing.
-func (s *slot) settled() bool {
+// settled reports whether a position has a holder and waits for nothing.
+func (s *position) settled() bool {
 	return s.holder != nil && len(s.contenders) == 0 && len(s.unfenced) == 0 && !s.asked && s.retryAt.IsZero()
 }
 
-// unsettle notes that a slot is about to change.
-func (d *Directory) unsettle(s *slot) {
-	if i, found := slices.BinarySearchFunc(d.unsettled, s.place, slotAt); !found {
+// unsettle notes that a position is about to change.
+func (d *Directory) unsettle(s *position) {
+	if i, found := slices.BinarySearchFunc(d.unsettled, s.place, positionAt); !found {
 		d.unsettled = slices.Insert(d.unsettled, i, s)
 	}
 	d.touch(s.place.instance)
 }
 
-// slot returns a slot that the caller may change. It creates the slot if necessary.
-func (d *Directory) slot(p place) *slot {
-	s := d.slots[p]
+// position returns a position that the caller may change. It creates the position if necessary.
+func (d *Directory) position(p place) *position {
+	s := d.positions[p]
 	if s == nil {
-		s = &slot{place: p}
-		d.slots[p] = s
-		i, _ := slices.BinarySearchFunc(d.ordered, p, slotAt)
+		s = &position{place: p}
+		d.positions[p] = s
+		i, _ := slices.BinarySearchFunc(d.ordered, p, positionAt)
 		d.ordered = slices.Insert(d.ordered, i, s)
 	}
 	d.unsettle(s)
 	return s
 }
 
-// eachUnsettled calls f for every unsettled slot, sorted by place.
-func (d *Directory) eachUnsettled(f func(*slot)) {
-	for _, s := range slices.Clone(d.unsettled) { // f may remove the slot
+// eachUnsettled calls f for every unsettled position, sorted by place.
+func (d *Directory) eachUnsettled(f func(*position)) {
+	for _, s := range slices.Clone(d.unsettled) { // f may remove the position
 		f(s)
 	}
 }
 
-func slotAt(s *slot, p place) int { return s.place.compare(p) }
+func positionAt(s *position, p place) int { return s.place.compare(p) }
 
-// settle decides which engine holds a slot, or starts the probe needed to decide. A
-// higher incarnation alone never wins a slot.
-func (d *Directory) settle(s *slot) {
+// settle decides which engine holds a position, or starts the probe needed to decide. A
+// higher incarnation alone never wins a position.
+func (d *Directory) settle(s *position) {
 	for {
 		switch {
 		case s.ending != messages.Engine{}:
@@ -107,17 +107,17 @@ func (d *Directory) settle(s *slot) {
 		s.retryAt = time.Time{}
 	}
 	if s.empty() {
-		delete(d.slots, s.place)
-		i, _ := slices.BinarySearchFunc(d.ordered, s.place, slotAt)
+		delete(d.positions, s.place)
+		i, _ := slices.BinarySearchFunc(d.ordered, s.place, positionAt)
 		d.ordered = slices.Delete(d.ordered, i, i+1)
-		d.unsettled = slices.DeleteFunc(d.unsettled, func(o *slot) bool { return o == s })
+		d.unsettled = slices.DeleteFunc(d.unsettled, func(o *position) bool { return o == s })
 	}
 }
 
 // replaceable reports whether a contender proves that the holder is gone. That is so if
 // the contender is on the holder's node, or on a node that has taken over its address.
 // replaceable moves that contender to the front.
-func (d *Directory) replaceable(s *slot) bool {
+func (d *Directory) replaceable(s *position) bool {
 	for i, c := range s.contenders {
 		if c.node == s.holder.node || d.supersedes(c.node, s.holder.node) {
 			s.contenders = append([]*claim{c}, slices.Delete(slices.Clone(s.contenders), i, i+1)...)
@@ -133,9 +133,9 @@ func (d *Directory) supersedes(newer, older messages.Node) bool {
 	return n != nil && o != nil && o.superseded && n.address != "" && n.address == o.address
 }
 
-// contest handles contenders for an occupied slot. A remote holder is probed. A local
-// holder is known to be alive. It keeps the slot unless attachedBefore returns a contender.
-func (d *Directory) contest(s *slot) {
+// contest handles contenders for an occupied position. A remote holder is probed. A local
+// holder is known to be alive. It keeps the position unless attachedBefore returns a contender.
+func (d *Directory) contest(s *position) {
 	if s.holder.local {
 		if first := d.attachedBefore(s); first != nil {
 			d.giveWay(s, first)
@@ -153,10 +153,10 @@ func (d *Directory) contest(s *slot) {
 }
 
 // attachedBefore returns the remote contender to which a local holder must yield, or nil.
-// Two engines can attach to the same slot before their nodes have met. Both nodes then
+// Two engines can attach to the same position before their nodes have met. Both nodes then
 // pick the earlier one, by the timestamp in its incarnation. A wrong clock can change the
 // winner, but cannot displace an engine that has been attached for Limits.Settle.
-func (d *Directory) attachedBefore(s *slot) *claim {
+func (d *Directory) attachedBefore(s *position) *claim {
 	if d.now.Sub(s.holder.since) >= d.c.Limits.Settle {
 		return nil
 	}
@@ -172,18 +172,18 @@ func (d *Directory) attachedBefore(s *slot) *claim {
 	return first
 }
 
-// giveWay removes a local holder in favor of a remote contender. The slot is filled once
+// giveWay removes a local holder in favor of a remote contender. The position is filled once
 // the holder has been detached.
-func (d *Directory) giveWay(s *slot, first *claim) {
+func (d *Directory) giveWay(s *position, first *claim) {
 	old := s.holder
 	why := d.occupied(first, old)
 	d.vacate(s, d.cause(messages.CauseKind_CAUSE_PEER_LOST, why.Error()))
 	s.ending = old.Engine
 }
 
-// rejectContenders rejects the contenders for an occupied slot. Remote contenders stay
-// queued in case the slot becomes free.
-func (d *Directory) rejectContenders(s *slot) {
+// rejectContenders rejects the contenders for an occupied position. Remote contenders stay
+// queued in case the position becomes free.
+func (d *Directory) rejectContenders(s *position) {
 	stay := s.contenders[:0:0]
 	for _, c := range s.contenders {
 		if c.local {
@@ -210,9 +210,9 @@ func (d *Directory) occupied(holder, c *claim) *Occupied {
 	return o
 }
 
-// reprobe reconsiders the slots whose retry time has passed.
+// reprobe reconsiders the positions whose retry time has passed.
 func (d *Directory) reprobe() {
-	d.eachUnsettled(func(s *slot) {
+	d.eachUnsettled(func(s *position) {
 		if !s.retryAt.IsZero() && !d.now.Before(s.retryAt) {
 			s.asked, s.retryAt = false, time.Time{}
 			d.settle(s)
@@ -220,9 +220,9 @@ func (d *Directory) reprobe() {
 	})
 }
 
-// onNodeProbed settles the slots that were waiting for this probe.
+// onNodeProbed settles the positions that were waiting for this probe.
 func (d *Directory) onNodeProbed(ev NodeProbed) {
-	d.eachUnsettled(func(s *slot) {
+	d.eachUnsettled(func(s *position) {
 		if !s.asked || s.holder == nil || s.holder.node != ev.Node {
 			return
 		}
@@ -239,9 +239,9 @@ func (d *Directory) onNodeProbed(ev NodeProbed) {
 }
 
 // replace removes the holder in favor of the first contender. A local holder must be
-// detached before the slot is filled. A remote holder that may still be alive becomes a
+// detached before the position is filled. A remote holder that may still be alive becomes a
 // contender.
-func (d *Directory) replace(s *slot, why string) {
+func (d *Directory) replace(s *position, why string) {
 	old := s.holder
 	d.vacate(s, d.cause(messages.CauseKind_CAUSE_PEER_LOST, fmt.Sprintf("engine %s: %s: %s", old.Engine, why, s.contenders[0].Engine)))
 	if old.local {
@@ -257,9 +257,9 @@ func (d *Directory) replace(s *slot, why string) {
 	d.enrol(s)
 }
 
-// enrol gives a free slot to the first contender, and requests fences for the generations
+// enrol gives a free position to the first contender, and requests fences for the generations
 // of former holders.
-func (d *Directory) enrol(s *slot) {
+func (d *Directory) enrol(s *position) {
 	c := s.contenders[0]
 	s.contenders = slices.Delete(slices.Clone(s.contenders), 0, 1)
 	s.holder = c
@@ -280,9 +280,9 @@ func (d *Directory) enrol(s *slot) {
 	d.stale[s.place.instance] = true
 }
 
-// vacate frees a slot and records the generation that must be fenced before the next
+// vacate frees a position and records the generation that must be fenced before the next
 // holder is paired.
-func (d *Directory) vacate(s *slot, cause *messages.Cause) {
+func (d *Directory) vacate(s *position, cause *messages.Cause) {
 	old := s.holder
 	s.holder, s.asked, s.retryAt = nil, false, time.Time{}
 	if old.local {
@@ -299,8 +299,8 @@ func (d *Directory) vacate(s *slot, cause *messages.Cause) {
 	d.emit(EngineLost{Engine: old.Engine, Cause: cause})
 }
 
-// leave removes a holder or a contender from a slot. The caller must then call settle.
-func (d *Directory) leave(s *slot, c *claim, cause *messages.Cause) {
+// leave removes a holder or a contender from a position. The caller must then call settle.
+func (d *Directory) leave(s *position, c *claim, cause *messages.Cause) {
 	if d.unsettle(s); s.holder == c {
 		if d.vacate(s, cause); len(s.contenders) == 0 {
 			d.depart(c)
@@ -317,12 +317,12 @@ func (d *Directory) forget(c *claim) {
 	}
 }
 
-// onLinkFenced unblocks the slots that were waiting for this fence.
+// onLinkFenced unblocks the positions that were waiting for this fence.
 func (d *Directory) onLinkFenced(ev LinkFenced) {
 	if n := d.remotes[ev.Node]; n != nil && n.carried == ev.Generation {
 		n.carried = rdma.Generation{}
 	}
-	d.eachUnsettled(func(s *slot) {
+	d.eachUnsettled(func(s *position) {
 		before := len(s.unfenced)
 		s.unfenced = slices.DeleteFunc(s.unfenced, func(u carrier) bool {
 			return u.node == ev.Node && u.generation == ev.Generation
