@@ -1,5 +1,5 @@
 // Package actors runs the engines and rooms of a node, and holds what all its actors share: their
-// environment, names, messages and supervision. docs/protocol.md defines the terms, and ARCHITECTURE.md
+// environment, names, messages and supervision. docs/glossary.md defines the terms, and ARCHITECTURE.md
 // follows a room through the actors.
 package actors
 

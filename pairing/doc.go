@@ -18,7 +18,7 @@
 // Each machine takes the time and one event and returns effects. It has no clock,
 // goroutine or logger, so the same events always give the same effects.
 //
-// The rules below are numbered, so that comments can cite them. docs/protocol.md defines the terms and draws the
+// The rules below are numbered, so that comments can cite them. docs/protocol.md draws the
 // states of a Link. testdata/transitions.golden lists the transitions of links, pairs and engines.
 //
 // # Envelopes

@@ -47,7 +47,7 @@
 //
 // # Rules
 //
-// A failure names the rule that is broken. docs/protocol.md defines the terms.
+// A failure names the rule that is broken. docs/glossary.md defines the terms.
 //
 //   - wrong-bytes: a complete room has a byte that prefill did not compute, or decode's cache was written outside
 //     the part that it asked for.

@@ -3,7 +3,7 @@
 // Receiver. Both are pure state machines that take the time and one event and return
 // effects. An actor or the simulator carries out the effects.
 //
-// docs/protocol.md defines the terms, and has the steps of a room, its guarantees and the state diagrams. The
+// docs/glossary.md defines the terms. docs/protocol.md has the steps of a room, its guarantees and the state diagrams. The
 // comments of [Sender] and [Receiver] list their invariants, which tests check after every step, as does any build
 // with the tag invariants. The scenarios that are cited below are in testdata.
 //

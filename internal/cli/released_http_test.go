@@ -23,6 +23,7 @@ var responses = map[string]reflect.Type{
 	"POST /v1/drain":     reflect.TypeFor[status.Drain](),
 	"POST /v1/leave":     reflect.TypeFor[status.Drain](),
 	"POST /v1/join":      reflect.TypeFor[status.Joined](),
+	"POST /v1/forget":    reflect.TypeFor[status.Forgotten](),
 	"POST /v1/preflight": reflect.TypeFor[status.Check](),
 
 	"GET /v1/routes, event load": reflect.TypeFor[status.Loads](),

@@ -14,7 +14,7 @@
 // the engine's requests may queue for pages. A naming engine has its own allocator and names the pages in
 // its calls; the Machine only checks the named pages.
 //
-// docs/protocol.md defines the terms. The scenarios that are cited below are in testdata.
+// docs/glossary.md defines the terms. The scenarios that are cited below are in testdata.
 //
 // # Who gets pages
 //

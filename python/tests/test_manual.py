@@ -13,15 +13,17 @@ PAGE = (Path(__file__).parents[2] / "docs" / "failures.md").read_text()
 
 
 @pytest.mark.parametrize(
-    ("row", "column", "seconds"),
+    ("row", "seconds"),
     [
-        ("for a pair to form", 2, [6, limits.SGLANG_ALONE_SECONDS]),
-        ("at prefill, for decode's pages", 3, [limits.VLLM_LEASE_SECONDS, limits.VLLM_SHORT_LEASE_SECONDS]),
-        ("at decode, for prefill to compute it", 3, [limits.VLLM_DECODE_SECONDS, limits.VLLM_UNKNOWN_SECONDS]),
-        ("at decode, if prefill has already answered", 3, [limits.VLLM_TRANSFER_SECONDS]),
-        ("while two full caches", 3, [limits.VLLM_DEADLOCK_SECONDS]),
+        ("at a prefill server that has met no", limits.SGLANG_ALONE_SECONDS),
+        ("at prefill, while decode does not have it", limits.VLLM_LEASE_SECONDS),
+        ("the same, if prefill needs the blocks", limits.VLLM_SHORT_LEASE_SECONDS),
+        ("at decode, while prefill has it", limits.VLLM_DECODE_SECONDS),
+        ("at decode, while prefill does not have it", limits.VLLM_UNKNOWN_SECONDS),
+        ("at decode, after prefill has answered", limits.VLLM_TRANSFER_SECONDS),
+        ("while two full caches", limits.VLLM_DEADLOCK_SECONDS),
     ],
 )
-def test_the_page_has_the_time_outs(row, column, seconds):
+def test_the_page_has_the_time_outs(row, seconds):
     [line] = [line for line in PAGE.splitlines() if line.startswith(f"| {row}")]
-    assert [float(number) for number in re.findall(r"(\d+) s\b", line.split("|")[column])] == seconds
+    assert [float(number) for number in re.findall(r"(\d+) s\b", line)] == [seconds]

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import until
+from conftest import freeze, until
 from kvferry.node import program
 
 # Arguments: name, roles. It prints its node's gossip address.
@@ -48,7 +48,8 @@ class Pod:
         self.gossip = self.process.stdout.readline().strip()
         assert self.gossip, (home / "log").read_text()
         tasks = Path(f"/proc/{self.process.pid}/task").glob("*/children")
-        self.pidfds = [os.pidfd_open(int(pid)) for pid in (self.process.pid, *(pid for task in tasks for pid in task.read_text().split()))]
+        self.pids = [self.process.pid, *(int(pid) for task in tasks for pid in task.read_text().split())]
+        self.pidfds = [os.pidfd_open(pid) for pid in self.pids]
         until(lambda: "serving HTTP" in (home / "log").read_text())
         self.http = re.search(r'serving HTTP.*"address": ?"([^"]+)"', (home / "log").read_text())[1]
 
@@ -57,8 +58,11 @@ class Pod:
             with contextlib.suppress(ProcessLookupError):
                 signal.pidfd_send_signal(pidfd, number)
 
+    def freeze(self):
+        for pid in self.pids:
+            freeze(pid)
+
     def kill(self):
-        self.signal(signal.SIGSTOP)
         self.signal(signal.SIGKILL)
         self.process.wait()
 
@@ -117,7 +121,7 @@ def test_the_two_roles_of_a_server_form_no_pair(start):
 def test_a_planned_stop_that_a_frozen_node_has_missed_is_no_loss(start):
     p1, p2, d1, d2 = start("p1", "prefill"), start("p2", "prefill"), start("d1", "decode"), start("d2", "decode")
     until(lambda: is_green(p2, 4, 4), 30)
-    p2.signal(signal.SIGSTOP)
+    p2.freeze()
     until(lambda: d1.states("members") == ["alive"] * 3 + ["dead"], 60)
     d1.stop()
     until(lambda: p1.states("members") == ["alive", "alive", "dead"], 60)
@@ -130,6 +134,7 @@ def test_a_planned_stop_that_a_frozen_node_has_missed_is_no_loss(start):
 def test_a_loss_outlasts_a_restart_of_all_others_until_it_is_forgotten(start):
     p1, d1, d2 = start("p1", "prefill"), start("d1", "decode"), start("d2", "decode")
     until(lambda: is_green(p1, 3, 2), 30)
+    d2.freeze()  # so that neither process sees the other die
     d2.kill()
     until(lambda: p1.lost() == d1.lost() == ["d2"], 60)
     p1.stop()
@@ -150,7 +155,7 @@ def test_a_loss_outlasts_a_restart_of_all_others_until_it_is_forgotten(start):
 def test_a_frozen_server_is_silent_until_it_thaws(start):
     p, d = start("p", "prefill"), start("d", "decode")
     until(lambda: is_green(p, 2, 1), 30)
-    d.process.send_signal(signal.SIGSTOP)
+    freeze(d.process.pid)
     until(lambda: p.states("pairs") == ["silent"], 30)
     assert p.states("engines") == ["enrolled", "silent"] and re.search(r'kvferry_engine_silent{engine="d".*} 1', d.get("/metrics"))
     assert [pair["ready"] for pair in json.loads(p.get("/v1/routes"))["pairs"]] == [False]

@@ -22,13 +22,13 @@ PROMPT = "The capital of France is"
 
 
 def run(lab: Workplace, engine: str, model: Path, environment: Mapping[str, str], cpu_flags: Mapping[str, str]) -> str:
-    """Runs an engine's commands of docs/engines.md in a network namespace, and sends one request to the router.
+    """Runs the commands of an engine's page in a network namespace, and sends one request to the router.
 
     cpu_flags holds the flags that servers need without a GPU. A command that contains a key gets that key's flags.
     """
     if not shutil.which("curl"):
         raise Skip("not installed: curl")
-    page = "docs/engines.md"
+    page = f"docs/{engine}.md"
     blocks = re.findall(rf"```sh\npip install \. {engine}-router\n(.*?)\n```", (ROOT / page).read_text(), re.DOTALL)
     assert len(blocks) == 1, f"{page}: got {len(blocks)} blocks that install {engine}-router, want 1"
     environment = {**environment, "PATH": f"{Path(sys.executable).parent}:{environment['PATH']}", "no_proxy": "*"}

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 
+	"kvferry/internal/base/smallfile"
 	"kvferry/kv"
 )
 
@@ -33,7 +34,7 @@ func findConfig(name, revision string) string {
 	}
 	snapshot := func(repository string) string {
 		revision := cmp.Or(revision, "main")
-		commit, _ := os.ReadFile(filepath.Join(repository, "refs", revision)) // without that file, the revision is a commit
+		commit, _ := smallfile.Read(filepath.Join(repository, "refs", revision)) // without that file, the revision is a commit
 		return filepath.Join(repository, "snapshots", cmp.Or(strings.TrimSpace(string(commit)), revision))
 	}
 	folder := name

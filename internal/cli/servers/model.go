@@ -111,7 +111,10 @@ func (v *Verdict) findModels(name string, p, d *server) error {
 			return fmt.Errorf("--%v-flags start %s, but --model is %s", s.side, s.name, name)
 		}
 	}
-	if err := v.compareModels(p.checkpoint, d.checkpoint, name != ""); err != nil {
+	weights := p.values["$KVFERRY_WEIGHTS"]
+	if weights != "" && weights == d.values["$KVFERRY_WEIGHTS"] && (p.unknown != "" || d.unknown != "" || sameCache(p.model, d.model)) {
+		v.Unchecked = append(v.Unchecked, "whether the two checkpoints can share a cache: KVFERRY_WEIGHTS says so")
+	} else if err := v.compareModels(p.checkpoint, d.checkpoint, name != ""); err != nil {
 		return err
 	}
 	best := slices.MaxFunc([]checkpoint{given, p.checkpoint, d.checkpoint}, func(a, b checkpoint) int { return a.insight() - b.insight() })

@@ -78,6 +78,9 @@ func TestEachSideHasItsOwnModel(t *testing.T) {
 		{"", "half", "half --dtype half", "works"},
 		{"", "a", "a --dtype half", "reason: the cache's type"},
 
+		{"", "Qwen/Qwen3-32B KVFERRY_WEIGHTS=w", "Qwen/Qwen3-32B-FP8 KVFERRY_WEIGHTS=w", "unchecked: KVFERRY_WEIGHTS says so"},
+
+		{"", "Qwen/Qwen3-32B KVFERRY_WEIGHTS=w", "Qwen/Qwen3-8B KVFERRY_WEIGHTS=w", "reason: the model"},
 		{"", "a", "wide", "reason: the model"},
 		{"", "qwen3-32b", "Qwen/Qwen3-32B", "reason: the model"}, // the folder's name lies
 		{"", "Qwen/Qwen3-32B", "Qwen/Qwen3-8B", "reason: the model"},

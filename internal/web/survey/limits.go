@@ -42,11 +42,15 @@ const (
 	addressesMost = 64
 
 	// A node with losses tells tellMost members at a time, which reaches any cluster in a few rounds, because those tell others.
-	// The pause between rounds doubles until the losses or the members change. tellDelay merges bursts of changes.
-	tellMost       = 3
+	tellMost = 3
+
+	// The pause between rounds starts at tellPauseLeast after each change of the losses or the members, so that a false
+	// loss ends long before its alert fires. It doubles up to tellPauseMost, so that a real one costs little.
 	tellPauseLeast = time.Second
 	tellPauseMost  = time.Minute
-	tellDelay      = 250 * time.Millisecond
+
+	// tellDelay merges bursts of changes, and lets gossip and the links both take note of one.
+	tellDelay = 250 * time.Millisecond
 
 	// lossTextMost limits the texts of a loss that another node tells. It is more than a model's name and revision may have.
 	lossTextMost = 4 << 10

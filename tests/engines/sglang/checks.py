@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from .. import quick_start, selftest, stops
+from .. import getting_started, quick_start, selftest, stops
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
 from . import beside, corrupt, deployments, features, media, mixed, nodes, pauses, platforms, refusals, rolling, strays, traffic, updates
@@ -60,12 +60,21 @@ def staging(lab: Lab) -> str:
 
 
 def one_host(lab: Lab) -> str:
-    """Runs the SGLang commands of docs/engines.md."""
+    """Runs the SGLang commands of docs/sglang.md."""
     lab.stop()
     # On a CPU, SGLang uses --base-gpu-id as the index of a NUMA node. The page starts decode with --base-gpu-id 1,
     # but this machine may have only NUMA node 0.
     flags = {"launch_server": ON_A_CPU, "--disaggregation-mode decode": DECODE_ON_A_CPU + " --base-gpu-id 0"}
     return quick_start.run(lab, "sglang", lab.model(FOUR_LAYERS), lab.environment() | role_environment(Role()), flags)
+
+
+def two_hosts(lab: Lab) -> str:
+    """Follows docs/getting-started.md."""
+    lab.stop()
+    flags = {"launch_server": ON_A_CPU, "--disaggregation-mode decode": DECODE_ON_A_CPU}
+    environment = lab.environment() | role_environment(Role())
+    environment.pop("SGLANG_HOST_IP", None)
+    return getting_started.walk(lab, "SGLang", lab.model(FOUR_LAYERS), environment, flags)
 
 
 def stopped(lab: Lab) -> str:
@@ -87,6 +96,7 @@ CHECKS = (
     Check("calls", calls, quick=True),
     Check("latency", latency),
     Check("polls", lambda lab: lab.program("engines.sglang.polls", str(lab.model(FOUR_LAYERS)))),
+    Check("getting-started", two_hosts),
     Check("quick-start", one_host),
     Check("first-contact", platforms.first_contact),
     Check("hosts", lambda lab: platforms.first_contact(lab, spread=True)),

@@ -9,6 +9,7 @@ import contextlib
 import http.client
 import json
 import os
+import random
 import signal
 import statistics
 import time
@@ -16,20 +17,22 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from http import HTTPStatus
+from pathlib import Path
 
 import psutil
 
 from ..models import MUCH_CACHE, prompts
 from ..requests import ANSWER_S
-from . import routers
+from . import metered, routers
 from .lab import Lab
 from .servers import GREEDY, KVFERRY, Pair, Role, Server
 from .tiny_pairs import wait
 
-ROUNDS = 5
+RUNS = 3  # each with new servers
+ROUNDS = 3
 CONNECTORS = {
-    "NIXL": {"kv_connector": "NixlConnector", "kv_connector_module_path": "engines.vllm.nixl", "kv_buffer_device": "cpu"},
-    "KVFerry": KVFERRY,
+    "NIXL": {"kv_connector": "NixlConnector", "kv_connector_module_path": metered.__name__, "kv_buffer_device": "cpu"},
+    "KVFerry": KVFERRY | {"kv_connector_module_path": metered.__name__},
 }
 # By connector, the metrics of the caches that decode has loaded, and of their bytes.
 COUNTERS = {
@@ -69,16 +72,16 @@ class Result:
     """What one round of a case has cost."""
 
     median: float  # seconds to the first token
-    longest: float
     cpu: float  # seconds of all processes of the servers, their nodes too
     bytes: float
+    own: tuple[float, float, float]  # the connector's CPU seconds for a request: in vLLM's threads, in its own, and in the nodes
 
 
 class Fleet:
     """A prefill and two decode servers with one connector."""
 
-    def __init__(self, name: str, servers: Sequence[Server]) -> None:
-        self.name, self._servers = name, servers
+    def __init__(self, name: str, servers: Sequence[Server], meters: Path) -> None:
+        self.name, self._servers, self._meters = name, servers, meters
         self._pairs = [Pair(servers[0], decode) for decode in servers[1:]]
 
     def signal(self, number: signal.Signals, count: int | None = None) -> None:
@@ -96,11 +99,18 @@ class Fleet:
         self.signal(signal.SIGCONT, 1 + case.decodes)
         self._send(pairs, [[*history, *prompt] for prompt in prompts(time.time_ns(), [65] * 2)], 2, 2)
         processes = self._processes(1 + case.decodes)
-        before = -sum(sum(process.cpu_times()[:2]) for process in processes)
+        before = self._cpu(processes)
         seconds, moved = self._send(pairs, [[*history, *prompt] for prompt in asked], case.clients, case.answer)
-        cpu = before + sum(sum(process.cpu_times()[:2]) for process in processes)
+        cpu, calls, threads, nodes = (now - then for now, then in zip(self._cpu(processes), before, strict=True))
         self.signal(signal.SIGSTOP)  # NIXL's threads use the CPU even when idle
-        return Result(statistics.median(seconds), max(seconds), cpu, moved)
+        assert calls > 0 and threads > 0, f"{self.name}: the meter has counted {calls} s in calls and {threads} s in threads"
+        return Result(statistics.median(seconds), cpu, moved, (calls / len(asked), threads / len(asked), nodes / len(asked)))
+
+    def _cpu(self, processes: Sequence[psutil.Process]) -> tuple[float, ...]:
+        """Returns the CPU seconds so far: of all processes, and the parts of Result.own."""
+        whole = {process: sum(process.cpu_times()[:2]) for process in processes}
+        calls, threads = map(sum, zip(*(metered.seconds(self._meters, process.pid) for process in processes), strict=True))
+        return sum(whole.values()), calls, threads, sum(seconds for process, seconds in whole.items() if process.name() == "kvferry")
 
     def _send(self, pairs: Sequence[Pair], asked: Sequence[list[int]], clients: int, answer: int) -> tuple[list[float], float]:
         """Returns each request's time to the first token, and the bytes that have moved."""
@@ -132,13 +142,15 @@ def _first_token(pair: Pair, prompt: list[int], answer: int) -> float:
 @contextlib.contextmanager
 def _fleets(lab: Lab) -> Iterator[list[Fleet]]:
     lab.stop()
-    fleets = []
+    fleets, meters = [], lab.scratch()
+    environment = UNBOUND | {metered.FOLDER: str(meters), "KVFERRY_VERIFY": "auto"}
+    lab.verdicts.expect("unchecked")  # as the default leaves host memory
     try:
         for name, connector in CONNECTORS.items():
             failing = {**connector, "kv_load_failure_policy": "fail"}
-            decode = Role(lab.model(MUCH_CACHE), options=OPTIONS, environment=UNBOUND, connector=failing)
-            prefill = Role(decode.model, options=(*OPTIONS, "--max-num-seqs", "128"), environment=UNBOUND, connector=failing)
-            fleets.append(Fleet(name, lab.servers(name, prefill, decode, decode)))
+            decode = Role(lab.model(MUCH_CACHE), options=OPTIONS, environment=environment, connector=failing)
+            prefill = Role(decode.model, options=(*OPTIONS, "--max-num-seqs", "128"), environment=environment, connector=failing)
+            fleets.append(Fleet(name, lab.servers(name, prefill, decode, decode), meters))
         for fleet in fleets:
             fleet.signal(signal.SIGSTOP)
         yield fleets
@@ -149,24 +161,40 @@ def _fleets(lab: Lab) -> Iterator[list[Fleet]]:
 
 
 def compare(lab: Lab) -> str:
-    """Prints the table of docs/performance.md. No request may fail or be recomputed, and KVFerry may move little more than NIXL."""
-    with _fleets(lab) as fleets:
-        print("| KVFerry / NIXL | first token, median | first token, slowest | CPU time | bytes | NIXL's median, s |", flush=True)
-        print("|---" * 6 + "|")
-        for case in CASES:
-            (history,), found = prompts(time.time_ns(), [case.cached]), {fleet.name: list[Result]() for fleet in fleets}
-            for turn in range(ROUNDS):
-                asked = prompts(time.time_ns(), [case.new] * case.requests)
-                for fleet in fleets[:: 1 if turn % 2 else -1]:
-                    found[fleet.name].append(fleet.run(case, history, asked))
-            ratios = {
-                field: sorted(
-                    getattr(ours, field) / getattr(theirs, field) for ours, theirs in zip(found["KVFerry"], found["NIXL"], strict=True)
-                )
-                for field in ("median", "longest", "cpu", "bytes")
-            }
-            most = ratios.pop("bytes")[-1]
-            cells = " | ".join(f"{statistics.median(each):.2f} ({each[0]:.2f} to {each[-1]:.2f})" for each in ratios.values())
-            print(f"| {case.name} | {cells} | {most:.2f} | {statistics.median(one.median for one in found['NIXL']):.2f} |", flush=True)
-            assert most <= 1.05, f"{case.name}: got {most:.2f} times NIXL's bytes"
-    return f"{ROUNDS} rounds of {len(CASES)} cases; every cache arrives; load average {os.getloadavg()[1]:.1f}"
+    """Prints the tables of docs/performance.md. No request may fail or be recomputed, and KVFerry may move little more than NIXL."""
+    rounds = {case: list[tuple[Result, Result]]() for case in CASES}  # NIXL's and KVFerry's
+    for run in range(RUNS):
+        with _fleets(lab) as fleets:
+            for case in CASES:
+                (history,) = prompts(time.time_ns(), [case.cached])
+                for turn in range(ROUNDS):
+                    asked = prompts(time.time_ns(), [case.new] * case.requests)
+                    found = {fleet.name: fleet.run(case, history, asked) for fleet in fleets[:: 1 if (run + turn) % 2 else -1]}
+                    rounds[case].append((found["NIXL"], found["KVFerry"]))
+                    assert (ratio := found["KVFerry"].bytes / found["NIXL"].bytes) <= 1.05, f"{case.name}: got {ratio:.2f} of NIXL's bytes"
+                print(f"run {run + 1} of {RUNS}, {case.name}: {_own(rounds[case][-ROUNDS:])}", flush=True)
+    every = {case.name: pairs for case, pairs in rounds.items()} | {"all cases": [pair for pairs in rounds.values() for pair in pairs]}
+    print("| KVFerry / NixlConnector | time to first token | CPU time of the servers | bytes |\n|---|---|---|---|")
+    for name, pairs in every.items():
+        first, cpu, moved = ([getattr(ours, part) / getattr(nixl, part) for nixl, ours in pairs] for part in ("median", "cpu", "bytes"))
+        print(f"| {name} | {_interval(first)} | {_interval(cpu)} | {max(moved):.2f} |")
+    print("\n| ms of CPU for a request | NixlConnector: calls + threads | KVFerry: calls + threads + nodes |\n|---|---|---|")
+    for case, pairs in rounds.items():
+        print(f"| {case.name} | {_own(pairs)} |", flush=True)
+    return f"{RUNS} runs of {ROUNDS} rounds of {len(CASES)} cases; every cache arrives; load average {os.getloadavg()[1]:.1f}"
+
+
+def _interval(ratios: Sequence[float]) -> str:
+    """Returns the geometric mean, with its 95 % interval by the bootstrap."""
+    draws = random.Random(0)
+    low, *_, high = statistics.quantiles((statistics.geometric_mean(draws.choices(ratios, k=len(ratios))) for _ in range(4000)), n=40)
+    return f"{statistics.geometric_mean(ratios):.2f} ({low:.2f} to {high:.2f})"
+
+
+def _own(pairs: Sequence[tuple[Result, Result]]) -> str:
+    """Returns two cells with each connector's mean CPU time for a request, and its parts."""
+    cells = []
+    for results in zip(*pairs, strict=True):
+        parts = [1000 * statistics.mean(part) for part in zip(*(result.own for result in results), strict=True)]
+        cells.append(f"{' + '.join(f'{part:.1f}' for part in parts if part)} = {sum(parts):.1f}")
+    return " | ".join(cells)

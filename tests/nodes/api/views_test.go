@@ -153,6 +153,7 @@ func TestBadRequestsAreExplainedAndChangeNothing(t *testing.T) {
 		{"POST", "/v1/drain", `{}{}`, 400, "one object"},
 		{"POST", "/v1/leave", `{"timeout_seconds":-1}`, 400, "timeout_seconds: got"},
 		{"POST", "/v1/leave", `{"timeout_seconds":1e30}`, 400, "timeout_seconds: got"},
+		{"POST", "/v1/forget", `{"name":"x"}`, 404, "nothing is lost"},
 		{"POST", "/v1/join", `{}`, 400, "addresses: got"},
 		{"POST", "/v1/join", `{"addresses":["127.0.0.1:x"]}`, 400, "addresses:"},
 		{"POST", "/v1/join", strings.Repeat(" ", 20_000), 400, "too large"},

@@ -2,7 +2,7 @@ package docs
 
 // pageNames lists the pages under docs. A new topic belongs in one of them.
 var pageNames = []string{
-	"getting-started", "first-day", "engines", "kubernetes", "kv", "operating", "security", "rdma", "failures", "performance", "reference",
+	"getting-started", "first-day", "sglang", "vllm", "engines", "glossary", "kubernetes", "kv", "operating", "security", "rdma", "failures", "performance", "reference",
 	"other-engines", "go", "protocol", "testing",
 }
 
@@ -26,6 +26,8 @@ const oneRound = "--seconds 0.02 --rounds 1"
 
 // commandRules covers the sh blocks. The first matching rule applies.
 var commandRules = []rule{
+	{page: "docs/getting-started.md", match: `make serve`, test: "TestMakeServeAnswersFromATransferredCacheAndLeavesNoProcess"},
+	{page: "docs/getting-started.md", match: `python -m sglang`, ci: "scripts/engines sglang getting-started"},
 	{page: "docs/getting-started.md", ci: "scripts/engines vllm getting-started"},
 	{page: "docs/kubernetes.md", test: "TestAnAPIServerAcceptsTheExample"},
 	{page: "docs/kv.md", test: "TestTheCommandsOfTheCacheLayoutPageSucceed"},
@@ -67,8 +69,8 @@ var commandRules = []rule{
 	{match: `python -m kvferry.selftest --device cuda$`, ci: "scripts/engines sglang --device simulated selftest"},
 	{match: `python -m kvferry.selftest --device cuda --(listen|peer) \S+$`, ci: "scripts/engines sglang --device simulated selftest-hosts"},
 	{page: "docs/first-day.md", match: `kvferry (preflight|pairs)$`, ci: "scripts/engines vllm getting-started"},
-	{page: "docs/engines.md", match: `python -m sglang`, ci: "scripts/engines sglang quick-start"},
-	{page: "docs/engines.md", match: `(\w+=\S+ )?vllm`, ci: "scripts/engines vllm quick-start"},
+	{page: "docs/sglang.md", match: `python -m sglang`, ci: "scripts/engines sglang quick-start"},
+	{page: "docs/vllm.md", match: `(\w+=\S+ )?vllm`, ci: "scripts/engines vllm quick-start"},
 }
 
 // yamlTests names, for each page with YAML blocks, the test that parses them. The test's file must name the page.
