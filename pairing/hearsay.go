@@ -11,11 +11,13 @@ import (
 // A node's own view of a loss can be wrong or short-lived. It may have been frozen during a planned stop, and it forgets
 // everything when it restarts. So nodes tell each other their losses, and answer which of them are none.
 
-// Excused returns those of the engines that this node knows to have stopped as planned, or whose loss was dismissed.
+// Excused returns those of the engines that this node knows to have stopped as planned, to have been dismissed, or to
+// have been replaced for good.
 func (d *Directory) Excused(now time.Time, losses []Loss) (engines []messages.Engine) {
 	excused := map[messages.Engine]bool{}
 	for _, o := range d.departures {
-		excused[o.Engine] = o.Why == "" && o.fate != untold && now.Sub(o.At) < LossShown
+		replaced := d.servers.Settled(now, o.Engine.Instance) && d.rosters[o.Engine.Instance] == nil
+		excused[o.Engine] = (o.Why == "" || replaced) && o.fate != untold && now.Sub(o.At) < LossShown
 	}
 	for _, l := range losses {
 		if excused[l.Engine] {
@@ -35,7 +37,8 @@ func (d *Directory) onLossesHeard(ev LossesHeard) {
 		at := place{l.Engine.Instance, l.Engine.Rank}
 		if gone := (departure{Loss: l, fate: processDied}); gone.lost(d.now) && !known[at] && !d.runs(at.instance) {
 			known[at] = true
-			d.servers.Adopt(d.now, at.instance, succession.Kind{Role: roleName(l.Role), Model: l.Model}, l.Servers)
+			kind := succession.Kind{Role: roleName(l.Role), Model: l.Model}
+			d.servers.Adopt(d.now, at.instance, kind, succession.Need{OfKind: l.Servers, OfRole: l.ServersOfRole})
 			d.remember(gone)
 		}
 	}

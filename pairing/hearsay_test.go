@@ -54,11 +54,11 @@ func TestALossOutlivesItsWitnesses(t *testing.T) {
 	}
 }
 
-func TestOnlyAPlannedOrDismissedEndIsExcused(t *testing.T) {
+func TestWhichEndsAreExcused(t *testing.T) {
 	for steps, want := range map[string]bool{
 		"start d": false, "start d, kill d": false, "start d, detach d": false, "start d, node-dies": false, "start d, kill d, start pod": false,
 		"start d, stop d": true, "start d, goodbye d, node-dies": true, "start d, kill d, dismiss": true,
-		"start d, stop d, wait 30m": false,
+		"start d, stop d, wait 30m": false, "start d, kill d, start pod, wait 4m": true,
 	} {
 		w := newWitnesses(t)
 		for step := range strings.SplitSeq(steps, ", ") {
@@ -73,6 +73,33 @@ func TestOnlyAPlannedOrDismissedEndIsExcused(t *testing.T) {
 		excused := w.peer.Excused(w.now, []Loss{{Engine: w.engines["d"]}, {Engine: later}})
 		if slices.Contains(excused, w.engines["d"]) != want || slices.Contains(excused, later) {
 			t.Errorf("%s: got %v, want d to be excused: %v", steps, excused, want)
+		}
+	}
+}
+
+// The host hears every loss as soon as the peer has it, and knows the servers only by gossip.
+func TestANodeThatHearsLossesAgreesWithTheirWitness(t *testing.T) {
+	for _, steps := range []string{
+		"start d, start e, start f, kill d, kill e, start x, start y",
+		"start d, start e, kill d, kill e, start x, start y, kill x, start z",
+		"start d, start e, start a:other, start b:other, kill d, start x",
+		"start d, start e, start a:other, kill d, kill a:other, start x, start b:other",
+		"start d, start e, kill d, stop e, start e2, start x",
+	} {
+		seen, w := newWitnesses(t), newWitnesses(t)
+		w.held = true
+		for step := range strings.SplitSeq(steps, ", ") {
+			seen.do(step)
+			verb, name, _ := strings.Cut(step, " ")
+			if name, _, _ = strings.Cut(name, ":"); verb == "start" {
+				w.do("lists " + name + "#1 " + name)
+			} else {
+				w.do("gone " + name + "#1")
+			}
+			w.atHost(LossesHeard{seen.peer.Losses(seen.now)})
+			if got, want := w.lost(w.host), seen.lost(seen.peer); (got == "") != (want == "") {
+				t.Errorf("%s: after %s got %q, and the witness has %q", steps, step, got, want)
+			}
 		}
 	}
 }

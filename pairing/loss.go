@@ -18,6 +18,7 @@ type Loss struct {
 	Why             string
 	WithNode        bool // nothing is known but that its node went
 	Servers         int  // the loss ends when so many servers with its role and model run
+	ServersOfRole   int  // the same for all models together
 }
 
 // fate says how an engine ends. Of two fates, the later in this list counts.
@@ -48,7 +49,8 @@ func (o departure) lost(now time.Time) bool { return o.Why != "" && now.Sub(o.At
 func (d *Directory) Losses(now time.Time) (all []Loss) {
 	for _, gone := range d.departures {
 		if name := gone.Engine.Instance; gone.lost(now) && !(d.servers.Replaced(name) && d.rosters[name] == nil) {
-			gone.Servers = d.servers.Needed(name)
+			need := d.servers.Needed(name)
+			gone.Servers, gone.ServersOfRole = need.OfKind, need.OfRole
 			all = append(all, gone.Loss)
 		}
 	}

@@ -53,6 +53,7 @@ var outputs = map[string]reflect.Type{
 	"kvferry drain -o json":     reflect.TypeFor[status.Drain](),
 	"kvferry leave -o json":     reflect.TypeFor[status.Drain](),
 	"kvferry join -o json":      reflect.TypeFor[status.Joined](),
+	"kvferry forget -o json":    reflect.TypeFor[status.Forgotten](),
 	"kvferry preflight -o json": reflect.TypeFor[status.Check](),
 }
 

@@ -49,7 +49,7 @@ type vacancy struct {
 	at   time.Time
 	turn uint64
 	heir *server
-	need int // of a loss that another node has told: how many servers of its kind must run. Otherwise 0
+	need Need // zero unless another node has told the loss
 }
 
 // New returns an empty Ledger. It remembers at most so many vacancies, each for the time keep.
@@ -66,6 +66,7 @@ func (l *Ledger) Replaced(name string) bool {
 // Run notes that a server runs. It may be repeated, also with a kind that is better known.
 func (l *Ledger) Run(now time.Time, name string, kind Kind) {
 	l.advance(now)
+	defer l.fillAdopted()
 	switch s, v := l.running[name], l.named[name]; {
 	case v != nil:
 		l.running[name] = &server{kind: kind}
@@ -109,58 +110,11 @@ func (l *Ledger) Lose(now time.Time, name string, kind Kind) {
 	l.vacate(now, name, kind, true)
 }
 
-// Needed returns how many servers of its kind must run before a lost server counts as replaced, or 0 if it is not lost.
-func (l *Ledger) Needed(name string) int {
-	v := l.named[name]
-	if v == nil || !v.lost {
-		return 0
-	} else if v.need > 0 {
-		return v.need
-	}
-	n := l.count(v.kind)
-	for _, o := range l.vacancies {
-		if o.heir == nil && o.kind.fits(v.kind) && (o.lost && o.turn <= v.turn || !o.lost && v.at.Sub(o.at) < handover) {
-			n++
-		}
-	}
-	return n
-}
-
-// Adopt notes a loss that another node has seen, with that node's Needed. This node cannot tell which servers have started
-// since then, so their number decides.
-func (l *Ledger) Adopt(now time.Time, name string, kind Kind, need int) {
-	if v := l.named[name]; v != nil && v.lost {
-		return
-	}
-	l.Lose(now, name, kind)
-	v := l.named[name]
-	if v.turn, v.need = 0, max(1, need); l.count(kind) < v.need {
-		return
-	}
-	for _, s := range l.running {
-		if s.fills == nil && s.kind.fits(kind) && (v.heir == nil || s.turn > v.heir.turn) {
-			v.heir = s
-		}
-	}
-	if v.heir != nil {
-		v.heir.fills = v
-	}
-}
-
 // Forget removes the vacancy of a lost server.
 func (l *Ledger) Forget(name string) {
 	if v := l.named[name]; v != nil && v.lost {
 		l.cancel(v)
 	}
-}
-
-func (l *Ledger) count(kind Kind) (n int) {
-	for _, s := range l.running {
-		if s.kind.fits(kind) {
-			n++
-		}
-	}
-	return n
 }
 
 // advance begins an event, and forgets the vacancies that are too old.
@@ -204,7 +158,7 @@ func (l *Ledger) assign(s *server) {
 	var stopped, lost *vacancy // the latest and the oldest
 	for _, v := range l.vacancies {
 		switch {
-		case v.heir != nil || !v.kind.fits(s.kind) || v.turn > s.turn || v.need > 0 && l.count(v.kind) < v.need:
+		case v.heir != nil || !v.kind.fits(s.kind) || v.turn > s.turn || v.need != Need{}:
 		case !v.lost:
 			stopped = v
 		case lost == nil:

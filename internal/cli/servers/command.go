@@ -17,7 +17,7 @@ var (
 	isFlag     = regexp.MustCompile(`^--?[a-zA-Z]`).MatchString
 	isWellMade = regexp.MustCompile(`^--?[\w.+-]+(=|$)`).MatchString
 	flagWithin = regexp.MustCompile(`[\s\[,]--?([a-zA-Z][\w-]*)`)
-	isYAMLKey  = regexp.MustCompile(`^[A-Za-z_][\w-]*:$`).MatchString
+	yamlKey    = regexp.MustCompile(`(?m)^[ \t]*(?:- )?([A-Za-z_][\w-]*:)(?:\s|$)`)
 	isScript   = regexp.MustCompile(`^[^=]+\.(sh|bash|py|sbatch|slurm)$`).MatchString
 	// launcher matches the word after which a server's own arguments begin.
 	launcher = regexp.MustCompile(`^(serve|sglang\.launch_server|(kvferry\.)?dynamo\.(vllm|sglang)|vllm\.entrypoints\.[a-z_.]+)$`).MatchString
@@ -25,16 +25,19 @@ var (
 
 // parse reads a command, or only its flags. It reports all bad values. skipped lists the variables and scripts, which it cannot read.
 func (e *engine) parse(text string) (v values, skipped []string, err error) {
+	for _, key := range yamlKey.FindAllStringSubmatch(pasted.Replace(text), -1) {
+		if !holdsWords(key[1]) {
+			return nil, nil, fmt.Errorf("got the YAML key %s, want a command or flags, such as NAME=1 %s serve MODEL --tp 2", key[1], e.name)
+		}
+	}
 	words, err := unfold(text, nestingMost)
 	if err != nil {
 		return nil, nil, err
 	}
-	v, at := values{}, slices.IndexFunc(words, launcher)
+	v, at := values{}, launcherIn(words)
 	for i, w := range words {
 		if name := assignment.FindString(w); name != "" {
 			v["$"+name[:len(name)-1]] = w[len(name):]
-		} else if isYAMLKey(w) && w != "args:" && w != "command:" {
-			return nil, nil, fmt.Errorf("got the YAML key %s, want a command or flags, such as NAME=1 %s serve MODEL --tp 2", w, e.name)
 		} else if isScript(w) && (i == 0 || !strings.HasPrefix(words[i-1], "--")) && (at < 0 || i < at) {
 			skipped = append(skipped, w)
 		}
@@ -52,8 +55,47 @@ func (e *engine) parse(text string) (v values, skipped []string, err error) {
 	if i := slices.IndexFunc(words, unread); i >= 0 && !slices.ContainsFunc(words, isFlag) {
 		return nil, nil, fmt.Errorf("got %.80q and no flag, want the flags themselves: variables and scripts are not read", words[i])
 	}
+	if err = e.setAll(v, words); v["model"] == "" {
+		if model := e.positional(words, at >= 0); model != "" {
+			v["model"] = model
+		}
+	}
 	slices.Sort(skipped)
-	return v, slices.Compact(skipped), e.setAll(v, words)
+	return v, slices.Compact(skipped), err
+}
+
+// holdsWords reports whether a word is a key under which a manifest has a part of a command.
+func holdsWords(word string) bool { return word == "args:" || word == "command:" }
+
+// launcherIn returns the index of the first launcher, or -1.
+func launcherIn(words []string) int {
+	for i, w := range words {
+		if launcher(w) && (i == 0 || words[i-1] != "bench" && !strings.HasPrefix(words[i-1], "--")) {
+			return i
+		}
+	}
+	return -1
+}
+
+// positional returns the model that stands among a server's flags, or "". Without a launcher, the words may also be those of
+// another program, so it looks only at the first word, and at the one after the engine's image.
+func (e *engine) positional(words []string, launched bool) string {
+	for i, w := range words {
+		before := ""
+		if i > 0 {
+			before = words[i-1]
+		}
+		if !strings.Contains(w, "/") || strings.ContainsAny(w, "=:<>") || isScript(w) || strings.HasSuffix(before, ">") {
+			continue
+		}
+		f, known := e.find(strings.ReplaceAll(strings.TrimLeft(before, "-"), "_", "-"))
+		isValue := isFlag(before) && !strings.Contains(before, "=") && (known && f.kind != toggle || !known && !hubName(w))
+		afterImage := strings.Contains(before, "/") && strings.Contains(before, e.name) && !isFlag(before)
+		if launched && !isValue || !launched && (afterImage || i == 0 && !strings.Contains(w, "bin/") && !strings.Contains(w, e.name)) {
+			return w
+		}
+	}
+	return ""
 }
 
 // unfold returns the words of a command, with those of a quoted command in place of it.
@@ -63,14 +105,15 @@ func unfold(text string, depth int) ([]string, error) {
 	launched := false
 	for i, w := range outer {
 		forShell := i > 0 && (outer[i-1] == "-c" || outer[i-1] == "-lc")
-		launches := !assignment.MatchString(w) && slices.ContainsFunc(strings.Fields(w), launcher)
+		printed := slices.ContainsFunc(outer[max(0, i-2):i], func(w string) bool { return w == "echo" || w == "printf" })
+		launches := !assignment.MatchString(w) && !printed && launcherIn(strings.Fields(w)) >= 0
 		if !launched && depth > 0 && strings.ContainsAny(w, " \t\n") && (forShell || launches) {
 			inner, err := unfold(w, depth-1)
 			if err != nil {
 				return nil, err
 			}
-			words, launched = append(words, inner...), slices.ContainsFunc(inner, launcher)
-		} else if w != "-" { // of a list in YAML
+			words, launched = append(words, inner...), launcherIn(inner) >= 0
+		} else if w != "-" && !holdsWords(w) { // of YAML
 			words, launched = append(words, w), launched || launcher(w)
 		}
 	}
@@ -86,10 +129,8 @@ func (e *engine) arguments(v values, words []string, at int) ([]string, error) {
 		}
 	}
 	v["launcher"], words = words[at], words[at+1:]
-	for i, w := range words {
-		if launcher(w) && i > 0 && !strings.HasPrefix(words[i-1], "--") {
-			return nil, errors.New("got the commands of two servers, want one")
-		}
+	if launcherIn(words) > 0 {
+		return nil, errors.New("got the commands of two servers, want one")
 	}
 	if i := slices.Index(words, end); i >= 0 {
 		words = words[:i]
@@ -107,7 +148,7 @@ func (e *engine) setAll(v values, words []string) error {
 		hides := func(found []string) bool { _, known := e.exact(strings.ReplaceAll(found[1], "_", "-")); return known }
 		switch {
 		case isFlag(w) && !isWellMade(w) && !expansion.MatchString(w),
-			!assignment.MatchString(w) && slices.ContainsFunc(flagWithin.FindAllStringSubmatch(w, -1), hides):
+			!assignment.MatchString(w) && slices.ContainsFunc(flagWithin.FindAllStringSubmatch(expansion.ReplaceAllString(w, ""), -1), hides):
 			errs = append(errs, fmt.Errorf("got %.80q as one word, want each flag and each value as a word of its own", w))
 		case isFlag(w):
 			after := words[i+1:]

@@ -25,6 +25,15 @@ func TestEverySpellingOfACommandMeansTheSame(t *testing.T) {
 			`command: ["sh", "-c", "vllm serve org/m -tp 4 --kv-cache-dtype fp8 --spec-method mtp --spec-tokens 3|tee log"]`,
 			`args: ["--model", "org/m", "-tp", "4", "--kv-cache-dtype", "fp8", "--spec-method=mtp", "--spec-tokens=3"]`,
 			"args:\n- |\n  vllm serve org/m -tp 4 --kv-cache-dtype fp8 \\\n  --spec-method mtp --spec-tokens 3 >& log",
+			`vllm serve org/m --host $(hostname -I | awk '{print $1}') -tp 4 --x "$(a "b c" -n 1)" &>log --kv-cache-dtype fp8 -sc ` + spec,
+			"vllm serve org/m --host `hostname -i | cut -n 1` -tp 4 --kv-cache-dtype fp8 -sc " + spec,
+			`vllm serve -tp 4 org/m --kv-cache-dtype fp8 -sc ` + spec,
+			`vllm serve --download-dir /a/b --trust-remote-code org/m -tp 4 --kv-cache-dtype fp8 -sc ` + spec,
+			`docker run -v /a/b:/c --gpus all vllm/vllm-openai org/m -tp 4 --kv-cache-dtype fp8 -sc ` + spec,
+			`args: ["org/m", "-tp", "4", "--kv-cache-dtype", "fp8", "--spec-method=mtp", "--spec-tokens=3"]`,
+			"command: [\"vllm\", \"serve\"]\nargs:\n- org/m\n- -tp=4\n- --kv-cache-dtype=fp8\n- -sc=" + spec,
+			"if [ \"$ID\" -eq 0 ]; then echo Node: a; echo \"Starting vllm serve here\"\nvllm serve org/m -tp 4 --kv-cache-dtype fp8 -sc " +
+				spec + " & vllm bench serve --model other; fi",
 			"- --model\n- org/m\n- -tp\n- \"4\"\n- --kv-cache-dtype=fp8\n- -sc\n- '" + spec + "'",
 		},
 		&sglang: {
@@ -84,6 +93,7 @@ func TestBadFlagsAreNamed(t *testing.T) {
 		`--port 1 "x --block-size 16"`:            "as one word",
 		"vllm serve a -tp 2 & vllm serve a":       "two servers",
 		"--x " + strings.Repeat(`{"a": `, 20_000): "want a JSON object",
+		"--host $(hostname -tp 2":                 "which is not closed",
 		"-tp x -pp y":                             "\n-pp is",
 	} {
 		if _, _, err := vllm.parse(command); err == nil || !strings.Contains(err.Error(), want) {
@@ -94,7 +104,7 @@ func TestBadFlagsAreNamed(t *testing.T) {
 
 func TestVariablesAndScriptsAreNamed(t *testing.T) {
 	v, skipped, err := sglang.parse("export A=1; B=$C bash start.sh --tp 2 --port ${PORT:-1} $(cat more) `more`")
-	if got := strings.Join(skipped, " "); err != nil || v["$A"] != "1" || got != "$(cat $C ${PORT:-1} `more` start.sh" {
+	if got := strings.Join(skipped, " "); err != nil || v["$A"] != "1" || got != "$(cat more) $C ${PORT:-1} `more` start.sh" {
 		t.Errorf("got %v, %q and %v", v, got, err)
 	}
 }

@@ -33,15 +33,20 @@ func split(text string) (words []string, err error) {
 			_, text, _ = strings.Cut(text, "\n")
 		case text[0] == '\\' && (len(text) == 1 || unicode.IsSpace(rune(text[1]))): // the line goes on
 			text = text[1:]
+		case strings.HasPrefix(text, "&>"):
+			text = text[1:]
 		case strings.IndexByte(";&|", text[0]) >= 0:
 			words, text = append(words, end), text[1:]
 		case listOfWords.MatchString(text):
 			var list []string
 			decoder := json.NewDecoder(strings.NewReader(text))
-			if err := decoder.Decode(&list); err != nil {
+			if err := decoder.Decode(&list); err == nil {
+				words, text = append(words, list...), text[decoder.InputOffset():]
+				continue
+			} else if !isOtherText(err) { // such as the shell's test [ "$A" = 1 ]
 				return nil, fmt.Errorf("got %.40q, want a JSON list of strings: %w", text, err)
 			}
-			words, text = append(words, list...), text[decoder.InputOffset():]
+			fallthrough
 		default:
 			if word, text, err = firstWord(text); err != nil {
 				return nil, err
@@ -52,6 +57,30 @@ func split(text string) (words []string, err error) {
 			words = append(words, word)
 		}
 	}
+}
+
+// isOtherText reports whether an error of a JSON decoder shows that the text was not meant as JSON.
+func isOtherText(err error) bool {
+	syntax, ok := errors.AsType[*json.SyntaxError](err)
+	return ok && syntax.Offset <= brokenJSONMost
+}
+
+// substitution returns the length of the $(...) or `...` with which text begins. One that is not closed takes all the text.
+func substitution(text string) int {
+	depth := 0
+	for i := 1; i < len(text); i++ {
+		switch c := text[i]; {
+		case text[0] == '`' && c == '`':
+			return i + 1
+		case text[0] == '$' && c == '(':
+			depth++
+		case text[0] == '$' && c == ')':
+			if depth--; depth == 0 {
+				return i + 1
+			}
+		}
+	}
+	return len(text)
 }
 
 // firstWord returns the word with which text begins, and the text after it.
@@ -66,6 +95,12 @@ func firstWord(text string) (word, rest string, err error) {
 			if text = text[1:]; text[0] != '\n' {
 				b = append(b, text[0])
 			}
+		case quote != '\'' && (c == '`' || strings.HasPrefix(text, "$(")):
+			n := substitution(text)
+			if n == len(text) && !strings.ContainsAny(text[n-1:], ")`") || text == "`" {
+				return "", "", fmt.Errorf("got %.40q, which is not closed", text)
+			}
+			b, text = append(b, text[:n]...), text[n-1:]
 		case quote != 0:
 			b = append(b, c)
 		case c == '\'' || c == '"':
@@ -78,7 +113,7 @@ func firstWord(text string) (word, rest string, err error) {
 			if err == nil {
 				return string(b) + string(value), text[len(value):], nil
 			}
-			if syntax, ok := errors.AsType[*json.SyntaxError](err); !ok || syntax.Offset > brokenJSONMost {
+			if !isOtherText(err) {
 				return "", "", fmt.Errorf("got %.40q, want a JSON object: %w", text, err)
 			}
 			fallthrough
