@@ -34,6 +34,7 @@ func TestEverySpellingOfACommandMeansTheSame(t *testing.T) {
 			"command: [\"vllm\", \"serve\"]\nargs:\n- org/m\n- -tp=4\n- --kv-cache-dtype=fp8\n- -sc=" + spec,
 			"if [ \"$ID\" -eq 0 ]; then echo Node: a; echo \"Starting vllm serve here\"\nvllm serve org/m -tp 4 --kv-cache-dtype fp8 -sc " +
 				spec + " & vllm bench serve --model other; fi",
+			"command: [\"vllm\", \"serve\"]\nargs:\n- |-\n  org/m -tp 4 --kv-cache-dtype fp8 -sc " + spec,
 			"- --model\n- org/m\n- -tp\n- \"4\"\n- --kv-cache-dtype=fp8\n- -sc\n- '" + spec + "'",
 		},
 		&sglang: {

@@ -33,7 +33,8 @@ func split(text string) (words []string, err error) {
 			_, text, _ = strings.Cut(text, "\n")
 		case text[0] == '\\' && (len(text) == 1 || unicode.IsSpace(rune(text[1]))): // the line goes on
 			text = text[1:]
-		case strings.HasPrefix(text, "&>"):
+		case strings.HasPrefix(text, "&>"),
+			text[0] == '|' && len(words) > 0 && (words[len(words)-1] == "-" || holdsWords(words[len(words)-1])): // a block of YAML
 			text = text[1:]
 		case strings.IndexByte(";&|", text[0]) >= 0:
 			words, text = append(words, end), text[1:]
