@@ -65,7 +65,7 @@ class Selftest:
                     process.stop()
             assert not select.select([cluster], [], [], 0)[0], "a node has joined the user's cluster"
         output = process.log.read_text()
-        assert not (left := [one for one in family if one.is_running()]), f"processes are left: {left}"
+        assert not (left := [one for one in family if _runs(one)]), f"processes are left: {left}"
         assert hosts <= {"127.0.0.1", "::1", "::ffff:127.0.0.1"}, f"it listens on {hosts}, want only loopback"
         assert f"device:   {self.device}\n" in output, output
         assert [f"logs:     {one}" for one in folder.iterdir()] == re.findall("logs:  .*", output), f"it leaves {os.listdir(folder)}"
@@ -94,3 +94,11 @@ def _watch(process: Process) -> tuple[set[psutil.Process], set[str]]:
         hosts.update(one.laddr.ip for one in psutil.net_connections() if one.pid in pids and one.status == psutil.CONN_LISTEN)
         time.sleep(2)
     return family, hosts
+
+
+def _runs(process: psutil.Process) -> bool:
+    """Reports whether a process has not exited. An orphan stays a zombie until init takes note of it."""
+    try:
+        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False
