@@ -152,9 +152,9 @@ def health_check_at_the_data_port(c):
 
 
 @fault("KVFerryBug", once=True)
-def engine_repeats_a_room_number(c):
+def engine_reports_more_tokens_than_the_prompt_has(c):
     sent = c.send(computed=False)
-    c.prefill.open(sent.number, length=TOKENS, hash=b"a")
+    c.prefill.chunk(sent, 2 * TOKENS, [Pages([0, 1])], last=True)
 
 
 @fault("KVFerryReportsLost", once=True)
