@@ -154,5 +154,5 @@ func (h host) choose(name string) (localNode, error) {
 }
 
 func (h host) errNoNode() error {
-	return fmt.Errorf(`no node answers at %s, and none was found for this user's serving engines; start one with "kvferry run", or set --address or %s`, h.standard, addressVariable)
+	return fmt.Errorf(`no node answers at %s, and none was found for this user's serving engines; set --address or %s to the address after "inspect this node" in a server's log, or start one with "kvferry run"`, h.standard, addressVariable)
 }
