@@ -91,7 +91,8 @@ class Fleet:
                 process.send_signal(number)
 
     def _processes(self, count: int | None) -> list[psutil.Process]:
-        return [psutil.Process(pid) for server in self._servers[:count] for pid in server.process.members()]
+        members = [psutil.Process(pid) for server in self._servers[:count] for pid in server.process.members()]
+        return list({*members, *(child for member in members for child in member.children())})  # a node has a session of its own
 
     def run(self, case: Case, history: list[int], asked: Sequence[list[int]]) -> Result:
         """Sends prompts. Raises unless decode loads a cache for each."""
@@ -103,7 +104,7 @@ class Fleet:
         seconds, moved = self._send(pairs, [[*history, *prompt] for prompt in asked], case.clients, case.answer)
         cpu, calls, threads, nodes = (now - then for now, then in zip(self._cpu(processes), before, strict=True))
         self.signal(signal.SIGSTOP)  # NIXL's threads use the CPU even when idle
-        assert calls > 0 and threads > 0, f"{self.name}: the meter has counted {calls} s in calls and {threads} s in threads"
+        assert min(calls, threads) > 0 and (nodes > 0) == (self.name == "KVFerry"), f"{self.name}: metered {calls}, {threads}, {nodes} s"
         return Result(statistics.median(seconds), cpu, moved, (calls / len(asked), threads / len(asked), nodes / len(asked)))
 
     def _cpu(self, processes: Sequence[psutil.Process]) -> tuple[float, ...]:
