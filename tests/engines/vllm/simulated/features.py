@@ -110,6 +110,7 @@ def _is_vllms_alone(word: str, others: str) -> bool:
 
 def main(folder: Path, which: list[str]) -> None:
     """Writes a copy, and prints the number of changed names and the features that they cost."""
+    import safetensors.torch
     import torch
     import transformers
 
@@ -128,7 +129,7 @@ def main(folder: Path, which: list[str]) -> None:
         files += [TESTS / "engines" / "tiny.py", TESTS / "engines" / "vllm" / "routers.py"]  # the fields of models and of requests
         files += [*models.glob("configuration_utils.py"), *models.glob("models/llama/*.py"), *models.glob("generation/config*.py")]
         modules = {file.stem for file in Source.installed("vllm").folder.rglob("*")}
-        others = " ".join([*(file.read_text() for file in files), *dir(torch.cuda), *map(str, kept), *modules])
+        others = " ".join([*(file.read_text() for file in files), *dir(torch.cuda), *dir(safetensors.torch), *map(str, kept), *modules])
         words = {word for feature in chosen for one in verdict().held[feature] if _is_vllms_alone(word := old_name(one), others)}
     copy_renaming("vllm", words, folder, MOVED)
     missing = CONTRACT.check(verdict().version, Source(folder / "vllm")).missing
