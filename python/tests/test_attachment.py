@@ -69,3 +69,7 @@ def test_the_rules_hold_for_every_state_event_and_fact():
             assert acts[0] in (Act.FAIL_ROOMS, Act.ABORT_ROOMS), case
         assert (Act.CLOSE in acts) == (after is State.DETACHED and state is not State.DETACHED), case
         assert (Act.RESUME in acts) == (after is State.SERVING and state is not State.SERVING), case
+
+
+def test_exits_free_no_page_while_a_message_may_name_another_process():
+    assert [state for state in State if not state.exits_count] == [State.SERVING, State.SILENT, State.RELEASING]
