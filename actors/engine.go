@@ -45,11 +45,12 @@ type Own struct {
 	Addresses  []string // addresses by which requests name the instance
 	Software   string   // the serving engine's name and version, for display
 	Tell       func(engine.Notice)
-	SlotBytes  uint64           // not 0 if the last of EngineConfig.Memory is a ring with such slots
-	Unexported string           // why it has nothing else
-	Unsummed   string           // see Ring
-	HostMemory bool             // see Ring
-	Moved      func(why string) // see Ring
+	SlotBytes  uint64             // not 0 if the last of EngineConfig.Memory is a ring with such slots
+	Unexported string             // why it has nothing else
+	Unsummed   string             // see Ring
+	HostMemory bool               // see Ring
+	Links      *messages.GpuLinks // see Ring
+	Moved      func(why string)   // see Ring
 }
 
 // Engine is the state of an engine's actor. The actors of packages prefill and decode pass every
@@ -110,6 +111,7 @@ func (e *Engine) Start(c actor.Context) {
 		m.Ring = &Ring{
 			Engine: e.Self, Cache: e.Kv.RegionBytes, SlotBytes: e.Own.SlotBytes, Unexported: e.Own.Unexported,
 			Unsummed: e.Own.Unsummed, HostMemory: e.Own.HostMemory, Tell: e.Own.Tell, Moved: e.Own.Moved,
+			Prefill: e.Role == messages.Role_ROLE_PREFILL, Links: e.Own.Links,
 		}
 	}
 	c.Send(e.Transport, m)

@@ -180,8 +180,10 @@ type Ring struct {
 	Cache      []uint64 // the sizes of the cache's regions, and of its probe
 	Unexported string   // why Memory has only the ring
 	SlotBytes  uint64
-	Unsummed   string              // why the engine cannot sum its cache
-	HostMemory bool                // the cache is not on a GPU
+	Unsummed   string // why the engine cannot sum its cache
+	HostMemory bool   // the cache is not on a GPU
+	Prefill    bool
+	Links      *messages.GpuLinks  // nil if the engine has no outboxes
 	Tell       func(engine.Notice) // gets the orders; an engine.Done to the transport answers them
 	Moved      func(why string)    // unless nil, is called before MemoryRegistered if an export has left its GPU
 }

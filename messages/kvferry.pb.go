@@ -274,7 +274,7 @@ func (x Inquire_Queue) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Inquire_Queue.Descriptor instead.
 func (Inquire_Queue) EnumDescriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{52, 0}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{53, 0}
 }
 
 // Expectation is set if the request waits in the decode engine's own queue, without pages. Older nodes
@@ -325,7 +325,7 @@ func (x Inquire_Expectation) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Inquire_Expectation.Descriptor instead.
 func (Inquire_Expectation) EnumDescriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{52, 1}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{53, 1}
 }
 
 // Roll is what the latest roll of this engine's server says about the room: see Roll in engine.proto.
@@ -375,7 +375,7 @@ func (x Inquired_Roll) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Inquired_Roll.Descriptor instead.
 func (Inquired_Roll) EnumDescriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{53, 0}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{54, 0}
 }
 
 // NodeRef identifies one incarnation of a node. Each restart begins a new incarnation.
@@ -1866,10 +1866,11 @@ type Region struct {
 	Device    bool   `protobuf:"varint,4,opt,name=device,proto3" json:"device,omitempty"` // the region lies in device memory
 	// Set only in an engine's last region, and only of use if either engine of a pair has a ring.
 	Indirect string `protobuf:"bytes,5,opt,name=indirect,proto3" json:"indirect,omitempty"`            // why the cache may not take the direct path
-	NoRing   bool   `protobuf:"varint,6,opt,name=no_ring,json=noRing,proto3" json:"no_ring,omitempty"` // the engine's node allows only the direct path
+	NoRing   bool   `protobuf:"varint,6,opt,name=no_ring,json=noRing,proto3" json:"no_ring,omitempty"` // the engine's node does not allow the ring
 	// Set only in an engine's last region. Neither is part of a roster's hash, so nodes that differ in them still pair.
-	Verify        Verify `protobuf:"varint,7,opt,name=verify,proto3,enum=kvferry.v1.Verify" json:"verify,omitempty"`
-	Unsummed      string `protobuf:"bytes,8,opt,name=unsummed,proto3" json:"unsummed,omitempty"` // why the cache cannot be summed
+	Verify        Verify    `protobuf:"varint,7,opt,name=verify,proto3,enum=kvferry.v1.Verify" json:"verify,omitempty"`
+	Unsummed      string    `protobuf:"bytes,8,opt,name=unsummed,proto3" json:"unsummed,omitempty"` // why the cache cannot be summed
+	Links         *GpuLinks `protobuf:"bytes,9,opt,name=links,proto3" json:"links,omitempty"`       // set only in a ring, and only if its engine can have outboxes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1960,6 +1961,98 @@ func (x *Region) GetUnsummed() string {
 	return ""
 }
 
+func (x *Region) GetLinks() *GpuLinks {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+// GpuLinks says which GPUs can read the memory of an engine's GPU. Its first four fields are as in engine.proto.
+type GpuLinks struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Linked        [][]byte               `protobuf:"bytes,2,rep,name=linked,proto3" json:"linked,omitempty"`
+	Domain        []byte                 `protobuf:"bytes,3,opt,name=domain,proto3" json:"domain,omitempty"`
+	Unknown       string                 `protobuf:"bytes,4,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	Peer          bool                   `protobuf:"varint,5,opt,name=peer,proto3" json:"peer,omitempty"`     // the engine's node allows the path peer
+	Fabric        bool                   `protobuf:"varint,6,opt,name=fabric,proto3" json:"fabric,omitempty"` // and the path fabric
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GpuLinks) Reset() {
+	*x = GpuLinks{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GpuLinks) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GpuLinks) ProtoMessage() {}
+
+func (x *GpuLinks) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GpuLinks.ProtoReflect.Descriptor instead.
+func (*GpuLinks) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *GpuLinks) GetId() []byte {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *GpuLinks) GetLinked() [][]byte {
+	if x != nil {
+		return x.Linked
+	}
+	return nil
+}
+
+func (x *GpuLinks) GetDomain() []byte {
+	if x != nil {
+		return x.Domain
+	}
+	return nil
+}
+
+func (x *GpuLinks) GetUnknown() string {
+	if x != nil {
+		return x.Unknown
+	}
+	return ""
+}
+
+func (x *GpuLinks) GetPeer() bool {
+	if x != nil {
+		return x.Peer
+	}
+	return false
+}
+
+func (x *GpuLinks) GetFabric() bool {
+	if x != nil {
+		return x.Fabric
+	}
+	return false
+}
+
 type RegionKey struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Provider      string                 `protobuf:"bytes,1,opt,name=provider,proto3" json:"provider,omitempty"`
@@ -1971,7 +2064,7 @@ type RegionKey struct {
 
 func (x *RegionKey) Reset() {
 	*x = RegionKey{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[18]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1983,7 +2076,7 @@ func (x *RegionKey) String() string {
 func (*RegionKey) ProtoMessage() {}
 
 func (x *RegionKey) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[18]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1996,7 +2089,7 @@ func (x *RegionKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionKey.ProtoReflect.Descriptor instead.
 func (*RegionKey) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{18}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RegionKey) GetProvider() string {
@@ -2032,7 +2125,7 @@ type Model struct {
 
 func (x *Model) Reset() {
 	*x = Model{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[19]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2044,7 +2137,7 @@ func (x *Model) String() string {
 func (*Model) ProtoMessage() {}
 
 func (x *Model) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[19]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2057,7 +2150,7 @@ func (x *Model) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Model.ProtoReflect.Descriptor instead.
 func (*Model) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{19}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Model) GetId() string {
@@ -2099,7 +2192,7 @@ type Fact struct {
 
 func (x *Fact) Reset() {
 	*x = Fact{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[20]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2111,7 +2204,7 @@ func (x *Fact) String() string {
 func (*Fact) ProtoMessage() {}
 
 func (x *Fact) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[20]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2124,7 +2217,7 @@ func (x *Fact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fact.ProtoReflect.Descriptor instead.
 func (*Fact) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{20}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Fact) GetName() string {
@@ -2165,7 +2258,7 @@ type Component struct {
 
 func (x *Component) Reset() {
 	*x = Component{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[21]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2177,7 +2270,7 @@ func (x *Component) String() string {
 func (*Component) ProtoMessage() {}
 
 func (x *Component) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[21]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2190,7 +2283,7 @@ func (x *Component) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Component.ProtoReflect.Descriptor instead.
 func (*Component) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{21}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Component) GetName() string {
@@ -2303,7 +2396,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[22]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2315,7 +2408,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[22]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2328,7 +2421,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Span) GetFirst() uint32 {
@@ -2368,7 +2461,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[23]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2380,7 +2473,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[23]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2393,7 +2486,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{23}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Shard) GetComponent() string {
@@ -2464,7 +2557,7 @@ type LayerTensor struct {
 
 func (x *LayerTensor) Reset() {
 	*x = LayerTensor{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[24]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2476,7 +2569,7 @@ func (x *LayerTensor) String() string {
 func (*LayerTensor) ProtoMessage() {}
 
 func (x *LayerTensor) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[24]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2489,7 +2582,7 @@ func (x *LayerTensor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerTensor.ProtoReflect.Descriptor instead.
 func (*LayerTensor) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{24}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LayerTensor) GetLayer() uint32 {
@@ -2532,7 +2625,7 @@ type MetaRows struct {
 
 func (x *MetaRows) Reset() {
 	*x = MetaRows{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[25]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2544,7 +2637,7 @@ func (x *MetaRows) String() string {
 func (*MetaRows) ProtoMessage() {}
 
 func (x *MetaRows) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[25]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2557,7 +2650,7 @@ func (x *MetaRows) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRows.ProtoReflect.Descriptor instead.
 func (*MetaRows) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{25}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MetaRows) GetRegion() uint32 {
@@ -2598,15 +2691,16 @@ type Readiness struct {
 	PrefillRoster []byte                 `protobuf:"bytes,4,opt,name=prefill_roster,json=prefillRoster,proto3" json:"prefill_roster,omitempty"` // roster hash; empty while the roster is incomplete
 	DecodeRoster  []byte                 `protobuf:"bytes,5,opt,name=decode_roster,json=decodeRoster,proto3" json:"decode_roster,omitempty"`
 	Ready         bool                   `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`
-	Reasons       []*Reason              `protobuf:"bytes,7,rep,name=reasons,proto3" json:"reasons,omitempty"`                            // why the sender is not ready
-	FailedProbe   string                 `protobuf:"bytes,8,opt,name=failed_probe,json=failedProbe,proto3" json:"failed_probe,omitempty"` // why a prefill engine of the sender cannot take the direct path that the descriptions allow
+	Reasons       []*Reason              `protobuf:"bytes,7,rep,name=reasons,proto3" json:"reasons,omitempty"`                               // why the sender is not ready
+	FailedProbe   string                 `protobuf:"bytes,8,opt,name=failed_probe,json=failedProbe,proto3" json:"failed_probe,omitempty"`    // why a prefill engine of the sender cannot take the direct path that the descriptions allow
+	FailedOutbox  string                 `protobuf:"bytes,9,opt,name=failed_outbox,json=failedOutbox,proto3" json:"failed_outbox,omitempty"` // the same for the paths peer and fabric
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Readiness) Reset() {
 	*x = Readiness{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[26]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2618,7 +2712,7 @@ func (x *Readiness) String() string {
 func (*Readiness) ProtoMessage() {}
 
 func (x *Readiness) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[26]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2631,7 +2725,7 @@ func (x *Readiness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Readiness.ProtoReflect.Descriptor instead.
 func (*Readiness) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{26}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Readiness) GetPrefill() string {
@@ -2690,6 +2784,13 @@ func (x *Readiness) GetFailedProbe() string {
 	return ""
 }
 
+func (x *Readiness) GetFailedOutbox() string {
+	if x != nil {
+		return x.FailedOutbox
+	}
+	return ""
+}
+
 type ReadinessAck struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Prefill       string                 `protobuf:"bytes,1,opt,name=prefill,proto3" json:"prefill,omitempty"`
@@ -2701,7 +2802,7 @@ type ReadinessAck struct {
 
 func (x *ReadinessAck) Reset() {
 	*x = ReadinessAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[27]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2713,7 +2814,7 @@ func (x *ReadinessAck) String() string {
 func (*ReadinessAck) ProtoMessage() {}
 
 func (x *ReadinessAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[27]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2726,7 +2827,7 @@ func (x *ReadinessAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadinessAck.ProtoReflect.Descriptor instead.
 func (*ReadinessAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{27}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReadinessAck) GetPrefill() string {
@@ -2763,7 +2864,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[28]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2775,7 +2876,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[28]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2788,7 +2889,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{28}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Reason) GetField() string {
@@ -2868,7 +2969,7 @@ type Room struct {
 
 func (x *Room) Reset() {
 	*x = Room{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[29]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2880,7 +2981,7 @@ func (x *Room) String() string {
 func (*Room) ProtoMessage() {}
 
 func (x *Room) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[29]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2893,7 +2994,7 @@ func (x *Room) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Room.ProtoReflect.Descriptor instead.
 func (*Room) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{29}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Room) GetRoom() uint64 {
@@ -3345,7 +3446,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[30]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3357,7 +3458,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[30]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3370,7 +3471,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{30}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Grant) GetId() []byte {
@@ -3505,7 +3606,7 @@ type WindowPages struct {
 
 func (x *WindowPages) Reset() {
 	*x = WindowPages{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[31]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3517,7 +3618,7 @@ func (x *WindowPages) String() string {
 func (*WindowPages) ProtoMessage() {}
 
 func (x *WindowPages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[31]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3530,7 +3631,7 @@ func (x *WindowPages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WindowPages.ProtoReflect.Descriptor instead.
 func (*WindowPages) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{31}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *WindowPages) GetWindow() uint64 {
@@ -3577,7 +3678,7 @@ type GrantAck struct {
 
 func (x *GrantAck) Reset() {
 	*x = GrantAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[32]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3589,7 +3690,7 @@ func (x *GrantAck) String() string {
 func (*GrantAck) ProtoMessage() {}
 
 func (x *GrantAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[32]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3602,7 +3703,7 @@ func (x *GrantAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantAck.ProtoReflect.Descriptor instead.
 func (*GrantAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{32}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GrantAck) GetId() []byte {
@@ -3656,7 +3757,7 @@ type Known struct {
 
 func (x *Known) Reset() {
 	*x = Known{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[33]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3668,7 +3769,7 @@ func (x *Known) String() string {
 func (*Known) ProtoMessage() {}
 
 func (x *Known) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[33]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3681,7 +3782,7 @@ func (x *Known) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Known.ProtoReflect.Descriptor instead.
 func (*Known) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{34}
 }
 
 type KnownAck struct {
@@ -3692,7 +3793,7 @@ type KnownAck struct {
 
 func (x *KnownAck) Reset() {
 	*x = KnownAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[34]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3704,7 +3805,7 @@ func (x *KnownAck) String() string {
 func (*KnownAck) ProtoMessage() {}
 
 func (x *KnownAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[34]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3717,7 +3818,7 @@ func (x *KnownAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownAck.ProtoReflect.Descriptor instead.
 func (*KnownAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{34}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{35}
 }
 
 // Excused reports that the receiver needs nothing from this engine (receiver -> writer).
@@ -3735,7 +3836,7 @@ type Excused struct {
 
 func (x *Excused) Reset() {
 	*x = Excused{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[35]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3747,7 +3848,7 @@ func (x *Excused) String() string {
 func (*Excused) ProtoMessage() {}
 
 func (x *Excused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[35]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3760,7 +3861,7 @@ func (x *Excused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Excused.ProtoReflect.Descriptor instead.
 func (*Excused) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{35}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Excused) GetPrefillRoster() []byte {
@@ -3815,7 +3916,7 @@ type ExcusedAck struct {
 
 func (x *ExcusedAck) Reset() {
 	*x = ExcusedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[36]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3827,7 +3928,7 @@ func (x *ExcusedAck) String() string {
 func (*ExcusedAck) ProtoMessage() {}
 
 func (x *ExcusedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[36]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3840,7 +3941,7 @@ func (x *ExcusedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExcusedAck.ProtoReflect.Descriptor instead.
 func (*ExcusedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{36}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ExcusedAck) GetKnown() bool {
@@ -3868,7 +3969,7 @@ type Declined struct {
 
 func (x *Declined) Reset() {
 	*x = Declined{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[37]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3880,7 +3981,7 @@ func (x *Declined) String() string {
 func (*Declined) ProtoMessage() {}
 
 func (x *Declined) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[37]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3893,7 +3994,7 @@ func (x *Declined) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Declined.ProtoReflect.Descriptor instead.
 func (*Declined) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{37}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Declined) GetCause() *Cause {
@@ -3912,7 +4013,7 @@ type DeclinedAck struct {
 
 func (x *DeclinedAck) Reset() {
 	*x = DeclinedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[38]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3924,7 +4025,7 @@ func (x *DeclinedAck) String() string {
 func (*DeclinedAck) ProtoMessage() {}
 
 func (x *DeclinedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[38]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3937,7 +4038,7 @@ func (x *DeclinedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclinedAck.ProtoReflect.Descriptor instead.
 func (*DeclinedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{38}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DeclinedAck) GetUnknown() []*Generation {
@@ -3964,7 +4065,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[39]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3976,7 +4077,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[39]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3989,7 +4090,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{39}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Done) GetGrant() []byte {
@@ -4052,7 +4153,7 @@ type Sum struct {
 
 func (x *Sum) Reset() {
 	*x = Sum{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4064,7 +4165,7 @@ func (x *Sum) String() string {
 func (*Sum) ProtoMessage() {}
 
 func (x *Sum) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4077,7 +4178,7 @@ func (x *Sum) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sum.ProtoReflect.Descriptor instead.
 func (*Sum) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{40}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Sum) GetComponent() string {
@@ -4108,7 +4209,7 @@ type Arrivals struct {
 
 func (x *Arrivals) Reset() {
 	*x = Arrivals{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4120,7 +4221,7 @@ func (x *Arrivals) String() string {
 func (*Arrivals) ProtoMessage() {}
 
 func (x *Arrivals) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4133,7 +4234,7 @@ func (x *Arrivals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Arrivals.ProtoReflect.Descriptor instead.
 func (*Arrivals) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{41}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Arrivals) GetGeneration() *Generation {
@@ -4169,7 +4270,7 @@ type Missing struct {
 
 func (x *Missing) Reset() {
 	*x = Missing{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4181,7 +4282,7 @@ func (x *Missing) String() string {
 func (*Missing) ProtoMessage() {}
 
 func (x *Missing) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4194,7 +4295,7 @@ func (x *Missing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Missing.ProtoReflect.Descriptor instead.
 func (*Missing) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{42}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Missing) GetGrant() []byte {
@@ -4219,7 +4320,7 @@ type MissingAck struct {
 
 func (x *MissingAck) Reset() {
 	*x = MissingAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4231,7 +4332,7 @@ func (x *MissingAck) String() string {
 func (*MissingAck) ProtoMessage() {}
 
 func (x *MissingAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4244,7 +4345,7 @@ func (x *MissingAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingAck.ProtoReflect.Descriptor instead.
 func (*MissingAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{43}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{44}
 }
 
 // Landed is a receiver's vote (receiver -> decider). LandedAck or Outcome acknowledges
@@ -4261,7 +4362,7 @@ type Landed struct {
 
 func (x *Landed) Reset() {
 	*x = Landed{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4273,7 +4374,7 @@ func (x *Landed) String() string {
 func (*Landed) ProtoMessage() {}
 
 func (x *Landed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4286,7 +4387,7 @@ func (x *Landed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Landed.ProtoReflect.Descriptor instead.
 func (*Landed) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{44}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Landed) GetLength() uint64 {
@@ -4325,7 +4426,7 @@ type LandedAck struct {
 
 func (x *LandedAck) Reset() {
 	*x = LandedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4337,7 +4438,7 @@ func (x *LandedAck) String() string {
 func (*LandedAck) ProtoMessage() {}
 
 func (x *LandedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4350,7 +4451,7 @@ func (x *LandedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LandedAck.ProtoReflect.Descriptor instead.
 func (*LandedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{45}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{46}
 }
 
 // Failed reports a failure (participant -> decider). If voted is true, the participant
@@ -4365,7 +4466,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4377,7 +4478,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4390,7 +4491,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{46}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Failed) GetCause() *Cause {
@@ -4415,7 +4516,7 @@ type FailedAck struct {
 
 func (x *FailedAck) Reset() {
 	*x = FailedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4427,7 +4528,7 @@ func (x *FailedAck) String() string {
 func (*FailedAck) ProtoMessage() {}
 
 func (x *FailedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4440,7 +4541,7 @@ func (x *FailedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedAck.ProtoReflect.Descriptor instead.
 func (*FailedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{47}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{48}
 }
 
 // Outcome reports how the room ended (decider -> every participant).
@@ -4454,7 +4555,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4466,7 +4567,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4479,7 +4580,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{48}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Outcome) GetComplete() bool {
@@ -4504,7 +4605,7 @@ type OutcomeAck struct {
 
 func (x *OutcomeAck) Reset() {
 	*x = OutcomeAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4516,7 +4617,7 @@ func (x *OutcomeAck) String() string {
 func (*OutcomeAck) ProtoMessage() {}
 
 func (x *OutcomeAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4529,7 +4630,7 @@ func (x *OutcomeAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeAck.ProtoReflect.Descriptor instead.
 func (*OutcomeAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{49}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{50}
 }
 
 // Quiet reports that the writer's writes for this room have stopped (writer -> each
@@ -4543,7 +4644,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4555,7 +4656,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4568,7 +4669,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{50}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Quiet) GetUnknown() []*Generation {
@@ -4586,7 +4687,7 @@ type QuietAck struct {
 
 func (x *QuietAck) Reset() {
 	*x = QuietAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4598,7 +4699,7 @@ func (x *QuietAck) String() string {
 func (*QuietAck) ProtoMessage() {}
 
 func (x *QuietAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4611,7 +4712,7 @@ func (x *QuietAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuietAck.ProtoReflect.Descriptor instead.
 func (*QuietAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{51}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{52}
 }
 
 // Inquire reports that a request waits at a decode engine, and asks for its state at a prefill
@@ -4630,7 +4731,7 @@ type Inquire struct {
 
 func (x *Inquire) Reset() {
 	*x = Inquire{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4642,7 +4743,7 @@ func (x *Inquire) String() string {
 func (*Inquire) ProtoMessage() {}
 
 func (x *Inquire) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4655,7 +4756,7 @@ func (x *Inquire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inquire.ProtoReflect.Descriptor instead.
 func (*Inquire) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{52}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Inquire) GetQueue() Inquire_Queue {
@@ -4694,7 +4795,7 @@ type Inquired struct {
 
 func (x *Inquired) Reset() {
 	*x = Inquired{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4706,7 +4807,7 @@ func (x *Inquired) String() string {
 func (*Inquired) ProtoMessage() {}
 
 func (x *Inquired) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4719,7 +4820,7 @@ func (x *Inquired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inquired.ProtoReflect.Descriptor instead.
 func (*Inquired) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{53}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Inquired) GetKnown() bool {
@@ -4783,7 +4884,7 @@ type Dropped struct {
 
 func (x *Dropped) Reset() {
 	*x = Dropped{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4795,7 +4896,7 @@ func (x *Dropped) String() string {
 func (*Dropped) ProtoMessage() {}
 
 func (x *Dropped) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4808,7 +4909,7 @@ func (x *Dropped) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dropped.ProtoReflect.Descriptor instead.
 func (*Dropped) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{54}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Dropped) GetCause() *Cause {
@@ -4826,7 +4927,7 @@ type DroppedAck struct {
 
 func (x *DroppedAck) Reset() {
 	*x = DroppedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4838,7 +4939,7 @@ func (x *DroppedAck) String() string {
 func (*DroppedAck) ProtoMessage() {}
 
 func (x *DroppedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4851,7 +4952,7 @@ func (x *DroppedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedAck.ProtoReflect.Descriptor instead.
 func (*DroppedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{55}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{56}
 }
 
 // Offered reports that prefill has begun a request, so that decode can open the room
@@ -4869,7 +4970,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[56]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4881,7 +4982,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[56]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4894,7 +4995,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{56}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Offered) GetLength() uint64 {
@@ -4931,7 +5032,7 @@ type Answer struct {
 
 func (x *Answer) Reset() {
 	*x = Answer{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[57]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4943,7 +5044,7 @@ func (x *Answer) String() string {
 func (*Answer) ProtoMessage() {}
 
 func (x *Answer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[57]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4956,7 +5057,7 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answer.ProtoReflect.Descriptor instead.
 func (*Answer) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{57}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Answer) GetField() string {
@@ -4999,7 +5100,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[58]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5011,7 +5112,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[58]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5024,7 +5125,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{58}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Cause) GetKind() CauseKind {
@@ -5064,6 +5165,9 @@ type Ring struct {
 	//	*Ring_Probed
 	//	*Ring_Wait
 	//	*Ring_Damaged
+	//	*Ring_Unmapped
+	//	*Ring_Recall
+	//	*Ring_Recalled
 	Body          isRing_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5071,7 +5175,7 @@ type Ring struct {
 
 func (x *Ring) Reset() {
 	*x = Ring{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[59]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5083,7 +5187,7 @@ func (x *Ring) String() string {
 func (*Ring) ProtoMessage() {}
 
 func (x *Ring) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[59]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5096,7 +5200,7 @@ func (x *Ring) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ring.ProtoReflect.Descriptor instead.
 func (*Ring) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{59}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Ring) GetGeneration() *Generation {
@@ -5190,6 +5294,33 @@ func (x *Ring) GetDamaged() *RingDamaged {
 	return nil
 }
 
+func (x *Ring) GetUnmapped() *RingUnmapped {
+	if x != nil {
+		if x, ok := x.Body.(*Ring_Unmapped); ok {
+			return x.Unmapped
+		}
+	}
+	return nil
+}
+
+func (x *Ring) GetRecall() *RingRecall {
+	if x != nil {
+		if x, ok := x.Body.(*Ring_Recall); ok {
+			return x.Recall
+		}
+	}
+	return nil
+}
+
+func (x *Ring) GetRecalled() *RingRecalled {
+	if x != nil {
+		if x, ok := x.Body.(*Ring_Recalled); ok {
+			return x.Recalled
+		}
+	}
+	return nil
+}
+
 type isRing_Body interface {
 	isRing_Body()
 }
@@ -5222,6 +5353,18 @@ type Ring_Damaged struct {
 	Damaged *RingDamaged `protobuf:"bytes,16,opt,name=damaged,proto3,oneof"`
 }
 
+type Ring_Unmapped struct {
+	Unmapped *RingUnmapped `protobuf:"bytes,17,opt,name=unmapped,proto3,oneof"`
+}
+
+type Ring_Recall struct {
+	Recall *RingRecall `protobuf:"bytes,18,opt,name=recall,proto3,oneof"`
+}
+
+type Ring_Recalled struct {
+	Recalled *RingRecalled `protobuf:"bytes,19,opt,name=recalled,proto3,oneof"`
+}
+
 func (*Ring_Ask) isRing_Body() {}
 
 func (*Ring_Slot) isRing_Body() {}
@@ -5236,17 +5379,25 @@ func (*Ring_Wait) isRing_Body() {}
 
 func (*Ring_Damaged) isRing_Body() {}
 
+func (*Ring_Unmapped) isRing_Body() {}
+
+func (*Ring_Recall) isRing_Body() {}
+
+func (*Ring_Recalled) isRing_Body() {}
+
 // RingAsk asks for a slot (writer -> receiver). RingSlot answers it, or RingScattered with an error.
 type RingAsk struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Probe         bool                   `protobuf:"varint,1,opt,name=probe,proto3" json:"probe,omitempty"` // the part is a probe of the direct path
+	Probe         bool                   `protobuf:"varint,1,opt,name=probe,proto3" json:"probe,omitempty"`  // the part is a probe of the direct path
+	Outbox        *Outbox                `protobuf:"bytes,2,opt,name=outbox,proto3" json:"outbox,omitempty"` // the writer's, if the part may go through it
+	Only          bool                   `protobuf:"varint,3,opt,name=only,proto3" json:"only,omitempty"`    // the part may go no other way
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RingAsk) Reset() {
 	*x = RingAsk{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5258,7 +5409,7 @@ func (x *RingAsk) String() string {
 func (*RingAsk) ProtoMessage() {}
 
 func (x *RingAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5271,7 +5422,7 @@ func (x *RingAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingAsk.ProtoReflect.Descriptor instead.
 func (*RingAsk) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{60}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RingAsk) GetProbe() bool {
@@ -5279,6 +5430,113 @@ func (x *RingAsk) GetProbe() bool {
 		return x.Probe
 	}
 	return false
+}
+
+func (x *RingAsk) GetOutbox() *Outbox {
+	if x != nil {
+		return x.Outbox
+	}
+	return nil
+}
+
+func (x *RingAsk) GetOnly() bool {
+	if x != nil {
+		return x.Only
+	}
+	return false
+}
+
+// Outbox is a ring on the writer's GPU, which the receiver's engine may map. Its first six fields are as in engine.proto.
+type Outbox struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Bytes         uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Slots         uint32                 `protobuf:"varint,3,opt,name=slots,proto3" json:"slots,omitempty"`
+	Handle        []byte                 `protobuf:"bytes,4,opt,name=handle,proto3" json:"handle,omitempty"`
+	Fabric        bool                   `protobuf:"varint,5,opt,name=fabric,proto3" json:"fabric,omitempty"`
+	Kept          bool                   `protobuf:"varint,6,opt,name=kept,proto3" json:"kept,omitempty"`
+	Socket        []byte                 `protobuf:"bytes,7,opt,name=socket,proto3" json:"socket,omitempty"` // without a handle: names the abstract socket at which the writer's node gives out the descriptor
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Outbox) Reset() {
+	*x = Outbox{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Outbox) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Outbox) ProtoMessage() {}
+
+func (x *Outbox) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Outbox.ProtoReflect.Descriptor instead.
+func (*Outbox) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{62}
+}
+
+func (x *Outbox) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *Outbox) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *Outbox) GetSlots() uint32 {
+	if x != nil {
+		return x.Slots
+	}
+	return 0
+}
+
+func (x *Outbox) GetHandle() []byte {
+	if x != nil {
+		return x.Handle
+	}
+	return nil
+}
+
+func (x *Outbox) GetFabric() bool {
+	if x != nil {
+		return x.Fabric
+	}
+	return false
+}
+
+func (x *Outbox) GetKept() bool {
+	if x != nil {
+		return x.Kept
+	}
+	return false
+}
+
+func (x *Outbox) GetSocket() []byte {
+	if x != nil {
+		return x.Socket
+	}
+	return nil
 }
 
 // RingWait answers a repeated RingAsk that has no slot yet (receiver -> writer). It is only for display.
@@ -5291,7 +5549,7 @@ type RingWait struct {
 
 func (x *RingWait) Reset() {
 	*x = RingWait{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5303,7 +5561,7 @@ func (x *RingWait) String() string {
 func (*RingWait) ProtoMessage() {}
 
 func (x *RingWait) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5316,7 +5574,7 @@ func (x *RingWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingWait.ProtoReflect.Descriptor instead.
 func (*RingWait) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{61}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RingWait) GetText() string {
@@ -5332,13 +5590,14 @@ type RingSlot struct {
 	Grant         []byte                 `protobuf:"bytes,1,opt,name=grant,proto3" json:"grant,omitempty"`    // covers the slot
 	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"` // in the ring's region, or in `probe`
 	Probe         *Region                `protobuf:"bytes,3,opt,name=probe,proto3" json:"probe,omitempty"`    // for a probe: the region that the grant is for
+	Mapped        []byte                 `protobuf:"bytes,4,opt,name=mapped,proto3" json:"mapped,omitempty"`  // the name of the writer's outbox, if the receiver keeps that mapped until the part ends
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RingSlot) Reset() {
 	*x = RingSlot{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5350,7 +5609,7 @@ func (x *RingSlot) String() string {
 func (*RingSlot) ProtoMessage() {}
 
 func (x *RingSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5363,7 +5622,7 @@ func (x *RingSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingSlot.ProtoReflect.Descriptor instead.
 func (*RingSlot) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{62}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RingSlot) GetGrant() []byte {
@@ -5387,6 +5646,13 @@ func (x *RingSlot) GetProbe() *Region {
 	return nil
 }
 
+func (x *RingSlot) GetMapped() []byte {
+	if x != nil {
+		return x.Mapped
+	}
+	return nil
+}
+
 // RingFilled reports that a part has landed in its slot, and where its bytes belong (writer -> receiver).
 type RingFilled struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5394,13 +5660,15 @@ type RingFilled struct {
 	Units         []byte                 `protobuf:"bytes,2,opt,name=units,proto3" json:"units,omitempty"`
 	Arrivals      []*Arrivals            `protobuf:"bytes,3,rep,name=arrivals,proto3" json:"arrivals,omitempty"` // the slot holds the part once these are counted; their generation is not set
 	Probe         []byte                 `protobuf:"bytes,4,opt,name=probe,proto3" json:"probe,omitempty"`       // for a probe, instead of the table: the bytes that were sent, or none if that has failed
+	Outbox        []byte                 `protobuf:"bytes,5,opt,name=outbox,proto3" json:"outbox,omitempty"`     // if set, the part is not in the receiver's slot, but in the outbox of this name
+	Twin          uint64                 `protobuf:"varint,6,opt,name=twin,proto3" json:"twin,omitempty"`        // and at this offset
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RingFilled) Reset() {
 	*x = RingFilled{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[63]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5412,7 +5680,7 @@ func (x *RingFilled) String() string {
 func (*RingFilled) ProtoMessage() {}
 
 func (x *RingFilled) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[63]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5425,7 +5693,7 @@ func (x *RingFilled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingFilled.ProtoReflect.Descriptor instead.
 func (*RingFilled) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{63}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RingFilled) GetPieces() []byte {
@@ -5456,6 +5724,173 @@ func (x *RingFilled) GetProbe() []byte {
 	return nil
 }
 
+func (x *RingFilled) GetOutbox() []byte {
+	if x != nil {
+		return x.Outbox
+	}
+	return nil
+}
+
+func (x *RingFilled) GetTwin() uint64 {
+	if x != nil {
+		return x.Twin
+	}
+	return 0
+}
+
+// RingUnmapped reports that the receiver's engine could not map an outbox (receiver -> writer). It is sent when that
+// happens, and for each later RingAsk that describes the outbox. Parts that may go no other way have ended.
+type RingUnmapped struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	From          *EngineRef             `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"` // the writer
+	To            *EngineRef             `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
+	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Error         string                 `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RingUnmapped) Reset() {
+	*x = RingUnmapped{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RingUnmapped) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RingUnmapped) ProtoMessage() {}
+
+func (x *RingUnmapped) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RingUnmapped.ProtoReflect.Descriptor instead.
+func (*RingUnmapped) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *RingUnmapped) GetFrom() *EngineRef {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *RingUnmapped) GetTo() *EngineRef {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *RingUnmapped) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *RingUnmapped) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+// RingRecall asks for the twin of a part that has ended without being answered as scattered (writer -> receiver). No
+// RingFilled of that part follows. The writer repeats it, also in later generations, until RingRecalled answers it.
+type RingRecall struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	To            *EngineRef             `protobuf:"bytes,1,opt,name=to,proto3" json:"to,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RingRecall) Reset() {
+	*x = RingRecall{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RingRecall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RingRecall) ProtoMessage() {}
+
+func (x *RingRecall) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RingRecall.ProtoReflect.Descriptor instead.
+func (*RingRecall) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *RingRecall) GetTo() *EngineRef {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+// RingRecalled reports that the receiver's engine has no open order for the part (receiver -> writer).
+type RingRecalled struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RingRecalled) Reset() {
+	*x = RingRecalled{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RingRecalled) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RingRecalled) ProtoMessage() {}
+
+func (x *RingRecalled) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RingRecalled.ProtoReflect.Descriptor instead.
+func (*RingRecalled) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{68}
+}
+
 // RingScattered ends a part (receiver -> writer). Without an error, its bytes are in the receiver's pages.
 type RingScattered struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5466,7 +5901,7 @@ type RingScattered struct {
 
 func (x *RingScattered) Reset() {
 	*x = RingScattered{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[64]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5478,7 +5913,7 @@ func (x *RingScattered) String() string {
 func (*RingScattered) ProtoMessage() {}
 
 func (x *RingScattered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[64]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5491,7 +5926,7 @@ func (x *RingScattered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingScattered.ProtoReflect.Descriptor instead.
 func (*RingScattered) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{64}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RingScattered) GetError() string {
@@ -5513,7 +5948,7 @@ type RingProbed struct {
 
 func (x *RingProbed) Reset() {
 	*x = RingProbed{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[65]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5525,7 +5960,7 @@ func (x *RingProbed) String() string {
 func (*RingProbed) ProtoMessage() {}
 
 func (x *RingProbed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[65]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5538,7 +5973,7 @@ func (x *RingProbed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingProbed.ProtoReflect.Descriptor instead.
 func (*RingProbed) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{65}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RingProbed) GetIntact() bool {
@@ -5562,20 +5997,21 @@ func (x *RingProbed) GetError() string {
 	return ""
 }
 
-// RingDamaged reports that bytes of the grant came direct, and that its sums differ (receiver -> writer). It belongs to no
-// part or generation. It is not repeated: if it is lost, the next such room sends another.
+// RingDamaged reports that bytes of the grant came direct or through an outbox, and that its sums differ (receiver ->
+// writer). It belongs to no part or generation. It is not repeated: if it is lost, the next such room sends another.
 type RingDamaged struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	From          *EngineRef             `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"` // the writer
 	To            *EngineRef             `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
 	SinceMs       uint64                 `protobuf:"varint,3,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"` // how long ago the room's first byte arrived
+	Outbox        bool                   `protobuf:"varint,4,opt,name=outbox,proto3" json:"outbox,omitempty"`                  // some bytes came through an outbox
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RingDamaged) Reset() {
 	*x = RingDamaged{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[66]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5587,7 +6023,7 @@ func (x *RingDamaged) String() string {
 func (*RingDamaged) ProtoMessage() {}
 
 func (x *RingDamaged) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[66]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5600,7 +6036,7 @@ func (x *RingDamaged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingDamaged.ProtoReflect.Descriptor instead.
 func (*RingDamaged) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{66}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RingDamaged) GetFrom() *EngineRef {
@@ -5622,6 +6058,13 @@ func (x *RingDamaged) GetSinceMs() uint64 {
 		return x.SinceMs
 	}
 	return 0
+}
+
+func (x *RingDamaged) GetOutbox() bool {
+	if x != nil {
+		return x.Outbox
+	}
+	return false
 }
 
 var File_kvferry_v1_kvferry_proto protoreflect.FileDescriptor
@@ -5756,7 +6199,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	" \x03(\v2\x12.kvferry.v1.RegionR\aregions\x12\x19\n" +
 	"\bcp_split\x18\v \x01(\rR\acpSplit\x12\x1c\n" +
 	"\taddresses\x18\f \x03(\tR\taddresses\x12\x1a\n" +
-	"\bprotocol\x18\r \x01(\rR\bprotocol\"\xfd\x01\n" +
+	"\bprotocol\x18\r \x01(\rR\bprotocol\"\xa9\x02\n" +
 	"\x06Region\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12)\n" +
 	"\x04keys\x18\x02 \x03(\v2\x15.kvferry.v1.RegionKeyR\x04keys\x12\x1d\n" +
@@ -5766,7 +6209,15 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\bindirect\x18\x05 \x01(\tR\bindirect\x12\x17\n" +
 	"\ano_ring\x18\x06 \x01(\bR\x06noRing\x12*\n" +
 	"\x06verify\x18\a \x01(\x0e2\x12.kvferry.v1.VerifyR\x06verify\x12\x1a\n" +
-	"\bunsummed\x18\b \x01(\tR\bunsummed\"W\n" +
+	"\bunsummed\x18\b \x01(\tR\bunsummed\x12*\n" +
+	"\x05links\x18\t \x01(\v2\x14.kvferry.v1.GpuLinksR\x05links\"\x90\x01\n" +
+	"\bGpuLinks\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\fR\x02id\x12\x16\n" +
+	"\x06linked\x18\x02 \x03(\fR\x06linked\x12\x16\n" +
+	"\x06domain\x18\x03 \x01(\fR\x06domain\x12\x18\n" +
+	"\aunknown\x18\x04 \x01(\tR\aunknown\x12\x12\n" +
+	"\x04peer\x18\x05 \x01(\bR\x04peer\x12\x16\n" +
+	"\x06fabric\x18\x06 \x01(\bR\x06fabric\"W\n" +
 	"\tRegionKey\x12\x1a\n" +
 	"\bprovider\x18\x01 \x01(\tR\bprovider\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\x04R\x06region\x12\x16\n" +
@@ -5826,7 +6277,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x06region\x18\x01 \x01(\rR\x06region\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x1b\n" +
 	"\trow_bytes\x18\x03 \x01(\x04R\browBytes\x12\x12\n" +
-	"\x04rows\x18\x04 \x01(\rR\x04rows\"\x8c\x02\n" +
+	"\x04rows\x18\x04 \x01(\rR\x04rows\"\xb1\x02\n" +
 	"\tReadiness\x12\x18\n" +
 	"\aprefill\x18\x01 \x01(\tR\aprefill\x12\x16\n" +
 	"\x06decode\x18\x02 \x01(\tR\x06decode\x12\x1a\n" +
@@ -5835,7 +6286,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\rdecode_roster\x18\x05 \x01(\fR\fdecodeRoster\x12\x14\n" +
 	"\x05ready\x18\x06 \x01(\bR\x05ready\x12,\n" +
 	"\areasons\x18\a \x03(\v2\x12.kvferry.v1.ReasonR\areasons\x12!\n" +
-	"\ffailed_probe\x18\b \x01(\tR\vfailedProbe\"\\\n" +
+	"\ffailed_probe\x18\b \x01(\tR\vfailedProbe\x12#\n" +
+	"\rfailed_outbox\x18\t \x01(\tR\ffailedOutbox\"\\\n" +
 	"\fReadinessAck\x12\x18\n" +
 	"\aprefill\x18\x01 \x01(\tR\aprefill\x12\x16\n" +
 	"\x06decode\x18\x02 \x01(\tR\x06decode\x12\x1a\n" +
@@ -6023,7 +6475,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05Cause\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.kvferry.v1.CauseKindR\x04kind\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
-	"\x06origin\x18\x03 \x01(\tR\x06origin\"\xc5\x03\n" +
+	"\x06origin\x18\x03 \x01(\tR\x06origin\"\xe7\x04\n" +
 	"\x04Ring\x126\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\v2\x16.kvferry.v1.GenerationR\n" +
@@ -6037,33 +6489,59 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\tscattered\x18\r \x01(\v2\x19.kvferry.v1.RingScatteredH\x00R\tscattered\x120\n" +
 	"\x06probed\x18\x0e \x01(\v2\x16.kvferry.v1.RingProbedH\x00R\x06probed\x12*\n" +
 	"\x04wait\x18\x0f \x01(\v2\x14.kvferry.v1.RingWaitH\x00R\x04wait\x123\n" +
-	"\adamaged\x18\x10 \x01(\v2\x17.kvferry.v1.RingDamagedH\x00R\adamagedB\x06\n" +
-	"\x04body\"\x1f\n" +
+	"\adamaged\x18\x10 \x01(\v2\x17.kvferry.v1.RingDamagedH\x00R\adamaged\x126\n" +
+	"\bunmapped\x18\x11 \x01(\v2\x18.kvferry.v1.RingUnmappedH\x00R\bunmapped\x120\n" +
+	"\x06recall\x18\x12 \x01(\v2\x16.kvferry.v1.RingRecallH\x00R\x06recall\x126\n" +
+	"\brecalled\x18\x13 \x01(\v2\x18.kvferry.v1.RingRecalledH\x00R\brecalledB\x06\n" +
+	"\x04body\"_\n" +
 	"\aRingAsk\x12\x14\n" +
-	"\x05probe\x18\x01 \x01(\bR\x05probe\"\x1e\n" +
+	"\x05probe\x18\x01 \x01(\bR\x05probe\x12*\n" +
+	"\x06outbox\x18\x02 \x01(\v2\x12.kvferry.v1.OutboxR\x06outbox\x12\x12\n" +
+	"\x04only\x18\x03 \x01(\bR\x04only\"\xa4\x01\n" +
+	"\x06Outbox\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x14\n" +
+	"\x05slots\x18\x03 \x01(\rR\x05slots\x12\x16\n" +
+	"\x06handle\x18\x04 \x01(\fR\x06handle\x12\x16\n" +
+	"\x06fabric\x18\x05 \x01(\bR\x06fabric\x12\x12\n" +
+	"\x04kept\x18\x06 \x01(\bR\x04kept\x12\x16\n" +
+	"\x06socket\x18\a \x01(\fR\x06socket\"\x1e\n" +
 	"\bRingWait\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\tR\x04text\"b\n" +
+	"\x04text\x18\x01 \x01(\tR\x04text\"z\n" +
 	"\bRingSlot\x12\x14\n" +
 	"\x05grant\x18\x01 \x01(\fR\x05grant\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12(\n" +
-	"\x05probe\x18\x03 \x01(\v2\x12.kvferry.v1.RegionR\x05probe\"\x82\x01\n" +
+	"\x05probe\x18\x03 \x01(\v2\x12.kvferry.v1.RegionR\x05probe\x12\x16\n" +
+	"\x06mapped\x18\x04 \x01(\fR\x06mapped\"\xae\x01\n" +
 	"\n" +
 	"RingFilled\x12\x16\n" +
 	"\x06pieces\x18\x01 \x01(\fR\x06pieces\x12\x14\n" +
 	"\x05units\x18\x02 \x01(\fR\x05units\x120\n" +
 	"\barrivals\x18\x03 \x03(\v2\x14.kvferry.v1.ArrivalsR\barrivals\x12\x14\n" +
-	"\x05probe\x18\x04 \x01(\fR\x05probe\"%\n" +
+	"\x05probe\x18\x04 \x01(\fR\x05probe\x12\x16\n" +
+	"\x06outbox\x18\x05 \x01(\fR\x06outbox\x12\x12\n" +
+	"\x04twin\x18\x06 \x01(\x04R\x04twin\"\x8a\x01\n" +
+	"\fRingUnmapped\x12)\n" +
+	"\x04from\x18\x01 \x01(\v2\x15.kvferry.v1.EngineRefR\x04from\x12%\n" +
+	"\x02to\x18\x02 \x01(\v2\x15.kvferry.v1.EngineRefR\x02to\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\fR\x04name\x12\x14\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\"3\n" +
+	"\n" +
+	"RingRecall\x12%\n" +
+	"\x02to\x18\x01 \x01(\v2\x15.kvferry.v1.EngineRefR\x02to\"\x0e\n" +
+	"\fRingRecalled\"%\n" +
 	"\rRingScattered\x12\x14\n" +
 	"\x05error\x18\x01 \x01(\tR\x05error\"P\n" +
 	"\n" +
 	"RingProbed\x12\x16\n" +
 	"\x06intact\x18\x01 \x01(\bR\x06intact\x12\x14\n" +
 	"\x05wrong\x18\x02 \x01(\bR\x05wrong\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"z\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\x92\x01\n" +
 	"\vRingDamaged\x12)\n" +
 	"\x04from\x18\x01 \x01(\v2\x15.kvferry.v1.EngineRefR\x04from\x12%\n" +
 	"\x02to\x18\x02 \x01(\v2\x15.kvferry.v1.EngineRefR\x02to\x12\x19\n" +
-	"\bsince_ms\x18\x03 \x01(\x04R\asinceMs*?\n" +
+	"\bsince_ms\x18\x03 \x01(\x04R\asinceMs\x12\x16\n" +
+	"\x06outbox\x18\x04 \x01(\bR\x06outbox*?\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fROLE_PREFILL\x10\x01\x12\x0f\n" +
@@ -6111,7 +6589,7 @@ func file_kvferry_v1_kvferry_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
+var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(Role)(0),                 // 0: kvferry.v1.Role
 	(Verify)(0),               // 1: kvferry.v1.Verify
@@ -6137,160 +6615,173 @@ var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(*CatalogAck)(nil),        // 21: kvferry.v1.CatalogAck
 	(*EngineDescription)(nil), // 22: kvferry.v1.EngineDescription
 	(*Region)(nil),            // 23: kvferry.v1.Region
-	(*RegionKey)(nil),         // 24: kvferry.v1.RegionKey
-	(*Model)(nil),             // 25: kvferry.v1.Model
-	(*Fact)(nil),              // 26: kvferry.v1.Fact
-	(*Component)(nil),         // 27: kvferry.v1.Component
-	(*Span)(nil),              // 28: kvferry.v1.Span
-	(*Shard)(nil),             // 29: kvferry.v1.Shard
-	(*LayerTensor)(nil),       // 30: kvferry.v1.LayerTensor
-	(*MetaRows)(nil),          // 31: kvferry.v1.MetaRows
-	(*Readiness)(nil),         // 32: kvferry.v1.Readiness
-	(*ReadinessAck)(nil),      // 33: kvferry.v1.ReadinessAck
-	(*Reason)(nil),            // 34: kvferry.v1.Reason
-	(*Room)(nil),              // 35: kvferry.v1.Room
-	(*Grant)(nil),             // 36: kvferry.v1.Grant
-	(*WindowPages)(nil),       // 37: kvferry.v1.WindowPages
-	(*GrantAck)(nil),          // 38: kvferry.v1.GrantAck
-	(*Known)(nil),             // 39: kvferry.v1.Known
-	(*KnownAck)(nil),          // 40: kvferry.v1.KnownAck
-	(*Excused)(nil),           // 41: kvferry.v1.Excused
-	(*ExcusedAck)(nil),        // 42: kvferry.v1.ExcusedAck
-	(*Declined)(nil),          // 43: kvferry.v1.Declined
-	(*DeclinedAck)(nil),       // 44: kvferry.v1.DeclinedAck
-	(*Done)(nil),              // 45: kvferry.v1.Done
-	(*Sum)(nil),               // 46: kvferry.v1.Sum
-	(*Arrivals)(nil),          // 47: kvferry.v1.Arrivals
-	(*Missing)(nil),           // 48: kvferry.v1.Missing
-	(*MissingAck)(nil),        // 49: kvferry.v1.MissingAck
-	(*Landed)(nil),            // 50: kvferry.v1.Landed
-	(*LandedAck)(nil),         // 51: kvferry.v1.LandedAck
-	(*Failed)(nil),            // 52: kvferry.v1.Failed
-	(*FailedAck)(nil),         // 53: kvferry.v1.FailedAck
-	(*Outcome)(nil),           // 54: kvferry.v1.Outcome
-	(*OutcomeAck)(nil),        // 55: kvferry.v1.OutcomeAck
-	(*Quiet)(nil),             // 56: kvferry.v1.Quiet
-	(*QuietAck)(nil),          // 57: kvferry.v1.QuietAck
-	(*Inquire)(nil),           // 58: kvferry.v1.Inquire
-	(*Inquired)(nil),          // 59: kvferry.v1.Inquired
-	(*Dropped)(nil),           // 60: kvferry.v1.Dropped
-	(*DroppedAck)(nil),        // 61: kvferry.v1.DroppedAck
-	(*Offered)(nil),           // 62: kvferry.v1.Offered
-	(*Answer)(nil),            // 63: kvferry.v1.Answer
-	(*Cause)(nil),             // 64: kvferry.v1.Cause
-	(*Ring)(nil),              // 65: kvferry.v1.Ring
-	(*RingAsk)(nil),           // 66: kvferry.v1.RingAsk
-	(*RingWait)(nil),          // 67: kvferry.v1.RingWait
-	(*RingSlot)(nil),          // 68: kvferry.v1.RingSlot
-	(*RingFilled)(nil),        // 69: kvferry.v1.RingFilled
-	(*RingScattered)(nil),     // 70: kvferry.v1.RingScattered
-	(*RingProbed)(nil),        // 71: kvferry.v1.RingProbed
-	(*RingDamaged)(nil),       // 72: kvferry.v1.RingDamaged
+	(*GpuLinks)(nil),          // 24: kvferry.v1.GpuLinks
+	(*RegionKey)(nil),         // 25: kvferry.v1.RegionKey
+	(*Model)(nil),             // 26: kvferry.v1.Model
+	(*Fact)(nil),              // 27: kvferry.v1.Fact
+	(*Component)(nil),         // 28: kvferry.v1.Component
+	(*Span)(nil),              // 29: kvferry.v1.Span
+	(*Shard)(nil),             // 30: kvferry.v1.Shard
+	(*LayerTensor)(nil),       // 31: kvferry.v1.LayerTensor
+	(*MetaRows)(nil),          // 32: kvferry.v1.MetaRows
+	(*Readiness)(nil),         // 33: kvferry.v1.Readiness
+	(*ReadinessAck)(nil),      // 34: kvferry.v1.ReadinessAck
+	(*Reason)(nil),            // 35: kvferry.v1.Reason
+	(*Room)(nil),              // 36: kvferry.v1.Room
+	(*Grant)(nil),             // 37: kvferry.v1.Grant
+	(*WindowPages)(nil),       // 38: kvferry.v1.WindowPages
+	(*GrantAck)(nil),          // 39: kvferry.v1.GrantAck
+	(*Known)(nil),             // 40: kvferry.v1.Known
+	(*KnownAck)(nil),          // 41: kvferry.v1.KnownAck
+	(*Excused)(nil),           // 42: kvferry.v1.Excused
+	(*ExcusedAck)(nil),        // 43: kvferry.v1.ExcusedAck
+	(*Declined)(nil),          // 44: kvferry.v1.Declined
+	(*DeclinedAck)(nil),       // 45: kvferry.v1.DeclinedAck
+	(*Done)(nil),              // 46: kvferry.v1.Done
+	(*Sum)(nil),               // 47: kvferry.v1.Sum
+	(*Arrivals)(nil),          // 48: kvferry.v1.Arrivals
+	(*Missing)(nil),           // 49: kvferry.v1.Missing
+	(*MissingAck)(nil),        // 50: kvferry.v1.MissingAck
+	(*Landed)(nil),            // 51: kvferry.v1.Landed
+	(*LandedAck)(nil),         // 52: kvferry.v1.LandedAck
+	(*Failed)(nil),            // 53: kvferry.v1.Failed
+	(*FailedAck)(nil),         // 54: kvferry.v1.FailedAck
+	(*Outcome)(nil),           // 55: kvferry.v1.Outcome
+	(*OutcomeAck)(nil),        // 56: kvferry.v1.OutcomeAck
+	(*Quiet)(nil),             // 57: kvferry.v1.Quiet
+	(*QuietAck)(nil),          // 58: kvferry.v1.QuietAck
+	(*Inquire)(nil),           // 59: kvferry.v1.Inquire
+	(*Inquired)(nil),          // 60: kvferry.v1.Inquired
+	(*Dropped)(nil),           // 61: kvferry.v1.Dropped
+	(*DroppedAck)(nil),        // 62: kvferry.v1.DroppedAck
+	(*Offered)(nil),           // 63: kvferry.v1.Offered
+	(*Answer)(nil),            // 64: kvferry.v1.Answer
+	(*Cause)(nil),             // 65: kvferry.v1.Cause
+	(*Ring)(nil),              // 66: kvferry.v1.Ring
+	(*RingAsk)(nil),           // 67: kvferry.v1.RingAsk
+	(*Outbox)(nil),            // 68: kvferry.v1.Outbox
+	(*RingWait)(nil),          // 69: kvferry.v1.RingWait
+	(*RingSlot)(nil),          // 70: kvferry.v1.RingSlot
+	(*RingFilled)(nil),        // 71: kvferry.v1.RingFilled
+	(*RingUnmapped)(nil),      // 72: kvferry.v1.RingUnmapped
+	(*RingRecall)(nil),        // 73: kvferry.v1.RingRecall
+	(*RingRecalled)(nil),      // 74: kvferry.v1.RingRecalled
+	(*RingScattered)(nil),     // 75: kvferry.v1.RingScattered
+	(*RingProbed)(nil),        // 76: kvferry.v1.RingProbed
+	(*RingDamaged)(nil),       // 77: kvferry.v1.RingDamaged
 }
 var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
-	6,  // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
-	6,  // 1: kvferry.v1.Envelope.to:type_name -> kvferry.v1.NodeRef
-	12, // 2: kvferry.v1.Envelope.hello:type_name -> kvferry.v1.Hello
-	13, // 3: kvferry.v1.Envelope.hello_ack:type_name -> kvferry.v1.HelloAck
-	14, // 4: kvferry.v1.Envelope.ping:type_name -> kvferry.v1.Ping
-	15, // 5: kvferry.v1.Envelope.pong:type_name -> kvferry.v1.Pong
-	16, // 6: kvferry.v1.Envelope.bye:type_name -> kvferry.v1.Bye
-	17, // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
-	18, // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
-	19, // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
-	21, // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
-	32, // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
-	33, // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
-	35, // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
-	65, // 14: kvferry.v1.Envelope.ring:type_name -> kvferry.v1.Ring
-	10, // 15: kvferry.v1.Envelope.query:type_name -> kvferry.v1.QueryPart
-	11, // 16: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
-	8,  // 17: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
-	11, // 18: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
-	8,  // 19: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
-	8,  // 20: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
-	22, // 21: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
-	7,  // 22: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
-	20, // 23: kvferry.v1.Catalog.endings:type_name -> kvferry.v1.Ending
-	7,  // 24: kvferry.v1.Ending.engine:type_name -> kvferry.v1.EngineRef
-	7,  // 25: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
-	0,  // 26: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
-	25, // 27: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
-	29, // 28: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
-	31, // 29: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
-	23, // 30: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
-	24, // 31: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
-	1,  // 32: kvferry.v1.Region.verify:type_name -> kvferry.v1.Verify
-	27, // 33: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
-	26, // 34: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
-	28, // 35: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
-	30, // 36: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
-	34, // 37: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
-	7,  // 38: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
-	7,  // 39: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
-	36, // 40: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
-	38, // 41: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
-	39, // 42: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
-	40, // 43: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
-	41, // 44: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
-	42, // 45: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
-	43, // 46: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
-	44, // 47: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
-	45, // 48: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
-	48, // 49: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
-	49, // 50: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
-	50, // 51: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
-	51, // 52: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
-	52, // 53: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
-	53, // 54: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
-	54, // 55: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
-	55, // 56: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
-	56, // 57: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
-	57, // 58: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
-	63, // 59: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
-	58, // 60: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
-	59, // 61: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
-	60, // 62: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
-	61, // 63: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
-	62, // 64: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
-	28, // 65: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
-	37, // 66: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
-	28, // 67: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
-	64, // 68: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
-	64, // 69: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
-	64, // 70: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
-	8,  // 71: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
-	47, // 72: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
-	46, // 73: kvferry.v1.Done.sums:type_name -> kvferry.v1.Sum
-	8,  // 74: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
-	8,  // 75: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
-	64, // 76: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
-	64, // 77: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
-	8,  // 78: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
-	3,  // 79: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
-	4,  // 80: kvferry.v1.Inquire.expected:type_name -> kvferry.v1.Inquire.Expectation
-	64, // 81: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
-	5,  // 82: kvferry.v1.Inquired.roll:type_name -> kvferry.v1.Inquired.Roll
-	64, // 83: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
-	54, // 84: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
-	2,  // 85: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
-	8,  // 86: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
-	66, // 87: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
-	68, // 88: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
-	69, // 89: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
-	70, // 90: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
-	71, // 91: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
-	67, // 92: kvferry.v1.Ring.wait:type_name -> kvferry.v1.RingWait
-	72, // 93: kvferry.v1.Ring.damaged:type_name -> kvferry.v1.RingDamaged
-	23, // 94: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
-	47, // 95: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
-	7,  // 96: kvferry.v1.RingDamaged.from:type_name -> kvferry.v1.EngineRef
-	7,  // 97: kvferry.v1.RingDamaged.to:type_name -> kvferry.v1.EngineRef
-	98, // [98:98] is the sub-list for method output_type
-	98, // [98:98] is the sub-list for method input_type
-	98, // [98:98] is the sub-list for extension type_name
-	98, // [98:98] is the sub-list for extension extendee
-	0,  // [0:98] is the sub-list for field type_name
+	6,   // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
+	6,   // 1: kvferry.v1.Envelope.to:type_name -> kvferry.v1.NodeRef
+	12,  // 2: kvferry.v1.Envelope.hello:type_name -> kvferry.v1.Hello
+	13,  // 3: kvferry.v1.Envelope.hello_ack:type_name -> kvferry.v1.HelloAck
+	14,  // 4: kvferry.v1.Envelope.ping:type_name -> kvferry.v1.Ping
+	15,  // 5: kvferry.v1.Envelope.pong:type_name -> kvferry.v1.Pong
+	16,  // 6: kvferry.v1.Envelope.bye:type_name -> kvferry.v1.Bye
+	17,  // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
+	18,  // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
+	19,  // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
+	21,  // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
+	33,  // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
+	34,  // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
+	36,  // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
+	66,  // 14: kvferry.v1.Envelope.ring:type_name -> kvferry.v1.Ring
+	10,  // 15: kvferry.v1.Envelope.query:type_name -> kvferry.v1.QueryPart
+	11,  // 16: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
+	8,   // 17: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
+	11,  // 18: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
+	8,   // 19: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
+	8,   // 20: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
+	22,  // 21: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
+	7,   // 22: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
+	20,  // 23: kvferry.v1.Catalog.endings:type_name -> kvferry.v1.Ending
+	7,   // 24: kvferry.v1.Ending.engine:type_name -> kvferry.v1.EngineRef
+	7,   // 25: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
+	0,   // 26: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
+	26,  // 27: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
+	30,  // 28: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
+	32,  // 29: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
+	23,  // 30: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
+	25,  // 31: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
+	1,   // 32: kvferry.v1.Region.verify:type_name -> kvferry.v1.Verify
+	24,  // 33: kvferry.v1.Region.links:type_name -> kvferry.v1.GpuLinks
+	28,  // 34: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
+	27,  // 35: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
+	29,  // 36: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
+	31,  // 37: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
+	35,  // 38: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
+	7,   // 39: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
+	7,   // 40: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
+	37,  // 41: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
+	39,  // 42: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
+	40,  // 43: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
+	41,  // 44: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
+	42,  // 45: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
+	43,  // 46: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
+	44,  // 47: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
+	45,  // 48: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
+	46,  // 49: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
+	49,  // 50: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
+	50,  // 51: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
+	51,  // 52: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
+	52,  // 53: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
+	53,  // 54: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
+	54,  // 55: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
+	55,  // 56: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
+	56,  // 57: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
+	57,  // 58: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
+	58,  // 59: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
+	64,  // 60: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
+	59,  // 61: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
+	60,  // 62: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
+	61,  // 63: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
+	62,  // 64: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
+	63,  // 65: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
+	29,  // 66: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
+	38,  // 67: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
+	29,  // 68: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
+	65,  // 69: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
+	65,  // 70: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
+	65,  // 71: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
+	8,   // 72: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
+	48,  // 73: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
+	47,  // 74: kvferry.v1.Done.sums:type_name -> kvferry.v1.Sum
+	8,   // 75: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
+	8,   // 76: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
+	65,  // 77: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
+	65,  // 78: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
+	8,   // 79: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
+	3,   // 80: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
+	4,   // 81: kvferry.v1.Inquire.expected:type_name -> kvferry.v1.Inquire.Expectation
+	65,  // 82: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
+	5,   // 83: kvferry.v1.Inquired.roll:type_name -> kvferry.v1.Inquired.Roll
+	65,  // 84: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
+	55,  // 85: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
+	2,   // 86: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
+	8,   // 87: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
+	67,  // 88: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
+	70,  // 89: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
+	71,  // 90: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
+	75,  // 91: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
+	76,  // 92: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
+	69,  // 93: kvferry.v1.Ring.wait:type_name -> kvferry.v1.RingWait
+	77,  // 94: kvferry.v1.Ring.damaged:type_name -> kvferry.v1.RingDamaged
+	72,  // 95: kvferry.v1.Ring.unmapped:type_name -> kvferry.v1.RingUnmapped
+	73,  // 96: kvferry.v1.Ring.recall:type_name -> kvferry.v1.RingRecall
+	74,  // 97: kvferry.v1.Ring.recalled:type_name -> kvferry.v1.RingRecalled
+	68,  // 98: kvferry.v1.RingAsk.outbox:type_name -> kvferry.v1.Outbox
+	23,  // 99: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
+	48,  // 100: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
+	7,   // 101: kvferry.v1.RingUnmapped.from:type_name -> kvferry.v1.EngineRef
+	7,   // 102: kvferry.v1.RingUnmapped.to:type_name -> kvferry.v1.EngineRef
+	7,   // 103: kvferry.v1.RingRecall.to:type_name -> kvferry.v1.EngineRef
+	7,   // 104: kvferry.v1.RingDamaged.from:type_name -> kvferry.v1.EngineRef
+	7,   // 105: kvferry.v1.RingDamaged.to:type_name -> kvferry.v1.EngineRef
+	106, // [106:106] is the sub-list for method output_type
+	106, // [106:106] is the sub-list for method input_type
+	106, // [106:106] is the sub-list for extension type_name
+	106, // [106:106] is the sub-list for extension extendee
+	0,   // [0:106] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_v1_kvferry_proto_init() }
@@ -6313,7 +6804,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 		(*Envelope_Room)(nil),
 		(*Envelope_Ring)(nil),
 	}
-	file_kvferry_v1_kvferry_proto_msgTypes[29].OneofWrappers = []any{
+	file_kvferry_v1_kvferry_proto_msgTypes[30].OneofWrappers = []any{
 		(*Room_Grant)(nil),
 		(*Room_GrantAck)(nil),
 		(*Room_Known)(nil),
@@ -6340,7 +6831,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 		(*Room_DroppedAck)(nil),
 		(*Room_Offered)(nil),
 	}
-	file_kvferry_v1_kvferry_proto_msgTypes[59].OneofWrappers = []any{
+	file_kvferry_v1_kvferry_proto_msgTypes[60].OneofWrappers = []any{
 		(*Ring_Ask)(nil),
 		(*Ring_Slot)(nil),
 		(*Ring_Filled)(nil),
@@ -6348,6 +6839,9 @@ func file_kvferry_v1_kvferry_proto_init() {
 		(*Ring_Probed)(nil),
 		(*Ring_Wait)(nil),
 		(*Ring_Damaged)(nil),
+		(*Ring_Unmapped)(nil),
+		(*Ring_Recall)(nil),
+		(*Ring_Recalled)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -6355,7 +6849,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_v1_kvferry_proto_rawDesc), len(file_kvferry_v1_kvferry_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   67,
+			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

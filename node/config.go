@@ -93,8 +93,8 @@ type Config struct {
 	// whose engines use device memory without a ring must list only verbs.
 	Providers []string
 
-	// Paths limits the paths of pairs in which an engine has a ring, as on a GPU: direct, ring, or both, which is
-	// the default. With direct alone, short pieces go direct too, and a pair that cannot is not ready.
+	// Paths limits the paths of pairs in which an engine has a ring, as on a GPU. The default is direct and ring;
+	// peer and fabric use NVLink or xGMI. Without ring, short pieces go direct too, and a pair that has no path is not ready.
 	Paths []string
 
 	// Require keeps pairs from falling back. It lists the slowest acceptable provider, direct, verified, or several of

@@ -71,7 +71,7 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 				Layers: layers(&layout, a.Rank), Held: a.Held, Contacts: h.n.contacts,
 			},
 			Addresses: a.Addresses, Software: a.Software, Tell: notify, SlotBytes: a.SlotBytes, Unexported: a.Unexported,
-			Unsummed: a.Unsummed, HostMemory: a.HostMemory, Moved: func(why string) { a.Moved = why },
+			Unsummed: a.Unsummed, HostMemory: a.HostMemory, Links: a.Links, Moved: func(why string) { a.Moved = why },
 		},
 		external: true, unmaps: true, bothRoles: a.BothRoles,
 	})
@@ -148,6 +148,9 @@ type attached struct{ *engine }
 func (a *attached) Send(call decide.Call) {
 	switch call := call.(type) {
 	case decide.Done:
+		call.Engine = a.id
+		a.node.env.System.Root.Send(a.node.transport, call)
+	case decide.Mapped:
 		call.Engine = a.id
 		a.node.env.System.Root.Send(a.node.transport, call)
 	case decide.Alive:

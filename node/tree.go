@@ -129,7 +129,7 @@ func (t *tree) spawn(c TreeConfig, started, failed func(error)) error {
 		return err
 	}
 	registryProps := registry.New(registry.Config{
-		Env: c.Env, Self: c.Self, Limits: c.Links, Started: c.Started, Engines: t.engines, Peer: t.peer, Serving: t.onServing,
+		Env: c.Env, Self: c.Self, Limits: c.Links, Started: c.Started, Engines: t.engines, Transport: t.transport, Peer: t.peer, Serving: t.onServing,
 	})
 	root, err := c.Env.System.Root.SpawnNamed(newRoot(c.Env, []child{
 		{actors.TransportName, transportProps},

@@ -86,10 +86,11 @@ type PairStatus struct {
 // PathStatus describes a way that caches take between two instances.
 type PathStatus struct {
 	Provider string
-	Path     string // mapped, direct or ring
+	Path     string // mapped, peer, fabric, direct or ring
 	Why      string // for ring: why not direct
 
 	Unchecked string // why its rooms are not verified; empty if they are
+	Unlinked  string // why the path is not peer or fabric; empty if the GPUs have no link and no setting asks for one
 }
 
 // PairState is the state of a pair of instances.

@@ -65,7 +65,7 @@ func (d *Directory) chooseDirectFor(ways []way) {
 // explainSameHost adds to a way over paths.SameHost why it does not use the cards that reach both caches.
 func (d *Directory) explainSameHost(w *way) {
 	n := d.remotes[w.node]
-	if w.Provider != paths.SameHost || w.direct == "" || w.failed {
+	if w.Provider != paths.SameHost || w.direct == "" || w.failed || w.byOutbox() {
 		return
 	}
 	why := cmp.Or(n.whyNot, n.whyMissed, fmt.Sprintf("node %s keeps %s because of its settings, its other engines or its release", n.node.Name, paths.SameHost))

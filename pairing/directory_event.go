@@ -98,6 +98,7 @@ type (
 	PathProbed struct {
 		From, To messages.Engine
 		Failure  string
+		Outbox   bool // it is about the path peer or fabric instead
 	}
 
 	// CatalogReceived, CatalogAcked, ReadinessReceived and ReadinessAcked carry the

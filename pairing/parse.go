@@ -6,6 +6,7 @@ import (
 	"math"
 	"strconv"
 
+	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
 )
@@ -252,6 +253,7 @@ func (p *parser) regions(ws []*messages.Region) []*messages.Region {
 	for n, r := range ws {
 		p.enter("regions", n)
 		p.within("keys", uint64(len(r.GetKeys())), 0, maxKeys)
+		p.within("links.linked", uint64(len(r.GetLinks().GetLinked())), 0, paths.LinkedMost)
 		for k, key := range r.GetKeys() {
 			if p.err != nil {
 				return nil

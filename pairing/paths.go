@@ -15,8 +15,18 @@ import (
 // requireField marks the reasons of a pair that falls back further than an operator accepts.
 const requireField = "require"
 
-// enginePair is a prefill engine of this node and a decode engine.
-type enginePair struct{ from, to messages.Engine }
+// enginePair is a prefill engine of this node and a decode engine, on the direct path or through the outbox.
+type enginePair struct {
+	from, to messages.Engine
+	outbox   bool
+}
+
+// failures says why the paths that the descriptions allow do not work.
+type failures struct{ direct, outbox string }
+
+func failuresIn(w *messages.Readiness) failures {
+	return failures{messages.CutText(w.GetFailedProbe(), paths.WhyBytesMost), messages.CutText(w.GetFailedOutbox(), paths.WhyBytesMost)}
+}
 
 // way is a path that some engines of a pair take, over the link to one node.
 type way struct {
@@ -30,8 +40,10 @@ type way struct {
 	changing   bool   // the link may be about to change to that provider
 }
 
+func (w *way) byOutbox() bool { return paths.Path(w.Path).ByOutbox() }
+
 func (d *Directory) onPathProbed(ev PathProbed) {
-	if key := (enginePair{ev.From, ev.To}); ev.Failure == "" {
+	if key := (enginePair{ev.From, ev.To, ev.Outbox}); ev.Failure == "" {
 		delete(d.failedProbes, key)
 	} else {
 		d.failedProbes[key] = messages.CutText(ev.Failure, paths.WhyBytesMost)
@@ -45,19 +57,18 @@ func (d *Directory) forgetProbes(of messages.Engine) {
 	maps.DeleteFunc(d.failedProbes, func(p enginePair, _ string) bool { return p.from == of })
 }
 
-// failedProbe returns the first failure of a local engine's probe, or "".
-func (d *Directory) failedProbe(prefill, decode *roster) string {
+// failedProbe returns the first failure of each path from a local engine.
+func (d *Directory) failedProbe(prefill, decode *roster) (f failures) {
 	for _, from := range prefill.claims {
 		if !from.local || len(d.failedProbes) == 0 {
 			continue
 		}
 		for _, to := range decode.claims {
-			if why := d.failedProbes[enginePair{from.Engine, to.Engine}]; why != "" {
-				return why
-			}
+			f.direct = cmp.Or(f.direct, d.failedProbes[enginePair{from.Engine, to.Engine, false}])
+			f.outbox = cmp.Or(f.outbox, d.failedProbes[enginePair{from.Engine, to.Engine, true}])
 		}
 	}
-	return ""
+	return f
 }
 
 // ways returns the distinct ways between the local engines of a pair and those of the other instance.
@@ -74,7 +85,7 @@ func (d *Directory) ways(p *pair, prefill, decode *roster) (all []way) {
 			if from.local == to.local {
 				continue
 			}
-			w, failed := way{node: to.node, failedHere: from.local && own != ""}, own
+			w, failed := way{node: to.node, failedHere: from.local && own.direct != ""}, own
 			if to.local {
 				w.node, failed = from.node, d.reportedProbe(p, from.node, prefill, decode)
 			}
@@ -100,22 +111,28 @@ func (r *roster) unchecked(side string) string {
 	return ""
 }
 
-// reportedProbe returns the failed probe in a prefill node's report, unless that is about other engines.
-func (d *Directory) reportedProbe(p *pair, node messages.Node, prefill, decode *roster) string {
+// reportedProbe returns the failures in a prefill node's report, unless that is about other engines.
+func (d *Directory) reportedProbe(p *pair, node messages.Node, prefill, decode *roster) failures {
 	w := d.reportFrom(node, p.name)
 	if !slices.Equal(w.GetPrefillRoster(), prefill.hash[:]) || !slices.Equal(w.GetDecodeRoster(), decode.hash[:]) {
-		return ""
+		return failures{}
 	}
-	return messages.CutText(w.GetFailedProbe(), paths.WhyBytesMost)
+	return failuresIn(w)
 }
 
-func (w *way) choose(from, to *claim, provider, failedProbe string) {
+func (w *way) choose(from, to *claim, provider string, failed failures) {
 	path, why := paths.Between(from.Regions, to.Regions, provider)
 	w.direct = paths.DirectProvider(from.Regions, to.Regions)
-	if w.failed = failedProbe != ""; w.failed && (path == paths.Direct || provider == paths.SameHost && w.direct != "") {
-		path, why = paths.Ring, failedProbe
+	if w.failed = failed.direct != ""; w.failed && (path == paths.Direct || provider == paths.SameHost && w.direct != "") {
+		path, why = paths.Ring, failed.direct
 	}
-	w.PathStatus = PathStatus{Provider: provider, Path: string(path), Why: why, Unchecked: paths.Unchecked(from.Regions, to.Regions, provider == paths.SameHost)}
+	linked, unlinked := paths.Linked(from.Regions, to.Regions)
+	if linked != "" && failed.outbox != "" {
+		unlinked = failed.outbox
+	} else if linked != "" {
+		path, why = linked, ""
+	}
+	w.PathStatus = PathStatus{Provider: provider, Path: string(path), Why: why, Unchecked: paths.Unchecked(from.Regions, to.Regions, provider == paths.SameHost), Unlinked: unlinked}
 	w.barred = path == paths.Ring && paths.RingBarred(from.Regions, to.Regions)
 }
 
@@ -126,7 +143,8 @@ func statuses(ways []way) []PathStatus {
 		all = append(all, w.PathStatus)
 	}
 	slices.SortFunc(all, func(a, b PathStatus) int {
-		return cmp.Or(cmp.Compare(a.Provider, b.Provider), cmp.Compare(a.Path, b.Path), cmp.Compare(a.Why, b.Why), cmp.Compare(a.Unchecked, b.Unchecked))
+		return cmp.Or(cmp.Compare(a.Provider, b.Provider), cmp.Compare(a.Path, b.Path), cmp.Compare(a.Why, b.Why), cmp.Compare(a.Unchecked, b.Unchecked),
+			cmp.Compare(a.Unlinked, b.Unlinked))
 	})
 	return slices.Compact(all)
 }
@@ -166,6 +184,8 @@ func (d *Directory) fallbacks(ways []way) (rs []*messages.Reason) {
 		switch {
 		case w.changing && (w.barred || d.c.Paths.RequireDirect): // rooms wait instead of failing
 			rs = append(rs, &messages.Reason{Field: "link", Text: fmt.Sprintf("nodes %s and %s are changing to the provider %s", d.c.Self.Name, w.node.Name, w.direct)})
+		case w.barred && w.Unlinked != "":
+			add("path: got ring, want another (setting paths): not direct: %s; not over a link of the GPUs: %s", w.Why, w.Unlinked)
 		case w.barred:
 			add("path: got ring, want direct (setting paths): %s", w.Why)
 		case d.c.Paths.RequireDirect && w.Path == string(paths.Ring):
@@ -196,7 +216,9 @@ func (d *Directory) needsOtherProvider(n *remoteNode) bool {
 // has no rooms, so nothing else would try the faster provider again.
 func (d *Directory) retryProvider(n *remoteNode) {
 	n.retryAt = d.now.Add(d.c.Limits.ProviderRetry)
-	blocked := func(p *pair) bool { return slices.ContainsFunc(p.ways, func(w way) bool { return w.node == n.node }) }
+	blocked := func(p *pair) bool {
+		return slices.ContainsFunc(p.ways, func(w way) bool { return w.node == n.node && !(w.byOutbox() && d.accepts(w.Provider)) })
+	}
 	switch {
 	case !d.needsOtherProvider(n):
 		n.retryAt = time.Time{}

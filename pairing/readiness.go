@@ -73,7 +73,8 @@ func (d *Directory) buildReport(p *pair, prefill, decode *roster) *messages.Read
 		w.Reasons = append(w.Reasons, fitReasons(p.fit)...)
 	}
 	w.Reasons = slices.Concat(w.Reasons, shared(prefill, decode), d.fallbacks(p.ways))
-	w.FailedProbe = d.failedProbe(prefill, decode)
+	failed := d.failedProbe(prefill, decode)
+	w.FailedProbe, w.FailedOutbox = failed.direct, failed.outbox
 	w.Reasons = append(w.Reasons, d.unreached(p.reaches)...)
 	w.Reasons = w.Reasons[:min(len(w.Reasons), maxReportReasons)]
 	w.Ready = len(w.Reasons) == 0
@@ -242,7 +243,7 @@ func (d *Directory) onReadiness(from messages.Node, w *messages.Readiness) {
 			n.reports = map[pairName]*messages.Readiness{}
 		}
 		if p := d.pairs[name]; p != nil {
-			p.touched, p.probed = true, p.probed || w.GetFailedProbe() != "" || known.GetFailedProbe() != ""
+			p.touched, p.probed = true, p.probed || failuresIn(w) != failures{} || failuresIn(known) != failures{}
 		}
 		n.reports[name], known = w, w
 	}

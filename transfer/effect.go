@@ -60,11 +60,12 @@ type (
 		Rows  []kv.Covered
 	}
 
-	// Damaged reports that bytes of a grant came direct, and that its sums differ. (Receiver)
+	// Damaged reports that bytes of a grant came direct or through an outbox, and that its sums differ. (Receiver)
 	Damaged struct {
 		Writer messages.Engine
 		Grant  rdma.GrantID
 		Since  time.Duration // the room's first byte
+		Outbox bool
 	}
 
 	// Record stores the outcome in the engine, which answers peers after the machine has

@@ -26,18 +26,27 @@ const unknownPath = "unknown"
 // providerTextMost limits the name of a provider in a Done, in bytes.
 const providerTextMost = 32
 
-// way is how the bytes of a grant have travelled. If some went direct, it is that path.
+// way is how the bytes of a grant have travelled. If they took several paths, it is the one to blame first.
 type way struct{ path, provider string }
 
 func (w *way) add(path, provider string) {
-	if w.path != string(paths.Direct) {
+	if !w.byOutbox() && (w.path != string(paths.Direct) || paths.Path(path).ByOutbox()) {
 		*w = way{path, provider}
 	}
 }
 
+func (w *way) byOutbox() bool { return paths.Path(w.path).ByOutbox() }
+
+func (w *way) String() string {
+	if w.byOutbox() {
+		return w.path
+	}
+	return w.path + " over " + cmp.Or(w.provider, "an unknown provider")
+}
+
 func readWay(d *messages.Done) way {
 	w := way{d.GetPath(), messages.CutText(d.GetProvider(), providerTextMost)}
-	if !slices.Contains([]paths.Path{paths.Mapped, paths.Direct, paths.Ring}, paths.Path(w.path)) {
+	if !slices.Contains([]paths.Path{paths.Mapped, paths.Direct, paths.Ring, paths.Peer, paths.Fabric}, paths.Path(w.path)) {
 		w.path = unknownPath
 	}
 	return w
@@ -176,11 +185,10 @@ func (r *Receiver) differs(w *writer, component string) {
 	if component != "" {
 		what = "component " + component
 	}
-	if r.result, r.way = checkDifferent, w.way; w.way.path == string(paths.Direct) {
-		r.emit(Damaged{Writer: w.engine, Grant: w.grant, Since: r.now.Sub(r.firstByteAt)})
+	if r.result, r.way = checkDifferent, w.way; w.way.path == string(paths.Direct) || w.way.byOutbox() {
+		r.emit(Damaged{Writer: w.engine, Grant: w.grant, Since: r.now.Sub(r.firstByteAt), Outbox: w.way.byOutbox()})
 	}
-	r.fail(r.causeOf(messages.CauseKind_CAUSE_CORRUPT, "%s from %s arrived changed at %s, by %s over %s",
-		what, w.engine.Short(), r.self.Short(), w.way.path, cmp.Or(w.way.provider, "an unknown provider")))
+	r.fail(r.causeOf(messages.CauseKind_CAUSE_CORRUPT, "%s from %s arrived changed at %s, by %s", what, w.engine.Short(), r.self.Short(), &w.way))
 }
 
 // noteChecked records the result of a room whose sums, if any, were equal.

@@ -15,9 +15,14 @@ import (
 	"kvferry/actors"
 	"kvferry/internal/observe"
 	"kvferry/internal/paths"
+	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/pairing"
 )
+
+// unlinkedMost bounds the logged reasons for which GPUs do not use their link. Settings give a few, and the transport logs
+// each failure itself.
+const unlinkedMost = 32
 
 // Config configures the registry of a node.
 type Config struct {
@@ -26,8 +31,9 @@ type Config struct {
 	Limits  pairing.Limits
 	Started time.Time // when this node started; the first catalog version is the node's uptime in nanoseconds
 
-	Engines *actor.PID
-	Peer    func(messages.Node) *actor.PID
+	Engines   *actor.PID
+	Transport *actor.PID // unless nil, learns of lost engines
+	Peer      func(messages.Node) *actor.PID
 
 	// Serving, if set, is called with the role of each local engine when it begins to attach, and with the
 	// zero role when it has stopped. It must not block.
@@ -80,6 +86,7 @@ type Actor struct {
 	ignored    map[string]uint64          // ignored messages from peers, counted by field
 	unreached  map[messages.Node]*Unreached
 	reported   map[pairKey]string // pairs reported as unfit because of an unreachable node, with the reason
+	unlinked   map[string]bool    // the logged reasons for which GPUs do not use their link
 }
 
 // New returns the Props of the registry.
@@ -91,7 +98,7 @@ func New(c Config) *actor.Props {
 	return c.Env.Props(func() actor.Actor {
 		return &Actor{
 			config: c, attaching: map[messages.Engine]*actor.PID{}, attached: map[messages.Engine]string{}, ignored: map[string]uint64{},
-			unreached: map[messages.Node]*Unreached{}, reported: map[pairKey]string{},
+			unreached: map[messages.Node]*Unreached{}, reported: map[pairKey]string{}, unlinked: map[string]bool{},
 		}
 	})
 }
@@ -226,6 +233,9 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 			c.Send(a.config.Engines, &e)
 		case pairing.EngineLost:
 			a.answerLost(e)
+			if a.config.Transport != nil {
+				c.Send(a.config.Transport, ring.Lost{Engine: e.Engine})
+			}
 			c.Send(a.config.Engines, &e)
 		case pairing.InstanceLost:
 			a.config.Env.Log.Warn("server lost", zap.String("instance", e.Loss.Engine.Instance), zap.String("rank", e.Loss.Engine.ShortRank()),
@@ -318,6 +328,10 @@ func (a *Actor) logPaths(e pairing.PathsFound) {
 			fields = append(fields, zap.String("unchecked", p.Unchecked))
 		}
 		a.config.Env.Log.Info("path of a pair", fields...)
+		if p.Unlinked != "" && !a.unlinked[p.Unlinked] && len(a.unlinked) < unlinkedMost {
+			a.unlinked[p.Unlinked] = true
+			a.config.Env.Log.Info("caches do not go from GPU to GPU; this reason is logged only once", zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.String("why", p.Unlinked))
+		}
 		hostMemory := p.Unchecked == paths.HostMemory || p.Path == string(paths.Mapped) && p.Provider != paths.Card
 		if p.Unchecked != "" && !hostMemory { // nobody expects sums for host memory without a card
 			a.config.Env.Log.Warn("the caches of this pair are not verified", fields...)

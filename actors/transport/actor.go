@@ -137,6 +137,10 @@ func (a *Actor) Receive(c actor.Context) {
 		a.stepRings(c, ring.Received{Node: m.Node, Message: m.Body.(*messages.Ring)})
 	case engine.Done:
 		a.stepRings(c, ring.Done(m))
+	case engine.Mapped:
+		a.onMapped(c, m)
+	case ring.Lost:
+		a.stepRings(c, m)
 	case *engine.SumFor:
 		a.onSum(c, m)
 	case *summed:

@@ -7,6 +7,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
 
 	"kvferry/actors"
 	"kvferry/internal/paths"
@@ -104,6 +105,10 @@ func (a *Actor) registerEngine(m *actors.RegisterMemory) ([]*messages.Region, er
 	}
 	if m.Ring == nil {
 		return regions, nil
+	}
+	if m.Ring.Links != nil {
+		last.Links = proto.CloneOf(m.Ring.Links)
+		last.Links.Peer, last.Links.Fabric = a.env.Paths.Peer, a.env.Paths.Fabric
 	}
 	cache := make([]*messages.Region, len(m.Ring.Cache))
 	for i, bytes := range m.Ring.Cache {

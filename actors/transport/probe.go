@@ -43,10 +43,14 @@ func (a *Actor) carryProbe(c actor.Context, effect ring.Effect) {
 		if e.Pause > 0 {
 			why = fmt.Sprintf("%s; it is tried again after %v", e.Why, e.Pause)
 		}
-		a.env.Log.Warn("the direct path has failed", append(pair, zap.String("why", why))...)
-		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To, Failure: why})
+		if e.Outbox {
+			a.env.Log.Warn("the path from GPU to GPU has failed", append(pair, zap.String("why", why))...)
+		} else {
+			a.env.Log.Warn("the direct path has failed", append(pair, zap.String("why", why))...)
+		}
+		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To, Failure: why, Outbox: e.Outbox})
 	case ring.Reprobe:
-		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To})
+		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To, Outbox: e.Outbox})
 	default:
 		panic(fmt.Sprintf("transport: unknown effect %T of the rings", effect))
 	}

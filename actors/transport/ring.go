@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"github.com/asynkron/protoactor-go/actor"
+	"go.uber.org/zap"
 
 	"kvferry/actors"
 	"kvferry/internal/engine"
@@ -30,7 +31,7 @@ func hasRing(regions []*messages.Region) bool { return paths.Memory(regions).Has
 
 func (a *Actor) attachRing(c actor.Context, r *registration) {
 	r.engine, a.rings.owners[r.ring.Engine] = r.ring.Engine, r
-	a.stepRings(c, ring.Attach{Engine: r.engine, Regions: r.regions})
+	a.stepRings(c, ring.Attach{Engine: r.engine, Regions: r.regions, Prefill: r.ring.Prefill})
 }
 
 func (a *Actor) detachRing(c actor.Context, r *registration) {
@@ -61,6 +62,13 @@ func (a *Actor) postToRing(c actor.Context, m *actors.PostWrite) error {
 	return nil
 }
 
+func (a *Actor) onMapped(c actor.Context, m engine.Mapped) {
+	if m.Outbox != nil && m.Error == "" {
+		a.env.Log.Info("engine has made an outbox", zap.Stringer("engine", m.Engine), zap.Uint64("bytes", m.Outbox.GetBytes()), zap.Bool("fabric", m.Outbox.GetFabric()))
+	}
+	a.stepRings(c, ring.Mapped(m))
+}
+
 // stepRings steps the machine and carries out its effects. If an effect causes another event, that event waits
 // until the remaining effects are carried out.
 func (a *Actor) stepRings(c actor.Context, ev ring.Event) {
@@ -82,21 +90,30 @@ func (a *Actor) carryRing(c actor.Context, effect ring.Effect) {
 	switch e := effect.(type) {
 	case ring.Order:
 		a.rings.owners[e.Engine].ring.Tell(engine.Order(e))
+	case ring.Map:
+		a.rings.owners[e.Engine].ring.Tell(engine.Map(e))
+	case ring.Unmap:
+		a.rings.owners[e.Engine].ring.Tell(engine.Unmap(e))
 	case ring.SumOrder:
 		a.orderSum(e)
 	case ring.Summed:
 		a.toRoom(c, e.Engine, e.Room, &e)
 	case ring.Written:
 		if e.Outcome == rdma.Landed {
-			a.env.Recorder.Add(observe.RingBytes, e.Bytes)
+			a.env.Recorder.Add(observe.RingBytes, e.Bytes-e.TwinBytes)
+			if e.Path == paths.Fabric {
+				a.env.Recorder.Add(observe.FabricBytes, e.TwinBytes)
+			} else {
+				a.env.Recorder.Add(observe.PeerBytes, e.TwinBytes)
+			}
 		}
 		a.toRoom(c, e.Engine, e.Room, &actors.WriteDone{
 			Room: e.Room, Write: e.Write, Generation: e.Generation, Outcome: e.Outcome, Err: e.Err, Bytes: e.Bytes, Arrivals: e.Arrivals,
-			Path: string(paths.Ring), Provider: e.Provider,
+			Path: string(e.Path), Provider: e.Provider,
 		})
 	case ring.Arrived:
 		a.toRoom(c, e.Engine, e.Room, &actors.GrantArrived{
-			Room: e.Room, Grant: e.Grant, Generation: e.Generation, Arrival: rdma.Arrival{Stripe: ring.Stripe, Count: 1}, Bytes: e.Bytes,
+			Room: e.Room, Grant: e.Grant, Generation: e.Generation, Arrival: rdma.Arrival{Stripe: e.Stripe, Count: 1}, Bytes: e.Bytes,
 		})
 	case ring.Waiting:
 		if r := a.rings.owners[e.Engine]; r != nil {

@@ -84,6 +84,9 @@ type (
 	// Done answers orders. It goes to the transport, not to the Machine.
 	Done ring.Done
 
+	// Mapped answers a Map. It goes to the transport too.
+	Mapped ring.Mapped
+
 	// Reach tells the node how its server's hosts and peers find each other. It does not go to the Machine either.
 	Reach struct{ Join, Listen string }
 
@@ -110,6 +113,7 @@ func (Expect) call()  {}
 func (Starved) call() {}
 func (Roll) call()    {}
 func (Done) call()    {}
+func (Mapped) call()  {}
 func (Reach) call()   {}
 func (Alive) call()   {}
 func (Freed) call()   {}
@@ -148,6 +152,10 @@ type (
 	// SumOrder is like Order, for a sum.
 	SumOrder ring.SumOrder
 
+	// Map and Unmap are like Order, for an outbox.
+	Map   ring.Map
+	Unmap ring.Unmap
+
 	// Broken reports an error that belongs to no single room. The notice ends the engine's connection.
 	Broken struct{ Why string }
 
@@ -172,6 +180,8 @@ type (
 
 func (SumOrder) notice() {}
 func (Order) notice()    {}
+func (Map) notice()      {}
+func (Unmap) notice()    {}
 func (Broken) notice()   {}
 func (Granted) notice()  {}
 func (Complete) notice() {}

@@ -211,11 +211,12 @@ func (r *Room) install(e transfer.InstallGrant, writer messages.Member) Install 
 	return Install{e, writer.Node, probed}
 }
 
-// damaged makes a pair leave the direct path, if it has a ring to take instead.
+// damaged makes a pair leave the direct path or its outbox, if it has another path to take instead.
 func (r *Room) damaged(e transfer.Damaged) {
 	writer, own := mustMember(r.ID, r.pairing, e.Writer), mustMember(r.ID, r.pairing, r.self)
-	if paths.Chooses(writer.Regions, own.Regions) && !paths.RingBarred(writer.Regions, own.Regions) {
-		r.out = append(r.out, ring.Damaged{From: e.Writer, To: r.self, Node: writer.Node, Grant: e.Grant, Since: e.Since})
+	direct, host := paths.Chooses(writer.Regions, own.Regions), !paths.RingBarred(writer.Regions, own.Regions)
+	if direct && host || e.Outbox && (direct || host) {
+		r.out = append(r.out, ring.Damaged{From: e.Writer, To: r.self, Node: writer.Node, Grant: e.Grant, Since: e.Since, Outbox: e.Outbox})
 	}
 }
 

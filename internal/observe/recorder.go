@@ -33,6 +33,8 @@ const (
 	IgnoredMessages
 	DirectBytes
 	RingBytes
+	PeerBytes
+	FabricBytes
 	lostReports
 	counters
 )
@@ -79,6 +81,7 @@ func (r *Recorder) Counters() status.Counters {
 		Fences: r.counts[Fences].Load(), DeadLetters: r.counts[DeadLetters].Load(), Panics: r.counts[Panics].Load(),
 		RefusedData: r.counts[RefusedData].Load(), IgnoredMessages: r.counts[IgnoredMessages].Load(), LostReports: r.counts[lostReports].Load(),
 		DirectBytes: r.counts[DirectBytes].Load(), RingBytes: r.counts[RingBytes].Load(),
+		PeerBytes: r.counts[PeerBytes].Load(), FabricBytes: r.counts[FabricBytes].Load(),
 	}
 }
 

@@ -1,7 +1,7 @@
 // Package paths decides which way a cache takes between two engines, from their descriptions and the provider of
 // their link. Both nodes of a pair call the same functions with the same descriptions, and so they agree.
 //
-// Whether the direct path works is known only after a probe; see package ring.
+// Whether the direct path or an outbox works is known only after a probe; see package ring.
 package paths
 
 import (
@@ -17,9 +17,14 @@ type Path string
 // The paths, fastest first.
 const (
 	Mapped Path = "mapped" // the provider copies between two caches in host memory
+	Peer   Path = "peer"   // a GPU reads the outbox of another GPU of its host
+	Fabric Path = "fabric" // the same by a fabric handle, also between hosts
 	Direct Path = "direct" // an RDMA card reaches a cache in device memory
 	Ring   Path = "ring"   // an engine copies its cache through host memory
 )
+
+// ByOutbox reports whether the path leads from GPU to GPU.
+func (p Path) ByOutbox() bool { return p == Peer || p == Fabric }
 
 // WhyBytesMost limits the reason why a faster path is not used. It travels in descriptions and readiness reports.
 const WhyBytesMost = 512
@@ -65,7 +70,8 @@ func (m Memory) whyIndirect() string {
 	return "the engine has not exported its cache"
 }
 
-// Between returns the fastest path that two engines may take over a provider. If that is Ring, it also says why.
+// Between returns the fastest path that two engines may take over a provider. If that is Ring, it also says why. Linked
+// returns the paths that need no provider.
 func Between(source, target Memory, provider string) (_ Path, why string) {
 	if !source.HasRing() && !target.HasRing() {
 		if source.OnDevice() || target.OnDevice() {

@@ -11,6 +11,7 @@ import (
 // Policy is what the operator of a node allows and demands. The zero value is the default.
 type Policy struct {
 	NoDirect, NoRing bool // for pairs in which an engine has a ring
+	Peer, Fabric     bool // off by default: no real GPU has run them, and a fault of the link ends decode
 	NamesDirect      bool // a setting names the direct path, which an AMD GPU takes only then
 
 	RequireDirect bool     // a pair that would use the ring is not ready
@@ -32,9 +33,13 @@ func Parse(allowed, required []string, verify string, providers []string) (p Pol
 		return p, fmt.Errorf("verify: got %q, want auto, all or off", verify)
 	}
 	for _, name := range allowed {
-		if Path(name) != Direct && Path(name) != Ring {
-			return p, fmt.Errorf("paths: got %q, want %s, %s or both", name, Direct, Ring)
+		if Path(name) != Direct && Path(name) != Ring && !Path(name).ByOutbox() {
+			return p, fmt.Errorf("paths: got %q, want some of %s, %s, %s and %s", name, Direct, Ring, Peer, Fabric)
 		}
+	}
+	p.Peer, p.Fabric = slices.Contains(allowed, string(Peer)), slices.Contains(allowed, string(Fabric))
+	if (p.Peer || p.Fabric) && p.Verify == messages.Verify_VERIFY_OFF {
+		return p, fmt.Errorf("paths: got %s, want %s and %s only if verify is not off", strings.Join(allowed, ","), Peer, Fabric)
 	}
 	if len(allowed) > 0 {
 		p.NoDirect, p.NoRing = !slices.Contains(allowed, string(Direct)), !slices.Contains(allowed, string(Ring))

@@ -13,36 +13,46 @@ import (
 // pair is an engine of this node and one that it writes to.
 type pair struct{ from, to messages.Engine }
 
-// failure is the last probe or direct write of a pair, which has failed. It outlives the generation.
-type failure struct {
+// route is the direct path of a pair, or its way through the outbox.
+type route struct {
 	pair
+	outbox bool
+}
+
+func direct(p pair) route { return route{pair: p} }
+
+// failure is the last use of a route, which has failed. It outlives the generation.
+type failure struct {
+	route
 	why     string
 	pause   time.Duration
-	retryAt time.Time // zero if the direct path is never tried again
+	retryAt time.Time // zero if the route is never tried again
 	over    bool      // retryAt has passed
 	at      time.Time
 
 	// After a damaged room, the failure also outlives a probe that passes: a card may damage only some writes.
 	damaged bool
-	sound   time.Duration // how long the pair has gone direct since
-	usedAt  time.Time     // of its last direct write
+	sound   time.Duration // how long the route has been used since
+	usedAt  time.Time     // of its last write
 }
 
 // onPost chooses the path of a write.
 func (m *Machine) onPost(p Post) {
 	k, of := m.linkOf(p.Node), pair{p.From, p.To}
 	path, why := paths.Between(p.Source, p.Target, k.provider)
-	if f := m.failureOf(of); f != nil && !f.over {
+	if f := m.failureOf(direct(of)); f.holds() {
 		path, why = paths.Ring, f.why
 	}
 	barred, bytes := paths.RingBarred(p.Source, p.Target), bytesOf(p.Copies)
 	switch {
+	case m.prefersOutbox(p, barred):
+		m.queue(p)
 	case path == paths.Ring && barred:
 		m.refuseBarred(k, p, why)
 	case path == paths.Ring, bytes == 0, !barred && bytes < m.limits.PieceBytes*paths.Pieces(p.Copies):
 		m.queue(p)
 	case k.passed[of]:
-		m.noteSound(of)
+		m.noteSound(direct(of))
 		m.emit(Pass(p))
 	default: // the probe takes no longer than a part through the ring would
 		f := m.flowOf(p)
@@ -53,6 +63,9 @@ func (m *Machine) onPost(p Post) {
 
 func (m *Machine) refuseBarred(k *link, p Post, why string) {
 	err := fmt.Errorf("the setting paths forbids the ring, and the cache cannot go direct: %s", why)
+	if f := m.failureOf(route{pair{p.From, p.To}, true}); f.holds() {
+		err = fmt.Errorf("%w; nor from GPU to GPU: %s", err, f.why)
+	}
 	m.emit(Written{Engine: p.From, Room: p.Room, Write: p.Write, Generation: k.generation, Outcome: rdma.Refused, Err: err})
 }
 
@@ -63,7 +76,7 @@ func (m *Machine) onUnreached(ev Unreached) {
 	k, of := m.linkOf(p.Node), pair{p.From, p.To}
 	if k.passed[of] { // the pair's other writes in flight do not lengthen the pause
 		delete(k.passed, of)
-		m.blame(of, why, false)
+		m.blame(direct(of), why, false)
 	}
 	switch {
 	case paths.RingBarred(p.Source, p.Target):
@@ -75,70 +88,73 @@ func (m *Machine) onUnreached(ev Unreached) {
 	}
 }
 
-func (m *Machine) failureOf(of pair) *failure {
-	return find(m.failures, func(f *failure) bool { return f.pair == of })
+func (m *Machine) failureOf(of route) *failure {
+	return find(m.failures, func(f *failure) bool { return f.route == of })
 }
+
+// holds reports whether the route is closed. f may be nil.
+func (f *failure) holds() bool { return f != nil && !f.over }
 
 // pass opens the direct path of a lane until its generation ends.
 func (m *Machine) pass(l *lane) {
 	l.link.passed[l.pair] = true
-	m.failures = slices.DeleteFunc(m.failures, func(f *failure) bool { return f.pair == l.pair && !f.damaged })
+	m.failures = slices.DeleteFunc(m.failures, func(f *failure) bool { return f.route == direct(l.pair) && !f.damaged })
 	m.emit(Probed{From: l.from, To: l.to, Intact: true})
 }
 
-// noteSound counts a direct write towards the end of a pair's record of damage.
-func (m *Machine) noteSound(of pair) {
+// noteSound counts a write towards the end of a route's record of failure.
+func (m *Machine) noteSound(of route) {
 	f := m.failureOf(of)
-	if f == nil {
+	if f == nil || f.holds() {
 		return
 	}
 	if !f.usedAt.IsZero() {
 		f.sound += min(m.now.Sub(f.usedAt), soundGapMost)
 	}
-	if f.usedAt = m.now; f.sound >= soundFor {
+	if f.usedAt = m.now; f.sound >= soundFor || !f.damaged {
 		remove(&m.failures, f)
 	}
 }
 
 // tellDamaged tells the writer's node itself, because a room's outcome has only the first cause of any rank.
 func (m *Machine) tellDamaged(ev Damaged) {
-	if k := m.linkOf(ev.Node); k != nil && !m.limits.NeedsDirect {
+	if k := m.linkOf(ev.Node); k != nil && (ev.Outbox || !m.limits.NeedsDirect) {
 		r := k.message(ev.Grant, 0)
-		r.Body = &messages.Ring_Damaged{Damaged: &messages.RingDamaged{From: ev.From.Ref(), To: ev.To.Ref(), SinceMs: uint64(ev.Since.Milliseconds())}}
+		r.Body = &messages.Ring_Damaged{Damaged: &messages.RingDamaged{From: ev.From.Ref(), To: ev.To.Ref(), SinceMs: uint64(ev.Since.Milliseconds()), Outbox: ev.Outbox}}
 		m.emit(Send{ev.Node, r})
 	}
 }
 
-// onDamaged closes the direct path of a pair for a pause. A room that began before the last pause does not lengthen it.
+// onDamaged closes a route for a pause. A room that began before the last pause does not lengthen it.
 func (m *Machine) onDamaged(from messages.Node, d *messages.RingDamaged) {
-	of := pair{d.GetFrom().Engine(), d.GetTo().Engine()}
-	if m.limits.NeedsDirect || m.slotsOf(of.from) == nil { // an engine without slots is gone, or has never sent a probe
+	of := route{pair{d.GetFrom().Engine(), d.GetTo().Engine()}, d.GetOutbox()}
+	if m.limits.NeedsDirect && !of.outbox || m.slotsOf(of.from) == nil { // an engine without slots is gone, or has never sent a probe
 		return
 	}
 	if f := m.failureOf(of); f == nil || f.over && d.GetSinceMs() <= uint64(m.now.Sub(f.at).Milliseconds()) {
-		if k := m.linkOf(from); k != nil {
-			delete(k.passed, of)
+		if k := m.linkOf(from); k != nil && !of.outbox {
+			delete(k.passed, of.pair)
 		}
 		m.blame(of, "a cache arrived changed", false)
 	}
 	m.failureOf(of).damaged = true
 }
 
-// blame closes the direct path of a pair: for good if bytes were wrong, and otherwise for a pause that grows.
+// blame closes a route: for good if bytes were wrong, and otherwise for a pause that grows.
 // A probe also fails if the link breaks for another reason.
-func (m *Machine) blame(of pair, why string, forGood bool) {
-	f := &failure{pair: of, why: messages.CutText(why, paths.WhyBytesMost), pause: m.limits.Reprobe, at: m.now}
-	if before := m.failureOf(f.pair); before != nil {
+func (m *Machine) blame(of route, why string, forGood bool) {
+	f := &failure{route: of, why: messages.CutText(why, paths.WhyBytesMost), pause: m.limits.Reprobe, at: m.now}
+	if before := m.failureOf(of); before != nil {
 		f.pause, f.damaged = min(reprobeGrowth*before.pause, reprobeMost), before.damaged
 		remove(&m.failures, before)
 	}
-	e := Probed{From: of.from, To: of.to, Why: f.why}
+	e := Probed{From: of.from, To: of.to, Outbox: of.outbox, Why: f.why}
 	if !forGood {
 		f.retryAt, e.Pause = m.now.Add(f.pause), f.pause
 		m.wakeBy(f.retryAt)
 	}
 	if m.failures = append(m.failures, f); len(m.failures) > failuresMost {
-		m.emit(Reprobe{m.failures[0].from, m.failures[0].to})
+		m.emit(Reprobe{m.failures[0].from, m.failures[0].to, m.failures[0].outbox})
 		m.failures = slices.Delete(m.failures, 0, 1)
 	}
 	m.emit(e)
@@ -148,7 +164,7 @@ func (m *Machine) blame(of pair, why string, forGood bool) {
 // the link, or may never come.
 func (m *Machine) blameUnanswered(l *lane) {
 	if l.probe != nil && l.probe.state == telling {
-		m.blame(l.pair, "the receiver did not confirm the probe", false)
+		m.blame(direct(l.pair), "the receiver did not confirm the probe", false)
 	}
 }
 
@@ -170,7 +186,7 @@ func (m *Machine) tickFailures() {
 			continue
 		}
 		if f.over = !m.now.Before(f.retryAt); f.over {
-			m.emit(Reprobe{f.from, f.to})
+			m.emit(Reprobe{f.from, f.to, f.outbox})
 		} else {
 			m.wakeBy(f.retryAt)
 		}

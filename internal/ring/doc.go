@@ -16,6 +16,10 @@
 // If the provider can reach both caches, a write with long pieces passes the rings by. Before the first such
 // write of two engines in a generation, a probe must take the same way and arrive intact.
 //
+// If decode's GPU can read prefill's, the sender's engine has an outbox: a second ring, on its GPU. Its slots are called
+// twins. Once the receiver's engine has mapped it, a part is gathered into a twin and scattered from there, and the
+// provider moves nothing. The other steps stay. A pair prefers that to the direct path. outbox.go and mapping.go have the rules.
+//
 // The Machine also orders the sums by which rooms are verified, for engines with and without a ring.
 //
 // The Machine never waits for an engine. It ends writes and closes grants at once, and only the slot of an

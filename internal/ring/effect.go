@@ -3,6 +3,7 @@ package ring
 import (
 	"time"
 
+	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -17,10 +18,27 @@ type Order struct {
 	ID      uint64
 	Room    messages.RoomID
 	Scatter bool   // from the slot to the cache
-	Offset  uint64 // of the slot in the ring
+	Outbox  uint64 // the ID of the Map whose outbox has the slot; 0 for the ring
+	Offset  uint64 // of the slot
 	Bytes   uint64 // used in the slot
 	Table   Table
 }
+
+// Effects for outboxes.
+type (
+	// Map tells an engine to map the outbox of another, or without Outbox to make one. Mapped answers it.
+	Map struct {
+		Engine messages.Engine
+		ID     uint64
+		Outbox *messages.Outbox
+		Fabric bool // of a new outbox
+	}
+	// Unmap undoes a Map that has succeeded. An engine that is detached unmaps everything by itself.
+	Unmap struct {
+		Engine messages.Engine
+		ID     uint64
+	}
+)
 
 // SumOrder tells an engine to sum rows of its cache; see Sum in engine.proto. For a mapped cache, the node calls Apply.
 // Done answers it.
@@ -52,7 +70,9 @@ type (
 		Err        error
 		Bytes      uint64
 		Arrivals   []rdma.Arrival
-		Provider   string // unless no byte was sent
+		Provider   string     // unless no byte was sent
+		Path       paths.Path // the ring, unless some bytes have taken twins
+		TwinBytes  uint64     // those bytes
 	}
 	// Waiting reports that an engine's writes to a node wait for an engine, not for the provider. Their rooms
 	// must not take that for a broken connection.
@@ -60,12 +80,13 @@ type (
 		Engine messages.Engine
 		Node   messages.Node
 	}
-	// Arrived reports that a part is in the engine's pages. It is one arrival on Stripe.
+	// Arrived reports that a part is in the engine's pages. It is one arrival.
 	Arrived struct {
 		Engine     messages.Engine
 		Room       messages.RoomID
 		Grant      rdma.GrantID
 		Generation rdma.Generation
+		Stripe     uint32
 		Bytes      uint64
 	}
 )
@@ -130,12 +151,16 @@ type (
 	// Probed reports the verdict of a probe, or that a direct write was refused or damaged.
 	Probed struct {
 		From, To messages.Engine
+		Outbox   bool // it is not the direct path that has failed, but the outbox
 		Intact   bool
 		Why      string        // not
 		Pause    time.Duration // until Reprobe; 0 if that never follows
 	}
 	// Reprobe reports that a failed probe no longer counts, so that the next write sends another.
-	Reprobe struct{ From, To messages.Engine }
+	Reprobe struct {
+		From, To messages.Engine
+		Outbox   bool
+	}
 )
 
 func (NeedScratch) effect() {}
@@ -143,6 +168,8 @@ func (Stamp) effect()       {}
 func (Read) effect()        {}
 func (Probed) effect()      {}
 func (Reprobe) effect()     {}
+func (Map) effect()         {}
+func (Unmap) effect()       {}
 func (Pass) effect()        {}
 func (Order) effect()       {}
 func (SumOrder) effect()    {}

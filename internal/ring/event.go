@@ -17,6 +17,16 @@ type (
 	Attach struct {
 		Engine  messages.Engine
 		Regions []*messages.Region
+		Prefill bool
+	}
+	// Lost reports that an engine of any node is gone or unreachable. It may still run, and may return.
+	Lost struct{ Engine messages.Engine }
+	// Mapped answers Map.
+	Mapped struct {
+		Engine messages.Engine
+		ID     uint64
+		Outbox *messages.Outbox // the one that the engine has made
+		Error  string
 	}
 	// Scratch answers NeedScratch.
 	Scratch struct {
@@ -82,12 +92,13 @@ type (
 		Grant  rdma.GrantID
 		Plan   SumPlan // has at least one row
 	}
-	// Damaged reports that the sums of a grant differ, and that the pair must leave the direct path.
+	// Damaged reports that the sums of a grant differ, and that the pair must leave the direct path, or its outbox.
 	Damaged struct {
 		From, To messages.Engine
 		Node     messages.Node // of From
 		Grant    rdma.GrantID
 		Since    time.Duration // the room's first byte
+		Outbox   bool
 	}
 )
 
@@ -139,6 +150,8 @@ type (
 )
 
 func (Attach) event()      {}
+func (Lost) event()        {}
+func (Mapped) event()      {}
 func (Scratch) event()     {}
 func (SlotRead) event()    {}
 func (Detach) event()      {}

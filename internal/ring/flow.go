@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/paths"
+	"kvferry/kv"
 	"kvferry/transport/rdma"
 )
 
@@ -25,9 +27,11 @@ type lane struct {
 type flow struct {
 	Post      // the first write; the others differ only in Write and Copies
 	lane      *lane
-	ring      *slots // the sender's; nil if its cache is mapped
-	toRing    bool   // the receiver has a ring
-	slotBytes uint64 // the smaller of the two sides'
+	ring      *slots     // the sender's; nil if its cache is mapped
+	toRing    bool       // the receiver has a ring
+	slotBytes uint64     // the smaller of the two sides'
+	linked    paths.Path // by which it may take twins, or ""
+	barred    bool       // its parts may not go through the host
 
 	queue   []*write // not cut to their end
 	uncut   uint64   // their bytes that are in no part
@@ -43,11 +47,13 @@ type flow struct {
 
 // write is a Post that has no outcome yet.
 type write struct {
-	id     rdma.WriteID
-	bytes  uint64
-	rest   cursor
-	holds  int  // its parts, and one more while it is in the queue
-	landed bool // one of its parts has
+	id        rdma.WriteID
+	bytes     uint64
+	copies    []kv.Copy
+	rest      cursor
+	twinBytes uint64 // those that are cut into twins
+	holds     int    // its parts, and one more while it is in the queue
+	landed    bool   // one of its parts has
 
 	outcome  rdma.Outcome // the worst of its parts that have not landed
 	err      error
@@ -56,7 +62,7 @@ type write struct {
 
 // queue sends a write through the ring. earlier lists the arrivals that it has already caused on the direct path.
 func (m *Machine) queue(p Post, earlier ...rdma.Arrival) {
-	f, w := m.flowOf(p), &write{id: p.Write, bytes: bytesOf(p.Copies), rest: cursor{copies: p.Copies}, holds: 1}
+	f, w := m.flowOf(p), &write{id: p.Write, bytes: bytesOf(p.Copies), copies: p.Copies, rest: cursor{copies: p.Copies}, holds: 1}
 	w.landed, w.arrivals = len(earlier) > 0, slices.Clone(earlier)
 	switch {
 	case f.slotBytes == 0 || f.slotBytes%Align != 0 || f.slotBytes > SlotBytesMost:
@@ -86,6 +92,7 @@ func (m *Machine) flowOf(p Post) *flow {
 	_, ours := Of(p.Source)
 	_, theirs := Of(p.Target)
 	f := &flow{Post: p, lane: l, ring: m.ringOf(p.From), toRing: theirs > 0, slotBytes: min(cmp.Or(ours, theirs), cmp.Or(theirs, ours))}
+	f.linked, f.barred = linkedPath(p), paths.RingBarred(p.Source, p.Target)
 	l.flows, m.flows[p.Tag] = append(l.flows, f), append(m.flows[p.Tag], f)
 	return f
 }
@@ -116,7 +123,7 @@ func (m *Machine) wantsPart(f *flow) bool {
 			promised += f.slotBytes
 		}
 	}
-	if f.uncut <= promised {
+	if f.uncut <= promised || f.barred && m.outboxOf(f.From).isUnmade() {
 		return false
 	}
 	if f.toRing || f.ripe || f.uncut-promised >= f.slotBytes {
@@ -135,6 +142,9 @@ func (m *Machine) cut(p *part) {
 		all := w.rest.cut(p.packing)
 		if p.packing.payload > before {
 			p.writes, w.holds = append(p.writes, w), w.holds+1
+		}
+		if p.twin != nil {
+			w.twinBytes += p.packing.payload - before
 		}
 		if !all {
 			break
@@ -163,6 +173,10 @@ func (m *Machine) release(f *flow, w *write) {
 	e := Written{
 		Engine: f.From, Room: f.Room, Write: w.id, Generation: f.lane.link.generation,
 		Outcome: cmp.Or(w.outcome, rdma.Landed), Err: w.err, Bytes: w.bytes, Arrivals: w.arrivals, Provider: f.lane.link.provider,
+		Path: paths.Ring, TwinBytes: w.twinBytes,
+	}
+	if w.twinBytes > 0 {
+		e.Path = f.linked
 	}
 	if e.Outcome == rdma.NotPosted && w.landed { // only Unknown can report the arrivals of the other parts
 		e.Outcome = rdma.Unknown

@@ -36,6 +36,12 @@ const (
 	// cannot stand in for a lost one from a provider.
 	Stripe = math.MaxUint32
 
+	// TwinStripe is like Stripe, for parts that are scattered from a twin.
+	TwinStripe = Stripe - 1
+
+	// HandleBytesMost is the size of NVIDIA's fabric handle, and of AMD's IPC handle.
+	HandleBytesMost = 64
+
 	// piecesMost and unitsMost bound the table of a part to about 220 KB, which a link can carry. They fit one page of the keys and
 	// values of 500 layers, and a slot of 16 MiB with 512 bytes for each token.
 	piecesMost = 1024
@@ -69,6 +75,18 @@ func furtherMost(slots int) (forAny, forFirst int) {
 	return min(slots/2, slots-SlotsLeast), min(slots/2+slots/4, slots-SlotsLeast)
 }
 
+// twinsMost returns how many twins one server may hold. That is eight of the default twelve: as many as a pair has slots at
+// its receiver. The rest serves the others while that server is stopped.
+func twinsMost(twins int) int { return max(1, twins*2/3) }
+
+// mapPatience returns how long an engine may take to make or map an outbox. Drivers take milliseconds, and about a second
+// with IMEX. The rest of Patience is left for the other paths.
+func (l *Limits) mapPatience() time.Duration { return l.Patience / 3 }
+
+// twinPatience returns how long a server may hold all its twins until its further parts go through the host. A twin of a
+// healthy server is free again within milliseconds, and then saves more time than the wait has cost.
+func (l *Limits) twinPatience() time.Duration { return l.ResendFirst }
+
 // The defaults of Limits, which match those of transfer.Limits.
 const (
 	// resendFirst is the pause before a part's message is repeated. It is far above a round trip, and doubles
@@ -83,6 +101,10 @@ const (
 // patience is how long writes and sums wait for an engine to carry out orders. A server that compiles a kernel keeps
 // Python's lock for many seconds. A longer wait would let a stopped decode engine keep prefill's pages.
 const patience = 30 * time.Second
+
+// sumLag is how long the sums of an engine with an outbox wait for their room's first gather, which comes a round trip later.
+// They then share its batch. A batch of their own would make the room wait for Python's lock three more times.
+const sumLag = time.Millisecond
 
 // reprobeFirst is how long a pair of engines uses the ring after a probe has failed, and reprobeMost the limit
 // to which that pause grows. A failing probe may break the link for all its rooms, but an outage may be all that failed it.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -29,11 +30,13 @@ type Machine struct {
 	parts    map[uint64]*part
 	dirty    []*lane    // lanes that may be able to begin a part
 	failures []*failure // oldest first
+	outboxes []*outbox
 
 	// Receiving.
-	grants map[rdma.GrantID]*grant
-	inlets []*inlet // oldest first
-	bySlot map[rdma.GrantID]*inlet
+	grants   map[rdma.GrantID]*grant
+	inlets   []*inlet // oldest first
+	bySlot   map[rdma.GrantID]*inlet
+	mappings []*mapping
 }
 
 // link is the newest generation with a node, until it is fenced.
@@ -49,6 +52,7 @@ type link struct {
 // order is an Order that its engine has not answered.
 type order struct {
 	engine messages.Engine
+	outbox uint64 // as in Order
 	offset uint64 // of its slot
 	done   func(error)
 }
@@ -68,6 +72,15 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 	switch ev := ev.(type) {
 	case Attach:
 		m.rings = append(m.rings, newSlots(ev.Engine, ev.Regions))
+		if ev.Prefill && paths.Memory(ev.Regions).Outbox() != "" {
+			m.makeOutbox(ev.Engine)
+		}
+	case Lost:
+		m.forfeitTwins(ev.Engine)
+		m.retireMappings(func(x *mapping) bool { return x.from == ev.Engine })
+	case Mapped:
+		m.onMade(ev)
+		m.onMapped(ev)
 	case Scratch:
 		m.onScratch(ev)
 	case SlotRead:
@@ -97,6 +110,7 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		m.withdrawSums(func(j *sumJob) bool { return j.Grant == ev.Grant })
 	case Connect:
 		m.links = append(m.links, &link{node: ev.Node, generation: ev.Generation, provider: ev.Provider, passed: map[pair]bool{}})
+		m.tickOutboxes() // for the twins that were recalled in an earlier generation
 	case Down:
 		m.onDown(ev.Node)
 	case Fenced:
@@ -112,6 +126,8 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 	case Tick:
 		m.wake = time.Time{}
 		m.tickFailures()
+		m.tickOutboxes()
+		m.tickMappings()
 		m.tickLanes()
 		m.tickInlets()
 		m.tickSums()
@@ -133,10 +149,17 @@ func (m *Machine) Open() int {
 	for _, r := range m.rings {
 		n += r.count - len(r.free)
 	}
+	for _, o := range m.outboxes {
+		for _, t := range o.twins {
+			if m.linkOf(t.node) != nil { // otherwise its recall waits for the next room with that node
+				n++
+			}
+		}
+	}
 	return n
 }
 
-// advance begins parts and hands out slots, until neither is possible.
+// advance begins parts and hands out slots, until neither is possible. Then it unmaps what is no longer needed.
 func (m *Machine) advance() {
 	for again := true; again; {
 		for len(m.dirty) > 0 {
@@ -151,7 +174,12 @@ func (m *Machine) advance() {
 				again = true
 			}
 		}
+		for _, o := range m.outboxes {
+			again = m.handOutTwins(o) || again
+		}
 	}
+	m.unmapOutboxes()
+	m.unmapMappings()
 }
 
 func (m *Machine) emit(e Effect) { m.out = append(m.out, e) }
@@ -190,7 +218,7 @@ func (m *Machine) linkOf(n messages.Node) *link {
 // give gives an order, and calls done when the engine has answered it.
 func (m *Machine) give(o Order, done func(error)) {
 	o.ID = m.newID()
-	m.orders[o.ID] = &order{o.Engine, o.Offset, done}
+	m.orders[o.ID] = &order{o.Engine, o.Outbox, o.Offset, done}
 	m.emit(o)
 }
 
@@ -231,9 +259,11 @@ func (m *Machine) onDetach(e messages.Engine) {
 		}
 	}
 	slices.Sort(open)
+	remove(&m.rings, m.slotsOf(e)) // first, because these answers must not count for a recall
 	m.onDone(Done{Engine: e, Orders: open, Error: errDetached.Error()})
-	remove(&m.rings, m.slotsOf(e))
 	remove(&m.summers, m.summerOf(e))
+	m.outboxes = slices.DeleteFunc(m.outboxes, func(o *outbox) bool { return o.engine == e })
+	m.mappings = slices.DeleteFunc(m.mappings, func(x *mapping) bool { return x.to == e })
 }
 
 func (m *Machine) onDown(n messages.Node) {
@@ -275,6 +305,12 @@ func (m *Machine) onReceived(from messages.Node, r *messages.Ring) {
 		if p := m.parts[r.GetPart()]; p != nil && p.flow.lane.link == k && p.flow.Grant == rdma.GrantID(r.GetGrant()) {
 			m.onReceiver(p, r)
 		}
+	case *messages.Ring_Unmapped:
+		m.onUnmapped(k, r.GetUnmapped())
+	case *messages.Ring_Recall:
+		m.onRecall(k, r)
+	case *messages.Ring_Recalled:
+		m.onRecalled(k, r.GetPart())
 	}
 }
 

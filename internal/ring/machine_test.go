@@ -45,6 +45,9 @@ type world struct {
 	tamper  func(*messages.Ring)
 	orders  int
 	rooms   []*testRoom
+
+	describe func(*messages.Region)      // changes the ring of each engine
+	takes    func(*Machine, Effect) bool // carries out an effect in place of the world
 }
 
 type task struct {
@@ -68,6 +71,7 @@ func newWorld(t *testing.T, gather, wire, scatter float64) *world {
 	w := &world{
 		t: t, gather: stage{rate: gather}, wire: stage{rate: wire}, scatter: stage{rate: scatter}, latency: 50 * time.Microsecond,
 		slots: ringSlots, stopped: map[messages.Engine]bool{}, tamper: func(*messages.Ring) {},
+		describe: func(*messages.Region) {}, takes: func(*Machine, Effect) bool { return false },
 	}
 	w.sender, w.receiver = New(Limits{}, w.newGrant), New(Limits{}, w.newGrant)
 	w.step(w.sender, Connect{Node: nodes[1]})
@@ -102,7 +106,9 @@ func (w *world) run() {
 
 func (w *world) step(m *Machine, ev Event) {
 	for _, effect := range m.Step(time.Unix(0, int64(w.now)), ev) {
-		w.carry(m, effect)
+		if !w.takes(m, effect) {
+			w.carry(m, effect)
+		}
 	}
 	if m.Deadline().Equal(time.Unix(0, int64(w.now))) { // nothing is lost here, so later ticks are not needed
 		w.after(0, func() { w.step(m, Tick{}) })
@@ -151,8 +157,9 @@ func (w *world) engine(m *Machine, name string) (messages.Engine, []*messages.Re
 	if strings.HasPrefix(name, "mapped") {
 		return e, regions
 	}
-	if regions = append(regions, &messages.Region{Bytes: w.slots * slotBytes, SlotBytes: slotBytes}); m.ringOf(e) == nil {
-		w.step(m, Attach{e, regions})
+	regions = append(regions, &messages.Region{Bytes: w.slots * slotBytes, SlotBytes: slotBytes})
+	if w.describe(regions[1]); m.ringOf(e) == nil {
+		w.step(m, Attach{e, regions, m == w.sender})
 	}
 	return e, regions
 }

@@ -112,7 +112,7 @@ func (m *Machine) onProbeMoved(p *part, ev Moved) {
 	switch {
 	case ev.Outcome == rdma.Unknown:
 		m.emit(Fence{Node: f.Node, Generation: f.lane.link.generation, Reason: "a probe has an unknown outcome"})
-		m.blame(f.lane.pair, fmt.Sprintf("the link broke under the probe: %v", ev.Err), false)
+		m.blame(direct(f.lane.pair), fmt.Sprintf("the link broke under the probe: %v", ev.Err), false)
 		m.endProbe(p)
 	case f.outcome != 0:
 		m.abandon(p)
@@ -139,13 +139,13 @@ func (m *Machine) tellProbe(p *part, arrivals []rdma.Arrival, failed error) {
 func (m *Machine) onVerdict(p *part, v *messages.RingProbed) {
 	switch l := p.flow.lane; {
 	case p.probe.failed != nil:
-		m.blame(l.pair, fmt.Sprintf("the probe could not be sent: %v", p.probe.failed), false)
+		m.blame(direct(l.pair), fmt.Sprintf("the probe could not be sent: %v", p.probe.failed), false)
 	case v.GetIntact():
 		m.pass(l)
 	case v.GetWrong():
-		m.blame(l.pair, "the probe arrived with wrong bytes", true)
+		m.blame(direct(l.pair), "the probe arrived with wrong bytes", true)
 	default:
-		m.blame(l.pair, "the probe could not be checked: "+v.GetError(), false)
+		m.blame(direct(l.pair), "the probe could not be checked: "+v.GetError(), false)
 	}
 	m.endProbe(p)
 }

@@ -32,6 +32,12 @@ type inlet struct {
 	slot  claim
 	ended bool
 
+	// For a sender with an outbox.
+	mapping  *mapping // of the outbox that it has last described
+	only     bool     // the part goes through that or not at all
+	promised bool     // the sender may have heard that it is mapped
+	recalled bool     // the sender waits for the end of the order
+
 	// The provider's grant for the slot.
 	id      rdma.GrantID
 	open    bool      // bytes may land under it
@@ -57,13 +63,21 @@ func (m *Machine) onSender(k *link, r *messages.Ring) {
 		return
 	}
 	in := find(g.inlets, func(in *inlet) bool { return in.part == r.GetPart() })
+	x, only := m.mappingFor(k, g, r.GetAsk().GetOutbox()), r.GetAsk().GetOnly()
+	if in != nil && x != nil && in.filled == nil {
+		in.mapping, in.only = x, only
+	}
 	switch {
+	case only && x != nil && x.err != nil && (in == nil || !in.promised):
+		if in != nil {
+			m.endInlet(in)
+		}
 	case g.failed == nil && g.verdict != nil && g.verdict.GetPart() == r.GetPart():
 		m.emit(Send{k.node, g.verdict})
 	case g.failed != nil, in == nil && r.GetFilled() != nil:
 		m.answer(k, id, r.GetPart(), g.failed)
 	case in == nil:
-		m.beginInlet(k, g, r.GetPart(), r.GetAsk().GetProbe())
+		m.beginInlet(&inlet{grant: g, link: k, part: r.GetPart(), probe: r.GetAsk().GetProbe(), ring: g.ring, mapping: x, only: only})
 	case !in.slot.holds:
 		m.explainWait(in)
 	case in.filled != nil:
@@ -85,13 +99,13 @@ func (m *Machine) answer(k *link, grant rdma.GrantID, part uint64, err error) {
 	m.emit(Send{k.node, r})
 }
 
-func (m *Machine) beginInlet(k *link, g *grant, part uint64, probe bool) {
-	in := &inlet{grant: g, link: k, part: part, probe: probe, ring: g.ring}
-	if probe {
+func (m *Machine) beginInlet(in *inlet) {
+	g, k := in.grant, in.link
+	if in.probe {
 		in.ring = m.slotsFor(g.To)
 	}
-	if in.ring == nil || probe && !in.ring.scratch && !paths.Memory(in.ring.regions).ReachedBy(k.provider) {
-		m.answer(k, g.Grant, part, fmt.Errorf("engine %s has no memory for such a part", g.To))
+	if in.ring == nil || in.probe && !in.ring.scratch && !paths.Memory(in.ring.regions).ReachedBy(k.provider) {
+		m.answer(k, g.Grant, in.part, fmt.Errorf("engine %s has no memory for such a part", g.To))
 		return
 	}
 	in.slot = claim{peer: g.From, got: func() { m.openSlot(in) }}
@@ -126,11 +140,16 @@ func (m *Machine) offer(in *inlet) {
 		at, region := in.ring.cell(&in.slot)
 		slot.Offset, slot.Probe = at.Offset, region
 	}
+	if in.mapping.isMapped() {
+		slot.Mapped, in.promised = in.mapping.outbox.GetName(), true
+	}
 	r.Body = &messages.Ring_Slot{Slot: slot}
 	m.emit(Send{in.link.node, r})
 }
 
 func tableOf(f *messages.RingFilled) Table { return Table{f.GetPieces(), f.GetUnits()} }
+
+func inTwin(f *messages.RingFilled) bool { return len(f.GetOutbox()) > 0 }
 
 func (m *Machine) onFilled(in *inlet, filled *messages.RingFilled) {
 	g := in.grant
@@ -140,6 +159,9 @@ func (m *Machine) onFilled(in *inlet, filled *messages.RingFilled) {
 	}
 	if err == nil {
 		err = g.permit.covers(tableOf(filled))
+	}
+	if err == nil && inTwin(filled) {
+		err = in.mapping.covers(filled, in.end)
 	}
 	if err != nil {
 		m.failGrant(g, err)
@@ -163,7 +185,7 @@ func (in *inlet) arrived() bool {
 			return false
 		}
 	}
-	return in.bytes >= in.payload
+	return in.bytes >= in.payload || inTwin(in.filled) && !in.probe // the sender's engine has ended its gather
 }
 
 // scatter gives the order for a part, once it is both described and in its slot.
@@ -176,13 +198,20 @@ func (m *Machine) scatter(in *inlet) {
 		m.fetch(in)
 		return
 	}
-	m.give(Order{Engine: g.To, Room: g.Room, Scatter: true, Offset: in.slot.offset, Bytes: in.end, Table: tableOf(in.filled)}, func(err error) {
-		switch in.ordered = false; {
+	order := Order{Engine: g.To, Room: g.Room, Scatter: true, Offset: in.slot.offset, Bytes: in.end, Table: tableOf(in.filled)}
+	if inTwin(in.filled) {
+		order.Outbox, order.Offset = in.mapping.id, in.filled.GetTwin()
+	}
+	m.give(order, func(err error) {
+		if in.ordered = false; in.recalled {
+			m.answerRecall(in.link.node, g.To, g.Grant, in.part)
+		}
+		switch {
 		case in.ended:
 		case err != nil:
 			m.failGrant(g, err)
 		default:
-			m.emit(Arrived{Engine: g.To, Room: g.Room, Grant: g.Grant, Generation: in.link.generation, Bytes: in.payload})
+			m.emit(Arrived{Engine: g.To, Room: g.Room, Grant: g.Grant, Generation: in.link.generation, Stripe: stripeOf(inTwin(in.filled)), Bytes: in.payload})
 			m.answer(in.link, g.Grant, in.part, nil)
 		}
 		m.endInlet(in)

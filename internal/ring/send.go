@@ -1,6 +1,7 @@
 package ring
 
 import (
+	"bytes"
 	"errors"
 	"time"
 
@@ -15,10 +16,11 @@ type partState uint8
 const (
 	asking    partState = iota // for a slot of the receiver
 	queued                     // for a slot of the sender
+	twinning                   // for a twin
 	gathering                  // the engine has the order
 	moving                     // the provider has the write
 	pausing                    // the provider has sent nothing, and gets the write again
-	telling                    // the part is in the receiver's slot
+	telling                    // the part is in the receiver's slot, or in its twin
 	ended
 )
 
@@ -33,6 +35,7 @@ type part struct {
 
 	ring   *slots       // of ours; nil if the part needs no slot at the sender
 	ours   claim        // the sender's slot
+	twin   *twin        // set instead of ours
 	theirs uint64       // the offset of the receiver's slot
 	grant  rdma.GrantID // under which the provider writes
 
@@ -58,9 +61,16 @@ func (m *Machine) beginPart(f *flow) {
 }
 
 func (m *Machine) ask(p *part) {
-	ask := p.flow.lane.link.message(p.flow.Grant, p.id)
-	ask.Body = &messages.Ring_Ask{Ask: &messages.RingAsk{Probe: p.probe != nil}}
-	m.enter(p, asking, ask)
+	m.enter(p, asking, m.askFor(p))
+}
+
+func (m *Machine) askFor(p *part) *messages.Ring {
+	r, ask := p.flow.lane.link.message(p.flow.Grant, p.id), &messages.RingAsk{Probe: p.probe != nil}
+	if o := m.outboxFor(p); o != nil {
+		ask.Outbox, ask.Only = o.made, p.flow.barred
+	}
+	r.Body = &messages.Ring_Ask{Ask: ask}
+	return r
 }
 
 // enter moves a part to a state. It sends the message that the state repeats, if there is one.
@@ -72,6 +82,9 @@ func (m *Machine) enter(p *part, s partState, repeats *messages.Ring) {
 }
 
 func (m *Machine) repeat(p *part) {
+	if p.state == asking { // the receiver takes the outbox of the last RingAsk for the newest
+		p.repeats = m.askFor(p)
+	}
 	m.emit(Send{p.flow.Node, p.repeats})
 	p.dueAt, p.pause = m.now.Add(p.pause), min(2*p.pause, m.limits.ResendMost)
 	m.wakeBy(p.dueAt)
@@ -97,7 +110,7 @@ func (m *Machine) onReceiver(p *part, r *messages.Ring) {
 			if p.probe != nil {
 				p.probe.target = slot.GetProbe()
 			}
-			m.claimSlot(p)
+			m.onSlot(p, slot.GetMapped())
 		}
 	case r.GetWait() != nil:
 		p.wait = messages.CutText(r.GetWait().GetText(), errorBytesMost)
@@ -108,7 +121,27 @@ func (m *Machine) onReceiver(p *part, r *messages.Ring) {
 			m.onVerdict(p, v)
 		}
 	case p.state == telling && r.GetScattered() != nil:
-		m.land(p, []rdma.Arrival{{Stripe: Stripe, Count: 1}})
+		m.land(p, []rdma.Arrival{{Stripe: stripeOf(p.twin != nil), Count: 1}})
+	}
+}
+
+func stripeOf(twin bool) uint32 {
+	if twin {
+		return TwinStripe
+	}
+	return Stripe
+}
+
+// onSlot chooses the way of a part that has a slot at the receiver. It waits for a mapping only if it has no other way.
+func (m *Machine) onSlot(p *part, mapped []byte) {
+	switch o := m.outboxFor(p); {
+	case o != nil && bytes.Equal(mapped, o.made.GetName()):
+		m.enter(p, twinning, nil)
+		o.waiting = append(o.waiting, p)
+	case p.flow.barred && p.probe == nil:
+		p.wait = p.flow.To.Short() + " to map the outbox of " + p.flow.From.Short()
+	default:
+		m.claimSlot(p)
 	}
 }
 
@@ -133,17 +166,35 @@ func (m *Machine) gather(p *part) {
 	f := p.flow
 	m.cut(p)
 	m.enter(p, gathering, nil)
-	m.give(Order{Engine: f.From, Room: f.Room, Offset: p.ours.offset, Bytes: p.packing.end, Table: p.packing.table(source)}, func(err error) {
+	order := Order{Engine: f.From, Room: f.Room, Offset: p.ours.offset, Bytes: p.packing.end, Table: p.packing.table(source)}
+	if p.twin != nil {
+		order.Outbox, order.Offset = p.twin.outbox.id, p.twin.offset
+	}
+	m.give(order, func(err error) {
 		switch {
 		case p.state == ended:
-			f.ring.release(&p.ours)
+			m.releaseOurs(p)
 		case err != nil:
 			m.enter(p, queued, nil)
 			m.endFlow(f, rdma.Refused, err)
+		case p.twin != nil:
+			t := p.packing.table(target)
+			m.tell(p, &messages.RingFilled{Pieces: t.Pieces, Units: t.Units, Outbox: p.twin.outbox.made.GetName(), Twin: p.twin.offset}, nil)
 		default:
 			m.move(p)
 		}
 	})
+	m.releaseSums(f.From, func(j *sumJob) bool { return j.Tag == f.Tag })
+}
+
+// releaseOurs frees the slot or the twin of a part, or withdraws its claim.
+func (m *Machine) releaseOurs(p *part) {
+	if p.ring.release(&p.ours); p.twin != nil {
+		p.twin.release()
+	}
+	if p.state == twinning {
+		remove(&m.outboxOf(p.flow.From).waiting, p)
+	}
 }
 
 func (m *Machine) move(p *part) {
@@ -204,7 +255,7 @@ func (m *Machine) pauseMove(p *part) {
 	m.wakeBy(p.dueAt)
 }
 
-// tell says where the bytes in the receiver's slot belong.
+// tell says where the bytes in the receiver's slot, or in the twin, belong.
 func (m *Machine) tell(p *part, filled *messages.RingFilled, arrivals []rdma.Arrival) {
 	f := p.flow
 	f.lane.landedAt = m.now
@@ -220,7 +271,9 @@ func (m *Machine) tell(p *part, filled *messages.RingFilled, arrivals []rdma.Arr
 }
 
 func (m *Machine) land(p *part, arrivals []rdma.Arrival) {
-	p.flow.lane.landedAt = m.now
+	if p.flow.lane.landedAt = m.now; p.twin != nil {
+		m.noteSound(route{p.flow.lane.pair, true})
+	}
 	m.endPart(p, rdma.Landed, nil, arrivals)
 	m.sweep(p.flow)
 }
@@ -238,8 +291,10 @@ func (m *Machine) abandon(p *part) {
 // that a landed write lists. So the first write gets the counts, and all get the stripes.
 func (m *Machine) endPart(p *part, o rdma.Outcome, err error, arrivals []rdma.Arrival) {
 	f := p.flow
-	if p.ring != nil && p.state != gathering { // an open order keeps its slot
-		p.ring.release(&p.ours)
+	if p.twin != nil && p.state == telling && o != rdma.Landed { // the receiver's order may be open, even after an error
+		m.recall(p.twin)
+	} else if p.ring != nil && p.state != gathering { // an open order keeps its slot
+		m.releaseOurs(p)
 	}
 	if p.probe != nil {
 		f.lane.probe = nil

@@ -33,7 +33,7 @@ func (m *Machine) WaitsFor(e messages.Engine) map[messages.RoomID]string {
 }
 
 // blocking orders the states of parts. A part in a later state may keep those in an earlier one from going on.
-var blocking = map[partState]int{asking: 1, telling: 2, queued: 3, gathering: 4, pausing: 5, moving: 6}
+var blocking = map[partState]int{asking: 1, telling: 2, queued: 3, twinning: 3, gathering: 4, pausing: 5, moving: 6}
 
 // slowest returns the part that best explains why some flows wait, or nil if they have none.
 func slowest(flows ...*flow) (worst *part) {
@@ -56,6 +56,8 @@ func (m *Machine) waitOf(p *part) string {
 		return p.wait
 	case queued:
 		return m.slotWait(p.ring)
+	case twinning:
+		return "a slot of the outbox of " + p.flow.From.Short()
 	case gathering:
 		return toCopy(p.flow.From, "into")
 	case telling:
@@ -83,7 +85,7 @@ func (m *Machine) slotWait(s *slots) string {
 	text += fmt.Sprintf("; %s holds %d of %d", holder, s.servers[holder], s.count)
 	ordered := 0
 	for _, o := range m.orders {
-		if o.engine == s.engine && s.holders[o.offset/s.bytes] == holder {
+		if o.engine == s.engine && o.outbox == 0 && s.holders[o.offset/s.bytes] == holder {
 			ordered++
 		}
 	}
@@ -107,7 +109,7 @@ func (m *Machine) stall(l *lane) error {
 	case p == nil:
 	case p.state == gathering:
 		late = l.from
-	case p.state == queued, p.state == asking && p.wait != "":
+	case p.state == queued, p.state == twinning, p.state == asking && p.wait != "":
 		return paths.Stall(fmt.Sprintf("engine %s has waited %v for %s: a server may be stopped or busy", l.from, m.limits.Patience, m.waitOf(p)))
 	}
 	return paths.Stall(fmt.Sprintf("engine %s has copied nothing of its cache for %v: its process may be stopped or busy", late, m.limits.Patience))

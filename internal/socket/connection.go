@@ -44,9 +44,11 @@ type connection struct {
 	ready  chan struct{}
 	engine Engine // nil if the engine was refused
 
-	mu   sync.Mutex
-	open rooms
-	why  error // the first reason to end the connection
+	mu     sync.Mutex
+	open   rooms
+	making map[uint64]bool      // the Maps for new outboxes that are not answered
+	lent   map[uint64]io.Closer // the descriptors of the engine's outboxes, by their Map
+	why    error                // the first reason to end the connection
 }
 
 // run serves a connection until it has ended and no transfer can access its engine's memory.
@@ -72,6 +74,7 @@ func (c *connection) run(ctx context.Context) {
 	}()
 	why := c.read(reader)
 	cancel(why)
+	c.stopLending()
 	detached := c.detach(why)
 	close(c.ended)
 	_ = c.outbox.Put(refused(why)) // the engine may be gone
@@ -136,7 +139,7 @@ func (c *connection) greet(r *FrameReader) error {
 		c.unmap()
 		return err
 	}
-	c.calls = newCallReader(c.Attachment)
+	c.calls, c.making, c.lent = newCallReader(c.Attachment), map[uint64]bool{}, map[uint64]io.Closer{}
 	if err = c.limit(time.Time{}); err != nil {
 		c.unmap()
 	}
@@ -227,11 +230,12 @@ func (c *connection) endLocked(why error) {
 func (c *connection) read(r *FrameReader) error {
 	for {
 		m := &api.ToNode{}
-		_, err := r.Read(m, 0)
+		files, err := r.Read(m, 1)
 		if err == nil {
 			if <-c.ready; c.engine != nil {
-				err = c.take(m)
+				err = c.take(m, files)
 			}
+			closeFiles(files)
 		}
 		if err == nil {
 			continue

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 
 	"go.uber.org/zap"
 
@@ -15,7 +16,14 @@ import (
 
 // take forwards a call to the engine's actor. It returns an error, which ends the connection, if the call
 // does not identify a room, or if it reuses the handle of an open room to begin another.
-func (c *connection) take(m *api.ToNode) error {
+func (c *connection) take(m *api.ToNode, files []*os.File) error {
+	if answer := m.GetMapped(); answer != nil {
+		c.engine.Send(c.mapped(answer, files))
+		return nil
+	}
+	if len(files) > 0 {
+		return errors.New("malformed call: got descriptors, want them only with attach and mapped")
+	}
 	if call := hint(m); call != nil {
 		c.engine.Send(call)
 		return nil
@@ -116,6 +124,15 @@ func (c *connection) notify(w engine.Notice) {
 		c.open.end(w.Handle)
 	case engine.Quiet:
 		c.open.end(w.Handle)
+	case engine.Map:
+		if w.Outbox == nil {
+			c.making[w.ID] = true
+		} else if len(w.Outbox.GetHandle()) == 0 {
+			go c.mapByDescriptor(w)
+			return
+		}
+	case engine.Unmap:
+		c.takeBackLocked(w.ID)
 	case engine.Broken:
 		c.endLocked(errors.New(w.Why))
 		return

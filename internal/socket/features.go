@@ -23,12 +23,13 @@ const (
 	FeatureSum       = "sum"
 	FeatureRoll      = "roll"
 	FeatureAlive     = "alive"
+	FeatureOutbox    = "outbox"
 )
 
 // features lists those of this build. A released feature stays.
 var features = []string{
 	FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing, FeatureRows, FeatureContact, FeatureGoodbye, FeatureParts, FeatureMovable,
-	FeatureSum, FeatureRoll, FeatureAlive,
+	FeatureSum, FeatureRoll, FeatureAlive, FeatureOutbox,
 }
 
 // features checks that the node has what an engine needs.

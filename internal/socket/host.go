@@ -59,10 +59,11 @@ type Attachment struct {
 	// engine.proto.
 	Memory     []*rdma.Memory
 	SlotBytes  uint64
-	Unexported string // why an engine with a ring has not exported its cache
-	Unsummed   string // why it does not sum its cache
-	HostMemory bool   // its cache is not on a GPU
-	Facts      []Fact // sorted by name
+	Unexported string             // why an engine with a ring has not exported its cache
+	Unsummed   string             // why it does not sum its cache
+	HostMemory bool               // its cache is not on a GPU
+	Links      *messages.GpuLinks // nil unless it carries out engine.Map
+	Facts      []Fact             // sorted by name
 	Addresses  []string
 	ValueBytes int  // size of each room's inline value
 	Hashes     bool // rooms carry a hash of their prompt

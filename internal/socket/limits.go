@@ -69,6 +69,12 @@ const (
 	// only one of them expires, so the engine is not blamed for the pause.
 	shareWaitSteps = 10
 
+	// borrowWait is how long a node waits for the descriptor of an outbox. The lending node answers at once, unless it is stopped.
+	borrowWait = 5 * time.Second
+
+	// lenderBytes is the size of the random name of a lending socket, which nobody can guess and take first.
+	lenderBytes = 16
+
 	// acceptPause is the delay before the next accept when the process has run out of descriptors.
 	acceptPause = 50 * time.Millisecond
 

@@ -29,12 +29,20 @@ func write(w engine.Notice) *api.ToEngine {
 		}}}
 	case engine.Order:
 		return &api.ToEngine{Body: &api.ToEngine_Order{Order: &api.Order{
-			Id: w.ID, Room: w.Room.Room, Scatter: w.Scatter, Offset: w.Offset, Bytes: w.Bytes, Pieces: w.Table.Pieces, Units: w.Table.Units,
+			Id: w.ID, Room: w.Room.Room, Scatter: w.Scatter, Outbox: w.Outbox, Offset: w.Offset, Bytes: w.Bytes, Pieces: w.Table.Pieces, Units: w.Table.Units,
 		}}}
 	case engine.SumOrder:
 		return &api.ToEngine{Body: &api.ToEngine_Sum{Sum: &api.Sum{
 			Id: w.ID, Room: w.Room.Room, Columns: w.Columns, Pieces: w.Table.Pieces, Units: w.Table.Units,
 		}}}
+	case engine.Map:
+		m := &api.Map{Id: w.ID, Fabric: w.Fabric}
+		if o := w.Outbox; o != nil {
+			m.Outbox = &api.Outbox{Name: o.GetName(), Bytes: o.GetBytes(), Slots: o.GetSlots(), Handle: o.GetHandle(), Fabric: o.GetFabric(), Kept: o.GetKept()}
+		}
+		return &api.ToEngine{Body: &api.ToEngine_Map{Map: m}}
+	case engine.Unmap:
+		return &api.ToEngine{Body: &api.ToEngine_Unmap{Unmap: &api.Unmap{Id: w.ID}}}
 	case engine.Pair:
 		return &api.ToEngine{Body: &api.ToEngine_Pair{Pair: pair(w)}}
 	}

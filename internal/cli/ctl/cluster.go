@@ -119,7 +119,7 @@ func pairDetail(p status.Pair) string {
 		notes = append(notes, railNotes(l)...)
 	}
 	for _, path := range p.Paths {
-		notes = append(notes, prefixed("not direct: ", path.Why), prefixed("unchecked: ", path.Unchecked))
+		notes = append(notes, prefixed("not direct: ", path.Why), prefixed("not over a link of the GPUs: ", path.Unlinked), prefixed("unchecked: ", path.Unchecked))
 	}
 	if f := p.LastFailure; f != nil {
 		notes = append(notes, fmt.Sprintf("last failure %s, room %d (%s): %s", ago(f.Time), f.Room, f.Class, f.Text))

@@ -89,10 +89,11 @@ type Pair struct {
 // Path is a way that the caches of a pair take.
 type Path struct {
 	Provider string `json:"provider"`
-	Path     string `json:"path"`          // "mapped", "direct" or "ring"
+	Path     string `json:"path"`          // "mapped", "peer", "fabric", "direct" or "ring"
 	Why      string `json:"why,omitempty"` // for "ring": why not direct
 
 	Unchecked string `json:"unchecked,omitempty"` // why its caches are not verified
+	Unlinked  string `json:"unlinked,omitempty"`  // why not "peer" or "fabric", if the GPUs have a link or a setting asks for one
 }
 
 // Count compares how many engines of an instance are known with how many it needs.
@@ -145,6 +146,8 @@ type Counters struct {
 	// What the node has sent on each path, for pairs in which an engine has a ring.
 	DirectBytes uint64 `json:"direct_bytes"`
 	RingBytes   uint64 `json:"ring_bytes"`
+	PeerBytes   uint64 `json:"peer_bytes"`
+	FabricBytes uint64 `json:"fabric_bytes"`
 	// FarBytes counts the bytes of this node's GPUs that a port has carried although another is nearer.
 	FarBytes uint64 `json:"far_bytes"`
 }

@@ -95,6 +95,7 @@ type ToNode struct {
 	//	*ToNode_Goodbye
 	//	*ToNode_Roll
 	//	*ToNode_Alive
+	//	*ToNode_Mapped
 	Body          isToNode_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -245,6 +246,15 @@ func (x *ToNode) GetAlive() *Alive {
 	return nil
 }
 
+func (x *ToNode) GetMapped() *Mapped {
+	if x != nil {
+		if x, ok := x.Body.(*ToNode_Mapped); ok {
+			return x.Mapped
+		}
+	}
+	return nil
+}
+
 type isToNode_Body interface {
 	isToNode_Body()
 }
@@ -297,6 +307,10 @@ type ToNode_Alive struct {
 	Alive *Alive `protobuf:"bytes,12,opt,name=alive,proto3,oneof"`
 }
 
+type ToNode_Mapped struct {
+	Mapped *Mapped `protobuf:"bytes,13,opt,name=mapped,proto3,oneof"`
+}
+
 func (*ToNode_Attach) isToNode_Body() {}
 
 func (*ToNode_Open) isToNode_Body() {}
@@ -321,6 +335,8 @@ func (*ToNode_Roll) isToNode_Body() {}
 
 func (*ToNode_Alive) isToNode_Body() {}
 
+func (*ToNode_Mapped) isToNode_Body() {}
+
 // An engine ignores a ToEngine whose body it does not know. One without a body is a sign of life.
 type ToEngine struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -340,6 +356,8 @@ type ToEngine struct {
 	//	*ToEngine_Released
 	//	*ToEngine_Goodbye
 	//	*ToEngine_Sum
+	//	*ToEngine_Map
+	//	*ToEngine_Unmap
 	Body          isToEngine_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -508,6 +526,24 @@ func (x *ToEngine) GetSum() *Sum {
 	return nil
 }
 
+func (x *ToEngine) GetMap() *Map {
+	if x != nil {
+		if x, ok := x.Body.(*ToEngine_Map); ok {
+			return x.Map
+		}
+	}
+	return nil
+}
+
+func (x *ToEngine) GetUnmap() *Unmap {
+	if x != nil {
+		if x, ok := x.Body.(*ToEngine_Unmap); ok {
+			return x.Unmap
+		}
+	}
+	return nil
+}
+
 type isToEngine_Body interface {
 	isToEngine_Body()
 }
@@ -568,6 +604,14 @@ type ToEngine_Sum struct {
 	Sum *Sum `protobuf:"bytes,14,opt,name=sum,proto3,oneof"`
 }
 
+type ToEngine_Map struct {
+	Map *Map `protobuf:"bytes,15,opt,name=map,proto3,oneof"`
+}
+
+type ToEngine_Unmap struct {
+	Unmap *Unmap `protobuf:"bytes,16,opt,name=unmap,proto3,oneof"`
+}
+
 func (*ToEngine_Attached) isToEngine_Body() {}
 
 func (*ToEngine_Refused) isToEngine_Body() {}
@@ -595,6 +639,10 @@ func (*ToEngine_Released) isToEngine_Body() {}
 func (*ToEngine_Goodbye) isToEngine_Body() {}
 
 func (*ToEngine_Sum) isToEngine_Body() {}
+
+func (*ToEngine_Map) isToEngine_Body() {}
+
+func (*ToEngine_Unmap) isToEngine_Body() {}
 
 // Rank holds an engine's position in its instance, or the instance's parallel sizes.
 type Rank struct {
@@ -717,6 +765,7 @@ type Attach struct {
 	//	roll:       Roll. As with expect, an engine need not list this. A node without it also ignores the fields concurrent,
 	//	            portable_hash, granted_limit_ms and opened_limit_ms.
 	//	alive:      Alive. As with expect, an engine need not list this.
+	//	outbox:     Ring.links, Map, Mapped, Unmap and Order.outbox. As with expect, an engine need not list this.
 	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
 	Ring          *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"`        // set if the node cannot map the cache
 	Goodbye       bool     `protobuf:"varint,19,opt,name=goodbye,proto3" json:"goodbye,omitempty"` // the engine sends Goodbye before a planned end, so any other end is shown as a loss
@@ -981,6 +1030,7 @@ type Ring struct {
 	Sums          bool                   `protobuf:"varint,5,opt,name=sums,proto3" json:"sums,omitempty"`                               // the engine carries out Sum, so that its rooms can be verified
 	Unsummed      string                 `protobuf:"bytes,6,opt,name=unsummed,proto3" json:"unsummed,omitempty"`                        // why it does not, for operators
 	HostMemory    bool                   `protobuf:"varint,7,opt,name=host_memory,json=hostMemory,proto3" json:"host_memory,omitempty"` // the cache is not on a GPU, so the setting verify treats it as a mapped one
+	Links         *GpuLinks              `protobuf:"bytes,8,opt,name=links,proto3" json:"links,omitempty"`                              // set if the engine carries out Map
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1064,6 +1114,337 @@ func (x *Ring) GetHostMemory() bool {
 	return false
 }
 
+func (x *Ring) GetLinks() *GpuLinks {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+// GpuLinks says which GPUs can read this engine's GPU over NVLink or xGMI. Each name has at most 32 bytes, and is unique
+// among all hosts.
+type GpuLinks struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`           // names the GPU
+	Linked        [][]byte               `protobuf:"bytes,2,rep,name=linked,proto3" json:"linked,omitempty"`   // at most 64 GPUs of this host. If there are any, the GPU itself is one of them
+	Domain        []byte                 `protobuf:"bytes,3,opt,name=domain,proto3" json:"domain,omitempty"`   // names the GPUs that share fabric handles, if this process can use those
+	Unknown       string                 `protobuf:"bytes,4,opt,name=unknown,proto3" json:"unknown,omitempty"` // why `linked` or `domain` is empty, for operators
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GpuLinks) Reset() {
+	*x = GpuLinks{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GpuLinks) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GpuLinks) ProtoMessage() {}
+
+func (x *GpuLinks) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GpuLinks.ProtoReflect.Descriptor instead.
+func (*GpuLinks) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *GpuLinks) GetId() []byte {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *GpuLinks) GetLinked() [][]byte {
+	if x != nil {
+		return x.Linked
+	}
+	return nil
+}
+
+func (x *GpuLinks) GetDomain() []byte {
+	if x != nil {
+		return x.Domain
+	}
+	return nil
+}
+
+func (x *GpuLinks) GetUnknown() string {
+	if x != nil {
+		return x.Unknown
+	}
+	return ""
+}
+
+// Outbox is a ring on a prefill engine's GPU. Prefill gathers into its slots, which have Ring.slot_bytes each, and decode
+// scatters from there. Its last 4096 bytes are random, and never change.
+type Outbox struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // the SHA-256 of those bytes
+	Bytes         uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Slots         uint32                 `protobuf:"varint,3,opt,name=slots,proto3" json:"slots,omitempty"`
+	Handle        []byte                 `protobuf:"bytes,4,opt,name=handle,proto3" json:"handle,omitempty"`  // the driver's, at most 64 bytes. Without it, a descriptor accompanies the message
+	Fabric        bool                   `protobuf:"varint,5,opt,name=fabric,proto3" json:"fabric,omitempty"` // the handle is a fabric handle
+	Kept          bool                   `protobuf:"varint,6,opt,name=kept,proto3" json:"kept,omitempty"`     // the driver cannot free the memory while others map it, so the engine never makes a second outbox
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Outbox) Reset() {
+	*x = Outbox{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Outbox) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Outbox) ProtoMessage() {}
+
+func (x *Outbox) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Outbox.ProtoReflect.Descriptor instead.
+func (*Outbox) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Outbox) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *Outbox) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *Outbox) GetSlots() uint32 {
+	if x != nil {
+		return x.Slots
+	}
+	return 0
+}
+
+func (x *Outbox) GetHandle() []byte {
+	if x != nil {
+		return x.Handle
+	}
+	return nil
+}
+
+func (x *Outbox) GetFabric() bool {
+	if x != nil {
+		return x.Fabric
+	}
+	return false
+}
+
+func (x *Outbox) GetKept() bool {
+	if x != nil {
+		return x.Kept
+	}
+	return false
+}
+
+// Map tells the engine to make an outbox, or to map another engine's for reading. It then compares the outbox's name with
+// its last bytes. Mapped answers it. An Order or a Sum must never wait for a Map or an Unmap, since those may hang in the
+// driver. When the attachment ends, the engine unmaps all outboxes after its open orders.
+type Map struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`         // from the numbers of Order and Sum
+	Outbox        *Outbox                `protobuf:"bytes,2,opt,name=outbox,proto3" json:"outbox,omitempty"`  // the one to map
+	Fabric        bool                   `protobuf:"varint,3,opt,name=fabric,proto3" json:"fabric,omitempty"` // without `outbox`: export the new one by a fabric handle
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Map) Reset() {
+	*x = Map{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Map) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Map) ProtoMessage() {}
+
+func (x *Map) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Map.ProtoReflect.Descriptor instead.
+func (*Map) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *Map) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Map) GetOutbox() *Outbox {
+	if x != nil {
+		return x.Outbox
+	}
+	return nil
+}
+
+func (x *Map) GetFabric() bool {
+	if x != nil {
+		return x.Fabric
+	}
+	return false
+}
+
+type Mapped struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Outbox        *Outbox                `protobuf:"bytes,2,opt,name=outbox,proto3" json:"outbox,omitempty"` // the one that the engine has made
+	Error         string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`   // if set, nothing is mapped
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Mapped) Reset() {
+	*x = Mapped{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Mapped) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Mapped) ProtoMessage() {}
+
+func (x *Mapped) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Mapped.ProtoReflect.Descriptor instead.
+func (*Mapped) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Mapped) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Mapped) GetOutbox() *Outbox {
+	if x != nil {
+		return x.Outbox
+	}
+	return nil
+}
+
+func (x *Mapped) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+// Unmap undoes a Map that has succeeded. No order for that outbox is open. It gets no reply.
+type Unmap struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Unmap) Reset() {
+	*x = Unmap{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Unmap) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Unmap) ProtoMessage() {}
+
+func (x *Unmap) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Unmap.ProtoReflect.Descriptor instead.
+func (*Unmap) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *Unmap) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
 // Order tells the engine to copy between its cache and one slot of its ring. Done answers it. The node does
 // not wait for that answer: Complete or Quiet may follow while orders of the room are open. The engine must
 // keep a room's pages until the earlier orders of that room have ended. Open orders may run at the same time.
@@ -1082,14 +1463,15 @@ type Order struct {
 	// of `bytes` bytes at offset + u*unit_stride + i*stride0 + j*stride1 in the region. In the slot the rows
 	// follow each other in that order, without gaps, from byte `at`, which is a multiple of 16.
 	Pieces        []byte `protobuf:"bytes,6,opt,name=pieces,proto3" json:"pieces,omitempty"`
-	Units         []byte `protobuf:"bytes,7,opt,name=units,proto3" json:"units,omitempty"` // at most 32768 numbers of pages or state slots, 4 bytes each, little endian
+	Units         []byte `protobuf:"bytes,7,opt,name=units,proto3" json:"units,omitempty"`    // at most 32768 numbers of pages or state slots, 4 bytes each, little endian
+	Outbox        uint64 `protobuf:"varint,8,opt,name=outbox,proto3" json:"outbox,omitempty"` // if not 0, the slot is not in the ring, but in the outbox of the Map with this id
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Order) Reset() {
 	*x = Order{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1101,7 +1483,7 @@ func (x *Order) String() string {
 func (*Order) ProtoMessage() {}
 
 func (x *Order) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1114,7 +1496,7 @@ func (x *Order) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Order.ProtoReflect.Descriptor instead.
 func (*Order) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{7}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Order) GetId() uint64 {
@@ -1166,6 +1548,13 @@ func (x *Order) GetUnits() []byte {
 	return nil
 }
 
+func (x *Order) GetOutbox() uint64 {
+	if x != nil {
+		return x.Outbox
+	}
+	return 0
+}
+
 // Sum orders the engine to read rows of its cache, and to answer with their checksums in Done.sums. It takes no slot,
 // and starts after the earlier orders have ended. As with an Order, the room's pages stay until it has ended.
 // At most 4 are open at a time, and each covers at most 256 MiB.
@@ -1191,7 +1580,7 @@ type Sum struct {
 
 func (x *Sum) Reset() {
 	*x = Sum{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1203,7 +1592,7 @@ func (x *Sum) String() string {
 func (*Sum) ProtoMessage() {}
 
 func (x *Sum) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1216,7 +1605,7 @@ func (x *Sum) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sum.ProtoReflect.Descriptor instead.
 func (*Sum) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{8}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Sum) GetId() uint64 {
@@ -1266,7 +1655,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1278,7 +1667,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1291,7 +1680,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{9}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Done) GetOrders() []uint64 {
@@ -1329,7 +1718,7 @@ type Summed struct {
 
 func (x *Summed) Reset() {
 	*x = Summed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1341,7 +1730,7 @@ func (x *Summed) String() string {
 func (*Summed) ProtoMessage() {}
 
 func (x *Summed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1354,7 +1743,7 @@ func (x *Summed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Summed.ProtoReflect.Descriptor instead.
 func (*Summed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{10}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Summed) GetOrder() uint64 {
@@ -1394,7 +1783,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1406,7 +1795,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1419,7 +1808,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{11}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Device) GetRegion() uint32 {
@@ -1477,7 +1866,7 @@ type Model struct {
 
 func (x *Model) Reset() {
 	*x = Model{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1489,7 +1878,7 @@ func (x *Model) String() string {
 func (*Model) ProtoMessage() {}
 
 func (x *Model) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1502,7 +1891,7 @@ func (x *Model) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Model.ProtoReflect.Descriptor instead.
 func (*Model) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{12}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Model) GetId() string {
@@ -1545,7 +1934,7 @@ type Fact struct {
 
 func (x *Fact) Reset() {
 	*x = Fact{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1557,7 +1946,7 @@ func (x *Fact) String() string {
 func (*Fact) ProtoMessage() {}
 
 func (x *Fact) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1570,7 +1959,7 @@ func (x *Fact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fact.ProtoReflect.Descriptor instead.
 func (*Fact) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{13}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Fact) GetName() string {
@@ -1617,7 +2006,7 @@ type Component struct {
 
 func (x *Component) Reset() {
 	*x = Component{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1629,7 +2018,7 @@ func (x *Component) String() string {
 func (*Component) ProtoMessage() {}
 
 func (x *Component) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1642,7 +2031,7 @@ func (x *Component) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Component.ProtoReflect.Descriptor instead.
 func (*Component) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{14}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Component) GetName() string {
@@ -1762,7 +2151,7 @@ type Tensor struct {
 
 func (x *Tensor) Reset() {
 	*x = Tensor{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1774,7 +2163,7 @@ func (x *Tensor) String() string {
 func (*Tensor) ProtoMessage() {}
 
 func (x *Tensor) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1787,7 +2176,7 @@ func (x *Tensor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tensor.ProtoReflect.Descriptor instead.
 func (*Tensor) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{15}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Tensor) GetComponent() string {
@@ -1858,7 +2247,7 @@ type Layer struct {
 
 func (x *Layer) Reset() {
 	*x = Layer{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1870,7 +2259,7 @@ func (x *Layer) String() string {
 func (*Layer) ProtoMessage() {}
 
 func (x *Layer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1883,7 +2272,7 @@ func (x *Layer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layer.ProtoReflect.Descriptor instead.
 func (*Layer) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{16}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Layer) GetLayer() uint32 {
@@ -1927,7 +2316,7 @@ type Pages struct {
 
 func (x *Pages) Reset() {
 	*x = Pages{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1939,7 +2328,7 @@ func (x *Pages) String() string {
 func (*Pages) ProtoMessage() {}
 
 func (x *Pages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1952,7 +2341,7 @@ func (x *Pages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pages.ProtoReflect.Descriptor instead.
 func (*Pages) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Pages) GetWindow() uint64 {
@@ -2011,7 +2400,7 @@ type Open struct {
 
 func (x *Open) Reset() {
 	*x = Open{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2023,7 +2412,7 @@ func (x *Open) String() string {
 func (*Open) ProtoMessage() {}
 
 func (x *Open) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2036,7 +2425,7 @@ func (x *Open) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Open.ProtoReflect.Descriptor instead.
 func (*Open) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Open) GetHandle() uint64 {
@@ -2143,7 +2532,7 @@ type Chunk struct {
 
 func (x *Chunk) Reset() {
 	*x = Chunk{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2155,7 +2544,7 @@ func (x *Chunk) String() string {
 func (*Chunk) ProtoMessage() {}
 
 func (x *Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2168,7 +2557,7 @@ func (x *Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
 func (*Chunk) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Chunk) GetHandle() uint64 {
@@ -2237,7 +2626,7 @@ type Prefill struct {
 
 func (x *Prefill) Reset() {
 	*x = Prefill{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2249,7 +2638,7 @@ func (x *Prefill) String() string {
 func (*Prefill) ProtoMessage() {}
 
 func (x *Prefill) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2262,7 +2651,7 @@ func (x *Prefill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prefill.ProtoReflect.Descriptor instead.
 func (*Prefill) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Prefill) GetInstance() string {
@@ -2305,7 +2694,7 @@ type Reach struct {
 
 func (x *Reach) Reset() {
 	*x = Reach{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2317,7 +2706,7 @@ func (x *Reach) String() string {
 func (*Reach) ProtoMessage() {}
 
 func (x *Reach) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2330,7 +2719,7 @@ func (x *Reach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reach.ProtoReflect.Descriptor instead.
 func (*Reach) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Reach) GetJoin() string {
@@ -2374,7 +2763,7 @@ type Receive struct {
 
 func (x *Receive) Reset() {
 	*x = Receive{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2386,7 +2775,7 @@ func (x *Receive) String() string {
 func (*Receive) ProtoMessage() {}
 
 func (x *Receive) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2399,7 +2788,7 @@ func (x *Receive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receive.ProtoReflect.Descriptor instead.
 func (*Receive) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Receive) GetHandle() uint64 {
@@ -2523,7 +2912,7 @@ type Roll struct {
 
 func (x *Roll) Reset() {
 	*x = Roll{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2535,7 +2924,7 @@ func (x *Roll) String() string {
 func (*Roll) ProtoMessage() {}
 
 func (x *Roll) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2548,7 +2937,7 @@ func (x *Roll) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roll.ProtoReflect.Descriptor instead.
 func (*Roll) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Roll) GetRooms() []uint64 {
@@ -2572,7 +2961,7 @@ type Expect struct {
 
 func (x *Expect) Reset() {
 	*x = Expect{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2584,7 +2973,7 @@ func (x *Expect) String() string {
 func (*Expect) ProtoMessage() {}
 
 func (x *Expect) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2597,7 +2986,7 @@ func (x *Expect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expect.ProtoReflect.Descriptor instead.
 func (*Expect) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Expect) GetRoom() uint64 {
@@ -2632,7 +3021,7 @@ type Starved struct {
 
 func (x *Starved) Reset() {
 	*x = Starved{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2644,7 +3033,7 @@ func (x *Starved) String() string {
 func (*Starved) ProtoMessage() {}
 
 func (x *Starved) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2657,7 +3046,7 @@ func (x *Starved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Starved.ProtoReflect.Descriptor instead.
 func (*Starved) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Starved) GetStarved() bool {
@@ -2682,7 +3071,7 @@ type Abort struct {
 
 func (x *Abort) Reset() {
 	*x = Abort{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2694,7 +3083,7 @@ func (x *Abort) String() string {
 func (*Abort) ProtoMessage() {}
 
 func (x *Abort) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2707,7 +3096,7 @@ func (x *Abort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Abort.ProtoReflect.Descriptor instead.
 func (*Abort) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Abort) GetHandle() uint64 {
@@ -2758,7 +3147,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2770,7 +3159,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2783,7 +3172,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Attached) GetVersion() uint32 {
@@ -2845,7 +3234,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2857,7 +3246,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2870,7 +3259,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Held) GetHandle() uint64 {
@@ -2898,7 +3287,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2910,7 +3299,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2923,7 +3312,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Refused) GetReasons() []*Reason {
@@ -2952,7 +3341,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2964,7 +3353,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2977,7 +3366,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Reason) GetField() string {
@@ -3023,7 +3412,7 @@ type Pair struct {
 
 func (x *Pair) Reset() {
 	*x = Pair{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3035,7 +3424,7 @@ func (x *Pair) String() string {
 func (*Pair) ProtoMessage() {}
 
 func (x *Pair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3048,7 +3437,7 @@ func (x *Pair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pair.ProtoReflect.Descriptor instead.
 func (*Pair) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Pair) GetPrefill() string {
@@ -3099,7 +3488,7 @@ type PairReason struct {
 
 func (x *PairReason) Reset() {
 	*x = PairReason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3111,7 +3500,7 @@ func (x *PairReason) String() string {
 func (*PairReason) ProtoMessage() {}
 
 func (x *PairReason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3124,7 +3513,7 @@ func (x *PairReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PairReason.ProtoReflect.Descriptor instead.
 func (*PairReason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PairReason) GetField() string {
@@ -3173,7 +3562,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3185,7 +3574,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3198,7 +3587,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Granted) GetHandle() uint64 {
@@ -3227,7 +3616,7 @@ type Sources struct {
 
 func (x *Sources) Reset() {
 	*x = Sources{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3239,7 +3628,7 @@ func (x *Sources) String() string {
 func (*Sources) ProtoMessage() {}
 
 func (x *Sources) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3252,7 +3641,7 @@ func (x *Sources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sources.ProtoReflect.Descriptor instead.
 func (*Sources) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Sources) GetHandle() uint64 {
@@ -3281,7 +3670,7 @@ type Complete struct {
 
 func (x *Complete) Reset() {
 	*x = Complete{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3293,7 +3682,7 @@ func (x *Complete) String() string {
 func (*Complete) ProtoMessage() {}
 
 func (x *Complete) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3306,7 +3695,7 @@ func (x *Complete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Complete.ProtoReflect.Descriptor instead.
 func (*Complete) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Complete) GetHandle() uint64 {
@@ -3343,7 +3732,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3355,7 +3744,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3368,7 +3757,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Failed) GetHandle() uint64 {
@@ -3409,7 +3798,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3421,7 +3810,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3434,7 +3823,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Quiet) GetHandle() uint64 {
@@ -3455,7 +3844,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3467,7 +3856,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3480,7 +3869,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{43}
 }
 
 // Offered reports that prefill has begun a request. The engine may receive it into spare pages
@@ -3499,7 +3888,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3511,7 +3900,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3524,7 +3913,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -3575,7 +3964,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3587,7 +3976,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3600,7 +3989,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{40}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Shared) GetNode() string {
@@ -3614,7 +4003,7 @@ var File_kvferry_engine_v1_engine_proto protoreflect.FileDescriptor
 
 const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
-	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xf7\x04\n" +
+	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xac\x05\n" +
 	"\x06ToNode\x123\n" +
 	"\x06attach\x18\x01 \x01(\v2\x19.kvferry.engine.v1.AttachH\x00R\x06attach\x12-\n" +
 	"\x04open\x18\x02 \x01(\v2\x17.kvferry.engine.v1.OpenH\x00R\x04open\x120\n" +
@@ -3628,8 +4017,9 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\agoodbye\x18\n" +
 	" \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbye\x12-\n" +
 	"\x04roll\x18\v \x01(\v2\x17.kvferry.engine.v1.RollH\x00R\x04roll\x120\n" +
-	"\x05alive\x18\f \x01(\v2\x18.kvferry.engine.v1.AliveH\x00R\x05aliveB\x06\n" +
-	"\x04body\"\x84\x06\n" +
+	"\x05alive\x18\f \x01(\v2\x18.kvferry.engine.v1.AliveH\x00R\x05alive\x123\n" +
+	"\x06mapped\x18\r \x01(\v2\x19.kvferry.engine.v1.MappedH\x00R\x06mappedB\x06\n" +
+	"\x04body\"\xe2\x06\n" +
 	"\bToEngine\x129\n" +
 	"\battached\x18\x01 \x01(\v2\x1b.kvferry.engine.v1.AttachedH\x00R\battached\x126\n" +
 	"\arefused\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.RefusedH\x00R\arefused\x12-\n" +
@@ -3645,7 +4035,9 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x05order\x18\v \x01(\v2\x18.kvferry.engine.v1.OrderH\x00R\x05order\x129\n" +
 	"\breleased\x18\f \x01(\v2\x1b.kvferry.engine.v1.ReleasedH\x00R\breleased\x126\n" +
 	"\agoodbye\x18\r \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbye\x12*\n" +
-	"\x03sum\x18\x0e \x01(\v2\x16.kvferry.engine.v1.SumH\x00R\x03sumB\x06\n" +
+	"\x03sum\x18\x0e \x01(\v2\x16.kvferry.engine.v1.SumH\x00R\x03sum\x12*\n" +
+	"\x03map\x18\x0f \x01(\v2\x16.kvferry.engine.v1.MapH\x00R\x03map\x120\n" +
+	"\x05unmap\x18\x10 \x01(\v2\x18.kvferry.engine.v1.UnmapH\x00R\x05unmapB\x06\n" +
 	"\x04body\"F\n" +
 	"\x04Rank\x12\x0e\n" +
 	"\x02dp\x18\x01 \x01(\rR\x02dp\x12\x0e\n" +
@@ -3675,7 +4067,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x04ring\x18\x12 \x01(\v2\x17.kvferry.engine.v1.RingR\x04ring\x12\x18\n" +
 	"\agoodbye\x18\x13 \x01(\bR\agoodbye\"\t\n" +
 	"\aGoodbye\"\a\n" +
-	"\x05Alive\"\xbe\x01\n" +
+	"\x05Alive\"\xf1\x01\n" +
 	"\x04Ring\x12\x1d\n" +
 	"\n" +
 	"slot_bytes\x18\x01 \x01(\x04R\tslotBytes\x12\x14\n" +
@@ -3687,7 +4079,30 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x04sums\x18\x05 \x01(\bR\x04sums\x12\x1a\n" +
 	"\bunsummed\x18\x06 \x01(\tR\bunsummed\x12\x1f\n" +
 	"\vhost_memory\x18\a \x01(\bR\n" +
-	"hostMemory\"\xa1\x01\n" +
+	"hostMemory\x121\n" +
+	"\x05links\x18\b \x01(\v2\x1b.kvferry.engine.v1.GpuLinksR\x05links\"d\n" +
+	"\bGpuLinks\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\fR\x02id\x12\x16\n" +
+	"\x06linked\x18\x02 \x03(\fR\x06linked\x12\x16\n" +
+	"\x06domain\x18\x03 \x01(\fR\x06domain\x12\x18\n" +
+	"\aunknown\x18\x04 \x01(\tR\aunknown\"\x8c\x01\n" +
+	"\x06Outbox\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x14\n" +
+	"\x05slots\x18\x03 \x01(\rR\x05slots\x12\x16\n" +
+	"\x06handle\x18\x04 \x01(\fR\x06handle\x12\x16\n" +
+	"\x06fabric\x18\x05 \x01(\bR\x06fabric\x12\x12\n" +
+	"\x04kept\x18\x06 \x01(\bR\x04kept\"`\n" +
+	"\x03Map\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
+	"\x06outbox\x18\x02 \x01(\v2\x19.kvferry.engine.v1.OutboxR\x06outbox\x12\x16\n" +
+	"\x06fabric\x18\x03 \x01(\bR\x06fabric\"a\n" +
+	"\x06Mapped\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
+	"\x06outbox\x18\x02 \x01(\v2\x19.kvferry.engine.v1.OutboxR\x06outbox\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\x17\n" +
+	"\x05Unmap\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\"\xb9\x01\n" +
 	"\x05Order\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x18\n" +
@@ -3695,7 +4110,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x06offset\x18\x04 \x01(\x04R\x06offset\x12\x14\n" +
 	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\x12\x16\n" +
 	"\x06pieces\x18\x06 \x01(\fR\x06pieces\x12\x14\n" +
-	"\x05units\x18\a \x01(\fR\x05units\"q\n" +
+	"\x05units\x18\a \x01(\fR\x05units\x12\x16\n" +
+	"\x06outbox\x18\b \x01(\x04R\x06outbox\"q\n" +
 	"\x03Sum\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x18\n" +
@@ -3915,7 +4331,7 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(Role)(0),          // 0: kvferry.engine.v1.Role
 	(*ToNode)(nil),     // 1: kvferry.engine.v1.ToNode
@@ -3925,94 +4341,105 @@ var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(*Goodbye)(nil),    // 5: kvferry.engine.v1.Goodbye
 	(*Alive)(nil),      // 6: kvferry.engine.v1.Alive
 	(*Ring)(nil),       // 7: kvferry.engine.v1.Ring
-	(*Order)(nil),      // 8: kvferry.engine.v1.Order
-	(*Sum)(nil),        // 9: kvferry.engine.v1.Sum
-	(*Done)(nil),       // 10: kvferry.engine.v1.Done
-	(*Summed)(nil),     // 11: kvferry.engine.v1.Summed
-	(*Device)(nil),     // 12: kvferry.engine.v1.Device
-	(*Model)(nil),      // 13: kvferry.engine.v1.Model
-	(*Fact)(nil),       // 14: kvferry.engine.v1.Fact
-	(*Component)(nil),  // 15: kvferry.engine.v1.Component
-	(*Tensor)(nil),     // 16: kvferry.engine.v1.Tensor
-	(*Layer)(nil),      // 17: kvferry.engine.v1.Layer
-	(*Pages)(nil),      // 18: kvferry.engine.v1.Pages
-	(*Open)(nil),       // 19: kvferry.engine.v1.Open
-	(*Chunk)(nil),      // 20: kvferry.engine.v1.Chunk
-	(*Prefill)(nil),    // 21: kvferry.engine.v1.Prefill
-	(*Reach)(nil),      // 22: kvferry.engine.v1.Reach
-	(*Receive)(nil),    // 23: kvferry.engine.v1.Receive
-	(*Roll)(nil),       // 24: kvferry.engine.v1.Roll
-	(*Expect)(nil),     // 25: kvferry.engine.v1.Expect
-	(*Starved)(nil),    // 26: kvferry.engine.v1.Starved
-	(*Abort)(nil),      // 27: kvferry.engine.v1.Abort
-	(*Attached)(nil),   // 28: kvferry.engine.v1.Attached
-	(*Held)(nil),       // 29: kvferry.engine.v1.Held
-	(*Refused)(nil),    // 30: kvferry.engine.v1.Refused
-	(*Reason)(nil),     // 31: kvferry.engine.v1.Reason
-	(*Pair)(nil),       // 32: kvferry.engine.v1.Pair
-	(*PairReason)(nil), // 33: kvferry.engine.v1.PairReason
-	(*Granted)(nil),    // 34: kvferry.engine.v1.Granted
-	(*Sources)(nil),    // 35: kvferry.engine.v1.Sources
-	(*Complete)(nil),   // 36: kvferry.engine.v1.Complete
-	(*Failed)(nil),     // 37: kvferry.engine.v1.Failed
-	(*Quiet)(nil),      // 38: kvferry.engine.v1.Quiet
-	(*Released)(nil),   // 39: kvferry.engine.v1.Released
-	(*Offered)(nil),    // 40: kvferry.engine.v1.Offered
-	(*Shared)(nil),     // 41: kvferry.engine.v1.Shared
+	(*GpuLinks)(nil),   // 8: kvferry.engine.v1.GpuLinks
+	(*Outbox)(nil),     // 9: kvferry.engine.v1.Outbox
+	(*Map)(nil),        // 10: kvferry.engine.v1.Map
+	(*Mapped)(nil),     // 11: kvferry.engine.v1.Mapped
+	(*Unmap)(nil),      // 12: kvferry.engine.v1.Unmap
+	(*Order)(nil),      // 13: kvferry.engine.v1.Order
+	(*Sum)(nil),        // 14: kvferry.engine.v1.Sum
+	(*Done)(nil),       // 15: kvferry.engine.v1.Done
+	(*Summed)(nil),     // 16: kvferry.engine.v1.Summed
+	(*Device)(nil),     // 17: kvferry.engine.v1.Device
+	(*Model)(nil),      // 18: kvferry.engine.v1.Model
+	(*Fact)(nil),       // 19: kvferry.engine.v1.Fact
+	(*Component)(nil),  // 20: kvferry.engine.v1.Component
+	(*Tensor)(nil),     // 21: kvferry.engine.v1.Tensor
+	(*Layer)(nil),      // 22: kvferry.engine.v1.Layer
+	(*Pages)(nil),      // 23: kvferry.engine.v1.Pages
+	(*Open)(nil),       // 24: kvferry.engine.v1.Open
+	(*Chunk)(nil),      // 25: kvferry.engine.v1.Chunk
+	(*Prefill)(nil),    // 26: kvferry.engine.v1.Prefill
+	(*Reach)(nil),      // 27: kvferry.engine.v1.Reach
+	(*Receive)(nil),    // 28: kvferry.engine.v1.Receive
+	(*Roll)(nil),       // 29: kvferry.engine.v1.Roll
+	(*Expect)(nil),     // 30: kvferry.engine.v1.Expect
+	(*Starved)(nil),    // 31: kvferry.engine.v1.Starved
+	(*Abort)(nil),      // 32: kvferry.engine.v1.Abort
+	(*Attached)(nil),   // 33: kvferry.engine.v1.Attached
+	(*Held)(nil),       // 34: kvferry.engine.v1.Held
+	(*Refused)(nil),    // 35: kvferry.engine.v1.Refused
+	(*Reason)(nil),     // 36: kvferry.engine.v1.Reason
+	(*Pair)(nil),       // 37: kvferry.engine.v1.Pair
+	(*PairReason)(nil), // 38: kvferry.engine.v1.PairReason
+	(*Granted)(nil),    // 39: kvferry.engine.v1.Granted
+	(*Sources)(nil),    // 40: kvferry.engine.v1.Sources
+	(*Complete)(nil),   // 41: kvferry.engine.v1.Complete
+	(*Failed)(nil),     // 42: kvferry.engine.v1.Failed
+	(*Quiet)(nil),      // 43: kvferry.engine.v1.Quiet
+	(*Released)(nil),   // 44: kvferry.engine.v1.Released
+	(*Offered)(nil),    // 45: kvferry.engine.v1.Offered
+	(*Shared)(nil),     // 46: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
-	19, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
-	20, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
-	23, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
-	27, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
-	25, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
-	26, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
-	10, // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
-	22, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
+	24, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
+	25, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
+	28, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
+	32, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
+	30, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
+	31, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
+	15, // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
+	27, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
 	5,  // 9: kvferry.engine.v1.ToNode.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	24, // 10: kvferry.engine.v1.ToNode.roll:type_name -> kvferry.engine.v1.Roll
+	29, // 10: kvferry.engine.v1.ToNode.roll:type_name -> kvferry.engine.v1.Roll
 	6,  // 11: kvferry.engine.v1.ToNode.alive:type_name -> kvferry.engine.v1.Alive
-	28, // 12: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
-	30, // 13: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
-	32, // 14: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
-	34, // 15: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
-	35, // 16: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
-	36, // 17: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
-	37, // 18: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
-	38, // 19: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	41, // 20: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	40, // 21: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
-	8,  // 22: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
-	39, // 23: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
-	5,  // 24: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	9,  // 25: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
-	0,  // 26: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
-	3,  // 27: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
-	3,  // 28: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
-	13, // 29: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	16, // 30: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
-	12, // 31: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
-	7,  // 32: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
-	11, // 33: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
-	14, // 34: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	15, // 35: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	17, // 36: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	18, // 37: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	21, // 38: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	18, // 39: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	21, // 40: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
-	21, // 41: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	29, // 42: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	18, // 43: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	31, // 44: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	33, // 45: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	21, // 46: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	47, // [47:47] is the sub-list for method output_type
-	47, // [47:47] is the sub-list for method input_type
-	47, // [47:47] is the sub-list for extension type_name
-	47, // [47:47] is the sub-list for extension extendee
-	0,  // [0:47] is the sub-list for field type_name
+	11, // 12: kvferry.engine.v1.ToNode.mapped:type_name -> kvferry.engine.v1.Mapped
+	33, // 13: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
+	35, // 14: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
+	37, // 15: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
+	39, // 16: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
+	40, // 17: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
+	41, // 18: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
+	42, // 19: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
+	43, // 20: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
+	46, // 21: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	45, // 22: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	13, // 23: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
+	44, // 24: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
+	5,  // 25: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
+	14, // 26: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
+	10, // 27: kvferry.engine.v1.ToEngine.map:type_name -> kvferry.engine.v1.Map
+	12, // 28: kvferry.engine.v1.ToEngine.unmap:type_name -> kvferry.engine.v1.Unmap
+	0,  // 29: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
+	3,  // 30: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
+	3,  // 31: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
+	18, // 32: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
+	21, // 33: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	17, // 34: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
+	7,  // 35: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
+	8,  // 36: kvferry.engine.v1.Ring.links:type_name -> kvferry.engine.v1.GpuLinks
+	9,  // 37: kvferry.engine.v1.Map.outbox:type_name -> kvferry.engine.v1.Outbox
+	9,  // 38: kvferry.engine.v1.Mapped.outbox:type_name -> kvferry.engine.v1.Outbox
+	16, // 39: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
+	19, // 40: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	20, // 41: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	22, // 42: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	23, // 43: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	26, // 44: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	23, // 45: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	26, // 46: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	26, // 47: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	34, // 48: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	23, // 49: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	36, // 50: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	38, // 51: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	26, // 52: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	53, // [53:53] is the sub-list for method output_type
+	53, // [53:53] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -4033,6 +4460,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToNode_Goodbye)(nil),
 		(*ToNode_Roll)(nil),
 		(*ToNode_Alive)(nil),
+		(*ToNode_Mapped)(nil),
 	}
 	file_kvferry_engine_v1_engine_proto_msgTypes[1].OneofWrappers = []any{
 		(*ToEngine_Attached)(nil),
@@ -4049,15 +4477,17 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToEngine_Released)(nil),
 		(*ToEngine_Goodbye)(nil),
 		(*ToEngine_Sum)(nil),
+		(*ToEngine_Map)(nil),
+		(*ToEngine_Unmap)(nil),
 	}
-	file_kvferry_engine_v1_engine_proto_msgTypes[20].OneofWrappers = []any{}
+	file_kvferry_engine_v1_engine_proto_msgTypes[25].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   41,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -79,6 +79,7 @@ function pairDetail(pair) {
       !['up', 'idle'].includes(link.state) && `link from ${link.node} to ${link.peer} is ${link.state}`,
       link.why && `${link.provider}: ${link.why}`, link.last_error && `last link error: ${link.last_error}`, ...railNotes(link)]),
     ...(pair.paths ?? []).map(({why}) => why && `not direct: ${why}`),
+    ...(pair.paths ?? []).map(({unlinked}) => unlinked && `not over a link of the GPUs: ${unlinked}`),
     ...(pair.paths ?? []).map(({unchecked}) => unchecked && `unchecked: ${unchecked}`),
   ]);
   const failure = pair.last_failure;

@@ -1,0 +1,63 @@
+package paths
+
+import (
+	"strings"
+	"testing"
+
+	"kvferry/messages"
+)
+
+// gpu returns an engine on a GPU. Each letter of linked is a GPU. allowed is the setting paths.
+func gpu(id, linked, domain, allowed string) Memory {
+	l := &messages.GpuLinks{Id: []byte(id), Domain: []byte(domain), Peer: strings.Contains(allowed, "peer"), Fabric: strings.Contains(allowed, "fabric")}
+	for _, other := range linked {
+		l.Linked = append(l.Linked, []byte{byte(other)})
+	}
+	return Memory{{}, {SlotBytes: 16, Verify: messages.Verify_VERIFY_ALL, Links: l}}
+}
+
+func TestOnlyLinkedAndVerifiedGPUsThatBothNodesAllowReadEachOther(t *testing.T) {
+	const both = "peer,fabric"
+	unsummed, noChannel := gpu("b", "ab", "", "peer"), gpu("b", "ab", "", both)
+	unsummed[1].Unsummed, noChannel[1].Links.Unknown = "no Triton", "no IMEX"
+	for _, c := range []struct {
+		from, to Memory
+		path     Path
+		why      string
+	}{
+		{gpu("a", "ab", "", "peer"), gpu("b", "ab", "", "peer"), Peer, ""},
+		{gpu("a", "ab", "", "peer"), gpu("a", "ab", "", "peer"), Peer, ""},
+		{gpu("a", "ab", "", both), gpu("b", "ab", "", both), Peer, ""},
+		{gpu("a", "ab", "x", "peer"), gpu("b", "ab", "x", both), Peer, ""},
+		{gpu("a", "ab", "x", both), gpu("b", "ab", "x", both), Fabric, ""},
+		{gpu("a", "", "x", "fabric"), gpu("c", "", "x", "fabric"), Fabric, ""},
+		{gpu("a", "", "", ""), gpu("b", "", "", ""), "", ""},
+		{gpu("a", "ab", "x", ""), gpu("c", "cd", "y", ""), "", ""},
+		{Memory{{}}, Memory{{}}, "", ""},
+		{gpu("a", "ab", "x", ""), gpu("b", "ab", "x", ""), "", `peer is not in the setting paths of both nodes; try it first with "python -m kvferry.selftest`},
+		{gpu("a", "ab", "", "peer"), gpu("b", "ab", "", ""), "", "peer is not in the setting paths of decode's node"},
+		{gpu("a", "ab", "", ""), gpu("b", "ab", "", "peer"), "", "peer is not in the setting paths of prefill's node"},
+		{gpu("a", "ab", "x", "peer"), gpu("c", "cd", "x", "peer"), "", "fabric is not in the setting paths of both nodes"},
+		{gpu("a", "ab", "x", both), gpu("b", "ab", "x", "peer"), "", "fabric is not in the setting paths of decode's node"},
+		{gpu("a", "ab", "x", both), noChannel, "", "prefill exports for the path fabric, and at decode, no IMEX"},
+		{gpu("a", "ab", "x", both), gpu("c", "cd", "y", both), "", "no NVLink or xGMI between them"},
+		{gpu("a", "ab", "", "peer"), unsummed, "", "only verified caches"},
+		{gpu("a", "ab", "", "peer"), Memory{{}}, "", "decode has no GPU, or is of a release without this path"},
+	} {
+		if path, why := Linked(c.from, c.to); path != c.path || !strings.Contains(why, c.why) || (why == "") != (c.why == "") {
+			t.Errorf("%v to %v: got %q, %q; want %q, %q", c.from, c.to, path, why, c.path, c.why)
+		}
+	}
+}
+
+func TestThePathsBetweenGPUsMustBeNamedAndVerified(t *testing.T) {
+	if p, err := Parse(nil, nil, "", nil); err != nil || p.Peer || p.Fabric {
+		t.Errorf("by default: got %+v, %v", p, err)
+	}
+	if p, err := Parse([]string{"ring", "fabric"}, nil, "", nil); err != nil || p.Peer || !p.Fabric || p.NoRing || !p.NoDirect {
+		t.Errorf("got %+v, %v", p, err)
+	}
+	if _, err := Parse([]string{"peer"}, nil, "off", nil); err == nil || !strings.Contains(err.Error(), "only if verify is not off") {
+		t.Errorf("with verify off: got %v", err)
+	}
+}

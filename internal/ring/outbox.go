@@ -1,0 +1,359 @@
+package ring
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"kvferry/internal/paths"
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// This file has the sender's side of outboxes, and mapping.go the receiver's.
+//
+// A receiver's engine reads a twin when its order runs, which may be long after the part has ended. If the twin held another
+// part by then, those bytes would land in the pages of a failed room. The next request would find them in the rest of its
+// last page, which no sum covers. So these rules hold:
+//
+//   - A twin that was told is reused only when its part is answered as scattered, or its recall is answered. An error frees
+//     nothing, because the receiver refuses parts whose orders are open.
+//   - An engine that is lost may still run, so its twins are never reused. The sender makes a new outbox instead. The old
+//     memory lives on, unchanged, while somebody maps it.
+//   - A part that takes a twin still asks for a slot. That is how the receiver tells a new RingFilled from a repeated one.
+
+// outbox is a ring on the GPU of a sending engine.
+type outbox struct {
+	engine messages.Engine
+	id     uint64    // of its Map
+	dueAt  time.Time // when that counts as failed; zero once it is answered
+	made   *messages.Outbox
+	err    error // why it cannot be used
+
+	retired bool // the engine has a newer one
+	count   int  // of its twins, without those that lost engines keep
+	free    []uint64
+	twins   []*twin // that are taken
+	waiting []*part // oldest first
+}
+
+// twin is a slot of an outbox that a part has taken.
+type twin struct {
+	outbox  *outbox
+	offset  uint64
+	takenAt time.Time
+
+	part  uint64
+	grant rdma.GrantID
+	to    messages.Engine
+	node  messages.Node
+
+	recallAt time.Time // of the next RingRecall; zero until the part has ended
+}
+
+// checkOutbox checks the description of an outbox, from an engine or a peer.
+func checkOutbox(o *messages.Outbox) error {
+	switch {
+	case len(o.GetName()) != sha256.Size:
+		return fmt.Errorf("name of the outbox: got %d bytes, want %d", len(o.GetName()), sha256.Size)
+	case len(o.GetHandle()) > HandleBytesMost:
+		return fmt.Errorf("handle of the outbox: got %d bytes, want at most %d", len(o.GetHandle()), HandleBytesMost)
+	case o.GetSlots() < SlotsLeast || o.GetSlots() > SlotsMost:
+		return fmt.Errorf("slots of the outbox: got %d, want %d to %d", o.GetSlots(), SlotsLeast, SlotsMost)
+	case o.GetBytes() <= ProbeBytes:
+		return fmt.Errorf("outbox: got %d bytes, want more than %d", o.GetBytes(), ProbeBytes)
+	}
+	return nil
+}
+
+// linkedPath returns the path by which the descriptions let a write take twins, or "".
+func linkedPath(p Post) paths.Path {
+	if paths.Memory(p.Source).Outbox() == "" { // as for nearly all engines
+		return ""
+	}
+	path, _ := paths.Linked(p.Source, p.Target)
+	return path
+}
+
+func (m *Machine) outboxOf(e messages.Engine) *outbox {
+	return find(m.outboxes, func(o *outbox) bool { return o.engine == e && !o.retired })
+}
+
+// isUnmade reports whether no part can describe the outbox. o may be nil.
+func (o *outbox) isUnmade() bool { return o == nil || o.made == nil || o.err != nil }
+
+// makeOutbox gives an engine a new outbox, in place of any that it has.
+func (m *Machine) makeOutbox(e messages.Engine) {
+	old, o := m.outboxOf(e), &outbox{engine: e, id: m.newID(), dueAt: m.now.Add(m.limits.mapPatience())}
+	if m.outboxes = append(m.outboxes, o); old != nil {
+		old.retired, old.twins = true, nil
+		m.askAgain(old, func(*part) bool { return true })
+		m.unmapOutboxes() // first, so that the GPU need not hold both
+	}
+	m.wakeBy(o.dueAt)
+	m.emit(Map{Engine: e, ID: o.id, Fabric: paths.Memory(m.ringOf(e).regions).Outbox() == paths.Fabric})
+}
+
+// askAgain takes some parts out of the queue for twins. They must learn anew what their receivers have mapped.
+func (m *Machine) askAgain(o *outbox, which func(*part) bool) {
+	for _, p := range slices.Clone(o.waiting) {
+		if which(p) {
+			remove(&o.waiting, p)
+			m.ask(p)
+		}
+	}
+}
+
+func (m *Machine) onMade(ev Mapped) {
+	o := find(m.outboxes, func(o *outbox) bool { return o.engine == ev.Engine && o.id == ev.ID && !o.dueAt.IsZero() })
+	if o == nil {
+		return
+	}
+	err, slotBytes := errors.New(messages.CutText(ev.Error, errorBytesMost)), m.ringOf(o.engine).bytes
+	if o.dueAt = (time.Time{}); ev.Error == "" {
+		o.made, err = cmp.Or(ev.Outbox, &messages.Outbox{}), checkOutbox(ev.Outbox)
+	}
+	if least := uint64(o.made.GetSlots())*slotBytes + ProbeBytes; err == nil && o.made.GetBytes() < least {
+		err = fmt.Errorf("outbox: got %d bytes, want at least %d", o.made.GetBytes(), least)
+	}
+	if err != nil {
+		m.failOutbox(o, fmt.Errorf("prefill's engine could not make an outbox: %w", err))
+		return
+	}
+	o.err, o.count = nil, int(o.made.GetSlots())
+	for i := range uint64(o.count) {
+		o.free = append(o.free, i*slotBytes)
+	}
+	m.eachLaneOf(o.engine, func(l *lane) { m.dirty = append(m.dirty, l) })
+}
+
+func (m *Machine) eachLaneOf(from messages.Engine, do func(*lane)) {
+	for _, k := range m.links {
+		for _, l := range slices.Clone(k.lanes) {
+			if l.from == from {
+				do(l)
+			}
+		}
+	}
+}
+
+// failOutbox turns the pairs that use an outbox to their other paths. Other pairs learn of it at their next write.
+func (m *Machine) failOutbox(o *outbox, err error) {
+	o.err = err
+	m.askAgain(o, func(*part) bool { return true })
+	m.eachLaneOf(o.engine, func(l *lane) {
+		if slices.ContainsFunc(l.flows, func(f *flow) bool { return f.linked != "" }) {
+			m.leaveOutbox(l.link, l.pair, err.Error())
+		}
+	})
+}
+
+// prefersOutbox reports whether a write goes into parts for the sake of twins. It has a failed outbox made again, each time
+// that a pair's pause has ended.
+func (m *Machine) prefersOutbox(p Post, barred bool) bool {
+	o, of := m.outboxOf(p.From), route{pair{p.From, p.To}, true}
+	if o == nil || linkedPath(p) == "" || m.failureOf(of).holds() {
+		return false
+	}
+	switch {
+	case o.err == nil:
+	case m.failureOf(of) != nil && o.dueAt.IsZero() && !o.made.GetKept():
+		m.makeOutbox(p.From)
+	default:
+		m.blame(of, o.err.Error(), false)
+		return false
+	}
+	return barred || !m.outboxOf(p.From).isUnmade()
+}
+
+// outboxFor returns the outbox that a part may use, or nil. A part that has no other way ignores a pause.
+func (m *Machine) outboxFor(p *part) *outbox {
+	f := p.flow
+	if f.linked == "" || p.probe != nil || !f.barred && m.failureOf(route{f.lane.pair, true}).holds() {
+		return nil
+	}
+	if o := m.outboxOf(f.From); !o.isUnmade() {
+		return o
+	}
+	return nil
+}
+
+func (m *Machine) onUnmapped(k *link, u *messages.RingUnmapped) {
+	of := pair{u.GetFrom().Engine(), u.GetTo().Engine()}
+	if o := m.outboxOf(of.from); !o.isUnmade() && bytes.Equal(u.GetName(), o.made.GetName()) {
+		m.leaveOutbox(k, of, "decode's engine could not map the outbox: "+u.GetError())
+	}
+}
+
+// leaveOutbox closes a pair's way through the outbox for a pause. Writes that may not go through the host choose their path
+// again, unless some of their bytes have gone.
+func (m *Machine) leaveOutbox(k *link, of pair, why string) {
+	if !m.failureOf(route{of, true}).holds() {
+		m.blame(route{of, true}, why, false)
+	}
+	l := find(k.lanes, func(l *lane) bool { return l.pair == of })
+	if l == nil {
+		return
+	}
+	for _, f := range slices.Clone(l.flows) {
+		if !f.barred || len(f.queue) == 0 {
+			continue
+		}
+		if f.uncut != bytesIn(f.queue) || slices.ContainsFunc(f.parts, func(p *part) bool { return p.state != asking }) {
+			m.endFlow(f, rdma.Refused, errors.New(messages.CutText(why, errorBytesMost)))
+			continue
+		}
+		for _, p := range slices.Clone(f.parts) {
+			m.endPart(p, rdma.NotPosted, nil, nil)
+		}
+		for _, w := range f.queue {
+			post := f.Post
+			post.Write, post.Copies = w.id, w.copies
+			f.held = append(f.held, post)
+		}
+		f.queue, f.uncut = nil, 0
+	}
+	m.reroute(l)
+}
+
+func bytesIn(writes []*write) (n uint64) {
+	for _, w := range writes {
+		n += w.bytes
+	}
+	return n
+}
+
+// heldBy returns how many twins a server holds, and when it has taken the last of them.
+func (o *outbox) heldBy(server string) (n int, last time.Time) {
+	for _, t := range o.twins {
+		if serverOf(t.to) == server {
+			n, last = n+1, t.takenAt
+		}
+	}
+	return n, last
+}
+
+// next returns the oldest waiting part of the server that holds the fewest twins, unless that has its share.
+func (o *outbox) next() (best *part) {
+	fewest := twinsMost(o.count)
+	for _, p := range o.waiting {
+		if n, _ := o.heldBy(serverOf(p.flow.To)); n < fewest {
+			best, fewest = p, n
+		}
+	}
+	return best
+}
+
+// handOutTwins gives twins to the parts that wait. The others go through the host, unless their server is about to free one.
+// It reports whether any part has gone on.
+func (m *Machine) handOutTwins(o *outbox) bool {
+	before := len(o.waiting)
+	for p := o.next(); p != nil && len(o.free) > 0; p = o.next() {
+		f := p.flow
+		p.twin = &twin{outbox: o, offset: o.free[0], takenAt: m.now, part: p.id, grant: f.Grant, to: f.To, node: f.Node}
+		o.free, o.twins = o.free[1:], append(o.twins, p.twin)
+		remove(&o.waiting, p)
+		m.gather(p)
+	}
+	for _, p := range slices.Clone(o.waiting) {
+		_, last := o.heldBy(serverOf(p.flow.To))
+		switch until := last.Add(m.limits.twinPatience()); {
+		case p.flow.barred:
+		case m.now.Before(until):
+			m.wakeBy(until)
+		default:
+			remove(&o.waiting, p)
+			m.claimSlot(p)
+		}
+	}
+	return len(o.waiting) < before
+}
+
+// release frees a twin, unless it is forfeited or its outbox is retired. It may be repeated.
+func (t *twin) release() {
+	if o := t.outbox; slices.Contains(o.twins, t) {
+		remove(&o.twins, t)
+		o.free = append(o.free, t.offset)
+	}
+}
+
+// recall asks the receiver whether its engine may still read a twin.
+func (m *Machine) recall(t *twin) {
+	t.recallAt = m.now
+	m.wakeBy(m.now)
+}
+
+func (m *Machine) onRecalled(k *link, part uint64) {
+	for _, o := range m.outboxes {
+		if t := find(o.twins, func(t *twin) bool { return t.part == part && t.node == k.node && !t.recallAt.IsZero() }); t != nil {
+			t.release()
+		}
+	}
+}
+
+// forfeitTwins gives up the twins of a lost engine.
+func (m *Machine) forfeitTwins(lost messages.Engine) {
+	for _, o := range slices.Clone(m.outboxes) {
+		m.askAgain(o, func(p *part) bool { return p.flow.To == lost })
+		before := len(o.twins)
+		o.twins = slices.DeleteFunc(o.twins, func(t *twin) bool { return t.to == lost })
+		switch o.count -= before - len(o.twins); {
+		case len(o.twins) == before:
+		case !o.made.GetKept():
+			m.makeOutbox(o.engine)
+		case o.count == 0:
+			m.failOutbox(o, errors.New("lost decode engines keep all of the outbox, and the driver cannot replace it: restart prefill's server"))
+		}
+	}
+}
+
+// unmapOutboxes lets go of the retired outboxes in which no gather is open.
+func (m *Machine) unmapOutboxes() {
+	m.outboxes = slices.DeleteFunc(m.outboxes, func(o *outbox) bool {
+		if !o.retired || m.hasOrders(o.id) {
+			return false
+		}
+		if o.made != nil {
+			m.emit(Unmap{o.engine, o.id})
+		}
+		return true
+	})
+}
+
+func (m *Machine) hasOrders(outbox uint64) bool {
+	for _, o := range m.orders {
+		if o.outbox == outbox {
+			return true
+		}
+	}
+	return false
+}
+
+// tickOutboxes fails the outboxes that are overdue, and repeats recalls.
+func (m *Machine) tickOutboxes() {
+	for _, o := range slices.Clone(m.outboxes) {
+		switch {
+		case o.dueAt.IsZero() || o.err != nil:
+		case m.now.Before(o.dueAt):
+			m.wakeBy(o.dueAt)
+		default:
+			m.failOutbox(o, fmt.Errorf("prefill's engine has not made an outbox within %v", m.limits.mapPatience()))
+		}
+		for _, t := range o.twins {
+			k := m.linkOf(t.node)
+			if t.recallAt.IsZero() || k == nil {
+				continue
+			}
+			if !m.now.Before(t.recallAt) {
+				r := k.message(t.grant, t.part)
+				r.Body, t.recallAt = &messages.Ring_Recall{Recall: &messages.RingRecall{To: t.to.Ref()}}, m.now.Add(m.limits.ResendMost)
+				m.emit(Send{t.node, r})
+			}
+			m.wakeBy(t.recallAt)
+		}
+	}
+}

@@ -1,0 +1,395 @@
+package ring
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"kvferry/kv"
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// Estimates of a GPU's rates in GB/s: of the kernels, of copies within it, over NVLink and over PCIe, and of a CPU's copy.
+const kernelRate, localRate, linkRate, busRate, cpuRate = 300, 1200, 350, 50, 12
+
+const twins = 12
+
+// linked is a world whose engines have outboxes, and take their orders in batches as the Python client does.
+type linked struct {
+	*world
+	gil       time.Duration // each batch waits three times for it
+	kept      bool
+	driver    func(Map) (answers bool, refusal string)
+	threads   map[messages.Engine]*thread
+	mapped    map[uint64]bool // at prefill
+	imported  map[uint64]bool // at decode
+	maps      int
+	hostBytes uint64
+	failures  []Probed
+	summed    func(*Machine)
+}
+
+type thread struct {
+	copies []Order
+	sums   []SumOrder
+	busy   bool
+}
+
+func newLinked(t *testing.T, change ...func(*messages.Region)) *linked {
+	w := &linked{
+		world: newWorld(t, 0, cpuRate, 0), gil: 50 * time.Microsecond, threads: map[messages.Engine]*thread{},
+		mapped: map[uint64]bool{}, imported: map[uint64]bool{}, driver: func(Map) (bool, string) { return true, "" },
+	}
+	w.latency, w.takes = 100*time.Microsecond, w.take
+	w.describe = func(r *messages.Region) {
+		r.Verify, r.Links = messages.Verify_VERIFY_ALL, &messages.GpuLinks{Id: []byte("gpu"), Linked: [][]byte{[]byte("gpu")}, Peer: true}
+		for _, f := range change {
+			f(r)
+		}
+	}
+	return w
+}
+
+func barred(r *messages.Region) { r.NoRing = true }
+
+func (w *linked) take(m *Machine, effect Effect) bool {
+	held := map[bool]map[uint64]bool{true: w.mapped, false: w.imported}[m == w.sender]
+	switch e := effect.(type) {
+	case Map:
+		w.maps++
+		answers, refusal := w.driver(e)
+		answer := Mapped{Engine: e.Engine, ID: e.ID, Error: refusal}
+		if name := sha256.Sum256(fmt.Append(nil, e.ID)); e.Outbox == nil {
+			answer.Outbox = &messages.Outbox{Name: name[:], Bytes: twins*slotBytes + ProbeBytes, Slots: twins, Kept: w.kept}
+		}
+		if answers {
+			w.after(time.Millisecond, func() { w.step(m, answer) })
+		}
+		if answers && refusal == "" {
+			held[e.ID] = true
+		}
+	case Unmap:
+		delete(held, e.ID)
+	case Order:
+		if e.Outbox == 0 && e.Scatter {
+			w.hostBytes += e.Bytes
+		}
+		w.deliver(m, e.Engine, func(t *thread) { t.copies = append(t.copies, e) })
+	case SumOrder:
+		w.deliver(m, e.Engine, func(t *thread) { t.sums = append(t.sums, e) })
+	case Summed:
+		w.summed(m)
+	case Probed:
+		w.failures = append(w.failures, e)
+	default:
+		return false
+	}
+	return true
+}
+
+func (w *linked) deliver(m *Machine, e messages.Engine, put func(*thread)) {
+	w.threads[e] = cmp.Or(w.threads[e], &thread{})
+	w.after(w.latency, func() {
+		put(w.threads[e])
+		w.after(0, func() { w.launch(m, e) })
+	})
+}
+
+// launch takes all orders that wait, and answers them together.
+func (w *linked) launch(m *Machine, e messages.Engine) {
+	t := w.threads[e]
+	if t.busy || w.stopped[e] || len(t.copies)+len(t.sums) == 0 {
+		return
+	}
+	took, done := 100*time.Microsecond+3*w.gil, Done{Engine: e}
+	for _, o := range t.copies {
+		rate := uint64(busRate)
+		if o.Outbox != 0 {
+			rate = map[bool]uint64{false: localRate, true: linkRate}[o.Scatter]
+		}
+		took, done.Orders = took+time.Duration(o.Bytes/kernelRate+o.Bytes/rate), append(done.Orders, o.ID)
+	}
+	for _, o := range t.sums {
+		answer := SumAnswer{Order: o.ID}
+		for i := range o.Table.Len() {
+			p := o.Table.Piece(i)
+			n := p.Units * p.Count[0] * p.Count[1] * p.Bytes
+			took += time.Duration(n / kernelRate)
+			answer.Results = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(answer.Results, 0), n)
+		}
+		done.Sums = append(done.Sums, answer)
+	}
+	*t = thread{busy: true}
+	w.after(took, func() {
+		t.busy = false
+		w.after(w.latency, func() { w.step(m, done) })
+		w.launch(m, e)
+	})
+}
+
+// pass lets time pass, with a tick in each tenth of a second.
+func (w *linked) pass(d time.Duration) {
+	for end := w.now + d; w.now < end; {
+		w.run()
+		w.now += 100 * time.Millisecond
+		w.step(w.sender, Tick{})
+		w.step(w.receiver, Tick{})
+	}
+	w.run()
+}
+
+// through moves a room, and returns how many of its bytes have gone through the host.
+func (w *linked) through(from, to string, bytes int) uint64 {
+	w.t.Helper()
+	before := w.hostBytes
+	r := w.room(from, to, bytes)
+	if w.pass(time.Second); r.landed != r.writes {
+		w.t.Fatalf("from %s to %s, %d of %d writes have landed: %v", from, to, r.landed, r.writes, r.err)
+	}
+	w.end(r)
+	return w.hostBytes - before
+}
+
+func (w *linked) end(r *testRoom) {
+	w.step(w.sender, Quiesce{r.post.Tag})
+	w.step(w.receiver, Revoke{r.post.Grant})
+	w.run()
+}
+
+// warm has each decode engine map the outbox of p.
+func (w *linked) warm(decodes ...string) {
+	w.engine(w.sender, "p")
+	w.run()
+	for _, to := range decodes {
+		w.through("p", to, writeBytes)
+	}
+	w.hostBytes = 0
+}
+
+// strand stops an engine with a share of the twins, and ends its room.
+func (w *linked) strand(to string) {
+	w.stopped[engineNamed(to)] = true
+	r := w.room("p", to, twinsMost(twins)*slotBytes)
+	w.run()
+	w.end(r)
+}
+
+func (w *linked) resume(to string) {
+	delete(w.stopped, engineNamed(to))
+	w.launch(w.receiver, engineNamed(to))
+	w.run()
+}
+
+func (w *linked) freeTwins() int { return len(w.sender.outboxOf(engineNamed("p")).free) }
+
+// untilVote returns the time from the last chunk to decode's vote. Prefill sums at once, and decode when it has prefill's Done.
+func (w *linked) untilVote(bytes int) time.Duration {
+	rows := []kv.Covered{{Units: make([]kv.CoveredUnit, 4096), Tensors: make([]kv.CoveredTensor, 4*bytes/writeBytes)}}
+	for i := range rows[0].Tensors {
+		rows[0].Tensors[i] = kv.CoveredTensor{Layer: i, Bytes: 512, Rows: 1, Heads: 1}
+	}
+	began, summedAt := w.now, map[*Machine]time.Duration{}
+	w.summed = func(m *Machine) { summedAt[m] = w.now }
+	r := w.room("p", "d", bytes)
+	sum := Sum{Engine: r.post.From, Room: r.post.Room, Tag: r.post.Tag, Grant: r.post.Grant, Plan: PlanSum(r.post.Grant, rows)}
+	w.step(w.sender, sum)
+	if w.run(); r.landed != r.writes || summedAt[w.sender] == 0 {
+		w.t.Fatalf("%d of %d writes have landed: %v", r.landed, r.writes, r.err)
+	}
+	w.now, sum.Engine = max(r.endedAt, summedAt[w.sender])+w.latency, r.post.To
+	w.step(w.receiver, sum)
+	w.run()
+	return summedAt[w.receiver] - began
+}
+
+// The times are virtual, and follow from the estimated rates.
+func TestACacheGoesFromGPUToGPUInTime(t *testing.T) {
+	for gil, most := range map[time.Duration]time.Duration{50 * time.Microsecond: 19 * time.Millisecond, 5 * time.Millisecond: 200 * time.Millisecond} {
+		var took [2]time.Duration
+		for i, peer := range []bool{false, true} {
+			w := newLinked(t, func(r *messages.Region) { r.Links.Peer = peer })
+			w.gil = gil
+			w.warm("d")
+			if took[i] = w.untilVote(640 << 20); peer && (took[i] > most || w.hostBytes > 0) {
+				t.Errorf("got %v and %d bytes through the host, want at most %v and none", took[i], w.hostBytes, most)
+			}
+		}
+		t.Logf("with %v for the GIL: %v by ring, %v by peer", gil, took[0].Round(100*time.Microsecond), took[1].Round(100*time.Microsecond))
+	}
+}
+
+// The ranks of a server have more slots than it has twins. Their parts wait for twins, which is faster than the host.
+func TestTheRanksOfAServerShareItsTwins(t *testing.T) {
+	w, ranks := newLinked(t), []string{"d/0", "d/1", "d/2", "d/3"}
+	w.warm(ranks...)
+	for _, to := range ranks {
+		w.room("p", to, 160<<20)
+	}
+	if w.run(); w.hostBytes > 0 || slices.ContainsFunc(w.rooms, func(r *testRoom) bool { return r.landed != r.writes }) {
+		t.Errorf("%d bytes have gone through the host, or a room is not complete", w.hostBytes)
+	}
+}
+
+func TestStoppedServersLeaveTheOthersTwinsOrTheHost(t *testing.T) {
+	w := newLinked(t)
+	w.warm("a/0", "a/1", "b", "d")
+	w.strand("a/0")
+	if host := w.through("p", "d", 256<<20); host > 0 || w.freeTwins() != 4 {
+		t.Errorf("beside one stopped server: %d bytes through the host, and %d free twins", host, w.freeTwins())
+	}
+	if host := w.through("p", "a/1", 64<<20); host != 64<<20 {
+		t.Errorf("at another rank of that server: %d bytes through the host, want all", host)
+	}
+	w.strand("b")
+	if host := w.through("p", "d", 64<<20); host != 64<<20 {
+		t.Errorf("beside two: %d bytes through the host, want all", host)
+	}
+	w.resume("a/0")
+	if w.resume("b"); w.freeTwins() != twins {
+		t.Errorf("after they resume: %d free twins, want %d", w.freeTwins(), twins)
+	}
+}
+
+// No later part can be answered here, since the failed room has all twins of its server.
+func TestAFailedRoomDoesNotBlockAPairWithoutTheRing(t *testing.T) {
+	w := newLinked(t, barred)
+	w.warm("d")
+	w.strand("d")
+	w.resume("d")
+	if host := w.through("p", "d", 256<<20); host > 0 || w.sender.Open()+w.receiver.Open() > 0 {
+		t.Errorf("%d bytes through the host, and %d things open", host, w.sender.Open()+w.receiver.Open())
+	}
+}
+
+func TestALostEngineKeepsItsTwinsAndTheOthersGoOn(t *testing.T) {
+	for _, kept := range []bool{false, true} {
+		w := newLinked(t, barred)
+		w.kept = kept
+		w.warm("a", "d")
+		w.strand("a")
+		first, r := w.sender.outboxOf(engineNamed("p")).id, w.room("p", "d", 256<<20)
+		w.after(2*time.Millisecond, func() { w.step(w.sender, Lost{engineNamed("a")}) })
+		if w.pass(time.Second); r.landed != r.writes {
+			t.Errorf("kept %v: %d of %d writes have landed: %v", kept, r.landed, r.writes, r.err)
+		}
+		want := map[bool]int{false: twins, true: twins - twinsMost(twins)}[kept]
+		if w.resume("a"); w.mapped[first] != kept || len(w.mapped) != 1 || len(w.imported) != 2 || w.freeTwins() != want {
+			t.Errorf("kept %v: prefill has %v and decode %v, with %d free twins, want %d", kept, w.mapped, w.imported, w.freeTwins(), want)
+		}
+	}
+}
+
+func TestAnOutboxThatLostEnginesHaveUsedUpSaysSo(t *testing.T) {
+	w := newLinked(t)
+	w.kept = true
+	w.warm("a", "b", "c", "d")
+	for _, name := range []string{"a", "b", "c", "d"} {
+		w.strand(name)
+		w.step(w.sender, Lost{engineNamed(name)})
+	}
+	for range 2 {
+		w.through("p", "e", 64<<20)
+		w.pass(reprobeFirst)
+	}
+	if len(w.failures) != 2 || !strings.Contains(w.failures[1].Why, "restart prefill's server") || len(w.mapped) != 1 {
+		t.Errorf("got %+v with the outboxes %v", w.failures, w.mapped)
+	}
+}
+
+func TestDecodeUnmapsTheOutboxOfALostEngineAfterItsScatters(t *testing.T) {
+	w := newLinked(t)
+	w.warm("d")
+	w.strand("d")
+	if w.step(w.receiver, Lost{engineNamed("p")}); len(w.imported) != 1 {
+		t.Error("the outbox is unmapped under open scatters")
+	}
+	if w.resume("d"); len(w.imported) != 0 {
+		t.Error("the outbox stays mapped")
+	}
+}
+
+func TestADriverThatRefusesOrHangsLeavesThePairOnTheRing(t *testing.T) {
+	for _, c := range []struct {
+		decode, answers bool
+		why             string
+	}{
+		{false, true, "prefill's engine could not make an outbox: no"},
+		{false, false, "prefill's engine has not made an outbox within 10s"},
+		{true, true, "decode's engine could not map the outbox: no"},
+		{true, false, "decode's engine could not map the outbox: its driver has not answered within 10s"},
+	} {
+		for _, change := range [][]func(*messages.Region){nil, {barred}} {
+			w, sound := newLinked(t, change...), false
+			w.driver = func(m Map) (bool, string) {
+				if sound || c.decode != (m.Outbox != nil) {
+					return true, ""
+				}
+				return c.answers, "no"
+			}
+			w.warm()
+			r := w.room("p", "d", 64<<20)
+			if w.run(); change == nil && r.landed != r.writes {
+				t.Errorf("%s: a part has waited for the driver", c.why)
+			}
+			w.pass(patience/3 + time.Second)
+			if change != nil && (r.last.Outcome != rdma.Refused || !strings.Contains(r.err.Error(), c.why)) {
+				t.Errorf("without the ring: got %v, want %q", r.err, c.why)
+			}
+			w.end(r)
+			r = w.room("p", "d", writeBytes)
+			if w.run(); len(w.failures) == 0 || w.failures[0].Why != c.why || !w.failures[0].Outbox || w.failures[0].Pause != reprobeFirst {
+				t.Errorf("got %+v, want %q", w.failures, c.why)
+			}
+			w.end(r)
+			sound = true
+			w.pass(reprobeGrowth * reprobeFirst)
+			if maps := w.maps; !c.answers {
+				if w.room("p", "d", writeBytes); w.maps != maps {
+					t.Errorf("%s: a driver that hangs has got another order", c.why)
+				}
+			} else if w.warm("d", "d"); w.through("p", "d", 64<<20) > 0 {
+				t.Errorf("%s: the pair has not returned to the outbox", c.why)
+			}
+		}
+	}
+}
+
+func TestADamagedRoomPausesTheOutbox(t *testing.T) {
+	w := newLinked(t)
+	w.warm("d")
+	for _, pause := range []time.Duration{reprobeFirst, reprobeGrowth * reprobeFirst} {
+		w.step(w.receiver, Damaged{From: engineNamed("p"), To: engineNamed("d"), Node: nodes[0], Outbox: true})
+		if w.pass(pause - 2*time.Second); w.through("p", "d", 64<<20) != 64<<20 {
+			t.Errorf("the outbox is used within %v", pause)
+		}
+		if w.pass(2 * time.Second); w.through("p", "d", 64<<20) != 0 {
+			t.Errorf("the outbox is not used after %v", pause)
+		}
+	}
+}
+
+func TestAPartOutsideItsOutboxIsNeverScattered(t *testing.T) {
+	for want, change := range map[string]func(*messages.RingFilled){
+		"want them within 201326592": func(f *messages.RingFilled) { f.Twin = twins*slotBytes - Align },
+		"at 18446744073709551600":    func(f *messages.RingFilled) { f.Twin = 1<<64 - Align },
+		"got one that is not mapped": func(f *messages.RingFilled) { f.Outbox = []byte("other") },
+	} {
+		w := newLinked(t)
+		w.warm("d")
+		w.tamper = func(r *messages.Ring) {
+			if r.GetFilled() != nil {
+				change(r.GetFilled())
+			}
+		}
+		r := w.room("p", "d", slotBytes)
+		if w.run(); r.arrived > 0 || r.err == nil || !strings.Contains(r.err.Error(), want) {
+			t.Errorf("got %v, want %q", r.err, want)
+		}
+	}
+}
