@@ -44,6 +44,9 @@ const (
 	coverDamagedInFlight
 	coverDamagedLanded
 	coverCorrupt
+	coverTwin
+	coverUnmap
+	coverHungMap
 	counters
 )
 
@@ -56,6 +59,7 @@ func (t counter) String() string {
 		"orders carried out", "engines stopped with open orders", "rooms expected", "requests from the servers of decode to those of prefill", "receivers checked in cache groups",
 		"writes past the rings", "probes failed", "receivers checked with open rows or chunks",
 		"sums carried out", "bits flipped in flight", "bits flipped after landing", "ranks that saw a corrupt room",
+		"copies to and from twins", "outboxes unmapped", "drivers hung while mapping",
 	}[t]
 }
 

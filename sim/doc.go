@@ -28,7 +28,8 @@
 // The servers may have both roles in one memory, so that requests go in both directions. Some of these runs have a
 // chunked window, or send an incomplete last row.
 //
-// Two runs in five verify their rooms. In half of those, bits flip in flight and after landing.
+// Two runs in five verify their rooms. In half of those, bits flip in flight and after landing. In most verified runs
+// with rings, prefill has an outbox. Its drivers may refuse or hang, or be unable to replace it, and the ring may be forbidden.
 //
 // # Faults
 //
@@ -60,8 +61,10 @@
 //   - read-after-free: a sender posts a write from released pages, or a NIC starts to read such pages for a write.
 //   - shared-page: two rooms may write the same byte.
 //   - false-alarm: a node gives up the direct path for good, or calls a room corrupt, although the bytes are right.
-//   - unchecked: in a run that verifies, a room completes without having compared its sums.
-//   - shared-slot: a slot of a ring is reused while its order is open, or while a peer may still write it.
+//   - unchecked: in a run that verifies, a room completes without having compared its sums. Or another run has an outbox.
+//   - shared-slot: a slot of a ring is reused while its order is open, or while a peer may still write it. Or a
+//     twin is reused before an engine has scattered it.
+//   - no-link, stale-outbox: an engine maps the outbox of a GPU to which it has no link, or keeps one that is no longer needed.
 //   - order-after-free: a server copies for a room whose pages it has freed.
 //   - two-owners: an engine attaches to memory that another engine still uses.
 //   - released-twice: a room releases its pages twice.

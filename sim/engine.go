@@ -31,6 +31,7 @@ type attachment struct {
 	probe   []byte // nil unless the cache is exported
 	scratch []byte // for the probes of an engine without a ring
 	copier  copier
+	mapper  mapper
 
 	// For the oracle.
 	callers map[messages.RoomID]*job

@@ -20,7 +20,7 @@ var ringMutations = []mutation{
 	},
 	{
 		name: "gather-slot-leaked", rule: "ring: the slot of a gather that outlives its room is never freed",
-		edits: []edit{{"internal/ring/send.go", "case p.state == ended:\n\t\t\tf.ring.release(&p.ours)", "case p.state == ended:"}},
+		edits: []edit{{"internal/ring/send.go", "case p.state == ended:\n\t\t\tm.releaseOurs(p)", "case p.state == ended:"}},
 	},
 	{
 		name: "failed-gather-moved", rule: "ring: a part whose gather has failed is sent",

@@ -75,6 +75,9 @@ func (sim *simulation) rest() {
 	if why := sim.staleEngine(); why != "" {
 		sim.fail("stale-engine", "at rest, %s", why)
 	}
+	if why := sim.staleOutbox(); why != "" {
+		sim.fail("stale-outbox", "at rest, %s", why)
+	}
 }
 
 // active describes a link or a directory that is not at rest, or returns "".

@@ -196,6 +196,9 @@ func (p *process) carryDirectory(effect pairing.DirectoryEffect) {
 		p.toEngines(ev)
 	case pairing.EngineLost:
 		p.sim.trace(p.id.Name, "", "", "engine %s is lost: %s", e.Engine, e.Cause.GetText())
+		if p.sim.outboxes != nil {
+			p.nic.inbox.put(func() { p.nic.stepRings(ring.Lost{Engine: e.Engine}) })
+		}
 		p.toEngines(&e)
 	case pairing.Seen:
 		p.toEngines(&e)

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
-	"kvferry/internal/paths"
 	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -19,6 +18,7 @@ type ringPlan struct {
 	prefill, decode ringSize
 	stops, fails    bool // engines stop for seconds with open orders; orders fail
 	direct          directPlan
+	outbox          outboxPlan
 }
 
 // ringSize is zero for an engine whose cache is mapped.
@@ -93,10 +93,14 @@ func (e *attachment) register() {
 		}
 		e.regions = append(e.regions, &messages.Region{Bytes: uint64(len(e.ring)), Keys: keys, SlotBytes: size.slotBytes})
 		e.copier = copier{queue: mailbox{p: e.p}, open: map[messages.RoomID]int{}, granted: map[messages.RoomID][]*grant{}}
-		e.p.nic.stepRings(ring.Attach{Engine: e.id, Regions: e.regions})
+		e.mapper = mapper{queue: mailbox{p: e.p}, mapped: map[uint64]*outbox{}}
 	}
-	if e.sim.plan.verifies {
-		e.regions[len(e.regions)-1].Verify = messages.Verify_VERIFY_ALL
+	last, outbox := e.regions[len(e.regions)-1], &e.sim.plan.rings.outbox
+	if last.Links, last.NoRing = outbox.links(e.server.prefill()), outbox.barred; e.sim.plan.verifies {
+		last.Verify = messages.Verify_VERIFY_ALL
+	}
+	if e.ring != nil {
+		e.p.nic.stepRings(ring.Attach{Engine: e.id, Regions: e.regions, Prefill: e.server.prefill()})
 	}
 }
 
@@ -150,6 +154,10 @@ func (c *nic) carryRing(effect ring.Effect) {
 	switch f := effect.(type) {
 	case ring.Order:
 		rooms[ringRoom{f.Engine, f.Room}].engine.order(f)
+	case ring.Map:
+		c.engineOf(f.Engine).orderMap(f)
+	case ring.Unmap:
+		c.engineOf(f.Engine).orderUnmap(f)
 	case ring.SumOrder:
 		c.engineOf(f.Engine).orderSum(f)
 	case ring.Summed:
@@ -157,18 +165,18 @@ func (c *nic) carryRing(effect ring.Effect) {
 	case ring.Written:
 		rooms[ringRoom{f.Engine, f.Room}].engine.answer(f.Room, &engine.WriteDone{
 			Room: f.Room, Write: f.Write, Generation: f.Generation, Outcome: f.Outcome, Err: f.Err, Bytes: f.Bytes, Arrivals: f.Arrivals,
-			Path: string(paths.Ring), Provider: f.Provider,
+			Path: string(f.Path), Provider: f.Provider,
 		})
 	case ring.Arrived:
 		rooms[ringRoom{f.Engine, f.Room}].engine.answer(f.Room, &engine.GrantArrived{
-			Room: f.Room, Grant: f.Grant, Generation: f.Generation, Arrival: rdma.Arrival{Stripe: ring.Stripe, Count: 1}, Bytes: f.Bytes,
+			Room: f.Room, Grant: f.Grant, Generation: f.Generation, Arrival: rdma.Arrival{Stripe: f.Stripe, Count: 1}, Bytes: f.Bytes,
 		})
 	case ring.Waiting:
 		if e := c.p.engineAt(placeOf(f.Engine)); e != nil {
 			e.send(&engine.WritesLand{Node: f.Node})
 		}
 	case ring.Send:
-		c.p.toLink(f.Node, pairing.Submit{Body: f.Message})
+		c.p.toLink(f.Node, pairing.Submit{Body: c.sim.misplace(f.Message)})
 	case ring.Fence:
 		c.p.fenceLink(f.Node, f.Generation, f.Reason)
 	case ring.Pass:
@@ -208,22 +216,34 @@ func (c *nic) checkSlot(g *grant) {
 type copier struct {
 	queue   mailbox
 	open    map[messages.RoomID]int      // orders that have come and not ended
-	slots   []uint64                     // those of orders that are not answered
+	slots   [][2]uint64                  // the outbox and the offset of each order that is not answered
 	granted map[messages.RoomID][]*grant // for the oracle
 }
 
 // order sends a copy to a server.
 func (e *attachment) order(o ring.Order) {
 	sim, k := e.sim, &e.copier
-	if slices.Contains(k.slots, o.Offset) {
+	if slices.Contains(k.slots, [2]uint64{o.Outbox, o.Offset}) {
 		sim.fail("shared-slot", "%s gets an order of room %s for a slot whose last order is open", e.server.name, o.Room)
 	}
-	k.slots = append(k.slots, o.Offset)
-	e.enqueue(o.Room, func() { e.carryOut(o) })
+	if k.slots = append(k.slots, [2]uint64{o.Outbox, o.Offset}); o.Outbox != 0 {
+		e.orderTwin(o)
+		return
+	}
+	e.enqueue(o.Room, func() { e.carryOut(o, e.ring) })
 }
 
 // enqueue sends an order of a room to a server, which carries it out after the earlier ones.
 func (e *attachment) enqueue(room messages.RoomID, carryOut func()) {
+	e.enqueueLate(room, func() {
+		if !e.detached { // a server ends its orders before it frees the pages of a lost connection
+			carryOut()
+		}
+	})
+}
+
+// enqueueLate is like enqueue, but also calls carryOut after the engine is detached.
+func (e *attachment) enqueueLate(room messages.RoomID, carryOut func()) {
 	sim, k := e.sim, &e.copier
 	sim.overSocket(&e.notices, func() {
 		k.open[room]++
@@ -233,24 +253,23 @@ func (e *attachment) enqueue(room messages.RoomID, carryOut func()) {
 			k.queue.stall(sim.between(0, 5*time.Second))
 		}
 		k.queue.put(func() {
-			if k.open[room]--; !e.detached { // a server ends its orders before it frees the pages of a lost connection
-				carryOut()
-			}
+			k.open[room]--
+			carryOut()
 		})
 	})
 }
 
-func (e *attachment) carryOut(o ring.Order) {
+func (e *attachment) carryOut(o ring.Order, slots []byte) {
 	sim, k, done := e.sim, &e.copier, ring.Done{Engine: e.id, Orders: []uint64{o.ID}}
 	if e.checkOrder(o); sim.plan.rings.fails && !sim.healed && sim.chance(30) == 0 {
 		done.Error = "injected fault"
 	} else {
 		sim.covered.add(coverOrder)
-		o.Apply(func(region uint64) []byte { return e.area(e.regions, uint32(region)).bytes }, e.ring)
+		o.Apply(func(region uint64) []byte { return e.area(e.regions, uint32(region)).bytes }, slots)
 	}
 	sim.overSocket(&e.calls, func() {
 		e.p.nic.inbox.put(func() {
-			remove(&k.slots, o.Offset)
+			remove(&k.slots, [2]uint64{o.Outbox, o.Offset})
 			e.p.nic.stepRings(done)
 		})
 	})

@@ -64,6 +64,7 @@ type simulation struct {
 	pending  int       // see later
 
 	outcomes    map[messages.RoomID]*outcomes
+	outboxes    map[string]*outbox                // by name; nil unless the plan has them
 	overtakenAt map[messages.RoomID]time.Duration // see noteOrder; the zero ID stands for links and pairing
 	digest      uint64
 	covered     Coverage
@@ -92,6 +93,10 @@ func Run(seed uint64, o Options) (r Result) {
 		}
 	}
 	sim.plan.verifies, sim.plan.damages = verifies(seed), damages(seed, &sim.plan)
+	if hasOutboxes(seed) {
+		sim.plan.addOutboxes(sim.rng)
+		sim.outboxes = map[string]*outbox{}
+	}
 	defer func() {
 		if p := recover(); p != nil { // from runFor, or from a state machine
 			sim.fail("panic", "%v", p)

@@ -98,6 +98,8 @@ func (s *server) busy() string {
 		return "has a caller for room " + s.jobs[0].request.room.String()
 	case !e.machine.Idle():
 		return "has a room or a queued request"
+	case e.mapper.queue.until > s.sim.now:
+		return "waits for its driver"
 	case !s.paired():
 		return "is not paired"
 	}

@@ -1,0 +1,180 @@
+package sim
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"kvferry/internal/ring"
+	"kvferry/messages"
+)
+
+// outboxPlan says how the GPUs of engines with a ring read each other's memory.
+type outboxPlan struct {
+	twins          uint32 // 0 if the nodes do not allow it
+	unlinked       bool   // the GPUs of the two roles have no link to each other
+	barred         bool   // the nodes forbid the ring
+	kept           bool   // the driver cannot replace an outbox
+	refuses, hangs bool   // what the driver does to some orders to map
+}
+
+// hasOutboxes selects two in three of the verified runs with rings, and a few of the others, which must not use them.
+func hasOutboxes(seed uint64) bool {
+	return hasRings(seed) && seed%3 > 0 && (verifies(seed) || seed%7 == 0)
+}
+
+// addOutboxes gives both sides a ring, and draws the rest. Without the ring, an outbox may fail only if the direct path works.
+func (p *plan) addOutboxes(rng *rand.Rand) {
+	r := &p.rings
+	if r.prefill.slots == 0 {
+		r.prefill = r.decode
+	} else if r.decode.slots == 0 {
+		r.decode = r.prefill
+	}
+	o := outboxPlan{twins: pick[uint32](rng, 2, 3, 6), unlinked: rng.IntN(12) == 0}
+	o.barred = p.verifies && !o.unlinked && rng.IntN(3) == 0
+	if o.barred && r.direct.exported {
+		r.direct.garbledFrom, r.direct.refuses = 0, false
+	}
+	if !o.barred || r.direct.exported {
+		o.kept, o.refuses = rng.IntN(4) == 0, rng.IntN(4) == 0
+		o.hangs = rng.IntN(4) == 0 && (!o.barred || slices.ContainsFunc(p.kinds, faultKind.disconnects))
+	}
+	r.outbox = o
+}
+
+// links describes the GPU of an engine.
+func (p *outboxPlan) links(prefill bool) *messages.GpuLinks {
+	if p.twins == 0 {
+		return nil
+	}
+	own, other := []byte("p"), []byte("d")
+	if !prefill {
+		own, other = other, own
+	}
+	if p.unlinked {
+		other = []byte("third")
+	}
+	return &messages.GpuLinks{Id: own, Linked: [][]byte{own, other}, Peer: true}
+}
+
+// outbox is GPU memory, which lives on while an engine maps it.
+type outbox struct {
+	owner *attachment
+	bytes []byte
+	holds map[uint64]*ring.Order // by twin: the last gather
+}
+
+// mapper is the thread of a server that makes and maps outboxes.
+type mapper struct {
+	queue  mailbox
+	mapped map[uint64]*outbox
+}
+
+func (e *attachment) toMapper(do func()) {
+	e.sim.overSocket(&e.notices, func() {
+		e.mapper.queue.stall(e.sim.between(0, 5*time.Millisecond))
+		if e.sim.plan.rings.outbox.hangs && !e.sim.healed && e.sim.chance(3) == 0 {
+			e.sim.covered.add(coverHungMap)
+			e.mapper.queue.stall(e.sim.between(0, 15*time.Second))
+		}
+		e.mapper.queue.put(do)
+	})
+}
+
+func (e *attachment) orderMap(f ring.Map) {
+	sim, p := e.sim, &e.sim.plan.rings.outbox
+	if f.Outbox != nil && p.unlinked {
+		sim.fail("no-link", "%s maps an outbox of a GPU to which it has no link", e.server.name)
+	}
+	if !sim.plan.verifies {
+		sim.fail("unchecked", "%s gets an outbox, although no room is verified", e.server.name)
+	}
+	e.toMapper(func() {
+		answer := ring.Mapped{Engine: e.id, ID: f.ID}
+		switch o := sim.outboxes[string(f.Outbox.GetName())]; {
+		case p.refuses && !sim.healed && sim.chance(3) == 0:
+			answer.Error = "injected fault"
+		case f.Outbox == nil:
+			answer.Outbox = e.makeOutbox(f.ID)
+		case o.isGone() || !slices.Contains(slices.Collect(maps.Values(o.owner.mapper.mapped)), o):
+			answer.Error = "the outbox is no longer exported"
+		default:
+			e.mapper.mapped[f.ID] = o
+		}
+		sim.overSocket(&e.calls, func() { e.p.nic.inbox.put(func() { e.p.nic.stepRings(answer) }) })
+	})
+}
+
+func (o *outbox) isGone() bool { return o.owner.detached || o.owner.p.dead }
+
+func (e *attachment) makeOutbox(id uint64) *messages.Outbox {
+	sim, p := e.sim, &e.sim.plan.rings
+	if len(e.mapper.mapped) > 0 && p.outbox.kept {
+		sim.fail("stale-outbox", "%s makes a second outbox, although its driver cannot free the first", e.server.name)
+	}
+	o := &outbox{owner: e, bytes: make([]byte, uint64(p.outbox.twins)*p.prefill.slotBytes), holds: map[uint64]*ring.Order{}}
+	name := sha256.Sum256(fmt.Append(nil, sim.unique()))
+	sim.outboxes[string(name[:])], e.mapper.mapped[id] = o, o
+	return &messages.Outbox{Name: name[:], Bytes: uint64(len(o.bytes)) + ring.ProbeBytes, Slots: p.outbox.twins, Handle: name[:], Kept: p.outbox.kept}
+}
+
+// orderUnmap takes the outbox from the server's later orders at once, whatever the driver is doing.
+func (e *attachment) orderUnmap(f ring.Unmap) {
+	e.sim.covered.add(coverUnmap)
+	e.sim.overSocket(&e.notices, func() { delete(e.mapper.mapped, f.ID) })
+}
+
+// orderTwin sends a server a copy to or from an outbox.
+func (e *attachment) orderTwin(o ring.Order) {
+	sim, box := e.sim, e.mapper.mapped[o.Outbox]
+	if box == nil || o.Offset+o.Bytes > uint64(len(box.bytes)) {
+		sim.fail("outside", "%s gets an order of room %s for memory that it has not mapped", e.server.name, o.Room)
+		return
+	}
+	gathered := box.holds[o.Offset]
+	e.enqueueLate(o.Room, func() {
+		switch {
+		case o.Scatter && (box.holds[o.Offset] != gathered || gathered == nil || gathered.Room != o.Room):
+			sim.fail("shared-slot", "%s scatters for room %s from a twin that holds another part", e.server.name, o.Room)
+		case e.detached: // its server has read the twin, and then freed the pages
+		case e.mapper.mapped[o.Outbox] == nil:
+			sim.fail("outside", "%s copies for room %s in an outbox that is unmapped", e.server.name, o.Room)
+		default:
+			if sim.covered.add(coverTwin); !o.Scatter {
+				box.holds[o.Offset] = &o
+			}
+			e.carryOut(o, box.bytes)
+		}
+	})
+}
+
+// misplace returns a message as a faulty node might send it: with a twin beyond the outbox.
+func (sim *simulation) misplace(m *messages.Ring) *messages.Ring {
+	if len(m.GetFilled().GetOutbox()) > 0 && sim.plan.rings.fails && !sim.healed && sim.chance(40) == 0 {
+		m = proto.CloneOf(m)
+		m.GetFilled().Twin += uint64(sim.plan.rings.outbox.twins) * sim.plan.rings.prefill.slotBytes
+	}
+	return m
+}
+
+// staleOutbox describes GPU memory that a server keeps without need, or returns "".
+func (sim *simulation) staleOutbox() string {
+	for _, h := range sim.hosts {
+		for _, s := range h.process.servers {
+			owners := map[*attachment]bool{}
+			for _, o := range s.engine.mapper.mapped { // their order does not matter
+				if o.isGone() || owners[o.owner] {
+					return s.name + " maps the outbox of an engine that is gone, or two of one engine"
+				}
+				owners[o.owner] = true
+			}
+		}
+	}
+	return ""
+}
