@@ -113,7 +113,7 @@ SUM_STEP_LINES = 16 << 10
 SLOT_BYTES = 16 << 20
 SLOTS_WANTED = 8
 
-# What the node needs of an exported cache's probe, for each slot of the ring.
+# What the node needs of an exported cache's probe, for each slot of the ring. An outbox ends with as many random bytes.
 PROBE_BYTES = 4 << 10
 
 # The probe on a GPU whose driver may move it to host memory. The node must be able to tell that move from other small buffers.
@@ -121,6 +121,20 @@ SPARE_BYTES = 8 << 20
 
 # GPU memory of a rank for the slots and tables of one launch; engines leave this much free.
 DEVICE_BYTES = 64 << 20
+
+# An outbox has twelve slots for the fifteen of the default ring: eight for one decode server, and four for the others.
+TWINS_PER_SLOT = 0.8
+TWINS_LEAST = 2
+
+# GPU memory that stays free beside an outbox. An engine has sized its cache without it, and needs some for NCCL and its graphs.
+OUTBOX_SPARE_BYTES = 1 << 30
+
+# How long a server's start waits for the driver to tell a GPU's links. NVML takes about a second with eight GPUs.
+LINKS_SECONDS = 10.0
+
+# The name of a GPU is a hash, of which this much keeps a million GPUs apart. The node's bound on a GPU's links.
+GPU_NAME_BYTES = 12
+LINKED_GPUS = 64
 
 # The kernel's blocks, for small to large orders. The most copy several times faster than the bus, and leave most of the GPU to the model.
 KERNEL_BLOCKS = 1, 4, 16

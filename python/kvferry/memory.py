@@ -109,6 +109,16 @@ class Exported:
         os.close(self.fd)
 
 
+@dataclass(frozen=True)
+class Links:
+    """Which GPUs can read a GPU's memory; see GpuLinks in engine.proto."""
+
+    id: bytes = b""
+    linked: tuple[bytes, ...] = ()
+    domain: bytes = b""
+    unknown: str = ""
+
+
 class Orders(Protocol):
     """The ring through which an engine copies a cache that its node cannot reach. Only the link's thread calls it."""
 
@@ -117,6 +127,7 @@ class Orders(Protocol):
     pci: str  # of the GPU, as in `Exported`
     host_memory: bool  # the cache is not on a GPU
     unsummed: str  # why it carries out no sums, or nothing
+    links: Links | None  # None if it has no outboxes
 
     def export(self, for_older_node: bool, obstacle: str) -> Sequence[Private]:
         """Exports a cache again. Returns its regions, followed by the probe if that has succeeded. Raises RuntimeError."""
@@ -127,11 +138,17 @@ class Orders(Protocol):
     def put(self, order: Any, send: Callable[[Any], None], *, is_sum: bool = False) -> None:
         """Queues an Order or a Sum. Its answer is passed to `send`."""
 
+    def map(self, order: Any, descriptor: int | None, send: Callable[[Any, int | None], None]) -> None:
+        """Queues a Map, and takes ownership of its descriptor. `send` gets the answer and its descriptor, and may wait."""
+
+    def unmap(self, number: int) -> None:
+        """Queues an Unmap."""
+
     def after(self, room: int, show: Callable[[], None]) -> None:
         """Calls `show`, on any thread, when the orders of a room number have ended."""
 
     def retire(self) -> None:
-        """Drops the orders that wait, waits for the others, and gives up the ring: a peer may still write into it."""
+        """Drops the orders that wait, waits for the others, and gives up the outboxes and the ring: a peer may still write into it."""
 
     def close(self) -> None:
         """Frees everything."""

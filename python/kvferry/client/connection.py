@@ -84,6 +84,21 @@ class Connection:
         """Sends a message, or queues it. It never waits; if the connection has ended it does nothing."""
         self._put(_frame(message))
 
+    def send_with(self, message: Any, descriptor: int | None) -> None:
+        """Is like `send`, but waits until the socket takes a descriptor, if there is one. The caller keeps that."""
+        if descriptor is None:
+            self.send(message)
+            return
+        frame = _frame(message)
+        while True:
+            with self._changed:
+                if self._ended or self._finished:
+                    return
+                if not self._waiting and not self._writing and (sent := self._try(frame, [descriptor])):
+                    self._put(frame[sent:])
+                    return
+            time.sleep(limits.REFS_SECONDS)
+
     def _put(self, frame: memoryview) -> None:
         with self._changed:
             if self._ended or self._finished:
@@ -164,7 +179,8 @@ class Connection:
             except Exception as e:  # the location of DecodeError depends on the protobuf version
                 raise ConnectionError(f"the node sent an invalid message: {e}") from e
             at += 4 + length
-            descriptor = self._descriptors.popleft() if message.HasField("shared") and self._descriptors else None
+            has_one = message.HasField("shared") or (message.map.HasField("outbox") and not message.map.outbox.handle)
+            descriptor = self._descriptors.popleft() if has_one and self._descriptors else None
             yield message, descriptor
         del self._arrived[:at]
 

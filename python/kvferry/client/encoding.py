@@ -94,6 +94,8 @@ def attach(
         message.attach.ring.slot_bytes, message.attach.ring.slots = private[0].ring.slot_bytes, private[0].ring.slots
         message.attach.ring.pci, message.attach.ring.host_memory = private[0].ring.pci, private[0].ring.host_memory
         message.attach.ring.sums, message.attach.ring.unsummed = not private[0].ring.unsummed, _error(private[0].ring.unsummed)
+        if (links := private[0].ring.links) is not None:
+            message.MergeFrom(ToNode(attach={"ring": {"links": vars(links) | {"unknown": _error(links.unknown)}}}))
     set_regions(message.attach, regions)
     return message, regions
 
@@ -162,6 +164,11 @@ def done(orders: Sequence[int], error: str, sums: Sequence[tuple[int, bytes, str
     """Returns the answer to copies and to sums. Each sum has its number, its results and its own error."""
     summed = [{"order": order, "results": results, "error": _error(why)} for order, results, why in sums]
     return ToNode(done={"orders": orders, "error": _error(error), "sums": summed})
+
+
+def mapped(number: int, outbox: dict[str, Any] | None, error: str = "") -> Any:
+    """Returns the answer to a Map. outbox: the fields of one that was made."""
+    return ToNode(mapped={"id": number, "outbox": outbox, "error": _error(error)})
 
 
 def _error(text: str) -> str:

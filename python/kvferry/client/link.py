@@ -308,6 +308,8 @@ class Link:
                         return Event.RELEASED
                     if message.HasField("shared"):
                         self._handle(connection, message, descriptor)
+                    elif descriptor is not None:
+                        os.close(descriptor)
         return Event.ENDED
 
     def _follow_pulse(self, connection: Connection) -> None:
@@ -422,6 +424,10 @@ class Link:
             self.pairs = self._pairs = updated(self._pairs, other, pair)
         elif kind in ("order", "sum") and self._ring is not None:
             self._ring.put(body, connection.send, is_sum=kind == "sum")
+        elif kind == "map" and self._ring is not None:
+            self._ring.map(body, descriptor, connection.send_with)
+        elif kind == "unmap" and self._ring is not None:
+            self._ring.unmap(body.id)
         elif kind == "offered":
             self.offered(Offer(body.room, Prefill(body.prefill.instance, dp=body.prefill.dp), body.length, body.hash, body.request_id))
         elif kind == "goodbye":

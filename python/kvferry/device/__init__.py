@@ -18,6 +18,10 @@ A chunk goes from prefill's GPU to decode's through these files. Those without a
 10. Both nodes order sums of the rows, which sum_kernel.py computes. transfer/verify.go compares them.
 11. client/link.py shows the room as complete, after ring.py has finished the room's orders.
 
+With the path peer or fabric, prefill's slot in step 7 is in an outbox on its GPU. Decode's scatter reads it there, and step 8 is left out.
+links.py tells the node which GPUs can do that. outboxes.py makes and maps outboxes by the calls of sharing.py, when
+internal/ring/outbox.go and mapping.go order it. internal/socket/lend.go passes their descriptors from node to node.
+
 If the node goes away meanwhile, client/attachment.py decides when the pages may be reused.
 """
 

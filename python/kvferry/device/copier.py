@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import queue
 import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
+from queue import SimpleQueue
 from typing import Any
 
 from .. import exits
@@ -33,6 +33,7 @@ class Copier:
     """The thread that copies."""
 
     _only_waits = False
+    queue = 0  # the handle of its stream, if it has one
 
     def __init__(self, device: Any, streams: Sequence[Any], ended: Callable[[Copy, Exception | None], None]) -> None:
         """device: the torch device of the engine's cache, or None where that is the CPU.
@@ -45,7 +46,7 @@ class Copier:
         """
         self._device = None if device is None else gpu.indexed(device)
         self._streams, self._ended = streams, ended
-        self._copies: queue.SimpleQueue[Copy | None] = queue.SimpleQueue()
+        self._copies: SimpleQueue[Copy | None] = SimpleQueue()
         ready: Future[None] = Future()
         exits.start("kvferry-copier", lambda: self._run(ready), self._stop)
         ready.result()
@@ -75,6 +76,7 @@ class Copier:
             try:
                 _prepare(self._device, stack)
                 end = None if self._only_waits or self._device is None else _take_stream(stack)
+                self.queue = 0 if end is None else end.stream
             except Exception as e:
                 ready.set_exception(e)
                 return

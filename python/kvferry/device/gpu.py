@@ -59,22 +59,21 @@ def allocate(length: int, device: Any) -> Any:
 
     address = ctypes.c_void_p()
     with torch.cuda.device(device):
-        try:
-            _call("Malloc", ctypes.byref(address), ctypes.c_size_t(length))
-        except RuntimeError:
-            _function("GetLastError")()  # as in `pin`
-            raise
+        attempt("Malloc", ctypes.byref(address), ctypes.c_size_t(length))
     storage = torch._C._construct_storage_from_data_pointer(address.value, indexed(device), length)
     return torch.empty(0, dtype=torch.uint8, device=device).set_(storage, 0, (length,), (1,))
 
 
+def free_bytes() -> int:
+    """Returns the free memory of this thread's device. Raises RuntimeError."""
+    free, total = ctypes.c_size_t(), ctypes.c_size_t()
+    attempt("MemGetInfo", ctypes.byref(free), ctypes.byref(total))
+    return free.value
+
+
 def pin(address: int, length: int) -> None:
     """Pins host memory for every GPU. Raises RuntimeError."""
-    try:
-        _call("HostRegister", ctypes.c_void_p(address), ctypes.c_size_t(length), ctypes.c_uint(PORTABLE))
-    except RuntimeError:
-        _function("GetLastError")()  # or torch would raise the error again after its next kernel
-        raise
+    attempt("HostRegister", ctypes.c_void_p(address), ctypes.c_size_t(length), ctypes.c_uint(PORTABLE))
 
 
 def unpin(address: int) -> None:
@@ -99,6 +98,7 @@ class Mark:
 
     def __init__(self, stream: int) -> None:
         """Raises RuntimeError."""
+        self.stream = stream
         self._queue, self._handle = ctypes.c_void_p(stream), ctypes.c_void_p()
         _call("EventCreateWithFlags", ctypes.byref(self._handle), ctypes.c_uint(BLOCKING_WITHOUT_TIMES))
 
@@ -127,7 +127,7 @@ class Graph:
         finally:
             if recorded:
                 _function("GraphDestroy")(recorded)
-            _function("GetLastError")()  # as in `pin`
+            _function("GetLastError")()  # as in `attempt`
 
     def __call__(self) -> None:
         """Queues the work. Raises RuntimeError."""
@@ -145,6 +145,15 @@ def symbol(name: str, keeps_gil: bool = False) -> Any:
     # The dynamic linker's order for torch's own calls: the global symbols, then the libraries that torch links.
     # To load a runtime by its file name could add a second one.
     return getattr(load(None), name, None) or getattr(load(torch._C.__file__), name, None)
+
+
+def attempt(name: str, *arguments: Any) -> None:
+    """Calls a function of the runtime whose refusal the engine survives. Raises RuntimeError."""
+    try:
+        _call(name, *arguments)
+    except RuntimeError:
+        _function("GetLastError")()  # or torch would raise the error again after its next kernel
+        raise
 
 
 def _call(name: str, *arguments: Any, keeps_gil: bool = False) -> None:

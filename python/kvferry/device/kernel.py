@@ -19,6 +19,7 @@ from .. import limits
 from ..memory import Region
 from . import gpu
 from .layout import WIDEST, Memory
+from .outboxes import InOutbox
 from .pinned import Pinned
 
 log = logging.getLogger("kvferry")
@@ -166,8 +167,10 @@ class Kernel:
 
     def _transfer(self, orders: Sequence[Any], ring: Pinned) -> None:
         for at, order in enumerate(orders):
-            near, far = ring.region.address + order.offset, self._buffer.data_ptr() + at * self._slot_bytes
-            gpu.copy(*((far, near) if order.scatter else (near, far)), order.bytes, self._launcher.queue, ring.pinned)
+            in_outbox = isinstance(order, InOutbox)
+            slot = order.address if in_outbox else ring.region.address + order.offset
+            buffer = self._buffer.data_ptr() + at * self._slot_bytes
+            gpu.copy(*((buffer, slot) if order.scatter else (slot, buffer)), order.bytes, self._launcher.queue, in_outbox or ring.pinned)
 
 
 class Launcher:

@@ -6,6 +6,7 @@ import collections
 import functools
 import logging
 import mmap
+import os
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
@@ -14,11 +15,12 @@ from typing import Any, Protocol, TypeVar
 
 from .. import limits
 from ..client import encoding
-from ..memory import Region
-from . import drivers, export, sums
+from ..memory import Links, Region
+from . import drivers, export, links, sums
 from .copier import Copier, Copy
 from .known import Known
 from .layout import Memory
+from .outboxes import InOutbox, Outboxes, Send
 from .pinned import Pinned
 from .sums import Summer
 
@@ -106,12 +108,14 @@ class Ring:
         self._ring: Pinned | None = None
         self._mover: Mover | None = None
         self._summer: Summer | None = None
+        self._outboxes: Outboxes | None = None  # from the first Map on
         self._closed = False
         self._copier = Copier(device, (), lambda copy, error: copy.end(error))
         try:
             self._mover, self._uncompiled = self._call(lambda: _mover(regions, device, sizes))
             self.unsummed = self._prepare_sums()
             self.region()
+            self.links = self._find_links()
         except BaseException:
             self.close()
             raise
@@ -146,6 +150,23 @@ class Ring:
             if len(self._waiting) + len(self._sums) == 1:  # otherwise the thread is already due to take them
                 self._schedule()
 
+    def map(self, order: Any, descriptor: int | None, send: Send) -> None:
+        def hand_over() -> None:
+            try:
+                self._outboxes = self._outboxes or Outboxes(self._device, self.slot_bytes, self.slots)
+            except Exception as e:
+                if descriptor is not None:
+                    os.close(descriptor)
+                send(encoding.mapped(order.id, None, repr(e)), None)
+            else:
+                self._outboxes.map(order, descriptor, send)
+
+        self._copier.put(Copy(hand_over, lambda error: None))
+
+    def unmap(self, number: int) -> None:
+        if (outboxes := self._outboxes) is not None:  # by way of the thread, which may be copying from it if the node is wrong
+            self._copier.put(Copy(lambda: outboxes.unmap(number), lambda error: None))
+
     def after(self, room: int, show: Callable[[], None]) -> None:
         with self._lock:
             if room in self._open:
@@ -167,6 +188,15 @@ class Ring:
         if not closed:
             self._copier.put(Copy(self._release_all, lambda error: None))
             self._copier.close()
+
+    def _find_links(self) -> Links | None:
+        if self._device is None:
+            return None
+        if self._uncompiled:
+            return Links(unknown="Triton does not copy the cache")
+        import torch
+
+        return links.of(self.pci, amd=bool(torch.version.hip))
 
     def _prepare_sums(self) -> str:
         """Makes the summer, and tries it on known bytes. Returns why the ring cannot sum, or nothing."""
@@ -193,12 +223,16 @@ class Ring:
         return self._ring
 
     def _release(self) -> None:
+        if self._outboxes is not None:
+            self._outboxes.retire()
         ring, self._ring = self._ring, None
         if ring is not None:
             ring.close()
 
     def _release_all(self) -> None:
         self._release()
+        if self._outboxes is not None:
+            self._outboxes.close()
         self._drop_summer()
         if self._mover is not None:
             self._mover.close()
@@ -234,9 +268,12 @@ class Ring:
         """
         most = 1 if self._device is None else limits.SUMS
         with self._lock:
-            batch.copies, batch.sums, self._waiting, self._sums = self._waiting, self._sums[:most], [], self._sums[most:]
-            if self._sums:
+            batch.copies, self._waiting = self._waiting[: self.slots], self._waiting[self.slots :]  # the mover has as many tables
+            if not self._waiting:
+                batch.sums, self._sums = self._sums[:most], self._sums[most:]
+            if self._waiting or self._sums:
                 self._schedule()
+        batch.copies = [found for order in batch.copies if (found := self._locate(order) if order.outbox else order) is not None]
         if batch.copies:
             assert self._mover is not None and self._ring is not None
             self._mover.launch(batch.copies, self._ring)
@@ -251,6 +288,16 @@ class Ring:
                 batch.refused[at] = str(e)
         if accepted and self._summer is not None:
             self._summer.launch(accepted)
+
+    def _locate(self, order: Any) -> InOutbox | None:
+        """Finds the slot of an order in its outbox. If there is none, it answers the order, so that only its room fails."""
+        try:
+            if self._outboxes is None:
+                raise ValueError("outbox of an order: got one before any Map")
+            return self._outboxes.locate(order)
+        except ValueError as e:
+            self._answer(_Batch([order]), e)
+            return None
 
     def _accept(self, order: Any) -> sums.Sum:
         if self.unsummed:
