@@ -47,6 +47,7 @@ const (
 	coverTwin
 	coverUnmap
 	coverHungMap
+	coverFrozenReader
 	counters
 )
 
@@ -59,7 +60,7 @@ func (t counter) String() string {
 		"orders carried out", "engines stopped with open orders", "rooms expected", "requests from the servers of decode to those of prefill", "receivers checked in cache groups",
 		"writes past the rings", "probes failed", "receivers checked with open rows or chunks",
 		"sums carried out", "bits flipped in flight", "bits flipped after landing", "ranks that saw a corrupt room",
-		"copies to and from twins", "outboxes unmapped", "drivers hung while mapping",
+		"copies to and from twins", "outboxes unmapped", "drivers hung while mapping", "engines frozen before they read a twin",
 	}[t]
 }
 

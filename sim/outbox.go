@@ -67,7 +67,14 @@ func (p *outboxPlan) links(prefill bool) *messages.GpuLinks {
 type outbox struct {
 	owner *attachment
 	bytes []byte
-	holds map[uint64]*ring.Order // by twin: the last gather
+	twins map[uint64]*twin // by offset
+}
+
+// twin is what the oracle knows of the last gather into a slot of an outbox.
+type twin struct {
+	room    messages.RoomID
+	ordered bool        // a scatter was ordered
+	reader  *attachment // it has not carried that out
 }
 
 // mapper is the thread of a server that makes and maps outboxes.
@@ -98,7 +105,7 @@ func (e *attachment) orderMap(f ring.Map) {
 	e.toMapper(func() {
 		answer := ring.Mapped{Engine: e.id, ID: f.ID}
 		switch o := sim.outboxes[string(f.Outbox.GetName())]; {
-		case p.refuses && !sim.healed && sim.chance(3) == 0:
+		case p.refuses && sim.chance(2) == 0: // also in the heal phase, since that must fail no room
 			answer.Error = "injected fault"
 		case f.Outbox == nil:
 			answer.Outbox = e.makeOutbox(f.ID)
@@ -118,7 +125,7 @@ func (e *attachment) makeOutbox(id uint64) *messages.Outbox {
 	if len(e.mapper.mapped) > 0 && p.outbox.kept {
 		sim.fail("stale-outbox", "%s makes a second outbox, although its driver cannot free the first", e.server.name)
 	}
-	o := &outbox{owner: e, bytes: make([]byte, uint64(p.outbox.twins)*p.prefill.slotBytes), holds: map[uint64]*ring.Order{}}
+	o := &outbox{owner: e, bytes: make([]byte, uint64(p.outbox.twins)*p.prefill.slotBytes), twins: map[uint64]*twin{}}
 	name := sha256.Sum256(fmt.Append(nil, sim.unique()))
 	sim.outboxes[string(name[:])], e.mapper.mapped[id] = o, o
 	return &messages.Outbox{Name: name[:], Bytes: uint64(len(o.bytes)) + ring.ProbeBytes, Slots: p.outbox.twins, Handle: name[:], Kept: p.outbox.kept}
@@ -137,21 +144,45 @@ func (e *attachment) orderTwin(o ring.Order) {
 		sim.fail("outside", "%s gets an order of room %s for memory that it has not mapped", e.server.name, o.Room)
 		return
 	}
-	gathered := box.holds[o.Offset]
+	t := box.twins[o.Offset]
+	switch {
+	case !o.Scatter && t != nil && t.reader != nil && !t.reader.p.dead:
+		sim.fail("shared-slot", "%s gathers for room %s into a twin that %s may still read", e.server.name, o.Room, t.reader.server.name)
+	case !o.Scatter:
+		t = &twin{room: o.Room}
+		box.twins[o.Offset] = t
+	case t == nil || t.ordered || t.room != o.Room:
+		sim.fail("shared-slot", "%s scatters for room %s from a twin that holds another part, or for the second time", e.server.name, o.Room)
+	default:
+		t.ordered, t.reader = true, e
+		e.maybeFreeze()
+	}
 	e.enqueueLate(o.Room, func() {
+		if o.Scatter && t != nil {
+			t.reader = nil
+		}
 		switch {
-		case o.Scatter && (box.holds[o.Offset] != gathered || gathered == nil || gathered.Room != o.Room):
-			sim.fail("shared-slot", "%s scatters for room %s from a twin that holds another part", e.server.name, o.Room)
 		case e.detached: // its server has read the twin, and then freed the pages
 		case e.mapper.mapped[o.Outbox] == nil:
 			sim.fail("outside", "%s copies for room %s in an outbox that is unmapped", e.server.name, o.Room)
 		default:
-			if sim.covered.add(coverTwin); !o.Scatter {
-				box.holds[o.Offset] = &o
-			}
+			sim.covered.add(coverTwin)
 			e.carryOut(o, box.bytes)
 		}
 	})
+}
+
+// maybeFreeze may stop a server's copies for so long that its node detaches it, while it has an order to read a twin.
+func (e *attachment) maybeFreeze() {
+	if sim := e.sim; sim.plan.rings.stops && !sim.healed && sim.chance(16) == 0 {
+		sim.covered.add(coverFrozenReader)
+		e.copier.queue.stall(sim.between(time.Second, 8*time.Second))
+		e.p.after(sim.between(0, 300*time.Millisecond), func() {
+			if !e.detached && !sim.healed {
+				e.p.detach(e.server, sim.between(0, 200*time.Millisecond))
+			}
+		})
+	}
 }
 
 // misplace returns a message as a faulty node might send it: with a twin beyond the outbox.

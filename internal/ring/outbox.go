@@ -34,11 +34,11 @@ type outbox struct {
 	made   *messages.Outbox
 	err    error // why it cannot be used
 
-	retired bool // the engine has a newer one
-	count   int  // of its twins, without those that lost engines keep
-	free    []uint64
-	twins   []*twin // that are taken
-	waiting []*part // oldest first
+	retired bool     // the engine has a newer one
+	count   int      // of its twins, without those that lost engines keep
+	free    []uint64 // as in slots
+	twins   []*twin  // that are taken
+	waiting []*part  // oldest first
 }
 
 // twin is a slot of an outbox that a part has taken.
@@ -253,9 +253,9 @@ func (o *outbox) next() (best *part) {
 func (m *Machine) handOutTwins(o *outbox) bool {
 	before := len(o.waiting)
 	for p := o.next(); p != nil && len(o.free) > 0; p = o.next() {
-		f := p.flow
-		p.twin = &twin{outbox: o, offset: o.free[0], takenAt: m.now, part: p.id, grant: f.Grant, to: f.To, node: f.Node}
-		o.free, o.twins = o.free[1:], append(o.twins, p.twin)
+		f, last := p.flow, len(o.free)-1
+		p.twin = &twin{outbox: o, offset: o.free[last], takenAt: m.now, part: p.id, grant: f.Grant, to: f.To, node: f.Node}
+		o.free, o.twins = o.free[:last], append(o.twins, p.twin)
 		remove(&o.waiting, p)
 		m.gather(p)
 	}
