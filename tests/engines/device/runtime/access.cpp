@@ -35,7 +35,7 @@ void on_fault(int, siginfo_t* fault, void*) {
     if (fault->si_code <= 0) raise(SIGSEGV);  // it was sent, so it does not repeat
     return;
   }
-  refuse(bytes - ARENA, "the address is not mapped");
+  refuse(bytes - ARENA, "the address is not mapped, or only for reading");
   void* page = reinterpret_cast<void*>(bytes - bytes % getpagesize());
   mmap(page, getpagesize(), PROT_READ | PROT_WRITE, MAP_FIXED | MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
 }

@@ -9,6 +9,9 @@ namespace gpu {
 // Enough for two servers with two ranks each.
 constexpr int DEVICES = 4;
 
+// The PCI bus of the first device. The others follow.
+constexpr int FIRST_BUS = 0x17;
+
 // The memory of each device, unless SIMULATED_GPU_MEMORY_MIB is set. Only the pages that are written take the host's memory.
 constexpr size_t DEFAULT_MEMORY_MIB = 8 << 10;
 

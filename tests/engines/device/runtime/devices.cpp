@@ -19,8 +19,8 @@ thread_local int thread_device = 0;
 thread_local bool thread_has_context = false;
 thread_local cudaError_t last_error = cudaSuccess;
 
-std::string setting(const char* name, const std::string& otherwise) {
-  const char* value = getenv(name);
+std::string variable(const std::string& name, const std::string& otherwise) {
+  const char* value = getenv(name.c_str());
   return value ? value : otherwise;
 }
 
@@ -39,8 +39,9 @@ void State::set_order(const std::string& name) {
 }
 
 State::State() {
-  set_order(setting("SIMULATED_GPU_ORDER", "late"));
-  capacity = std::stoul(setting("SIMULATED_GPU_MEMORY_MIB", std::to_string(DEFAULT_MEMORY_MIB))) << 20;
+  set_order(variable("SIMULATED_GPU_ORDER", "late"));
+  capacity = std::stoul(variable("SIMULATED_GPU_MEMORY_MIB", std::to_string(DEFAULT_MEMORY_MIB))) << 20;
+  for (std::string name : {"LINKS", "HIDDEN", "FAULTS", "HOST"}) settings[name] = variable("SIMULATED_GPU_" + name, "");
   for (int device = 0; device < DEVICES; device++) streams.push_back(new CUstream_st{device});
   void* addresses = mmap(nullptr, 2 * ARENA + GRANULE, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
   if (addresses == MAP_FAILED) {
@@ -54,6 +55,8 @@ State& state() {
   static State* shared = new State;  // never destroyed: other threads use it while the process exits
   return *shared;
 }
+
+std::string setting(const std::string& name) { return state().settings.at(name); }
 
 int current_device() { return thread_device; }
 
@@ -76,6 +79,13 @@ using namespace gpu;
 extern "C" {
 
 int simulated_contexts() { return state().contexts; }
+
+// Changes a setting of this process. Calls that hang look at it again.
+void simulated_set(const char* name, const char* value) {
+  Lock lock(state().mutex);
+  state().settings.at(name) = value;
+  state().has_progress.notify_all();
+}
 
 // Fills in a device's launches, the bytes of its copies, and the bytes that are pinned for it.
 void simulated_totals(int device, size_t totals[3]) {
@@ -125,7 +135,7 @@ cudaError_t cudaGetDeviceProperties(cudaDeviceProp* properties, int device) {
   properties->multiProcessorCount = 4;
   properties->warpSize = 32;
   properties->totalGlobalMem = state().capacity;
-  properties->pciBusID = 0x17 + device;
+  properties->pciBusID = FIRST_BUS + device;
   properties->maxThreadsPerBlock = 1024;
   properties->maxThreadsPerMultiProcessor = 2048;
   properties->l2CacheSize = 40 << 20;
@@ -161,8 +171,11 @@ CUresult cuDeviceGetCount(int* count) { return CUresult(cudaGetDeviceCount(count
 
 CUresult cuDeviceGetAttribute(int* value, CUdevice_attribute attribute, CUdevice device) {
   if (!is_device(device)) return CUDA_ERROR_INVALID_DEVICE;
+  Lock lock(state().mutex);
   *value = attribute == CU_DEVICE_ATTRIBUTE_VIRTUAL_MEMORY_MANAGEMENT_SUPPORTED ||
-           attribute == CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_WITH_CUDA_VMM_SUPPORTED;
+           attribute == CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_WITH_CUDA_VMM_SUPPORTED ||
+           attribute == CU_DEVICE_ATTRIBUTE_HANDLE_TYPE_POSIX_FILE_DESCRIPTOR_SUPPORTED ||
+           (attribute == CU_DEVICE_ATTRIBUTE_HANDLE_TYPE_FABRIC_SUPPORTED && has_imex_channel());
   return CUDA_SUCCESS;
 }
 
@@ -207,7 +220,7 @@ CUresult cuGetErrorString(CUresult error, const char** text) {
   static const std::map<CUresult, const char*> texts = {
       {CUDA_ERROR_INVALID_VALUE, "invalid argument"},        {CUDA_ERROR_OUT_OF_MEMORY, "out of memory"},
       {CUDA_ERROR_INVALID_DEVICE, "invalid device ordinal"}, {CUDA_ERROR_INVALID_CONTEXT, "invalid device context"},
-      {CUDA_ERROR_NOT_SUPPORTED, "operation not supported"},
+      {CUDA_ERROR_NOT_SUPPORTED, "operation not supported"}, {CUDA_ERROR_NOT_PERMITTED, "operation not permitted"},
   };
   *text = texts.count(error) ? texts.at(error) : "unknown error";
   return CUDA_SUCCESS;

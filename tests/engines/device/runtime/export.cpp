@@ -27,10 +27,10 @@ void wait_for_pause(Lock& lock) {
 }
 
 // Moves the bytes of a range into a new memfd. Returns it, or -1. Pages that were never written still take no memory.
-int move_to_file(uintptr_t address, size_t length) {
+int move_to_file(uintptr_t address, size_t length, const std::string& name) {
   size_t page = getpagesize();
   std::vector<unsigned char> resident(length / page);
-  int fd = memfd_create("simulated GPU", MFD_CLOEXEC | MFD_ALLOW_SEALING);
+  int fd = memfd_create(name.c_str(), MFD_CLOEXEC | MFD_ALLOW_SEALING);
   bool good = !ftruncate(fd, length) && !fcntl(fd, F_ADD_SEALS, F_SEAL_SHRINK) && !mincore(bytes_at(address), length, resident.data());
   for (size_t at = 0; good && at < length; at += page) {
     if (resident[at / page] & 1) good = pwrite(fd, bytes_at(address + at), page, at) == ssize_t(page);
@@ -40,20 +40,21 @@ int move_to_file(uintptr_t address, size_t length) {
   return -1;
 }
 
-// Returns a new descriptor of the file that holds exactly a range, or -1. A byte can be in only one file.
-int exported(Lock& lock, uintptr_t address, size_t length) {
+}  // namespace
+
+int exported(Lock& lock, uintptr_t address, size_t length, const std::string& name) {
   wait_for_pause(lock);
   auto next = exports.lower_bound(address + length);
   if (next != exports.begin()) {
     auto& [begin, last] = *std::prev(next);
     if (begin + last.length > address) return begin == address && last.length == length ? dup(last.fd) : -1;
   }
-  int fd = move_to_file(address, length);
+  int fd = move_to_file(address, length, name);
   if (fd >= 0) exports[address] = {length, fd};
   return dup(fd);
 }
 
-}  // namespace
+int file_at(uintptr_t address) { return exports.at(address).fd; }
 
 void forget_exports(uintptr_t address, size_t length) {
   auto each = exports.lower_bound(address);

@@ -5,6 +5,7 @@
 
 #include <cuda.h>
 #include <cuda_runtime_api.h>
+#include <sys/types.h>
 
 #include <atomic>
 #include <condition_variable>
@@ -12,6 +13,7 @@
 #include <deque>
 #include <functional>
 #include <map>
+#include <memory>
 #include <mutex>
 #include <random>
 #include <set>
@@ -99,6 +101,18 @@ struct Freed {
   std::vector<Mark> marks;
 };
 
+// Physical memory. It lives until its handle is released and its last mapping is gone, and in other processes until theirs are.
+struct Physical {
+  int fd;
+  size_t length;
+  int device;
+  bool for_rdma = false;  // marked with gpuDirectRDMACapable
+  int handle_types = 0;
+  bool imported = false;
+
+  ~Physical();
+};
+
 struct State {
   State();
   void set_order(const std::string& name);
@@ -108,6 +122,7 @@ struct State {
   std::condition_variable has_progress;
   std::atomic<cudaError_t> broken = cudaSuccess;  // after an error, a GPU runs nothing more
   bool stopped = false;
+  std::map<std::string, std::string> settings;  // that replace the variables
   int contexts = 0;  // a bit for each device that the process has used
   size_t launches[DEVICES] = {};     // of kernels and copies
   size_t transferred[DEVICES] = {};  // bytes of copies
@@ -128,6 +143,7 @@ struct State {
   size_t arena_used = 0;
   size_t capacity;
   size_t used[DEVICES] = {};
+  std::set<ino_t> counted;  // the files of shareable memory that are part of `used`
   Allocations allocations;
   std::deque<Freed> freed;
 };
@@ -135,6 +151,8 @@ struct State {
 // devices.cpp
 
 State& state();
+// Returns the variable SIMULATED_GPU_NAME, or what simulated_set has put in its place.
+std::string setting(const std::string& name);
 // Returns the calling thread's device.
 int current_device();
 // Takes the mutex, and creates a context on the thread's device, as most calls of the runtime do.
@@ -186,11 +204,40 @@ void release_freed();
 
 // export.cpp
 
+// Returns a new descriptor of the file that holds exactly a range, or -1. A byte can be in only one file.
+int exported(Lock& lock, uintptr_t address, size_t length, const std::string& name = "simulated GPU");
+// Returns the descriptor that keeps the file of an exported range.
+int file_at(uintptr_t address);
 // Drops the exports that begin in a range. Their other holders keep the old bytes.
 void forget_exports(uintptr_t address, size_t length);
 
+// links.cpp
+
+bool has_nvlink();
+bool has_imex_channel();
+// Reports whether the process may not open a device, as in a container that lacks it.
+bool is_hidden(int device);
+// Returns what the setting FAULTS has for a call, or for the link, on a device. It is empty if there is no fault.
+std::string fault_of(const std::string& call, int device);
+// Returns the error that a call is told to have, or 0. A call that is told to hang waits here until the setting changes.
+int injected(Lock& lock, const char* call);
+
+// sharing.cpp
+
+// Returns the name for a file of shareable memory. Other processes learn from it what they import.
+std::string shareable_name(int device, int handle_types);
+ino_t inode_of(int fd);
+// Returns the free memory of a device.
+size_t free_bytes(int device);
+
 // virtual_memory.cpp
 
+// Returns a new handle for physical memory.
+CUmemGenericAllocationHandle add_handle(std::shared_ptr<Physical> physical);
+// Returns the memory of a handle, or null.
+std::shared_ptr<Physical> physical_of(CUmemGenericAllocationHandle handle);
+// Returns the memory that is mapped at an address if it was imported, or null.
+const Physical* imported_at(uintptr_t address);
 // Reports whether a range of reserved addresses is mapped and accessible.
 bool is_mapped(uintptr_t address, size_t length);
 // Reports whether all virtual memory that is mapped in a range is marked as capable of RDMA.

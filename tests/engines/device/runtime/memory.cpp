@@ -95,17 +95,17 @@ extern "C" {
 cudaError_t cudaMemGetInfo(size_t* free, size_t* total) {
   Lock lock = enter();
   *total = state().capacity;
-  *free = *total - state().used[current_device()];
+  *free = free_bytes(current_device());
   return cudaSuccess;
 }
 
 cudaError_t cudaMalloc(void** pointer, size_t length) {
   Lock lock = enter();
   if (cudaError_t error = check_unsafe(__func__)) return error;
-  size_t& used = state().used[current_device()];
-  uintptr_t address = length <= state().capacity - used ? take_addresses(length) : 0;
+  if (int error = injected(lock, __func__)) return fail(cudaError_t(error));
+  uintptr_t address = length <= free_bytes(current_device()) ? take_addresses(length) : 0;
   if (!address || mprotect(bytes_at(address), length, PROT_READ | PROT_WRITE)) return fail(cudaErrorMemoryAllocation);
-  used += length;
+  state().used[current_device()] += length;
   state().allocations[address] = {length, Kind::DEVICE, current_device()};
   *pointer = reinterpret_cast<void*>(address);
   return cudaSuccess;
@@ -171,6 +171,9 @@ cudaError_t cudaMemcpyAsync(void* to, const void* from, size_t length, cudaMemcp
   cudaStream_t stream = resolve(handle);
   if (!length) return cudaSuccess;
   if (!can_copy(uintptr_t(to), length) || !can_copy(uintptr_t(from), length)) return fail(cudaErrorInvalidValue);
+  for (uintptr_t end : {uintptr_t(to), uintptr_t(from)}) {
+    if (imported_at(end) && allocation_at(end)->second.device != stream->device) return fail(cudaErrorInvalidValue);
+  }
   state().launches[current_device()]++;
   state().transferred[current_device()] += length;
   bool waits = !allocation_at(uintptr_t(to));
@@ -178,7 +181,13 @@ cudaError_t cudaMemcpyAsync(void* to, const void* from, size_t length, cudaMemcp
   char* target = bytes_at(uintptr_t(to));
   const char* source = bytes_at(uintptr_t(from));
   Work work;
-  if (allocation_at(uintptr_t(from))) {
+  if (const Physical* far = imported_at(uintptr_t(from)); far && far->device != stream->device) {
+    work.copy = [=] {
+      std::string error = fault_of("link", stream->device);
+      memmove(target, source, error.empty() ? length : length / 2);
+      if (!error.empty()) state().broken = cudaError_t(std::stoi(error));
+    };
+  } else if (allocation_at(uintptr_t(from))) {
     work.copy = [=] { memmove(target, source, length); };
   } else {
     work.copy = [=, kept = std::string(source, length)] { memcpy(target, kept.data(), length); };

@@ -10,19 +10,6 @@
 namespace gpu {
 namespace {
 
-// Physical memory. It lives until its handle is released and its last mapping is gone.
-struct Physical {
-  int fd;
-  size_t length;
-  int device;
-  bool for_rdma;  // marked with gpuDirectRDMACapable
-
-  ~Physical() {
-    close(fd);
-    state().used[device] -= length;
-  }
-};
-
 struct Mapping {
   size_t length;
   std::shared_ptr<Physical> physical;
@@ -68,6 +55,26 @@ std::vector<Mappings::iterator> whole_mappings(uintptr_t address, size_t length)
 
 }  // namespace
 
+Physical::~Physical() {
+  if (!imported) {
+    state().counted.erase(inode_of(fd));
+    state().used[device] -= length;
+  }
+  close(fd);
+}
+
+CUmemGenericAllocationHandle add_handle(std::shared_ptr<Physical> physical) {
+  handles[++last_handle] = physical;
+  return last_handle;
+}
+
+std::shared_ptr<Physical> physical_of(CUmemGenericAllocationHandle handle) { return handles.count(handle) ? handles[handle] : nullptr; }
+
+const Physical* imported_at(uintptr_t address) {
+  const Physical* physical = has_mapping(address, 1) ? mapping_from(address)->second.physical.get() : nullptr;
+  return physical && physical->imported ? physical : nullptr;
+}
+
 bool is_mapped(uintptr_t address, size_t length) {
   for (uintptr_t at = address; at < address + length;) {
     auto mapping = mapping_from(at);
@@ -97,6 +104,7 @@ CUresult cuMemGetAllocationGranularity(size_t* granularity, const CUmemAllocatio
 
 CUresult cuMemAddressReserve(CUdeviceptr* address, size_t length, size_t alignment, CUdeviceptr, unsigned long long flags) {
   Lock lock(state().mutex);
+  if (int error = injected(lock, __func__)) return CUresult(error);
   if (!is_granular(0, length) || flags) return CUDA_ERROR_INVALID_VALUE;
   if (alignment > GRANULE) return CUDA_ERROR_NOT_SUPPORTED;
   *address = take_addresses(length);
@@ -116,17 +124,20 @@ CUresult cuMemAddressFree(CUdeviceptr address, size_t length) {
 
 CUresult cuMemCreate(CUmemGenericAllocationHandle* handle, size_t length, const CUmemAllocationProp* properties, unsigned long long flags) {
   Lock lock(state().mutex);
+  if (int error = injected(lock, __func__)) return CUresult(error);
   if (!is_granular(0, length) || flags) return CUDA_ERROR_INVALID_VALUE;
   if (properties->type != CU_MEM_ALLOCATION_TYPE_PINNED || !is_valid(properties->location)) return CUDA_ERROR_INVALID_VALUE;
-  if (properties->requestedHandleTypes) return CUDA_ERROR_NOT_SUPPORTED;
-  int device = properties->location.id;
-  if (length > state().capacity - state().used[device]) return CUDA_ERROR_OUT_OF_MEMORY;
+  int device = properties->location.id, types = properties->requestedHandleTypes;
+  if (types & ~(CU_MEM_HANDLE_TYPE_POSIX_FILE_DESCRIPTOR | CU_MEM_HANDLE_TYPE_FABRIC)) return CUDA_ERROR_NOT_SUPPORTED;
+  if (types & CU_MEM_HANDLE_TYPE_FABRIC && !has_imex_channel()) return has_nvlink() ? CUDA_ERROR_NOT_PERMITTED : CUDA_ERROR_NOT_SUPPORTED;
+  if (length > free_bytes(device)) return CUDA_ERROR_OUT_OF_MEMORY;
   state().used[device] += length;
   bool for_rdma = properties->allocFlags.gpuDirectRDMACapable;
-  std::shared_ptr<Physical> physical(new Physical{memfd_create("simulated GPU", MFD_CLOEXEC), length, device, for_rdma});
+  int fd = memfd_create(types ? shareable_name(device, types).c_str() : "simulated GPU", MFD_CLOEXEC);
+  std::shared_ptr<Physical> physical(new Physical{fd, length, device, for_rdma, types});
   if (ftruncate(physical->fd, length)) return CUDA_ERROR_OUT_OF_MEMORY;
-  *handle = ++last_handle;
-  handles[*handle] = physical;
+  state().counted.insert(inode_of(fd));
+  *handle = add_handle(physical);
   return CUDA_SUCCESS;
 }
 
@@ -138,6 +149,7 @@ CUresult cuMemRelease(CUmemGenericAllocationHandle handle) {
 // The mapping faults until cuMemSetAccess.
 CUresult cuMemMap(CUdeviceptr address, size_t length, size_t offset, CUmemGenericAllocationHandle handle, unsigned long long flags) {
   Lock lock(state().mutex);
+  if (int error = injected(lock, __func__)) return CUresult(error);
   auto* reserved = allocation_at(address);
   if (!is_granular(address, length) || offset || flags || !handles.count(handle)) return CUDA_ERROR_INVALID_VALUE;
   if (!contains(reserved, address, length) || reserved->second.kind != Kind::RESERVED) return CUDA_ERROR_INVALID_VALUE;
@@ -149,16 +161,20 @@ CUresult cuMemMap(CUdeviceptr address, size_t length, size_t offset, CUmemGeneri
   return CUDA_SUCCESS;
 }
 
-// Only the device that has the memory can be given access, and only for both reading and writing.
+// Only one device can be given access: the one that has the memory, or for an import one that has NVLink to it.
 CUresult cuMemSetAccess(CUdeviceptr address, size_t length, const CUmemAccessDesc* access, size_t count) {
   Lock lock(state().mutex);
+  if (int error = injected(lock, __func__)) return CUresult(error);
   auto found = whole_mappings(address, length);
   if (found.empty() || !count || !is_valid(access->location)) return CUDA_ERROR_INVALID_VALUE;
-  if (count > 1 || access->flags != CU_MEM_ACCESS_FLAGS_PROT_READWRITE) return CUDA_ERROR_NOT_SUPPORTED;
+  bool writes = access->flags == CU_MEM_ACCESS_FLAGS_PROT_READWRITE;
+  if (count > 1 || (!writes && access->flags != CU_MEM_ACCESS_FLAGS_PROT_READ)) return CUDA_ERROR_NOT_SUPPORTED;
   for (auto mapping : found) {
-    if (mapping->second.physical->device != access->location.id) return CUDA_ERROR_INVALID_DEVICE;
+    const Physical& physical = *mapping->second.physical;
+    if (physical.device != access->location.id && !(physical.imported && has_nvlink())) return CUDA_ERROR_INVALID_DEVICE;
   }
-  if (mprotect(bytes_at(address), length, PROT_READ | PROT_WRITE)) return CUDA_ERROR_OUT_OF_MEMORY;
+  if (mprotect(bytes_at(address), length, writes ? PROT_READ | PROT_WRITE : PROT_READ)) return CUDA_ERROR_OUT_OF_MEMORY;
+  state().allocations[allocation_at(address)->first].device = access->location.id;
   for (auto mapping : found) mapping->second.accessible = true;
   return CUDA_SUCCESS;
 }
@@ -166,21 +182,12 @@ CUresult cuMemSetAccess(CUdeviceptr address, size_t length, const CUmemAccessDes
 // Does not wait for the device, so queued work that uses the range faults.
 CUresult cuMemUnmap(CUdeviceptr address, size_t length) {
   Lock lock(state().mutex);
+  if (int error = injected(lock, __func__)) return CUresult(error);
   auto found = whole_mappings(address, length);
   if (found.empty()) return CUDA_ERROR_INVALID_VALUE;
   discard(address, length);
   for (auto mapping : found) mappings.erase(mapping);
   return CUDA_SUCCESS;
-}
-
-// Processes cannot share memory. vLLM looks these up before it uses any of the others.
-
-CUresult cuMemExportToShareableHandle(void*, CUmemGenericAllocationHandle, CUmemAllocationHandleType, unsigned long long) {
-  return CUDA_ERROR_NOT_SUPPORTED;
-}
-
-CUresult cuMemImportFromShareableHandle(CUmemGenericAllocationHandle*, void*, CUmemAllocationHandleType) {
-  return CUDA_ERROR_NOT_SUPPORTED;
 }
 
 }  // extern "C"

@@ -15,6 +15,7 @@ HOOKS = {
     "torch": "operators.install",
     "triton.runtime.interpreter": "interpreted.install",
     "triton.runtime.autotuner": "interpreted.without_tuning",
+    "kvferry.device.links": "links.install",
     **for_sglang.HOOKS,
     **for_vllm.HOOKS,
 }

@@ -25,6 +25,7 @@ finish = _function("finish", None, c_void_p)
 break_device = _function("break", None, c_int)
 stop = _function("stop", None)
 set_order = _function("set_order", None, c_char_p)
+_set = _function("set", None, c_char_p, c_char_p)
 spins = _function("spins", c_size_t)
 catch_faults = _function("catch_faults", None)
 locate = _function("locate", c_void_p, c_size_t, c_size_t)
@@ -35,6 +36,12 @@ _totals = _function("totals", None, c_int, c_void_p)
 
 class IllegalAccessError(Exception):
     """Ends a kernel that touches memory which it must not. The runtime has printed the reason, and broken the device."""
+
+
+def change(**settings: str) -> None:
+    """Replaces variables such as SIMULATED_GPU_FAULTS in this process, as in `change(faults="cuMemMap=2")`."""
+    for name, value in settings.items():
+        _set(name.upper().encode(), value.encode())
 
 
 def contexts() -> set[int]:
