@@ -75,7 +75,7 @@ func NewRooms() *Rooms {
 		return s
 	}
 	verified := map[check]prometheus.Counter{}
-	for _, path := range []string{"mapped", "direct", "ring", "unknown"} {
+	for _, path := range []string{"mapped", "peer", "fabric", "direct", "ring", "unknown"} {
 		for _, result := range []string{"equal", "different", "unchecked"} {
 			verified[check{path, result}] = checks.WithLabelValues(path, result)
 		}
