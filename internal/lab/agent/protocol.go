@@ -27,6 +27,7 @@ const (
 	Open   Op = "open"   // run this engine's side of a room; answered when the room ends
 	Abort  Op = "abort"  // abort a room; not answered, but the room's Open command is still answered
 	Stat   Op = "stat"   // report the resources in use, and check decode's memory for writes outside of rooms
+	Freeze Op = "freeze" // stop the process as SIGSTOP does, within its next copy into or from an outbox; answered after SIGCONT
 	Stop   Op = "stop"   // abort all rooms, detach, check the memory as Stat does, and exit
 
 	RunLoop Op = "loop"     // run a Loop; a prefill engine answers only after EndLoop
@@ -85,6 +86,9 @@ type EngineSpec struct {
 	OwnPages   bool   // the engine allocates its pages and names them to the node, as SGLang and vLLM do
 	Ring       bool   // as OwnPages, and the engine copies its cache through a ring, as on a GPU
 
+	// Links, if set, gives an engine with a Ring outboxes.
+	Links *messages.GpuLinks
+
 	// LoopRooms, if set, makes this a benchmark engine with at most that many open rooms. Such an
 	// engine accepts RunLoop and rejects Open. Its memory is not filled with canaries (see
 	// pattern.Guard).
@@ -102,7 +106,7 @@ type Event struct {
 	Measured Measurement `json:",omitzero"` // RunLoop, Echo, Usage
 
 	// Wrong reports wrong bytes: in the room for Open, and outside of all rooms for Stat and
-	// Stop. Stat checks the memory only if no room is open.
+	// Stop. Stat checks the memory only if no room is open. For Freeze, it reports a twin that has changed meanwhile.
 	Wrong pattern.Damage
 
 	// Open

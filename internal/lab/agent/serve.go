@@ -11,6 +11,7 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -39,6 +40,8 @@ type server struct {
 	engine *Engine
 	cache  *pattern.Cache
 	guard  *pattern.Guard // nil for prefill and benchmark engines
+
+	freezing atomic.Bool // a Freeze waits for a copy
 
 	queue   chan *room     // rooms that wait to be opened
 	running sync.WaitGroup // openRooms and one goroutine per room
@@ -152,6 +155,9 @@ func (s *server) execute(ctx context.Context, c *Command) (err error) {
 	case Abort:
 		s.abort(c)
 		return nil
+	case Freeze:
+		s.freezing.Store(true)
+		return nil
 	case Attach:
 		err = s.attach(ctx, c.Engine)
 	case Meet:
@@ -206,6 +212,9 @@ func (s *server) attach(ctx context.Context, spec EngineSpec) (err error) {
 	var ring named.Ring
 	if spec.Ring { // it lasts as long as the process
 		ring.SlotBytes = ringSlotBytes
+		if spec.Links != nil {
+			ring.GPU = &named.GPU{Links: spec.Links, Copying: s.copying}
+		}
 		if ring.Memory, err = node.NewMemory(spec.Instance+"-ring", ringSlots*ringSlotBytes); err != nil {
 			return err
 		}

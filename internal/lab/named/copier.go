@@ -17,6 +17,8 @@ type Ring struct {
 	// Probe is set if the engine exports its cache. It has ring.ProbeBytes for each slot. The memfds then pose as
 	// dma-bufs, which only a simulated card accepts.
 	Probe *node.Memory
+
+	GPU *GPU // nil if the engine has no outboxes
 }
 
 // export returns memory as that of a device.
@@ -35,13 +37,16 @@ func export(memory []*node.Memory) (all []*node.Memory, err error) {
 
 // copier carries out orders in a goroutine. Other notices wait behind the earlier orders.
 type copier struct {
-	engine *Engine
-	ring   *node.Memory
+	engine    *Engine
+	ring      *node.Memory
+	slotBytes uint64
+	gpu       *GPU
 
-	mu      sync.Mutex
-	queue   []func()
-	running bool
-	stopped bool
+	mu       sync.Mutex
+	queue    []func()
+	running  bool
+	stopped  bool
+	outboxes map[uint64]*node.Memory // by their Map; nil once the attachment has ended
 }
 
 func (c *copier) put(notice engine.Notice) {
@@ -49,8 +54,20 @@ func (c *copier) put(notice engine.Notice) {
 		cache := func(region uint64) []byte { return c.engine.memory[region].Bytes() }
 		switch o := notice.(type) {
 		case engine.Order:
-			(*ring.Order)(&o).Apply(cache, c.ring.Bytes())
+			slots := c.slotsOf(o)
+			if slots == nil {
+				c.engine.attached.Send(engine.Done{Orders: []uint64{o.ID}, Error: "its outbox is not mapped"})
+				return
+			}
+			if o.Outbox != 0 && c.gpu.Copying != nil {
+				c.gpu.Copying(slots.Bytes()[o.Offset:][:o.Bytes])
+			}
+			(*ring.Order)(&o).Apply(cache, slots.Bytes())
 			c.engine.attached.Send(engine.Done{Orders: []uint64{o.ID}})
+		case engine.Map:
+			go c.onMap(o)
+		case engine.Unmap:
+			c.unmap(o.ID)
 		case engine.SumOrder:
 			c.engine.attached.Send(engine.Done{Sums: []ring.SumAnswer{(*ring.SumOrder)(&o).Apply(cache)}})
 		default:

@@ -65,8 +65,12 @@ func Attach(ctx context.Context, n *node.Node, role messages.Role, c node.Engine
 	a := &socket.Attachment{Role: role, Instance: c.Instance, Rank: c.Rank, Layout: &layout, Memory: c.Memory, ValueBytes: len(e.value(0))}
 	notify := e.notify
 	if r != (Ring{}) {
-		e.copier = &copier{engine: e, ring: r.Memory}
+		// It is stopped, because the first Map comes before e.attached is set.
+		e.copier = &copier{engine: e, ring: r.Memory, slotBytes: r.SlotBytes, gpu: r.GPU, stopped: true, outboxes: map[uint64]*node.Memory{}}
 		a.Memory, a.SlotBytes, notify = []*node.Memory{r.Memory}, r.SlotBytes, e.copier.put
+	}
+	if r.GPU != nil {
+		a.Links = r.GPU.Links
 	}
 	if r.Probe != nil {
 		e.memory, layout.Engines[0].RegionBytes = append(slices.Clip(c.Memory), r.Probe), append(slices.Clip(own.RegionBytes), r.Probe.Len())
@@ -78,6 +82,15 @@ func Attach(ctx context.Context, n *node.Node, role messages.Role, c node.Engine
 	e.attached, err = socket.HostOf(n).Attach(ctx, a, notify)
 	if err != nil {
 		return nil, err
+	}
+	if e.copier != nil {
+		e.Stop(false)
+	}
+	if r.GPU != nil {
+		go func() {
+			<-n.Done()
+			e.copier.unmapAll()
+		}()
 	}
 	return e, nil
 }
@@ -197,7 +210,12 @@ func (e *Engine) Holding(ctx context.Context) (node.Holding, error) {
 // Detach ends the engine's rooms, and waits until no transfer can access its memory.
 func (e *Engine) Detach(ctx context.Context) error {
 	quiet := make(chan struct{})
-	e.attached.Detach("the engine ends", func() { e.afterOrders(func() { close(quiet) }) })
+	e.attached.Detach("the engine ends", func() {
+		if e.copier != nil {
+			e.copier.unmapAll()
+		}
+		e.afterOrders(func() { close(quiet) })
+	})
 	select {
 	case <-quiet:
 		return nil
