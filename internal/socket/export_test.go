@@ -9,7 +9,9 @@ import (
 	"kvferry/internal/socket/api"
 )
 
-// Internals that the fuzz targets use.
+// Internals that the fuzz targets and the tests use.
+
+func LenderAt(name []byte) string { return lenderAt(name) }
 
 func Parse(b []byte, m proto.Message) error { return parse(b, m) }
 

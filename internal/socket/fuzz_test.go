@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"kvferry/internal/engine"
+	"kvferry/internal/paths"
 	"kvferry/internal/socket"
 	"kvferry/internal/socket/api"
 	"kvferry/internal/socket/client"
@@ -154,8 +155,9 @@ func firstMessage(f *testing.F, a client.Attach) *api.ToNode {
 
 // FuzzAttach checks that an accepted description is valid, and that a refused one has a reason.
 func FuzzAttach(f *testing.F) {
-	small := prefillEngine(f)
-	for _, a := range []client.Attach{small, decodeEngine(f)} {
+	small, linked := prefillEngine(f), withLinks(f, prefillEngine(f))
+	linked.Memory, linked.SlotBytes = small.Memory, small.Memory[0].Len()/2
+	for _, a := range []client.Attach{small, decodeEngine(f), linked} {
 		b, err := proto.Marshal(firstMessage(f, a).GetAttach())
 		if err != nil {
 			f.Fatal(err)
@@ -179,8 +181,11 @@ func FuzzAttach(f *testing.F) {
 		if rs := a.Layout.ValidateRank(a.Rank); len(rs) > 0 {
 			t.Fatalf("accepted an invalid layout: %v", rs)
 		}
-		if len(a.Memory) != 1 || a.Memory[0].Len() != a.Layout.Engines[0].RegionBytes[0] || a.ValueBytes > 64<<10 {
+		if len(a.Memory) != 1 || a.SlotBytes == 0 && a.Memory[0].Len() != a.Layout.Engines[0].RegionBytes[0] || a.ValueBytes > 64<<10 {
 			t.Fatalf("accepted: %+v", a)
+		}
+		if l := a.Links; len(l.GetId()) > 32 || len(l.GetDomain()) > 32 || len(l.GetLinked()) > 64 || len(l.GetUnknown()) > paths.WhyBytesMost {
+			t.Fatalf("accepted: %v", l)
 		}
 		if !slices.IsSortedFunc(a.Facts, func(a, b socket.Fact) int { return strings.Compare(a.Name, b.Name) }) {
 			t.Fatalf("facts are out of order: %v", a.Facts)

@@ -25,6 +25,9 @@ type Attach struct {
 	// Shared, if set, is called like Tell with the pidfd of another node that may start copying into the
 	// memory. It must close the file.
 	Shared func(node string, process *os.File)
+
+	// Lent, if set, gets the descriptor of an outbox, before Tell gets its Map. It must close the file.
+	Lent func(outbox *os.File)
 }
 
 // Client is an engine that is attached to a node.
@@ -109,6 +112,10 @@ func (c *Client) read(r *socket.FrameReader, a *Attach) error {
 			a.Shared(m.GetShared().GetNode(), files[0])
 			continue
 		}
+		if m.GetMap() != nil && len(files) == 1 && a.Lent != nil {
+			a.Lent(files[0])
+			files = nil
+		}
 		for _, f := range files {
 			_ = f.Close()
 		}
@@ -120,6 +127,12 @@ func (c *Client) read(r *socket.FrameReader, a *Attach) error {
 
 // Send queues a call. It does not block.
 func (c *Client) Send(call engine.Call) error { return c.outbox.Put(message(call)) }
+
+// SendFile is like Send, but also sends a file and then closes it. The file may be nil.
+func (c *Client) SendFile(call engine.Call, file *os.File) error {
+	_, err := c.outbox.PutFile(message(call), file)
+	return err
+}
 
 // Done returns a channel that is closed when the connection has ended.
 func (c *Client) Done() <-chan struct{} { return c.done }

@@ -49,6 +49,12 @@ func message(c engine.Call) *api.ToNode {
 			done.Sums = append(done.Sums, &api.Summed{Order: s.Order, Results: s.Results, Error: s.Error})
 		}
 		return &api.ToNode{Body: &api.ToNode_Done{Done: done}}
+	case engine.Mapped:
+		m := &api.Mapped{Id: c.ID, Error: c.Error}
+		if o := c.Outbox; o != nil {
+			m.Outbox = &api.Outbox{Name: o.GetName(), Bytes: o.GetBytes(), Slots: o.GetSlots(), Handle: o.GetHandle(), Fabric: o.GetFabric(), Kept: o.GetKept()}
+		}
+		return &api.ToNode{Body: &api.ToNode_Mapped{Mapped: m}}
 	case engine.Reach:
 		return &api.ToNode{Body: &api.ToNode_Reach{Reach: &api.Reach{Join: c.Join, Listen: c.Listen}}}
 	case engine.Abort:
@@ -109,7 +115,7 @@ func notification(m *api.ToEngine) engine.Notice {
 	case *api.ToEngine_Order:
 		o := b.Order
 		return engine.Order{
-			ID: o.GetId(), Room: messages.RoomID{Room: o.GetRoom()}, Scatter: o.GetScatter(), Offset: o.GetOffset(), Bytes: o.GetBytes(),
+			ID: o.GetId(), Room: messages.RoomID{Room: o.GetRoom()}, Scatter: o.GetScatter(), Outbox: o.GetOutbox(), Offset: o.GetOffset(), Bytes: o.GetBytes(),
 			Table: ring.Table{Pieces: o.GetPieces(), Units: o.GetUnits()},
 		}
 	case *api.ToEngine_Sum:
@@ -117,6 +123,14 @@ func notification(m *api.ToEngine) engine.Notice {
 		return engine.SumOrder{
 			ID: o.GetId(), Room: messages.RoomID{Room: o.GetRoom()}, Columns: o.GetColumns(), Table: ring.Table{Pieces: o.GetPieces(), Units: o.GetUnits()},
 		}
+	case *api.ToEngine_Map:
+		m := engine.Map{ID: b.Map.GetId(), Fabric: b.Map.GetFabric()}
+		if o := b.Map.GetOutbox(); o != nil {
+			m.Outbox = &messages.Outbox{Name: o.GetName(), Bytes: o.GetBytes(), Slots: o.GetSlots(), Handle: o.GetHandle(), Fabric: o.GetFabric(), Kept: o.GetKept()}
+		}
+		return m
+	case *api.ToEngine_Unmap:
+		return engine.Unmap{ID: b.Unmap.GetId()}
 	case *api.ToEngine_Quiet:
 		return engine.Quiet{Handle: engine.Handle(b.Quiet.GetHandle())}
 	}
