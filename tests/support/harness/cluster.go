@@ -54,6 +54,9 @@ type Cluster struct {
 
 	Mode   Mode                // of each engine that is attached; Pooled by default
 	Limits actors.EngineLimits // applied to each engine that is attached
+
+	// GPU, unless nil, returns the GPU of each engine with a ring that is attached.
+	GPU func(prefill bool) *named.GPU
 }
 
 // Member is one node of a cluster.
@@ -178,6 +181,9 @@ func (w *Cluster) Attach(m *Member, instance string, l *kv.Instance, rank kv.Ran
 		var ring named.Ring
 		if w.Mode != Named {
 			ring = named.Ring{Memory: w.memory(instance+"-ring", ringSlots*ringSlotBytes), SlotBytes: ringSlotBytes}
+		}
+		if w.Mode != Named && w.GPU != nil {
+			ring.GPU = w.GPU(prefill)
 		}
 		if w.Mode == Direct {
 			ring.Probe = w.memory(instance+"-probe", ringSlots*probeBytes)

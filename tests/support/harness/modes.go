@@ -105,3 +105,6 @@ const (
 
 // Stop makes an engine in the mode Ring or Direct leave its orders unanswered, or go on with them.
 func (e *Engine) Stop(stopped bool) { e.named.Stop(stopped) }
+
+// Outboxes returns how many outboxes such an engine holds.
+func (e *Engine) Outboxes() int { return e.named.Outboxes() }
