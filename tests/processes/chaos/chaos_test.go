@@ -1,8 +1,9 @@
 // Package chaos injects faults into real nodes under load. Each node is a process in its own network
-// namespace. The test runs only when selected by name, and needs root, iproute2 and nftables.
+// namespace. The test runs only when selected by name, and needs root, iproute2, nftables and curl.
 //
-// It injects each fault once into nodes whose engines name their own pages, half of them with rings, and again with
-// pages that KVFerry allocates, in about three minutes each. Two prefill and two decode nodes run in separate
+// It injects each fault once into nodes whose engines name their own pages, half of them with rings; again with
+// pages that KVFerry allocates; and again with outboxes, by the paths peer and fabric. Those engines are also stopped and
+// killed within a copy. Each mode takes three or four minutes. Two prefill and two decode nodes run in separate
 // network namespaces, connected at 100 Mbit/s. A router sends a request of up to 8 MB every 60 ms, and retries
 // failed ones. After each fault the test checks that:
 //
@@ -11,7 +12,8 @@
 //   - both sides report the same outcome, or one reports that it is unknown;
 //   - no room fails between unaffected nodes, and none at all after a 1 s pause, a delay or a full disk;
 //   - every byte is right, and none is written outside a room;
-//   - goroutines, descriptors and memory return to their baseline.
+//   - goroutines, descriptors and memory return to their baseline;
+//   - bytes have gone by peer and by fabric, no twin has changed under its order, and nobody keeps a dead engine's outbox.
 //
 // One fault cuts the bandwidth to a tenth. An attempt can then hit the progress time-out, because progress is
 // counted in whole writes.
@@ -67,16 +69,27 @@ func TestChaos(t *testing.T) {
 	if !asked() {
 		t.Skip("needs several minutes on an idle machine: run it with -run TestChaos")
 	}
-	chosen := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return !strings.Contains(f.name, *only) })
-	if len(chosen) == 0 {
+	if len(chosenFor(linked)) == 0 {
 		t.Fatalf("-fault is %q, want a part of a fault's name, such as %q", *only, faults[0].name)
 	}
 	if *seed == 0 {
 		*seed = rand.Uint64N(1 << 32)
 	}
 	t.Logf("seed %d", *seed)
-	t.Run("named", func(t *testing.T) { newCluster(t, *seed, true).suffer(chosen) })
-	t.Run("pooled", func(t *testing.T) { newCluster(t, *seed, false).suffer(chosen) })
+	for _, m := range []mode{ownPages, pooled, linked} {
+		if chosen := chosenFor(m); len(chosen) > 0 {
+			t.Run(string(m), func(t *testing.T) { newCluster(t, *seed, m).suffer(chosen) })
+		}
+	}
+}
+
+// chosenFor returns the faults of a mode that -fault selects.
+func chosenFor(m mode) []fault {
+	all := slices.Clone(faults)
+	if m == linked {
+		all = append(all, copyFaults...)
+	}
+	return slices.DeleteFunc(all, func(f fault) bool { return !strings.Contains(f.name, *only) })
 }
 
 // suffer injects each fault once, or random ones for the time of -soak.
@@ -107,6 +120,7 @@ func (c *cluster) warm() {
 	c.load.reset(func(int, int) bool { return true })
 	time.Sleep(warmUp)
 	count := c.end("no fault")
+	c.countSent("no fault")
 	for i, p := range c.nodes {
 		c.base[i], _ = p.usage(c.t)
 		c.t.Logf("%s holds %v", p.name, c.base[i])
@@ -130,6 +144,7 @@ func (c *cluster) inject(f *fault) row {
 		c.t.Errorf("%s (%s): healed after %v, want at most %v", f.name, r.victim, r.healed, healMost)
 	}
 	r.tally = c.end(f.name + " (" + r.victim + ")")
+	r.sent = c.countSent(f.name)
 	r.held = c.settle()
 	r.took = time.Since(began)
 	return r

@@ -45,12 +45,21 @@ func roleOf(host int) string {
 
 func nameOf(host int) string { return fmt.Sprintf("%s-%d", roleOf(host), host%len(prefills)) }
 
+// mode says what the engines of a cluster are like.
+type mode string
+
+const (
+	pooled   mode = "pooled" // KVFerry allocates their pages
+	ownPages mode = "named"  // they name their own pages, and half of them have rings
+	linked   mode = "linked" // all have rings and outboxes
+)
+
 // cluster holds the nodes, their network and the router.
 type cluster struct {
 	t       *testing.T
 	net     *network
 	program string
-	named   bool   // the engines name their own pages
+	mode    mode
 	logs    string // on a small disk
 	load    *load
 	rng     *rand.Rand
@@ -58,11 +67,11 @@ type cluster struct {
 	base    [hosts]held
 }
 
-func newCluster(t *testing.T, seed uint64, named bool) *cluster {
+func newCluster(t *testing.T, seed uint64, m mode) *cluster {
 	t.Helper()
 	skipWithout(t)
 	dir := t.TempDir()
-	c := &cluster{t: t, named: named, program: filepath.Join(dir, "kvferry"), logs: filepath.Join(dir, "logs"), rng: rand.New(rand.NewPCG(seed, 1))}
+	c := &cluster{t: t, mode: m, program: filepath.Join(dir, "kvferry"), logs: filepath.Join(dir, "logs"), rng: rand.New(rand.NewPCG(seed, 1))}
 	c.load = &load{cluster: c, rng: rand.New(rand.NewPCG(seed, 2)), attempts: map[string]*attempt{}}
 	c.load.reset(nil)
 	if out, err := exec.Command("go", "build", "-o", c.program, "kvferry/cmd/kvferry").CombinedOutput(); err != nil {

@@ -23,7 +23,7 @@ type network struct {
 const megabits = 100
 
 // tools maps the required programs to their packages.
-var tools = map[string]string{"ip": "iproute2", "tc": "iproute2", "nft": "nftables"}
+var tools = map[string]string{"ip": "iproute2", "tc": "iproute2", "nft": "nftables", "curl": "curl"}
 
 // skipWithout skips the test if namespaces cannot be created.
 func skipWithout(t *testing.T) {

@@ -25,6 +25,7 @@ type process struct {
 	name    string
 	answers chan *agent.Event // all events except the outcomes of rooms
 	ended   chan struct{}     // closed when the router has seen the process exit
+	sent    sent              // until the last countSent
 }
 
 // launch starts a node, and forwards the outcomes of its rooms to the router.
@@ -39,6 +40,9 @@ func (c *cluster) launch(host int) *process {
 	flags := []string{"--bind", fmt.Sprintf("%s:%d", address(host), gossipPort), "--gossip-dead-memory", deadMemory.String(), "--log-level", "debug"}
 	for other := range hosts {
 		flags = append(flags, "--join", fmt.Sprintf("%s:%d", address(other), gossipPort))
+	}
+	if c.mode == linked {
+		flags = append(flags, "--paths", linkedPaths[host], "--http", httpAddress)
 	}
 	p.Node, err = agent.Start(func(_ string, args []string) (agent.Process, error) {
 		cmd := exec.Command("ip", append([]string{"netns", "exec", c.net.host(host), c.program}, args...)...)
@@ -67,8 +71,11 @@ func (c *cluster) launch(host int) *process {
 func (c *cluster) attach(p *process) {
 	c.t.Helper()
 	p.answer(c.t, agent.Ready)
-	engine := agent.EngineSpec{Role: roleOf(p.host), Instance: p.name, Deployment: new(c.deployment()), Pages: poolPages, OwnPages: c.named}
-	engine.Ring = c.named && p.host%2 == 0 // so that rooms have a ring at both sides, at either, and at neither
+	engine := agent.EngineSpec{Role: roleOf(p.host), Instance: p.name, Deployment: new(c.deployment()), Pages: poolPages, OwnPages: c.mode != pooled}
+	engine.Ring = c.mode == ownPages && p.host%2 == 0 // so that rooms have a ring at both sides, at either, and at neither
+	if c.mode == linked {
+		engine.Ring, engine.Links = true, linksOf(p.host)
+	}
 	p.ask(c.t, agent.Command{Op: agent.Attach, Engine: engine, Wait: answerWait})
 }
 

@@ -13,6 +13,7 @@ import (
 type row struct {
 	tally
 	held
+	sent          sent
 	fault, victim string
 	healed        time.Duration
 	took          time.Duration
@@ -49,6 +50,7 @@ func (r *report) sum() row {
 	for _, x := range r.rows {
 		all.complete += x.complete
 		all.bytes += x.bytes
+		all.sent = all.sent.plus(x.sent)
 		for cause, n := range x.failed {
 			all.failed[cause] += n
 		}
@@ -81,12 +83,15 @@ func (r *report) print(t *testing.T) {
 		fmt.Fprintf(&b, "| %s | %d | %s | %.1f s | %d | %d | %.0f MB |\n",
 			x.fault, x.complete, causes(x.failed), x.healed.Seconds(), x.goroutines, x.files, float64(x.memory)/1e6)
 	}
+	if s := r.sum().sent; s != (sent{}) {
+		fmt.Fprintf(&b, "%.0f MB by peer, %.0f MB by fabric, %.0f MB by ring; ", float64(s.peer)/1e6, float64(s.fabric)/1e6, float64(s.ring)/1e6)
+	}
 	t.Logf("%s%v in all", b.String(), time.Since(r.began).Round(time.Second))
 }
 
 // byFault merges the rows of each kind of fault, and counts them.
 func (r *report) byFault() (rows []row) {
-	for _, f := range faults {
+	for _, f := range chosenFor(linked) {
 		one := &report{began: r.began}
 		for _, x := range r.rows {
 			if x.fault == f.name {

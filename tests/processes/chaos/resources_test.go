@@ -56,7 +56,7 @@ func (p *process) usage(t *testing.T) (held, *agent.Event) {
 	return h, e
 }
 
-// settle waits until every node is back near its baseline, and returns the highest usage.
+// settle waits until every node is back near its baseline and has no stray outbox, and returns the highest usage.
 func (c *cluster) settle() (most held) {
 	c.t.Helper()
 	for stop := time.Now().Add(settleWait); ; time.Sleep(500 * time.Millisecond) {
@@ -65,7 +65,7 @@ func (c *cluster) settle() (most held) {
 		for i, p := range c.nodes {
 			h, _ := p.usage(c.t)
 			most = held{max(most.goroutines, h.goroutines), max(most.files, h.files), max(most.memory, h.memory)}
-			if h.above(c.base[i]) {
+			if above = append(above, c.strayOutboxes(p)...); h.above(c.base[i]) {
 				above = append(above, fmt.Sprintf("%s holds %v; its baseline is %v", p.name, h, c.base[i]))
 			}
 		}
