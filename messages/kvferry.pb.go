@@ -5738,8 +5738,8 @@ func (x *RingFilled) GetTwin() uint64 {
 	return 0
 }
 
-// RingUnmapped reports that the receiver's engine could not map an outbox (receiver -> writer). It is sent when that
-// happens, and for each later RingAsk that describes the outbox. Parts that may go no other way have ended.
+// RingUnmapped reports that the receiver's engine could not map an outbox, or copy from it (receiver -> writer). While the
+// outbox is not mapped, it answers each RingAsk that describes it, and the parts that may go no other way have ended.
 type RingUnmapped struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	From          *EngineRef             `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"` // the writer

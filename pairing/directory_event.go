@@ -98,7 +98,7 @@ type (
 	PathProbed struct {
 		From, To messages.Engine
 		Failure  string
-		Outbox   bool // it is about the path peer or fabric instead
+		Outbox   bool // it is about the path peer or fabric instead; without To, for all pairs of From
 	}
 
 	// CatalogReceived, CatalogAcked, ReadinessReceived and ReadinessAcked carry the

@@ -48,8 +48,10 @@ func (d *Directory) onPathProbed(ev PathProbed) {
 	} else {
 		d.failedProbes[key] = messages.CutText(ev.Failure, paths.WhyBytesMost)
 	}
-	if p := d.pairs[pairName{ev.From.Instance, ev.To.Instance}]; p != nil {
-		p.touched, p.probed = true, true
+	for _, p := range d.byName {
+		if p.name.prefill == ev.From.Instance && (p.name.decode == ev.To.Instance || ev.To == messages.Engine{}) {
+			p.touched, p.probed = true, true
+		}
 	}
 }
 
@@ -63,6 +65,7 @@ func (d *Directory) failedProbe(prefill, decode *roster) (f failures) {
 		if !from.local || len(d.failedProbes) == 0 {
 			continue
 		}
+		f.outbox = cmp.Or(f.outbox, d.failedProbes[enginePair{from: from.Engine, outbox: true}])
 		for _, to := range decode.claims {
 			f.direct = cmp.Or(f.direct, d.failedProbes[enginePair{from.Engine, to.Engine, false}])
 			f.outbox = cmp.Or(f.outbox, d.failedProbes[enginePair{from.Engine, to.Engine, true}])

@@ -80,7 +80,7 @@ func (c *nic) carryProbe(effect ring.Effect) {
 
 // checkProbed checks that a sound path is never given up for good.
 func (c *nic) checkProbed(f ring.Probed) {
-	if !f.Intact && f.Pause == 0 && c.sim.plan.rings.direct.garbledFrom == 0 {
+	if !f.Intact && f.Pause == 0 && !f.Outbox && c.sim.plan.rings.direct.garbledFrom == 0 {
 		c.sim.fail("false-alarm", "%s gives up the direct path to %s: %s", f.From, f.To, f.Why)
 	}
 }

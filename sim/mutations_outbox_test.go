@@ -62,7 +62,7 @@ var outboxMutations = []mutation{
 	},
 	{
 		name: "lost-outbox-kept", rule: "outbox: decode keeps the outbox of a lost engine",
-		edits: []edit{{"internal/ring/machine.go", "return x.from == ev.Engine", "return false"}},
+		edits: []edit{{"internal/ring/machine.go", "return x.from == e }", "return false }"}},
 	},
 	{
 		name: "outbox-without-link", rule: "outbox: GPUs without a link between them are tried",

@@ -41,7 +41,9 @@ func (p *plan) addOutboxes(rng *rand.Rand) {
 	if o.barred && r.direct.exported {
 		r.direct.garbledFrom, r.direct.refuses = 0, false
 	}
-	if !o.barred || r.direct.exported {
+	if o.barred && !r.direct.exported {
+		r.fails = false
+	} else {
 		o.kept, o.refuses = rng.IntN(4) == 0, rng.IntN(4) == 0
 		o.hangs = rng.IntN(4) == 0 && (!o.barred || slices.ContainsFunc(p.kinds, faultKind.disconnects))
 	}

@@ -35,6 +35,9 @@ func (a *Actor) carryProbe(c actor.Context, effect ring.Effect) {
 		a.stepRings(c, ring.SlotRead{Grant: e.Grant, Bytes: slices.Clone(a.rings.owners[e.Engine].slots.Bytes()[e.Offset:][:e.Bytes])})
 	case ring.Probed:
 		pair := []zap.Field{zap.Stringer("from", e.From), zap.Stringer("to", e.To)}
+		if e.To == (messages.Engine{}) {
+			pair = pair[:1]
+		}
 		if e.Intact {
 			a.env.Log.Debug("a probe of the direct path has arrived intact", pair...)
 			return

@@ -20,6 +20,8 @@ func TestOnlyLinkedAndVerifiedGPUsThatBothNodesAllowReadEachOther(t *testing.T) 
 	const both = "peer,fabric"
 	unsummed, noChannel := gpu("b", "ab", "", "peer"), gpu("b", "ab", "", both)
 	unsummed[1].Unsummed, noChannel[1].Links.Unknown = "no Triton", "no IMEX"
+	onlyFabric := gpu("a", "ab", "", "fabric")
+	onlyFabric[1].Links.Unknown = "no IMEX"
 	for _, c := range []struct {
 		from, to Memory
 		path     Path
@@ -39,6 +41,7 @@ func TestOnlyLinkedAndVerifiedGPUsThatBothNodesAllowReadEachOther(t *testing.T) 
 		{gpu("a", "ab", "", ""), gpu("b", "ab", "", "peer"), "", "peer is not in the setting paths of prefill's node"},
 		{gpu("a", "ab", "x", "peer"), gpu("c", "cd", "x", "peer"), "", "fabric is not in the setting paths of both nodes"},
 		{gpu("a", "ab", "x", both), gpu("b", "ab", "x", "peer"), "", "fabric is not in the setting paths of decode's node"},
+		{onlyFabric, onlyFabric, "", "the path fabric is not possible: at prefill, no IMEX"},
 		{gpu("a", "ab", "x", both), noChannel, "", "prefill exports for the path fabric, and at decode, no IMEX"},
 		{gpu("a", "ab", "x", both), gpu("c", "cd", "y", both), "", "no NVLink or xGMI between them"},
 		{gpu("a", "ab", "", "peer"), unsummed, "", "only verified caches"},

@@ -63,8 +63,10 @@ func (m *Machine) onPost(p Post) {
 
 func (m *Machine) refuseBarred(k *link, p Post, why string) {
 	err := fmt.Errorf("the setting paths forbids the ring, and the cache cannot go direct: %s", why)
-	if f := m.failureOf(route{pair{p.From, p.To}, true}); f.holds() {
-		err = fmt.Errorf("%w; nor from GPU to GPU: %s", err, f.why)
+	for _, of := range []pair{{p.From, p.To}, {from: p.From}} {
+		if f := m.failureOf(route{of, true}); f.holds() {
+			err = fmt.Errorf("%w; nor from GPU to GPU: %s", err, f.why)
+		}
 	}
 	m.emit(Written{Engine: p.From, Room: p.Room, Write: p.Write, Generation: k.generation, Outcome: rdma.Refused, Err: err})
 }

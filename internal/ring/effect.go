@@ -151,7 +151,7 @@ type (
 	// Probed reports the verdict of a probe, or that a direct write was refused or damaged.
 	Probed struct {
 		From, To messages.Engine
-		Outbox   bool // it is not the direct path that has failed, but the outbox
+		Outbox   bool // it is not the direct path that has failed, but the outbox; without To, for all pairs
 		Intact   bool
 		Why      string        // not
 		Pause    time.Duration // until Reprobe; 0 if that never follows

@@ -24,6 +24,7 @@ type Machine struct {
 	links   []*link
 	orders  map[uint64]*order
 	summers []*summer
+	lost    []loss // oldest first
 
 	// Sending.
 	flows    map[rdma.Tag][]*flow
@@ -57,6 +58,12 @@ type order struct {
 	done   func(error)
 }
 
+// loss is an engine whose rooms are about to end. Until then they must take no twin and map no outbox, which nothing would free.
+type loss struct {
+	engine messages.Engine
+	until  time.Time
+}
+
 // New returns a Machine without engines. newGrantID draws the IDs of the grants for slots.
 func New(l Limits, newGrantID func() rdma.GrantID) *Machine {
 	return &Machine{
@@ -76,8 +83,7 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 			m.makeOutbox(ev.Engine)
 		}
 	case Lost:
-		m.forfeitTwins(ev.Engine)
-		m.retireMappings(func(x *mapping) bool { return x.from == ev.Engine })
+		m.onLost(ev.Engine)
 	case Mapped:
 		m.onMade(ev)
 		m.onMapped(ev)
@@ -264,6 +270,16 @@ func (m *Machine) onDetach(e messages.Engine) {
 	remove(&m.summers, m.summerOf(e))
 	m.outboxes = slices.DeleteFunc(m.outboxes, func(o *outbox) bool { return o.engine == e })
 	m.mappings = slices.DeleteFunc(m.mappings, func(x *mapping) bool { return x.to == e })
+}
+
+func (m *Machine) onLost(e messages.Engine) {
+	m.lost = append(slices.DeleteFunc(m.lost, func(l loss) bool { return !m.now.Before(l.until) }), loss{e, m.now.Add(m.limits.Drain)})
+	m.forfeitTwins(e)
+	m.retireMappings(func(x *mapping) bool { return x.from == e })
+}
+
+func (m *Machine) isLost(e messages.Engine) bool {
+	return slices.ContainsFunc(m.lost, func(l loss) bool { return l.engine == e && m.now.Before(l.until) })
 }
 
 func (m *Machine) onDown(n messages.Node) {

@@ -44,7 +44,7 @@ func (x *mapping) covers(f *messages.RingFilled, end uint64) error {
 // mappingFor returns the mapping of an outbox that a sender describes, or nil if it describes none. It orders a new one, and
 // reminds the sender of one that has failed.
 func (m *Machine) mappingFor(k *link, g *grant, o *messages.Outbox) *mapping {
-	if o == nil || g.ring == nil {
+	if o == nil || g.ring == nil || m.isLost(g.From) {
 		return nil
 	}
 	of := pair{g.From, g.To}
@@ -53,7 +53,7 @@ func (m *Machine) mappingFor(k *link, g *grant, o *messages.Outbox) *mapping {
 	})
 	if x := find(m.mappings, func(x *mapping) bool { return x.pair == of && !x.retired }); x != nil {
 		if x.err != nil {
-			m.tellUnmapped(x)
+			m.tellUnmapped(x, x.err)
 		}
 		return x
 	}
@@ -111,7 +111,7 @@ func (m *Machine) onMapped(ev Mapped) {
 // failMapping tells the sender, and ends the parts that have waited for the mapping. Their slots may be needed for a probe.
 func (m *Machine) failMapping(x *mapping, err error) {
 	if x.err, x.until = err, m.now.Add(m.limits.Reprobe/2); !x.retired {
-		m.tellUnmapped(x)
+		m.tellUnmapped(x, err)
 	}
 	for _, in := range slices.Clone(m.inlets) {
 		if in.mapping == x && in.only && !in.promised {
@@ -120,11 +120,11 @@ func (m *Machine) failMapping(x *mapping, err error) {
 	}
 }
 
-func (m *Machine) tellUnmapped(x *mapping) {
+func (m *Machine) tellUnmapped(x *mapping, err error) {
 	if k := m.linkOf(x.node); k != nil {
 		r := k.message(rdma.GrantID{}, 0)
 		r.Body = &messages.Ring_Unmapped{Unmapped: &messages.RingUnmapped{
-			From: x.from.Ref(), To: x.to.Ref(), Name: x.outbox.GetName(), Error: messages.CutText(x.err.Error(), errorBytesMost),
+			From: x.from.Ref(), To: x.to.Ref(), Name: x.outbox.GetName(), Error: messages.CutText(err.Error(), errorBytesMost),
 		}}
 		m.emit(Send{x.node, r})
 	}

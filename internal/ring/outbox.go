@@ -92,7 +92,7 @@ func (m *Machine) makeOutbox(e messages.Engine) {
 	if m.outboxes = append(m.outboxes, o); old != nil {
 		old.retired, old.twins = true, nil
 		m.askAgain(old, func(*part) bool { return true })
-		m.unmapOutboxes() // first, so that the GPU need not hold both
+		m.unmapOutboxes() // first, in case nobody else maps it
 	}
 	m.wakeBy(o.dueAt)
 	m.emit(Map{Engine: e, ID: o.id, Fabric: paths.Memory(m.ringOf(e).regions).Outbox() == paths.Fabric})
@@ -124,6 +124,10 @@ func (m *Machine) onMade(ev Mapped) {
 		m.failOutbox(o, fmt.Errorf("prefill's engine could not make an outbox: %w", err))
 		return
 	}
+	if f := m.failureOf(o.route()); f != nil {
+		remove(&m.failures, f)
+		m.emit(Reprobe{From: o.engine, Outbox: true})
+	}
 	o.err, o.count = nil, int(o.made.GetSlots())
 	for i := range uint64(o.count) {
 		o.free = append(o.free, i*slotBytes)
@@ -141,39 +145,30 @@ func (m *Machine) eachLaneOf(from messages.Engine, do func(*lane)) {
 	}
 }
 
-// failOutbox turns the pairs that use an outbox to their other paths. Other pairs learn of it at their next write.
+// route stands for the ways of all pairs through the outbox.
+func (o *outbox) route() route { return route{pair{from: o.engine}, true} }
+
+// failOutbox turns all pairs of an engine to their other paths. After a pause it gets a new outbox, if its driver can make one.
 func (m *Machine) failOutbox(o *outbox, err error) {
 	o.err = err
+	m.blame(o.route(), err.Error(), o.made.GetKept())
 	m.askAgain(o, func(*part) bool { return true })
-	m.eachLaneOf(o.engine, func(l *lane) {
-		if slices.ContainsFunc(l.flows, func(f *flow) bool { return f.linked != "" }) {
-			m.leaveOutbox(l.link, l.pair, err.Error())
-		}
-	})
+	m.eachLaneOf(o.engine, func(l *lane) { m.turnAway(l, err.Error()) })
 }
 
-// prefersOutbox reports whether a write goes into parts for the sake of twins. It has a failed outbox made again, each time
-// that a pair's pause has ended.
+// prefersOutbox reports whether a write goes into parts for the sake of twins.
 func (m *Machine) prefersOutbox(p Post, barred bool) bool {
-	o, of := m.outboxOf(p.From), route{pair{p.From, p.To}, true}
-	if o == nil || linkedPath(p) == "" || m.failureOf(of).holds() {
+	o := m.outboxOf(p.From)
+	if o == nil || o.err != nil || linkedPath(p) == "" || m.failureOf(route{pair{p.From, p.To}, true}).holds() {
 		return false
 	}
-	switch {
-	case o.err == nil:
-	case m.failureOf(of) != nil && o.dueAt.IsZero() && !o.made.GetKept():
-		m.makeOutbox(p.From)
-	default:
-		m.blame(of, o.err.Error(), false)
-		return false
-	}
-	return barred || !m.outboxOf(p.From).isUnmade()
+	return barred || !o.isUnmade()
 }
 
 // outboxFor returns the outbox that a part may use, or nil. A part that has no other way ignores a pause.
 func (m *Machine) outboxFor(p *part) *outbox {
 	f := p.flow
-	if f.linked == "" || p.probe != nil || !f.barred && m.failureOf(route{f.lane.pair, true}).holds() {
+	if f.linked == "" || p.probe != nil || m.isLost(f.To) || !f.barred && m.failureOf(route{f.lane.pair, true}).holds() {
 		return nil
 	}
 	if o := m.outboxOf(f.From); !o.isUnmade() {
@@ -185,20 +180,22 @@ func (m *Machine) outboxFor(p *part) *outbox {
 func (m *Machine) onUnmapped(k *link, u *messages.RingUnmapped) {
 	of := pair{u.GetFrom().Engine(), u.GetTo().Engine()}
 	if o := m.outboxOf(of.from); !o.isUnmade() && bytes.Equal(u.GetName(), o.made.GetName()) {
-		m.leaveOutbox(k, of, "decode's engine could not map the outbox: "+u.GetError())
+		m.leaveOutbox(k, of, "decode's engine could not use the outbox: "+u.GetError())
 	}
 }
 
-// leaveOutbox closes a pair's way through the outbox for a pause. Writes that may not go through the host choose their path
-// again, unless some of their bytes have gone.
+// leaveOutbox closes a pair's way through the outbox for a pause.
 func (m *Machine) leaveOutbox(k *link, of pair, why string) {
 	if !m.failureOf(route{of, true}).holds() {
 		m.blame(route{of, true}, why, false)
 	}
-	l := find(k.lanes, func(l *lane) bool { return l.pair == of })
-	if l == nil {
-		return
+	if l := find(k.lanes, func(l *lane) bool { return l.pair == of }); l != nil {
+		m.turnAway(l, why)
 	}
+}
+
+// turnAway lets the writes that may not go through the host choose their path again, unless some of their bytes have gone.
+func (m *Machine) turnAway(l *lane, why string) {
 	for _, f := range slices.Clone(l.flows) {
 		if !f.barred || len(f.queue) == 0 {
 			continue
@@ -239,7 +236,7 @@ func (o *outbox) heldBy(server string) (n int, last time.Time) {
 
 // next returns the oldest waiting part of the server that holds the fewest twins, unless that has its share.
 func (o *outbox) next() (best *part) {
-	fewest := twinsMost(o.count)
+	fewest := twinsMost(int(o.made.GetSlots()))
 	for _, p := range o.waiting {
 		if n, _ := o.heldBy(serverOf(p.flow.To)); n < fewest {
 			best, fewest = p, n
@@ -295,18 +292,18 @@ func (m *Machine) onRecalled(k *link, part uint64) {
 	}
 }
 
-// forfeitTwins gives up the twins of a lost engine.
+// forfeitTwins gives up the twins of a lost engine. With less than one server's share left, twins are slower than the ring.
 func (m *Machine) forfeitTwins(lost messages.Engine) {
 	for _, o := range slices.Clone(m.outboxes) {
 		m.askAgain(o, func(p *part) bool { return p.flow.To == lost })
 		before := len(o.twins)
 		o.twins = slices.DeleteFunc(o.twins, func(t *twin) bool { return t.to == lost })
 		switch o.count -= before - len(o.twins); {
-		case len(o.twins) == before:
+		case len(o.twins) == before || o.err != nil:
 		case !o.made.GetKept():
 			m.makeOutbox(o.engine)
-		case o.count == 0:
-			m.failOutbox(o, errors.New("lost decode engines keep all of the outbox, and the driver cannot replace it: restart prefill's server"))
+		case o.count == 0, o.count < twinsMost(int(o.made.GetSlots())) && !paths.RingBarred(m.ringOf(o.engine).regions, nil):
+			m.failOutbox(o, errors.New("lost decode engines keep too much of the outbox, and the driver cannot replace it: restart prefill's server"))
 		}
 	}
 }
@@ -333,11 +330,13 @@ func (m *Machine) hasOrders(outbox uint64) bool {
 	return false
 }
 
-// tickOutboxes fails the outboxes that are overdue, and repeats recalls.
+// tickOutboxes fails the outboxes that are overdue, replaces those that have failed, and repeats recalls.
 func (m *Machine) tickOutboxes() {
 	for _, o := range slices.Clone(m.outboxes) {
 		switch {
-		case o.dueAt.IsZero() || o.err != nil:
+		case o.retired, o.err == nil && o.dueAt.IsZero(), o.err != nil && m.failureOf(o.route()).holds():
+		case o.dueAt.IsZero():
+			m.makeOutbox(o.engine)
 		case m.now.Before(o.dueAt):
 			m.wakeBy(o.dueAt)
 		default:

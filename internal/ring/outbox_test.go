@@ -25,6 +25,7 @@ type linked struct {
 	*world
 	gil       time.Duration // each batch waits three times for it
 	kept      bool
+	refuses   func(Order) bool // the driver refuses the copy
 	driver    func(Map) (answers bool, refusal string)
 	threads   map[messages.Engine]*thread
 	mapped    map[uint64]bool // at prefill
@@ -77,6 +78,10 @@ func (w *linked) take(m *Machine, effect Effect) bool {
 	case Unmap:
 		delete(held, e.ID)
 	case Order:
+		if w.refuses != nil && w.refuses(e) {
+			w.after(w.latency, func() { w.step(m, Done{Engine: e.Engine, Orders: []uint64{e.ID}, Error: "no"}) })
+			break
+		}
 		if e.Outbox == 0 && e.Scatter {
 			w.hostBytes += e.Bytes
 		}
@@ -285,20 +290,57 @@ func TestALostEngineKeepsItsTwinsAndTheOthersGoOn(t *testing.T) {
 	}
 }
 
+// The four twins that are left would be slower than the ring.
 func TestAnOutboxThatLostEnginesHaveUsedUpSaysSo(t *testing.T) {
 	w := newLinked(t)
 	w.kept = true
-	w.warm("a", "b", "c", "d")
-	for _, name := range []string{"a", "b", "c", "d"} {
-		w.strand(name)
-		w.step(w.sender, Lost{engineNamed(name)})
+	w.warm("a", "d")
+	w.strand("a")
+	w.step(w.sender, Lost{engineNamed("a")})
+	if w.pass(2 * reprobeFirst); w.through("p", "d", 64<<20) != 64<<20 {
+		t.Error("the outbox is still used")
 	}
-	for range 2 {
-		w.through("p", "e", 64<<20)
-		w.pass(reprobeFirst)
-	}
-	if len(w.failures) != 2 || !strings.Contains(w.failures[1].Why, "restart prefill's server") || len(w.mapped) != 1 {
+	if len(w.failures) != 1 || !strings.Contains(w.failures[0].Why, "restart prefill's server") || w.failures[0].Pause > 0 || len(w.mapped) != 1 {
 		t.Errorf("got %+v with the outboxes %v", w.failures, w.mapped)
+	}
+}
+
+// An engine's rooms end a moment after it is lost. Nothing would free what they took meanwhile.
+func TestTheRoomsOfALostEngineTakeNoTwinAndMapNothing(t *testing.T) {
+	for _, lost := range []string{"p", "d"} {
+		w := newLinked(t)
+		w.warm("d")
+		w.step(map[string]*Machine{"p": w.receiver, "d": w.sender}[lost], Lost{engineNamed(lost)})
+		if w.strand("d"); w.freeTwins() != twins || lost == "p" && len(w.imported) > 0 {
+			t.Errorf("%s is lost: %d twins are free, and decode maps %v", lost, w.freeTwins(), w.imported)
+		}
+	}
+}
+
+func TestARefusedOutboxIsReportedAtOnceAndTriedEverLessOften(t *testing.T) {
+	w := newLinked(t)
+	w.driver = func(Map) (bool, string) { return true, "no" }
+	if w.warm(); len(w.failures) != 1 || w.failures[0].To != (messages.Engine{}) {
+		t.Fatalf("before any room: got %+v, want a failure for all pairs", w.failures)
+	}
+	for range 30 {
+		w.through("p", "d", writeBytes)
+	}
+	if w.maps != 2 || len(w.failures) != 2 || w.failures[1].Pause != reprobeGrowth*reprobeFirst {
+		t.Errorf("after 30 s: got %d tries and %+v", w.maps, w.failures)
+	}
+}
+
+func TestADriverThatRefusesCopiesFailsOnlyOneRoom(t *testing.T) {
+	for _, scatter := range []bool{false, true} {
+		w := newLinked(t)
+		w.warm("d")
+		w.refuses = func(o Order) bool { return o.Outbox != 0 && o.Scatter == scatter }
+		r := w.room("p", "d", 64<<20)
+		w.run()
+		if w.end(r); r.err == nil || w.through("p", "d", 64<<20) != 64<<20 || len(w.failures) != 1 {
+			t.Errorf("scatter %v: got %v and %+v", scatter, r.err, w.failures)
+		}
 	}
 }
 
@@ -321,8 +363,8 @@ func TestADriverThatRefusesOrHangsLeavesThePairOnTheRing(t *testing.T) {
 	}{
 		{false, true, "prefill's engine could not make an outbox: no"},
 		{false, false, "prefill's engine has not made an outbox within 10s"},
-		{true, true, "decode's engine could not map the outbox: no"},
-		{true, false, "decode's engine could not map the outbox: its driver has not answered within 10s"},
+		{true, true, "decode's engine could not use the outbox: no"},
+		{true, false, "decode's engine could not use the outbox: its driver has not answered within 10s"},
 	} {
 		for _, change := range [][]func(*messages.Region){nil, {barred}} {
 			w, sound := newLinked(t, change...), false

@@ -209,7 +209,9 @@ func (m *Machine) scatter(in *inlet) {
 		switch {
 		case in.ended:
 		case err != nil:
-			m.failGrant(g, err)
+			if m.failGrant(g, err); inTwin(in.filled) { // or a driver that refuses such copies would fail every room
+				m.tellUnmapped(in.mapping, err)
+			}
 		default:
 			m.emit(Arrived{Engine: g.To, Room: g.Room, Grant: g.Grant, Generation: in.link.generation, Stripe: stripeOf(inTwin(in.filled)), Bytes: in.payload})
 			m.answer(in.link, g.Grant, in.part, nil)

@@ -176,7 +176,9 @@ func (m *Machine) gather(p *part) {
 			m.releaseOurs(p)
 		case err != nil:
 			m.enter(p, queued, nil)
-			m.endFlow(f, rdma.Refused, err)
+			if m.endFlow(f, rdma.Refused, err); p.twin != nil { // as after a failed scatter
+				m.leaveOutbox(f.lane.link, f.lane.pair, err.Error())
+			}
 		case p.twin != nil:
 			t := p.packing.table(target)
 			m.tell(p, &messages.RingFilled{Pieces: t.Pieces, Units: t.Units, Outbox: p.twin.outbox.made.GetName(), Twin: p.twin.offset}, nil)

@@ -107,8 +107,9 @@ class Outboxes:
         if self._has_made and self._driver.keeps:
             raise OSError("the driver cannot free the outbox of an earlier attachment: restart the server to get a new one")
         length = self._twins * self._slot_bytes + limits.PROBE_BYTES
-        if (free := gpu.free_bytes()) < length + limits.OUTBOX_SPARE_BYTES:
-            wanted = (length + limits.OUTBOX_SPARE_BYTES) >> 20
+        spare = limits.OUTBOX_SPARE_AGAIN_BYTES if self._has_made else limits.OUTBOX_SPARE_BYTES
+        if (free := gpu.free_bytes()) < length + spare:
+            wanted = (length + spare) >> 20
             raise OSError(f"free memory of the GPU: got {free >> 20} MiB, want {wanted}: give the cache less, or lower KVFERRY_RING_MIB")
         mapping, self._has_made = self._driver.make(length, fabric), True
         return mapping

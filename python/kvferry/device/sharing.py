@@ -116,8 +116,14 @@ class Nvidia:
         undo.callback(self._call, "AddressFree", address, size)
         self._call("Map", address, size, zero, memory, zero)
         undo.callback(self._call, "Unmap", address, size)
-        self._call("SetAccess", address, size, ctypes.byref(Access(ON_DEVICE, self._index, access)), ctypes.c_size_t(1))
+        try:
+            self._allow(address, size, access)
+        except OSError:  # NCCL and UCX never ask for reading only, so some driver may lack that
+            self._allow(address, size, READ_WRITE)
         return address.value
+
+    def _allow(self, address: ctypes.c_uint64, size: ctypes.c_size_t, access: int) -> None:
+        self._call("SetAccess", address, size, ctypes.byref(Access(ON_DEVICE, self._index, access)), ctypes.c_size_t(1))
 
     def _call(self, name: str, *arguments: Any) -> None:
         if error := getattr(self._library, f"cuMem{name}")(*arguments):

@@ -2,7 +2,7 @@ package docs
 
 // pageNames lists the pages under docs. A new topic belongs in one of them.
 var pageNames = []string{
-	"getting-started", "first-day", "sglang", "vllm", "engines", "glossary", "kubernetes", "kv", "operating", "security", "rdma", "failures", "performance", "reference",
+	"getting-started", "first-day", "sglang", "vllm", "engines", "nvlink", "glossary", "kubernetes", "kv", "operating", "security", "rdma", "failures", "performance", "reference",
 	"other-engines", "go", "protocol", "testing",
 }
 
@@ -54,6 +54,7 @@ var commandRules = []rule{
 	{match: `scripts/compare-builds.py`, run: true, with: "--runs 1 --only plan --tolerance inf"},
 	{match: `KVFERRY_SEEDS=\d+ go test`, run: true},
 	{match: `go test ./sim -run TestMutationsBreakTheirRules$`, test: "TestMutationsBreakTheirRules"},
+	{match: `go test ./internal/ring -run GPUToGPU`, test: "TestACacheGoesFromGPUToGPUInTime"},
 	{match: `go test ./internal/ring -run SlowestStage`, test: "TestARoomTakesAsLongAsItsSlowestStage"},
 	{match: `scripts/python-checks --tests -s -k spins`, ci: "scripts/python-checks"},
 	{match: `make serve`, test: "TestMakeServeAnswersFromATransferredCacheAndLeavesNoProcess"},
