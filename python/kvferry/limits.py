@@ -128,6 +128,8 @@ TWINS_LEAST = 2
 
 # GPU memory that stays free beside an outbox. An engine has sized its cache without it, and needs some for NCCL and its graphs.
 OUTBOX_SPARE_BYTES = 1 << 30
+# The same for a later outbox. By then the engine has what it needs, and torch may have taken all but 512 MiB of the rest.
+OUTBOX_SPARE_AGAIN_BYTES = 64 << 20
 
 # How long a server's start waits for the driver to tell a GPU's links. NVML takes about a second with eight GPUs.
 LINKS_SECONDS = 10.0
