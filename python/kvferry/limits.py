@@ -318,6 +318,7 @@ SELFTEST_PAIR_SECONDS = 30.0
 SELFTEST_VERDICT_SECONDS = 3.0
 
 # Waits after which the selftest goes on anyway: for a card to give up on a dead rail, an engine to detach, and its last message.
+# A node's counters and a killed rank's memory get as long.
 SELFTEST_SETTLE_SECONDS = 10.0
 
 # How long one host waits for the other. The user may have to log in there first.
@@ -329,6 +330,18 @@ SELFTEST_PORTS = 8
 
 # How often the selftest plants a wrong byte, if a repeated write mends it. A pair that changes its provider does that once.
 SELFTEST_PLANT_TRIES = 3
+
+# How long decode goes on reading the outbox of a killed prefill. A driver may clean up after the process has ended.
+SELFTEST_ORPHAN_SECONDS = 1.0
+
+# Copies of a whole outbox that decode keeps queued meanwhile. They take 4 ms at 800 GB/s, so the queue is never empty.
+SELFTEST_ORPHAN_QUEUE = 16
+
+# Decode then has this long to end its room and to use its GPU. That takes milliseconds, and the room's own limit is longer.
+SELFTEST_SURVIVE_SECONDS = 30.0
+
+# A GPU has its memory back if less than this share of an outbox is missing. The driver's own use varies by a few MiB.
+SELFTEST_KEPT_SHARE = 0.5
 
 # The length of each measurement.
 SELFTEST_TIMED_SECONDS = 1.0

@@ -64,6 +64,12 @@ class Memory:
         for array in self.load.arrays():
             self.write(array.offset, bytes(self.load.pages * array.page))
 
+    def works(self) -> bool:
+        """Reports whether the GPU still copies and runs a kernel. It overwrites the cache. Raises RuntimeError."""
+        self.write(0, b"\1" * self.load.memory)
+        self.bytes.add_(1)
+        return self.read(0, self.load.memory) == b"\2" * self.load.memory
+
     def wrong_parts(self, rank: int) -> list[str]:
         """Returns the components that differ from what a prefill rank has sent, also in rows that must stay untouched."""
         wrong = []

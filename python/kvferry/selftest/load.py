@@ -114,6 +114,7 @@ _SPEED = Load((Part("k", 8, 256), Part("v", 8, 256)), layers=8, pages=1024, toke
 LOADS = {
     "check": _CHECK,
     "views": replace(_CHECK, parts=_PLAIN + _VIEWS, layers=1, lengths=(1, 10, 17)),  # a cache with views cannot go direct
+    "one-room": replace(_CHECK, lengths=(24,)),
     "speed": _SPEED,
     "speed-on-cpu": replace(_SPEED, layers=2),
 }

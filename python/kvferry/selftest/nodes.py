@@ -76,7 +76,7 @@ class Node:
             with contextlib.closing(http.client.HTTPConnection(LOOPBACK, self._http, timeout=limits.SELFTEST_HTTP_SECONDS)) as connection:
                 connection.request("GET", "/v1/node")
                 found = json.load(connection.getresponse())
-                return {"pairs": found["pairs"] or [], "links": found["links"] or []}
+                return {"pairs": found["pairs"] or [], "links": found["links"] or [], "counters": found["counters"]}
         except (OSError, ValueError, KeyError, http.client.HTTPException) as error:
             raise Failure(f"the node of {self._name} does not answer", repr(error)) from None
 

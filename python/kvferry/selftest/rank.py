@@ -5,16 +5,19 @@ It imports torch once, and then attaches to one node after another.
 
 from __future__ import annotations
 
+import collections
 import dataclasses
 import json
 import logging
 import socket
 import sys
+import threading
 import time
+from collections.abc import Sequence
 from typing import Any
 
-from .. import AttachError, Engine, Room, limits
-from ..device import drivers
+from .. import AttachError, Engine, Room, State, limits
+from ..device import drivers, gpu, links
 from ..memory import DmaBuf
 from . import speed
 from .cache import Memory
@@ -28,6 +31,7 @@ class Rank:
     _engine: Engine
     _memory: Memory
     _planted: tuple[Rooms, Room]
+    _exposed: tuple[Reader, Room]
 
     def __init__(self, warnings: Warnings) -> None:
         self._memories: dict[tuple[str, bool], Memory] = {}  # kept, because a driver may not export the same pages in other ranges
@@ -37,7 +41,7 @@ class Rank:
     def open(self, role: str, number: int, device: str, gpu: int) -> dict[str, Any]:
         """Selects the device, and describes it. gpu: which to take, if the device is "cuda" and there are enough."""
         self._role, self._number, self._device = role, number, device
-        found = {"gpu": None, "gpus": 0, "model": "", "pci": "", "numa": None, "device": device}
+        found: dict[str, Any] = {"gpu": None, "gpus": 0, "model": "", "pci": "", "numa": None, "device": device}
         if device == "cpu":
             import numpy  # noqa: F401
         if not device.startswith("cuda"):
@@ -53,7 +57,10 @@ class Rank:
         pci, numa = drivers.place(self._device)
         runtime = f"ROCm {torch.version.hip}" if torch.version.hip else f"CUDA {torch.version.cuda}"
         model = f"{torch.cuda.get_device_name(self._device)} with {runtime}"
-        return found | {"gpu": index, "gpus": torch.cuda.device_count(), "model": model, "pci": pci, "numa": numa, "device": "cuda"}
+        found |= {"gpu": index, "gpus": torch.cuda.device_count(), "model": model, "pci": pci, "numa": numa, "device": "cuda"}
+        own = links.of(pci, amd=bool(torch.version.hip))
+        linked = [name.hex() for name in own.linked]
+        return found | {"links": {"id": own.id.hex(), "linked": linked, "domain": own.domain.hex(), "unknown": own.unknown}}
 
     def allocate(self, load: str, mapped: bool) -> None:
         """Chooses the cache for the next requests. mapped: it lies in memory that the node maps, whatever the device."""
@@ -103,6 +110,36 @@ class Rank:
         """Ends that room. See `Rooms.end_planted`."""
         return self._planted[0].end_planted(self._planted[1])
 
+    def expose(self, number: int) -> int:
+        """Begins a room whose prefill is about to be killed. Decode returns the outbox's bytes once it is reading them, or else 0."""
+        rooms = Rooms(self._engine, self._memory, 0)
+        if self._role == "prefill":
+            rooms.begin(number)
+            return 0
+        reader, room = self._exposed = Reader(self._engine._link._ring, self._device), rooms.begin(number)
+        while not reader.reading.is_set() and room.state < State.COMPLETE:
+            rest()
+        return reader.length if reader.reading.is_set() else 0
+
+    def survive(self) -> dict[str, Any]:
+        """Ends that room at decode, after prefill's death. Returns what has become of it, of the outbox and of the GPU."""
+        reader, room = self._exposed
+        time.sleep(limits.SELFTEST_ORPHAN_SECONDS)
+        reader.enough.set()
+        room.wait()
+        try:
+            wrong = self._memory.wrong_parts(0) if room.cause is None else []
+            broken = reader.error or ("" if self._memory.works() else "a copy and a kernel give wrong bytes")
+        except RuntimeError as error:
+            wrong, broken = [], reader.error or str(error).partition("\n")[0]
+        return {"failed": room.cause is not None, "wrong": wrong, "changed": reader.changed, "broken": broken}
+
+    def count(self) -> int:
+        """Returns the bytes of the GPU that are free, or that this rank's tensors have taken."""
+        import torch
+
+        return gpu.free_bytes() + int(torch.cuda.memory_reserved(self._device))
+
     def warn(self) -> list[str]:
         """Returns the new warnings of the package."""
         return self._warnings.take()
@@ -118,6 +155,10 @@ class Rank:
         """Returns the GB/s of plain copies in the direction of this rank's ring."""
         return speed.copies(self._device, inward=self._role == "decode")
 
+    def cross(self, target: int) -> float:
+        """Returns the GB/s of plain copies from this rank's GPU to another."""
+        return speed.copies_between(self._device, f"cuda:{target}")
+
     def read(self) -> float:
         """Returns the GB/s at which the GPU reads the cache."""
         return speed.reading(self._memory.bytes)
@@ -128,6 +169,49 @@ class Rank:
         while time.monotonic() < until:
             products.step()
         return products.end()
+
+
+class Reader:
+    """Prolongs a ring's next scatter: before it, the same stream copies the whole outbox again and again.
+
+    A scatter alone takes microseconds, so no kill would hit it. The node sees one open order, and keeps the outbox mapped.
+    """
+
+    def __init__(self, ring: Any, device: str) -> None:
+        """ring: it has mapped one outbox."""
+        import torch
+
+        (mapping,) = ring._outboxes._mapped.values()
+        self.length, self._address, self._device = mapping.length, mapping.address, device
+        self.reading, self.enough = threading.Event(), threading.Event()
+        self.changed, self.error = False, ""  # the outbox's probe; why a copy has failed
+        self._copy = torch.empty(self.length, dtype=torch.uint8, device=device)
+        self._mover, self._launch, self._queue = ring._mover, ring._mover.launch, ring._copier.queue
+        self._mover.launch = self._prolong
+
+    def _prolong(self, orders: Sequence[Any], ring: Any) -> None:
+        del self._mover.launch
+        try:
+            queued = collections.deque([self._read()])
+            probe = self._probe()
+            while not self.enough.is_set():
+                queued.append(self._read())
+                if len(queued) > limits.SELFTEST_ORPHAN_QUEUE:
+                    self.reading.set()
+                    queued.popleft().synchronize()
+            self._launch(orders, ring)
+            self.changed = self._probe() != probe
+        except RuntimeError as error:
+            self.error = str(error).partition("\n")[0]
+            raise
+
+    def _read(self) -> Any:
+        gpu.copy(self._copy.data_ptr(), self._address, self.length, self._queue, False)
+        return gpu.after_queued(self._device)
+
+    def _probe(self) -> Any:
+        """Waits for the queued copies, and returns the end of the last."""
+        return self._copy[-limits.PROBE_BYTES :].tolist()
 
 
 class Warnings(logging.Handler):

@@ -52,6 +52,12 @@ class Rooms:
                         lanes[at] = self._begin(room.number + len(self._requests), self._requests[at], time.monotonic() < began + seconds)
         return {"bytes": moved, "seconds": time.monotonic() - began, "causes": causes, "wrong": [] if values_right else ["metadata"]}
 
+    def begin(self, number: int) -> Room:
+        """Begins a room for the first request."""
+        if not self._sends:
+            self._memory.clear()
+        return self._begin(number, self._requests[0], False)[0]
+
     def begin_planted(self, number: int) -> Room:
         """Begins a room of two pages. Prefill sends only the first, and decode changes one of its bytes as soon as that has landed."""
         memory, load, request = self._memory, self._memory.load, self._requests[0]
@@ -59,8 +65,7 @@ class Rooms:
             room = self._engine.open(number, length=request.length, limit=limits.SELFTEST_WAIT_SECONDS)
             self._engine.chunk(room, load.tokens, [Pages(request.prefill[:1])])
             return room
-        memory.clear()
-        room, (at, wanted) = self._begin(number, request, False)[0], self._first_page()
+        room, (at, wanted) = self.begin(number), self._first_page()
         while room.state < State.COMPLETE and memory.read(at, len(wanted)) != wanted:
             rest()
         memory.write(at + len(wanted) // 2, bytes([wanted[len(wanted) // 2] ^ 1]))

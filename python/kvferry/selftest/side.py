@@ -41,7 +41,7 @@ class Asked(Protocol):
     gossip: str  # the address of its node, once that has started
 
     def ask(self, what: str, **arguments: Any) -> None:
-        """Begins a request: `describe`, `start`, `status` or `stop`, or a method of `Rank`."""
+        """Begins a request: `describe`, `start`, `status`, `stop`, `substitute` or `kill`, or a method of `Rank`."""
 
     def poll(self) -> list[Any] | None:
         """Returns a list with the result, or None if there is none yet. Raises Failure.
@@ -61,6 +61,7 @@ class Side:
             inherited = *nodes.SETTINGS, *nodes.CREDENTIALS, "KVFERRY_DATA_ADDRESS"
             self._environment = nodes.isolated(os.environ, folder, inherited) | {"KVFERRY_CLUSTER": "selftest"}
         self._ranks: list[_Rank] = []
+        self._benched: list[_Rank] = []  # the first rank, while it has a substitute
         self._node: nodes.Node | None = None
         self._near = ""  # a value of the setting rdma-device
         self._work: Work
@@ -79,8 +80,9 @@ class Side:
         at_once: dict[str, Callable[..., Any]] = {"start": self._start, "status": self._status, "stop": self._stop}
         if what in at_once:
             return at_once[what](**arguments)
-        if what == "describe":
-            return (yield from self._describe())
+        slowly = {"describe": self._describe, "substitute": self._substitute, "kill": self._kill}
+        if what in slowly:
+            return (yield from slowly[what]())
         ranks = [self._ranks[arguments.pop("rank")]] if "rank" in arguments else self._ranks
         if what == "attach" and self._node is not None:
             arguments["socket"] = self._node.socket
@@ -88,10 +90,22 @@ class Side:
             rank.ask(what, **arguments)
         return (yield from self._collect(ranks, what))
 
-    def _add_rank(self, gpu: int) -> None:
-        name = f"{self._role}-{len(self._ranks)}"
-        self._ranks.append(_Rank(name, self._environment, self._folder, self._logs))
-        self._ranks[-1].ask("open", role=self._role, number=len(self._ranks) - 1, device=self._device, gpu=gpu)
+    def _new_rank(self, number: int) -> _Rank:
+        rank = _Rank(f"{self._role}-{number}", self._environment, self._folder, self._logs)
+        rank.ask("open", role=self._role, number=number, device=self._device, gpu=number + (self._own is None and self._role == "decode"))
+        return rank
+
+    def _substitute(self) -> Work:
+        """Puts a new process in the place of the first rank, until `kill`."""
+        self._benched, self._ranks[0] = self._ranks[:1], self._new_rank(0)
+        yield from self._collect(self._ranks[:1], "open")
+
+    def _kill(self) -> Work:
+        """Kills the substitute, and waits for its end."""
+        process, self._ranks[0] = self._ranks[0].process, self._benched.pop()
+        process.kill()
+        while process.alive():
+            yield
 
     def _collect(self, ranks: Sequence[_Rank], what: str) -> Work:
         answers, began = dict[_Rank, Any](), time.monotonic()
@@ -106,13 +120,15 @@ class Side:
             yield
 
     def _describe(self) -> Work:
-        """Starts the ranks. Returns the versions, the cards, and each rank's device with its nearest cards."""
+        """Starts the ranks, in place of earlier ones. Returns the versions, the cards, and each rank's device with its nearest cards."""
+        self._stop()
+        for old in self._ranks + self._benched:
+            old.process.kill()
         program = nodes.output(self._environment, "version")
-        self._add_rank(int(self._own is None and self._role == "decode"))
+        self._ranks, self._benched = [self._new_rank(0)], []
         ranks = yield from self._collect(self._ranks, "open")
         if self._own is not None and self._device == "cuda":
-            for gpu in range(1, ranks[0]["gpus"]):
-                self._add_rank(gpu)
+            self._ranks += map(self._new_rank, range(1, ranks[0]["gpus"]))
             ranks += yield from self._collect(self._ranks[1:], "open")
         doctor = json.loads(nodes.output(self._environment, "doctor", "-o", "json"))
         for rank in ranks:
@@ -156,11 +172,12 @@ class _Rank:
         if len(os.fsencode(path)) + len("-messages") > limits.SOCKET_PATH_BYTES:
             raise Failure("TMPDIR is too long for the paths of sockets", f"got {folder.parent}, want a shorter one")
         self._listener, self._received, self._unsent = socket.socket(socket.AF_UNIX), b"", b""
+        path.unlink(missing_ok=True)  # of an earlier process for this rank
         self._listener.bind(str(path))
         self._listener.listen()
         self._listener.setblocking(False)
         self._connection: socket.socket | None = None
-        self._process = Process(name, [sys.executable, "-m", "kvferry.selftest.rank", str(path)], environment, logs / f"{name}.log")
+        self.process = Process(name, [sys.executable, "-m", "kvferry.selftest.rank", str(path)], environment, logs / f"{name}.log")
 
     def ask(self, what: str, **arguments: Any) -> None:
         self._unsent += json.dumps([what, arguments]).encode() + b"\n"
@@ -168,7 +185,7 @@ class _Rank:
 
     def poll(self, what: str) -> list[Any] | None:
         """Returns a list with the answer, or None if there is none yet. Raises Failure."""
-        code = self._process.exit_code
+        code = self.process.exit_code
         self._exchange()
         if b"\n" in self._received:
             line, _, self._received = self._received.partition(b"\n")
@@ -177,8 +194,8 @@ class _Rank:
                 raise Failure(f"{self.name} has failed to {what}: {answer['failure']}", answer["detail"])
             return [answer["result"]]
         if code is not None:
-            errors = re.findall(r"^(?:\w+Error\b|Fatal).*", self._process.tail(), re.MULTILINE)
-            raise Failure(f"{self.name} has ended with exit code {code}", errors[-1] if errors else self._process.last_line())
+            errors = re.findall(r"^(?:\w+Error\b|Fatal).*", self.process.tail(), re.MULTILINE)
+            raise Failure(f"{self.name} has ended with exit code {code}", errors[-1] if errors else self.process.last_line())
         return None
 
     def _exchange(self) -> None:

@@ -24,6 +24,19 @@ def copies(device: str, inward: bool) -> float:
     return length / 1e9 / _mean_seconds(lambda: far.copy_(near) if inward else near.copy_(far))  # each returns when the GPU is done
 
 
+def copies_between(source: str, target: str) -> float:
+    """Returns the GB/s of plain copies from one GPU to another, or within one."""
+    import torch
+
+    sent, got = (torch.ones(limits.SELFTEST_COPY_BYTES, dtype=torch.uint8, device=device) for device in (source, target))
+
+    def copy() -> None:
+        got.copy_(sent)
+        torch.cuda.synchronize(target)  # torch makes its stream wait for the copy
+
+    return len(sent) / 1e9 / _mean_seconds(copy)
+
+
 def reading(cache: Any) -> float:
     """Returns the GB/s at which a kernel reads a tensor of bytes on a GPU."""
     import torch

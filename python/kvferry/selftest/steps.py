@@ -3,23 +3,21 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 from collections.abc import Iterator
 
-from . import verdicts
+from . import links, verdicts
 from .nodes import Unavailable
 from .report import Failure, Finding, Report
 from .side import Asked, Way
 from .trial import Sides, Wrong
-from .verdicts import Measured
+from .verdicts import RIGHT
 
 # The paths and providers that a cache can take if its node cannot map it, fastest between hosts first.
 WAYS = (("direct", "verbs"), ("ring", "verbs"), ("ring", "shm"), ("ring", "tcp"))
-RIGHT = "every byte is right; a planted wrong byte fails its room"
 
 
 def on_one_host(report: Report, prefill: Asked, decode: Asked, timed: bool) -> None:
-    """Tries the user's settings, each width of the kernel, and each way."""
+    """Tries the user's settings, each width of the kernel, each way, and the GPUs' link."""
     sides = Sides(report, prefill, decode)
     device = sides.hosts[0]["ranks"][0]["device"]
     report.add(*verdicts.topology(sides.hosts, one_host=True))
@@ -47,10 +45,12 @@ def on_one_host(report: Report, prefill: Asked, decode: Asked, timed: bool) -> N
             report.add(Finding(f"{name}: {RIGHT}"))
             if clock is not None:
                 clock.time(path, provider)
+    if device == "cuda":
+        links.attempt(report, sides, timed, one_host=True)
 
 
 def between_hosts(report: Report, prefill: Asked, decode: Asked, timed: bool) -> None:
-    """Tries the user's settings between each rank of prefill and each of decode."""
+    """Tries the user's settings between each rank of prefill and each of decode, and then the GPUs' link."""
     sides = Sides(report, prefill, decode)
     hosts = sides.hosts
     report.add(*verdicts.topology(hosts, one_host=False))
@@ -60,25 +60,27 @@ def between_hosts(report: Report, prefill: Asked, decode: Asked, timed: bool) ->
     with _step(report, "between the hosts"):
         with sides.trial(Way(verify="all"), "check"):
             try:
-                count = len(_each_pair(report, sides, "checking"))
+                count = len(sides.move_each("checking"))
             except Wrong:
                 report.add(*verdicts.dead_rails(hosts, sides.rails(settled=True)))
                 raise
             report.add(*verdicts.dead_rails(hosts, sides.rails(settled=True)))
             if not timed:
-                report.add(*verdicts.far_rails(hosts, _each_pair(report, sides, "looking for far cards with")))
+                report.add(*verdicts.far_rails(hosts, sides.move_each("looking for far cards with")))
             way = verdicts.way(sides.both("status"))
             sides.plant()
             report.add(Finding(f"between the hosts, {way.text}, for {count} of {count} pairs of ranks: {RIGHT}"), *_why(way))
         if timed:
             _time_pairs(report, sides)
+    if hosts[0]["ranks"][0]["device"] == "cuda":
+        links.attempt(report, sides, timed, one_host=False)
 
 
 def _time_pairs(report: Report, sides: Sides) -> None:
     hosts, on_gpu = sides.hosts, sides.hosts[0]["ranks"][0]["device"] == "cuda"
     with sides.trial(Way(), "speed" if on_gpu else "speed-on-cpu"):
-        _each_pair(report, sides, "warming up")
-        measured = _each_pair(report, sides, "timing", timed=True)
+        sides.move_each("warming up")
+        measured = sides.move_each("timing", timed=True)
         way, rails = verdicts.way(sides.both("status")).text, sides.rails()
         report.add(*verdicts.table(hosts, measured, way + ("" if sides.verified else " without sums")))
         if all(rails):
@@ -86,19 +88,6 @@ def _time_pairs(report: Report, sides: Sides) -> None:
         if on_gpu:
             alone, busy = sides.both("multiply", (0, 0)), sides.move(timed=True, beside=True)
             report.add(Finding(f"the first pair, {verdicts.beside(busy.gb_per_s, busy.products, alone)}"))
-
-
-def _each_pair(report: Report, sides: Sides, doing: str, timed: bool = False) -> list[Measured]:
-    """Moves the load between one pair after the other. Raises Wrong at the first that fails, since each may take a room's limit."""
-    measured = []
-    for (prefill, source), (decode, target) in itertools.product(*(enumerate(host["ranks"]) for host in sides.hosts)):
-        report.progress(f"{doing} {verdicts.rank_name('prefill', source)}")
-        try:
-            measured.append(sides.move((prefill, decode), timed))
-        except Wrong as wrong:
-            names = f"from {verdicts.rank_name('prefill', source)} to {verdicts.rank_name('decode', target)}"
-            raise Wrong(f"{names}, {wrong.text}", wrong.detail) from None
-    return measured
 
 
 class _Clock:

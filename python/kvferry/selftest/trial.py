@@ -38,16 +38,24 @@ class Sides:
         asked = {at: arguments | ({"rank": ranks[at]} if ranks else {}) for at in (0, 1)}
         return [answer[0] if ranks else answer for answer in self._ask(what, asked)]
 
+    def one(self, at: int, what: str, seconds: float | None = None, **arguments: Any) -> Any:
+        """Asks prefill (0) or decode (1), and returns its answer. seconds: how long that may take, if less than usual."""
+        return self._ask(what, {at: arguments}, seconds)[0]
+
+    def number(self) -> int:
+        """Returns a new number for a room."""
+        return next(self._numbers)
+
     def in_turn(self, what: str) -> list[Any]:
         """Asks the first rank of one side after that of the other, since they may share a GPU."""
-        return [self._call(at, what, rank=0)[0] for at in (0, 1)]
+        return [self.one(at, what, rank=0)[0] for at in (0, 1)]
 
     @contextlib.contextmanager
     def trial(self, way: Way, load: str, mapped: bool = False) -> Iterator[None]:
         """Starts nodes, and pairs all ranks. Raises Unavailable. After any other Failure except Wrong, the sides are of no use."""
         try:
-            self._call(1, "start", way=way)
-            self._call(0, "start", way=way, join=self._sides[1].gossip)
+            self.one(1, "start", way=way)
+            self.one(0, "start", way=way, join=self._sides[1].gossip)
             self.both("allocate", load=load, mapped=mapped)
             means = self.both("attach")
             if refusals := [found["refused"] for some in means for found in some if found and "refused" in found]:
@@ -70,13 +78,26 @@ class Sides:
         A pair's first move is no measure: it pays for page faults, and takes far cards until the nearest ones are connected.
         """
         seconds, before = limits.SELFTEST_TIMED_SECONDS if timed else 0, self.rails()
-        sent, got = self.both("move", ranks, prefill=ranks[0], first=next(self._numbers), seconds=seconds, beside=beside)
+        sent, got = self.both("move", ranks, prefill=ranks[0], first=self.number(), seconds=seconds, beside=beside)
         if fault := verdicts.of_rooms(sent, got):
             raise Wrong(fault.text, fault.detail)
         self._note_warnings()
         # The side that began later has waited for nothing but the transfer.
         rate = got["bytes"] / 1e9 / min(sent["seconds"], got["seconds"])
-        return Measured(*ranks, rate, verdicts.far_cards(before, self.rails(), got["bytes"]), (sent["products"], got["products"]))
+        far = verdicts.far_cards(before, self.rails(), got["bytes"])
+        return Measured(*ranks, rate, far, (sent["products"], got["products"]), got["bytes"])
+
+    def move_each(self, doing: str, timed: bool = False) -> list[Measured]:
+        """Moves the load between one pair after the other. Raises Wrong at the first that fails, since each may take a room's limit."""
+        measured = []
+        for (prefill, source), (decode, target) in itertools.product(*(enumerate(host["ranks"]) for host in self.hosts)):
+            self._report.progress(f"{doing} {verdicts.rank_name('prefill', source)}")
+            try:
+                measured.append(self.move((prefill, decode), timed))
+            except Wrong as wrong:
+                names = f"from {verdicts.rank_name('prefill', source)} to {verdicts.rank_name('decode', target)}"
+                raise Wrong(f"{names}, {wrong.text}", wrong.detail) from None
+        return measured
 
     def plant(self) -> None:
         """Changes a byte that has arrived. Raises Wrong unless its room fails as corrupt."""
@@ -84,7 +105,7 @@ class Sides:
             whys = [path.get("unchecked", "") for path in verdicts.paths(self.both("status"))]
             raise Wrong("every byte is right, but the rooms are not verified", next(filter(None, whys), ""))
         for _ in range(limits.SELFTEST_PLANT_TRIES):
-            self.both("plant", (0, 0), prefill=0, number=next(self._numbers))
+            self.both("plant", (0, 0), prefill=0, number=self.number())
             if None not in (causes := self.both("finish", (0, 0))):
                 if fault := verdicts.of_planted(causes):
                     raise Wrong(fault.text, fault.detail)
@@ -100,10 +121,7 @@ class Sides:
                 return found
             time.sleep(limits.SELFTEST_POLL_SECONDS)
 
-    def _call(self, at: int, what: str, **arguments: Any) -> Any:
-        return self._ask(what, {at: arguments})[0]
-
-    def _ask(self, what: str, arguments: dict[int, dict[str, Any]]) -> list[Any]:
+    def _ask(self, what: str, arguments: dict[int, dict[str, Any]], seconds: float | None = None) -> list[Any]:
         """Asks some sides, and watches them together: if one fails, the other may wait for it until a room's limit."""
         answers: dict[int, Any] = {}
 
@@ -113,7 +131,7 @@ class Sides:
 
         for at, own in arguments.items():
             self._sides[at].ask(what, **own)
-        return wait(look, "the ranks to start" if what == "describe" else f"the step {what}", limits.SELFTEST_PEER_SECONDS)
+        return wait(look, "the ranks to start" if what == "describe" else f"the step {what}", seconds or limits.SELFTEST_PEER_SECONDS)
 
     def _judge(self, means: list[list[Any]]) -> None:
         """Reports what the ranks' rings work with: all of it for the first trial, and then what has fallen back."""

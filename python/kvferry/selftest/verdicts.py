@@ -15,6 +15,7 @@ from .. import limits
 from .report import Finding
 
 ROLES = "prefill", "decode"
+RIGHT = "every byte is right; a planted wrong byte fails its room"
 Host = Mapping[str, Any]  # a side's answer to `describe`
 Json = Mapping[str, Any]
 
@@ -27,6 +28,7 @@ class Measured(NamedTuple):
     gb_per_s: float
     far: tuple[Sequence[str], Sequence[str]] = (), ()  # the cards of prefill and of decode that were used in place of the nearest
     products: tuple[float, float] = 0, 0  # matrix products a second, at prefill and at decode
+    bytes: int = 0
 
 
 def rank_name(role: str, rank: Json) -> str:

@@ -20,6 +20,7 @@ from . import HERE, environment
 
 LIMIT_S = 900
 RIGHT = "every byte is right; a planted wrong byte fails its room"
+SMALL_OUTBOX = {"KVFERRY_RING_MIB": "16"}  # the selftest copies a whole outbox again and again
 
 # Runs in each process of the selftest. Triton's interpreter and a CPU's products need far smaller loads than a GPU.
 SITE = """
@@ -69,21 +70,94 @@ FAULTS = {
     """: ["prefill GPU 0: the kernel does not run", "prefill GPU 0: the sums do not work", "decode GPU 1: the sums do not work"],
 }
 
+# It leaves out the other ways, and has the ranks run the line for the current path at each attachment.
+BY_PATH = """
+import pathlib
+note, lines = pathlib.Path(__file__).with_name("path"), {!r}
+if "kvferry.selftest.rank" in sys.orig_argv:
+    import time
+    from kvferry.device import outboxes
+    from kvferry.selftest import cache
+    from simulated_gpu.runtime import change
+    def attach(self, *args, attach=cache.Memory.attach, **options):
+        exec(lines.get(note.exists() and note.read_text(), ""), globals(), {{"rank": sys.modules["__main__"]}})
+        return attach(self, *args, **options)
+    cache.Memory.attach = attach
+    def at_kill(rank, act):
+        rank.Rank.survive = lambda self, survive=rank.Rank.survive: (act(self), survive(self))[1]
+elif "kvferry.selftest" in sys.orig_argv:
+    from kvferry.selftest import links, steps
+    steps.WAYS = ()
+    def check(self, check=links._Link.check):
+        note.write_text(self._path)
+        if lines[self._path] == "# by the ring":
+            self._way = self._way._replace(path="ring")
+        check(self)
+    links._Link.check = check
+"""
+
+KILLED = "when prefill is killed during a copy"
+REFUSED = "WARNING: {}: not available although the GPUs have a link, because"
+# Each run has a fault for peer and one for fabric, with the beginning of its line in the report.
+LINK_FAULTS = {
+    "refusals": {
+        "change(faults='cuMemExportToShareableHandle=801')": f"{REFUSED} prefill's driver refuses to export memory",
+        "change(faults='cuMemImportFromShareableHandle=800')": f"{REFUSED} decode's driver refuses to map prefill's memory",
+    },
+    "hangs": {
+        "change(faults='cuMemImportFromShareableHandle=hang')": "FAILED: {}: decode's driver hangs when it maps prefill's memory",
+        "change(faults='cuMemExportToShareableHandle=hang')": "FAILED: {}: prefill's driver hangs when it exports memory",
+    },
+    "bytes": {
+        "change(faults='cuMemImportFromShareableHandle=other')": "FAILED: {}: decode's driver maps other bytes than prefill's",
+        "outboxes.InOutbox.address = property(lambda self: self.at + (role == 'decode'), lambda self, at: vars(self).update(at=at))": (
+            "FAILED: {}: rooms fail as corrupt"
+        ),
+    },
+    "death": {
+        "at_kill(rank, lambda _: os.abort())": f"FAILED: {{}}: decode dies or hangs {KILLED}: decode-0 has ended with exit code -6",
+        "outboxes.Outboxes.unmap = lambda *args: None": "WARNING: {}: prefill's GPU still lacks ",
+    },
+    "survival": {
+        "at_kill(rank, lambda _: time.sleep(600))": f"FAILED: {{}}: decode dies or hangs {KILLED}: waited in vain",
+        "at_kill(rank, lambda _: change(faults='link=226'))": f"FAILED: {{}}: decode's GPU fails {KILLED}",
+    },
+    "orphans": {
+        "at_kill(rank, lambda self: setattr(self._exposed[0], '_address', torch.zeros_like(self._exposed[0]._copy).data_ptr()))": (
+            f"FAILED: {{}}: the outbox changes under decode's copies {KILLED}"
+        ),
+        "at_kill(rank, lambda self: (setattr(type(self._exposed[1]), 'cause', property(lambda _: None, lambda *_: None)), "
+        "setattr(self._exposed[0], '_launch', lambda *_: None)))": f"FAILED: {{}}: a room completes with wrong bytes {KILLED}",
+    },
+    "counters": {
+        "# by the ring": "FAILED: {}: bytes by the node's counters: got peer 0, fabric 0, direct 0, ring ",
+        "cache.Memory.works = lambda self: False": f"FAILED: {{}}: decode's GPU fails {KILLED}",
+    },
+}
+
 
 def on_one_host(lab: Workplace) -> str:
     """The selftest passes by every way, and its kernel gathers and scatters in each width, with and without a view."""
     seen = lab.scratch() / "seen"
     with _fabric(lab, {}) as variables:
-        code, output = _end(_start(lab, WATCHED.format(str(seen)), variables | {"FABRIC_HOST": "prefill"}))
+        code, output = _end(_start(lab, WATCHED.format(str(seen)), variables | {"FABRIC_HOST": "prefill"}, links="fabric"))
     assert code == 0 and "WARNING" not in output, output
     wanted = [f"{rank}: copies by Triton, graph yes, pinned yes, sums yes, exported yes" for rank in ("prefill GPU 0", "decode GPU 1")]
     wanted += ["nearest card 1: mlx5_1:1", "and views: every byte is right"]
     for way in "direct by verbs", "ring by verbs", "ring by shm", "ring by tcp":
         wanted += [f"{way}: {RIGHT}", f"{way}, alone: ", f"{way}, beside matrix products: ", f"{way.split()[-1]} between host memory "]
+    for path in "peer", "fabric":
+        wanted += [
+            f"{path}: {RIGHT}",
+            f"{path}, alone: ",
+            "a plain copy between the GPUs",
+            f"{path}, beside matrix products: ",
+            *_proof(path),
+        ]
     assert not (missing := [line for line in wanted if line not in output]), f"want {missing}:\n{output}"
     ways = {f"{width} {view} {scatter}" for width in (16, 4, 1) for view in (False, True) for scatter in (False, True)}
     assert set(seen.read_text().splitlines()) == ways, f"the kernel has run only as {set(seen.read_text().splitlines())}"
-    return f"four ways, and {len(ways)} ways through the kernel"
+    return f"six ways, and {len(ways)} ways through the kernel"
 
 
 def with_faults(lab: Workplace) -> str:
@@ -96,7 +170,42 @@ def with_faults(lab: Workplace) -> str:
         got = [line for line in re.findall("^FAILED: (.*)", report, re.MULTILINE)[:-1] if "not verified" not in line]
         assert code == 1 and got == wanted and "direct by verbs: not available\n" in report, f"want {wanted}:\n{output}"
         assert "do not work together" not in output, output
+        assert re.search("peer: not tried, because .* no NVLink or xGMI.*\nfabric: not tried, because prefill GPU 0 is in no", report), (
+            output
+        )
     return f"{sum(map(len, FAULTS.values()))} failures are named"
+
+
+def with_link_faults(lab: Workplace) -> str:
+    """The selftest names each fault of a link, and goes on with the next path. A refusal leaves the exit code at 0."""
+    lab.verdicts.expect("different")
+    for faults in LINK_FAULTS.values():
+        paths = "peer", "fabric"
+        change = BY_PATH.format(dict(zip(paths, faults, strict=True)))
+        code, output = _end(_start(lab, change, {}, "--no-speed", links="fabric"))
+        got = re.findall("^(?:FAILED|WARNING): (?:peer|fabric).*", output.partition("---- The report")[2], re.MULTILINE)
+        wanted = list(map(str.format, faults.values(), paths))
+        assert len(got) == len(wanted) and all(map(str.startswith, got, wanted)), f"want {wanted}:\n{output}"
+        assert code == any(line.startswith("FAILED") for line in wanted) and "alone: " not in output, output
+    return f"{sum(map(len, LINK_FAULTS.values()))} faults are named"
+
+
+def by_links(lab: Workplace) -> str:
+    """One GPU with NVLink passes by peer. Two hosts of one NVLink domain pass by fabric, between all their GPUs."""
+    one, two = (f"    torch.cuda.device_count = lambda: {count}" for count in (1, 2))
+    code, output = _end(_start(lab, one + BY_PATH.format({"peer": ""}), {}, "--no-speed", links="nvlink"))
+    wanted = [f"peer: {RIGHT}", *_proof("peer"), "fabric: not tried, because prefill GPU 0 "]
+    assert code == 0 and "WARNING" not in output and all(line in output for line in wanted), output
+    address = f"127.0.0.2:{free_ports(1)[0]}"
+    decode = _start(lab, two, {}, "--listen", address, links="fabric")
+    try:
+        ends = _end(_start(lab, two, {}, "--peer", address, links="fabric")), _end(decode)
+    finally:
+        decode.stop()
+    for code, output in ends:
+        wanted = [f"fabric, for 4 of 4 pairs of ranks: {RIGHT}", "GB/s, fabric, to each rank of decode", *_proof("fabric")]
+        assert code == 0 and "WARNING" not in output and all(line in output for line in wanted), output
+    return "peer on one GPU, and fabric between two hosts"
 
 
 def between_hosts(lab: Workplace) -> str:
@@ -120,6 +229,12 @@ def between_hosts(lab: Workplace) -> str:
     return "a dead, a far and a slow rail are named on both hosts"
 
 
+def _proof(path: str) -> list[str]:
+    """Returns the lines that follow a path's check of the bytes."""
+    killed = "prefill is killed during a copy; decode and its GPU go on, and its room fails"
+    return [f"{path}: {text}" for text in ("by the node's counters, all ", killed, "prefill's GPU has its memory back within ")]
+
+
 @contextlib.contextmanager
 def _fabric(lab: Workplace, faults: Mapping[str, Mapping[str, list[int]]]) -> Iterator[dict[str, str]]:
     """Gives the package a program whose nodes have simulated cards. Yields the variables that it needs."""
@@ -141,13 +256,14 @@ def _fabric(lab: Workplace, faults: Mapping[str, Mapping[str, list[int]]]) -> It
         yield {"FABRIC_FOLDER": str(folder), "FABRIC_PROGRAM": str(folder / "real")}
 
 
-def _start(lab: Workplace, change: str, variables: Mapping[str, str], *arguments: str) -> Process:
+def _start(lab: Workplace, change: str, variables: Mapping[str, str], *arguments: str, links: str = "none") -> Process:
     """Starts the selftest. change: further lines for the processes of its ranks."""
     folder = lab.scratch()
     (folder / "sitecustomize.py").write_text(SITE.format(change))
     base = {name: os.environ[name] for name in ("PATH", "HOME")} | {"PYTHONPATH": f"{folder}:{lab.site}", "TMPDIR": str(folder)}
+    base |= {"SIMULATED_GPU_HOST": folder.name} | ({} if links == "none" else SMALL_OUTBOX)
     command = [sys.executable, "-m", "kvferry.selftest", "--device", "cuda", *arguments]
-    return Process("selftest", command, environment(base | dict(variables)), folder / "selftest.log")
+    return Process("selftest", command, environment(base | dict(variables), links=links), folder / "selftest.log")
 
 
 def _end(process: Process) -> tuple[int | None, str]:

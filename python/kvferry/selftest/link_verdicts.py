@@ -1,0 +1,96 @@
+"""Turns what the selftest has seen of the paths from GPU to GPU into findings. All functions are pure."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+from .. import limits
+from .report import Finding
+from .verdicts import ROLES, Host, Json, rank_name
+
+# A node's reasons for leaving an outbox, and what they mean. The first that matches counts.
+_FAULTS = {
+    "has not made an outbox within": "prefill's driver hangs when it exports memory",
+    "its driver has not answered within": "decode's driver hangs when it maps prefill's memory",
+    "the driver has mapped other bytes": "decode's driver maps other bytes than prefill's",
+}
+# After these a server takes its other paths at once, as it does if the direct path is refused.
+_REFUSALS = {
+    "could not make an outbox: free memory": "prefill's GPU has too little free memory",
+    "could not make an outbox": "prefill's driver refuses to export memory",
+    "could not map the outbox": "decode's driver refuses to map prefill's memory",
+}
+
+
+def untried(path: str, hosts: Sequence[Host]) -> Finding | None:
+    """Returns why the GPUs of some ranks have no link for a path."""
+
+    def because(why: str, detail: str = "") -> Finding:
+        return Finding(f"{path}: not tried, because {why}", detail)
+
+    ranks = [(rank_name(role, rank), rank.get("links")) for role, host in zip(ROLES, hosts, strict=True) for rank in host["ranks"]]
+    for name, links in ranks:
+        if links is None:
+            return because("the other host has a release without it")
+        if not links["id"]:
+            return because(f"the driver does not tell the links of {name}", links["unknown"])
+        if path == "fabric" and not links["domain"]:
+            lack = "has no IMEX channel" if "no IMEX channel" in links["unknown"] else "is in no NVLink fabric"
+            return because(f"{name} {lack}", links["unknown"])
+    if path == "fabric":
+        return because("the GPUs are in different NVLink domains") if len({links["domain"] for _, links in ranks}) > 1 else None
+    (_, prefill), (_, decode) = ranks
+    if decode["id"] in prefill["linked"]:
+        return None
+    why = "the one GPU has no NVLink or xGMI" if prefill["id"] == decode["id"] else "the GPUs have no NVLink or xGMI between them"
+    return because(why, "" if prefill["linked"] else prefill["unknown"])
+
+
+def of_failure(path: str, text: str, detail: str) -> Finding:
+    """Returns the finding for a failure on GPUs that have a link. A refusal is only a warning."""
+    for words, meaning in (_FAULTS | _REFUSALS).items():
+        if words in detail and words in _FAULTS:
+            return Finding(f"{path}: {meaning}", detail, "failure")
+        if words in detail:
+            return Finding(f"{path}: not available although the GPUs have a link, because {meaning}", detail, "warning")
+    return Finding(f"{path}: {text}", detail, "failure")
+
+
+def of_counters(path: str, counters: Json, moved: int) -> Finding | None:
+    """Returns what is wrong with the counters of prefill's node, after some bytes had to take a path."""
+    counts = {name: counters[f"{name}_bytes"] for name in ("peer", "fabric", "direct", "ring")}
+    if sum(counts.values()) == counts[path] >= moved:
+        return None
+    got = ", ".join(f"{name} {count}" for name, count in counts.items())
+    return Finding(f"bytes by the node's counters: got {got}, want all {moved} by {path}", level="failure")
+
+
+def of_kill(found: Json) -> Finding | None:
+    """Returns what is wrong at decode after prefill was killed. found: the result of `Rank.survive`."""
+    for failed, text in (
+        (found["broken"], "decode's GPU fails"),
+        (found["wrong"], "a room completes with wrong bytes"),
+        (found["changed"], "the outbox changes under decode's copies"),
+    ):
+        if failed:
+            return Finding(f"{text} when prefill is killed during a copy", found["broken"], "failure")
+    return None
+
+
+def survived(path: str, found: Json) -> Finding:
+    room = "its room fails" if found["failed"] else "its room completes with the right bytes"
+    return Finding(f"{path}: prefill is killed during a copy; decode and its GPU go on, and {room}")
+
+
+def is_back(missing: int, outbox: int) -> bool:
+    """Reports whether a GPU that lacks some bytes has freed an outbox of some bytes."""
+    return missing < limits.SELFTEST_KEPT_SHARE * outbox
+
+
+def of_memory(path: str, missing: int, outbox: int, seconds: float) -> Finding:
+    """Describes prefill's GPU some seconds after the kill. Missing memory is only a warning, since another program may have taken it."""
+    if is_back(missing, outbox):
+        return Finding(f"{path}: prefill's GPU has its memory back within {math.ceil(seconds)} s")
+    text = f"prefill's GPU still lacks {missing >> 20} MiB after {seconds:.0f} s, and its outbox had {outbox >> 20}"
+    return Finding(f"{path}: {text}", level="warning")

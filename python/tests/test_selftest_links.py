@@ -1,0 +1,92 @@
+"""The pure decisions of `python -m kvferry.selftest` about the paths from GPU to GPU."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvferry.selftest import link_verdicts
+
+NO_CHANNEL = "the process has no IMEX channel in /dev/nvidia-caps-imex-channels"
+SOUND = {"failed": True, "wrong": [], "changed": False, "broken": ""}
+OUTBOX = 194 << 20
+
+
+def host(*gpus, **links):
+    own = {"linked": ["0", "1"], "domain": "rack", "unknown": ""}
+    return {"ranks": [{"gpu": gpu, "links": own | {"id": str(gpu)} | links} for gpu in gpus]}
+
+
+@pytest.mark.parametrize(
+    ("path", "hosts", "why"),
+    [
+        ("peer", [host(0, domain=""), host(1, domain="")], None),
+        ("peer", [host(0), host(0)], None),
+        ("peer", [host(0), host(2)], "the GPUs have no NVLink or xGMI between them"),
+        ("peer", [host(0, linked=[])] * 2, "the one GPU has no NVLink or xGMI"),
+        ("peer", [host(0), host(1, id="", unknown="/lib/libnvidia-ml.so.1")], "the driver does not tell the links of decode GPU 1"),
+        ("fabric", [host(0, 1), host(2, 3)], None),
+        ("fabric", [host(0, domain=""), host(1)], "prefill GPU 0 is in no NVLink fabric"),
+        ("fabric", [host(0), host(1, domain="", unknown=NO_CHANNEL)], "decode GPU 1 has no IMEX channel"),
+        ("fabric", [host(0, 1), host(0, 1, domain="another")], "the GPUs are in different NVLink domains"),
+        ("fabric", [host(0), {"ranks": [{"gpu": 0}]}], "the other host has a release without it"),
+    ],
+)
+def test_a_path_without_a_link_is_not_tried_and_is_no_failure(path, hosts, why):
+    found = link_verdicts.untried(path, hosts)
+    assert (found and found.line()) == (why and f"{path}: not tried, because {why}")
+
+
+@pytest.mark.parametrize(
+    ("detail", "level", "text"),
+    [
+        ("prefill's engine could not make an outbox: cuMemCreate: not permitted", "warning", "prefill's driver refuses"),
+        ("prefill's engine could not make an outbox: free memory of the GPU: got 9 MiB", "warning", "too little free memory"),
+        ("decode's engine could not map the outbox: cuMemMap: invalid argument", "warning", "decode's driver refuses"),
+        ("prefill's engine has not made an outbox within 10s", "failure", "prefill's driver hangs"),
+        ("decode's engine could not map the outbox: its driver has not answered within 10s", "failure", "decode's driver hangs"),
+        ("decode's engine could not map the outbox: the driver has mapped other bytes than prefill's", "failure", "maps other bytes"),
+        ("a cache arrived changed", "failure", "rooms fail"),
+    ],
+)
+def test_only_a_refusal_is_no_failure(detail, level, text):
+    found = link_verdicts.of_failure("peer", "rooms fail", detail)
+    assert (found.level, found.detail) == (level, detail) and text in found.text
+
+
+@pytest.mark.parametrize(
+    ("counts", "right"),
+    [({"peer": 100}, True), ({"peer": 99}, False), ({"fabric": 100}, False), ({"peer": 100, "ring": 1}, False), ({}, False)],
+)
+def test_the_counters_must_show_all_bytes_on_the_path_and_none_on_another(counts, right):
+    counters = {f"{name}_bytes": counts.get(name, 0) for name in ("peer", "fabric", "direct", "ring")}
+    assert (link_verdicts.of_counters("peer", counters, 100) is None) == right
+
+
+@pytest.mark.parametrize(
+    ("change", "text"),
+    [
+        ({"broken": "uncorrectable NVLink error", "changed": True}, "decode's GPU fails"),
+        ({"failed": False, "wrong": ["k"]}, "a room completes with wrong bytes"),
+        ({"changed": True}, "the outbox changes under decode's copies"),
+    ],
+)
+def test_each_harm_of_a_kill_is_a_failure(change, text):
+    assert link_verdicts.of_kill(SOUND | change).line() == f"FAILED: {text} when prefill is killed during a copy"
+
+
+@pytest.mark.parametrize(("failed", "text"), [(True, "its room fails"), (False, "its room completes with the right bytes")])
+def test_the_room_of_a_killed_prefill_may_fail_or_be_right(failed, text):
+    found = SOUND | {"failed": failed}
+    assert link_verdicts.of_kill(found) is None and link_verdicts.survived("peer", found).text.endswith(text)
+
+
+@pytest.mark.parametrize(
+    ("missing", "line"),
+    [
+        (-OUTBOX, "peer: prefill's GPU has its memory back within 2 s"),
+        (6 << 20, "peer: prefill's GPU has its memory back within 2 s"),
+        (OUTBOX - (6 << 20), "WARNING: peer: prefill's GPU still lacks 188 MiB after 1 s, and its outbox had 194"),
+    ],
+)
+def test_memory_is_back_unless_much_of_an_outbox_is_missing(missing, line):
+    assert link_verdicts.of_memory("peer", missing, OUTBOX, 1.2).line() == line
