@@ -112,8 +112,8 @@ func TestADriverThatRefusesOrHangsLeavesThePairOnItsOtherPathForAPause(t *testin
 	}{
 		{true, false, "prefill's engine could not make an outbox: error 801"},
 		{true, true, "prefill's engine has not made an outbox within 10s"},
-		{false, false, "decode's engine could not map the outbox: error 801"},
-		{false, true, "decode's engine could not map the outbox: its driver has not answered within 10s"},
+		{false, false, "decode's engine could not use the outbox: error 801"},
+		{false, true, "decode's engine could not use the outbox: its driver has not answered within 10s"},
 	} {
 		for _, other := range []string{"ring", "direct"} {
 			t.Run(fmt.Sprintf("%s, prefill %v, hangs %v", other, c.prefill, c.hangs), func(t *testing.T) {
@@ -127,12 +127,11 @@ func TestADriverThatRefusesOrHangsLeavesThePairOnItsOtherPathForAPause(t *testin
 						l.carries(other)
 					}
 					l.unlinked("ready", other, c.why+"; it is tried again after 10s")
-					close(driver.mended)
 					l.carries(other)
+					close(driver.mended)
 					time.Sleep(10 * time.Second)
 					l.unlinked("ready", "peer", "")
 					l.warm()
-					l.warm() // the first may only have had the outbox made
 					l.carries("peer")
 					l.holds(1, 1)
 					l.AtRest()
@@ -154,8 +153,10 @@ func TestWithPeerAloneAPairThatCannotUseItIsNotReady(t *testing.T) {
 		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 			l, driver := newLinked(w, "peer"), faultyDriver{mended: make(chan struct{})}
 			w.GPU(prefill).Driver = driver.call
-			l.attach(w, harness.Ring).Wait()
-			l.refuses("error 801")
+			if l.attach(w, harness.Ring); !prefill { // decode maps the outbox for the first room
+				l.Wait()
+				l.refuses("error 801")
+			}
 			l.unlinked("waiting", "ring", "error 801")
 			l.refuses("error 801; it is tried again after 10s")
 			close(driver.mended)
