@@ -7,6 +7,7 @@ import os
 import resource
 import socket
 import struct
+import threading
 from typing import Any
 
 import pytest
@@ -49,6 +50,41 @@ def test_a_descriptor_belongs_to_the_message_that_names_it(ends: tuple[Connectio
     assert [descriptor is None for _, descriptor in got] == [True, False, True]
     os.write(got[1][1], b"x")
     assert os.read(reader, 1) == b"x"
+
+
+def test_a_map_has_a_descriptor_only_for_an_outbox_without_a_handle(ends: tuple[Connection, socket.socket]) -> None:
+    connection, node = ends
+    others = frame(map={"id": 1}) + frame(map={"id": 2, "outbox": {"handle": b"h"}})
+    socket.send_fds(node, [others + frame(map={"id": 3, "outbox": {}})], [node.fileno()])  # one read gets all this
+    *without, descriptor = (descriptor for _, descriptor in connection.read())
+    assert without == [None, None] and descriptor is not None
+    os.close(descriptor)
+
+
+def test_a_descriptor_is_sent_with_its_message_after_the_queued_ones(ends: tuple[Connection, socket.socket]) -> None:
+    connection, node = ends
+    for _ in range(200):  # ten times what the socket holds
+        connection.send(ToNode(abort={"reason": "x" * 10000}))
+    threading.Thread(target=connection.send_with, args=(ToNode(mapped={"id": 7}), node.fileno()), daemon=True).start()
+    node.settimeout(30)
+    got = []
+    for _ in range(201):
+        length, descriptors, _, _ = socket.recv_fds(node, 4, 1)
+        body = b""
+        while missing := struct.unpack("<I", length)[0] - len(body):
+            body += node.recv(missing)
+        got.append((ToNode.FromString(body).WhichOneof("body"), len(descriptors)))
+    assert got == [("abort", 0)] * 200 + [("mapped", 1)]
+    os.close(descriptors[0])
+
+
+def test_a_descriptor_stops_waiting_when_the_connection_ends(ends: tuple[Connection, socket.socket]) -> None:
+    connection, node = ends
+    connection.send(ToNode(abort={"reason": "x" * (2 << 20)}))
+    sender = threading.Thread(target=connection.send_with, args=(ToNode(mapped={"id": 7}), node.fileno()), daemon=True)
+    sender.start()
+    connection.close()
+    until(lambda: not sender.is_alive())
 
 
 def test_descriptors_beyond_the_kernel_limit_are_sent_in_batches(ends: tuple[Connection, socket.socket]) -> None:

@@ -115,7 +115,8 @@ class Outboxes:
         return mapping
 
     def _describe(self, made: Mapping, name: bytes, fabric: bool) -> dict[str, Any]:
-        return {"name": name, "bytes": made.length, "slots": self._twins, "handle": made.handle, "fabric": fabric, "kept": self._driver.keeps}
+        kept = self._driver.keeps
+        return {"name": name, "bytes": made.length, "slots": self._twins, "handle": made.handle, "fabric": fabric, "kept": kept}
 
 
 def _unmap(*mappings: Mapping) -> None:
@@ -123,4 +124,4 @@ def _unmap(*mappings: Mapping) -> None:
         try:
             mapping.undo.close()
         except (OSError, RuntimeError) as e:
-            log.warning("cannot unmap an outbox, so %d MiB of prefill's GPU stay in use until this server ends: %s", mapping.length >> 20, e)
+            log.warning("cannot unmap an outbox, so prefill's GPU lacks %d MiB until this server ends: %s", mapping.length >> 20, e)

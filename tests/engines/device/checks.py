@@ -11,12 +11,19 @@ from . import HERE, environment
 
 # Each test has a limit of its own. This one is for a program that hangs between them.
 LIMIT_S = 900
+SLOW = HERE / "tests" / "test_outbox_faults.py"
 
 
 def rooms(lab: Workplace) -> str:
     """Runs the tests of the device, and those of KVFerry's GPU code on it."""
     lab.verdicts.expect("different", "unchecked")  # some of them damage a cache, or lack Triton
-    return _run(lab, "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={lab.scratch()}", str(HERE / "tests"))[-1]
+    return _pytest(lab, str(HERE / "tests"), f"--ignore={SLOW}")
+
+
+def outboxes(lab: Workplace) -> str:
+    """Runs the slow tests of the paths from GPU to GPU: each kind of cache, each fault of a driver, and engines that die or freeze."""
+    lab.verdicts.expect("unchecked")  # one of them lacks Triton
+    return _pytest(lab, str(SLOW))
 
 
 def counts(lab: Workplace) -> str:
@@ -34,6 +41,10 @@ def compiled(lab: Workplace) -> str:
 def waits(lab: Workplace) -> str:
     """Checks that a test fails for each wait that is removed from the package, outside its plug-ins."""
     return _run(lab, "engines.device.survivors", str(lab.site))[-1]
+
+
+def _pytest(lab: Workplace, *arguments: str) -> str:
+    return _run(lab, "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={lab.scratch()}", *arguments)[-1]
 
 
 def _run(lab: Workplace, module: str, *arguments: str, **settings: str) -> list[str]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from .mutants import Mutant
 
 COPIER, ENGINE, POOL, GATE = "device/copier.py", "staging/engine.py", "staging/pool.py", "device/gate.py"
+RING, OUTBOXES = "device/ring.py", "device/outboxes.py"
 
 
 def _prefill(case: str) -> str:
@@ -22,6 +23,12 @@ def _copier(name: str) -> str:
     return f"test_copier.py::test_{name}"
 
 
+def _outboxes(name: str) -> str:
+    return f"test_outboxes.py::test_{name}"
+
+
+BY_PEER = _outboxes("a_room_goes_from_gpu_to_gpu_and_the_outbox_ends_with_prefill[peer]")
+UNMAPPING = _outboxes("an_unmapping_follows_the_open_copies_and_holds_up_nothing")
 ZEROING = "test_rooms.py::test_the_zeroing_of_the_buffer_does_not_overwrite_a_copy"
 CONTEXTS = "assert {0, 1} == {1}"
 CAPTURE = "during capture"
@@ -65,7 +72,7 @@ MUTANTS = [
     Mutant("unpin-breaks-capture", POOL, ", gpu.beside_captures()", "",
            _copier("a_pool_that_is_freed_breaks_no_capture[another]"), CAPTURE),
     Mutant("ring-no-streams", "device/engine.py", "where, streams)", "where)", _decode("listed-ring")),
-    Mutant("ring-no-wait-for-zeros", "device/ring.py", "torch.cuda.synchronize(device)", "pass", _decode("current-ring")),
+    Mutant("ring-no-wait-for-zeros", RING, "torch.cuda.synchronize(device)", "pass", _decode("current-ring")),
     Mutant("transfer-on-default-stream", "device/kernel.py", "torch.cuda.current_stream().cuda_stream", "0", _prefill("current-ring")),
     Mutant("graph-on-default-stream", "device/gpu.py", '"GraphLaunch", self._handle, self._queue', '"GraphLaunch", self._handle, None',
            _prefill("current-ring")),
@@ -80,5 +87,18 @@ MUTANTS = [
            _copier("any_thread_exports_tensors_of_any_size"), "invalid device context"),
     Mutant("spare-on-first-device", "device/gpu.py", "with torch.cuda.device(device):", "if True:",
            _copier("any_thread_allocates_on_the_device_that_it_names"), CONTEXTS),
+    Mutant("probe-on-default-stream", OUTBOXES, "self._thread.queue", "0", _outboxes("an_outbox_has_its_probe_when_it_is_answered"),
+           "other bytes"),
+    Mutant("outbox-on-first-device", "device/sharing.py", "Nvidia(gpu.indexed(device).index)", "Nvidia(0)", BY_PEER, "invalid argument"),
+    Mutant("mapping-among-orders", OUTBOXES, "self._thread.put(Copy(begin, end))", "begin(); self._thread.put(Copy(lambda: None, end))",
+           _outboxes("orders_do_not_wait_for_a_mapping_that_hangs"), "does not come true"),
+    Mutant("unmapping-among-orders", OUTBOXES, "self._thread.put(Copy(lambda: _unmap(mapping), lambda error: None))", "_unmap(mapping)",
+           UNMAPPING, "Empty"),
+    Mutant("retiring-among-orders", OUTBOXES, "self._thread.put(Copy(lambda: _unmap(*mapped.values()), lambda error: None))",
+           "_unmap(*mapped.values())", UNMAPPING, "Empty"),
+    Mutant("unmapping-during-a-copy", RING, "self._copier.put(Copy(lambda: outboxes.unmap(number), lambda error: None))",
+           "outboxes.unmap(number)", UNMAPPING, "unmapped during a copy"),
+    Mutant("more-orders-than-tables", RING, "self._waiting[: self.slots], self._waiting[self.slots :]", "self._waiting, []",
+           _outboxes("more_gathers_may_be_open_than_the_ring_has_slots"), "an order has failed"),
 ]
 # fmt: on

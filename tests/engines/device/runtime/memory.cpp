@@ -171,6 +171,7 @@ cudaError_t cudaMemcpyAsync(void* to, const void* from, size_t length, cudaMemcp
   cudaStream_t stream = resolve(handle);
   if (!length) return cudaSuccess;
   if (!can_copy(uintptr_t(to), length) || !can_copy(uintptr_t(from), length)) return fail(cudaErrorInvalidValue);
+  if (int error = imported_at(uintptr_t(from)) ? injected(lock, __func__) : 0) return fail(cudaError_t(error));
   for (uintptr_t end : {uintptr_t(to), uintptr_t(from)}) {
     if (imported_at(end) && allocation_at(end)->second.device != stream->device) return fail(cudaErrorInvalidValue);
   }

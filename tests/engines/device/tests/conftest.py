@@ -10,7 +10,7 @@ import pytest
 import torch._dynamo  # noqa: F401 - each fork would import it at its first operator, which takes seconds
 
 from ..forks import forked
-from .nodes import Nodes, on_the_software_fabric, started
+from .nodes import Nodes, on_the_software_fabric, started, with_paths
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -25,6 +25,20 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool:
 @pytest.fixture(scope="session")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
     with started(tmp_path_factory.mktemp("nodes")) as found:
+        yield found
+
+
+@pytest.fixture(scope="session")
+def linked_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
+    """Caches can only go from GPU to GPU."""
+    with with_paths(tmp_path_factory.mktemp("linked"), "peer,fabric") as found:
+        yield found
+
+
+@pytest.fixture(scope="session")
+def mixed_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
+    """Caches go from GPU to GPU if they can, and otherwise through the ring."""
+    with with_paths(tmp_path_factory.mktemp("mixed"), "ring,peer,fabric") as found:
         yield found
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import math
 import os
@@ -23,7 +24,9 @@ from kvferry.staging import Cache, Pool, StagedEngine
 
 from ...lab import ROOT
 from ...processes import Process
+from ...requests import get
 from ...verdicts import VERIFY_ALL
+from .. import direct
 from .support import pinned, until
 
 LAYERS, PAGES, ROWS, HEADS, SIZE = 2, 16, 4, 2, 8
@@ -47,6 +50,28 @@ def started(folder: Path, path: Path | None = None, **variables: str) -> Iterato
             until(Path(sockets[role]).exists)
             joins.append(f"--join={address}")
         yield sockets
+
+
+@contextlib.contextmanager
+def with_paths(folder: Path, paths: str) -> Iterator[Nodes]:
+    """Runs nodes that have this setting, and that `pairs` and `sent` can ask."""
+    with started(folder, KVFERRY_PATHS=paths, KVFERRY_HTTP="127.0.0.1:0") as found:
+        yield found
+
+
+def log_of(nodes: Nodes, role: str = "prefill") -> str:
+    return Path(f"{nodes[role]}.log").read_text()
+
+
+def pairs(nodes: Nodes, role: str = "prefill") -> str:
+    """Returns what `kvferry pairs` prints, with single spaces."""
+    return " ".join(direct.pairs(Path(program.path()), log_of(nodes, role)).split())
+
+
+def sent(nodes: Nodes) -> collections.Counter[str]:
+    """Returns the bytes that prefill's node has sent, by path."""
+    counters = get(f"http://{direct._address(log_of(nodes))}/v1/node").content["counters"]
+    return collections.Counter({path: counters[f"{path}_bytes"] for path in ("direct", "ring", "peer", "fabric")})
 
 
 def sysfs(root: Path, **files: str) -> None:
@@ -78,12 +103,13 @@ class Kind:
     window: int = 0
     slot: bool = False
     elements_first: bool = False  # as keys on CPUs, so that a row is not contiguous
+    test: int = 0  # the process of the test, if the engine has another
 
     def model(self) -> Model:
-        """Returns the model. It pairs only with those of this process."""
+        """Returns the model. It pairs only with those of this test."""
         fields: dict[str, Any] = {"slot": True, "slot_rows": ROWS} if self.slot else {"window": self.window}
         components = [Component(name, range(LAYERS), HEADS, SIZE * self.dtype.itemsize, "uint8", **fields) for name in "kv"]
-        return Model(f"test-{os.getpid()}", components)
+        return Model(f"test-{self.test or os.getpid()}", components)
 
 
 class Side:

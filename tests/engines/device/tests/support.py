@@ -5,11 +5,16 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import time
+import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import simulated_gpu.links
 import torch
+from simulated_gpu import runtime
+
+from kvferry.device import links
 
 # For what takes milliseconds, on a machine that may be very busy.
 PATIENCE_S = 30
@@ -31,6 +36,19 @@ def on_another_thread(function: Callable[[], Any]) -> Any:
     """Calls a function on a new thread, and returns or raises what it does."""
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(function).result()
+
+
+def use(path: str) -> None:
+    """Gives the devices the links for the path "peer" or "fabric", or "none". Later forks are on the same host, which is a new one."""
+    simulated_gpu.links.choose(links, "nvlink" if path == "peer" else path)
+    runtime.change(host=uuid.uuid4().hex)
+
+
+def taken(device: int) -> int:
+    """Returns the bytes of a device that are not free."""
+    free, total = ctypes.c_size_t(), ctypes.c_size_t()
+    assert not on_another_thread(lambda: library.cudaSetDevice(device) or library.cudaMemGetInfo(ctypes.byref(free), ctypes.byref(total)))
+    return total.value - free.value
 
 
 def settled(*values: int, device: int = 0) -> torch.Tensor:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import itertools
 import os
 import sys
 import threading
@@ -26,14 +27,24 @@ LENGTH = len(FROM) * ROWS - 1
 RING, STAGED = Kind(), Kind("staged")
 
 all_engines = pytest.mark.parametrize("kind", [RING, STAGED, Kind("direct")], ids=["ring", "staged", "direct"])
+all_kinds = pytest.mark.parametrize(
+    ("kind", "prefix"),
+    [
+        pytest.param(Kind(heads_first=True), ROWS + 1, id="heads-first"),
+        pytest.param(Kind(heads_first=True, dtype=torch.float8_e4m3fn), 0, id="fp8"),
+        pytest.param(Kind(window=2 * ROWS), 0, id="window"),
+        pytest.param(Kind(slot=True), 0, id="state"),
+        pytest.param(Kind(elements_first=True), 1, id="elements-first"),
+    ],
+)
 
 
 class Request:
-    """One request between a new pair of engines."""
+    """One request at a time between a new pair of engines."""
 
     def __init__(self, nodes: Nodes, kind: Kind = STAGED, prefix: int = 0) -> None:
         self.prefill, self.decode = sides = [Side(nodes, role, kind) for role in DEVICES]
-        self._kind, self._prefix = kind, prefix
+        self._kind, self._prefix, self._numbers = kind, prefix, itertools.count(os.getpid() << 16)
         self._first = max(prefix, LENGTH - kind.window if kind.window else 0) // ROWS  # page
         until(lambda: all(any(pair.ready for pair in side.engine.pairs.values()) for side in sides))
 
@@ -41,7 +52,7 @@ class Request:
         self, computes: str = "current", overwrites: str = "current", marks: bool = False, before_chunk: Callable[[], None] = lambda: None
     ) -> None:
         """Queues work on the named streams of prefill and decode, and makes the calls of both engines. marks: prefill passes an event."""
-        kind, first, number = self._kind, self._first, os.getpid()
+        kind, first, number = self._kind, self._first, next(self._numbers)
         self._want = self.decode.compute(overwrites)
         pages = [] if kind.slot else [Pages(TO[first:], first * ROWS, kind.window)]
         received = self.decode.engine.receive(number, Prefill(), length=LENGTH, pages=pages, prefix=self._prefix, slot=TO[0] * kind.slot)
@@ -93,16 +104,7 @@ def test_decode_waits_for_earlier_writes(nodes: Nodes, kind: Kind, stream: str) 
     request.check()
 
 
-@pytest.mark.parametrize(
-    ("kind", "prefix"),
-    [
-        pytest.param(Kind(heads_first=True), ROWS + 1, id="heads-first"),
-        pytest.param(Kind(heads_first=True, dtype=torch.float8_e4m3fn), 0, id="fp8"),
-        pytest.param(Kind(window=2 * ROWS), 0, id="window"),
-        pytest.param(Kind(slot=True), 0, id="state"),
-        pytest.param(Kind(elements_first=True), 1, id="elements-first"),
-    ],
-)
+@all_kinds
 @pytest.mark.parametrize("path", ["ring", "ring without Triton", "staged"])
 def test_each_kind_of_cache_arrives(nodes: Nodes, kind: Kind, prefix: int, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if "without" in path:
