@@ -61,20 +61,30 @@ def test_a_map_has_a_descriptor_only_for_an_outbox_without_a_handle(ends: tuple[
     os.close(descriptor)
 
 
-def test_a_descriptor_is_sent_with_its_message_after_the_queued_ones(ends: tuple[Connection, socket.socket]) -> None:
+def test_a_descriptor_is_sent_with_its_message_after_the_queued_ones(
+    ends: tuple[Connection, socket.socket], monkeypatch: pytest.MonkeyPatch
+) -> None:
     connection, node = ends
-    for _ in range(200):  # ten times what the socket holds
-        connection.send(ToNode(abort={"reason": "x" * 10000}))
-    threading.Thread(target=connection.send_with, args=(ToNode(mapped={"id": 7}), node.fileno()), daemon=True).start()
+    real, go = connection._sock, threading.Event()
+
+    class Slow:
+        def sendmsg(self, frames: Any, rights: Any, flags: int) -> int:
+            return real.sendmsg(frames, rights, flags) if rights else 0
+
+        def sendall(self, *arguments: Any) -> None:
+            go.wait()
+            real.sendall(*arguments)
+
+    monkeypatch.setattr(connection, "_sock", Slow())
+    connection.send(ToNode(abort={"handle": 1}))
+    sender = threading.Thread(target=connection.send_with, args=(ToNode(mapped={"id": 7}), node.fileno()), daemon=True)
+    sender.start()
+    sender.join(0.05)
+    go.set()
     node.settimeout(30)
-    got = []
-    for _ in range(201):
+    for kind, count in ("abort", 0), ("mapped", 1):
         length, descriptors, _, _ = socket.recv_fds(node, 4, 1)
-        body = b""
-        while missing := struct.unpack("<I", length)[0] - len(body):
-            body += node.recv(missing)
-        got.append((ToNode.FromString(body).WhichOneof("body"), len(descriptors)))
-    assert got == [("abort", 0)] * 200 + [("mapped", 1)]
+        assert ToNode.FromString(node.recv(struct.unpack("<I", length)[0])).HasField(kind) and len(descriptors) == count
     os.close(descriptors[0])
 
 

@@ -26,6 +26,7 @@ both_paths = pytest.mark.parametrize("path", ["peer", "fabric"])
 
 def shared(path: str = "peer") -> tuple[Mapping, Mapping]:
     """Returns memory of device 1, and its import on device 0."""
+    torch.cuda.init()  # starts the thread that runs queued work
     use(path)
     made = Nvidia(1).make(1, path == "fabric")
     return made, Nvidia(0).map(made.length, made.handle, made.descriptor)
@@ -60,7 +61,6 @@ def test_a_late_copy_from_an_import_reads_when_it_runs(path: str) -> None:
 
 
 def test_an_import_is_only_for_reading_and_for_its_device() -> None:
-    torch.cuda.init()
     _, mapped = shared()
     with pytest.raises(RuntimeError, match="invalid argument"):
         write(mapped.address, b"ab", 2)
