@@ -233,6 +233,8 @@ def cpu_environment(path: Sequence[Path], temporary: Path) -> dict[str, str]:
         "TMPDIR": str(temporary),
         "KVFERRY_LOG_ROOMS": "true",
         "GLOO_SOCKET_IFNAME": "lo",
+        # By default a server closes an idle connection after 5 s. A request that the router sends on it just then is lost.
+        "SGLANG_TIMEOUT_KEEP_ALIVE": "600",
     }
 
 
