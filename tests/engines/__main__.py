@@ -33,12 +33,15 @@ def main() -> int:
     parser.add_argument("tests", nargs="*", metavar="TEST", help="only these tests, by name")
     parser.add_argument("--quick", action="store_true", help="only what every change has to pass")
     parser.add_argument("--device", choices=DEVICES, default="cpu", help="the CPU, or a simulated GPU")
-    parser.add_argument("--direct", action="store_true", help="the simulated GPU's tests that serve requests, by the direct path alone")
+    paths = parser.add_mutually_exclusive_group()
+    for path in ("direct", "peer"):
+        only = f"the simulated GPU's tests that serve requests, by the path {path} alone"
+        paths.add_argument(f"--{path}", dest="path", action="store_const", const=path, help=only)
     parser.add_argument("--install", action="store_true", help="only install the engine, and run no test")
     parser.add_argument("--version", help="of the engine; by default the newest that runs on the device")
     arguments = parser.parse_intermixed_args()
-    if arguments.direct and arguments.device != "simulated":
-        parser.error(f"--direct: got --device {arguments.device}, want simulated")
+    if arguments.path and arguments.device != "simulated":
+        parser.error(f"--{arguments.path}: got --device {arguments.device}, want simulated")
     needs = importlib.import_module(f".{arguments.engine}", __package__).NEEDS
     releases = needs.releases[arguments.device]
     version = arguments.version or next(iter(releases))
@@ -50,7 +53,7 @@ def main() -> int:
         release = environment.Release(version, tuple(environment.overlay(releases[version])))
         if arguments.install:
             return 0
-        return run(f".{arguments.engine}.{DEVICES[arguments.device]}", release, arguments.tests, arguments.quick, arguments.direct)
+        return run(f".{arguments.engine}.{DEVICES[arguments.device]}", release, arguments.tests, arguments.quick, arguments.path)
     try:
         folder = environment.make(needs)
     except environment.Unavailable as reason:
@@ -68,11 +71,12 @@ def start_inside(folder: Path) -> NoReturn:
     os.execve(python, [python, "-m", "engines", *sys.argv[1:]], variables | {INSIDE: str(folder)})
 
 
-def run(module: str, release: environment.Release, names: list[str], quick: bool, by_direct: bool) -> int:
+def run(module: str, release: environment.Release, names: list[str], quick: bool, path: str | None) -> int:
     """Runs the tests of a module. The process must be in the environment of the module's engine."""
     checks = importlib.import_module(module, __package__)
-    if unknown := set(names) - {check.name for check in checks.CHECKS}:
-        print(f"no such test: {', '.join(sorted(unknown))}. The tests are {', '.join(check.name for check in checks.CHECKS)}")
+    table = checks.PEER if path == "peer" else checks.CHECKS
+    if unknown := set(names) - {check.name for check in table}:
+        print(f"no such test: {', '.join(sorted(unknown))}. The tests are {', '.join(check.name for check in table)}")
         return 2
     report = Report()
     os.environ |= VERIFY_ALL | os.environ  # a measurement may want the setting off
@@ -80,14 +84,18 @@ def run(module: str, release: environment.Release, names: list[str], quick: bool
         site = Path(folder) / "site"
         copy_package(site)
         lab = checks.Lab(Path(folder), site, release)
-        if by_direct:
+        if path == "direct":
             from .device import direct
 
             direct.build(lab.scratch()).replace(lab.program_path)
             os.environ |= direct.ONLY_DIRECT  # a pair that would need the ring is not ready
             names = names or checks.DIRECT
+        elif path == "peer":
+            from .device import peer
+
+            os.environ |= peer.ONLY_PEER
         try:
-            for check in checks.CHECKS:
+            for check in table:
                 if (check.name in names) if names else (check.quick or not quick):
                     test = functools.partial(lab.run, check.run)
                     report.run(check.name, functools.partial(lab.verdicts.run, test), lab.abandon)

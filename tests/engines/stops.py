@@ -20,13 +20,13 @@ def run(pair: Callable[[], Any], ranks: int) -> str:
     for way, stop in _PLANNED.items():
         servers = pair()
         stop(servers.decode)
-        states = _states_without_decode(servers)
+        states = states_without_decode(servers)
         assert states == {"members": ["alive"], "engines": ["enrolled"], "pairs": []}, f"after {way}: {states}"
         assert "server lost" not in servers.prefill.process.log.read_text(), f"prefill's node warns after {way}"
     for at in range(ranks):
         servers = pair()
         _ranks(servers.decode)[at].kill()
-        states = _states_without_decode(servers)
+        states = states_without_decode(servers)
         assert "lost" in states["engines"] and states["pairs"] == ["lost"], f"after SIGKILL: {states}"
         # A rank that survives starts the node again, which then leaves in order.
         assert ranks > 1 or states["members"] == ["alive", "dead"], f"after SIGKILL: {states}"
@@ -55,7 +55,7 @@ def _ranks(server: Any) -> list[Any]:
     return [first, *(other for other in first.parent().children() if other != first and re.fullmatch(title, other.name()))]
 
 
-def _states_without_decode(servers: Any) -> dict[str, list[str]]:
+def states_without_decode(servers: Any) -> dict[str, list[str]]:
     """Waits until decode and its node are gone, and returns the states that prefill's node lists."""
     address = re.findall(r'serving HTTP.*"address": ?"([^"]+)"', servers.prefill.process.log.read_text())[-1]
     until = time.monotonic() + GONE_S

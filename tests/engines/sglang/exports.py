@@ -1,4 +1,4 @@
-"""Exports SGLang's pools on the simulated GPU, and moves requests through them by the direct path. No server runs.
+"""Exports SGLang's pools on the simulated GPU, and moves requests through them by the direct path or by peer. No server runs.
 
 python -m engines.sglang.exports MODEL [CASE...]
 """
@@ -22,7 +22,7 @@ from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
 
 from kvferry import Pages, Prefill, State
 
-from ..device import direct
+from ..device import direct, peer
 from ..device.tests.support import until
 from ..processes import free_ports
 from .queues import PAGE
@@ -91,7 +91,7 @@ class SizedLate(OnGpu):
 
 
 class Exports(Cases):
-    """The nodes have no path but the direct one."""
+    """The nodes have only one path."""
 
     def __init__(self, path: str) -> None:
         self.decode = SizedLate(DisaggregationMode.DECODE, path, 0, overlaps=True)
@@ -139,4 +139,5 @@ if __name__ == "__main__":
     cases, names = Exports(sys.argv[1]), sys.argv[2:] or CASES
     for name in names:
         getattr(cases, name)()
+    peer.report()
     print("a half mapped pool goes direct, also after sleep")

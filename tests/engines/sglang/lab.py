@@ -73,6 +73,10 @@ class Lab(Workplace):
             self._pair = None
         return self.pair(deployment)
 
+    def running(self) -> list[Server]:
+        """Returns the servers that tests have left."""
+        return list(self._running.values())
+
     def run(self, test: Callable[[Lab], str]) -> str:
         """Runs a test, which fails too if it leaves a dead server behind."""
         summary = test(self)

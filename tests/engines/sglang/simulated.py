@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import functools
 import re
-from collections.abc import Sequence
+import secrets
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from http import HTTPStatus
@@ -19,7 +20,7 @@ from serve import machine
 from serve.sglang import gpu_flags
 
 from .. import device, tiny
-from ..device import bad_card, direct
+from ..device import bad_card, direct, peer
 from ..device import checks as device_checks
 from ..device import selftest as device_selftest
 from ..device.mutants import Mutant, mutated
@@ -209,6 +210,43 @@ def by_direct(lab: Lab) -> str:
     return f"{summary}; all {directly} bytes went directly"
 
 
+def by_peer(lab: Lab) -> str:
+    """The usual servers get nodes that have only the path peer."""
+    servers = lab.pair(lab.usual())
+    with peer.nodes(lab):
+        nodes.restart_nodes(servers)
+    summary = peer.alone(lambda _: _serve_new(lab, servers), lab)
+    lab.stop()
+    return summary
+
+
+def by_fabric(lab: Lab) -> str:
+    """Two ranks map the outbox of one by its fabric handle."""
+    return serve(lab, Deployment(lab.tiny("llama").folder, Role(), Role(2), None, peer.ONLY_FABRIC, device.LATE))
+
+
+def restarted(lab: Lab) -> str:
+    """Servers that share an outbox end and are replaced."""
+
+    def midway(servers: Pair, act: Callable[[], None]) -> None:
+        body = servers.body(lab.prompts(secrets.randbits(32), [lab.chunked_tokens])[0])
+        with ThreadPoolExecutor(1) as thread:
+            traffic.wait_for_chunk(servers, body, thread.submit(servers.send, body))
+            act()
+
+    return peer.restarted(lab, lambda: lab.revived(lab.usual()), functools.partial(_serve_new, lab), midway)
+
+
+def _serve_new(lab: Lab, servers: Pair) -> str:
+    """Sends prompts that the usual servers have not seen, once those are a pair."""
+    nodes.wait_until_paired(servers)
+    asked = lab.prompts(secrets.randbits(32))
+    errors = wrong(lab.oracle(lab.usual().model), asked, [servers.ask(prompt)[1] for prompt in asked])
+    assert not errors, "\n".join(errors)
+    traffic.check_free(servers)
+    return f"{len(asked)} answers are right"
+
+
 def behind_a_bad_card(lab: Lab) -> str:
     """A request whose cache the card has damaged fails. All other answers are right, and the pair moves to the ring."""
     deployment = Deployment(lab.tiny("llama").folder, environment=bad_card.VARIABLES, order=device.LATE)
@@ -235,6 +273,12 @@ def exports(lab: Lab) -> str:
     with direct.nodes(lab):
         base = gpu_environment(lab.environment(), device.LATE) | direct.ONLY_DIRECT
         return lab.program("engines.sglang.exports", str(lab.tiny("llama").folder), base=base)
+
+
+def sleeping(lab: Lab) -> str:
+    """Pools that SGLang maps only in part get new memory during sleep. No server runs."""
+    lab.on_device("engines.sglang.exports", str(lab.tiny("llama").folder), "memory_saver")
+    return "caches arrive after each side has slept"
 
 
 def streams(lab: Lab) -> str:
@@ -273,6 +317,7 @@ CHECKS = (
     Check("node", nodes.killed_midway, quick=True),
     Check("leaving", traffic.leaving, quick=True),
     Check("weights", updates.from_disk, quick=True),
+    Check("peer", by_peer, quick=True),
     Check("tp-2-to-1", seeded),
     Check("direct", by_direct),
     Check("bad-card", behind_a_bad_card),
@@ -291,12 +336,22 @@ CHECKS = (
     Check("checksums-draft", checksums.drafted),
     Check("checksums-unlike", checksums.unlike),
     Check("features-refused", features.refused),
+    Check("outboxes", device_checks.outboxes),
     Check("waits", waits),
     Check("counts", device_checks.counts),
     Check("selftest", device_selftest.on_one_host),
     Check("selftest-faults", device_selftest.with_faults),
     Check("selftest-hosts", device_selftest.between_hosts),
+    Check("selftest-links", device_selftest.by_links),
+    Check("selftest-link-faults", device_selftest.with_link_faults),
     Check("selftest-engine", selftest.run),
 )
 # The tests that --direct runs.
 DIRECT = ("llama", "node", "leaving", "weights", "tp-2-to-1", "bad-card", "windows", "state", "latents")
+# The tests that --peer runs.
+_RUNS = {check.name: check.run for check in CHECKS} | {"sleep": sleeping, "restarted": restarted}
+_BY_PEER = ("sleep", "llama", "node", "leaving", "restarted", "tp-2-to-1", "windows", "state", "latents", "one-gpu")
+PEER = (
+    *(Check(name, functools.partial(peer.alone, _RUNS[name])) for name in _BY_PEER),
+    Check("fabric", functools.partial(peer.alone, by_fabric, path="fabric")),
+)

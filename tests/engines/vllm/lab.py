@@ -74,6 +74,10 @@ class Lab(Workplace):
         """Starts a server that the caller must stop."""
         return launch(name, side, role, self.options(), self.environment(), self.scratch())
 
+    def running(self) -> list[Server]:
+        """Returns the servers that tests have left."""
+        return list(self._running.values())
+
     def run(self, test: Callable[[Lab], str]) -> str:
         """Runs a test, which fails too if it leaves a dead server behind."""
         summary = test(self)

@@ -9,13 +9,13 @@ from pathlib import Path
 from serve import environment
 
 from ...device import checks as device
-from ...device import direct
+from ...device import direct, peer
 from .. import GPU_OF_DYNAMO, corrupt, reliances, updates
 from ..checks import Check
 from . import answers, checksums, faults, features, formats, mutants, selftest
 from .lab import Lab
 
-__all__ = ["CHECKS", "DIRECT", "Lab"]
+__all__ = ["CHECKS", "DIRECT", "PEER", "Lab"]
 
 
 def deployed(lab: Lab) -> str:
@@ -41,9 +41,11 @@ def stale(lab: Lab) -> str:
 def sleeping(lab: Lab, path: Sequence[Path] = ()) -> str:
     """No node holds the cache while vLLM sleeps, and afterwards caches go direct between the new memory's blocks."""
     with direct.nodes(lab):
-        found = lab.program(
-            "engines.vllm.simulated.sleeping", str(lab.scratch()), path=path, TMPDIR=str(lab.scratch()), **direct.ONLY_DIRECT
-        )
+        return _sleep(lab, path, **direct.ONLY_DIRECT)
+
+
+def _sleep(lab: Lab, path: Sequence[Path] = (), **settings: str) -> str:
+    found = lab.program("engines.vllm.simulated.sleeping", str(lab.scratch()), path=path, TMPDIR=str(lab.scratch()), **settings)
     assert found.split() == ["right"] * 4, f"want right answers, got {found}"
     return "all answers are right, before and after sleep"
 
@@ -75,6 +77,7 @@ CHECKS = (
     Check("killed", faults.killed, quick=True),
     Check("weights", lambda lab: updates.weights(lab, lab.tiny_pair())),
     Check("control", answers.control),
+    Check("peer", answers.by_peer, quick=True),
     Check("stopped", faults.stopped),
     Check("bad-card", faults.behind_a_bad_card),
     Check("tp-2-to-1", answers.two_to_one),
@@ -98,3 +101,10 @@ DIRECT = (
     "both-roles", "llama", "aborts", "reset", "killed", "weights", "tp-2-to-1", "microbatches", "seeded", "offloading", "windows", "state",
     "latents", "unlike-blocks", "fp8", "draft", "bad-card",
 )  # fmt: skip
+# The tests that --peer runs.
+_RUNS = {check.name: check.run for check in CHECKS} | {"sleep": _sleep, "restarted": faults.restarted, "strided": answers.strided}
+_BY_PEER = ("both-roles", "sleep", "llama", "aborts", "killed", "restarted", "tp-2-to-1", "windows", "strided", "state", "latents", "fp8")
+PEER = (
+    *(Check(name, partial(peer.alone, _RUNS[name])) for name in _BY_PEER),
+    Check("fabric", partial(peer.alone, answers.by_fabric, path="fabric")),
+)

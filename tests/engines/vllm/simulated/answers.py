@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import secrets
+from functools import partial
 
 from ... import tiny
+from ...device import peer
 from ...fault import build_without_copying, in_place_of
 from ...lab import ROOT
 from .. import multi, routers
 from ..deployments import samples
 from ..servers import Pair
-from ..tiny_pairs import check, fresh, wait
-from ..traffic import all_moved, restart_nodes, together
+from ..tiny_pairs import check, check_moved, fresh, wait
+from ..traffic import all_moved, restart_nodes, together, wait_until_moving
 from .lab import Lab
 
 HITS = "vllm:prefix_cache_hits_total"
@@ -77,6 +79,37 @@ def control(lab: Lab) -> str:
     for prompt, answer in zip(asked, answers, strict=True):
         assert answer.tokens not in (None, model.answer(prompt)), f"want wrong tokens, because nothing was copied, got {answer}"
     return f"0 of {len(asked)} answers are right without copies"
+
+
+def by_peer(lab: Lab) -> str:
+    """The usual servers get nodes that have only the path peer."""
+    servers = lab.tiny_pair()
+    with peer.nodes(lab):
+        restart_nodes(servers)
+    summary = peer.alone(lambda _: serve_new(lab, servers), lab)
+    lab.stop()
+    return summary
+
+
+def by_fabric(lab: Lab) -> str:
+    """Two ranks map the outbox of one by its fabric handle."""
+    role = partial(lab.tiny_role, "llama", environment=peer.ONLY_FABRIC)
+    return _through_router(lab, "llama", lab.pair(role(), role(tensor_parallel=2, options=("--disable-custom-all-reduce",))))
+
+
+def strided(lab: Lab) -> str:
+    """Heads are outermost, so the pages of two groups interleave. Such a cache cannot go direct."""
+    role = lab.tiny_role("windows", environment={"VLLM_KV_CACHE_LAYOUT": "LHBNC"})
+    servers = lab.pair(role, role)
+    assert "LHBNC" in servers.prefill.log(), "vLLM has chosen another layout"
+    return _through_router(lab, "windows", servers)
+
+
+def serve_new(lab: Lab, servers: Pair) -> str:
+    """Sends prompts that the usual servers have not seen, once those are a pair."""
+    wait_until_moving(servers)
+    check_moved(lab.tiny("llama"), servers, asked := fresh(5, 33, 70))
+    return f"{len(asked)} caches arrive and all answers are right"
 
 
 def _through_router(lab: Lab, kind: str, servers: Pair, router: str = "nixl", seed: int = 1) -> str:

@@ -6,18 +6,19 @@ import contextlib
 import http.client
 import json
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 
 from ... import stops, tiny
-from ...device import bad_card, direct
-from ...requests import Answer
+from ...device import bad_card, direct, peer
+from ...requests import NO_ANSWER, Answer
 from .. import routers
 from ..lab import OBSERVED
 from ..servers import Pair, Server
 from ..tiny_pairs import PATIENCE_S, check, check_moved, fresh, wait
 from ..traffic import wait_until_moving
+from .answers import serve_new
 from .lab import LONGEST, Lab
 
 # Takes four steps at prefill.
@@ -49,6 +50,22 @@ def killed(lab: Lab) -> str:
         check_moved(lab.tiny("llama"), servers, [prompt])
         check_free(servers)
     return f"decode answers {statuses[0]} after the death of prefill's node, and {statuses[1]} after that of its own"
+
+
+def restarted(lab: Lab) -> str:
+    """Servers that share an outbox end and are replaced."""
+
+    def midway(servers: Pair, act: Callable[[], None]) -> None:
+        (prompt,) = fresh(LONG)
+        params = routers.prefill(servers, prompt)
+        with ThreadPoolExecutor(1) as thread, servers.prefill.stopped():  # so that its orders stay open
+            answer = thread.submit(routers.decode, servers, prompt, params)
+            wait(servers.decode.rooms, "decode to ask for the cache")
+            act()
+        if answer.result().status != NO_ANSWER:
+            _right_or_failed(lab, prompt, answer.result())
+
+    return peer.restarted(lab, lab.tiny_pair, lambda servers: serve_new(lab, servers), midway)
 
 
 def stopped(lab: Lab) -> str:

@@ -8,12 +8,16 @@ from dataclasses import replace
 from typing import Any
 
 from ... import device, tiny
+from ...device import peer
 from .. import lab
-from ..servers import Pair, Role
+from ..servers import Pair, Role, Server
 
 LONGEST = 256
 # Of each GPU. vLLM leaves 1 GiB free, and takes the rest for the model and its cache.
 MEMORY_MIB = 1200
+# A GPU that must hold an outbox, and 1 GiB beside it, is larger. vLLM may then use only a share of it.
+ROOMY_MIB, SHARE = 2800, 0.06
+_SHARED = f"--gpu-memory-utilization={SHARE}"
 _IN_TORCH = {name: ["native"] for name in ("rms_norm", "fused_add_rms_norm", "rotary_embedding", "rotary_embedding_query_only")}
 _GRAPHS = {"cudagraph_mode": "FULL_DECODE_ONLY", "cudagraph_capture_sizes": [1, 2, 4, 8]}
 # vLLM keeps its defaults for scheduling and for the cache. These settings avoid the compiled kernels that have no stand-in.
@@ -36,16 +40,27 @@ class Lab(lab.Lab):
 
     def environment(self, order: str = device.LATE) -> dict[str, str]:
         """Returns the environment variables for subprocesses. order: when queued work runs."""
-        return device.environment(super().environment(), order, MEMORY_MIB)
+        return device.environment(super().environment(), order, ROOMY_MIB if peer.is_chosen() else MEMORY_MIB)
 
     def options(self) -> list[str]:
         return [f"--{name.replace('_', '-')}={value if isinstance(value, str) else json.dumps(value)}" for name, value in SETTINGS.items()]
 
     def tiny_role(self, kind: str, **fields: Any) -> Role:
         role = super().tiny_role(kind, **fields)
-        return replace(role, options=(*role.options, "--attention-config", json.dumps(LATENTS if kind == "latents" else ROWS)))
+        role = replace(role, options=(*role.options, "--attention-config", json.dumps(LATENTS if kind == "latents" else ROWS)))
+        return _roomy(role) if peer.is_chosen() else role
 
     def tiny_pair(self, kind: str = "llama") -> Pair:
-        """Returns running servers on which work runs late."""
+        """Returns running servers on which work runs late. The usual ones have memory for an outbox."""
         role = self.tiny_role(kind, options=EXTENSIBLE)
+        role = _roomy(role) if kind == "llama" and not peer.is_chosen() else role
         return self.pair(role, role)
+
+    def launch(self, name: str, side: str, role: Role) -> Server:
+        if side == "decode" and _SHARED in role.options:  # it reads the outbox from another GPU
+            role = replace(role, options=(*role.options, "--device-ids", "2,3"))
+        return super().launch(name, side, role)
+
+
+def _roomy(role: Role) -> Role:
+    return replace(role, options=(*role.options, _SHARED), environment={**role.environment, "SIMULATED_GPU_MEMORY_MIB": str(ROOMY_MIB)})

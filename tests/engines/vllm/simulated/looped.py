@@ -18,9 +18,10 @@ from simulated_gpu import runtime
 from kvferry import Engine, node
 
 from ... import tiny
+from ...device import peer
 from ..servers import KVFERRY
 from ..tiny_pairs import wait
-from .lab import ROWS, SETTINGS
+from .lab import ROWS, SETTINGS, SHARE
 
 _attach = Engine.attach
 
@@ -61,6 +62,8 @@ def main(folder: Path) -> None:
     model = tiny.Tiny("llama", folder)
     transfer = KVFERRY | {"kv_role": "kv_both", "kv_load_failure_policy": "fail"}
     options = {"skip_tokenizer_init": True, "attention_config": ROWS, "enable_prefix_caching": False, **SETTINGS}
+    if peer.is_chosen():
+        options["gpu_memory_utilization"] = SHARE
     with mock.patch.object(Engine, "attach", _attach_apart):
         engine = LLM(str(folder), kv_transfer_config=transfer, **options)
         connector = get_kv_transfer_group()
@@ -74,6 +77,7 @@ def main(folder: Path) -> None:
         wait(lambda: runtime.totals(0)[2] < pinned // 2, "the rings to be unpinned")
         connector.restore_kv_caches()
         _loop(engine, connector._worker, model, seed=2)
+        peer.report()
 
 
 if __name__ == "__main__":

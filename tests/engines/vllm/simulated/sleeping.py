@@ -12,7 +12,7 @@ import psutil
 from kvferry import Engine
 
 from ... import tiny
-from ...device import direct
+from ...device import direct, peer
 from ..servers import KVFERRY
 from ..stale import OPTIONS
 from .lab import SETTINGS
@@ -36,13 +36,14 @@ def main(folder: Path) -> None:
         engine = LLM(str(folder), kv_transfer_config=transfer, **options)
         worker = get_kv_transfer_group()._worker
         _loop(engine, worker, model, seed=1)
-        assert _exports(), "the cache is not exported"
+        assert _exports() or peer.is_chosen(), "the cache is not exported"
         engine.sleep(1)
         assert not _exports(), "a node holds the memory during sleep"
         engine.wake_up(["weights"])
         assert not _exports(), "the cache is exported before it has memory"
         engine.wake_up(["kv_cache"])
         _loop(engine, worker, model, seed=2)
+        peer.report()
 
 
 if __name__ == "__main__":
