@@ -36,7 +36,7 @@ func TestThePathIsTheFastestThatBothEnginesAllow(t *testing.T) {
 
 func TestSettingsThatCannotBeMetAreRefusedByName(t *testing.T) {
 	for want, c := range map[string][2][]string{
-		`paths: got "mapped", want some of direct, ring, peer and fabric`:                      {{"mapped"}, nil},
+		`paths: got "mapped", want some of direct, ring, peer and fabric`:     {{"mapped"}, nil},
 		`require: got "ring", want direct, verified, or one of the providers`: {nil, {"ring"}},
 		"require: got direct, want it only if paths allows it":                {{"ring"}, {"direct"}},
 		"require: got the providers verbs and tcp, want only":                 {nil, {"verbs", "tcp"}},

@@ -31,7 +31,7 @@ class Stream:
 def notes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Replaces torch with a fake, and returns the calls recorded on the copy stream."""
     found: list[str] = []
-    mark = SimpleNamespace(synchronize=lambda: found.append("done"), close=lambda: None)
+    mark = SimpleNamespace(stream=0, synchronize=lambda: found.append("done"), close=lambda: None)
     cuda = SimpleNamespace(
         Stream=Stream,
         Event=SimpleNamespace,
