@@ -61,7 +61,8 @@ func (m *Machine) beginPart(f *flow) {
 }
 
 func (m *Machine) ask(p *part) {
-	m.enter(p, asking, m.askFor(p))
+	m.enter(p, asking, nil)
+	m.repeat(p)
 }
 
 func (m *Machine) askFor(p *part) *messages.Ring {
