@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -97,6 +98,7 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 	g.load = &loadMeter{start: time.Now(), fastest: c.Timing.ProbeTimeout}
 	g.checking = make(chan struct{}, checksMax)
 	g.mu.live = newLiveSet(gossipName(c.self("")))
+	g.mu.left = map[string]struct{}{}
 	conf, err := g.listConfig(inner)
 	if err != nil {
 		cancel()
@@ -120,7 +122,6 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 	g.mu.announced = map[string]announcement{}
 	g.mu.echoed = map[string]time.Duration{}
 	g.mu.lost = map[string]time.Time{}
-	g.mu.left = map[string]struct{}{}
 	g.mu.suspected = map[string]*note{}
 	g.mu.unreached = map[string]*unreached{}
 	g.mu.claimants = map[string]*claimant{}
@@ -154,7 +155,7 @@ func (g *Gossip) listConfig(ctx context.Context) (*memberlist.Config, error) {
 	conf.Logger = bridge(c.Log.Named("gossip"), g.stopped, g.load)
 	g.identity = meta
 	g.meta.Store(&meta)
-	d := delegate{&g.meta, &g.mu.live.digest, g.inbox, g.load}
+	d := delegate{&g.meta, &g.mu.live.digest, g.inbox, g.load, g.leavers}
 	conf.Delegate, conf.Events, conf.Ping = d, d, d
 	conf.ProbeInterval = c.Timing.ProbeInterval
 	conf.ProbeTimeout = c.Timing.ProbeTimeout
@@ -211,6 +212,13 @@ func (g *Gossip) liveNodes() map[string]liveNode {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return maps.Clone(g.mu.live.nodes)
+}
+
+// leavers returns the gossip names that have said goodbye and are still among the live nodes.
+func (g *Gossip) leavers() []string {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return slices.Collect(maps.Keys(g.mu.left))
 }
 
 // send sends a packet to a node, without any guarantee of delivery.

@@ -33,6 +33,7 @@ type testNode struct {
 	h *harness
 
 	peers, downs atomic.Int64
+	deaths       atomic.Int64 // downs with the reason Dead
 	sendDelay    atomic.Int64 // how long each send blocks
 	engines      sync.Map     // by name
 }
@@ -84,6 +85,9 @@ func (n *testNode) record(event Event) {
 	case Down:
 		n.peers.Add(-1)
 		n.downs.Add(1)
+		if e.Reason == Dead {
+			n.deaths.Add(1)
+		}
 		n.engines.Delete(e.Member.Name)
 	case Announced:
 		n.engines.Store(e.Member.Name, e.Engines)

@@ -100,6 +100,7 @@ type delegate struct {
 	digest *atomic.Uint64
 	inbox  *inbox
 	load   *loadMeter
+	left   func() []string // the gossip names that said goodbye, and that memberlist still takes for alive
 }
 
 var (
@@ -147,11 +148,22 @@ func (d delegate) NotifyPingComplete(n *memberlist.Node, took time.Duration, pay
 // GetBroadcasts returns no broadcasts.
 func (d delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
-// LocalState is empty: everything is in the metadata.
-func (d delegate) LocalState(bool) []byte { return nil }
+// LocalState passes goodbyes on, one in each line. A node that is killed right after its goodbye stays in memberlist's
+// state until its probes fail, so a node that joins meanwhile would take it for a member, and then for dead. memberlist
+// does not hold its lock during this call.
+func (d delegate) LocalState(bool) (state []byte) {
+	for _, name := range d.left() {
+		state = append(state, goodbye+name+"\n"...)
+	}
+	return state
+}
 
-// MergeRemoteState ignores the state that other nodes send.
-func (d delegate) MergeRemoteState([]byte, bool) {}
+// MergeRemoteState receives the LocalState of another node, after that node's members.
+func (d delegate) MergeRemoteState(state []byte, _ bool) {
+	for line := range bytes.SplitSeq(state, []byte("\n")) {
+		d.NotifyMsg(line)
+	}
+}
 
 // NotifyJoin reports a live node.
 func (d delegate) NotifyJoin(n *memberlist.Node) { d.put(noteAlive, n) }

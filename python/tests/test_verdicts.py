@@ -143,7 +143,9 @@ def test_a_loss_outlasts_a_restart_of_all_others_until_it_is_forgotten(start):
     d1.stop()
     d3 = start("d3", "decode")
     until(lambda: d3.lost() == p2.lost() == ["d2"] and d3.states("pairs") == ["lost", "ready"], 30)
-    assert d3.states("members") == ["alive", "alive", "dead"] and d3.command("preflight").returncode == 2
+    # A node that was killed before its own goodbye is unreachable until gossip misses it.
+    until(lambda: d3.states("members") == p2.states("members") == ["alive", "alive", "dead"], 30)
+    assert d3.command("preflight").returncode == 2
 
     wrong = p2.command("forget", "d3")
     assert wrong.returncode == 1 and 'got "d3", want the name of a lost server or of a dead node: d2' in wrong.stderr
