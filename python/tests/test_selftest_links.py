@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from kvferry.selftest import link_verdicts
+from kvferry.selftest.report import Finding
 
 NO_CHANNEL = "the process has no IMEX channel in /dev/nvidia-caps-imex-channels"
 SOUND = {"failed": True, "wrong": [], "changed": False, "broken": ""}
@@ -41,16 +44,31 @@ def test_a_path_without_a_link_is_not_tried_and_is_no_failure(path, hosts, why):
     [
         ("prefill's engine could not make an outbox: cuMemCreate: not permitted", "warning", "prefill's driver refuses"),
         ("prefill's engine could not make an outbox: free memory of the GPU: got 9 MiB", "warning", "too little free memory"),
-        ("decode's engine could not map the outbox: cuMemMap: invalid argument", "warning", "decode's driver refuses"),
+        ("decode's engine could not use the outbox: cuMemMap: invalid argument", "warning", "decode's driver refuses"),
         ("prefill's engine has not made an outbox within 10s", "failure", "prefill's driver hangs"),
-        ("decode's engine could not map the outbox: its driver has not answered within 10s", "failure", "decode's driver hangs"),
-        ("decode's engine could not map the outbox: the driver has mapped other bytes than prefill's", "failure", "maps other bytes"),
+        ("decode's engine could not use the outbox: its driver has not answered within 10s", "failure", "decode's driver hangs"),
+        ("decode's engine could not use the outbox: the driver has mapped other bytes than prefill's", "failure", "maps other bytes"),
         ("a cache arrived changed", "failure", "rooms fail"),
     ],
 )
 def test_only_a_refusal_is_no_failure(detail, level, text):
     found = link_verdicts.of_failure("peer", "rooms fail", detail)
     assert (found.level, found.detail) == (level, detail) and text in found.text
+
+
+@pytest.mark.parametrize("words", link_verdicts._FAULTS | link_verdicts._REFUSALS)
+def test_the_node_or_the_client_still_gives_each_reason(words):
+    root = Path(__file__).parents[2]
+    files = "internal/ring/outbox.go", "internal/ring/mapping.go", "python/kvferry/device/outboxes.py"
+    sources = "".join((root / file).read_text() for file in files)
+    assert all(part in sources for part in words.split(": "))
+
+
+def test_a_refusal_that_leaves_a_gpu_broken_is_a_failure():
+    refusal = Finding("peer: not available", level="warning")
+    assert link_verdicts.of_refusal("peer", refusal, ["", ""]) == refusal
+    found = link_verdicts.of_refusal("peer", refusal, ["", "uncorrectable NVLink error"])
+    assert (found.level, found.detail) == ("failure", "uncorrectable NVLink error")
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ _FAULTS = {
 _REFUSALS = {
     "could not make an outbox: free memory": "prefill's GPU has too little free memory",
     "could not make an outbox": "prefill's driver refuses to export memory",
-    "could not map the outbox": "decode's driver refuses to map prefill's memory",
+    "could not use the outbox": "decode's driver refuses to map or read prefill's memory",
 }
 
 
@@ -55,6 +55,12 @@ def of_failure(path: str, text: str, detail: str) -> Finding:
         if words in detail:
             return Finding(f"{path}: not available although the GPUs have a link, because {meaning}", detail, "warning")
     return Finding(f"{path}: {text}", detail, "failure")
+
+
+def of_refusal(path: str, refusal: Finding, faults: Sequence[str]) -> Finding:
+    """A fault of the link looks like a refusal, but leaves a GPU broken. faults: the results of `Rank.fault` at decode."""
+    fault = next(filter(None, faults), "")
+    return Finding(f"{path}: decode's GPU fails when it reads prefill's memory", fault, "failure") if fault else refusal
 
 
 def of_counters(path: str, counters: Json, moved: int) -> Finding | None:

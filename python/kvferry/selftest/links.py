@@ -32,8 +32,16 @@ def attempt(report: Report, sides: Sides, timed: bool, one_host: bool) -> None:
                 link.time()
             link.kill()
         except Failure as failure:
-            report.add(link_verdicts.of_failure(path, failure.text, failure.detail))
+            found = link_verdicts.of_failure(path, failure.text, failure.detail)
+            report.add(link_verdicts.of_refusal(path, found, _faults(sides)) if found.level == "warning" else found)
             spoiled = True
+
+
+def _faults(sides: Sides) -> list[str]:
+    try:
+        return list(sides.one(1, "fault", limits.SELFTEST_SURVIVE_SECONDS))
+    except Failure as failure:
+        return [failure.text]
 
 
 class _Link:

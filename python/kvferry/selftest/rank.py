@@ -129,10 +129,17 @@ class Rank:
         room.wait()
         try:
             wrong = self._memory.wrong_parts(0) if room.cause is None else []
-            broken = reader.error or ("" if self._memory.works() else "a copy and a kernel give wrong bytes")
+            broken = reader.error or self.fault()
         except RuntimeError as error:
             wrong, broken = [], reader.error or str(error).partition("\n")[0]
         return {"failed": room.cause is not None, "wrong": wrong, "changed": reader.changed, "broken": broken}
+
+    def fault(self) -> str:
+        """Returns why the GPU no longer works, or "". It overwrites the cache."""
+        try:
+            return "" if self._memory.works() else "a copy and a kernel give wrong bytes"
+        except RuntimeError as error:
+            return str(error).partition("\n")[0]
 
     def count(self) -> int:
         """Returns the bytes of the GPU that are free, or that this rank's tensors have taken."""

@@ -96,13 +96,26 @@ elif "kvferry.selftest" in sys.orig_argv:
     links._Link.check = check
 """
 
+# The ranks share memory by AMD's calls, and find their GPUs in one xGMI hive.
+LIKE_AMD = """
+    import pathlib
+    from kvferry.device import drivers, links, sharing
+    drivers.PCI_DEVICES = pathlib.Path({!r})
+    links.of = lambda pci, amd, of=links.of: of(pci, True)
+    sharing.of = lambda device: sharing.Amd()
+"""
+
 KILLED = "when prefill is killed during a copy"
 REFUSED = "WARNING: {}: not available although the GPUs have a link, because"
 # Each run has a fault for peer and one for fabric, with the beginning of its line in the report.
 LINK_FAULTS = {
     "refusals": {
         "change(faults='cuMemExportToShareableHandle=801')": f"{REFUSED} prefill's driver refuses to export memory",
-        "change(faults='cuMemImportFromShareableHandle=800')": f"{REFUSED} decode's driver refuses to map prefill's memory",
+        "change(faults='cuMemImportFromShareableHandle=800')": f"{REFUSED} decode's driver refuses to map or read prefill's memory",
+    },
+    "copies": {
+        "change(faults='link=226')": "FAILED: {}: decode's GPU fails when it reads prefill's memory",
+        "change(faults='cudaMemcpyAsync=801')": f"{REFUSED} decode's driver refuses to map or read prefill's memory",
     },
     "hangs": {
         "change(faults='cuMemImportFromShareableHandle=hang')": "FAILED: {}: decode's driver hangs when it maps prefill's memory",
@@ -191,10 +204,17 @@ def with_link_faults(lab: Workplace) -> str:
 
 
 def by_links(lab: Workplace) -> str:
-    """One GPU with NVLink passes by peer. Two hosts of one NVLink domain pass by fabric, between all their GPUs."""
+    """One GPU with NVLink passes by peer, and so do two with AMD's calls. Two hosts of one NVLink domain pass by fabric."""
     one, two = (f"    torch.cuda.device_count = lambda: {count}" for count in (1, 2))
     code, output = _end(_start(lab, one + BY_PATH.format({"peer": ""}), {}, "--no-speed", links="nvlink"))
     wanted = [f"peer: {RIGHT}", *_proof("peer"), "fabric: not tried, because prefill GPU 0 "]
+    assert code == 0 and "WARNING" not in output and all(line in output for line in wanted), output
+    devices = lab.scratch()
+    for bus in "0000:17:00.0", "0000:18:00.0":
+        (hive := devices / bus / "xgmi_hive_info").mkdir(parents=True)
+        (hive / "xgmi_hive_id").write_text("1\n")
+    code, output = _end(_start(lab, LIKE_AMD.format(str(devices)) + BY_PATH.format({"peer": ""}), {}, links="nvlink"))
+    wanted += ["peer, alone: ", "a plain copy between the GPUs"]
     assert code == 0 and "WARNING" not in output and all(line in output for line in wanted), output
     address = f"127.0.0.2:{free_ports(1)[0]}"
     decode = _start(lab, two, {}, "--listen", address, links="fabric")
@@ -205,7 +225,7 @@ def by_links(lab: Workplace) -> str:
     for code, output in ends:
         wanted = [f"fabric, for 4 of 4 pairs of ranks: {RIGHT}", "GB/s, fabric, to each rank of decode", *_proof("fabric")]
         assert code == 0 and "WARNING" not in output and all(line in output for line in wanted), output
-    return "peer on one GPU, and fabric between two hosts"
+    return "peer on one GPU and with AMD's calls, and fabric between two hosts"
 
 
 def between_hosts(lab: Workplace) -> str:
