@@ -122,6 +122,7 @@ struct State {
   std::condition_variable has_progress;
   std::atomic<cudaError_t> broken = cudaSuccess;  // after an error, a GPU runs nothing more
   bool stopped = false;
+  bool freezing = false;  // work runs, and the host does not learn of it
   std::map<std::string, std::string> settings;  // that replace the variables
   int contexts = 0;  // a bit for each device that the process has used
   size_t launches[DEVICES] = {};     // of kernels and copies

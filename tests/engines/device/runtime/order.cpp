@@ -3,6 +3,7 @@
 #include <dlfcn.h>
 
 #include <algorithm>
+#include <csignal>
 #include <utility>
 
 #include "gpu.h"
@@ -97,10 +98,10 @@ cudaError_t put(Lock& lock, cudaStream_t stream, Work work) {
 }
 
 cudaError_t wait(Lock& lock, Mark mark) {
-  if (!is_reached(mark)) {
+  if (!is_reached(mark) || (mark.stream && state().freezing)) {
     mark.stream->wanted = std::max(mark.stream->wanted, mark.count);
     state().has_work.notify_one();
-    without_gil(lock, [&] { state().has_progress.wait(lock, [&] { return is_reached(mark); }); });
+    without_gil(lock, [&] { state().has_progress.wait(lock, [&] { return is_reached(mark) && !state().freezing; }); });
   }
   return fail(state().broken);
 }
@@ -115,6 +116,7 @@ cudaError_t wait_for_device(Lock& lock, int device) {
 }
 
 cudaError_t poll(Mark mark) {
+  if (mark.stream && state().freezing) return cudaErrorNotReady;
   if (is_reached(mark) || state().broken) return fail(state().broken);
   if (mark.stream->promised_due == NEVER) promise(mark, Clock::now() + LAG);
   return cudaErrorNotReady;
@@ -170,6 +172,26 @@ void simulated_finish(cudaStream_t stream) {
   Lock lock(state().mutex);
   finish(stream);
   state().has_work.notify_one();
+}
+
+// Stops the process until SIGCONT. A GPU goes on with the queued work of a stopped process. Here that work needs a thread of
+// the process, so it runs first.
+void simulated_freeze() {
+  State& s = state();
+  Lock lock(s.mutex);
+  std::vector<Mark> marks;
+  for (cudaStream_t stream : s.streams) {
+    marks.push_back(end_of(stream));
+    stream->wanted = marks.back().count;
+  }
+  s.freezing = true;
+  s.has_work.notify_one();
+  without_gil(lock, [&] {
+    s.has_progress.wait(lock, [&] { return std::all_of(marks.begin(), marks.end(), is_reached); });
+    raise(SIGSTOP);
+    s.freezing = false;
+    s.has_progress.notify_all();
+  });
 }
 
 // Makes every later call fail, as a failed kernel does. The first error stays.

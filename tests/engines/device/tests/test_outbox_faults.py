@@ -201,6 +201,9 @@ class _Served(Side):
     def release(self) -> None:
         self._go.set()
 
+    def freeze(self) -> None:
+        runtime.freeze()
+
     def outbox_bytes(self) -> int:
         return int(outbox_of(self.engine).length)
 
@@ -255,10 +258,12 @@ class Server:
 
     @contextlib.contextmanager
     def frozen(self) -> Iterator[None]:
-        os.kill(self.pid, signal.SIGSTOP)
+        """Stops the process. Its GPU goes on with the work that is queued."""
+        self._pipe.send(("freeze", ()))
         os.waitpid(self.pid, os.WUNTRACED)
         yield
         os.kill(self.pid, signal.SIGCONT)
+        self._pipe.recv()
 
 
 _numbers = itertools.count()
@@ -315,6 +320,28 @@ def test_a_frozen_decode_keeps_only_the_outbox(linked_nodes: Nodes, path: str) -
         until(lambda: " ready " not in pairs(linked_nodes, "decode"))
         assert taken(PREFILL) == outbox
     until(lambda: taken(PREFILL) == 0)
+
+
+@pytest.mark.parametrize("role", DEVICES)
+def test_a_server_that_freezes_during_a_copy_outlives_its_peer(linked_nodes: Nodes, role: str) -> None:
+    use("peer")
+    servers = {role: Server(linked_nodes, role) for role in DEVICES}
+    (other,), frozen = servers.keys() - {role}, servers[role]
+    move(*servers.values())
+    frozen.hold()
+    begin(servers["decode"], servers["prefill"])
+    until(frozen.is_held)
+    want = servers["prefill"].pages()
+    with frozen.frozen():
+        servers[other].kill()
+        until(lambda: " ready " not in pairs(linked_nodes, role))
+    frozen.release()
+    assert frozen.cause()
+    until(frozen.is_quiet)
+    assert frozen.pages() == want and not frozen.error()
+    servers[other] = Server(linked_nodes, other)
+    move(*servers.values())
+    until(lambda: taken(PREFILL) == servers["decode"].outbox_bytes())
 
 
 @both_paths

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import ctypes
+import multiprocessing
 import os
+import signal
 from pathlib import Path
 
 import pytest
@@ -58,6 +60,27 @@ def test_a_late_copy_from_an_import_reads_when_it_runs(path: str) -> None:
     target = queue_read(mapped.address)
     assert not write(made.address, b"ab", 1)
     assert bytes(target.tolist()) == b"ab"
+
+
+def test_queued_work_goes_on_while_its_process_is_frozen() -> None:
+    ours, theirs = multiprocessing.Pipe()
+
+    def write_and_freeze() -> None:
+        made, source = shared("fabric")[0], torch.tensor(list(b"ab"), dtype=torch.uint8, device="cuda:1")
+        torch.cuda.set_device(1)
+        gpu.copy(made.address, source.data_ptr(), 2, 0, False)
+        theirs.send((os.getpid(), made.length, made.handle))
+        runtime.freeze()
+        assert not library.cudaDeviceSynchronize()
+
+    wait = forked(write_and_freeze)
+    process, length, handle = ours.recv()
+    assert os.WIFSTOPPED(os.waitpid(process, os.WUNTRACED)[1])
+    torch.cuda.init()
+    use("fabric")
+    assert bytes(queue_read(Nvidia(0).map(length, handle, None).address).tolist()) == b"ab"
+    os.kill(process, signal.SIGCONT)
+    assert not wait()
 
 
 def test_an_import_is_only_for_reading_and_for_its_device() -> None:
