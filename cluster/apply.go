@@ -27,8 +27,9 @@ func (g *Gossip) apply(n note) []Event {
 			delete(g.mu.suspected, n.name)
 			return g.removeLocked(*d, Left)
 		}
-		if live, known := g.mu.live.nodes[n.name]; known {
-			g.mu.left[n.name] = struct{}{}
+		_, repeated := g.mu.left[n.name]
+		if live, known := g.mu.live.nodes[n.name]; known && !repeated {
+			g.mu.left[n.name] = g.mu.announced[n.name].End
 			return g.removeLocked(note{name: n.name, gossip: live.address, meta: live.meta}, Left)
 		}
 		return nil

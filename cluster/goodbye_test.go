@@ -36,3 +36,25 @@ func TestAGoodbyeReachesNodesThatJoinAfterIt(t *testing.T) {
 		})
 	}
 }
+
+// A node whose server has crashed says goodbye too. A newcomer may lack the announcement of that loss, so it would take
+// the goodbye for a planned stop, and tell the others that nothing is lost.
+func TestTheGoodbyeOfANodeWithLostEnginesIsNotPassedOn(t *testing.T) {
+	withCluster(t, 2, func(h *harness) {
+		seed, leaver := h.nodes[0], h.nodes[1]
+		lost := appendAnnouncement(leaver.identity, announcement{Engines{End: Lost}, 1})
+		bye := goodbye + gossipName(leaver.self)
+		for _, packet := range []string{announcePrefix + string(lost), bye, bye} {
+			leaver.send(gossipName(seed.self), seed.self.Gossip, []byte(packet))
+			time.Sleep(10 * time.Millisecond)
+		}
+		_ = leaver.list.Shutdown()
+		h.awaitGroup(time.Second, h.nodes[:1])
+
+		newcomer := h.add()
+		time.Sleep(time.Minute)
+		if downs, deaths := newcomer.downs.Load(), newcomer.deaths.Load(); downs != deaths {
+			h.Errorf("got %d members that have left, want none", downs-deaths)
+		}
+	})
+}

@@ -56,7 +56,7 @@ type Gossip struct {
 		view roster
 		live *liveSet
 		lost map[string]time.Time // gossip addresses of the dead, and since when
-		left map[string]struct{}  // gossip names that said goodbye
+		left map[string]End       // gossip names that said goodbye, and the end that each had announced
 
 		suspected map[string]*note // by gossip name: nodes that were declared dead and are being probed
 
@@ -98,7 +98,7 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 	g.load = &loadMeter{start: time.Now(), fastest: c.Timing.ProbeTimeout}
 	g.checking = make(chan struct{}, checksMax)
 	g.mu.live = newLiveSet(gossipName(c.self("")))
-	g.mu.left = map[string]struct{}{}
+	g.mu.left = map[string]End{}
 	conf, err := g.listConfig(inner)
 	if err != nil {
 		cancel()
@@ -214,11 +214,12 @@ func (g *Gossip) liveNodes() map[string]liveNode {
 	return maps.Clone(g.mu.live.nodes)
 }
 
-// leavers returns the gossip names that have said goodbye and are still among the live nodes.
+// leavers returns the gossip names that have said goodbye and are still among the live nodes. It leaves out those whose
+// engines are lost: a node that has missed that announcement would take their goodbye for a planned stop.
 func (g *Gossip) leavers() []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return slices.Collect(maps.Keys(g.mu.left))
+	return slices.DeleteFunc(slices.Collect(maps.Keys(g.mu.left)), func(name string) bool { return g.mu.left[name] == Lost })
 }
 
 // send sends a packet to a node, without any guarantee of delivery.

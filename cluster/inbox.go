@@ -100,7 +100,7 @@ type delegate struct {
 	digest *atomic.Uint64
 	inbox  *inbox
 	load   *loadMeter
-	left   func() []string // the gossip names that said goodbye, and that memberlist still takes for alive
+	left   func() []string // see Gossip.leavers
 }
 
 var (
