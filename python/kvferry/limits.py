@@ -226,6 +226,9 @@ SAFETENSORS_HEADER_BYTES = 100_000_000
 # The part of an HTTP error that the other side's answer repeats. An error may quote the whole prompt.
 REFUSAL_CHARACTERS = 400
 
+# How long the other half of a request waits for a router to retry after 408, 429 or 5xx. Routers back off for a few seconds at most.
+RETRY_WAIT_SECONDS = 10.0
+
 # The longest value of a fact that a node accepts: see kv/validate.go.
 FACT_CHARACTERS = 256
 
