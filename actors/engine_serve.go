@@ -10,6 +10,7 @@ import (
 	"kvferry/internal/observe"
 	"kvferry/internal/ring"
 	"kvferry/messages"
+	"kvferry/pairing"
 )
 
 // Serve handles one message: it steps the engine's state machine and carries out the effects.
@@ -63,7 +64,7 @@ func (e *Engine) startMachine(c actor.Context) {
 		NewTag: e.Env.NextID, NewGrantID: e.Env.NewGrantID, Reports: e.Env.ReportRooms,
 	}
 	if e.Own != nil {
-		config.Naming = &e.Own.Naming
+		config.Naming, config.Ring = &e.Own.Naming, e.Own.SlotBytes > 0
 	}
 	e.machine, e.timer = engine.New(config), NewTimer(e.Env, c)
 	e.Records, e.Pairs = e.machine.Records, e.machine.Pairs
@@ -115,6 +116,8 @@ func (e *Engine) carry(c actor.Context, effect engine.Effect) {
 		e.Own.Tell(f.Notice)
 	case *engine.Drop:
 		c.Send(e.supervisor, f)
+	case *pairing.EngineSilent:
+		c.Send(e.Registry, f)
 	case *engine.Report:
 		e.Env.Recorder.RoomEnded(f)
 	case engine.Quarantined:

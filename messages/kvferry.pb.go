@@ -328,11 +328,11 @@ func (Inquire_Expectation) EnumDescriptor() ([]byte, []int) {
 	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{53, 1}
 }
 
-// Roll is what the latest roll of this engine's server says about the room: see Roll in engine.proto.
+// Only nodes of release 0.3.0 set or read Roll.
 type Inquired_Roll int32
 
 const (
-	Inquired_SILENT  Inquired_Roll = 0 // there is no recent roll
+	Inquired_SILENT  Inquired_Roll = 0
 	Inquired_PRESENT Inquired_Roll = 1
 	Inquired_ABSENT  Inquired_Roll = 2
 )
@@ -1502,6 +1502,7 @@ type Catalog struct {
 	Kept          []*EngineRef           `protobuf:"bytes,6,rep,name=kept,proto3" json:"kept,omitempty"`       // further engines, whose descriptions the receiver has acknowledged before
 	Epoch         uint64                 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"`    // changes whenever the sending node drops its state about the receiving node; 0 from older nodes
 	Endings       []*Ending              `protobuf:"bytes,8,rep,name=endings,proto3" json:"endings,omitempty"` // of the node's present and recent engines. They travel in parts of their own
+	Silent        []*EngineRef           `protobuf:"bytes,9,rep,name=silent,proto3" json:"silent,omitempty"`   // the engines whose process has stopped giving signs of life, also in parts of their own
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1588,6 +1589,13 @@ func (x *Catalog) GetEpoch() uint64 {
 func (x *Catalog) GetEndings() []*Ending {
 	if x != nil {
 		return x.Endings
+	}
+	return nil
+}
+
+func (x *Catalog) GetSilent() []*EngineRef {
+	if x != nil {
+		return x.Silent
 	}
 	return nil
 }
@@ -4718,8 +4726,7 @@ func (*QuietAck) Descriptor() ([]byte, []int) {
 // Inquire reports that a request waits at a decode engine, and asks for its state at a prefill
 // engine or at the decider. Neither side needs to have opened the room. The message is repeated
 // while the request waits. The decider also sends it to the other decode ranks when a room has
-// reached its time limit. Prefill sends it to look for a request that may have gone to a lost
-// decode instance.
+// reached its time limit. Decode does not answer the one that prefill sends in release 0.3.0.
 type Inquire struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Queue         Inquire_Queue          `protobuf:"varint,1,opt,name=queue,proto3,enum=kvferry.v1.Inquire_Queue" json:"queue,omitempty"`
@@ -6166,7 +6173,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05field\x18\x02 \x01(\tR\x05field\x12\x10\n" +
 	"\x03got\x18\x03 \x01(\tR\x03got\x12\x12\n" +
-	"\x04want\x18\x04 \x01(\tR\x04want\"\x89\x02\n" +
+	"\x04want\x18\x04 \x01(\tR\x04want\"\xb8\x02\n" +
 	"\aCatalog\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x12\n" +
 	"\x04part\x18\x02 \x01(\rR\x04part\x12\x14\n" +
@@ -6175,7 +6182,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x04have\x18\x05 \x01(\x04R\x04have\x12)\n" +
 	"\x04kept\x18\x06 \x03(\v2\x15.kvferry.v1.EngineRefR\x04kept\x12\x14\n" +
 	"\x05epoch\x18\a \x01(\x04R\x05epoch\x12,\n" +
-	"\aendings\x18\b \x03(\v2\x12.kvferry.v1.EndingR\aendings\"K\n" +
+	"\aendings\x18\b \x03(\v2\x12.kvferry.v1.EndingR\aendings\x12-\n" +
+	"\x06silent\x18\t \x03(\v2\x15.kvferry.v1.EngineRefR\x06silent\"K\n" +
 	"\x06Ending\x12-\n" +
 	"\x06engine\x18\x01 \x01(\v2\x15.kvferry.v1.EngineRefR\x06engine\x12\x12\n" +
 	"\x04lost\x18\x02 \x01(\bR\x04lost\"l\n" +
@@ -6695,93 +6703,94 @@ var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
 	22,  // 21: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
 	7,   // 22: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
 	20,  // 23: kvferry.v1.Catalog.endings:type_name -> kvferry.v1.Ending
-	7,   // 24: kvferry.v1.Ending.engine:type_name -> kvferry.v1.EngineRef
-	7,   // 25: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
-	0,   // 26: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
-	26,  // 27: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
-	30,  // 28: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
-	32,  // 29: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
-	23,  // 30: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
-	25,  // 31: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
-	1,   // 32: kvferry.v1.Region.verify:type_name -> kvferry.v1.Verify
-	24,  // 33: kvferry.v1.Region.links:type_name -> kvferry.v1.GpuLinks
-	28,  // 34: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
-	27,  // 35: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
-	29,  // 36: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
-	31,  // 37: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
-	35,  // 38: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
-	7,   // 39: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
-	7,   // 40: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
-	37,  // 41: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
-	39,  // 42: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
-	40,  // 43: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
-	41,  // 44: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
-	42,  // 45: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
-	43,  // 46: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
-	44,  // 47: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
-	45,  // 48: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
-	46,  // 49: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
-	49,  // 50: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
-	50,  // 51: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
-	51,  // 52: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
-	52,  // 53: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
-	53,  // 54: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
-	54,  // 55: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
-	55,  // 56: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
-	56,  // 57: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
-	57,  // 58: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
-	58,  // 59: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
-	64,  // 60: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
-	59,  // 61: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
-	60,  // 62: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
-	61,  // 63: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
-	62,  // 64: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
-	63,  // 65: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
-	29,  // 66: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
-	38,  // 67: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
-	29,  // 68: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
-	65,  // 69: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
-	65,  // 70: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
-	65,  // 71: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
-	8,   // 72: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
-	48,  // 73: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
-	47,  // 74: kvferry.v1.Done.sums:type_name -> kvferry.v1.Sum
-	8,   // 75: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
-	8,   // 76: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
-	65,  // 77: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
-	65,  // 78: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
-	8,   // 79: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
-	3,   // 80: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
-	4,   // 81: kvferry.v1.Inquire.expected:type_name -> kvferry.v1.Inquire.Expectation
-	65,  // 82: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
-	5,   // 83: kvferry.v1.Inquired.roll:type_name -> kvferry.v1.Inquired.Roll
-	65,  // 84: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
-	55,  // 85: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
-	2,   // 86: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
-	8,   // 87: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
-	67,  // 88: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
-	70,  // 89: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
-	71,  // 90: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
-	75,  // 91: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
-	76,  // 92: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
-	69,  // 93: kvferry.v1.Ring.wait:type_name -> kvferry.v1.RingWait
-	77,  // 94: kvferry.v1.Ring.damaged:type_name -> kvferry.v1.RingDamaged
-	72,  // 95: kvferry.v1.Ring.unmapped:type_name -> kvferry.v1.RingUnmapped
-	73,  // 96: kvferry.v1.Ring.recall:type_name -> kvferry.v1.RingRecall
-	74,  // 97: kvferry.v1.Ring.recalled:type_name -> kvferry.v1.RingRecalled
-	68,  // 98: kvferry.v1.RingAsk.outbox:type_name -> kvferry.v1.Outbox
-	23,  // 99: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
-	48,  // 100: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
-	7,   // 101: kvferry.v1.RingUnmapped.from:type_name -> kvferry.v1.EngineRef
-	7,   // 102: kvferry.v1.RingUnmapped.to:type_name -> kvferry.v1.EngineRef
-	7,   // 103: kvferry.v1.RingRecall.to:type_name -> kvferry.v1.EngineRef
-	7,   // 104: kvferry.v1.RingDamaged.from:type_name -> kvferry.v1.EngineRef
-	7,   // 105: kvferry.v1.RingDamaged.to:type_name -> kvferry.v1.EngineRef
-	106, // [106:106] is the sub-list for method output_type
-	106, // [106:106] is the sub-list for method input_type
-	106, // [106:106] is the sub-list for extension type_name
-	106, // [106:106] is the sub-list for extension extendee
-	0,   // [0:106] is the sub-list for field type_name
+	7,   // 24: kvferry.v1.Catalog.silent:type_name -> kvferry.v1.EngineRef
+	7,   // 25: kvferry.v1.Ending.engine:type_name -> kvferry.v1.EngineRef
+	7,   // 26: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
+	0,   // 27: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
+	26,  // 28: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
+	30,  // 29: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
+	32,  // 30: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
+	23,  // 31: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
+	25,  // 32: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
+	1,   // 33: kvferry.v1.Region.verify:type_name -> kvferry.v1.Verify
+	24,  // 34: kvferry.v1.Region.links:type_name -> kvferry.v1.GpuLinks
+	28,  // 35: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
+	27,  // 36: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
+	29,  // 37: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
+	31,  // 38: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
+	35,  // 39: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
+	7,   // 40: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
+	7,   // 41: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
+	37,  // 42: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
+	39,  // 43: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
+	40,  // 44: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
+	41,  // 45: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
+	42,  // 46: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
+	43,  // 47: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
+	44,  // 48: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
+	45,  // 49: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
+	46,  // 50: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
+	49,  // 51: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
+	50,  // 52: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
+	51,  // 53: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
+	52,  // 54: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
+	53,  // 55: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
+	54,  // 56: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
+	55,  // 57: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
+	56,  // 58: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
+	57,  // 59: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
+	58,  // 60: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
+	64,  // 61: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
+	59,  // 62: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
+	60,  // 63: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
+	61,  // 64: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
+	62,  // 65: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
+	63,  // 66: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
+	29,  // 67: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
+	38,  // 68: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
+	29,  // 69: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
+	65,  // 70: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
+	65,  // 71: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
+	65,  // 72: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
+	8,   // 73: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
+	48,  // 74: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
+	47,  // 75: kvferry.v1.Done.sums:type_name -> kvferry.v1.Sum
+	8,   // 76: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
+	8,   // 77: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
+	65,  // 78: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
+	65,  // 79: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
+	8,   // 80: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
+	3,   // 81: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
+	4,   // 82: kvferry.v1.Inquire.expected:type_name -> kvferry.v1.Inquire.Expectation
+	65,  // 83: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
+	5,   // 84: kvferry.v1.Inquired.roll:type_name -> kvferry.v1.Inquired.Roll
+	65,  // 85: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
+	55,  // 86: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
+	2,   // 87: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
+	8,   // 88: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
+	67,  // 89: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
+	70,  // 90: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
+	71,  // 91: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
+	75,  // 92: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
+	76,  // 93: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
+	69,  // 94: kvferry.v1.Ring.wait:type_name -> kvferry.v1.RingWait
+	77,  // 95: kvferry.v1.Ring.damaged:type_name -> kvferry.v1.RingDamaged
+	72,  // 96: kvferry.v1.Ring.unmapped:type_name -> kvferry.v1.RingUnmapped
+	73,  // 97: kvferry.v1.Ring.recall:type_name -> kvferry.v1.RingRecall
+	74,  // 98: kvferry.v1.Ring.recalled:type_name -> kvferry.v1.RingRecalled
+	68,  // 99: kvferry.v1.RingAsk.outbox:type_name -> kvferry.v1.Outbox
+	23,  // 100: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
+	48,  // 101: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
+	7,   // 102: kvferry.v1.RingUnmapped.from:type_name -> kvferry.v1.EngineRef
+	7,   // 103: kvferry.v1.RingUnmapped.to:type_name -> kvferry.v1.EngineRef
+	7,   // 104: kvferry.v1.RingRecall.to:type_name -> kvferry.v1.EngineRef
+	7,   // 105: kvferry.v1.RingDamaged.from:type_name -> kvferry.v1.EngineRef
+	7,   // 106: kvferry.v1.RingDamaged.to:type_name -> kvferry.v1.EngineRef
+	107, // [107:107] is the sub-list for method output_type
+	107, // [107:107] is the sub-list for method input_type
+	107, // [107:107] is the sub-list for extension type_name
+	107, // [107:107] is the sub-list for extension extendee
+	0,   // [0:107] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_v1_kvferry_proto_init() }

@@ -129,6 +129,7 @@ func (n *Node) localStatus(ctx context.Context) (status.Node, error) {
 		processes = append(processes, observe.Process{Engine: e.id, BothRoles: e.bothRoles, Heard: *cmp.Or(e.heard.Load(), &time.Time{})})
 	}
 	observe.AddProcesses(n.env.Clock.Now(), &s, processes)
+	observe.AddSilent(&s, known.Engines)
 	n.env.Recorder.AddLosses(n.env.Clock.Now(), &s, losses, known.Engines)
 	s.Incarnation, s.Started, s.Build = n.self.Incarnation, n.started, n.build
 	s.Counters = n.counters()

@@ -115,7 +115,7 @@ func (h host) watch(e *engine, limits *liveLimits, notify func(decide.Notice)) {
 		select {
 		case <-limits.replaced:
 			limits = h.n.limits.Load()
-			e.send(&decide.StallLimits{After: limits.socket.StallAfter, Share: limits.socket.StalledShare})
+			e.send(&decide.StallLimits{After: limits.socket.StallAfter, Share: limits.socket.StalledShare, Silence: limits.socket.SilenceTimeout})
 		case <-e.gone:
 			// Broken ends the engine's socket connection. If Detach stopped the actor, that connection
 			// has already ended, so Broken has no effect.
@@ -144,7 +144,7 @@ func layers(layout *kv.Instance, rank kv.Rank) (n int) {
 // attached implements socket.Engine.
 type attached struct{ *engine }
 
-// Send forwards a call to the engine's actor, except those that are for the transport, for gossip and for the node itself.
+// Send forwards a call to the engine's actor, except those that are for the transport and for gossip.
 func (a *attached) Send(call decide.Call) {
 	switch call := call.(type) {
 	case decide.Done:
@@ -155,6 +155,7 @@ func (a *attached) Send(call decide.Call) {
 		a.node.env.System.Root.Send(a.node.transport, call)
 	case decide.Alive:
 		a.heard.Store(new(a.node.env.Clock.Now()))
+		a.send(call)
 	case decide.Reach:
 		go a.node.reach(a.engine, call)
 	default:

@@ -60,12 +60,9 @@ func (d *Directory) changed() {
 // descriptions.
 func (d *Directory) sendCatalog(n *remoteNode) {
 	brief := n.keeps && n.refusedBy == "" && n.catalog.sent != d.version
-	endings := d.endingsFor(n)
-	newPart := func(i int) *messages.Catalog {
-		return &messages.Catalog{Version: d.version, Part: uint32(i), Parts: uint32(len(d.parts) + len(endings)), Have: n.version, Epoch: n.epoch}
-	}
-	for i, claims := range d.parts {
-		part := newPart(i)
+	var parts []*messages.Catalog
+	for _, claims := range d.parts {
+		part := &messages.Catalog{}
 		for _, c := range claims {
 			if brief && c.version <= n.catalog.acked {
 				part.Kept = append(part.Kept, c.wire.GetEngine())
@@ -73,14 +70,18 @@ func (d *Directory) sendCatalog(n *remoteNode) {
 				part.Engines = append(part.Engines, c.wire)
 			}
 		}
-		d.emit(SendTo{Node: n.node, Body: part})
+		parts = append(parts, part)
 	}
-	for i, some := range endings {
-		part := newPart(len(d.parts) + i)
-		part.Endings = some
+	parts = slices.Concat(parts, d.silentParts(), d.endingsFor(n))
+	parts = parts[:min(len(parts), max(len(d.parts), d.c.Limits.Parts))]
+	for i, part := range parts {
+		part.Version, part.Part, part.Parts, part.Have, part.Epoch = d.version, uint32(i), uint32(len(parts)), n.version, n.epoch
 		d.emit(SendTo{Node: n.node, Body: part})
 	}
 }
+
+// refsPerPart returns how many endings or names of engines fit in a catalog part.
+func (d *Directory) refsPerPart() int { return max(1, (d.c.Limits.PartBytes-partHeader)/endingBytes) }
 
 func (d *Directory) onCatalogAck(from messages.Node, a *messages.CatalogAck) {
 	n := d.remotes[from]
@@ -172,7 +173,7 @@ func (n *remoteNode) repeatReports() {
 // expand returns a catalog part in which the kept engines are described too. It reports whether
 // all of them are known.
 func (n *remoteNode) expand(c *messages.Catalog) (*messages.Catalog, bool) {
-	full := &messages.Catalog{Version: c.GetVersion(), Part: c.GetPart(), Parts: c.GetParts(), Engines: slices.Clip(c.GetEngines()), Endings: c.GetEndings()}
+	full := &messages.Catalog{Version: c.GetVersion(), Part: c.GetPart(), Parts: c.GetParts(), Engines: slices.Clip(c.GetEngines()), Endings: c.GetEndings(), Silent: c.GetSilent()}
 	for _, kept := range c.GetKept() {
 		i := slices.IndexFunc(n.claims, func(o *claim) bool { return o.Engine == kept.Engine() })
 		if i < 0 {
@@ -250,6 +251,7 @@ func (d *Directory) serve(n *remoteNode) {
 	n.noteEndings(parts) // of the engines that go
 	d.apply(n, claims)
 	n.noteEndings(parts) // of those that come
+	d.noteSilent(n, parts)
 	d.planCheck(n)
 }
 

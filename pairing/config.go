@@ -131,6 +131,7 @@ type EngineStatus struct {
 	Local  bool
 	State  EngineState
 	Text   string // why the engine is rejected or not yet in service
+	Silent bool   // see EngineSilent
 }
 
 // EngineState says whether an engine is on the roster of its instance.

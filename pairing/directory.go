@@ -54,6 +54,9 @@ type Directory struct {
 	unsettled []*position // sorted by place; includes every position that is not settled
 	reaches   []reach     // scratch buffer for updateReport
 
+	anySilent  bool // the last SilentEngines listed some
+	resilenced bool // the current step must emit SilentEngines
+
 	departures []departure        // oldest first
 	endings    []ending           // oldest first
 	servers    *succession.Ledger // the instances, by name
@@ -76,7 +79,7 @@ func (p place) compare(o place) int {
 func (p place) String() string { return fmt.Sprintf("%s(%s)", p.instance, p.rank) }
 
 // claim is an engine as its node describes it. It is immutable, except for the cached
-// fields model and like, and for version and fate.
+// fields model and like, and for version, fate and silent.
 type claim struct {
 	Described
 	node    messages.Node
@@ -84,6 +87,7 @@ type claim struct {
 	since   time.Time // when the engine attached; local engines only
 	version uint64    // the first version of the local catalog that lists it; local engines only
 	fate    fate
+	silent  bool
 	wire    *messages.EngineDescription
 	model   []byte // the encoded model from wire
 	like    *claim // a claim of the same instance that is known to agree with this one
@@ -136,6 +140,8 @@ func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
 		d.onDetach(ev)
 	case Ending:
 		d.onEnding(ev)
+	case EngineSilent:
+		d.onEngineSilent(ev)
 	case LossesHeard:
 		d.onLossesHeard(ev)
 	case Dismiss:
@@ -183,6 +189,7 @@ func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
 		d.reviewSameHost()
 	}
 	d.admitArriving()
+	d.emitSilent()
 	d.rebuild()
 	if d.review(); d.rechosen { // the choice also concerns pairs that the step has not touched
 		d.rechosen = false

@@ -44,7 +44,7 @@ type (
 	}
 
 	// PairUnfit reports that two instances cannot run any room, although both rosters are
-	// complete. The instances are incompatible, this node's engines were left off a roster, or a
+	// complete. The instances are incompatible, this node's engines were left off a roster or have the name of another server, or a
 	// provider or path is slower than required. A PairUnfit without Reasons retracts the report.
 	PairUnfit struct {
 		Prefill, Decode string
@@ -72,6 +72,9 @@ type (
 		Engine messages.Engine
 		Cause  *messages.Cause
 	}
+
+	// SilentEngines lists all engines that are silent, on any node. It replaces the previous list.
+	SilentEngines struct{ Engines []messages.Engine }
 
 	// InstanceLost reports the first lost engine of an instance, for the log. See Directory.Losses.
 	InstanceLost struct{ Loss Loss }
@@ -129,6 +132,7 @@ func (PairUnfit) directoryEffect()      {}
 func (PairDown) directoryEffect()       {}
 func (EngineLost) directoryEffect()     {}
 func (PathsFound) directoryEffect()     {}
+func (SilentEngines) directoryEffect()  {}
 func (Seen) directoryEffect()           {}
 func (ProbeNode) directoryEffect()      {}
 func (FenceNode) directoryEffect()      {}

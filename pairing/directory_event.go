@@ -26,6 +26,12 @@ type (
 		Lost   bool
 	}
 
+	// EngineSilent says whether the process of a local engine has stopped giving signs of life.
+	EngineSilent struct {
+		Engine messages.Engine
+		Silent bool
+	}
+
 	// LossesHeard carries the losses that another node has. Those without Why are ignored.
 	LossesHeard struct{ Losses []Loss }
 
@@ -139,6 +145,7 @@ func (LinkRequested) directoryEvent()     {}
 func (NodeFound) directoryEvent()         {}
 func (PathProbed) directoryEvent()        {}
 func (LinkIdle) directoryEvent()          {}
+func (EngineSilent) directoryEvent()      {}
 func (Ending) directoryEvent()            {}
 func (LossesHeard) directoryEvent()       {}
 func (Dismiss) directoryEvent()           {}

@@ -20,6 +20,12 @@ func (e *Conflict) Error() string {
 		e.Engine, e.Field, e.Got, e.Want)
 }
 
+// namesakes ends the texts about a rank that two live engines claim. namesakeField marks such a reason in a readiness report.
+const (
+	namesakes     = "two servers have one name, which in vLLM is the engine_id, and each needs its own"
+	namesakeField = "namesake"
+)
+
 // Occupied is the error for an engine whose rank is held by another live incarnation.
 type Occupied struct {
 	Engine  messages.Engine
@@ -33,8 +39,8 @@ func (e *Occupied) Error() string {
 	if at == "" {
 		at = "this node"
 	}
-	return fmt.Sprintf("engine %s: its place is held by %s on node %s (%s), which is still alive: stop that engine first",
-		e.Engine, e.Holder, e.Node, at)
+	return fmt.Sprintf("engine %s: its place is held by %s on node %s (%s), which is still alive: stop that engine first; %s",
+		e.Engine, e.Holder, e.Node, at, namesakes)
 }
 
 // FieldError is the error for an out-of-range value in an engine description.

@@ -128,19 +128,17 @@ func fateOf(lost bool) fate {
 
 // endingsFor returns the catalog parts that carry the endings which a node has not acknowledged. Their number
 // depends only on the catalog's version, so that the parts of a resend fit those of the first attempt.
-func (d *Directory) endingsFor(n *remoteNode) [][]*messages.Ending {
-	var parts [][]*messages.Ending
-	each := max(1, (d.c.Limits.PartBytes-partHeader)/endingBytes)
-	for some := range slices.Chunk(d.endings, each) {
-		var part []*messages.Ending
+func (d *Directory) endingsFor(n *remoteNode) (parts []*messages.Catalog) {
+	for some := range slices.Chunk(d.endings, d.refsPerPart()) {
+		part := &messages.Catalog{}
 		for _, e := range some {
 			if e.version > n.catalog.acked {
-				part = append(part, e.wire)
+				part.Endings = append(part.Endings, e.wire)
 			}
 		}
 		parts = append(parts, part)
 	}
-	return parts[:min(len(parts), max(0, d.c.Limits.Parts-len(d.parts)))]
+	return parts
 }
 
 // noteEndings gives a node's engines the fates that its catalog lists.

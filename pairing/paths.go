@@ -198,13 +198,17 @@ func (d *Directory) fallbacks(ways []way) (rs []*messages.Reason) {
 	return rs
 }
 
-// unaccepted returns the fallbacks that this node or a counterpart does not accept.
+// unaccepted returns the fallbacks that this node or a counterpart does not accept, or why a counterpart works with another
+// server of the same name.
 func (d *Directory) unaccepted(p *pair) []*messages.Reason {
 	other := func(r *messages.Reason) bool { return r.GetField() != requireField }
 	rs := slices.DeleteFunc(d.fallbacks(p.ways), other)
 	for _, node := range p.nodes {
-		if w := d.reportFrom(node, p.name); len(rs) == 0 && p.sameRosters(w) {
-			rs = slices.DeleteFunc(slices.Clone(w.GetReasons()), other)
+		w := d.reportFrom(node, p.name)
+		if reasons := w.GetReasons(); len(rs) == 0 && p.sameRosters(w) {
+			rs = slices.DeleteFunc(slices.Clone(reasons), other)
+		} else if len(rs) == 0 && len(reasons) > 0 && reasons[0].GetField() == namesakeField {
+			rs = slices.Clip(reasons[:1])
 		}
 	}
 	return rs

@@ -22,6 +22,9 @@ type position struct {
 	asked   bool
 	retryAt time.Time
 
+	// alive is true once the holder has been found alive beside a contender. Two servers then have one name.
+	alive bool
+
 	// unfenced lists generations that may still carry a former holder's writes. The
 	// current holder is not paired until all are fenced.
 	unfenced []carrier
@@ -104,7 +107,7 @@ func (d *Directory) settle(s *position) {
 		break
 	}
 	if len(s.contenders) == 0 {
-		s.retryAt = time.Time{}
+		s.retryAt, s.alive = time.Time{}, false
 	}
 	if s.empty() {
 		delete(d.positions, s.place)
@@ -196,7 +199,8 @@ func (d *Directory) rejectContenders(s *position) {
 		}
 		stay = append(stay, c)
 	}
-	s.contenders = stay
+	s.contenders, s.alive = stay, len(stay) > 0
+	d.touch(s.place.instance)
 	if len(stay) > 0 {
 		s.retryAt = d.now.Add(d.c.Limits.ReprobeEvery)
 	}
@@ -263,6 +267,7 @@ func (d *Directory) enrol(s *position) {
 	c := s.contenders[0]
 	s.contenders = slices.Delete(slices.Clone(s.contenders), 0, 1)
 	s.holder = c
+	d.resilenced = d.resilenced || c.silent || c.local && d.anySilent // a new engine has not heard of the others
 	s.asked, s.retryAt = false, time.Time{}
 	for i := range s.unfenced {
 		u := &s.unfenced[i]
@@ -284,7 +289,8 @@ func (d *Directory) enrol(s *position) {
 // holder is paired.
 func (d *Directory) vacate(s *position, cause *messages.Cause) {
 	old := s.holder
-	s.holder, s.asked, s.retryAt = nil, false, time.Time{}
+	s.holder, s.asked, s.alive, s.retryAt = nil, false, false, time.Time{}
+	d.resilenced = d.resilenced || old.silent
 	if old.local {
 		d.local = slices.DeleteFunc(d.local, func(c *claim) bool { return c == old })
 		d.changed()

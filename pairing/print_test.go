@@ -134,6 +134,8 @@ func printDirectory(e DirectoryEffect) string {
 		return fmt.Sprintf("pair down %s+%s: %s", e.Prefill, e.Decode, e.Cause.GetText())
 	case EngineLost:
 		return fmt.Sprintf("engine lost %s: %s", e.Engine, e.Cause.GetText())
+	case SilentEngines:
+		return fmt.Sprintf("silent engines %v", e.Engines)
 	case OpenLink:
 		return fmt.Sprintf("open %s", e.Node)
 	case ProbeNode:

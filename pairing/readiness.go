@@ -122,6 +122,10 @@ func (d *Directory) rejected(name pairName) map[messages.Node]*messages.Reason {
 			}
 			all[c.node] = &messages.Reason{Field: "engine", Text: fmt.Sprintf(
 				"engine %s: its place is held by %s on node %s", c.Engine, s.holder.Engine, s.holder.node)}
+			if s.alive {
+				all[c.node].Field = namesakeField
+				all[c.node].Text += ": " + namesakes
+			}
 		}
 	}
 	return all

@@ -229,6 +229,8 @@ func (w *harness) directoryCommand(f []string) (bool, error) {
 	case "detach": // node instance tp incarnation
 		name(1).stepDirectory(Detach{Engine: messages.Engine{Instance: arg(2), Rank: kv.Rank{TP: int(number(arg(3)))}, Incarnation: number(arg(4))},
 			Cause: &messages.Cause{Kind: messages.CauseKind_CAUSE_DETACHED, Text: "detached"}})
+	case "freeze", "thaw": // node instance tp incarnation
+		name(1).stepDirectory(EngineSilent{Engine: messages.Engine{Instance: arg(2), Rank: kv.Rank{TP: int(number(arg(3)))}, Incarnation: number(arg(4))}, Silent: f[0] == "freeze"})
 	case "catalog": // at, from, version, part, parts, engines each followed by ";": inject a part
 		return true, w.catalog(name(1), name(2), f[3:])
 	case "report": // at, from, prefill, decode, sequence, ready or reason: inject a readiness report

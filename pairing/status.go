@@ -48,7 +48,7 @@ func (d *Directory) Engines() []EngineStatus {
 	var all []EngineStatus
 	for _, s := range d.ordered {
 		for _, c := range s.claims() {
-			e := EngineStatus{Engine: c.Engine, Role: c.Role, Node: c.node, Local: c.local}
+			e := EngineStatus{Engine: c.Engine, Role: c.Role, Node: c.node, Local: c.local, Silent: c.silent && c == s.holder}
 			e.State, e.Text = s.state(c)
 			if r := d.rosters[c.Engine.Instance]; c == s.holder && r != nil && !slices.Contains(r.claims, c) {
 				e.State, e.Text = Turned, fmt.Sprintf("it differs from the %d engines that make up instance %s", len(r.claims), r.instance)

@@ -77,6 +77,8 @@ func (e *attachment) carry(effect engine.Effect) {
 		e.notify(f.Notice)
 	case *engine.Drop:
 		p.supervisor.put(func() { p.stepDrops(f) })
+	case *pairing.EngineSilent:
+		p.toDirectory(*f)
 	case *engine.ToPeer:
 		p.sendToNode(f)
 	case *engine.UseLink:

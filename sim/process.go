@@ -202,6 +202,8 @@ func (p *process) carryDirectory(effect pairing.DirectoryEffect) {
 		p.toEngines(&e)
 	case pairing.Seen:
 		p.toEngines(&e)
+	case pairing.SilentEngines:
+		p.toEngines(&e)
 	case pairing.ProbeNode:
 		if !p.toLink(e.Node, pairing.Probe{}) {
 			p.toDirectory(pairing.NodeProbed{Node: e.Node})

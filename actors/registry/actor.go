@@ -143,6 +143,9 @@ func (a *Actor) Receive(c actor.Context) {
 		a.step(c, *m)
 	case *pairing.Ending:
 		a.step(c, *m)
+	case *pairing.EngineSilent:
+		a.logSilence(m)
+		a.step(c, *m)
 	case *Losses:
 		m.Reply(a.directory.Losses(a.config.Env.Clock.Now()))
 	case *HearLosses:
@@ -231,6 +234,8 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 			c.Send(a.config.Engines, &e)
 		case pairing.Seen:
 			c.Send(a.config.Engines, &e)
+		case pairing.SilentEngines:
+			c.Send(a.config.Engines, &e)
 		case pairing.EngineLost:
 			a.answerLost(e)
 			if a.config.Transport != nil {
@@ -316,6 +321,14 @@ func (a *Actor) reportUnfit(c actor.Context, e pairing.PairUnfit) {
 			fmt.Sprintf("%s and %s do not work together: %s", e.Prefill, e.Decode, strings.Join(all, "; ")), a.config.Self.String())
 	}
 	c.Send(a.config.Engines, m)
+}
+
+func (a *Actor) logSilence(m *pairing.EngineSilent) {
+	if m.Silent {
+		a.config.Env.Log.Warn("engine gives no sign of life, so the rooms that need it fail", zap.Stringer("engine", m.Engine))
+	} else {
+		a.config.Env.Log.Info("engine is no longer silent", zap.Stringer("engine", m.Engine))
+	}
 }
 
 func (a *Actor) logPaths(e pairing.PathsFound) {

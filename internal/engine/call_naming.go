@@ -26,7 +26,7 @@ type (
 		StarvedLease time.Duration // takes the place of Lease while the engine is starved; 0 means Lease
 		GrantedLimit time.Duration // takes the place of Limit for all but the wait for a grant; 0 means Limit
 		PortableHash string        // see transfer.Prompt
-		Concurrent   bool          // the router has sent the request to decode too; see roll.go
+		Concurrent   bool          // the router has sent the request to decode too; only older nodes use that
 	}
 
 	// Chunk reports what prefill has computed.
@@ -55,7 +55,7 @@ type (
 		Opened  bool // prefill has already opened the room
 
 		PortableHash string        // see transfer.Prompt
-		Concurrent   bool          // the router has sent the request to prefill too; see roll.go
+		Concurrent   bool          // the router has sent the request to prefill too; see verdict.go
 		OpenedLimit  time.Duration // with Concurrent, takes the place of Limit once prefill has opened the room; 0 means Limit
 	}
 
@@ -78,9 +78,6 @@ type (
 	// Starved reports at prefill whether the engine cannot admit a request for lack of pages.
 	Starved bool
 
-	// Roll lists the rooms of all requests that the engine's server has now.
-	Roll []uint64
-
 	// Done answers orders. It goes to the transport, not to the Machine.
 	Done ring.Done
 
@@ -90,7 +87,7 @@ type (
 	// Reach tells the node how its server's hosts and peers find each other. It does not go to the Machine either.
 	Reach struct{ Join, Listen string }
 
-	// Alive says that the engine's process runs. Only the node takes note.
+	// Alive says that the engine's process runs. See silence.go.
 	Alive struct{}
 
 	// Freed reports that a room of an earlier attachment no longer touches its pages.
@@ -111,7 +108,6 @@ func (Receive) call() {}
 func (Abort) call()   {}
 func (Expect) call()  {}
 func (Starved) call() {}
-func (Roll) call()    {}
 func (Done) call()    {}
 func (Mapped) call()  {}
 func (Reach) call()   {}

@@ -119,8 +119,8 @@ func (p *player) namingCall(name string, f fields) Event {
 		}
 	case "expect":
 		return Expect{Room: room, Prefill: f.prefill(), Limit: prompt.Limit}
-	case "roll":
-		return Roll{room + 1, room}
+	case "alive":
+		return Alive{}
 	case "starved", "fed":
 		return Starved(name == "starved")
 	case "chunk":
@@ -190,7 +190,6 @@ func (p *player) ofPeer(name string, f fields) Event {
 		"found":       &messages.Inquired{Known: true, Turn: uint64(f.number("turn", 0))},
 		"absent":      &messages.Inquired{Crowded: f.has("crowded")},
 		"unclaimed":   &messages.Inquired{Known: true, Unclaimed: true},
-		"listed":      &messages.Inquired{Roll: messages.Inquired_PRESENT},
 		"unlisted":    &messages.Inquired{Roll: messages.Inquired_ABSENT},
 		"queued":      &messages.Inquired{Waiting: true},
 		"given-up":    &messages.Inquired{Failed: aReason},
@@ -234,6 +233,14 @@ func (p *player) ofNode(name string, f fields) Event {
 		return &PairWaiting{Prefill: prefill, Decode: decode, Why: "a link is suspect"}
 	case "lost":
 		return &pairing.EngineLost{Engine: f.peer(), Cause: aReason}
+	case "silent": // the engines of an instance, by their DP ranks
+		ev := &pairing.SilentEngines{}
+		for dp := range strings.FieldsFuncSeq(f["dps"], func(r rune) bool { return r == ',' }) {
+			ev.Engines = append(ev.Engines, messages.Engine{Instance: f["of"], Rank: kv.Rank{DP: number(dp), PP: 1}})
+		}
+		return ev
+	case "limits":
+		return &StallLimits{After: time.Second, Share: 75, Silence: f.duration("silence", 0)}
 	case "draining":
 		return Draining{}
 	case "stopping":
@@ -302,7 +309,7 @@ func (p *player) engine(f fields) {
 		}
 	}
 	c := Config{
-		Self: messages.Engine{Instance: "d", Rank: kv.Rank{PP: f.number("pp", 0)}}, Role: messages.Role_ROLE_DECODE, Layout: layout,
+		Self: messages.Engine{Instance: "d", Rank: kv.Rank{PP: f.number("pp", 0)}}, Role: messages.Role_ROLE_DECODE, Layout: layout, Ring: f.has("ring"),
 		NewTag: func() uint64 { return 0 }, NewGrantID: func() rdma.GrantID { return rdma.GrantID{} },
 	}
 	c.Limits, _ = Limits{StalledShare: f.number("stalled-share", 0), Waiting: f.number("waiting", 0)}.Resolve()
@@ -314,7 +321,7 @@ func (p *player) engine(f fields) {
 		c.MetaRows = 16
 	} else {
 		c.Naming = &Naming{ValueBytes: f.number("value", 0), Layers: f.number("layers", 0), Hashes: f.has("hashes"), Offers: f.has("offers")}
-		c.Naming.Contacts = contacts{p, map[string]error{"refused": errors.New("it is not allowed"), "unanswered": ErrNoAnswer}[f["contacts"]]}
+		c.Naming.Contacts = contacts{p, map[string]error{"refused": errors.New("it is not allowed"), "unanswered": ErrNoAnswer, "closed": errors.Join(ErrNoAnswer, ErrRefused)}[f["contacts"]]}
 	}
 	for n := range 3 {
 		if name := fmt.Sprintf("held%d", n+1); f.has(name) {

@@ -1,12 +1,14 @@
 package engine
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"kvferry/messages"
+	"kvferry/pairing"
 )
 
 // A request may name a prefill server that this node has never heard of. If it has a contact address, the
@@ -21,8 +23,12 @@ type Contacts interface {
 	Unmet(address string, why error)
 }
 
-// ErrNoAnswer matches the error of a contact that was made, and has failed.
-var ErrNoAnswer = errors.New("no node of this cluster answers there")
+var (
+	// ErrNoAnswer matches the error of a contact that was made, and has failed.
+	ErrNoAnswer = errors.New("no node of this cluster answers there")
+	// ErrRefused also matches if the host has said that nothing listens at the port.
+	ErrRefused = errors.New("the port refuses connections")
+)
 
 // unknown reports whether no known instance has the name or the address that a request gives.
 func (all instances) unknown(from Prefill) bool {
@@ -49,46 +55,49 @@ func (m *Machine) meeting(q *request) bool {
 func (m *Machine) beginMeeting(q *request) {
 	if q.from.Contact != "" && m.Pairs[m.prefills.named(q.from)] == nil {
 		q.meetBy, q.unmet = m.now.Add(meetWait), m.contact(q.from)
-		m.wakeFrom(m.now)
 	}
 }
 
-// endMeetings follows the requests that wait for a pair to form.
-func (m *Machine) endMeetings() {
-	var waiting []*request
-	for _, q := range m.requests {
-		if !q.meetBy.IsZero() && !q.ended && (q.room == nil || q.room.Pairing == nil) {
-			waiting = append(waiting, q)
-		}
+// meets reports whether a request waits for a pair to form.
+func (q *request) meets() bool { return !q.meetBy.IsZero() && (q.room == nil || q.room.Pairing == nil) }
+
+// pollContact updates why the node has not joined a request's server. A failure counts while the next dial runs.
+func (m *Machine) pollContact(q *request) {
+	if !q.meets() {
+		return
 	}
-	slices.SortFunc(waiting, func(a, b *request) int { return compareIDs(a.id, b.id) })
-	for _, q := range waiting {
-		if err := m.contact(q.from); err != nil || !m.prefills.unknown(q.from) { // a failure counts while the next dial runs
-			q.unmet = err
-		}
-		late, alone := !m.now.Before(q.meetBy), !slices.ContainsFunc(m.candidates(q.from), func(c string) bool { return m.Pairs[c] != nil })
-		switch {
-		// A request that names its instance can do without the cache. For any other, the nodes may yet meet through their seeds.
-		// An address that may not be dialed can be another name of a paired instance.
-		case alone && (late || q.unmet != nil && q.from.Instance != ""), late && errors.Is(q.unmet, ErrNoAnswer):
-			q.meetBy = time.Time{}
-			m.dequeue(q)
-			m.abort(q, m.notMet(q))
-		case !late:
-			m.wakeFrom(earliest(q.meetBy, m.now.Add(inquiryEvery)))
-		case q.unmet != nil:
+	err := m.contact(q.from)
+	if err != nil || !m.prefills.unknown(q.from) {
+		q.unmet = err
+	}
+}
+
+// endMeeting lets a request go on after meetWait, because a paired instance may have it under another address.
+func (m *Machine) endMeeting(q *request) {
+	if q.meets() && !m.now.Before(q.meetBy) {
+		q.meetBy = time.Time{}
+		if q.unmet != nil {
 			m.config.Naming.Contacts.Unmet(q.from.Contact, q.unmet)
-			fallthrough
-		default:
-			q.meetBy = time.Time{}
 		}
 	}
 }
 
-// notMet returns the cause for a request whose server has not been met.
+// notMet returns why the pair for a request will not form, or nil.
 func (m *Machine) notMet(q *request) *messages.Cause {
-	if unfit := m.allUnfit(m.candidates(q.from)); unfit != nil {
-		return unfit
+	if !q.meets() {
+		return nil
+	}
+	candidates, late := m.candidates(q.from), !m.now.Before(q.meetBy)
+	alone := !slices.ContainsFunc(candidates, func(c string) bool { return m.Pairs[c] != nil })
+	// A request that names its instance can do without the cache. For any other, the nodes may yet meet through their seeds.
+	// An address that may not be dialed can be another name of a paired instance.
+	hopeless := alone && (late || q.unmet != nil && q.from.Instance != "") || late && errors.Is(q.unmet, ErrNoAnswer)
+	gone := m.gone[cmp.Or(q.from.Instance, q.from.Address)]
+	switch {
+	case gone != "" && m.prefills.unknown(q.from) && (hopeless || errors.Is(q.unmet, ErrRefused)):
+		return m.cause(messages.CauseKind_CAUSE_PEER_LOST, "prefill instance %s is gone, and is not back at %s", gone, q.from.Contact)
+	case !hopeless:
+		return nil
 	}
 	why := fmt.Sprintf("no pair has formed within %v", meetWait)
 	if q.unmet != nil {
@@ -98,8 +107,41 @@ func (m *Machine) notMet(q *request) *messages.Cause {
 	if q.from.Instance != "" {
 		server = "prefill instance " + q.from.Instance
 	}
-	if q.from.Contact != "" {
-		server += " at " + q.from.Contact
+	return cmp.Or(m.allUnfit(candidates), m.cause(messages.CauseKind_CAUSE_NOT_PAIRED, "decode is not paired with %s at %s: %s", server, q.from.Contact, why))
+}
+
+// noteGone remembers the name and the addresses of a prefill instance that has gone.
+func (m *Machine) noteGone(s *pairing.Seen) {
+	if len(m.gone) >= goneMost {
+		clear(m.gone)
 	}
-	return m.cause(messages.CauseKind_CAUSE_NOT_PAIRED, "decode is not paired with %s: %s", server, why)
+	for _, key := range append([]string{s.Instance}, s.Addresses...) {
+		m.gone[key] = s.Instance
+	}
+}
+
+// A second server with the name of a known instance, its namesake, would never be contacted. So if a request gives a new
+// address for an instance that does not have it, the node joins there. The registry then tells that server.
+
+// mayBeNamesake reports whether a request gives an address at which its instance has not been found.
+func (m *Machine) mayBeNamesake(q *request) bool {
+	return q.byName && q.from.Contact != "" && m.foundAt[q.from.Instance] != q.from.Contact
+}
+
+func (m *Machine) contactNamesake(q *request) {
+	if m.mayBeNamesake(q) && m.config.Naming.Contacts != nil {
+		_ = m.config.Naming.Contacts.Meet(q.from.Contact)
+	}
+}
+
+// orNamesake returns why an instance does not have a request: because of a namesake, or for the usual reason.
+func (m *Machine) orNamesake(q *request, usual string) string {
+	switch at := m.foundAt[q.from.Instance]; {
+	case !m.mayBeNamesake(q):
+		return usual
+	case at == "":
+		return usual + ", or two servers have one engine_id"
+	default:
+		return fmt.Sprintf("two servers have one engine_id, at %s and at %s, and each needs its own", at, q.from.Contact)
+	}
 }

@@ -13,6 +13,8 @@ func describeEvent(ev transfer.Event) string {
 	switch ev := ev.(type) {
 	case transfer.Abort:
 		return "abort: " + ev.Cause.GetText()
+	case unlessVoted:
+		return "abort unless it has voted"
 	case transfer.Open:
 		return fmt.Sprintf("its caller, which has waited %v of %v", ev.Waited, ev.Wait)
 	case transfer.Received:
@@ -102,8 +104,8 @@ func describeMessage(m *messages.Room) string {
 		}
 		return strings.TrimSuffix(fmt.Sprintf("ask %s for room %d: %s", to, n, b.GetQueue()), ": MOVING")
 	case *messages.Inquired:
-		if b.GetRoll() != messages.Inquired_SILENT {
-			return fmt.Sprintf("answer %s on room %d: known %t, unclaimed %t, %s", to, n, b.GetKnown(), b.GetUnclaimed(), b.GetRoll())
+		if b.GetUnclaimed() {
+			return fmt.Sprintf("answer %s on room %d: unclaimed", to, n)
 		}
 		if b.GetTurn() > 0 {
 			return fmt.Sprintf("answer %s on room %d: known %t, turn %d", to, n, b.GetKnown(), b.GetTurn())

@@ -60,7 +60,8 @@
 //
 //   - its queue at decode has stood still for StallAfter;
 //   - the oldest request of that queue has waited for twice StallAfter;
-//   - prefill finished computing it at least StallAfter ago, and no decode engine has asked for it.
+//   - prefill finished computing it at least StallAfter ago, and no decode engine has asked for it. If the request has a
+//     starved lease, this counts only while the engine is starved.
 //
 // A naming prefill engine has its own queue, which the node cannot see. For such an engine, StalledShare applies
 // whether or not a request waits. Pages that several requests share count once.
@@ -80,8 +81,9 @@
 //   - Decode may expect a room whose request waits in the engine's own queue. It then sends Inquire every second,
 //     and each one renews the lease of prefill's pages. A lease lasts at least three seconds, so that two inquiries
 //     may be lost.
-//   - A request that its router has sent to both sides fails if the other side's server does not have it. That server's
-//     rolls can show this, or another prefill instance that has the request, but never silence (scenario 15).
+//   - Either half of a request may come late by any time below its limit. verdict.go has the facts on which decode ends
+//     a request sooner, such as another prefill instance that has it (scenario 15).
+//   - An engine that stops giving signs of life becomes silent, and the rooms that still need it fail (scenario 16).
 //   - Decode may open a room before its router asks. Some routers contact decode only after prefill has answered.
 //     If only one decode instance is paired, prefill offers it each request as the request begins. Decode compares
 //     hash and length when the router's request arrives.

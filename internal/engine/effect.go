@@ -8,7 +8,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Effect is one thing to do after a step: a type declared in this file, or *Report. A Room may also
+// Effect is one thing to do after a step: a type declared in this file, *Report or *pairing.EngineSilent. A Room may also
 // return *RoomEffects, transfer.ReadMeta, and ring.Sum and ring.Damaged for the transport. Effects are carried out in order. Effects that are forwarded
 // as messages (ToPeer, UseLink, FenceLink, Deliver, Drop) are pointers.
 type Effect any

@@ -11,7 +11,7 @@ import (
 )
 
 // Event is the input of a step: a caller's call, a type of this file, or one of PairUp, PairDown,
-// EngineLost, Seen, LinkSuspect and LinkLost of package pairing. Most events are pointers, because
+// EngineLost, Seen, SilentEngines, LinkSuspect and LinkLost of package pairing. Most events are pointers, because
 // actors send their messages by pointer and use the messages directly as events. The Call types, the empty
 // structs and transfer.MetaRead are passed by value.
 type Event any
@@ -141,11 +141,11 @@ type (
 		Why     string
 		Aborted func(int)
 	}
-	// StallLimits replaces Limits.StallAfter and Limits.StalledShare. The new limits also apply to requests
-	// that are already open.
+	// StallLimits replaces Limits.StallAfter, Limits.SilenceTimeout and Limits.StalledShare. The new limits also apply to
+	// requests that are already open.
 	StallLimits struct {
-		After time.Duration
-		Share int
+		After, Silence time.Duration
+		Share          int
 	}
 	// Stopped ends all requests. It is the last event, and no room runs any more.
 	Stopped struct{}

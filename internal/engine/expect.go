@@ -1,44 +1,36 @@
 package engine
 
 import (
+	"maps"
 	"slices"
 	"time"
 
 	"kvferry/messages"
+	"kvferry/transfer"
 )
 
 // A request may wait in a naming decode engine's own queue for minutes, without pages and so without a room.
 // Prefill cannot tell it from a request that its router has forgotten. So decode says that it expects the
 // room, in a repeated inquiry. That renews the lease of prefill's pages, but never the room's time limit.
 
-// expectation is a request in the queue of a naming decode engine.
-type expectation struct {
-	id    messages.RoomID
-	from  Prefill
-	until time.Time
-	askAt time.Time
-}
-
-// expectations holds the expected rooms of a decode engine.
+// expectations holds the requests in the queue of a naming decode engine.
 type expectations struct {
-	byRoom map[messages.RoomID]*expectation
-	due    []*expectation // ascending by askAt; an entry that byRoom lacks has ended
-	moved  time.Time      // when a request last left the queue, or entered an empty one
+	byRoom map[messages.RoomID]*request
+	moved  time.Time // when a request last left the queue, or entered an empty one
 }
 
 func (m *Machine) onExpect(c Expect) {
 	x, id := &m.expected, messages.RoomID{Room: c.Room}
-	if m.prefill || m.draining || x.byRoom[id] != nil || len(x.due) >= RoomsMost || m.used(c.Room, 0) {
+	if m.prefill || m.draining || x.byRoom[id] != nil || len(x.byRoom) >= RoomsMost || m.used(c.Room, 0) {
 		return
 	}
 	if len(x.byRoom) == 0 {
-		x.byRoom, x.moved = map[messages.RoomID]*expectation{}, m.now
+		x.byRoom, x.moved = map[messages.RoomID]*request{}, m.now
 	}
-	e := &expectation{id: id, from: c.Prefill, until: m.now.Add(c.Limit), askAt: m.now.Add(expectEvery)}
-	x.byRoom[id], x.due = e, append(x.due, e)
+	q := &request{id: id, from: c.Prefill, since: m.now, prompt: transfer.Prompt{Limit: c.Limit}, waits: waits{expected: true}}
+	x.byRoom[id] = q
 	_ = m.contact(c.Prefill) // a failure is reported when the request asks for its cache
-	m.announce(e)
-	m.wakeBy(e.askAt)
+	m.review(q, messages.Inquire_MOVING, true)
 }
 
 // end forgets the expectation of a room, because its request has left the engine's queue.
@@ -49,43 +41,29 @@ func (x *expectations) end(now time.Time, id messages.RoomID) {
 	}
 }
 
-// renew repeats the expectations that are due.
-func (m *Machine) renew() {
-	x := &m.expected
-	for limit := len(m.out) + inquiriesMost; len(x.due) > 0; x.due = x.due[1:] {
-		switch e := x.due[0]; {
-		case x.byRoom[e.id] != e:
-		case !m.now.Before(e.until):
-			delete(x.byRoom, e.id)
-		case m.now.Before(e.askAt) || len(m.out) >= limit:
-			m.wakeFrom(e.askAt)
-			return
-		default:
-			m.announce(e)
-			e.askAt, x.due = m.now.Add(expectEvery), append(x.due, e)
-		}
-	}
+// expire forgets the expectations whose limit has passed.
+func (x *expectations) expire(now time.Time) {
+	maps.DeleteFunc(x.byRoom, func(_ messages.RoomID, q *request) bool { return now.Sub(q.since) >= q.prompt.Limit })
 }
 
-// announce tells prefill about an expectation. Each prefill rank has its own lease, so all must hear it.
-// Until the instance is known, only the first ranks of the candidates are asked.
-func (m *Machine) announce(e *expectation) {
-	inquiry := &messages.Inquire{Expected: messages.Inquire_QUEUED}
+// expectation returns the state of the engine's own queue.
+func (m *Machine) expectation() messages.Inquire_Expectation {
 	if m.now.Sub(m.expected.moved) >= m.config.Limits.StallAfter {
-		inquiry.Expected = messages.Inquire_STANDING
+		return messages.Inquire_STANDING
 	}
-	m.sendToPrefill(e.id, e.from, m.prefills.named(e.from) != "", inquiry)
+	return messages.Inquire_QUEUED
 }
 
 // onExpectedAnswer narrows an expectation to the prefill ranks that have its request.
-func (m *Machine) onExpectedAnswer(e *expectation, a Arrival, answer *messages.Inquired) {
+func (m *Machine) onExpectedAnswer(q *request, a Arrival, answer *messages.Inquired) {
 	switch found := (Prefill{Instance: a.From.Instance, DP: a.From.Rank.DP}); {
 	case answer.GetFailed() != nil:
-		delete(m.expected.byRoom, e.id) // the engine learns the cause when it asks for the cache
-	case answer.GetKnown() && e.from != found:
-		told := m.prefills.named(e.from) != ""
-		if e.from = found; !told {
-			m.announce(e)
+		delete(m.expected.byRoom, q.id) // the engine learns the cause when it asks for the cache
+	case answer.GetKnown() && q.from != found:
+		told := m.prefills.named(q.from) != ""
+		q.from = found
+		if !told {
+			m.inquire(q, askPrefill, messages.Inquire_MOVING)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -76,15 +77,24 @@ func (m *Machine) find(q *request) {
 	case m.naming() && name != "" && (q.from.DP >= 0 || size == 1):
 		q.from = Prefill{Instance: name, DP: max(0, q.from.DP), Contact: q.from.Contact}
 		m.open(q)
+	case len(m.silent) > 0 && !m.meeting(q):
+		if cause := ofAll(candidates, func(name string) *messages.Cause { return cmp.Or(m.allSilent(name, m.dpSize(name)), m.Unfit[name]) }); cause != nil {
+			m.abort(q, cause)
+		}
 	}
 }
 
 // allUnfit returns why the first of some instances does not fit, if none does. Otherwise it returns nil.
 func (m *Machine) allUnfit(names []string) *messages.Cause {
-	if len(names) == 0 || slices.ContainsFunc(names, func(name string) bool { return m.Unfit[name] == nil }) {
+	return ofAll(names, func(name string) *messages.Cause { return m.Unfit[name] })
+}
+
+// ofAll returns the cause of the first instance if each has one, and otherwise nil.
+func ofAll(names []string, cause func(string) *messages.Cause) *messages.Cause {
+	if len(names) == 0 || slices.ContainsFunc(names, func(name string) bool { return cause(name) == nil }) {
 		return nil
 	}
-	return m.Unfit[names[0]]
+	return cause(names[0])
 }
 
 // findAll reconsiders all queued decode requests after a prefill instance has changed.
@@ -96,7 +106,7 @@ func (m *Machine) findAll() {
 		q.askAt = m.now
 		m.find(q)
 	}
-	m.inquire()
+	m.reviewAll()
 }
 
 // onSeen updates a prefill instance. If the instance is gone, a naming engine fails the requests that
@@ -108,6 +118,10 @@ func (m *Machine) onSeen(s *pairing.Seen) {
 			m.abort(q, m.cause(messages.CauseKind_CAUSE_PEER_LOST, "prefill instance %s is gone", s.Instance))
 		}
 	}
+	if before := m.prefills[s.Instance]; before != nil && len(s.Members) == 0 {
+		m.noteGone(before)
+	}
+	delete(m.foundAt, s.Instance)
 	m.prefills.update(s)
 	m.findAll()
 }

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/pairing"
 	"kvferry/transfer"
@@ -18,7 +17,6 @@ import (
 // inquiries is what decode has learned about a queued request. For the decider, "upstream" means prefill.
 // For the other decode ranks (the followers), "upstream" means the decider.
 type inquiries struct {
-	askAt     time.Time              // when the next inquiry is due
 	reported  messages.Inquire_Queue // the queue state that the last inquiry reported
 	announced bool                   // the request has pages upstream
 	absent    bool                   // the upstream engine has not seen the request
@@ -37,57 +35,42 @@ type inquiry struct {
 	at       time.Time
 }
 
-// inquire sends the inquiries that are due, the most overdue first.
-func (m *Machine) inquire() {
-	state, limit := m.queueState(), len(m.out)+inquiriesMost
-	for _, q := range slices.SortedStableFunc(m.queue.Each, func(a, b *request) int { return a.askAt.Compare(b.askAt) }) {
-		if (!m.now.Before(q.askAt) || q.reported != state) && len(m.out) < limit {
-			m.askAgain(q, state)
-		}
-		m.wakeFrom(q.askAt)
-		if at := q.since.Add(routerSkew); m.now.Before(at) { // mayExceedShare may change its answer once routerSkew has passed
-			m.wakeFrom(at)
-		}
-	}
-}
-
-// askAgain repeats an inquiry. In a long queue, a follower that waits for the decider asks only the decider,
-// except about the head of the queue. The decider's own inquiries tell prefill that the request is queued.
-func (m *Machine) askAgain(q *request, state messages.Inquire_Queue) {
-	long := m.queue.Len() > queueShort && m.queue.entries[0].value != q
-	if long && q.follows && !q.announced && !q.askAt.IsZero() {
-		q.reported = state
-	} else {
-		m.ask(q, state)
-	}
-	if m.askDecider(q); long {
-		q.askAt = m.now.Add(inquirySlow)
-	}
-}
-
-// checkSiblings asks the other decode ranks about each room that has reached its time limit. If a rank
-// still lacks the room, onInquired aborts the room. The decider would otherwise wait for a vote from the
-// rank that lacks the room.
-func (m *Machine) checkSiblings() {
-	var due []*request
-	for _, q := range m.requests {
-		switch {
-		case q.room == nil || q.ended:
-		case m.now.Before(q.askAt):
-			m.wakeFrom(q.askAt)
-		case q.room.Pairing != nil:
-			due = append(due, q)
-		}
-	}
-	slices.SortFunc(due, func(a, b *request) int { return compareIDs(a.id, b.id) })
-	for _, q := range due {
-		q.askAt = m.now.Add(inquirySlow)
-		m.wakeBy(q.askAt)
-		for _, to := range q.room.Pairing.DecodeEngine {
-			if to.Engine.Rank.DP == m.self.Rank.DP && to.Engine != m.self {
-				m.Send(q.id, q.room.Pairing, to.Engine, &messages.Inquire{})
+// inquire asks other engines about a request. No other function sends Inquire.
+//
+// Prefill may have many candidates, so at first only the first rank of each DP group is asked. All ranks are asked about a request
+// that keeps waiting for pages, because each has its own lease, and must fail the request if this engine is lost.
+func (m *Machine) inquire(q *request, to audience, queue messages.Inquire_Queue) {
+	send := func(p *messages.Pairing, all []messages.Member, body *messages.Inquire, asked func(messages.Engine) bool) {
+		for _, member := range all {
+			if asked(member.Engine) {
+				m.Send(q.id, p, member.Engine, body)
 			}
 		}
+	}
+	body, allRanks := &messages.Inquire{}, false
+	if q.expected {
+		body.Expected, allRanks = m.expectation(), m.prefills.named(q.from) != ""
+	} else if q.room == nil {
+		body.Queue, body.Length, allRanks = queue, q.prompt.Length, !m.naming() || m.now.Sub(q.since) >= inquiryEvery
+	}
+	q.reported = queue
+	candidates := m.candidates(q.from)
+	inGroup := func(e messages.Engine) bool { return q.from.DP < 0 || q.from.DP == e.Rank.DP }
+	for _, name := range slices.Sorted(maps.Keys(m.Pairs)) {
+		switch p, named := m.Pairs[name], slices.Contains(candidates, name); {
+		case named && to&askPrefill != 0:
+			send(p, p.PrefillEngine, body, func(e messages.Engine) bool { return inGroup(e) && (isFirst(e.Rank) || allRanks) })
+		case !named && to&askOthers != 0:
+			send(p, p.PrefillEngine, &messages.Inquire{}, func(e messages.Engine) bool { return isFirst(e.Rank) })
+		}
+	}
+	if p := m.Pairs[q.from.Instance]; p != nil && to&(askDecider|askSiblings) != 0 {
+		send(p, p.DecodeEngine, &messages.Inquire{}, func(e messages.Engine) bool {
+			return e.Rank.DP == m.self.Rank.DP && e != m.self && (isFirst(e.Rank) || to&askSiblings != 0)
+		})
+	}
+	if q.room != nil && !q.room.met {
+		m.contactNamesake(q)
 	}
 }
 
@@ -109,43 +92,12 @@ func (m *Machine) queueState() messages.Inquire_Queue {
 	return messages.Inquire_BLOCKED
 }
 
-// ask sends an inquiry to the prefill engines that may compute a request. A naming engine may have to ask
-// every instance, so it begins with only the first rank of each DP group. If the request keeps waiting,
-// the engine asks all ranks, because each prefill rank must fail the request if this engine is lost.
-func (m *Machine) ask(q *request, state messages.Inquire_Queue) {
-	allRanks := !m.naming() || m.now.Sub(q.since) >= inquiryEvery
-	q.askAt, q.reported = m.now.Add(inquiryEvery), state
-	m.sendToPrefill(q.id, q.from, allRanks, &messages.Inquire{Queue: state, Length: q.prompt.Length})
-}
-
-// sendToPrefill sends an inquiry to the first rank, or to all ranks, of each DP group that may compute a request.
-func (m *Machine) sendToPrefill(id messages.RoomID, from Prefill, allRanks bool, inquiry *messages.Inquire) {
-	for _, name := range m.candidates(from) {
-		p := m.Pairs[name]
-		if p == nil {
-			continue
-		}
-		for _, to := range p.PrefillEngine {
-			if r := to.Engine.Rank; (from.DP < 0 || from.DP == r.DP) && (isFirst(r) || allRanks) {
-				m.Send(id, p, to.Engine, inquiry)
-			}
-		}
-	}
-}
-
 // follower reports whether this is a pooled decode engine that is not the decider.
 func (m *Machine) follower() bool { return !m.prefill && !m.naming() && !isFirst(m.self.Rank) }
 
-// askDecider asks whether a follower's request has pages at the decider. It reports whether it sent an
-// inquiry.
-func (m *Machine) askDecider(q *request) bool {
-	p := m.Pairs[q.from.Instance]
-	if p == nil || !m.follower() || q.announced {
-		return false
-	}
-	decider, _ := p.Member(false, kv.Rank{DP: m.self.Rank.DP})
-	m.Send(q.id, p, decider.Engine, &messages.Inquire{})
-	return true
+// awaitsDecider reports whether a follower has yet to learn that a request has pages at the decider.
+func (m *Machine) awaitsDecider(q *request) bool {
+	return m.follower() && !q.announced && m.Pairs[q.from.Instance] != nil
 }
 
 // onInquired handles the answer of a prefill engine or of another decode rank.
@@ -155,15 +107,11 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	case m.expected.byRoom[a.ID] != nil && !sibling:
 		m.onExpectedAnswer(m.expected.byRoom[a.ID], a, answer)
 	case q == nil:
-	case q.room != nil && !sibling:
-		m.onConfirmation(q, a.From, answer)
-	case q.room != nil:
-		if m.leads() && !answer.GetKnown() && answer.GetFailed() == nil {
-			m.abort(q, m.cause(messages.CauseKind_CAUSE_EXPIRED, "receiver %s has not opened the room within %v", a.From, q.prompt.Limit))
-		}
+	case q.room != nil, m.naming() && !sibling && !slices.Contains(m.candidates(q.from), a.From.Instance):
+		m.note(q, a.From, answer)
 	case m.naming():
 		if answer.GetKnown() && !sibling {
-			q.from = Prefill{Instance: a.From.Instance, DP: a.From.Rank.DP}
+			q.from = Prefill{Instance: a.From.Instance, DP: a.From.Rank.DP, Contact: q.from.Contact}
 			m.open(q)
 		}
 	case !sibling && a.From.Instance != q.from.Instance:
@@ -192,17 +140,16 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 // onInquire answers an inquiry from a decode engine. It remembers the inquiry, so that later changes of
 // the room's state can be reported to the decode engine.
 func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
+	if !m.prefill && a.From.Instance != m.self.Instance { // release 0.3.0 asks for decode's roll, and waits if it gets no answer
+		return
+	}
 	answer := m.answer(a.ID)
-	answer.Roll = m.roll.says(m.now, a.ID.Room)
 	// Crowded stays false while another decode replica is backlogged. Prefill can then free pages by failing
 	// the requests that wait for that replica; see stall.go.
 	if m.prefill && !m.naming() && !answer.Known && !m.backlogBeside(a.From) {
 		answer.Crowded = !m.pools.Within(m.pools.Claim(0, min(body.GetLength(), transfer.LengthMost)), m.unannounced, 100)
 	}
 	m.reply(a, answer)
-	if !m.prefill && a.From.Instance != m.self.Instance { // prefill searches for the request, and asks again
-		return
-	}
 	i := &inquiry{from: a.From, queue: body.GetQueue(), expected: body.GetExpected() != messages.Inquire_NONE, at: m.now}
 	if body.GetExpected() == messages.Inquire_STANDING {
 		i.queue = messages.Inquire_FULL

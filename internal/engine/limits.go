@@ -39,6 +39,10 @@ type Limits struct {
 	// above the duration of a transfer, and far below the time limits of callers.
 	StallAfter time.Duration
 
+	// SilenceTimeout is how long a naming engine's process may give no sign of life before the rooms that need it fail. The
+	// default of 30 s is far above a garbage collection, and above a profiler's pause. A negative value turns this off.
+	SilenceTimeout time.Duration
+
 	// Records is how many outcomes are kept for late messages and callers. RecordsKeep is how long each
 	// outcome is kept. The default outlasts a peer's repeats of a message, which end within a minute.
 	Records     int
@@ -62,6 +66,7 @@ func (l Limits) Resolve() (Limits, error) {
 		}
 		return nil
 	}
+	l.SilenceTimeout = cmp.Or(l.SilenceTimeout, 30*time.Second)
 	err := errors.Join(
 		count("Rooms", &l.Rooms, 4096, 1<<20),
 		count("Waiting", &l.Waiting, 4096, 1<<20),
@@ -113,17 +118,16 @@ const (
 	// leasedRemembered is how long the number of a room with a lease stays used. Common clients wait that long.
 	leasedRemembered = 10 * time.Minute
 
-	// rollLasts is how long a roll, or an answer from one, is trusted. Both come every searchEvery, and one may be late.
+	// searchEvery is how long a concurrent request waits for its prefill instance before decode asks the others, and how often it asks.
 	searchEvery = time.Second
-	rollLasts   = 5 * searchEvery / 2
 
-	// absentFor is how long a concurrent request must be missing from the other side's rolls before it fails. That allows for
-	// two lost attempts of the router to connect, after which TCP tries again at 1 s and at 3 s.
-	absentFor = 5 * time.Second
+	// strayFor is how long another instance than the named one must have had a request. The two may both have it if a router has
+	// sent it again, and the first attempt ends within that time.
+	strayFor = 5 * time.Second
 
-	// lossLasts is how long prefill expects requests for a decode instance that it has lost. SGLang's router
-	// drops a server after three failed checks, which are a minute apart.
-	lossLasts = 5 * time.Minute
+	// goneMost bounds the names and addresses of gone instances that decode remembers. That covers a rollout of a large fleet.
+	// A request for a forgotten one waits for meetWait.
+	goneMost = 4096
 
 	// routerSkew is how much later a request may reach one side than the other when a router asks both sides
 	// at once. An engine draws conclusions from the other side's silence only after routerSkew has passed.

@@ -3,6 +3,7 @@ package engine
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"kvferry/kv"
@@ -21,6 +22,7 @@ type Config struct {
 	Limits   Limits          // with defaults filled in by Resolve
 	Rooms    transfer.Limits // with defaults filled in by Resolve
 	Naming   *Naming         // nil for a pooled engine
+	Ring     bool            // the engine itself copies its cache
 	Reports  bool            // emit a *Report for each result
 
 	NewTag     func() uint64       // returns a number that is unique within the node
@@ -80,15 +82,18 @@ type Machine struct {
 	handles  map[Handle]*request
 	numbers  numbers
 	pages    pages
-	expected expectations // decode
-	starved  bool         // prefill: see Starved
-	roll     roll
-	lastLoss loss // prefill
+	expected expectations      // decode
+	starved  bool              // prefill: see Starved
+	ready    map[string]Pair   // by peer instance
+	heard    time.Time         // the latest sign of life; see silence.go
+	silent   []messages.Engine // of all instances
 
 	// Decode only.
 	votes    *transfer.EarlyVotes
 	prefills instances
-	turns    uint64 // how many requests have received pages
+	gone     map[string]string // the prefill instances that have gone, by name and by address
+	foundAt  map[string]string // by prefill instance: the contact address of the last request that it had
+	turns    uint64            // how many requests have received pages
 
 	// Prefill only.
 	unopened   int                   // rooms without a caller
@@ -102,7 +107,7 @@ func New(c Config) *Machine {
 		Router: NewRouter[*entry](c.Self, c.Role, c.Limits), config: c,
 		requests: map[messages.RoomID]*request{}, pools: NewPools(c.Layout, c.Self.Rank, c.MetaRows),
 		handles: map[Handle]*request{}, pages: pagesOf(c.Layout, c.Self.Rank),
-		votes: transfer.NewEarlyVotes(c.Rooms), prefills: instances{},
+		votes: transfer.NewEarlyVotes(c.Rooms), prefills: instances{}, gone: map[string]string{}, foundAt: map[string]string{}, ready: map[string]Pair{},
 		asked: map[messages.RoomID][]*inquiry{}, backlogged: map[replica]time.Time{},
 	}
 	if c.Naming != nil {
@@ -139,8 +144,10 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		m.draining = true
 	case *AbortAll:
 		m.onAbortAll(ev)
+	case *pairing.SilentEngines:
+		m.setSilent(ev.Engines, slices.Contains(m.silent, m.self))
 	case *StallLimits:
-		m.config.Limits.StallAfter, m.config.Limits.StalledShare = ev.After, ev.Share
+		m.config.Limits.StallAfter, m.config.Limits.StalledShare, m.config.Limits.SilenceTimeout = ev.After, ev.Share, ev.Silence
 		m.wakeFrom(now) // the pending Tick was scheduled for the old limits
 	case Stopped:
 		m.onStopped()
@@ -184,19 +191,14 @@ func (m *Machine) onTick() {
 	for _, q := range m.queue.Expired(m.now) {
 		m.abort(q, m.timedOut(q))
 	}
-	if m.serve(); m.prefill {
+	m.watchSilence()
+	m.serve()
+	if m.prefill {
 		m.shed()
 		m.endLeases()
 	} else {
-		m.endMeetings()
-		m.inquire()
-		m.renew()
-		m.confirm()
+		m.reviewAll()
 	}
-	if m.leads() {
-		m.checkSiblings()
-	}
-	m.searchAll()
 	m.wakeBy(m.queue.Due())
 }
 
@@ -215,7 +217,6 @@ func (m *Machine) onPeers(ev Event) {
 	case *PairWaiting:
 		m.onPair(Pair{Prefill: ev.Prefill, Decode: ev.Decode, Reasons: []*messages.Reason{{Field: "link", Text: ev.Why}}})
 	case *pairing.PairDown:
-		m.noteLoss(ev)
 		m.onPair(Pair{Prefill: ev.Prefill, Decode: ev.Decode, Reasons: []*messages.Reason{{Field: "roster", Text: ev.Cause.GetText()}}})
 	case *PairUnfit:
 		pair := Pair{Prefill: ev.Prefill, Decode: ev.Decode}
@@ -236,11 +237,16 @@ func (m *Machine) onPeers(ev Event) {
 }
 
 func (m *Machine) onPair(p Pair) {
-	if _, ours := m.peerIn(p.Prefill, p.Decode); !ours {
+	peer, ours := m.peerIn(p.Prefill, p.Decode)
+	if !ours {
 		return
 	}
 	if m.naming() {
-		m.emit(Tell{p})
+		delete(m.ready, peer)
+		if p.Ready {
+			m.ready[peer] = p
+		}
+		m.tellPair(p)
 	}
 	m.findAll()
 }

@@ -26,8 +26,6 @@ func (m *Machine) onMessageAtPrefill(a Arrival, r *entry) {
 	switch body := a.Body.(type) {
 	case *messages.Inquire:
 		m.onInquire(a, body)
-	case *messages.Inquired:
-		m.onSearchAnswer(a, body)
 	case *messages.Dropped:
 		m.onDropped(a, body.GetCause())
 	}
@@ -47,6 +45,9 @@ func (m *Machine) onMessageAtPrefill(a Arrival, r *entry) {
 	m.deliver(r, transfer.Received{From: a.From, Body: a.Body})
 	if r.request == nil && m.queuedLater(r.ID) != nil {
 		m.supersede(r)
+	}
+	if cause := m.silence(m.self.Instance, m.self.Rank.DP); cause != nil && r.request == nil {
+		m.deliver(r, transfer.Abort{Cause: cause})
 	}
 }
 
@@ -103,7 +104,6 @@ func (m *Machine) onMessageAtDecode(a Arrival, r *entry) {
 		m.onInquire(a, body)
 	case *messages.Inquired:
 		m.onInquired(a, body)
-		m.onSearchAnswer(a, body)
 	case *messages.Offered:
 		m.onOffered(a, body)
 	case *messages.Outcome:
@@ -121,9 +121,10 @@ func (m *Machine) onMessageAtDecode(a Arrival, r *entry) {
 // onEarlyFailure decides a room that has failed elsewhere before the decider opened it. Without an
 // answer, the engine that reported the failure would wait beyond its own time limit.
 func (m *Machine) onEarlyFailure(a Arrival, f *messages.Failed) {
-	if q := m.requests[a.ID]; f.GetVoted() && (q == nil || q.room != nil) || !isFirst(m.self.Rank) {
+	q, silent := m.requests[a.ID], m.silence(m.self.Instance, m.self.Rank.DP) != nil
+	if f.GetVoted() && (q == nil && !silent || q != nil && q.room != nil) || !isFirst(m.self.Rank) {
 		// If the reporting engine has voted, the room may have completed and the room's record may have been
-		// evicted. Do not guess the outcome.
+		// evicted. Do not guess the outcome, unless a silent rank keeps the caller from coming.
 		m.votes.Keep(m.now, a.ID, a.From, f)
 		return
 	}

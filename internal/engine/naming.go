@@ -3,7 +3,6 @@ package engine
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"time"
 
 	"kvferry/kv"
@@ -12,6 +11,7 @@ import (
 )
 
 func (m *Machine) onNamingCall(call Call) {
+	m.hear(call)
 	switch c := call.(type) {
 	case Open:
 		q := &request{
@@ -27,25 +27,23 @@ func (m *Machine) onNamingCall(call Call) {
 		if m.admitNaming(true, q) {
 			m.open(q)
 			m.offer(q)
-			m.beginSearch(q, c.Concurrent, 0)
 		}
 	case Receive:
 		q := &request{
 			id: messages.RoomID{Room: c.Room}, handle: c.Handle, from: c.Prefill, prefix: c.Prefix, label: c.Label,
 			prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, PortableHash: c.PortableHash, Limit: c.Limit},
 		}
+		q.byName, q.opened, q.concurrent = c.Prefill.Instance != "", c.Opened, c.Concurrent && isFirst(m.self.Rank)
 		if c.Concurrent && c.OpenedLimit > 0 {
 			q.prompt.Limit = c.OpenedLimit
 		}
-		m.expected.end(m.now, q.id)
-		if c.Opened {
-			q.confirmAt = m.now.Add(confirmAfter)
-			m.wakeBy(q.confirmAt)
+		if c.Limit < q.prompt.Limit {
+			q.unknownLimit = c.Limit
 		}
+		m.expected.end(m.now, q.id)
 		if m.admitNaming(false, q) && m.place(q, c) {
 			m.beginMeeting(q)
 			m.enqueue(q)
-			m.beginSearch(q, c.Concurrent, c.Limit)
 		}
 	case Chunk:
 		if q := m.handles[c.Handle]; q != nil && !q.ended && m.prefill {
@@ -65,8 +63,6 @@ func (m *Machine) onNamingCall(call Call) {
 		}
 	case Expect:
 		m.onExpect(c)
-	case Roll:
-		m.roll = roll{slices.Sorted(slices.Values(c)), m.now}
 	case Starved:
 		if m.starved = bool(c); m.starved {
 			m.wakeFrom(m.now)
@@ -121,7 +117,7 @@ func (m *Machine) admitNaming(send bool, q *request) bool {
 	}
 	m.handles[q.handle] = q
 	m.Records.KeepFor(q.remembered())
-	return m.admit(q, refusal)
+	return m.admit(q, cmp.Or(refusal, m.silence(m.self.Instance, m.self.Rank.DP)))
 }
 
 // remembered returns how long a request's room is remembered after its end. The other side's caller may come as late as the end of

@@ -32,10 +32,10 @@ func (m *Machine) enqueue(q *request) {
 	m.wakeFrom(m.now)
 	if m.prefill {
 		m.answerInquiries(q.id)
-	} else if m.naming() || m.queue.Len() <= inquiriesMost {
-		m.ask(q, m.queueState())
+		return
 	}
-	q.follows = m.askDecider(q)
+	m.review(q, m.queueState(), m.naming() || m.queue.Len() <= inquiriesMost)
+	q.follows = m.awaitsDecider(q)
 }
 
 func (m *Machine) dequeue(q *request) { m.queue.Remove(func(w *request) bool { return w == q }) }
@@ -177,7 +177,7 @@ func (m *Machine) mayExceedShare(head *request) bool {
 // pages on the other side yet. A follower always adds them.
 func (m *Machine) enterShare(q *request) {
 	if q.reported != messages.Inquire_MOVING {
-		m.ask(q, messages.Inquire_MOVING) // prefill must stop treating the request as stalled
+		m.inquire(q, askPrefill, messages.Inquire_MOVING) // prefill must stop treating the request as stalled
 	}
 	// A follower does not know which requests the decider counts, so the follower counts every request.
 	if q.inShare = m.follower() || !q.announced && !m.granted(q); q.inShare {

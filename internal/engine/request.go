@@ -17,8 +17,7 @@ type request struct {
 	since  time.Time // the time of the call, from which prompt.Limit counts
 	claim  Claim
 	at     kv.Placement
-	room   *entry  // nil until the request leaves the queue
-	search *search // nil unless the request is concurrent
+	room   *entry // nil until the request leaves the queue
 
 	ended, failed bool // the caller has the result
 	released      bool // the room no longer touches the pages
@@ -50,12 +49,9 @@ type request struct {
 	from        Prefill
 	prefix      uint64
 	owns        []kv.PoolTable // naming engines: the pages and the slot that the request owns in Machine.pages
-	confirmAt   time.Time      // when to ask whether prefill still has the room that it opened; zero: never
-	confirming  bool           // decode has asked that
-	meetBy      time.Time      // until when the request waits for a pair to form; zero: it does not
-	unmet       error          // why the node has not joined the request's server
 	quarantined bool
 	quarantine  string // the reason for the quarantine
+	waits
 	inquiries
 }
 

@@ -149,6 +149,11 @@ func (r *Room) step(now time.Time, ev transfer.Event) {
 	switch e := ev.(type) {
 	case transfer.Paired:
 		r.pairing = e.Pairing
+	case unlessVoted:
+		if r.voted {
+			return
+		}
+		ev = e.Abort
 	case transfer.Succeed:
 		r.pairing = e.Pairing
 	case transfer.Fenced:

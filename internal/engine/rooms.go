@@ -77,9 +77,8 @@ func (m *Machine) open(q *request) {
 			d.traceparent = q.label.Traceparent
 		}
 	}
-	if m.leads() {
-		q.askAt = q.since.Add(q.prompt.Limit)
-		m.wakeBy(q.askAt)
+	if !m.prefill {
+		m.review(q, messages.Inquire_MOVING, false)
 	}
 	m.answerInquiries(q.id)
 }
@@ -150,8 +149,12 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 			// Announced means that the request has pages at prefill, so the decider stops counting the request
 			// towards UnannouncedShare. The other decode ranks keep counting the request. Their rooms also need
 			// the decider to have pages for the request, and Announced says nothing about the decider's pages.
-			if r.met = true; isFirst(m.self.Rank) {
+			r.met = true
+			if isFirst(m.self.Rank) {
 				m.leaveShare(r.request)
+			}
+			if r.from.Contact != "" && m.prefills[r.Peer] != nil {
+				m.foundAt[r.Peer] = r.from.Contact
 			}
 		case transfer.Granted:
 			if q := r.request; q != nil && !q.ended {

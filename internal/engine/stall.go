@@ -76,7 +76,11 @@ func (m *Machine) unasked(q *request) bool {
 }
 
 func (m *Machine) stalled(q *request) bool {
-	return !q.ended && (m.stalledAt(q) != nil || m.unasked(q) && m.now.Sub(q.computed) >= m.config.Limits.StallAfter)
+	if q.ended || m.stalledAt(q) != nil {
+		return !q.ended
+	}
+	// The request may only be late at decode. An engine that gives a starved lease says when it needs the pages.
+	return m.unasked(q) && m.now.Sub(q.computed) >= m.config.Limits.StallAfter && (m.starved || q.starvedLease == 0)
 }
 
 // shed fails the stalled requests that block other requests.
@@ -89,8 +93,9 @@ func (m *Machine) shed() {
 			stalled = append(stalled, q)
 			continue
 		}
-		if busy = busy || q.taken; m.unasked(q) && !q.ended {
-			m.wakeFrom(q.computed.Add(m.config.Limits.StallAfter))
+		busy = busy || q.taken
+		if at := q.computed.Add(m.config.Limits.StallAfter); m.unasked(q) && !q.ended && m.now.Before(at) {
+			m.wakeFrom(at)
 		}
 		for _, i := range m.asked[q.id] {
 			if end := i.at.Add(leaseLeast); i.expected && m.now.Before(end) { // decode does not say when it stops expecting

@@ -55,6 +55,15 @@ func AddProcesses(now time.Time, node *status.Node, processes []Process) {
 	}
 }
 
+// AddSilent marks the pairs of the engines on other nodes whose silence fails rooms.
+func AddSilent(node *status.Node, known []pairing.EngineStatus) {
+	for _, e := range known {
+		if e.Silent && !e.Local {
+			markPairs(node, e.Engine.Instance, status.Silent, fmt.Sprintf("%s/%s on node %s is silent", e.Engine.Instance, e.Engine.ShortRank(), e.Node.Name))
+		}
+	}
+}
+
 // markPairs gives a state to the pairs of an instance. A mismatch stays, because it would outlast the state.
 func markPairs(node *status.Node, instance, state, why string) {
 	for i := range node.Pairs {

@@ -34,8 +34,6 @@ func hint(m *api.ToNode) engine.Call {
 		return engine.Expect{Room: b.Expect.GetRoom(), Prefill: prefill(b.Expect.GetPrefill()), Limit: min(limit, limitMax)}
 	case *api.ToNode_Starved:
 		return engine.Starved(b.Starved.GetStarved())
-	case *api.ToNode_Roll:
-		return engine.Roll(b.Roll.GetRooms())
 	case *api.ToNode_Alive:
 		return engine.Alive{}
 	case *api.ToNode_Done:

@@ -35,7 +35,7 @@ class Pair:
         if self.ready:
             return logging.INFO, f"prefill {self.prefill} and decode {self.decode} work together"
         why = "; ".join(reason.text for reason in self.reasons)
-        if all(reason.field in ("roster", "link") for reason in self.reasons):  # an instance has exited or is unreachable
+        if all(reason.field in ("roster", "link", "silent") for reason in self.reasons):  # an instance has exited or does not answer
             return logging.INFO, f"prefill {self.prefill} and decode {self.decode} are disconnected: {why}"
         return logging.WARNING, f"prefill {self.prefill} and decode {self.decode} do not work together: {why}"
 

@@ -69,6 +69,7 @@ func (s *Settings) derived() *Settings {
 	}
 	d.deriveRDMA()
 	c.Tracing.Ratio = cmp.Or(s.traceRatio, -1) // to the node, 0 means the default
+	c.SocketLimits.SilenceTimeout = cmp.Or(s.silenceTimeout, -1)
 	switch strings.ToLower(c.HTTP) {
 	case httpAuto:
 		c.HTTP, c.HTTPOptional = defaultHTTP(cmp.Or(c.Bind, defaultBind)), true

@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"regexp"
 	"strings"
+	"time"
 
 	"github.com/knadh/koanf/providers/confmap"
 	"github.com/knadh/koanf/providers/env/v2"
@@ -40,6 +41,7 @@ type Settings struct {
 	trafficClass       optionalByte
 	relaxedOrdering    bool
 	traceRatio         float64
+	silenceTimeout     time.Duration
 
 	host     string
 	random   uint32            // for the default name

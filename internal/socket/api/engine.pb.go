@@ -762,8 +762,8 @@ type Attach struct {
 	//	            uses the export of an engine with a ring only if its settings name the direct path, and only if the
 	//	            memory stays on the GPU. It tries the probe first, which should be an allocation of its own.
 	//	sum:        Ring.sums, Sum and Done.sums. As with expect, an engine need not list this.
-	//	roll:       Roll. As with expect, an engine need not list this. A node without it also ignores the fields concurrent,
-	//	            portable_hash, granted_limit_ms and opened_limit_ms.
+	//	roll:       the fields concurrent, portable_hash, granted_limit_ms and opened_limit_ms. As with expect, an engine need
+	//	            not list this.
 	//	alive:      Alive. As with expect, an engine need not list this.
 	//	outbox:     Ring.links, Map, Mapped, Unmap and Order.outbox. As with expect, an engine need not list this.
 	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
@@ -975,7 +975,8 @@ func (*Goodbye) Descriptor() ([]byte, []int) {
 }
 
 // Alive says that the engine's process runs. An engine that sends it does so every second. If it stays away for 10 s, the
-// node shows the engine and its pairs as silent. That fails no room. It gets no reply.
+// node shows the engine and its pairs as silent. After the node's silence-timeout, the rooms that still need the engine fail,
+// and so do new ones until its next call. It gets no reply.
 type Alive struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2393,7 +2394,7 @@ type Open struct {
 	// A second hash, for prompts whose `hash` can differ between servers that could share the cache. If both sides give one,
 	// only these are compared. Up to 64 bytes; only with Attach.hashes.
 	PortableHash  []byte `protobuf:"bytes,11,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"`
-	Concurrent    bool   `protobuf:"varint,12,opt,name=concurrent,proto3" json:"concurrent,omitempty"` // the router has sent the request to both sides at once: see Roll
+	Concurrent    bool   `protobuf:"varint,12,opt,name=concurrent,proto3" json:"concurrent,omitempty"` // the router has sent the request to both sides at once
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2754,7 +2755,8 @@ type Receive struct {
 	// second instead of at its limit. A node from before this field waits for the limit.
 	Opened       bool   `protobuf:"varint,12,opt,name=opened,proto3" json:"opened,omitempty"`
 	PortableHash []byte `protobuf:"bytes,13,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"` // as in Open
-	Concurrent   bool   `protobuf:"varint,14,opt,name=concurrent,proto3" json:"concurrent,omitempty"`                        // as in Open
+	// As in Open. The room fails if another prefill instance than the named one has had the request for 5 s.
+	Concurrent bool `protobuf:"varint,14,opt,name=concurrent,proto3" json:"concurrent,omitempty"`
 	// If not 0, it takes the place of limit_ms once prefill has opened the room. Only with `concurrent`.
 	OpenedLimitMs uint32 `protobuf:"varint,15,opt,name=opened_limit_ms,json=openedLimitMs,proto3" json:"opened_limit_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2896,13 +2898,7 @@ func (x *Receive) GetOpenedLimitMs() uint32 {
 	return 0
 }
 
-// Roll lists the rooms of all requests that the whole server has now, also those that are queued or still load their media.
-// The server's first rank sends it every second. A server that may have requests of which it does not know yet sends none.
-// It gets no reply.
-//
-// A concurrent room fails if it is missing for 5 s from the rolls of every instance that could have it. Prefill applies that
-// rule only for some minutes after it has lost a decode instance. Without recent rolls, a room waits for its limit,
-// unless another prefill instance than the one that it names has had it for 5 s.
+// Roll is ignored. Engines of release 0.3.0 send it.
 type Roll struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rooms         []uint64               `protobuf:"fixed64,1,rep,packed,name=rooms,proto3" json:"rooms,omitempty"`

@@ -41,8 +41,6 @@ func message(c engine.Call) *api.ToNode {
 		return &api.ToNode{Body: &api.ToNode_Expect{Expect: &api.Expect{Room: c.Room, Prefill: prefill(c.Prefill), LimitMs: milliseconds(c.Limit)}}}
 	case engine.Starved:
 		return &api.ToNode{Body: &api.ToNode_Starved{Starved: &api.Starved{Starved: bool(c)}}}
-	case engine.Roll:
-		return &api.ToNode{Body: &api.ToNode_Roll{Roll: &api.Roll{Rooms: c}}}
 	case engine.Done:
 		done := &api.Done{Orders: c.Orders, Error: c.Error}
 		for _, s := range c.Sums {

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"go.uber.org/zap"
@@ -103,21 +105,32 @@ func (c *Contacts) dial(host string, port uint16) error {
 	if err != nil {
 		return err
 	}
+	closed := true
 	for _, ip := range all {
 		to := netip.AddrPortFrom(ip, port)
 		if err = c.config.Join(to); err == nil {
 			c.config.Log.Debug("joined the server that a request names", zap.Stringer("address", to))
 			return nil
 		}
+		closed = closed && strings.HasSuffix(err.Error(), syscall.ECONNREFUSED.Error()) // memberlist keeps only the text
 	}
 	c.failed.Do(func() {
 		c.config.Log.Warn("cannot join the prefill server that a request names", zap.String("host", host), zap.Uint16("port", port), zap.Error(err))
 	})
+	err = errNoAnswer
 	if all[0].IsLoopback() {
-		return errLoopback
+		err = errLoopback
 	}
-	return errNoAnswer
+	if closed {
+		return refused{err}
+	}
+	return err
 }
+
+// refused also matches engine.ErrRefused, but keeps the text of its error.
+type refused struct{ error }
+
+func (r refused) Unwrap() []error { return []error{r.error, engine.ErrRefused} }
 
 func (c *Contacts) lookup(host string) []netip.Addr {
 	if ip, err := netip.ParseAddr(host); err == nil {
