@@ -6,6 +6,7 @@ import base64
 import logging
 import os
 import socket
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -13,6 +14,7 @@ import pytest
 from conftest import Node, Side, until
 from kvferry import Cause, Pages, Prefill, Rank, Room, Size, State, limits
 from kvferry.node.keeper import _free_ports
+from kvferry.pair import is_gone
 from kvferry.plugin.drought import Drought
 from kvferry.vllm import host, params
 from kvferry.vllm.media import Media
@@ -107,6 +109,36 @@ def test_a_node_with_another_key_is_not_joined(start):
     prefill, decode = start("prefill", "a"), start("decode", "b")
     assert "no node of this cluster answers" in move(prefill, decode, Prefill("prefill", contact=prefill.engine.gossip)).cause.text
     until(lambda: "different gossip key" in decode.node.log.read_text())
+
+
+@pytest.mark.parametrize("by", ["name", "address"])
+def test_a_request_for_a_lost_server_fails_when_its_port_refuses(start, by):
+    bootstrap = f"127.0.0.1:{_free_ports('127.0.0.1')}"
+    prefill, decode = start("prefill", "a", addresses=[bootstrap]), start("decode", "a")
+    prefill.engine.reach(listen=bootstrap)
+    until(lambda: is_open(bootstrap))
+    named = Prefill("prefill", contact=bootstrap) if by == "name" else Prefill(address=bootstrap, contact=bootstrap)
+    assert move(prefill, decode, named).state is State.COMPLETE
+    prefill.node.kill()
+    until(lambda: is_gone(decode.engine.pairs["prefill"]))
+    room = decode.engine.receive(2, named, length=4, pages=[Pages([5])], limit=5)  # less than the wait for first contact
+    assert room.wait(30) and room.cause.kind == "peer-lost", room
+
+
+@pytest.mark.parametrize(("role", "age"), [("prefill", 0), ("decode", 0), ("prefill", 10), ("decode", 10)])
+def test_two_servers_with_one_name_are_told_so(start, caplog, role, age):
+    """In its first 10 s, the second engine gives its place up. Later it stays attached, and its pair does not fit."""
+    sides = {name: start(name, "a") for name in ("prefill", "decode")}
+    second = start(role, "a")
+    time.sleep(age)
+
+    def request(prefill, decode, number):
+        return move(prefill, decode, Prefill("prefill", opened=True, contact=prefill.engine.gossip), number)
+
+    assert request(**sides, number=1).state is State.COMPLETE
+    assert "engine_id" in request(**(sides | {role: second}), number=2).cause.text
+    until(lambda: "engine_id" in second.node.log.read_text() and "engine_id" in caplog.text)
+    assert request(**sides, number=3).state is State.COMPLETE
 
 
 def test_the_hosts_of_a_server_join_without_settings_and_after_a_restart(start):

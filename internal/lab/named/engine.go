@@ -98,6 +98,9 @@ func Attach(ctx context.Context, n *node.Node, role messages.Role, c node.Engine
 // ID returns the engine's identity in the cluster.
 func (e *Engine) ID() messages.Engine { return e.attached.ID() }
 
+// Alive gives the node a sign of life.
+func (e *Engine) Alive() { e.attached.Send(engine.Alive{}) }
+
 // Open waits for pages, and opens this engine's side of a room. Prefill ignores the fields that only decode needs.
 func (e *Engine) Open(ctx context.Context, q node.ReceiveRequest) (*Room, error) {
 	limit := cmp.Or(q.Wait, e.wait)

@@ -106,5 +106,8 @@ const (
 // Stop makes an engine in the mode Ring or Direct leave its orders unanswered, or go on with them.
 func (e *Engine) Stop(stopped bool) { e.named.Stop(stopped) }
 
+// Alive makes an engine that is not pooled give a sign of life.
+func (e *Engine) Alive() { e.named.Alive() }
+
 // Outboxes returns how many outboxes such an engine holds.
 func (e *Engine) Outboxes() int { return e.named.Outboxes() }
