@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -86,8 +85,7 @@ type engine struct {
 	storage *storage    // nil for an engine in another process
 	named   *namedRooms // nil without OwnPages
 
-	bothRoles bool                       // see socket.Attachment
-	heard     *atomic.Pointer[time.Time] // the latest sign of life of an engine in another process
+	bothRoles bool // see socket.Attachment
 }
 
 // send posts a message to the engine's actor.
@@ -261,7 +259,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		pid *actor.PID
 		err error
 	}
-	gone, heard := make(chan struct{}), new(atomic.Pointer[time.Time])
+	gone := make(chan struct{})
 	s, err := ask(ctx, n, n.engines, func(reply func(spawned)) any {
 		m.Gone = func() {
 			close(gone)
@@ -269,7 +267,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		}
 		m.Reply = func(pid *actor.PID, err error) {
 			if err == nil {
-				n.setEngine(id, &engine{node: n, id: id, pid: pid, gone: gone, bothRoles: how.bothRoles, heard: heard})
+				n.setEngine(id, &engine{node: n, id: id, pid: pid, gone: gone, bothRoles: how.bothRoles})
 			} else {
 				release()
 			}
@@ -301,7 +299,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		n.stopEngine(id, how.unmaps)
 		return nil, err
 	}
-	return &engine{node: n, id: id, pid: s.pid, gone: gone, quiet: quiet, heard: heard}, nil
+	return &engine{node: n, id: id, pid: s.pid, gone: gone, quiet: quiet}, nil
 }
 
 // announceWait is how long an attach waits in case another node attaches the same rank at the same moment.

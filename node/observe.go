@@ -1,14 +1,12 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
 	"net/http"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
 
@@ -18,6 +16,7 @@ import (
 	"kvferry/internal/observe/metrics"
 	"kvferry/internal/observe/status"
 	"kvferry/internal/observe/tracing"
+	"kvferry/messages"
 )
 
 // startObserving creates the recorder that the actors report to, with its log, metrics and traces.
@@ -124,12 +123,14 @@ func (n *Node) localStatus(ctx context.Context) (status.Node, error) {
 	}
 	n.recordRails()
 	s := n.env.Recorder.Node(n.env.Clock.Now(), known.Pairs, known.Engines, engines)
-	var processes []observe.Process
+	var bothRoles []messages.Engine
 	for _, e := range n.attachedEngines() {
-		processes = append(processes, observe.Process{Engine: e.id, BothRoles: e.bothRoles, Heard: *cmp.Or(e.heard.Load(), &time.Time{})})
+		if e.bothRoles {
+			bothRoles = append(bothRoles, e.id)
+		}
 	}
-	observe.AddProcesses(n.env.Clock.Now(), &s, processes)
-	observe.AddSilent(&s, known.Engines)
+	observe.JoinRoles(&s, bothRoles)
+	observe.AddSilent(n.env.Clock.Now(), &s, engines, known.Engines)
 	n.env.Recorder.AddLosses(n.env.Clock.Now(), &s, losses, known.Engines)
 	s.Incarnation, s.Started, s.Build = n.self.Incarnation, n.started, n.build
 	s.Counters = n.counters()

@@ -153,9 +153,6 @@ func (a *attached) Send(call decide.Call) {
 	case decide.Mapped:
 		call.Engine = a.id
 		a.node.env.System.Root.Send(a.node.transport, call)
-	case decide.Alive:
-		a.heard.Store(new(a.node.env.Clock.Now()))
-		a.send(call)
 	case decide.Reach:
 		go a.node.reach(a.engine, call)
 	default:

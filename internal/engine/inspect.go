@@ -15,9 +15,10 @@ type Inspection struct {
 	Engine          messages.Engine
 	Prefill         bool
 	Model, Revision string
-	Addresses       []string // the addresses by which requests name the instance; the actor sets this field
-	Software        string   // the serving engine's name and version; the actor sets this field
-	Starved         bool     // see Starved
+	Addresses       []string  // the addresses by which requests name the instance; the actor sets this field
+	Software        string    // the serving engine's name and version; the actor sets this field
+	Starved         bool      // see Starved
+	Heard           time.Time // the latest sign of life; zero if the engine gives none
 
 	Rooms, Queued int            // the number of requests that have no result yet, with a room (Rooms) and without a room (Queued)
 	Oldest        time.Time      // when the oldest request that has no result yet was made; zero if there is none
@@ -79,7 +80,7 @@ func (m *Machine) Inspect(s Selection) *Inspection {
 	h := m.Holding()
 	in := &Inspection{
 		Engine: m.self, Prefill: m.prefill, Model: m.config.Layout.Model.ID, Revision: m.config.Layout.Model.Revision,
-		Queued: h.Waiting, Starved: m.starved, InFlight: map[string]int{},
+		Queued: h.Waiting, Starved: m.starved, Heard: m.heard, InFlight: map[string]int{},
 		PagesTotal: int(h.PagesTotal), PagesHeld: int(h.PagesTotal - h.PagesFree), PagesQuarantined: h.Quarantined,
 	}
 	var chosen []*request

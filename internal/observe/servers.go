@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/engine"
 	"kvferry/internal/observe/status"
 	"kvferry/messages"
 	"kvferry/pairing"
@@ -13,31 +14,38 @@ import (
 // silentAfter is how long an engine's process may give no sign of life. It gives one every second, but needs Python's lock for that.
 const silentAfter = 10 * time.Second
 
-// Process is what a node knows of the process of a local engine.
-type Process struct {
-	Engine    messages.Engine
-	BothRoles bool
-	Heard     time.Time // its latest sign of life; zero if it gives none
+// AddSilent marks the local engines whose process is silent, and their pairs. An engine on another node marks its pairs only
+// once its silence fails rooms.
+func AddSilent(now time.Time, node *status.Node, local []*engine.Inspection, known []pairing.EngineStatus) {
+	for _, in := range local {
+		if e := enrolled(node, in.Engine); e != nil && !in.Heard.IsZero() && now.Sub(in.Heard) >= silentAfter {
+			e.State, e.Why = status.Silent, "its process has given no sign of life since "+in.Heard.Format(time.TimeOnly+" MST")
+			markPairs(node, e.Instance, status.Silent, fmt.Sprintf("%s/%s on node %s is silent: %s", e.Instance, e.Rank, e.Node, e.Why))
+		}
+	}
+	for _, e := range known {
+		if e.Silent && !e.Local {
+			markPairs(node, e.Engine.Instance, status.Silent, fmt.Sprintf("%s/%s on node %s is silent", e.Engine.Instance, e.Engine.ShortRank(), e.Node.Name))
+		}
+	}
 }
 
-// AddProcesses marks the engines whose process is silent, and their pairs. It also removes the pair that the two roles of
-// one server would form.
-func AddProcesses(now time.Time, node *status.Node, processes []Process) {
+// enrolled returns the status of a local engine that holds its rank, or nil.
+func enrolled(node *status.Node, id messages.Engine) *status.Engine {
+	for i, e := range node.Engines {
+		if e.Instance == id.Instance && e.Rank == id.ShortRank() && e.State == pairing.Enrolled.String() {
+			return &node.Engines[i]
+		}
+	}
+	return nil
+}
+
+// JoinRoles removes the pair that the two roles of one server would form. engines lists those that have both roles.
+func JoinRoles(node *status.Node, engines []messages.Engine) {
 	both := map[string][]string{} // instances, by role
-	for _, p := range processes {
-		i := slices.IndexFunc(node.Engines, func(e status.Engine) bool {
-			return e.Instance == p.Engine.Instance && e.Rank == p.Engine.ShortRank() && e.State == pairing.Enrolled.String()
-		})
-		if i < 0 {
-			continue
-		}
-		e := &node.Engines[i]
-		if p.BothRoles && !slices.Contains(both[e.Role], e.Instance) {
+	for _, id := range engines {
+		if e := enrolled(node, id); e != nil && !slices.Contains(both[e.Role], e.Instance) {
 			both[e.Role] = append(both[e.Role], e.Instance)
-		}
-		if !p.Heard.IsZero() && now.Sub(p.Heard) >= silentAfter {
-			e.State, e.Why = status.Silent, "its process has given no sign of life since "+p.Heard.Format(time.TimeOnly+" MST")
-			markPairs(node, e.Instance, status.Silent, fmt.Sprintf("%s/%s on node %s is silent: %s", e.Instance, e.Rank, e.Node, e.Why))
 		}
 	}
 	// More instances than that are two servers, which must not share a node. Their pairs say so.
@@ -51,15 +59,6 @@ func AddProcesses(now time.Time, node *status.Node, processes []Process) {
 			e.SameServer = decode
 		} else if e.Instance == decode {
 			e.SameServer = prefill
-		}
-	}
-}
-
-// AddSilent marks the pairs of the engines on other nodes whose silence fails rooms.
-func AddSilent(node *status.Node, known []pairing.EngineStatus) {
-	for _, e := range known {
-		if e.Silent && !e.Local {
-			markPairs(node, e.Engine.Instance, status.Silent, fmt.Sprintf("%s/%s on node %s is silent", e.Engine.Instance, e.Engine.ShortRank(), e.Node.Name))
 		}
 	}
 }
