@@ -11,6 +11,8 @@ import (
 
 // Internals that the fuzz targets and the tests use.
 
+var Features = features
+
 func LenderAt(name []byte) string { return lenderAt(name) }
 
 func Parse(b []byte, m proto.Message) error { return parse(b, m) }

@@ -3,10 +3,15 @@ package socket_test
 import (
 	"testing"
 
+	"kvferry/internal/socket"
 	"kvferry/internal/socket/api"
 	"kvferry/tests/released"
 )
 
 func TestReleasedMessagesStay(t *testing.T) {
-	released.Check(t, "socket.txt", released.Messages(api.File_kvferry_engine_v1_engine_proto), nil)
+	now := released.Messages(api.File_kvferry_engine_v1_engine_proto)
+	for _, name := range socket.Features {
+		now = append(now, released.Name{In: "features", Name: name, Is: "feature"})
+	}
+	released.Check(t, "socket.txt", now, nil)
 }

@@ -1,7 +1,7 @@
 """What the plug-ins of prefill and decode must compute alike, although a rolling update gives them different releases.
 
-The expected values are those of commit 6aff6d24. If one changes, servers of that release fail their rooms with newer ones.
-A new fact has the same effect, because nodes refuse a fact that only one side states.
+The expected values are those of commits 6aff6d24 and ca8be02a. If one changes, servers of those releases fail their rooms
+with newer ones. A new fact has the same effect, because nodes refuse a fact that only one side states.
 """
 
 from __future__ import annotations

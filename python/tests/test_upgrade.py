@@ -1,7 +1,8 @@
-"""The first release beside today's: its nodes, and its Python package."""
+"""Earlier releases beside today's: their nodes, and their Python packages."""
 
 from __future__ import annotations
 
+import functools
 import os
 import re
 import subprocess
@@ -17,20 +18,35 @@ from conftest import ELEMENTS, HEADS, LAYERS, MODEL, PAGES, TOKENS, Node, Side, 
 from kvferry import AttachError, Pages, Prefill, State
 from kvferry.device import Cache, DeviceEngine
 from kvferry.node import program
+from test_ring import Side as RingSide
+from test_ring import move
 
-RELEASE = "cb2fc34"
+FIRST, LAST = "cb2fc34", "ca8be02a"  # releases 0.1.0 and 0.3.0
+with_each_release = pytest.mark.parametrize("release", [FIRST, LAST], indirect=True)
+with_the_last_release = pytest.mark.parametrize("release", [LAST], indirect=True)
 
 
 @pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    """Returns the release's source, with its program in it."""
-    folder = tmp_path_factory.mktemp("release")
-    source = subprocess.run(["git", "archive", RELEASE], cwd=Path(__file__).parents[2], capture_output=True, check=False)
-    if source.returncode:
-        pytest.skip(f"this checkout lacks the commit {RELEASE}")
-    subprocess.run(["tar", "x"], input=source.stdout, cwd=folder, check=True)
-    subprocess.run(["go", "build", "-trimpath", "-o", "kvferry", "./cmd/kvferry"], cwd=folder, check=True)
-    return folder
+def built(tmp_path_factory):
+    """Returns a function that returns a commit's source, with its program in it."""
+
+    @functools.cache
+    def build(commit):
+        folder = tmp_path_factory.mktemp("release")
+        source = subprocess.run(["git", "archive", commit], cwd=Path(__file__).parents[2], capture_output=True, check=False)
+        if source.returncode:
+            pytest.skip(f"this checkout lacks the commit {commit}")
+        subprocess.run(["tar", "x"], input=source.stdout, cwd=folder, check=True)
+        subprocess.run(["go", "build", "-trimpath", "-o", "kvferry", "./cmd/kvferry"], cwd=folder, check=True)
+        return folder
+
+    return build
+
+
+@pytest.fixture
+def release(request, built):
+    """Returns the folder of the first release, unless the test names another."""
+    return built(getattr(request, "param", FIRST))
 
 
 @pytest.fixture
@@ -77,6 +93,7 @@ def with_a_ring(node, role):
     return DeviceEngine.of(node.socket, [cache], role=role, instance=role, model=MODEL, software="t")
 
 
+@with_each_release
 @pytest.mark.parametrize("step", [1, -1], ids=["old prefill", "old decode"])
 def test_caches_in_shared_memory_move_between_an_old_and_a_new_node(nodes, step):
     prefill, decode = (Side(node, role, role) for node, role in zip(nodes[::step], ("prefill", "decode"), strict=True))
@@ -86,6 +103,14 @@ def test_caches_in_shared_memory_move_between_an_old_and_a_new_node(nodes, step)
         prefill.engine.chunk(prefill.engine.open(1, length=TOKENS, lease=30), TOKENS, [Pages([3])], last=True)
         room = decode.engine.receive(1, Prefill(), length=TOKENS, pages=[Pages([5])])
         assert room.wait(30) and room.state is State.COMPLETE and (decode.cache[1][5] == 7).all()
+
+
+@with_the_last_release
+@pytest.mark.parametrize("step", [1, -1], ids=["old prefill", "old decode"])
+def test_caches_move_through_the_rings_of_an_old_and_a_new_node(nodes, step):
+    prefill, decode = (RingSide(node, role, 0) for node, role in zip(nodes[::step], ("prefill", "decode"), strict=True))
+    with prefill.engine, decode.engine:
+        move([prefill], [decode], 101, prefix=7)
 
 
 @pytest.mark.parametrize(("old_role", "new_role"), [("prefill", "decode"), ("decode", "prefill")])
@@ -123,6 +148,7 @@ def test_both_sides_say_that_an_old_peer_does_not_know_a_field(nodes, fields):
 
 OLD_PREFILL = f"""
 import sys
+import kvferry
 from kvferry import *
 
 cache = Region(1 << 20).array(({LAYERS}, {PAGES}, {TOKENS}, {HEADS}, {ELEMENTS}), "float32")
@@ -130,12 +156,13 @@ cache[1, 3] = 7
 model = Model("test", [Component("k", range({LAYERS}), {HEADS}, {4 * ELEMENTS}, "f32")])
 tensors = [Tensor.of("k", dict(enumerate(cache)))]
 engine = Engine.attach(sys.argv[1], role="prefill", instance="p", model=model, tensors=tensors, software="t")
-assert not hasattr(engine, "expect")
+assert kvferry.__file__.startswith(sys.argv[2])
 engine.chunk(room := engine.open(1, length={TOKENS}), {TOKENS}, [Pages([3])], last=True)
 assert room.wait(30) and room.state is State.COMPLETE, room
 """
 
 
+@with_each_release
 def test_the_old_package_sends_through_a_new_node_to_a_ring(release, nodes, short_path):
     other = Node(short_path, "other", [nodes[1].address])
     cache = np.zeros((LAYERS, PAGES, TOKENS, HEADS, ELEMENTS), np.float32)
@@ -144,7 +171,7 @@ def test_the_old_package_sends_through_a_new_node_to_a_ring(release, nodes, shor
         with DeviceEngine.of(other.socket, caches, role="decode", instance="d", model=MODEL, software="t") as engine:
             room = engine.receive(1, Prefill(), length=TOKENS, pages=[Pages([5])])
             environment = os.environ | {"PYTHONPATH": str(release / "python")}
-            subprocess.run([sys.executable, "-c", OLD_PREFILL, nodes[1].socket], env=environment, check=True)
+            subprocess.run([sys.executable, "-c", OLD_PREFILL, nodes[1].socket, release], env=environment, check=True)
             assert room.wait(30) and room.state is State.COMPLETE and (cache[1, 5] == 7).all()
     finally:
         other.kill()

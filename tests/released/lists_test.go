@@ -57,11 +57,6 @@ func inFile(t *testing.T, file, pattern string) (all []string) {
 	return all
 }
 
-// of returns the files of the packages with a name.
-func (s Source) of(pkg string) Source {
-	return slices.DeleteFunc(slices.Clone(s), func(f *ast.File) bool { return f.Name.Name != pkg })
-}
-
 // deploymentKeys returns the names of kvfile's fields: the first argument of count, scalar and text, and the name in a literal.
 func deploymentKeys(s Source) (all []string) {
 	for _, call := range nodes[*ast.CallExpr](s) {

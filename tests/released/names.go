@@ -1,6 +1,7 @@
 // Package released guards the interfaces that users depend on: Go and Python names, commands and flags,
 // settings, JSON keys, HTTP routes, metrics, alerts, the keys of logs, traces and deployment files, and the
-// messages of the engine socket and between nodes. Names may be added, but not removed or changed incompatibly.
+// messages, features and queries of the engine socket and between nodes. Names may be added, but not removed
+// or changed incompatibly.
 //
 // The text files in this directory list the released names, and every public name must be in one of them.
 // scripts/record-names adds the new ones, and never changes an existing line.

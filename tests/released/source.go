@@ -95,6 +95,21 @@ func (s Source) Strings(pattern string) (all []string) {
 	return slices.Compact(all)
 }
 
+// Constants returns the values of a package's string constants of one type.
+func (s Source) Constants(pkg, typeName string) (all []string) {
+	for _, v := range nodes[*ast.ValueSpec](s.of(pkg)) {
+		if v.Type != nil && types.ExprString(v.Type) == typeName && len(v.Values) == 1 {
+			all = append(all, literal(v.Values[0]))
+		}
+	}
+	return all
+}
+
+// of returns the files of the packages with a name.
+func (s Source) of(pkg string) Source {
+	return slices.DeleteFunc(slices.Clone(s), func(f *ast.File) bool { return f.Name.Name != pkg })
+}
+
 // Variables returns the KVFERRY_ variables that the code spells out.
 func (s Source) Variables() (all []Name) {
 	for _, name := range s.Strings(`KVFERRY_[A-Z0-9_]+`) {

@@ -14,15 +14,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// release is the commit whose nodes must pair with those of this source.
-const release = "6aff6d24"
+// releases lists the commits whose nodes must pair with those of this source.
+var releases = []struct{ number, commit string }{{"0.2.0", "6aff6d24"}, {"0.3.0", "ca8be02a"}}
 
 // A released node and a new one move right bytes over RDMA, whichever of them dials and whichever sends. Both are
 // processes, on a stand-in for libibverbs.
 func TestAReleasedNodePairsWithANewOne(t *testing.T) {
 	if testing.Short() {
-		t.Skip("-short: it builds two programs")
+		t.Skip("-short: it builds programs")
 	}
+	for _, r := range releases {
+		t.Run(r.number, func(t *testing.T) { pairWithRelease(t, r.commit) })
+	}
+}
+
+func pairWithRelease(t *testing.T, release string) {
 	if exec.Command("git", "cat-file", "-e", release+"^{commit}").Run() != nil {
 		t.Skipf("this checkout lacks the commit %s", release)
 	}
@@ -55,7 +61,7 @@ func TestAReleasedNodePairsWithANewOne(t *testing.T) {
 	}
 }
 
-// withAPortDown returns a sysfs with three cards. A new node lists the one that is down too, and a released one does not.
+// withAPortDown returns a sysfs with three cards. A new node lists the one that is down too, and one of 0.2.0 does not.
 func withAPortDown(t *testing.T, name string) string {
 	x := softTree(t, name, 3)
 	x.file("1: DOWN", x.home(name+"1"), "ports/1/state")
