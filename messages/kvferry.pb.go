@@ -3759,6 +3759,7 @@ func (x *GrantAck) GetDecodeRoster() []byte {
 // Known reports that the prefill caller has opened the room (writer -> receiver).
 type Known struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Writing       bool                   `protobuf:"varint,1,opt,name=writing,proto3" json:"writing,omitempty"` // the writer's writes to this receiver are under way, although none has landed for some time
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3791,6 +3792,13 @@ func (x *Known) ProtoReflect() protoreflect.Message {
 // Deprecated: Use Known.ProtoReflect.Descriptor instead.
 func (*Known) Descriptor() ([]byte, []int) {
 	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *Known) GetWriting() bool {
+	if x != nil {
+		return x.Writing
+	}
+	return false
 }
 
 type KnownAck struct {
@@ -5175,6 +5183,7 @@ type Ring struct {
 	//	*Ring_Unmapped
 	//	*Ring_Recall
 	//	*Ring_Recalled
+	//	*Ring_Receiving
 	Body          isRing_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5328,6 +5337,15 @@ func (x *Ring) GetRecalled() *RingRecalled {
 	return nil
 }
 
+func (x *Ring) GetReceiving() *Receiving {
+	if x != nil {
+		if x, ok := x.Body.(*Ring_Receiving); ok {
+			return x.Receiving
+		}
+	}
+	return nil
+}
+
 type isRing_Body interface {
 	isRing_Body()
 }
@@ -5372,6 +5390,10 @@ type Ring_Recalled struct {
 	Recalled *RingRecalled `protobuf:"bytes,19,opt,name=recalled,proto3,oneof"`
 }
 
+type Ring_Receiving struct {
+	Receiving *Receiving `protobuf:"bytes,20,opt,name=receiving,proto3,oneof"`
+}
+
 func (*Ring_Ask) isRing_Body() {}
 
 func (*Ring_Slot) isRing_Body() {}
@@ -5391,6 +5413,8 @@ func (*Ring_Unmapped) isRing_Body() {}
 func (*Ring_Recall) isRing_Body() {}
 
 func (*Ring_Recalled) isRing_Body() {}
+
+func (*Ring_Receiving) isRing_Body() {}
 
 // RingAsk asks for a slot (writer -> receiver). RingSlot answers it, or RingScattered with an error.
 type RingAsk struct {
@@ -5546,10 +5570,11 @@ func (x *Outbox) GetSocket() []byte {
 	return nil
 }
 
-// RingWait answers a repeated RingAsk that has no slot yet (receiver -> writer). It is only for display.
+// RingWait answers a repeated RingAsk that has no slot yet (receiver -> writer).
 type RingWait struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Text          string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
+	Text          string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`        // for display: the object of "waits for"
+	Filling       bool                   `protobuf:"varint,2,opt,name=filling,proto3" json:"filling,omitempty"` // a writer is still filling a slot, so the ring does not wait only for its own engine
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5591,6 +5616,51 @@ func (x *RingWait) GetText() string {
 	return ""
 }
 
+func (x *RingWait) GetFilling() bool {
+	if x != nil {
+		return x.Filling
+	}
+	return false
+}
+
+// Receiving reports that bytes of the other node's writes arrive, on any path (receiver -> writer). It concerns the
+// whole link, so its Ring has no other field.
+type Receiving struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Receiving) Reset() {
+	*x = Receiving{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[64]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Receiving) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Receiving) ProtoMessage() {}
+
+func (x *Receiving) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[64]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Receiving.ProtoReflect.Descriptor instead.
+func (*Receiving) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{64}
+}
+
 // RingSlot opens one slot to the sender's provider (receiver -> writer).
 type RingSlot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5604,7 +5674,7 @@ type RingSlot struct {
 
 func (x *RingSlot) Reset() {
 	*x = RingSlot{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[64]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5616,7 +5686,7 @@ func (x *RingSlot) String() string {
 func (*RingSlot) ProtoMessage() {}
 
 func (x *RingSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[64]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5629,7 +5699,7 @@ func (x *RingSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingSlot.ProtoReflect.Descriptor instead.
 func (*RingSlot) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{64}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RingSlot) GetGrant() []byte {
@@ -5675,7 +5745,7 @@ type RingFilled struct {
 
 func (x *RingFilled) Reset() {
 	*x = RingFilled{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[65]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5687,7 +5757,7 @@ func (x *RingFilled) String() string {
 func (*RingFilled) ProtoMessage() {}
 
 func (x *RingFilled) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[65]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5700,7 +5770,7 @@ func (x *RingFilled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingFilled.ProtoReflect.Descriptor instead.
 func (*RingFilled) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{65}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RingFilled) GetPieces() []byte {
@@ -5759,7 +5829,7 @@ type RingUnmapped struct {
 
 func (x *RingUnmapped) Reset() {
 	*x = RingUnmapped{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[66]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5771,7 +5841,7 @@ func (x *RingUnmapped) String() string {
 func (*RingUnmapped) ProtoMessage() {}
 
 func (x *RingUnmapped) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[66]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5784,7 +5854,7 @@ func (x *RingUnmapped) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingUnmapped.ProtoReflect.Descriptor instead.
 func (*RingUnmapped) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{66}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RingUnmapped) GetFrom() *EngineRef {
@@ -5826,7 +5896,7 @@ type RingRecall struct {
 
 func (x *RingRecall) Reset() {
 	*x = RingRecall{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[67]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5838,7 +5908,7 @@ func (x *RingRecall) String() string {
 func (*RingRecall) ProtoMessage() {}
 
 func (x *RingRecall) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[67]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5851,7 +5921,7 @@ func (x *RingRecall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingRecall.ProtoReflect.Descriptor instead.
 func (*RingRecall) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{67}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RingRecall) GetTo() *EngineRef {
@@ -5870,7 +5940,7 @@ type RingRecalled struct {
 
 func (x *RingRecalled) Reset() {
 	*x = RingRecalled{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[68]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5882,7 +5952,7 @@ func (x *RingRecalled) String() string {
 func (*RingRecalled) ProtoMessage() {}
 
 func (x *RingRecalled) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[68]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5895,7 +5965,7 @@ func (x *RingRecalled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingRecalled.ProtoReflect.Descriptor instead.
 func (*RingRecalled) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{68}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{69}
 }
 
 // RingScattered ends a part (receiver -> writer). Without an error, its bytes are in the receiver's pages.
@@ -5908,7 +5978,7 @@ type RingScattered struct {
 
 func (x *RingScattered) Reset() {
 	*x = RingScattered{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[69]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5920,7 +5990,7 @@ func (x *RingScattered) String() string {
 func (*RingScattered) ProtoMessage() {}
 
 func (x *RingScattered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[69]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5933,7 +6003,7 @@ func (x *RingScattered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingScattered.ProtoReflect.Descriptor instead.
 func (*RingScattered) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{69}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RingScattered) GetError() string {
@@ -5955,7 +6025,7 @@ type RingProbed struct {
 
 func (x *RingProbed) Reset() {
 	*x = RingProbed{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[70]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5967,7 +6037,7 @@ func (x *RingProbed) String() string {
 func (*RingProbed) ProtoMessage() {}
 
 func (x *RingProbed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[70]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5980,7 +6050,7 @@ func (x *RingProbed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingProbed.ProtoReflect.Descriptor instead.
 func (*RingProbed) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{70}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RingProbed) GetIntact() bool {
@@ -6018,7 +6088,7 @@ type RingDamaged struct {
 
 func (x *RingDamaged) Reset() {
 	*x = RingDamaged{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[71]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6030,7 +6100,7 @@ func (x *RingDamaged) String() string {
 func (*RingDamaged) ProtoMessage() {}
 
 func (x *RingDamaged) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[71]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6043,7 +6113,7 @@ func (x *RingDamaged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingDamaged.ProtoReflect.Descriptor instead.
 func (*RingDamaged) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{71}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RingDamaged) GetFrom() *EngineRef {
@@ -6377,8 +6447,9 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\arefused\x18\x03 \x01(\v2\x11.kvferry.v1.CauseR\arefused\x12\x16\n" +
 	"\x06digest\x18\x04 \x01(\fR\x06digest\x12%\n" +
 	"\x0eprefill_roster\x18\x05 \x01(\fR\rprefillRoster\x12#\n" +
-	"\rdecode_roster\x18\x06 \x01(\fR\fdecodeRoster\"\a\n" +
-	"\x05Known\"\n" +
+	"\rdecode_roster\x18\x06 \x01(\fR\fdecodeRoster\"!\n" +
+	"\x05Known\x12\x18\n" +
+	"\awriting\x18\x01 \x01(\bR\awriting\"\n" +
 	"\n" +
 	"\bKnownAck\"\xc9\x01\n" +
 	"\aExcused\x12%\n" +
@@ -6483,7 +6554,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05Cause\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.kvferry.v1.CauseKindR\x04kind\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
-	"\x06origin\x18\x03 \x01(\tR\x06origin\"\xe7\x04\n" +
+	"\x06origin\x18\x03 \x01(\tR\x06origin\"\x9e\x05\n" +
 	"\x04Ring\x126\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\v2\x16.kvferry.v1.GenerationR\n" +
@@ -6500,7 +6571,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\adamaged\x18\x10 \x01(\v2\x17.kvferry.v1.RingDamagedH\x00R\adamaged\x126\n" +
 	"\bunmapped\x18\x11 \x01(\v2\x18.kvferry.v1.RingUnmappedH\x00R\bunmapped\x120\n" +
 	"\x06recall\x18\x12 \x01(\v2\x16.kvferry.v1.RingRecallH\x00R\x06recall\x126\n" +
-	"\brecalled\x18\x13 \x01(\v2\x18.kvferry.v1.RingRecalledH\x00R\brecalledB\x06\n" +
+	"\brecalled\x18\x13 \x01(\v2\x18.kvferry.v1.RingRecalledH\x00R\brecalled\x125\n" +
+	"\treceiving\x18\x14 \x01(\v2\x15.kvferry.v1.ReceivingH\x00R\treceivingB\x06\n" +
 	"\x04body\"_\n" +
 	"\aRingAsk\x12\x14\n" +
 	"\x05probe\x18\x01 \x01(\bR\x05probe\x12*\n" +
@@ -6513,9 +6585,11 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x06handle\x18\x04 \x01(\fR\x06handle\x12\x16\n" +
 	"\x06fabric\x18\x05 \x01(\bR\x06fabric\x12\x12\n" +
 	"\x04kept\x18\x06 \x01(\bR\x04kept\x12\x16\n" +
-	"\x06socket\x18\a \x01(\fR\x06socket\"\x1e\n" +
+	"\x06socket\x18\a \x01(\fR\x06socket\"8\n" +
 	"\bRingWait\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\tR\x04text\"z\n" +
+	"\x04text\x18\x01 \x01(\tR\x04text\x12\x18\n" +
+	"\afilling\x18\x02 \x01(\bR\afilling\"\v\n" +
+	"\tReceiving\"z\n" +
 	"\bRingSlot\x12\x14\n" +
 	"\x05grant\x18\x01 \x01(\fR\x05grant\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12(\n" +
@@ -6597,7 +6671,7 @@ func file_kvferry_v1_kvferry_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
+var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
 var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(Role)(0),                 // 0: kvferry.v1.Role
 	(Verify)(0),               // 1: kvferry.v1.Verify
@@ -6669,14 +6743,15 @@ var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(*RingAsk)(nil),           // 67: kvferry.v1.RingAsk
 	(*Outbox)(nil),            // 68: kvferry.v1.Outbox
 	(*RingWait)(nil),          // 69: kvferry.v1.RingWait
-	(*RingSlot)(nil),          // 70: kvferry.v1.RingSlot
-	(*RingFilled)(nil),        // 71: kvferry.v1.RingFilled
-	(*RingUnmapped)(nil),      // 72: kvferry.v1.RingUnmapped
-	(*RingRecall)(nil),        // 73: kvferry.v1.RingRecall
-	(*RingRecalled)(nil),      // 74: kvferry.v1.RingRecalled
-	(*RingScattered)(nil),     // 75: kvferry.v1.RingScattered
-	(*RingProbed)(nil),        // 76: kvferry.v1.RingProbed
-	(*RingDamaged)(nil),       // 77: kvferry.v1.RingDamaged
+	(*Receiving)(nil),         // 70: kvferry.v1.Receiving
+	(*RingSlot)(nil),          // 71: kvferry.v1.RingSlot
+	(*RingFilled)(nil),        // 72: kvferry.v1.RingFilled
+	(*RingUnmapped)(nil),      // 73: kvferry.v1.RingUnmapped
+	(*RingRecall)(nil),        // 74: kvferry.v1.RingRecall
+	(*RingRecalled)(nil),      // 75: kvferry.v1.RingRecalled
+	(*RingScattered)(nil),     // 76: kvferry.v1.RingScattered
+	(*RingProbed)(nil),        // 77: kvferry.v1.RingProbed
+	(*RingDamaged)(nil),       // 78: kvferry.v1.RingDamaged
 }
 var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
 	6,   // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
@@ -6769,28 +6844,29 @@ var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
 	2,   // 87: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
 	8,   // 88: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
 	67,  // 89: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
-	70,  // 90: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
-	71,  // 91: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
-	75,  // 92: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
-	76,  // 93: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
+	71,  // 90: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
+	72,  // 91: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
+	76,  // 92: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
+	77,  // 93: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
 	69,  // 94: kvferry.v1.Ring.wait:type_name -> kvferry.v1.RingWait
-	77,  // 95: kvferry.v1.Ring.damaged:type_name -> kvferry.v1.RingDamaged
-	72,  // 96: kvferry.v1.Ring.unmapped:type_name -> kvferry.v1.RingUnmapped
-	73,  // 97: kvferry.v1.Ring.recall:type_name -> kvferry.v1.RingRecall
-	74,  // 98: kvferry.v1.Ring.recalled:type_name -> kvferry.v1.RingRecalled
-	68,  // 99: kvferry.v1.RingAsk.outbox:type_name -> kvferry.v1.Outbox
-	23,  // 100: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
-	48,  // 101: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
-	7,   // 102: kvferry.v1.RingUnmapped.from:type_name -> kvferry.v1.EngineRef
-	7,   // 103: kvferry.v1.RingUnmapped.to:type_name -> kvferry.v1.EngineRef
-	7,   // 104: kvferry.v1.RingRecall.to:type_name -> kvferry.v1.EngineRef
-	7,   // 105: kvferry.v1.RingDamaged.from:type_name -> kvferry.v1.EngineRef
-	7,   // 106: kvferry.v1.RingDamaged.to:type_name -> kvferry.v1.EngineRef
-	107, // [107:107] is the sub-list for method output_type
-	107, // [107:107] is the sub-list for method input_type
-	107, // [107:107] is the sub-list for extension type_name
-	107, // [107:107] is the sub-list for extension extendee
-	0,   // [0:107] is the sub-list for field type_name
+	78,  // 95: kvferry.v1.Ring.damaged:type_name -> kvferry.v1.RingDamaged
+	73,  // 96: kvferry.v1.Ring.unmapped:type_name -> kvferry.v1.RingUnmapped
+	74,  // 97: kvferry.v1.Ring.recall:type_name -> kvferry.v1.RingRecall
+	75,  // 98: kvferry.v1.Ring.recalled:type_name -> kvferry.v1.RingRecalled
+	70,  // 99: kvferry.v1.Ring.receiving:type_name -> kvferry.v1.Receiving
+	68,  // 100: kvferry.v1.RingAsk.outbox:type_name -> kvferry.v1.Outbox
+	23,  // 101: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
+	48,  // 102: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
+	7,   // 103: kvferry.v1.RingUnmapped.from:type_name -> kvferry.v1.EngineRef
+	7,   // 104: kvferry.v1.RingUnmapped.to:type_name -> kvferry.v1.EngineRef
+	7,   // 105: kvferry.v1.RingRecall.to:type_name -> kvferry.v1.EngineRef
+	7,   // 106: kvferry.v1.RingDamaged.from:type_name -> kvferry.v1.EngineRef
+	7,   // 107: kvferry.v1.RingDamaged.to:type_name -> kvferry.v1.EngineRef
+	108, // [108:108] is the sub-list for method output_type
+	108, // [108:108] is the sub-list for method input_type
+	108, // [108:108] is the sub-list for extension type_name
+	108, // [108:108] is the sub-list for extension extendee
+	0,   // [0:108] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_v1_kvferry_proto_init() }
@@ -6851,6 +6927,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 		(*Ring_Unmapped)(nil),
 		(*Ring_Recall)(nil),
 		(*Ring_Recalled)(nil),
+		(*Ring_Receiving)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -6858,7 +6935,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_v1_kvferry_proto_rawDesc), len(file_kvferry_v1_kvferry_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   72,
+			NumMessages:   73,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

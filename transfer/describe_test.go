@@ -85,6 +85,10 @@ func describeBody(body any) string {
 	switch b := body.(type) {
 	case *messages.Grant:
 		return fmt.Sprintf("Grant g%d part %d of %d, tokens [%d,%d), %d runs, %d ms", b.GetId()[0], b.GetPart()+1, b.GetParts(), b.GetPrefix(), b.GetLength(), grantRuns(b), b.GetRemainingMs())
+	case *messages.Known:
+		if b.GetWriting() {
+			return "Known, writing"
+		}
 	case *messages.GrantAck:
 		return fmt.Sprintf("GrantAck g%d %s", b.GetId()[0], describeAck(b.GetKnown(), b.GetRefused()))
 	case *messages.ExcusedAck:

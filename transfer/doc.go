@@ -141,7 +141,8 @@
 //
 //   - A waiting sender expires after its caller's wait for grants and excuses, less the time spent waiting for
 //     pages (Open.Waited; scenario 133). It waits for the first chunk as long as the grant's remaining time.
-//   - A writing sender fails after Progress without a landed write, or at the writing limit.
+//   - A writing sender fails after Progress in which no byte reaches its receivers' nodes, or at the writing limit.
+//     While its writes are slow, it repeats Known, which counts as a byte at the receiver.
 //   - A draining sender waits for Local. It then asks the transport again to quiesce the room, and requests a fence
 //     for each receiver to which a write is in flight.
 //   - A waiting or granting receiver expires after its caller's wait. A writing one fails after Stall without a

@@ -72,7 +72,7 @@ type (
 		Number  uint64
 	}
 
-	// Landing reports that writes of any room are landing at the node of Engines. This
+	// Landing reports that bytes of any room are arriving at the node of Engines. This
 	// room's writes to that node are therefore queued, not stalled. (Sender)
 	Landing struct{ Engines []messages.Engine }
 

@@ -20,14 +20,15 @@ type Limits struct {
 	// The same delays apply before a write that found no connection is posted again.
 	ResendFirst, ResendMost time.Duration
 
-	// Progress is how long a sender with pending writes waits for any write, of any room,
-	// to land at the receiver's node. It exceeds the time needed to suspect a peer (3
+	// Progress is how long a sender with pending writes waits for any byte, of any room,
+	// to reach the receiver's node. It exceeds the time needed to suspect a peer (3
 	// pings of 500 ms), fence it and redial.
 	Progress time.Duration
 
 	// Stall is how long a receiver waits for more bytes once writing has begun. It is
 	// much longer than Progress, because prefill may still be computing the next chunk.
-	// If writes are really stuck, the sender notices and fails first.
+	// If writes are really stuck, the sender notices and fails first. If they are only
+	// slow, it restarts this wait after each Progress.
 	Stall time.Duration
 
 	// Grace and FloorTokens limit the total writing time of a room to Grace plus one

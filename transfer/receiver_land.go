@@ -83,6 +83,9 @@ func (r *Receiver) onWriter(from messages.Engine, body any) {
 	case *messages.Known:
 		r.known()
 		r.send(from, &messages.KnownAck{})
+		if b.GetWriting() && w.named {
+			r.writing()
+		}
 	case *messages.ExcusedAck:
 		r.onExcusedAck(w, b)
 	case *messages.Done:
@@ -158,11 +161,17 @@ func (r *Receiver) onArrived(ev Arrived) {
 	}
 	w.counts = addCount(w.counts, stripe{ev.Generation, ev.Stripe}, ev.Count)
 	r.known()
-	if r.state == ReceiverGranting || r.state == ReceiverWriting {
-		r.begin()
-		if ev.Bytes > 0 {
-			r.stallBy.set(r.now.Add(r.limits.Stall))
-		}
+	r.begin()
+	if ev.Bytes > 0 {
+		r.writing()
+	}
+}
+
+// writing restarts the wait for the next byte.
+func (r *Receiver) writing() {
+	r.begin()
+	if r.state == ReceiverWriting {
+		r.stallBy.set(r.now.Add(r.limits.Stall))
 	}
 }
 

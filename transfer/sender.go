@@ -54,7 +54,7 @@ type Sender struct {
 	answerBy   deadline      // for the receivers' grants and excuses
 	answerIn   time.Duration // the timeout from which answerBy was set, for error texts
 	chunkBy    deadline      // for the first chunk; starts with the first grant
-	progressBy deadline      // for the next write to land, while writes are pending
+	progressBy deadline      // for the next byte to arrive, while writes are pending
 }
 
 var _ Machine = (*Sender)(nil)

@@ -41,6 +41,8 @@ type target struct {
 	at             kv.Placement // the receiver's pages
 	knownSent      bool         // the room's announcement has been sent to the receiver
 
+	remindAt deadline // see onLanding; it needs no tick
+
 	next    int      // index of the first unplanned chunk
 	writes  []*write // all planned writes, in order
 	todo    []*write // writes waiting to be posted, in order

@@ -173,6 +173,7 @@ func (s *Sender) onWritten(ev Written) {
 	case rdma.Landed:
 		w.state, w.arrivals = writeLanded, ev.Arrivals
 		t.landed++
+		t.remindAt.clear()
 		t.pause = 0
 		t.way.add(ev.Path, ev.Provider)
 		if w.bytes > 0 && s.open() {
@@ -334,12 +335,25 @@ func (s *Sender) onMissing(from messages.Engine, m *messages.Missing) {
 	}
 }
 
-// onLanding extends the progress deadline while other writes land at a receiver's node.
-// On a slow link with many rooms, a write may queue for longer than Limits.Progress.
+// onLanding extends the progress deadline while bytes arrive at a receiver's node. On a slow
+// link a write may take longer than any limit. Its receiver sees only arrivals, so after each
+// Limits.Progress without a landed write it gets a message that the writes are under way.
 func (s *Sender) onLanding(ev Landing) {
-	waits := func(t *target) bool { return t.landed < len(t.writes) && slices.Contains(ev.Engines, t.receiver) }
-	if s.open() && s.progressBy.isSet() && slices.ContainsFunc(s.targets, waits) {
+	if !s.open() {
+		return
+	}
+	for _, t := range s.targets {
+		if t.landed == len(t.writes) || !slices.Contains(ev.Engines, t.receiver) {
+			continue
+		}
 		s.progressBy.set(s.now.Add(s.limits.Progress))
+		if t.remindAt.passed(s.now) {
+			t.remindAt.clear()
+			s.send(t.receiver, &messages.Known{Writing: true})
+		}
+		if !t.remindAt.isSet() {
+			t.remindAt.set(s.now.Add(s.limits.Progress))
+		}
 	}
 }
 

@@ -33,6 +33,7 @@ type peer struct {
 	target     *actor.PID         // the remote node's peer actor for this node
 	tried      []string           // providers tried since a generation last came up
 	landed     time.Time          // when WritesLand was last sent
+	received   time.Time          // when Receiving was last sent
 	unanswered int                // handshake messages sent since the remote node last answered
 	dials      *messages.Endpoint // the endpoint that this side dials; nil if the other side dials
 	wasUp      bool               // a generation has been up, so the endpoint is reachable
@@ -43,8 +44,8 @@ type peer struct {
 	view       view
 }
 
-// landEvery is how often engines are told that writes to a peer make progress (WritesLand). It is a tenth of the time after which a room without
-// progress fails.
+// landEvery is how often moving bytes are reported: to the local engines that write them (WritesLand), or to the node that
+// they come from (Receiving). It is a tenth of the time after which a room without progress fails.
 const landEvery = 500 * time.Millisecond
 
 // triesLogged is the number of connection attempts after which a warning is logged. The dialing side logs
@@ -140,11 +141,17 @@ func (p *peer) hold(c actor.Context, id uint64, held bool) {
 	p.step(c, pairing.Hold{Held: len(p.holds) > 0})
 }
 
+// onDataMoved counts moving bytes as a sign of life, and reports them to their writers. Only the receiving node knows that
+// bytes of an unfinished write have crossed the link: those that leave the writer may lie in any buffer on the way.
 func (p *peer) onDataMoved(c actor.Context, m *actors.DataMoved) {
 	p.step(c, pairing.Progress{})
-	if now := p.config.Env.Clock.Now(); m.Landed && now.Sub(p.landed) >= landEvery {
+	switch now := p.config.Env.Clock.Now(); {
+	case m.Landed && now.Sub(p.landed) >= landEvery:
 		p.landed = now
 		c.Send(p.config.Engines, &actors.WritesLand{Node: p.node})
+	case !m.Landed && now.Sub(p.received) >= landEvery:
+		p.received = now
+		p.step(c, pairing.Submit{Body: &messages.Ring{Body: &messages.Ring_Receiving{Receiving: &messages.Receiving{}}}})
 	}
 }
 
@@ -248,6 +255,10 @@ func (p *peer) deliver(c actor.Context, body any) {
 	case *messages.Room:
 		c.Send(p.config.Env.Route(p.node, body, p.config.Engines), m)
 	case *messages.Ring:
+		if body.GetReceiving() != nil {
+			c.Send(p.config.Engines, &actors.WritesLand{Node: p.node})
+			return
+		}
 		c.Send(p.config.Transport, m)
 	default:
 		c.Send(p.config.Registry, m)

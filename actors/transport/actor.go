@@ -214,6 +214,8 @@ func (a *Actor) onPumped(c actor.Context, m *pumped) {
 			a.completed(c, m.provider, ev)
 		case rdma.Arrived:
 			a.arrived(c, ev)
+		case rdma.Receiving:
+			a.moved(c, ev.Session.Peer, false)
 		case rdma.Revoked:
 			a.revoked(c, m.provider, ev)
 		case rdma.Quiesced:

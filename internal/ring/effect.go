@@ -74,7 +74,7 @@ type (
 		Path       paths.Path // the ring, unless some bytes have taken twins
 		TwinBytes  uint64     // those bytes
 	}
-	// Waiting reports that an engine's writes to a node wait for an engine, not for the provider. Their rooms
+	// Waiting reports that an engine's writes to a node wait for an engine or a slot, not for the provider. Their rooms
 	// must not take that for a broken connection.
 	Waiting struct {
 		Engine messages.Engine

@@ -18,7 +18,7 @@ type lane struct {
 	flows    []*flow
 	parts    int       // under way, in all flows
 	probe    *part     // the one of them that is a probe, or nil
-	landedAt time.Time // of the last part, in a slot or in pages; or when the lane began
+	landedAt time.Time // of the last part, in a slot or in pages; or when the lane began, or last waited for a link
 	lookAt   time.Time // see watch
 }
 
@@ -250,20 +250,44 @@ func (m *Machine) tickLanes() {
 	}
 }
 
-// watch keeps the rooms of a lane alive while an engine is late with its orders, and fails them if it stays so.
+// watch keeps the rooms of a lane alive while it waits for an engine or a slot, and fails them if an engine stays late.
+//
+// Time that a lane waits for a link does not count, whether the provider has its own part or one that holds a slot that it
+// needs. The room of that part fails if its bytes stand still, which frees the slot.
 func (m *Machine) watch(l *lane) {
-	due := !m.now.Before(l.lookAt)
-	if due {
-		l.lookAt = m.now.Add(m.limits.ResendMost)
+	if m.now.Before(l.lookAt) {
+		m.wakeBy(l.lookAt)
+		return
 	}
+	l.lookAt = m.now.Add(m.limits.ResendMost)
 	m.wakeBy(l.lookAt)
+	if m.waitsForLink(slowest(l.flows...)) {
+		l.landedAt = m.now
+	}
+	writes := func(other *lane) bool { return other.from == l.from && slowest(other.flows...).atProvider() }
 	switch {
-	case !due || slowest(l.flows...).atProvider(): // the rooms watch the provider themselves
-	case m.now.Sub(l.landedAt) < m.limits.Patience:
-		m.emit(Waiting{l.from, l.link.node})
-	default:
+	case m.now.Sub(l.landedAt) >= m.limits.Patience:
 		err := m.stall(l)
 		m.blameUnanswered(l)
 		m.endLanes(l.link, func(other *lane) bool { return other == l }, rdma.Refused, err)
+	case !slices.ContainsFunc(l.link.lanes, writes): // Waiting reaches the rooms of all these lanes, and would hide a stalled link
+		m.emit(Waiting{l.from, l.link.node})
 	}
+}
+
+// waitsForLink reports whether a part is at the provider, or waits for a slot of a ring that still moves bytes over a link.
+func (m *Machine) waitsForLink(p *part) bool {
+	switch {
+	case p == nil:
+		return false
+	case p.state == asking:
+		return m.now.Before(p.fillingUntil)
+	case p.state == queued:
+		for _, other := range m.parts { // their order does not matter
+			if other.ring == p.ring && other.atProvider() {
+				return true
+			}
+		}
+	}
+	return p.atProvider()
 }

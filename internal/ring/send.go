@@ -39,6 +39,8 @@ type part struct {
 	theirs uint64       // the offset of the receiver's slot
 	grant  rdma.GrantID // under which the provider writes
 
+	fillingUntil time.Time // while asking: until when the receiver's last RingWait.filling holds
+
 	repeats *messages.Ring // while asking or telling
 	wait    string         // while asking: why the receiver has no slot, if it has said so
 	pause   time.Duration
@@ -115,6 +117,9 @@ func (m *Machine) onReceiver(p *part, r *messages.Ring) {
 		}
 	case r.GetWait() != nil:
 		p.wait = messages.CutText(r.GetWait().GetText(), errorBytesMost)
+		if r.GetWait().GetFilling() {
+			p.fillingUntil = m.now.Add(2 * m.limits.ResendMost) // the next answer is due by then
+		}
 	case why != "":
 		m.endFlow(p.flow, rdma.Refused, errors.New(messages.CutText(why, errorBytesMost)))
 	case p.probe != nil:
@@ -231,8 +236,11 @@ func (m *Machine) onMoved(ev Moved) {
 		if f.toRing { // arrivals in a slot do not reach the room
 			ev.Arrivals = nil
 		}
-		// Bytes may still land, and the room posts its writes again only in the next generation.
-		m.emit(Fence{Node: k.node, Generation: k.generation, Reason: "a write of a ring has an unknown outcome"})
+		// Bytes may still land, and the room posts its writes again only in the next generation. A quiesced room posts
+		// nothing, and its fence would use up the posts of other rooms' writes, which a slow link keeps in flight.
+		if f.err != errQuiesced {
+			m.emit(Fence{Node: k.node, Generation: k.generation, Reason: "a write of a ring has an unknown outcome"})
+		}
 		m.endPart(p, rdma.Unknown, ev.Err, ev.Arrivals)
 		m.endFlow(f, rdma.NotPosted, ev.Err)
 	case ev.Outcome == rdma.Refused, errors.As(ev.Err, &invalid):

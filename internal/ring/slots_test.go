@@ -176,3 +176,30 @@ func engineNamed(name string) (e messages.Engine) {
 	fmt.Sscan(rank, &e.Rank.TP)
 	return e
 }
+
+// A fence interrupts the writes of all rooms on the link, so a room that gives up must not cause one.
+func TestAnUnknownOutcomeFencesOnlyForARoomThatGoesOn(t *testing.T) {
+	for _, quiesced := range []bool{false, true} {
+		w := newWorld(t, 50, 50, 50)
+		var part uint64
+		fenced := false
+		w.frozen, w.takes = true, func(_ *Machine, effect Effect) bool {
+			switch e := effect.(type) {
+			case Move:
+				part = e.Part
+			case Fence:
+				fenced = true
+			}
+			return false
+		}
+		r := w.room("p", "d", writeBytes)
+		w.run()
+		if quiesced {
+			w.step(w.sender, Quiesce{Tag: r.post.Tag})
+		}
+		w.step(w.sender, Moved{Part: part, Outcome: rdma.Unknown, Err: errors.New("interrupted")})
+		if fenced == quiesced {
+			t.Errorf("quiesced: %v, but fenced: %v", quiesced, fenced)
+		}
+	}
+}

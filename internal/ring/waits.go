@@ -98,7 +98,10 @@ func (m *Machine) slotWait(s *slots) string {
 // explainWait tells a sender why its part has no slot.
 func (m *Machine) explainWait(in *inlet) {
 	r := in.link.message(in.grant.Grant, in.part)
-	r.Body = &messages.Ring_Wait{Wait: &messages.RingWait{Text: m.slotWait(in.ring)}}
+	filling := slices.ContainsFunc(m.inlets, func(other *inlet) bool {
+		return other.ring == in.ring && other.slot.holds && !other.ordered && !other.ended
+	})
+	r.Body = &messages.Ring_Wait{Wait: &messages.RingWait{Text: m.slotWait(in.ring), Filling: filling}}
 	m.emit(Send{in.link.node, r})
 }
 

@@ -236,6 +236,11 @@ type (
 		Bytes uint64
 	}
 
+	// Receiving reports that bytes from the peer keep coming in, whether or not a grant accepts them. It
+	// says nothing about memory. A provider whose arrivals may take seconds should emit it a few times a
+	// second meanwhile, or the caller takes a slow link for a stalled one.
+	Receiving struct{ Session SessionID }
+
 	// Revoked answers Revoke. The provider first emits Arrived for all arrivals that are already
 	// visible. If Closed is set, no more bytes land under the grant. Otherwise the grant stays
 	// open until the peer's session is fenced or the peer's writes end. A provider that sees the
@@ -285,6 +290,7 @@ func (Connected) event()    {}
 func (Disconnected) event() {}
 func (Completed) event()    {}
 func (Arrived) event()      {}
+func (Receiving) event()    {}
 func (Revoked) event()      {}
 func (Quiesced) event()     {}
 func (Fenced) event()       {}

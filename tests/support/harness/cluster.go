@@ -3,6 +3,7 @@
 package harness
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -54,6 +55,8 @@ type Cluster struct {
 
 	Mode   Mode                // of each engine that is attached; Pooled by default
 	Limits actors.EngineLimits // applied to each engine that is attached
+
+	SlotBytes uint64 // of each ring that is attached; 0 means small slots
 
 	// GPU, unless nil, returns the GPU of each engine with a ring that is attached.
 	GPU func(prefill bool) *named.GPU
@@ -180,7 +183,8 @@ func (w *Cluster) Attach(m *Member, instance string, l *kv.Instance, rank kv.Ran
 		}
 		var ring named.Ring
 		if w.Mode != Named {
-			ring = named.Ring{Memory: w.memory(instance+"-ring", ringSlots*ringSlotBytes), SlotBytes: ringSlotBytes}
+			ring.SlotBytes = cmp.Or(w.SlotBytes, ringSlotBytes)
+			ring.Memory = w.memory(instance+"-ring", ringSlots*ring.SlotBytes)
 		}
 		if w.Mode != Named && w.GPU != nil {
 			ring.GPU = w.GPU(prefill)

@@ -5,6 +5,7 @@ import (
 	"io"
 	"sync"
 	"syscall"
+	"time"
 
 	"kvferry/transport/rdma/internal/provider"
 
@@ -26,6 +27,7 @@ type conn struct {
 	in        incoming
 	readOnce  func(fd uintptr) bool // c.readv, stored to avoid an allocation per call
 	readError error
+	unshown   time.Time // since when it has read frames without an event; zero after an arrival
 
 	// The writing mutex guards the field out. The writer goroutine holds the mutex while it
 	// sends. The reader goroutine takes it briefly to send an ack.
@@ -285,6 +287,7 @@ func (c *conn) readAll() error {
 		}
 		in.vec.advance(uint64(in.read))
 		in.left -= uint64(in.read)
+		c.showReading()
 	}
 	return nil
 }

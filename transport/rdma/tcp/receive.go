@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
@@ -61,7 +62,7 @@ func (c *conn) takeFrame(h *head) error {
 		in.raw = make([]byte, h.body)
 	}
 	in.raw = in.raw[:h.body]
-	if _, err := io.ReadFull(c.plaintext(), in.raw); err != nil {
+	if _, err := io.ReadFull(c, in.raw); err != nil {
 		return err
 	}
 	if err := in.body.parse(in.raw, h.payload); err != nil {
@@ -90,6 +91,27 @@ func (c *conn) takeFrame(h *head) error {
 		return fmt.Errorf("%w: frame %d of %d bytes has %#08x, its sender sent %#08x", errChecksum, h.number, h.payload, in.sum, sum)
 	}
 	return c.acknowledge(h.number, c.arrive(g, whole))
+}
+
+// Read reads a part of a frame into private memory.
+func (c *conn) Read(b []byte) (int, error) {
+	n, err := c.plaintext().Read(b)
+	if n > 0 {
+		c.showReading()
+	}
+	return n, err
+}
+
+// showReading follows each read of a frame's bytes. It emits Receiving if the connection has gone without an arrival for
+// receivingEvery. Refused and abandoned frames count too, because other frames wait behind them.
+func (c *conn) showReading() {
+	switch {
+	case c.unshown.IsZero():
+		c.unshown = time.Now()
+	case time.Since(c.unshown) >= receivingEvery:
+		c.unshown = time.Now()
+		c.provider.core.Emit(rdma.Receiving{Session: c.ID})
+	}
 }
 
 // errChecksum ends the session, because unchecked frames on the same link may be corrupt too.
@@ -122,6 +144,7 @@ func (c *conn) arrive(g *grant, whole bool) (status uint8) {
 			c.provider.core.Emit(rdma.Arrived{
 				Grant: g.ID, Generation: c.ID.Generation, Arrival: rdma.Arrival{Stripe: c.stripe, Count: 1}, Bytes: in.body.bytes,
 			})
+			c.unshown = time.Time{}
 			return statusLanded
 		}
 		in.refused = errRevoked.Error()

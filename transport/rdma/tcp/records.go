@@ -82,7 +82,7 @@ func (c *conn) gather(b []byte) []byte {
 // authenticated the whole record.
 func (c *conn) decryptAll() error {
 	for r := c.records; c.in.left > 0; {
-		n, err := r.tls.Read(r.in[:min(c.in.left, recordBytes)])
+		n, err := c.Read(r.in[:min(c.in.left, recordBytes)])
 		if err != nil {
 			return err
 		}
