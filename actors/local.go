@@ -96,7 +96,7 @@ type (
 	// DataMoved reports, at a limited rate, that data moves to or from a node.
 	DataMoved struct {
 		Node   messages.Node
-		Landed bool // a write to the node has landed
+		Landed bool // bytes have landed at the node
 	}
 )
 

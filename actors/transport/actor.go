@@ -216,6 +216,8 @@ func (a *Actor) onPumped(c actor.Context, m *pumped) {
 			a.arrived(c, ev)
 		case rdma.Receiving:
 			a.moved(c, ev.Session.Peer, false)
+		case rdma.Sending:
+			a.moved(c, ev.Session.Peer, true)
 		case rdma.Revoked:
 			a.revoked(c, m.provider, ev)
 		case rdma.Quiesced:

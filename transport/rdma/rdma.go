@@ -241,6 +241,10 @@ type (
 	// second meanwhile, or the caller takes a slow link for a stalled one.
 	Receiving struct{ Session SessionID }
 
+	// Sending is like Receiving, for a provider that sees at the sender that bytes reach the peer's memory.
+	// Bytes that have only entered a buffer do not count.
+	Sending struct{ Session SessionID }
+
 	// Revoked answers Revoke. The provider first emits Arrived for all arrivals that are already
 	// visible. If Closed is set, no more bytes land under the grant. Otherwise the grant stays
 	// open until the peer's session is fenced or the peer's writes end. A provider that sees the
@@ -291,6 +295,7 @@ func (Disconnected) event() {}
 func (Completed) event()    {}
 func (Arrived) event()      {}
 func (Receiving) event()    {}
+func (Sending) event()      {}
 func (Revoked) event()      {}
 func (Quiesced) event()     {}
 func (Fenced) event()       {}

@@ -20,6 +20,7 @@ type copier struct {
 	// Guarded by provider.mu.
 	queue   rdma.RoundRobin[*write]
 	current *write // the write being copied
+	pace    provider.Pace
 
 	known   map[rdma.GrantID]*known
 	sweepAt int // size of known at which revoked grants are evicted
@@ -77,6 +78,7 @@ func (c *copier) next(w *write, o outcome) *write {
 		if o.Outcome == 0 {
 			c.queue.Rotate()
 		} else {
+			c.pace = provider.Pace{}
 			c.queue.Pop()
 			c.completeLocked(w, o.Outcome, o.err)
 		}
@@ -88,6 +90,9 @@ func (c *copier) next(w *write, o outcome) *write {
 	}
 	if !ok || c.State != provider.Up {
 		return nil
+	}
+	if c.pace.Due() {
+		p.core.Emit(rdma.Sending{Session: c.ID})
 	}
 	c.current = w
 	return w

@@ -120,3 +120,16 @@ func TestAGrantStaysOpenWhileAnyCopierIsInsideIt(t *testing.T) {
 		}
 	}
 }
+
+// A copier that lacks processor time may need longer for a write than its room waits for progress.
+func TestASlowCopierReportsItsBytesBeforeTheWriteEnds(t *testing.T) {
+	l := link(t, Config{}, 2*turnBytes)
+	l.a.mu.Lock()
+	l.a.pause = sync.OnceFunc(func() { time.Sleep(time.Second / 2) })
+	l.a.mu.Unlock()
+	l.postToRanks(t, 1)
+	var evs [1]rdma.Event
+	if _, err := l.a.Poll(t.Context(), evs[:]); err != nil || evs[0] != (rdma.Sending{Session: l.session}) {
+		t.Errorf("got %+v and %v, want Sending", evs[0], err)
+	}
+}

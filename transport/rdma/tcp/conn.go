@@ -5,7 +5,6 @@ import (
 	"io"
 	"sync"
 	"syscall"
-	"time"
 
 	"kvferry/transport/rdma/internal/provider"
 
@@ -27,7 +26,7 @@ type conn struct {
 	in        incoming
 	readOnce  func(fd uintptr) bool // c.readv, stored to avoid an allocation per call
 	readError error
-	unshown   time.Time // since when it has read frames without an event; zero after an arrival
+	pace      provider.Pace
 
 	// The writing mutex guards the field out. The writer goroutine holds the mutex while it
 	// sends. The reader goroutine takes it briefly to send an ack.

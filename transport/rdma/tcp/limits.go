@@ -62,10 +62,6 @@ const (
 	// acksMax bounds the queued acks for a peer that sends frames but does not read.
 	acksMax = 4 * windowFrames
 
-	// receivingEvery is how long a connection reads without an arrival until it emits rdma.Receiving. A frame
-	// crosses a fast link in milliseconds, and three unanswered pings take 1.5 s.
-	receivingEvery = 250 * time.Millisecond
-
 	// The user timeout limits how long sent data may stay unacknowledged. It also limits how long
 	// the peer may keep its TCP receive window at 0.
 	userTimeoutDefault = 20 * time.Second

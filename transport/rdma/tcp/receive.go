@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"time"
 
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
@@ -102,14 +101,10 @@ func (c *conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// showReading follows each read of a frame's bytes. It emits Receiving if the connection has gone without an arrival for
-// receivingEvery. Refused and abandoned frames count too, because other frames wait behind them.
+// showReading follows each read of a frame's bytes. It emits Receiving while no arrival comes.
+// Refused and abandoned frames count too, because other frames wait behind them.
 func (c *conn) showReading() {
-	switch {
-	case c.unshown.IsZero():
-		c.unshown = time.Now()
-	case time.Since(c.unshown) >= receivingEvery:
-		c.unshown = time.Now()
+	if c.pace.Due() {
 		c.provider.core.Emit(rdma.Receiving{Session: c.ID})
 	}
 }
@@ -144,7 +139,7 @@ func (c *conn) arrive(g *grant, whole bool) (status uint8) {
 			c.provider.core.Emit(rdma.Arrived{
 				Grant: g.ID, Generation: c.ID.Generation, Arrival: rdma.Arrival{Stripe: c.stripe, Count: 1}, Bytes: in.body.bytes,
 			})
-			c.unshown = time.Time{}
+			c.pace = provider.Pace{}
 			return statusLanded
 		}
 		in.refused = errRevoked.Error()

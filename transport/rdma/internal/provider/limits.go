@@ -34,3 +34,6 @@ const (
 	// acceptPause is the wait after Accept fails, usually for lack of file descriptors.
 	acceptPause = 50 * time.Millisecond
 )
+
+// movingEvery is the interval of Pace. An arrival takes milliseconds on a fast link, and three unanswered pings take 1.5 s.
+const movingEvery = 250 * time.Millisecond
