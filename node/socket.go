@@ -56,6 +56,9 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
+	if err := a.CheckSums(&h.n.env.Paths); err != nil {
+		return nil, err
+	}
 	layout := *a.Layout
 	facts := make([]kv.Fact, len(a.Facts))
 	for i, f := range a.Facts {

@@ -47,9 +47,9 @@ const (
 	piecesMost = 1024
 	unitsMost  = 32768
 
-	// sumBytesMost bounds a SumOrder, so that a gather waits behind it for about a millisecond on a GPU. With sumUnitsMost,
-	// its table is no larger than that of a part.
-	sumBytesMost = 256 << 20
+	// SumBytesMost bounds a SumOrder, so that a gather waits behind it for about a millisecond on a GPU. With sumUnitsMost,
+	// its table is no larger than that of a part. An order never cuts a page or slot of one layer, and engines refuse a larger order.
+	SumBytesMost = 256 << 20
 	sumUnitsMost = 15000
 
 	// sumsOpenMost is the number of sum tables for which an engine has space. They need no slot: a stopped server that holds

@@ -27,7 +27,7 @@ func PlanSum(grant rdma.GrantID, rows []kv.Covered) SumPlan {
 	for _, c := range rows {
 		for tensors := c.Tensors; len(tensors) > 0; {
 			n, perUnit := 1, unitBytesOf(&tensors[0])
-			for ; n < min(len(tensors), piecesMost) && perUnit+unitBytesOf(&tensors[n]) <= sumBytesMost; n++ {
+			for ; n < min(len(tensors), piecesMost) && perUnit+unitBytesOf(&tensors[n]) <= SumBytesMost; n++ {
 				perUnit += unitBytesOf(&tensors[n])
 			}
 			plan.add(grant, tensors[:n], c.Units, perUnit)
@@ -68,10 +68,10 @@ func (p *SumPlan) add(grant rdma.GrantID, tensors []kv.CoveredTensor, units []kv
 
 // space returns how many more units of some tensors the table can take.
 func (t *sumTable) space(tensors int, perUnit uint64) int {
-	if t.Len()+tensors > piecesMost || t.bytes > sumBytesMost {
+	if t.Len()+tensors > piecesMost || t.bytes > SumBytesMost {
 		return 0
 	}
-	return min(sumUnitsMost-len(t.Units)/sumUnitBytes, int((sumBytesMost-t.bytes)/perUnit))
+	return min(sumUnitsMost-len(t.Units)/sumUnitBytes, int((SumBytesMost-t.bytes)/perUnit))
 }
 
 // addTo adds an engine's results to the sums of their components, if it has read exactly the bytes of each piece.

@@ -136,7 +136,7 @@ func TestLongPromptsTakeOneOrderForEach256MiB(t *testing.T) {
 		rows := pagesOf(rand.Perm(c.tokens/c.pageTokens), c.layers, uint64(c.pageTokens), c.rowBytes)
 		plan, bytes := PlanSum(rdma.GrantID{}, rows), uint64(0)
 		for _, table := range plan.tables {
-			if bytes += table.bytes; table.Len() > piecesMost || len(table.Units) > sumUnitsMost*sumUnitBytes || table.bytes > sumBytesMost && table.Len() > 1 {
+			if bytes += table.bytes; table.Len() > piecesMost || len(table.Units) > sumUnitsMost*sumUnitBytes || table.bytes > SumBytesMost && table.Len() > 1 {
 				t.Errorf("%+v: an order has %d pieces, %d bytes of units and %d bytes", c, table.Len(), len(table.Units), table.bytes)
 			}
 		}

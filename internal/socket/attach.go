@@ -292,3 +292,40 @@ func whyUnsummed(r *api.Ring) string {
 	}
 	return messages.CutText("the engine cannot sum its cache: "+r.GetUnsummed(), paths.WhyBytesMost)
 }
+
+// CheckSums handles an engine with a ring whose pages or slots are too large for a sum order. It returns a *RefusedError if the
+// policy verifies all rooms of the engine. If that depends on the peer, it sets Unsummed, so that the rooms move unchecked.
+func (a *Attachment) CheckSums(policy *paths.Policy) error {
+	if a.SlotBytes == 0 || a.Unsummed != "" { // the node sums a mapped cache itself, without a limit
+		return nil
+	}
+	var r refusal
+	for _, e := range a.Layout.Engines {
+		for i := range e.Shards {
+			r.summable(&e.Shards[i], &a.Layout.Model)
+		}
+	}
+	if r.err() == nil {
+		return nil
+	}
+	onGPU := !a.HostMemory || slices.ContainsFunc(a.Memory, func(m *rdma.Memory) bool { return m.Device() != nil })
+	if policy.Verifies(onGPU) == messages.Verify_VERIFY_ALL {
+		return r.err()
+	}
+	a.Unsummed = fmt.Sprintf("the engine cannot sum its cache: one layer of a page or slot exceeds %d bytes", ring.SumBytesMost)
+	return nil
+}
+
+// summable checks that one layer of a shard's page or slot fits in a sum order.
+func (r *refusal) summable(s *kv.Shard, model *kv.Model) {
+	c := model.Components[slices.IndexFunc(model.Components, func(c kv.Component) bool { return c.Name == s.Component })]
+	field, unit, rows := "page_tokens", "page", s.PageTokens/max(1, c.RowTokens)
+	if c.Kind == kv.Slot {
+		field, unit, rows = "slot_rows", "slot", max(1, c.SlotRows)
+	}
+	bytes := uint64(rows) * uint64(s.Heads.High-s.Heads.Low) * c.HeadBytes
+	if bytes > ring.SumBytesMost {
+		r.add(c.Name+"."+field, fmt.Sprintf("a %s of %d bytes in each layer", unit, bytes), fmt.Sprintf("at most %d bytes", ring.SumBytesMost),
+			"the cache cannot be verified, so use smaller %ss, or set verify=off (KVFERRY_VERIFY=off)", unit)
+	}
+}
