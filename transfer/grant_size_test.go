@@ -2,6 +2,7 @@ package transfer
 
 import (
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -9,10 +10,10 @@ import (
 	"kvferry/messages"
 )
 
-// A grant of 200,000 scattered pages is split into parts that fit a 256 KiB message,
+// A grant of two million scattered pages is split into parts that fit a 256 KiB message,
 // envelope included, with any valid limits. It lists each page once, not once per tensor.
 func TestAGrantOfScatteredPagesFitsTheMessageLimit(t *testing.T) {
-	const pages, most = 200000, 252 << 10
+	const pages, most = 2 << 20, 252 << 10
 	for _, perPart := range []int{0, 1 << 13} {
 		limits, err := Limits{GrantRuns: perPart}.Resolve()
 		if err != nil {
@@ -35,5 +36,24 @@ func TestAGrantOfScatteredPagesFitsTheMessageLimit(t *testing.T) {
 	}
 	if _, err := (Limits{GrantRuns: 1<<13 + 1}).Resolve(); err == nil {
 		t.Error("Resolve accepts a GrantRuns whose parts exceed the message limit")
+	}
+}
+
+// The copies of a long grant must not queue behind each other, whatever its length.
+func TestAnUnansweredGrantIsResentAtABoundedRate(t *testing.T) {
+	limits, err := Limits{}.Resolve()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, parts := range []int{1, partsPerPause, 324, limits.GrantParts} {
+		box, start := newOutbox(&limits), time.Unix(0, 0)
+		box.put(start, outKey{topic: topicGrant}, func(time.Time) []any { return make([]any, parts) })
+		resent := 0
+		for box.next().Sub(start) <= time.Minute {
+			resent += len(box.resend(box.next()))
+		}
+		if most := partsPerPause*int(time.Minute/limits.ResendMost) + 3*parts; resent < parts || resent > most {
+			t.Errorf("of %d parts, %d were resent in a minute, want all, and at most %d", parts, resent, most)
+		}
 	}
 }

@@ -85,8 +85,8 @@ type Limits struct {
 
 	// GrantRuns is the maximum number of page runs in one part of a grant, and GrantParts
 	// the maximum number of parts. By default a part is about 32 KiB, and a grant holds
-	// half a million runs. A part with more than 8,192 runs could exceed the 256 KiB
-	// limit of a remoting message.
+	// two million runs: one for each page that the engine socket accepts in a call. A part
+	// with more than 8,192 runs could exceed the 256 KiB limit of a remoting message.
 	GrantRuns, GrantParts int
 
 	// Entries limits the length of each list in a room message, such as the arrivals in
@@ -169,7 +169,7 @@ func (l *Limits) counts() []countLimit {
 		{"Posts", &l.Posts, 3, 1, 100},
 		{"Chunks", &l.Chunks, 1 << 16, 1, 1 << 20},
 		{"GrantRuns", &l.GrantRuns, 2048, 1, 1 << 13},
-		{"GrantParts", &l.GrantParts, 256, 1, 1 << 12},
+		{"GrantParts", &l.GrantParts, 1024, 1, 1 << 12},
 		{"Entries", &l.Entries, 1024, 1, 1 << 11},
 		{"EarlyVotes", &l.EarlyVotes, 4096, 1, 1 << 20},
 		{"EarlyShare", &l.EarlyShare, 1024, 1, 1 << 20},
@@ -198,6 +198,14 @@ func (l *Limits) relations() error {
 	}
 	return nil
 }
+
+// partsPerPause is how many parts of a grant cross a link, and are checked, well within ResendFirst. A longer
+// grant waits one more delay for each such number, or its copies would queue behind each other.
+const partsPerPause = 32
+
+// longPlan is the number of tokens from which planning may take a noticeable part of Progress. In pages of one
+// token, a million take about a second on an idle processor.
+const longPlan = 1 << 16
 
 // EngineLimitMost caps Prompt.Limit. Engines have their own timeouts, so the cap only
 // ensures that a forgotten room ends.

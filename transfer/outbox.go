@@ -72,11 +72,11 @@ func (o *outbox) put(now time.Time, k outKey, bodies func(now time.Time) []any) 
 }
 
 func (o *outbox) send(now time.Time, p *pending, pause time.Duration) []Effect {
-	p.due, p.pause = now.Add(pause), min(2*pause, o.most)
 	var out []Effect
 	for _, body := range p.bodies(now) {
 		out = append(out, Send{To: p.to, Body: body})
 	}
+	p.due, p.pause = now.Add(pause*time.Duration(1+len(out)/partsPerPause)), min(2*pause, o.most)
 	return out
 }
 

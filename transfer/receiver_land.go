@@ -146,11 +146,16 @@ func (r *Receiver) onExcusedAck(w *writer, a *messages.ExcusedAck) {
 	}
 }
 
-// onAnswer fails the room if an unfinished writer's Answer carries a failed outcome. It
-// ignores any other Answer.
+// onAnswer fails the room if an unfinished writer's Answer carries a failed outcome, or
+// refuses the number of the grant's parts. It ignores any other Answer.
 func (r *Receiver) onAnswer(w *writer, a *messages.Answer) {
-	if o := a.GetOutcome(); o != nil && !o.GetComplete() && w.named && !w.isDone {
+	switch o := a.GetOutcome(); {
+	case !w.named || w.isDone:
+	case o != nil && !o.GetComplete():
 		r.refusedBy(cleanCause(o.GetCause(), w.engine))
+	case a.GetField() == "parts" && a.GetGot() == fmt.Sprint(r.parts()):
+		r.refusedBy(r.causeOf(messages.CauseKind_CAUSE_NO_CAPACITY,
+			"the pages of the room need a grant in %d parts, but writer %s accepts %.32s: upgrade its node, or raise its GrantParts", r.parts(), w.engine, a.GetWant()))
 	}
 }
 

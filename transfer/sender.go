@@ -55,6 +55,7 @@ type Sender struct {
 	answerIn   time.Duration // the timeout from which answerBy was set, for error texts
 	chunkBy    deadline      // for the first chunk; starts with the first grant
 	progressBy deadline      // for the next byte to arrive, while writes are pending
+	plannedAt  deadline      // due at once after a long plan, whose time must not count against progressBy
 }
 
 var _ Machine = (*Sender)(nil)
@@ -87,7 +88,7 @@ func (s *Sender) State() string { return s.state.String() }
 
 // Deadline implements Machine.
 func (s *Sender) Deadline() time.Time {
-	at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.progressBy.at)
+	at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.progressBy.at, s.plannedAt.at)
 	for _, t := range s.targets {
 		at = earliest(at, t.retryAt.at)
 	}
@@ -100,6 +101,10 @@ func (s *Sender) Step(now time.Time, ev Event) []Effect {
 		return nil
 	}
 	s.now = now
+	if s.plannedAt.isSet() {
+		s.plannedAt.clear()
+		s.progressBy.clear() // watchProgress starts it again
+	}
 	switch ev := ev.(type) {
 	case Received:
 		s.onReceived(ev)

@@ -35,6 +35,7 @@ type write struct {
 
 // plan turns chunks into writes, in order, for every receiver that has granted.
 func (s *Sender) plan() {
+	tokens := uint64(0)
 	for _, t := range s.targets {
 		for t.state == granted && t.next < len(s.chunks) {
 			c := &s.chunks[t.next]
@@ -51,6 +52,10 @@ func (s *Sender) plan() {
 			}
 			if !s.absoluteBy.isSet() {
 				s.absoluteBy.set(s.now.Add(s.limits.writing(t.length)))
+			}
+			tokens += c.To - c.From
+			if tokens >= longPlan {
+				s.plannedAt.set(s.now)
 			}
 			s.sum(t, chunk)
 			if t.next++; s.merges(t) {

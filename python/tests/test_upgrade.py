@@ -18,8 +18,9 @@ from conftest import ELEMENTS, HEADS, LAYERS, MODEL, PAGES, TOKENS, Node, Side, 
 from kvferry import AttachError, Pages, Prefill, State
 from kvferry.device import Cache, DeviceEngine
 from kvferry.node import program
+from test_long_prompt import SHAPE
 from test_ring import Side as RingSide
-from test_ring import move
+from test_ring import begin, move
 
 FIRST, LAST = "cb2fc34", "ca8be02a"  # releases 0.1.0 and 0.3.0
 with_each_release = pytest.mark.parametrize("release", [FIRST, LAST], indirect=True)
@@ -111,6 +112,15 @@ def test_caches_move_through_the_rings_of_an_old_and_a_new_node(nodes, step):
     prefill, decode = (RingSide(node, role, 0) for node, role in zip(nodes[::step], ("prefill", "decode"), strict=True))
     with prefill.engine, decode.engine:
         move([prefill], [decode], 101, prefix=7)
+
+
+@with_the_last_release
+@pytest.mark.parametrize("step", [1, -1], ids=["old prefill", "old decode"])
+def test_a_grant_that_is_too_long_for_an_old_node_fails_on_both_sides(nodes, step):
+    prefill, decode = (RingSide(node, role, 0, **SHAPE) for node, role in zip(nodes[::step], ("prefill", "decode"), strict=True))
+    with prefill.engine, decode.engine:
+        for room in begin([prefill], [decode], SHAPE["pages"]):
+            assert room.wait(30) and room.cause.kind == "no-capacity" and "256" in room.cause.text, room
 
 
 @pytest.mark.parametrize(("old_role", "new_role"), [("prefill", "decode"), ("decode", "prefill")])

@@ -17,6 +17,7 @@ func TestASaturatedLinkFailsNothing(t *testing.T) {
 	t.Parallel()
 	s := newSegment(t, 3)
 	start := func(i int, name string, prefill bool) *driven {
+		_ = s.ip("-n", s.names[i], "route", "change", "10.232.0.0/24", "dev", "eth0", "congctl", "cubic") // unlike bbr, it fills queues
 		return drive(t, s.names[i], name, prefill, kv.Deployment{Model: harness.ModelOf(1, 8, 1024), PageTokens: 16, Layout: kv.NHD}, 128,
 			"--bind", s.addresses[i]+":7946", "--join", s.addresses[0]+":7946", "--providers", "tcp")
 	}
