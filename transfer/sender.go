@@ -88,7 +88,8 @@ func (s *Sender) State() string { return s.state.String() }
 
 // Deadline implements Machine.
 func (s *Sender) Deadline() time.Time {
-	at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.progressBy.at, s.plannedAt.at)
+	at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.progressBy.at)
+	at = earliest(at, s.plannedAt.at)
 	for _, t := range s.targets {
 		at = earliest(at, t.retryAt.at)
 	}
