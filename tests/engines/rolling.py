@@ -1,4 +1,4 @@
-"""Tests a rolling update from the last release to the working tree, behind one router."""
+"""Tests a rolling update from a release to the working tree, behind one router."""
 
 from __future__ import annotations
 
@@ -27,8 +27,10 @@ from .report import Skip
 from .requests import Answer, get, post
 from .verdicts import counted
 
-# The first commit whose servers work with later ones. python/tests/test_agreement.py has its values.
-RELEASE = "6aff6d24"
+# The last release, 0.3.0.
+RELEASE = "ca8be02a"
+# Release 0.2.0, the first whose servers work with later ones. python/tests/test_agreement.py has its values. Its servers cannot sum.
+OLDEST = "6aff6d24"
 # The prompts that are sent at once. They end near the boundaries of pages, and the longest have several chunks.
 LENGTHS = (5, 16, 17, 33, 64, 200, 333, 700)
 # Each pair of servers must move this many caches in each state of the update.
@@ -62,10 +64,11 @@ class Engine(Protocol):
         """Tries what else must work between an old server and a new one."""
 
 
-def run(lab: Workplace, engine: Engine) -> str:
+def run(lab: Workplace, engine: Engine, release: str = RELEASE) -> str:
     """Adds a new pair to an old one, and then takes the old servers out one at a time. No request may fail or lose its cache."""
-    lab.verdicts.expect("unchecked")  # the old servers cannot sum
-    sites = {"old": install_release(lab), "new": lab.site}
+    unchecked = {"unchecked"} if release == OLDEST else set()
+    lab.verdicts.expect(*unchecked)
+    sites = {"old": install_release(lab, release), "new": lab.site}
     fleet: dict[str, dict[str, Any]] = {"old": {}, "new": {}}
 
     def start(age: str) -> None:
@@ -73,7 +76,7 @@ def run(lab: Workplace, engine: Engine) -> str:
         path = [str(sites[age]) if folder == str(lab.site) else folder for folder in variables["PYTHONPATH"].split(":")]
         engine.start(age, variables | {"PYTHONPATH": ":".join(path)}, fleet[age])
         for server in fleet[age].values():
-            _check_package(server, sites[age], RELEASE if age == "old" else "")
+            _check_package(server, sites[age], release if age == "old" else "")
 
     try:
         start("old")
@@ -92,8 +95,9 @@ def run(lab: Workplace, engine: Engine) -> str:
             for role in ROLES:
                 update.retire(f"old {role}")
                 update.serve()
-            assert _verified(fleet["new"]["decode"]) == {"equal", "unchecked"}, "want only the rooms of the new pair verified"
-            return update.summary()
+            got, want = _verified(fleet["new"]["decode"]), {"equal", *unchecked}
+            assert got == want, f"the results of verification: got {got}, want {want}"
+            return update.summary(release)
     except Exception:
         for server in [server for pair in fleet.values() for server in pair.values()]:
             print(f"--- {server.process.log}\n{server.process.tail()}")
@@ -103,14 +107,14 @@ def run(lab: Workplace, engine: Engine) -> str:
             servers.stop(pair)
 
 
-def install_release(lab: Workplace) -> Path:
-    """Builds the package of RELEASE, with its own program, and returns the folder that has it. Raises Skip."""
-    archive = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=False)
+def install_release(lab: Workplace, release: str) -> Path:
+    """Builds the package of a commit, with its own program, and returns the folder that has it. Raises Skip."""
+    archive = subprocess.run(["git", "archive", release], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
-        raise Skip(f"this checkout lacks the commit {RELEASE}")
+        raise Skip(f"this checkout lacks the commit {release}")
     source, site = lab.scratch(), lab.scratch() / "site"
     subprocess.run(["tar", "x"], input=archive.stdout, cwd=source, check=True)
-    (source / "python" / "wheel" / "COMMIT").write_text(RELEASE)  # as in an sdist
+    (source / "python" / "wheel" / "COMMIT").write_text(release)  # as in an sdist
     environment.install(Path(sys.executable), source, site)
     return site
 
@@ -189,9 +193,9 @@ class _Update:
         yield
         self._beside += sum(self._moved().values()) - before
 
-    def summary(self) -> str:
+    def summary(self, release: str) -> str:
         """Returns the outcome of the whole update."""
-        return f"{self._asked} of {self._asked} answers are right, from {RELEASE} on; caches: {_listed(self._moved())}"
+        return f"{self._asked} of {self._asked} answers are right, from {release} on; caches: {_listed(self._moved())}"
 
     @contextlib.contextmanager
     def _requests(self) -> Iterator[None]:

@@ -97,6 +97,7 @@ CHECKS = (
     Check("dynamo", platforms.dynamo),
     Check("llm-d", platforms.llm_d),
     Check("rolling", rolling.update),
+    Check("rolling-0.2.0", rolling.from_oldest),
     Check("hybrids", hybrids),
     Check("router", traffic.router),
     Check("control", traffic.control),

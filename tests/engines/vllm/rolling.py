@@ -12,10 +12,15 @@ from .lab import Lab
 from .servers import GREEDY, KVFERRY, Pair, Role, Server, launch
 
 
-def update(lab: Lab) -> str:
-    """Servers with the last release's package and with this one work together, both ways."""
+def update(lab: Lab, release: str = rolling.RELEASE) -> str:
+    """Servers with a release's package and with this one work together, both ways."""
     lab.stop()
-    return rolling.run(lab, _VLLM(lab))
+    return rolling.run(lab, _VLLM(lab), release)
+
+
+def from_oldest(lab: Lab) -> str:
+    """The same holds for the oldest release that works with later ones."""
+    return update(lab, rolling.OLDEST)
 
 
 class _VLLM:
@@ -51,5 +56,5 @@ class _VLLM:
         return GREEDY | {"prompt": list(prompt)}
 
     def mixed(self, prefill: Server, decode: Server) -> None:
-        """An image gets its cache, although only one side has a portable hash."""
+        """An image gets its cache, even if only one side has a portable hash."""
         media.check(Pair(prefill, decode), next(self._colors))
