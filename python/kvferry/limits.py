@@ -269,11 +269,6 @@ VLLM_UNROUTED_REQUESTS = 20
 SGLANG_ALONE_SECONDS = 20.0
 SGLANG_GREET_SECONDS = 1.0
 
-# The interval between the rolls of an HTTP server, which the node expects. An event loop that is later than ROLL_LATE_SECONDS
-# may not have read all requests, and sends none. The roll of one of several such processes lasts until its next one is overdue.
-ROLL_SECONDS = 1.0
-ROLL_LATE_SECONDS = 0.5
-
 # Linux's bound for the path of a file.
 PATH_BYTES = 4096
 

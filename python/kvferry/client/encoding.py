@@ -260,10 +260,6 @@ def expect(room: int, prefill: Prefill, limit: float) -> Any:
     return ToNode(expect={"room": _room(room), "prefill": _prefill(prefill), "limit_ms": _limit(limit)})
 
 
-def roll(rooms: Iterable[int]) -> Any:
-    return ToNode(roll={"rooms": [room for room in rooms if isinstance(room, int) and 0 < room <= _U64]})
-
-
 def goodbye() -> Any:
     return ToNode(goodbye={})
 

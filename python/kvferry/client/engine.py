@@ -176,7 +176,8 @@ class Engine:
         starved_lease: takes the place of `lease` while the engine is `starved`.
         wait: seconds that the room waits for decode's pages before its last chunk, if that is less than `limit`.
         portable_hash: compared in place of `hash` if both sides give one. It lets an engine change its hash during a rolling update.
-        concurrent: the router has sent the request to both sides at once, so the room fails if the other side's `roll` lacks it.
+        concurrent: the router has sent the request to both sides at once. The room then fails if another prefill server than the
+            named one has the request.
         """
         return self._begin(
             number,
@@ -264,12 +265,7 @@ class Engine:
             log.warning("cannot expect room %s: %s", number, e)
 
     def roll(self, numbers: Iterable[int]) -> None:
-        """Lists the rooms of all requests that the whole server has now, also those that are queued or still load their media.
-
-        Call it every second on the server's first rank, but not while requests may wait where the server cannot see them.
-        The other side fails a concurrent room that is missing for 5 s. Without these calls, such a room waits for its limit.
-        """
-        self._link.hint(encoding.roll(numbers), "roll")
+        """Does nothing. Deprecated: a request that the other server lacks may yet arrive there, so it waits for its limit."""
 
     def starved(self, now: bool) -> None:
         """Says whether the engine cannot admit a request for lack of pages. It may be called in every step. (prefill)

@@ -407,10 +407,8 @@ REFUSALS = Feature(
         *members(_SCHEDULER, "FINISH_ABORT", "message status_code"),
         *_request("bootstrap_port to_finish finished_reason"),
         *takes(_UTILS, "prepare_abort", "error_message status_code"),
-        *takes(_TOKENIZER, "TokenizerManager.generate_request", "request"),
-        *_flags("Serving", "tokenizer_worker_num"),
     ],
-    otherwise="a request that one server refuses or never gets waits at the other until its time-out",
+    otherwise="a request that one server refuses waits at the other until its time-out",
 )
 MEDIA = Feature(
     "comparing media as the client sent them",

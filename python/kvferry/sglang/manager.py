@@ -23,7 +23,7 @@ from ..plugin import identity, weights
 from ..plugin.drought import Drought
 from ..plugin.unsupported import UnsupportedError
 from ..room import Prefill
-from . import checksums, features, flags, network, reach, recompute, roll, usage, versions
+from . import checksums, features, flags, network, reach, recompute, usage, versions
 from .cache import kinds, layout, listed
 from .cache.pages import Places
 from .cache.part import Part, Pools
@@ -66,7 +66,6 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         waits = envs.SGLANG_DISAGGREGATION_BOOTSTRAP_TIMEOUT if self.prefill else envs.SGLANG_DISAGGREGATION_WAITING_TIMEOUT
         # As with SGLang's backends, prefill's limit is for the wait for decode's pages, and decode's for all that follows.
         self.limit = float(waits.get())
-        self._rolls: roll.Rolls | None = None
         self._alone: tuple[Mapping[str, Pair] | None, bool] = None, True  # the pairs, and whether all have gone
         # Receivers whose pages the node may write, by room. If a client gives two requests the same room, the node
         # refuses one of them. Even the refused request keeps its pages until the node reports that its room is quiet.
@@ -86,8 +85,6 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         rank, size = place.rank, place.size
         self._first = not (rank.tp or rank.cp or rank.pp)
         self.drought = Drought() if self._first else None
-        if rank == Rank() and features.verdict().has(features.REFUSALS):
-            self._rolls = roll.Rolls(arguments.tokenizer_worker_num)
         if rank == Rank() and arguments.elastic_ep_backend:
             log.warning("with elastic expert parallelism, a lost rank ends all pairs of this server: no cache moves until the rank is back")
         if (device := queue.metadata_buffers.output_ids.device).type != "cpu":  # `Rows` would crash the process
@@ -191,13 +188,9 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             self._alone = pairs, all(map(is_gone, pairs.values()))
         return self._alone[1]
 
-    def call_roll(self, process: int, made: float, rooms: list[int], named: list[tuple[str, int]]) -> None:
-        """Takes the roll of an HTTP process. named: the prefill servers of its new requests."""
-        if self._rolls is None:
-            return
-        if (everything := self._rolls.add(process, rooms, made, time.monotonic())) is not None:
-            self.engine.roll(everything)
-        for host, port in () if self.prefill else named:
+    def greet_early(self, host: str, port: int) -> None:
+        """Has decode's node join the prefill server of a request that is still in the HTTP server."""
+        if not self.prefill:
             # Not the request's own number: prefill would wait for this rank, and another data-parallel rank may get the request.
             self.greet(secrets.randbits(63) | 1, network.prefill_at(NetworkAddress(host, port).to_host_port_str()))
 

@@ -12,6 +12,7 @@ import functools
 import json
 import logging
 import re
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -20,12 +21,12 @@ from typing import Any
 from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 
 from .. import limits
-from . import features, roll
+from . import features
 
 log = logging.getLogger("kvferry")
 
 _NO_REQUEST = "kvferry-refusal"
-_ROLL = "kvferry-roll"
+_GREETING = "kvferry-greeting"
 # The other side's refusal, and the causes of a room whose number the request should not have had.
 _CLIENT_ERROR = re.compile(r"refused by (?:prefill|decode) with status 4\d\d: |a room number is used once|number: got -?\d+, want 1 to")
 
@@ -58,8 +59,8 @@ def of_body(body: Any, status: int, message: str) -> list[Refusal]:
     return [Refusal(*entry, status, message[: limits.REFUSAL_CHARACTERS]) for entry in _entries(body)]
 
 
-def _entries(body: Any) -> list[roll.Entry]:
-    """Returns the rooms that an HTTP request names. A batch has a list in some or all of its fields."""
+def _entries(body: Any) -> list[tuple[Any, Any, Any]]:
+    """Returns the room, host and port of each prompt of an HTTP request. A batch has a list in some or all of its fields."""
     rooms, hosts, ports = (getattr(body, name, None) for name in ("bootstrap_room", "bootstrap_host", "bootstrap_port"))
     rooms = rooms if isinstance(rooms, list) else [rooms]
     hosts, ports = (field if isinstance(field, list) else [field] * len(rooms) for field in (hosts, ports))
@@ -72,21 +73,16 @@ def _entries(body: Any) -> list[roll.Entry]:
 
 # Hooks in the HTTP server's process.
 
-_caller = roll.Caller(_entries)
-
 
 async def generate_request(original: Callable[..., Any], tokenizer: Any, obj: Any, *args: Any, **options: Any) -> AsyncIterator[Any]:
     """Reports a request that ends with an error, such as a prompt that is too long. A stream gets some errors as its last part."""
-    # A program that embeds SGLang, such as Dynamo, passes no HTTP request. It may queue requests where no roll can see them.
-    if (args[0] if args else options.get("request")) is not None:
-        _caller.start(functools.partial(_tell_scheduler, tokenizer, _ROLL))
+    _arrive(tokenizer, obj)
     try:
-        with _caller.holding(obj):
-            async with contextlib.aclosing(original(tokenizer, obj, *args, **options)) as responses:
-                async for response in responses:
-                    if reason := _error_of(response):
-                        _report(tokenizer, obj, reason["status_code"], str(reason.get("message")))
-                    yield response
+        async with contextlib.aclosing(original(tokenizer, obj, *args, **options)) as responses:
+            async for response in responses:
+                if reason := _error_of(response):
+                    _report(tokenizer, obj, reason["status_code"], str(reason.get("message")))
+                yield response
     except Exception as error:
         usual = HTTPStatus.BAD_REQUEST if isinstance(error, ValueError) else HTTPStatus.INTERNAL_SERVER_ERROR
         _report(tokenizer, obj, getattr(error, "status_code", usual), str(error))
@@ -104,11 +100,25 @@ async def handle_batch(original: Callable[..., Any], tokenizer: Any, obj: Any, *
 
 async def handle_request(original: Callable[..., Awaitable[Any]], serving: Any, request: Any, *args: Any, **options: Any) -> Any:
     """Reports a request that the OpenAI API rejects. It checks some limits before `generate_request`."""
-    with _caller.holding(request):
-        response = await original(serving, request, *args, **options)
+    _arrive(serving.tokenizer_manager, request)
+    response = await original(serving, request, *args, **options)
     if HTTPStatus.BAD_REQUEST <= (status := getattr(response, "status_code", 0)) < HTTPStatus.INTERNAL_SERVER_ERROR:
         _report(serving.tokenizer_manager, request, status, bytes(response.body).decode(errors="replace"))
     return response
+
+
+def _arrive(tokenizer: Any, body: Any) -> None:
+    """Has decode join a new request's prefill server, which waits only briefly for a first contact. The media may load for longer."""
+    with contextlib.suppress(Exception):  # SGLang rejects a malformed request itself
+        for _, host, port in _entries(body):
+            if port is not None:
+                _greet(tokenizer, host, port, time.monotonic() // limits.SGLANG_GREET_SECONDS)
+
+
+@functools.lru_cache
+def _greet(tokenizer: Any, host: str, port: int, period: float) -> None:
+    """Names a prefill server to the scheduler. The cache drops further calls in the same period."""
+    _tell_scheduler(tokenizer, _GREETING, json.dumps([host, port]))
 
 
 def _error_of(response: Any) -> dict[str, Any] | None:
@@ -133,12 +143,12 @@ def _tell_scheduler(tokenizer: Any, kind: str, text: str) -> None:
 
 
 def abort_request(original: Callable[..., Any], scheduler: Any, recv_req: Any, *args: Any, **options: Any) -> Any:
-    """Passes the HTTP server's refusals and rolls to the node."""
-    if recv_req.rid not in (_NO_REQUEST, _ROLL) or not recv_req.abort_message:
+    """Passes the HTTP server's refusals and greetings to the node."""
+    if recv_req.rid not in (_NO_REQUEST, _GREETING) or not recv_req.abort_message:
         return original(scheduler, recv_req, *args, **options)
     try:
-        if recv_req.rid == _ROLL:
-            scheduler.kvferry.call_roll(**json.loads(recv_req.abort_message))
+        if recv_req.rid == _GREETING:
+            scheduler.kvferry.greet_early(*json.loads(recv_req.abort_message))
         else:
             for fields in json.loads(recv_req.abort_message):
                 scheduler.kvferry.refuse(Refusal(**fields))

@@ -44,7 +44,6 @@ class Server:
         server = SimpleNamespace(
             host="127.0.0.1", port=port, served_model_name=None, model_path=path, nnodes=1, disaggregation_decode_enable_radix_cache=False,
             revision=None, download_dir=None, weight_version="default", enable_memory_saver=False, disaggregation_enable_kv_checksum=False,
-            tokenizer_worker_num=1,
             elastic_ep_backend=None,
         )  # fmt: skip
         self.manager = Manager(arguments, mode, server)
