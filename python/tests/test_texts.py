@@ -44,7 +44,7 @@ KEY = "this node contacts no address from a request: give all servers the same K
 @pytest.mark.parametrize(
     ("kind", "text", "want"),
     [
-        ("aborted", "prefill gave the request up", "prefill gave the request up"),
+        ("aborted", "decode dropped the request", "decode dropped the request"),
         ("declined", f"refused by prefill with status 400: {ODD}", f"refused by prefill with status 400: {ESCAPED}"),
         ("declined", f"there is no KVFerry node at /tmp/kvferry-0/{P}.sock: gone", "there is no KVFerry node: gone"),
         ("aborted", "prefill at [fd00::1]:80 did not compute its cache again", "prefill did not compute its cache again"),

@@ -7,6 +7,9 @@ import re
 from ..printable import printable
 from ..room import Cause
 
+# By role, the reason that the nodes pass on when a client aborts a request. Servers of earlier releases look for these words too.
+ABORTS = {role: f"{role} gave the request up" for role in ("prefill", "decode")}
+
 # The kinds whose texts say what is wrong with the request or the deployment. Other texts tell only where and when.
 _TELLING = "aborted", "declined", "superseded", "prompt-differs", "not-paired", "protocol", "bad-call"
 
@@ -42,6 +45,14 @@ def for_client(cause: Cause, instance: str, role: str) -> str:
         remedies = [clause for clause in cause.text.split("; ") if "KVFERRY_" in clause or "the router" in clause]
         text = "; ".join([_SUMMARIES.get(cause.kind, _ANY_SUMMARY), *(without_names(one, instance, role) for one in remedies)])
     return f"{text} [{cause.kind}]"
+
+
+def for_abort(reasons: str, role: str) -> str:
+    """Returns the words with which SGLang's own backends answer an abort, or "" if the reasons name none. role: of this server."""
+    aborted = [one for one, reason in ABORTS.items() if reason in reasons]
+    if role == "prefill" and aborted == ["decode"]:
+        return "Aborted by decode-side abort notification."
+    return "Aborted by AbortReq." if aborted else ""
 
 
 def without_names(text: str, instance: str, role: str) -> str:

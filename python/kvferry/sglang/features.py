@@ -399,9 +399,9 @@ REFUSALS = Feature(
     "passing on refusals",
     [
         *members(_TOKENIZER, "TokenizerManager", "generate_request _dispatch_to_scheduler"),
-        *uses(_TOKENIZER, "TokenizerManager", "meta_info finish_reason status_code message"),
+        *uses(_TOKENIZER, "TokenizerManager", "meta_info finish_reason status_code message id type abort"),
         *members("sglang.srt.entrypoints.openai.serving_base", "OpenAIServingBase", "handle_request tokenizer_manager"),
-        *members(_MESSAGES, "GenerateReqInput", "bootstrap_room bootstrap_host bootstrap_port"),
+        *members(_MESSAGES, "GenerateReqInput", "bootstrap_room bootstrap_host bootstrap_port rid __getitem__"),
         *members(_MESSAGES, "AbortReq", "rid abort_message"),
         *members(_SCHEDULER, "Scheduler", "abort_request"),
         *members(_SCHEDULER, "FINISH_ABORT", "message status_code"),

@@ -150,7 +150,7 @@ def _bind(queue: Any, request: Any, side: Any) -> None:
         return
     try:
         if side is None:
-            if features.verdict().has(features.REFUSALS):
+            if features.verdict().has(features.REFUSALS) and not refusals.may_return(request):
                 queue.kv_manager.refuse(refusals.of_request(request))
         elif side.retracted and (obstacle := recompute.obstacle(request)):
             side.give_up(obstacle)

@@ -9,12 +9,12 @@ from typing import Any
 
 from .. import limits
 from ..room import State
-from . import network, recompute
+from . import network, recompute, refusals
 from .checksums import Span
 from .interface import BaseKVReceiver
 from .manager import Manager
 from .prompt import Prompt
-from .side import DECODE_ABORTS, FAILED, SUCCESS, TRANSFERRING, WAITING, Side, guarded
+from .side import FAILED, SUCCESS, TRANSFERRING, WAITING, Side, guarded
 
 
 class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
@@ -118,20 +118,13 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         self._decline(reason)
 
     def abort(self) -> None:
-        self.give_up(DECODE_ABORTS)
+        super().abort()
         self.abort_notified = True
 
     def ensure_abort_notified(self, *, force_arm: bool = False) -> None:
         """Aborts the room if it is still open, so that it becomes quiet."""
         self.give_up("another rank failed")
         self.abort_notified = True
-
-    def failure_exception(self) -> None:
-        """Raises like `Side.failure_exception`. If another rank has failed, it first waits for the node to pass on the cause."""
-        until = time.monotonic() + limits.CAUSE_SECONDS
-        while self.room is not None and self.room.state < State.COMPLETE and not self.given_up and time.monotonic() < until:
-            time.sleep(0.001)
-        super().failure_exception()
 
     def clear(self) -> None:
         """Forgets the request. SGLang may call this twice, or without having called `send_metadata`."""
@@ -148,8 +141,8 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
             self.kv_mgr.receivers.pop(self.number, None)
 
     def _decline(self, reason: str) -> None:
-        """Declines the request if no room was opened, so that prefill does not wait."""
-        if self.room is None and not self._declined:
+        """Declines the request if no room was opened, so that prefill does not wait. That uses up the room's number."""
+        if self.room is None and not self._declined and not refusals.may_return(self._request):
             self._declined = True
             self.kv_mgr.engine.decline(self.number, self._prefill, reason)
 

@@ -1,11 +1,13 @@
-"""Fails a request on both sides at once if one server refuses it.
+"""Fails a request on both sides if one server refuses it, or if it is aborted before it reaches the scheduler.
 
 A router sends each request to both servers. Their limits may differ, and the side that accepts would wait until its time-out.
 The HTTP server has no node, so it passes its refusals to the scheduler inside a message that aborts no request.
+It also holds back each refusal that a router may retry, including the scheduler's, because it sees the retry first.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import dataclasses
 import functools
@@ -21,7 +23,8 @@ from typing import Any
 from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 
 from .. import limits
-from . import features
+from ..plugin.retries import Retries, is_final
+from . import causes, features
 
 log = logging.getLogger("kvferry")
 
@@ -38,25 +41,27 @@ class Refusal:
     room: int
     host: str  # with the port, prefill's address as the request gives it
     port: int | None
-    status: int
+    status: int | None  # None: the request is aborted
     message: str
 
     def text(self, role: str) -> str:
         """Returns the reason that the other side gets."""
+        if self.status is None:
+            return f"{causes.ABORTS[role]}: {self.message}"
         return f"refused by {role} with status {self.status}: {self.message}"
 
 
 def of_request(request: Any) -> Refusal:
     """Returns the refusal of a request that the scheduler did not queue."""
     reason = request.to_finish or request.finished_reason
-    status = getattr(reason, "status_code", None) or HTTPStatus.INTERNAL_SERVER_ERROR
-    message = getattr(reason, "message", None) or "no reason"
-    return Refusal(request.bootstrap_room, request.bootstrap_host, request.bootstrap_port, int(status), message)
+    status, message = getattr(reason, "status_code", None), getattr(reason, "message", None) or "no reason"
+    return Refusal(request.bootstrap_room, request.bootstrap_host, request.bootstrap_port, status and int(status), message)
 
 
-def of_body(body: Any, status: int, message: str) -> list[Refusal]:
-    """Returns a refusal for each room that an HTTP request names."""
-    return [Refusal(*entry, status, message[: limits.REFUSAL_CHARACTERS]) for entry in _entries(body)]
+def may_return(request: Any) -> bool:
+    """Reports whether the scheduler has refused a request with a status after which a router may send it again."""
+    status = of_request(request).status if request is not None and features.verdict().has(features.REFUSALS) else None
+    return status is not None and not is_final(status)
 
 
 def _entries(body: Any) -> list[tuple[Any, Any, Any]]:
@@ -73,16 +78,21 @@ def _entries(body: Any) -> list[tuple[Any, Any, Any]]:
 
 # Hooks in the HTTP server's process.
 
+_retries = Retries()  # by the first room of a request: SGLang numbers the other rooms of a batch only after its arrival
+
 
 async def generate_request(original: Callable[..., Any], tokenizer: Any, obj: Any, *args: Any, **options: Any) -> AsyncIterator[Any]:
-    """Reports a request that ends with an error, such as a prompt that is too long. A stream gets some errors as its last part."""
+    """Reports a request that ends with an error, such as a prompt that is too long, or with an abort."""
     _arrive(tokenizer, obj)
     try:
         async with contextlib.aclosing(original(tokenizer, obj, *args, **options)) as responses:
             async for response in responses:
-                if reason := _error_of(response):
-                    _report(tokenizer, obj, reason["status_code"], str(reason.get("message")))
+                for part in response if isinstance(response, list) else [response]:
+                    _check_part(tokenizer, obj, part)
                 yield response
+    except asyncio.CancelledError:
+        _report(tokenizer, obj, None, "its client has left")
+        raise
     except Exception as error:
         usual = HTTPStatus.BAD_REQUEST if isinstance(error, ValueError) else HTTPStatus.INTERNAL_SERVER_ERROR
         _report(tokenizer, obj, getattr(error, "status_code", usual), str(error))
@@ -102,15 +112,19 @@ async def handle_request(original: Callable[..., Awaitable[Any]], serving: Any, 
     """Reports a request that the OpenAI API rejects. It checks some limits before `generate_request`."""
     _arrive(serving.tokenizer_manager, request)
     response = await original(serving, request, *args, **options)
-    if HTTPStatus.BAD_REQUEST <= (status := getattr(response, "status_code", 0)) < HTTPStatus.INTERNAL_SERVER_ERROR:
+    if (status := getattr(response, "status_code", 0)) >= HTTPStatus.BAD_REQUEST:
         _report(serving.tokenizer_manager, request, status, bytes(response.body).decode(errors="replace"))
     return response
 
 
 def _arrive(tokenizer: Any, body: Any) -> None:
-    """Has decode join a new request's prefill server, which waits only briefly for a first contact. The media may load for longer."""
+    """Withdraws the refusal of an earlier attempt, and has decode join the request's prefill server.
+
+    Prefill waits only briefly for a first contact, and the request's media may load for longer.
+    """
     with contextlib.suppress(Exception):  # SGLang rejects a malformed request itself
-        for _, host, port in _entries(body):
+        for room, host, port in _entries(body):
+            _retries.arrived(room)
             if port is not None:
                 _greet(tokenizer, host, port, time.monotonic() // limits.SGLANG_GREET_SECONDS)
 
@@ -121,16 +135,26 @@ def _greet(tokenizer: Any, host: str, port: int, period: float) -> None:
     _tell_scheduler(tokenizer, _GREETING, json.dumps([host, port]))
 
 
-def _error_of(response: Any) -> dict[str, Any] | None:
-    """Returns the reason with which a part of a stream ends its request, if that is an error."""
-    reason = response.get("meta_info", {}).get("finish_reason") if isinstance(response, dict) else None
-    return reason if isinstance(reason, dict) and reason.get("status_code") else None
+def _check_part(tokenizer: Any, body: Any, part: Any) -> None:
+    """Reports the part of an answer that ends a prompt early. An error ends the whole batch, and an abort only its own prompt."""
+    about = part.get("meta_info", {}) if isinstance(part, dict) else {}
+    reason = about.get("finish_reason")
+    if not isinstance(reason, dict):
+        return
+    if status := reason.get("status_code"):
+        _report(tokenizer, body, status, str(reason.get("message")))
+    elif reason.get("type") == "abort":
+        with contextlib.suppress(ValueError):  # a further sample of a prompt has an ID of its own, and no room
+            aborted = body[body.rid.index(about.get("id"))] if isinstance(body.rid, list) else body
+            _report(tokenizer, aborted, None, str(reason.get("message")))
 
 
 def _report(tokenizer: Any, body: Any, status: Any, message: str) -> None:
+    """Refuses each room that an HTTP request names. status: None for an abort."""
     try:
-        if refusals := of_body(body, int(status), message):
-            _tell_scheduler(tokenizer, _NO_REQUEST, json.dumps([dataclasses.asdict(refusal) for refusal in refusals]))
+        if refusals := [Refusal(*entry, status and int(status), message[: limits.REFUSAL_CHARACTERS]) for entry in _entries(body)]:
+            tell = functools.partial(_tell_scheduler, tokenizer, _NO_REQUEST, json.dumps([dataclasses.asdict(one) for one in refusals]))
+            _retries.refused(refusals[0].room, status or HTTPStatus.BAD_REQUEST, tell)  # an abort is final
     except Exception:  # the client must get the original error
         log.exception("failed to notify the other side of a refused request")
 

@@ -18,7 +18,7 @@ from .checksums import Span
 from .interface import BaseKVSender, KVTransferMetric
 from .manager import Manager
 from .prompt import Prompt
-from .side import BOOTSTRAPPING, DECODE_ABORTS, FAILED, SUCCESS, TRANSFERRING, WAITING, Side, guarded
+from .side import BOOTSTRAPPING, FAILED, SUCCESS, TRANSFERRING, WAITING, Side, guarded
 
 log = logging.getLogger("kvferry")
 
@@ -42,7 +42,6 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
         self._row = -1  # the metadata row; set by `init`
         self._pages = 0  # pages sent so far
         self._opened = time.monotonic()
-        self._aborted = False  # by SGLang
         self._last_sent = False
         self._span: Span | None = None  # if SGLang sums the cache
 
@@ -144,14 +143,9 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
         windows, slot = places.state(states, numbers, self._length)
         engine.chunk(room, self._length, pages + windows, slot=slot, last=True, value=value, after=after)
 
-    def abort(self) -> None:
-        self._aborted = self._aborted or self.poll() != FAILED
-        self.give_up("prefill gave the request up")
-
     def failed_by_requested_abort(self) -> bool:
         """Reports whether a client of either server has aborted the request. SGLang then counts no failed transfer."""
-        cause = self.room.cause if self.room is not None else None
-        return self._aborted or (cause is not None and cause.kind == "aborted" and DECODE_ABORTS in cause.text)
+        return bool(self.abort_words())
 
     def failure_exception(self) -> None:
         """Raises like `Side.failure_exception`, but only when SGLang may reclaim the pages.

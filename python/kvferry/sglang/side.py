@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import functools
 import logging
+import time
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
+from .. import limits
 from ..room import Room, State
 from . import causes
 from .interface import KVPoll
@@ -22,8 +24,6 @@ log = logging.getLogger("kvferry")
 FAILED, BOOTSTRAPPING, WAITING, TRANSFERRING, SUCCESS = map(
     int, (KVPoll.Failed, KVPoll.Bootstrapping, KVPoll.WaitingForInput, KVPoll.Transferring, KVPoll.Success)
 )
-# The reason of an abort that a client of decode has asked for.
-DECODE_ABORTS = "decode gave the request up"
 
 Call = TypeVar("Call", bound=Callable[..., None])
 
@@ -66,14 +66,30 @@ class Side:
             if self.room is not None:
                 self.kv_mgr.engine.abort(self.room, reason)
 
+    def abort(self) -> None:
+        self.give_up(causes.ABORTS[self.kv_mgr.role])
+
+    def abort_words(self) -> str:
+        """Returns SGLang's own words if a client of either server has aborted the request, and otherwise nothing."""
+        cause = self.room.cause if self.room is not None else None
+        return causes.for_abort(f"{self.given_up} {cause.text if cause else ''}", self.kv_mgr.role)
+
     def clear(self) -> None:
         """Forgets the request."""
         self.kv_mgr.sides.discard(self)
 
     def failure_exception(self) -> None:
-        """Raises a TransferError with the cause of the failure for the client, and logs the whole cause."""
+        """Raises a TransferError with the cause of the failure for the client, and logs the whole cause.
+
+        If another rank has failed, it first waits for the node to pass on the cause.
+        """
+        until = time.monotonic() + limits.CAUSE_SECONDS
+        while self.room is not None and self.room.state < State.COMPLETE and not self.given_up and time.monotonic() < until:
+            time.sleep(0.001)
         manager, cause = self.kv_mgr, self.room.cause if self.room is not None and self.room.state is State.FAILED else None
-        if cause is None:
+        if words := self.abort_words():
+            text = words
+        elif cause is None:
             text = causes.without_names(self.given_up, manager.instance, manager.role)
         else:
             text = causes.for_client(cause, manager.instance, manager.role)

@@ -44,8 +44,10 @@ from kvferry.sglang.sender import Sender
 
 from ..processes import free_ports
 from . import engine
+from .endings import Endings
 from .queues import LENGTH, NOTIFIED_S, PAGE, Server, until, wait, why
 from .timeouts import Timeouts
+from .traffic import ABORTED, ABORTED_AT_DECODE
 
 
 class Calls:
@@ -163,7 +165,7 @@ class Calls:
         assert sender.poll() == KVPoll.Failed, "an abort before the last chunk must fail the sender at once: the room cannot complete"
         self.compute(sender)
         until(receiver, KVPoll.Failed)
-        assert "prefill gave the request up" in why(receiver)
+        assert why(receiver) == why(sender) == ABORTED
         self.release(receiver)
 
     def decode_gives_up(self, room: int) -> None:
@@ -174,7 +176,7 @@ class Calls:
         receiver.abort()
         assert receiver.poll() == KVPoll.Failed and receiver.abort_notified
         until(sender, KVPoll.Failed)
-        assert "decode gave the request up" in why(sender)
+        assert (why(sender), why(receiver)) == (ABORTED_AT_DECODE, ABORTED)
         self.release(receiver)
 
     def given_up_late(self, room: int) -> None:
@@ -226,16 +228,17 @@ class Calls:
         assert ended.result() == ("it failed on another rank", False), ended.result()
 
     def cause_comes_late(self, room: int) -> None:
-        """A decode rank that learns of a failure from the other ranks first still names the cause."""
-        sender, receiver = self.both(room)
-        receiver.send_metadata(self.pages(), 1, [])
-        until(sender, KVPoll.WaitingForInput)
-        with ThreadPoolExecutor(1) as thread, mock.patch("kvferry.limits.CAUSE_SECONDS", NOTIFIED_S):
-            cause = thread.submit(why, receiver)
-            time.sleep(0.05)
-            sender.abort()
-        assert "prefill gave the request up" in cause.result(), cause.result()
-        self.release(receiver)
+        """A rank that learns of a failure from the other ranks first still names the cause."""
+        for at, words in enumerate((ABORTED_AT_DECODE, ABORTED)):
+            sender, receiver = sides = self.both(room + 2 * at)
+            receiver.send_metadata(self.pages(), 1, [])
+            until(sender, KVPoll.WaitingForInput)
+            with ThreadPoolExecutor(1) as thread, mock.patch("kvferry.limits.CAUSE_SECONDS", NOTIFIED_S):
+                cause = thread.submit(why, sides[at])
+                time.sleep(0.05)
+                sides[1 - at].abort()
+            assert cause.result() == words, cause.result()
+            self.release(receiver)
 
     def adapters_differ(self, room: int) -> None:
         """Two adapters that were loaded under one name never share a cache."""
@@ -264,7 +267,7 @@ class Calls:
         """Prefill learns why decode does not take a request."""
         sender = self.prefill.side(Sender, self.prefill.request(room))
         request = self.decode.request(room)
-        request.to_finish = engine.FINISH_ABORT("the prompt is too long")
+        request.to_finish = engine.FINISH_ABORT("the prompt is too long", HTTPStatus.BAD_REQUEST)
         hooks._bind(self.decode.queue, request, None)
         until(sender, KVPoll.Failed)
         assert "the prompt is too long" in why(sender)
@@ -272,7 +275,7 @@ class Calls:
     def prefill_refuses(self, room: int) -> None:
         """Decode learns why prefill does not take a request."""
         request = self.prefill.request(room)
-        request.to_finish = engine.FINISH_ABORT("the prompt is too long")
+        request.to_finish = engine.FINISH_ABORT("the prompt is too long", HTTPStatus.BAD_REQUEST)
         hooks._bind(self.prefill.queue, request, None)
         receiver = self.decode.side(Receiver, self.decode.request(room))
         receiver.send_metadata(self.pages(), 1, [])
@@ -393,13 +396,14 @@ def both_servers(path: str) -> tuple[Server, Server]:
 
 def main(path: str, names: Sequence[str]) -> None:
     calls = Calls(*both_servers(path))
-    timeouts = Timeouts(calls)
+    timeouts, endings = Timeouts(calls), Endings(calls)
     cases = [
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
         calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.monokernel, calls.more_than_tokens,
         calls.cause_comes_late, calls.not_recomputed, calls.gets_no_caches, calls.ib_devices,
         timeouts.as_in_recipes, timeouts.bootstrap, timeouts.waiting, timeouts.aborted_at_decode,
+        endings.aborts, endings.refusals, endings.retries, endings.unqueued, endings.batches, endings.greetings,
         calls.alone, calls.behind_a_proxy, calls.node_dies,
     ]  # fmt: skip
     if unknown := set(names) - {case.__name__ for case in cases}:

@@ -21,6 +21,8 @@ AT_ONCE = 12
 TRIES = 10
 # Time for a request to reach a scheduler queue.
 QUEUED_S = 1
+# What SGLang's own backends answer: in general, and at prefill if only decode was aborted.
+ABORTED, ABORTED_AT_DECODE = "Aborted by AbortReq.", "Aborted by decode-side abort notification."
 
 
 def crowd(lab: Lab) -> str:
@@ -50,20 +52,23 @@ def router(lab: Lab) -> str:
 
 
 def leaving(lab: Lab, staged: bool = False) -> str:
-    """If either side aborts at any stage, the other side's answer reports it, and all pages are released."""
+    """If either side or both abort at any stage, both answer in SGLang's words, and all pages are released."""
     model = lab.usual().model
     servers = lab.pair(Deployment(model, environment=STAGED) if staged else lab.usual())
     leave = Leave(lab, servers)
     for leaver, other in ((servers.prefill, servers.decode), (servers.decode, servers.prefill)):
+        if not lab.release.version.startswith("0."):  # these forget an abort that comes before its request
+            leave.early(leaver, other)
         leave.before(leaver, other)
         leave.within(leaver, other)
+        leave.within(leaver, other, both=True)
         leave.client(leaver, other)
     leave.after()
     check_free(servers)
     asked = lab.prompts(seed=6)
     errors = wrong(lab.oracle(model), asked, [servers.ask(prompt)[1] for prompt in asked])
     assert not errors, "\n".join(errors)
-    return f"{leave.requests} requests were aborted, and the other side reported it"
+    return f"{leave.requests} requests were aborted, and the servers answered in SGLang's words"
 
 
 class Leave:
@@ -75,13 +80,21 @@ class Leave:
         self._servers = servers
         self._threads = ThreadPoolExecutor(2)
 
+    def early(self, leaver: Server, other: Server) -> None:
+        """One side aborts the request before its scheduler has it."""
+        body = self._body(200)
+        abort(leaver, body["rid"])
+        left = self._send(leaver, body)
+        self._expect_cause(other.generate(body), leaver)
+        check_aborted(left.result(), ABORTED)
+
     def before(self, leaver: Server, other: Server) -> None:
         """One side aborts before the request reaches the other."""
         body = self._body(200)
         left = self._send(leaver, body)
         wait_for_room(leaver, body)
         abort(leaver, body["rid"])
-        left.result()
+        check_aborted(left.result(), ABORTED)
         self._expect_cause(other.generate(body), leaver)
 
     def client(self, leaver: Server, other: Server) -> None:
@@ -91,17 +104,19 @@ class Leave:
         leaver.forget()  # waits until the server has noticed the disconnect
         self._expect_cause(other.generate(body), leaver)
 
-    def within(self, leaver: Server, other: Server) -> None:
-        """One side aborts while chunks are being computed and sent."""
+    def within(self, leaver: Server, other: Server, both: bool = False) -> None:
+        """One side aborts while chunks are being computed and sent. both: the other side follows at once."""
         for _ in range(TRIES):
             body = self._body(self._lab.chunked_tokens)
-            answers = [self._send(server, body) for server in (other, leaver)]
-            wait_for_chunk(self._servers, body, answers[0])
-            abort(leaver, body["rid"])
-            answers[1].result()
-            if answers[0].result().status != HTTPStatus.OK or answers[0].result().content["meta_info"]["finish_reason"]["type"] == "abort":
-                return self._expect_cause(answers[0].result(), leaver)
-        raise AssertionError(f"{other.process.name} succeeds although {leaver.process.name} aborts after the first chunk")
+            sent = [self._send(server, body) for server in (other, leaver)]
+            wait_for_chunk(self._servers, body, sent[0])
+            for server in (leaver, other)[: 1 + both]:
+                abort(server, body["rid"])
+            answers = [one.result() for one in sent]
+            if not any(answer.status == HTTPStatus.OK and not _is_abort(answer) for answer in answers):
+                check_aborted(answers[1], ABORTED, *[ABORTED_AT_DECODE] * both)  # the second abort may overtake the first
+                return self._expect_cause(answers[0], leaver, *[ABORTED] * both)
+        raise AssertionError(f"a server succeeds although {leaver.process.name} aborts after the first chunk")
 
     def after(self) -> None:
         """Decode aborts after it has received the cache, while it generates."""
@@ -117,16 +132,20 @@ class Leave:
     def _send(self, server: Server, body: dict[str, object]) -> Future[Answer]:
         return self._threads.submit(server.generate, body)
 
-    def _expect_cause(self, answer: Answer, leaver: Server) -> None:
-        """Checks that the answer names the side that aborted."""
+    def _expect_cause(self, answer: Answer, leaver: Server, *also: str) -> None:
+        """Checks the answer of the side that did not abort first. also: other words that it may have."""
         self.requests += 1
-        name = leaver.process.name
-        if name == "decode" and answer.status == HTTPStatus.OK:  # after its last chunk, prefill answers as for an abort of its own
-            assert answer.content["meta_info"]["finish_reason"]["type"] == "abort", f"decode aborted, but prefill answered {answer}"
-            return
-        assert answer.status == HTTPStatus.INTERNAL_SERVER_ERROR and f"{name} gave the request up" in str(answer.content), (
-            f"{name} aborted, but the other side answered {answer}"
-        )
+        check_aborted(answer, ABORTED_AT_DECODE if leaver is self._servers.decode else ABORTED, *also)
+
+
+def check_aborted(answer: Answer, *words: str) -> None:
+    """Raises unless SGLang itself has ended a request as aborted, or its error has one of these texts."""
+    failed = answer.status == HTTPStatus.INTERNAL_SERVER_ERROR and any(one in str(answer.content) for one in words)
+    assert failed or _is_abort(answer), f"want {' or '.join(words)}, got {answer}"
+
+
+def _is_abort(answer: Answer) -> bool:
+    return answer.status == HTTPStatus.OK and answer.content["meta_info"]["finish_reason"]["type"] == "abort"
 
 
 def abort(server: Server, request: object) -> None:
@@ -136,19 +155,20 @@ def abort(server: Server, request: object) -> None:
 
 def wait_for_room(server: Server, body: Mapping[str, object]) -> None:
     """Waits until a server's node has a request's room."""
-    _wait(lambda: _room(server, body) is not None, f"the {server.process.name} server opens no room")
+    wait(lambda: _room(server, body) is not None, f"the {server.process.name} server opens no room")
 
 
 def wait_for_chunk(servers: Pair, body: Mapping[str, object], answer: Future[Answer]) -> None:
     """Waits until prefill has sent a part of a request's cache, or the request has its answer."""
-    _wait(lambda: answer.done() or bool((_room(servers.prefill, body) or {}).get("bytes")), "prefill sends no chunk")
+    wait(lambda: answer.done() or bool((_room(servers.prefill, body) or {}).get("bytes")), "prefill sends no chunk")
 
 
 def _room(server: Server, body: Mapping[str, object]) -> dict[str, object] | None:
     return next((room for room in server.rooms() if str(room["room"]).partition(".")[0] == str(body["bootstrap_room"])), None)
 
 
-def _wait(condition: Callable[[], bool], otherwise: str) -> None:
+def wait(condition: Callable[[], bool], otherwise: str) -> None:
+    """Waits until a condition holds, or raises."""
     until = time.monotonic() + IDLE_S
     while not condition():
         assert time.monotonic() < until, f"{otherwise} in {IDLE_S} s"
@@ -157,10 +177,10 @@ def _wait(condition: Callable[[], bool], otherwise: str) -> None:
 
 def check_arrived(server: Server, request: object) -> None:
     """Raises unless a decode server's node logs a request's room as complete. That line may come after the answer."""
-    _wait(lambda: request in request_ids(server.process.log.read_text(), "decode"), f"no cache has arrived for {request}")
+    wait(lambda: request in request_ids(server.process.log.read_text(), "decode"), f"no cache has arrived for {request}")
 
 
 def check_free(servers: Pair) -> None:
     """Raises if pages stay in use though no request is open."""
     for server in (servers.prefill, servers.decode):
-        _wait(lambda server=server: not server.used_tokens(), f"the {server.process.name} server does not free its pages")
+        wait(lambda server=server: not server.used_tokens(), f"the {server.process.name} server does not free its pages")
