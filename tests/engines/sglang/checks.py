@@ -8,7 +8,24 @@ from dataclasses import dataclass, replace
 from .. import getting_started, quick_start, selftest, stops
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
-from . import beside, corrupt, deployments, features, media, mixed, nodes, pauses, platforms, refusals, rolling, strays, traffic, updates
+from . import (
+    beside,
+    burst,
+    corrupt,
+    deployments,
+    features,
+    late,
+    media,
+    mixed,
+    nodes,
+    pauses,
+    platforms,
+    refusals,
+    rolling,
+    strays,
+    traffic,
+    updates,
+)
 from .lab import Lab
 from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Role, role_environment
 
@@ -119,7 +136,10 @@ CHECKS = (
     Check("prefixes", deployments.prefixes),
     Check("tp-2-to-1", deployments.two_to_one),
     Check("stages", deployments.stages),
+    Check("retried", refusals.retried),
+    Check("late", late.served),
     Check("strays", strays.ended),
+    Check("burst", burst.answered),
     Check("images", media.images),
     Check("mixed", mixed.run),
     Check("optimistic", beside.optimistic),

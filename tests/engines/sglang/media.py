@@ -21,7 +21,7 @@ from .servers import Deployment, Pair, Role, alone
 from .traffic import check_arrived, check_free
 
 ROLE = Role(options=("--mm-attention-backend", "sdpa"))
-# Longer than a room may be missing from the other side's roll.
+# Longer than decode waits for a first contact, or for a request that is at another prefill server than it names.
 SLOW_S = 9
 
 

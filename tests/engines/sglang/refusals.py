@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
+import itertools
+import secrets
 import subprocess
 import sys
+import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 from pathlib import Path
 
 from ..requests import post
-from . import router
+from . import router, strays
 from .lab import Lab
-from .servers import ON_A_CPU, Pair, Role, role_environment
-from .traffic import check_free
+from .servers import ON_A_CPU, Pair, Role, Server, role_environment
+from .traffic import check_arrived, check_free
 
 # More than the router's circuit breaker forgives a server.
 REPEATS = 12
 START_S = 300
+# How long the other half of a refused request waits for a retry, and the pause of a router before that retry.
+RETRY_WAIT_S, BACKOFF_S = 10, 1
 
 
 def requests(lab: Lab) -> str:
@@ -39,6 +44,37 @@ def requests(lab: Lab) -> str:
             assert answer.status == HTTPStatus.BAD_REQUEST and all(part in str(answer.content) for part in expected), f"{bad}: {answer}"
     check_free(servers)
     return "8 requests that one side rejects get a 400 from the other"
+
+
+def retried(lab: Lab) -> str:
+    """After a 503, a retry under the same room gets its cache. Without a retry, the other side fails when it has waited for one."""
+    servers = lab.pair(strays.deployment(lab))
+    (prompt,) = lab.prompts(seed=8, lengths=[20])
+    servers.ask(prompt)  # the servers meet
+    ways = ("generate", {}), ("generate", {"stream": True}), ("v1/completions", {"model": "m", "prompt": prompt, "max_tokens": 2})
+
+    def refuse(refusing: Server, route: str, fields: dict[str, object], again: bool) -> None:
+        other = servers.decode if refusing is servers.prefill else servers.prefill
+        body = servers.body(prompt) | fields | {"rid": secrets.token_hex()}
+        with ThreadPoolExecutor(1) as thread:
+            waiting, began = thread.submit(post, f"{other.url}/{route}", body), time.monotonic()
+            refusal = post(f"{refusing.url}/{route}", body | {"priority": 1})
+            assert "priority is disabled" in str(refusal.content) and "503" in str(refusal.content), str(refusal)
+            if again:
+                time.sleep(BACKOFF_S)
+                retry = post(f"{refusing.url}/{route}", body)
+                assert retry.status == waiting.result().status == HTTPStatus.OK, f"{route}: {retry}; {waiting.result()}"
+                check_arrived(servers.decode, body["rid"])
+            else:
+                answer = waiting.result()
+                assert f"refused by {refusing.process.name} with status 503" in str(answer.content), f"{route}: {answer}"
+                assert time.monotonic() - began >= RETRY_WAIT_S, f"{route}: the other side has not waited for a retry: {answer}"
+
+    cases = [(server, *way, again) for again, server, way in itertools.product((True, False), (servers.prefill, servers.decode), ways)]
+    with ThreadPoolExecutor(len(cases)) as threads:
+        list(threads.map(lambda case: refuse(*case), cases))
+    check_free(servers)
+    return f"{len(cases) // 2} retries get their caches, and as many requests without one fail after {RETRY_WAIT_S} s"
 
 
 def client_errors(lab: Lab) -> str:

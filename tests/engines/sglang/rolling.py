@@ -30,11 +30,9 @@ class _SGLang:
         self._lab, self.model = lab, vision.make(lab.scratch() / "vision")
         role = replace(lab.usual().prefill, options=media.ROLE.options)
         self._deployment = Deployment(self.model, role, role, environment=STAGED)
-        self._old: list[Server] = []
 
     def start(self, age: str, variables: Mapping[str, str], running: dict[str, Server]) -> None:
         start(self._deployment, self._lab.patched(variables), self._lab.scratch(), running)
-        self._old = list(running.values()) if age == "old" else self._old
 
     def router(self, old: Mapping[str, Server]) -> Sequence[str]:
         servers = ["--prefill", old["prefill"].url, str(old["prefill"].bootstrap_port), "--decode", old["decode"].url]
@@ -49,11 +47,9 @@ class _SGLang:
         return {"input_ids": list(prompt), "sampling_params": self._deployment.sampling}
 
     def mixed(self, prefill: Server, decode: Server) -> None:
-        """An image gets its cache. So does a request that reaches prefill late, because an old server sends no roll."""
+        """An image gets its cache. So does a request that reaches prefill late, whichever of the servers is old."""
         servers = Pair(prefill, decode, self._deployment)
         media.check(servers, self.model, seed=1)
-        if prefill not in self._old:
-            return
         (prompt,) = self._lab.prompts(seed=1, lengths=[20])
         body = servers.body(prompt)
         with ThreadPoolExecutor(1) as thread:

@@ -1,4 +1,4 @@
-"""Runs SGLang's router in front of a pair of servers."""
+"""Runs SGLang's router in front of servers."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from http import HTTPStatus
 
 from ..lab import Workplace
 from ..processes import Process, free_ports
-from ..requests import Answer, get_status, post
-from .servers import Pair
+from ..requests import Answer, get, post
+from .servers import Pair, Server
 
-# The router first asks both servers whether they are healthy.
+# The router first asks the servers whether they are healthy.
 START_S = 60
 
 
@@ -38,19 +38,33 @@ class Router:
 
 @contextlib.contextmanager
 def running(lab: Workplace, servers: Pair) -> Iterator[Router]:
-    """Starts the router, and waits until it is ready. It retries no request."""
+    """Runs a router that retries no request in front of a pair."""
+    with before(lab, [servers.prefill], [servers.decode], "--disable-retries") as url:
+        yield Router(url, servers)
+
+
+@contextlib.contextmanager
+def before(lab: Workplace, prefills: Sequence[Server], decodes: Sequence[Server], *flags: str) -> Iterator[str]:
+    """Starts the router, waits until it uses all servers, and yields its URL."""
     port, metrics = free_ports(2)
     command = [
         sys.executable, "-m", "sglang_router.launch_router", "--pd-disaggregation", "--host", "127.0.0.1", "--port", str(port),
-        "--prefill", servers.prefill.url, str(servers.prefill.bootstrap_port), "--decode", servers.decode.url,
-        "--prometheus-host", "127.0.0.1", "--prometheus-port", str(metrics), "--disable-retries",
+        "--prometheus-host", "127.0.0.1", "--prometheus-port", str(metrics), *flags,
+        *(word for server in prefills for word in ("--prefill", server.url, str(server.bootstrap_port))),
+        *(word for server in decodes for word in ("--decode", server.url)),
     ]  # fmt: skip
     process = Process("router", command, lab.environment(), lab.scratch() / "router.log")
     try:
         url, until = f"http://127.0.0.1:{port}", time.monotonic() + START_S
-        while get_status(f"{url}/readiness") != HTTPStatus.OK:
+        while _healthy(url) < len(prefills) + len(decodes):
             assert process.alive() and time.monotonic() < until, f"the router does not start: {process.tail()}"
             time.sleep(0.2)
-        yield Router(url, servers)
+        yield url
     finally:
         process.stop()
+
+
+def _healthy(url: str) -> int:
+    """Returns how many servers a router takes for healthy."""
+    answer = get(f"{url}/workers")
+    return sum(worker["is_healthy"] for worker in answer.content["workers"]) if answer.status == HTTPStatus.OK else 0

@@ -7,7 +7,9 @@ import functools
 import os
 import random
 import re
+import signal
 import sys
+import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -23,6 +25,7 @@ from .. import device, servers, tiny
 from ..models import ANSWER_TOKENS
 from ..processes import Process, free_ports
 from ..requests import ANSWER_S, Answer, get, get_status, post
+from ..stops import GONE_S
 
 # SGLang checks for disconnected clients every 4 s. A failed request ends when the node has released its pages.
 IDLE_S = 30
@@ -102,9 +105,16 @@ class Server:
 
     def rooms(self) -> list[dict[str, object]]:
         """Returns the rooms that are open at the server's node."""
+        return self._listed("rooms", "rooms")
+
+    def pairs(self) -> list[dict[str, object]]:
+        """Returns the pairs that the server's node knows."""
+        return self._listed("cluster", "pairs")
+
+    def _listed(self, route: str, field: str) -> list[dict[str, object]]:
         address = re.findall(r'serving HTTP.*"address": ?"([^"]+)"', self.process.log.read_text())[-1]
-        answer = get(f"http://{address}/v1/rooms")
-        return list(answer.content["rooms"] or ()) if answer.status == HTTPStatus.OK else []
+        answer = get(f"http://{address}/v1/{route}")
+        return list(answer.content[field] or ()) if answer.status == HTTPStatus.OK else []
 
     def used_tokens(self) -> int:
         """Returns the number of tokens whose pages are in use, excluding the prefix cache."""
@@ -115,6 +125,14 @@ class Server:
         until = time.monotonic() + IDLE_S
         while self.admin("flush_cache").status != HTTPStatus.OK:
             assert time.monotonic() < until, f"the {self.process.name} server still has requests after {IDLE_S} s"
+            time.sleep(0.1)
+
+    def retire(self) -> None:
+        """Stops the server as a scale-down does, and waits until it has exited."""
+        os.kill(self.process.pid, signal.SIGTERM)
+        until = time.monotonic() + GONE_S
+        while self.process.alive():
+            assert time.monotonic() < until, f"the {self.process.name} server has not exited after {GONE_S} s"
             time.sleep(0.1)
 
     def admin(self, route: str, **body: object) -> Answer:
@@ -175,10 +193,21 @@ def start(deployment: Deployment, environment: Mapping[str, str], logs: Path, ru
 @contextlib.contextmanager
 def alone(deployment: Deployment, environment: Mapping[str, str], logs: Path, name: str = "alone") -> Iterator[Server]:
     """Runs one more server: "prefill", "decode", or by default one with decode's settings that computes its prompts itself."""
+    with several([(deployment, name)], environment, logs) as (server,):
+        yield server
+
+
+@contextlib.contextmanager
+def several(wanted: Sequence[tuple[Deployment, str]], environment: Mapping[str, str], logs: Path) -> Iterator[list[Server]]:
+    """Runs more servers, which start in parallel. Each is given by a deployment and a name, as in `alone`."""
     running: dict[str, Server] = {}
+    launch = {}
+    for deployment, name in wanted:
+        folder = tempfile.mkdtemp(dir=logs)
+        launch[folder] = functools.partial(_launch, deployment, name, environment, Path(folder))
     try:
-        servers.start({name: functools.partial(_launch, deployment, name, environment, logs)}, running)
-        yield running[name]
+        servers.start(launch, running)
+        yield list(running.values())
     finally:
         servers.stop(running)
 
