@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+
 from kvferry import limits
 from kvferry.plugin.retries import Retries
 
