@@ -21,6 +21,7 @@ from http import HTTPStatus
 from typing import Any
 
 from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
+from sglang.srt.environ import envs
 
 from .. import limits
 from ..plugin.retries import Retries, is_final
@@ -59,8 +60,13 @@ def of_request(request: Any) -> Refusal:
 
 
 def may_return(request: Any) -> bool:
-    """Reports whether the scheduler has refused a request with a status after which a router may send it again."""
-    status = of_request(request).status if request is not None and features.verdict().has(features.REFUSALS) else None
+    """Reports whether the scheduler has refused a request with a status after which a router may send it again.
+
+    The HTTP process then reports it. The Rust HTTP server has no hook for that, so the scheduler reports all its refusals at once.
+    """
+    if request is None or not features.verdict().has(features.REFUSALS) or envs.SGLANG_RUST_SERVER.get():
+        return False
+    status = of_request(request).status
     return status is not None and not is_final(status)
 
 

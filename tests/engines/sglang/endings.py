@@ -140,6 +140,16 @@ class Endings:
         receiver.clear()
         self._calls.moves(room)
 
+    def rust_server(self, _: int) -> None:
+        """Without Python's HTTP server, the scheduler reports such a refusal itself."""
+        sender = self._calls.prefill.side(Sender, self._calls.prefill.request(room := _room()))
+        request = self._calls.decode.request(room)
+        request.to_finish = engine.FINISH_ABORT("busy", HTTPStatus.SERVICE_UNAVAILABLE)
+        with mock.patch.dict("os.environ", SGLANG_RUST_SERVER="1"):
+            hooks._bind(self._calls.decode.queue, request, None)
+        until(sender, KVPoll.Failed)
+        assert "busy" in why(sender)
+
     def batches(self, _: int) -> None:
         """An abort in the HTTP process reaches the other side. Of a batch, it ends only its own prompt."""
         for server, words in zip(self._servers, (ABORTED, ABORTED_AT_DECODE), strict=True):
