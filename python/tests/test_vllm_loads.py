@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -57,3 +58,19 @@ def test_checksums_are_refused_where_they_would_fail_right_loads(checksums, draf
     refused = checksums and drafts and STATE in groups
     with pytest.raises(UnsupportedError, match="enable_kv_checksum: got true") if refused else contextlib.nullcontext():
         setup.check_checksums(config, groups)
+
+
+@pytest.mark.parametrize("experts", [False, True])
+@pytest.mark.parametrize("hooks", [{}, {"on_kv_cache_ready": None}], ids=["0.34", "0.35"])
+def test_routed_experts_are_refused_before_0_35(monkeypatch, experts, hooks):
+    config = SimpleNamespace(
+        aux_output_config=SimpleNamespace(enable_return_routed_experts=experts),
+        parallel_config=SimpleNamespace(prefill_context_parallel_size=1, decode_context_parallel_size=1),
+        attention_config=SimpleNamespace(hisparse_config=None),
+        model_config=None,
+    )
+    monkeypatch.setattr(setup, "usage", mock.Mock())
+    monkeypatch.setattr(versions, "installed", lambda: "0.34.0")
+    monkeypatch.setattr(versions.features, "verdict", lambda: SimpleNamespace(load=lambda name: SimpleNamespace(**hooks)))
+    with pytest.raises(UnsupportedError, match="--enable-return-routed-experts") if experts and not hooks else contextlib.nullcontext():
+        setup.check(config)

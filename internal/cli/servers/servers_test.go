@@ -139,6 +139,8 @@ var pairs = map[*engine][]pair{
 		{"nemotron-3-super", dynamo, dynamo + "--mamba-cache-mode align", ""},
 		{"nemotron-3-super", dynamo, dynamo + "--mamba-cache-mode all", "--mamba-cache-mode"},
 		{"nemotron-3-super", dynamo, dynamo + "--mamba-cache-mode all --no-enable-prefix-caching", ""},
+		{"gpt-oss-20b", dynamo, dynamo + "--enable-return-routed-experts", "--enable-return-routed-experts"},
+		{"gpt-oss-20b", "vllm serve", "vllm serve --enable-return-routed-experts", ""},
 		{"gpt-oss-20b", dynamo + "--block-size 16", dynamo, ""},
 		{"gpt-oss-20b", dynamo + "--block-size 64", dynamo, "--block-size, for a model with windows"},
 		{"glm-5", "b200:--kv-cache-dtype fp8", "", ""},

@@ -41,6 +41,7 @@ var vllm = engine{
 		{names: "mamba-cache-mode"},
 		{names: "enable-prefix-caching", kind: toggle},
 		{names: "swa-bounded-replay", kind: toggle},
+		{names: "enable-return-routed-experts", kind: toggle},
 		{names: "attention-config ac", kind: object},
 		{names: "attention-backend attention-config.backend"},
 		{names: "attention-config.indexer-kv-dtype"},
@@ -72,6 +73,8 @@ var vllm = engine{
 			"--no-swa-bounded-replay: Dynamo's vLLM 0.31 would compute a loaded window again"},
 		{"mamba-cache-mode", func(s *server) bool { return ofDynamo(s) && cachesAllStates(s) },
 			"align: the prefix cache of Dynamo's vLLM 0.31 would offer states that a load does not bring"},
+		{"enable-return-routed-experts", func(s *server) bool { return ofDynamo(s) && s.on("enable-return-routed-experts") },
+			"it off: Dynamo's vLLM 0.31 lacks the experts of loaded tokens"},
 	},
 	facts: []fact{
 		{"--kv-cache-dtype-skip-layers", func(s *server) string { return s.given("kv-cache-dtype-skip-layers", "none") }},

@@ -84,6 +84,10 @@ def check(config: Any) -> None:
         raise UnsupportedError("hisparse_config in --attention-config: got one, want none: KVFerry does not move a cache in two memories")
     if model is not None and model.is_encoder_decoder:
         raise UnsupportedError("--model: got one with an encoder and a decoder, want a decoder alone: cross-attention does not move")
+    if config.aux_output_config.enable_return_routed_experts and not versions.returns_loaded_experts():
+        raise UnsupportedError(
+            f"--enable-return-routed-experts: got it on, want it off with vLLM {versions.installed()}: decode lacks those of loaded tokens"
+        )
     if parallel.decode_context_parallel_size > 1 and model is not None:
         _check_turns(config)
 

@@ -23,6 +23,11 @@ def announces_ready_cache() -> bool:
     return hasattr(features.verdict().load("KVConnectorBase_V1"), "on_kv_cache_ready")
 
 
+def returns_loaded_experts() -> bool:
+    """Reports whether vLLM can return routed experts after a load. That came with 0.35, like the hook on_kv_cache_ready."""
+    return hasattr(features.verdict().load("KVConnectorBase_V1"), "on_kv_cache_ready")
+
+
 def asks_for_loaded_groups() -> bool:
     """Reports whether vLLM has the hook get_loaded_kv_cache_group_ids. 0.31 does not."""
     return hasattr(features.verdict().load("KVConnectorBase_V1"), "get_loaded_kv_cache_group_ids")

@@ -8,6 +8,7 @@ FP8 = "--kv-cache-dtype fp8"
 INT8 = "--kv-cache-dtype int8_per_token_head"
 DCP = "-tp 4 -dcp 4"
 SUMS = '--kv-transfer-config {"kv_connector":"KVFerryConnector","kv_role":"kv_both","enable_kv_checksum":true}'
+EXPERTS = "--enable-return-routed-experts"
 B200 = ("b200", "b200")
 
 
@@ -81,4 +82,5 @@ OF_DYNAMO = (
     _case("windows-without-replay", "DeepSeek-V4.1", f"{NO_REPLAY} -tp 2", f"{NO_REPLAY} -tp 2", B200),
     _case("ring-with-unlike-tp", "DeepSeek-V4.1", NO_REPLAY, f"{NO_REPLAY} -tp 2", B200, "layout of"),
     _case("windows-with-a-default", "gpt-oss-120b", "--block-size 16", ""),
+    _case("routed-experts", "Qwen3-235B-A22B", "", EXPERTS, refused=EXPERTS),
 )
