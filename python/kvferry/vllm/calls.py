@@ -10,6 +10,11 @@ from .prompt import Prompt
 
 Blocks = Sequence[Sequence[int]]  # of a request from its first token on, by cache group
 
+# Why decode declines a cache that it has already, or that another connector loads. Releases must agree on this text: see stats.py.
+NOT_NEEDED = "decode computes the prompt itself"
+# Why prefill aborts a room at all ranks, after one of them has reported its end with the real cause.
+FAILED_ELSEWHERE = "the room has failed at another rank"
+
 
 @dataclass(frozen=True)
 class Open:

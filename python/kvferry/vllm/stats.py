@@ -6,6 +6,7 @@ import time
 from typing import Any
 
 from ..room import Room, State
+from .calls import FAILED_ELSEWHERE, NOT_NEEDED
 
 
 class Numbers:
@@ -20,7 +21,7 @@ class Numbers:
             self.data["bytes"].append(room.moved)
             if began is not None:
                 self.data["seconds"].append(time.monotonic() - began)
-        else:
+        elif room.cause is None or room.cause.text not in (NOT_NEEDED, FAILED_ELSEWHERE):
             kind = room.cause.kind if room.cause else "unknown"
             self.data["failures"][kind] = self.data["failures"].get(kind, 0) + 1
 

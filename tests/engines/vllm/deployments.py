@@ -78,7 +78,20 @@ def with_state(lab: Lab) -> str:
         check_moved(model, servers, [prompt])
         moved.append(servers.decode.metrics()["vllm:kvferry_bytes_total"] - before)
     assert moved[1] < moved[0] / 4, f"bytes of two turns: got {moved}, want far fewer in the second"
+    _repeat(model, servers)
     return f"the second turn moves {moved[1] / moved[0]:.0%} of the first one's bytes; {samples(model, servers)}"
+
+
+def _repeat(model: tiny.Tiny, servers: Pair) -> None:
+    """Raises if a prompt that decode has in its prefix cache counts as a failure."""
+    (prompt,) = fresh(2 * BLOCK + 1)  # decode computes the last token anyway
+    check_moved(model, servers, [prompt])
+    with all_moved(servers, []):
+        for way in (routers.nixl, routers.both):
+            tiny_pairs.check(model, [prompt], [way(servers, prompt)])
+        check_free(servers)
+    failed = servers.prefill.failed(), servers.decode.failed()
+    assert not any(failed), f"failures at prefill and at decode: got {failed}, want none"
 
 
 def samples(model: tiny.Tiny, servers: Pair) -> str:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from ... import limits
 from ...room import Prefill
 from .. import params
-from ..calls import Blocks, Call, Clone, Decline, Drop, Expect, Receive
+from ..calls import NOT_NEEDED, Blocks, Call, Clone, Decline, Drop, Expect, Receive
 from ..prompt import Prompt
 
 
@@ -118,7 +118,7 @@ class Receives:
         if request is None or request.state is _State.OVER:
             return
         if loaded == 0:
-            self._end(name, request, "decode computes the prompt itself")
+            self._end(name, request, NOT_NEEDED)
         elif request.state is _State.WAITS:
             room, own = request.room, blocks()
             room.used, request.state = True, _State.LOADS

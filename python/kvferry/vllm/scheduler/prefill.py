@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 
 from ... import limits
 from .. import params
-from ..calls import Abort, Blocks, Call, News, Open, Refuse, Send
+from ..calls import FAILED_ELSEWHERE, Abort, Blocks, Call, News, Open, Refuse, Send
 from ..prompt import Prompt
 from ..setup import Setup
 from .names import Place
@@ -192,7 +192,7 @@ class Sends:
             if not self._awaits_grant(room):
                 self._ahead.discard(room)
         for room in filter(None, map(self._by_ticket.get, news.failed)):
-            self._abort(room, "the room has failed at another rank")
+            self._abort(room, FAILED_ELSEWHERE)
 
     def end(self, names: Iterable[str]) -> None:
         """Records that vLLM frees the blocks of finished requests."""
