@@ -16,10 +16,11 @@ from kvferry import Component, Model, Pages, Prefill, limits
 from kvferry.description import Rank, Size
 from kvferry.device import Cache, DeviceEngine
 from kvferry.device.indexed import Indexed
+from kvferry.pair import Pair, Reason
 from kvferry.plugin import opaque
 from kvferry.vllm.cache.groups import Group
 from kvferry.vllm.cache.tables import Tables
-from kvferry.vllm.calls import Abort, Decline, Drop, Expect, Open, Receive, Send
+from kvferry.vllm.calls import FAILED_ELSEWHERE, NOT_NEEDED, Abort, Decline, Drop, Expect, Open, Receive, Send
 from kvferry.vllm.prompt import Prompt
 from kvferry.vllm.stats import Numbers, summary
 from kvferry.vllm.worker.decode import Receiver
@@ -146,6 +147,23 @@ def test_a_server_that_may_not_meet_its_prefill_warns_and_says_what_to_set(worke
 def test_without_its_prefill_a_request_fails_at_once(workers, caplog):
     workers.receive(prefill=Prefill("gone"))
     assert workers.receiver.finished() == ({"here"}, {"here"}) and "not paired with prefill instance gone" in caplog.text
+
+
+@pytest.mark.parametrize("instance", ["p", ""])
+@pytest.mark.parametrize(("field", "waits"), [("link", True), ("roster", False), ("layers", False)])
+def test_a_load_waits_for_a_pair_that_lacks_only_its_link(workers, instance, field, waits):
+    workers.send()
+    workers.receiver.engine = engine = mock.Mock(wraps=workers.engines[1])
+    engine.pairs = {"p": Pair("p", "d", False, (Reason(field, "", "", "", "why"),))}
+    workers.receive(prefill=Prefill(instance))
+    assert workers.end() == waits
+
+
+@pytest.mark.parametrize(("reason", "counted"), [(NOT_NEEDED, False), (FAILED_ELSEWHERE, False), ("the client left", True)])
+def test_a_cache_that_decode_does_not_need_is_no_failure(workers, reason, counted):
+    workers.receiver.decline(Decline(workers.room, Prefill("p"), reason))
+    until(lambda: workers.sender.news().failed)
+    assert workers.sent.data["failures"] == ({"aborted": 1} if counted else {})
 
 
 def test_a_decline_or_an_abort_frees_the_blocks(workers):

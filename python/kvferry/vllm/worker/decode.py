@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from ... import limits
 from ...client import Engine
-from ...pair import is_gone
+from ...pair import Pair, is_gone
 from ...plugin.drought import Drought
 from ...room import Cause, Prefill, Room, State
 from .. import checksums
@@ -127,8 +127,13 @@ class Receiver:
         pairs, instance = self.engine.pairs, prefill.instance
         if (instance not in pairs or is_gone(pairs[instance])) and prefill.contact and self.engine.gossip:
             return ""  # the node joins it, or soon fails the room
-        if instance and instance in pairs and not pairs[instance].ready:
-            return pairs[instance].line()[1]
-        if any(pair.ready for name, pair in pairs.items() if instance in ("", name)):
+        if any(_may_serve(pair) for name, pair in pairs.items() if instance in ("", name)):
             return ""
+        if instance in pairs:
+            return pairs[instance].line()[1]
         return f"decode is not paired with {'prefill instance ' + instance if instance else 'any prefill instance'}"
+
+
+def _may_serve(pair: Pair) -> bool:
+    """Reports whether a pair is ready, or only waits for a link. The node then holds a room until the link is back or the peer is lost."""
+    return pair.ready or {reason.field for reason in pair.reasons} == {"link"}
