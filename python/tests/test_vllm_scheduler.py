@@ -230,6 +230,24 @@ def test_a_refusal_reaches_decode_unless_the_room_is_here() -> None:
     assert [type(call) for call in server.step()] == [Open]
 
 
+def test_a_refusal_reaches_prefill_unless_the_room_is_here() -> None:
+    server = Server()
+    refused = FROM | {"kvferry_refusal": "too long"}
+    server.finish(server.new("a", 1, refused), Status.FINISHED_ABORTED)
+    assert server.step() == [Decline(room_of("r"), Prefill("p", opened=True), "too long")]
+    server.new("b", 11, FROM)
+    server.finish(server.new("c", 1, refused), Status.FINISHED_ABORTED)
+    assert [type(call) for call in server.step()] == [Expect]
+
+
+@pytest.mark.parametrize("wish", [FROM, TO_PREFILL | {"transfer_id": "t"}])
+@pytest.mark.parametrize("watched", [False, True])
+def test_a_refusal_by_a_paused_core_ends_its_room_unless_the_http_process_reports_it(wish: dict[str, Any], watched: bool) -> None:
+    server = Server()
+    server.finish(server.new("a", 11, wish | {"kvferry_watched": watched}, abort_immediately=True), Status.FINISHED_ABORTED)
+    assert bool(server.step()) != watched
+
+
 def test_one_request_of_a_room_is_chosen_before_it_has_blocks() -> None:
     """vLLM may allocate the blocks for a load several steps after the match."""
     server = Server()

@@ -20,7 +20,7 @@ A request goes through these:
 8. The node moves the bytes: see actors/prefill/doc.go, and kvferry.device for the ring and the direct path.
 9. The workers report the room once it is complete or quiet. vLLM then frees prefill's blocks, and runs the request at decode.
 
-frontend.py runs in the HTTP process, for media and for rejected requests. scheduler/updates.py follows the weights.
+frontend.py and refusals.py run in the HTTP process, for media and for rejected requests. scheduler/updates.py follows the weights.
 """
 
 from __future__ import annotations

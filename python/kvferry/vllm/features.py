@@ -25,6 +25,7 @@ _WORKER = f"{_WORKERS}.gpu_worker"
 _ATTENTION = "vllm.model_executor.layers.attention"
 _MAMBA = "vllm.model_executor.layers.mamba"
 _SERVING = "vllm.entrypoints.generate.base.serving"
+_HANDLERS = "vllm.entrypoints.serve.exception_handling.register"
 _SOURCES = "vllm.v1.metrics.cache_hit_source"
 
 
@@ -376,10 +377,18 @@ FRONTEND = Feature(
             "vllm.v1.engine.async_llm", "AsyncLLM.notify_kv_transfer_request_rejected", "request_id kv_transfer_params data_parallel_rank"
         ),
         *members(_SERVING, "ErrorResponse", "error"),
+        *members(_REQUEST, "Request", "abort_immediately"),
         *takes("vllm.multimodal.media.connector", "MediaConnector.load_from_url_async", "url media_io"),
         *members("vllm.multimodal.media.base", "MediaIO", "load_bytes load_file"),
     ],
-    otherwise="media need the same path of the model on both sides, and decode waits for a request that prefill has refused",
+    otherwise="media need the same path of the model on both sides, decode waits for a request that prefill has refused, "
+    "and a retry after decode's refusal gets no cache",
+)
+SCHEMA_HANDLERS = "validation_exception_handler vllm_error_handler"
+SCHEMA = Feature(
+    "errors of a request's schema",
+    [*uses(_HANDLERS, "init_exception_handler", SCHEMA_HANDLERS), *defines(_HANDLERS, SCHEMA_HANDLERS)],
+    otherwise="if a request does not fit the schema of one server, the other one waits for it",
 )
 POLLING = Feature(
     "polls between steps",
@@ -429,7 +438,7 @@ CONTRACT = Contract(
     core=CORE,
     features=(
         RANKS, LATENTS, QUANTIZED, LOADED, WINDOWS, STATE, WHOLE_PAGES, DRAFTS, TURNS, MEDIA, ADAPTERS, WEIGHTS, RESETS, MULTI, CHECKSUMS,
-        ROWS, DIRECT, PREFIXES, FRONTEND, POLLING, CONTACT, METRICS, GOODBYE,
+        ROWS, DIRECT, PREFIXES, FRONTEND, SCHEMA, POLLING, CONTACT, METRICS, GOODBYE,
     ),
     counterparts=[news.CONNECTOR],
     unknown=news.unknown_calls,

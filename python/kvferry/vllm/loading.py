@@ -8,7 +8,7 @@ import logging
 import sys
 from typing import Any
 
-from . import features, frontend, host, setup, stops, usage
+from . import features, frontend, host, refusals, setup, stops, usage
 from .callers import caller
 
 log = logging.getLogger("kvferry")
@@ -36,6 +36,8 @@ def _loaded() -> Any:
         stops.install()
     if verdict.has(features.FRONTEND) and "fastapi" in sys.modules:  # other processes need not load the HTTP server
         frontend.install()
+        if verdict.has(features.SCHEMA):
+            refusals.watch_schema()
     if verdict.has(features.MULTI):
         # MultiConnector passes statistics on under the name of their connector's class, and looks that name up in the registry.
         name = KVFerryConnector.__name__

@@ -27,6 +27,8 @@ ID_CHARACTERS = 1024
 NO_MEDIA = "none"
 # From the HTTP process: the number and a digest of a request's media, and why it has refused a request.
 SENT_MEDIA, REFUSAL = "kvferry_media", "kvferry_refusal"
+# Also from there: if vLLM's core refuses the request, the HTTP process sees the status and reports it.
+WATCHED = "kvferry_watched"
 
 
 class ParamsError(ValueError):
@@ -50,6 +52,7 @@ class Receive:
     computed: bool  # prefill finished before this request arrived
     media: Media | None = None  # of the prompt at prefill; None: unknown
     contact: str = ""  # host:port of prefill's node; "": unknown
+    refusal: str = ""  # as in Send
 
 
 def read(params: Any) -> Send | Receive | None:
@@ -61,16 +64,17 @@ def read(params: Any) -> Send | Receive | None:
     sends, receives = _flag(params, "do_remote_decode"), _flag(params, "do_remote_prefill")
     if sends and receives:
         raise ParamsError("do_remote_decode and do_remote_prefill: got both true, want one of them")
-    if sends:
-        return Send(_identifier(params, "transfer_id"), _identifier(params, REFUSAL) or "")
-    if not receives:
+    if not sends and not receives:
         return None
+    refusal = _identifier(params, REFUSAL) or ""
+    if sends:
+        return Send(_identifier(params, "transfer_id"), refusal)
     transfer, request = _identifier(params, "transfer_id"), _identifier(params, "remote_request_id")
     if transfer is None and request is None:
         raise ParamsError("remote_request_id: got none, want the one of prefill's answer, or a transfer_id")
     engine = _identifier(params, "remote_engine_id")
     instance = instance_of(engine) if engine else ""
-    return Receive(room_of(transfer or request or ""), instance, transfer is None, _media(params), _contact(params))
+    return Receive(room_of(transfer or request or ""), instance, transfer is None, _media(params), _contact(params), refusal)
 
 
 def answer(

@@ -1,25 +1,117 @@
-"""Tests requests that a router sends to both sides at once, if prefill refuses them or another prefill server gets them."""
+"""Tests requests of which one server gets no half: because it refuses that, or because another prefill server gets it."""
 
 from __future__ import annotations
 
+import time
+import uuid
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from http import HTTPStatus
 
+from ..requests import Answer
 from . import routers
+from .deployments import SAMPLED
 from .lab import OBSERVED, Lab
-from .servers import Pair
-from .tiny_pairs import check_failed, check_moved, fresh
-from .traffic import check_free, wait_until_moving
+from .servers import Pair, Server
+from .tiny_pairs import check, check_failed, check_moved, fresh, wait
+from .traffic import all_moved, check_free, wait_until_moving
 
 LONGEST_AT_PREFILL = 128
+QUEUED = 2
+# Each sample takes a place in the queue, so even an idle server answers this with 503.
+TOO_MANY = SAMPLED | {"n": QUEUED + 1}
+# These fail in the request's schema: in a validator of vLLM, and by a field's type.
+AGAINST_SCHEMA = {"stream_options": {"include_usage": True}}, {"temperature": "warm"}
+# The engine's client refuses this after the stream has begun.
+IN_STREAM = {"stream": True, "logprobs": 100}
+# A router's pause before a retry, and the plug-in's wait for one.
+BACKOFF_S, RETRY_WAIT_S = 1, 10
+
+
+def _servers(lab: Lab) -> Pair:
+    queue = "--max-num-queued-reqs", str(QUEUED)
+    options = *queue, "--max-model-len", str(LONGEST_AT_PREFILL)
+    prefill = lab.tiny_role("llama", options=options, connector=OBSERVED | {"engine_id": "named"})
+    servers = lab.pair(prefill, lab.tiny_role("llama", options=queue, core=1))
+    check_moved(lab.tiny("llama"), servers, fresh(40))
+    return servers
+
+
+def refused_by_prefill(lab: Lab) -> str:
+    """After prefill's 503, decode waits for a retry, and fails without one. After a 400 it fails without that wait."""
+    servers, (prompt,) = _servers(lab), fresh(40)
+    with all_moved(servers, [prompt]):
+        check(lab.tiny("llama"), [prompt], [_at_once(servers, prompt, (TOO_MANY, 503), ({}, 200))])
+    took = []
+    for fields, status in ((TOO_MANY, 503), *((fields, 400) for fields in AGAINST_SCHEMA)):
+        since = len(servers.decode.log())
+        answer = _at_once(servers, fresh(40)[0], (fields, status))
+        check_failed(answer, servers.decode, since, f"refused by prefill with status {status}")
+        took.append(answer.seconds)
+    assert took[0] >= RETRY_WAIT_S, f"decode's wait for a retry: got {took[0]:.1f} s, want {RETRY_WAIT_S}"
+    check_free(servers)
+    return f"a retry gets its cache; decode fails {took[0]:.1f} s after a 503, and {max(took[1:]):.1f} s after an error of the schema"
+
+
+def _at_once(servers: Pair, prompt: list[int], *attempts: tuple[dict[str, object], int]) -> Answer:
+    """Asks decode once, and prefill with each attempt's fields. Raises unless prefill answers with that attempt's status."""
+    transfer = {"transfer_id": str(uuid.uuid4())}
+    with ThreadPoolExecutor(1) as thread:
+        here = thread.submit(routers.decode, servers, prompt, {"do_remote_prefill": True, **transfer})
+        wait(servers.decode.rooms, "decode to ask for the cache")
+        for at, (fields, status) in enumerate(attempts):
+            time.sleep(BACKOFF_S if at else 0)
+            there = servers.prefill.complete(prompt, max_tokens=1, kv_transfer_params=routers.TO_PREFILL | transfer, **fields)
+            assert there.status == status, f"prefill: got {there}, want {status}"
+        return here.result()
+
+
+def refused_by_decode(lab: Lab) -> str:
+    """After decode's 503, prefill keeps the cache for a retry, and frees it without one. It also does so after a final refusal."""
+    servers, (prompt,) = _servers(lab), fresh(40)
+    params = _in_turn(servers, prompt, TOO_MANY, 503)
+    _retry(lab, servers, prompt, params)
+    took = []
+    for fields, status in ((TOO_MANY, 503), (IN_STREAM, 200), *((fields, 400) for fields in AGAINST_SCHEMA)):
+        since, began = len(servers.prefill.log()), time.monotonic()
+        _in_turn(servers, fresh(40)[0], fields, status)
+        _wait_for_line(servers.prefill, since, f"refused by decode with status {status}")
+        took.append(time.monotonic() - began)
+        check_free(servers)
+    assert took[0] >= RETRY_WAIT_S, f"prefill's wait for a retry: got {took[0]:.1f} s, want {RETRY_WAIT_S}"
+    return f"a retry gets its cache; prefill frees it {took[0]:.1f} s after a 503, and {max(took[1:]):.1f} s after a final refusal"
+
+
+def refused_in_a_pause(lab: Lab, servers: Pair) -> str:
+    """From vLLM 0.33, the core of a paused server refuses requests with 503. A retry after the pause gets its cache."""
+    (prompt,) = fresh(40)
+    servers.decode.command("/pause?mode=abort&clear_cache=false")
+    params = _in_turn(servers, prompt, {}, 503)
+    servers.decode.command("/resume")
+    _retry(lab, servers, prompt, params)
+    return "a retry gets its cache"
+
+
+def _in_turn(servers: Pair, prompt: list[int], fields: dict[str, object], status: int) -> dict[str, object]:
+    """Asks prefill, and then decode with further fields. Raises unless decode answers with the status. Returns decode's parameters."""
+    params = routers.prefill(servers, prompt)
+    answer = routers.decode(servers, prompt, params, **fields)
+    assert answer.status == status, f"decode: got {answer}, want {status}"
+    return params
+
+
+def _retry(lab: Lab, servers: Pair, prompt: list[int], params: dict[str, object]) -> None:
+    time.sleep(BACKOFF_S)
+    with all_moved(servers, [prompt]):
+        check(lab.tiny("llama"), [prompt], [routers.decode(servers, prompt, params)])
+
+
+def _wait_for_line(server: Server, since: int, text: str) -> None:
+    wait(lambda: text in server.log()[since:], f"{text!r} in the log of {server.process.name}")
 
 
 def ended(lab: Lab) -> str:
-    """Decode fails such a request with its cause, and frees its blocks."""
-    prefill = lab.tiny_role("llama", options=("--max-model-len", str(LONGEST_AT_PREFILL)), connector=OBSERVED | {"engine_id": "named"})
-    servers = lab.pair(prefill, lab.tiny_role("llama", core=1))
-    check_moved(lab.tiny("llama"), servers, fresh(40))
+    """Decode fails a prompt that is too long for prefill, and one that another prefill server has, with its cause. It frees its blocks."""
+    servers = _servers(lab)
     took = []
     for prompt in (*fresh(LONGEST_AT_PREFILL + 1), fresh(LONGEST_AT_PREFILL + 1, 5)):
         with ThreadPoolExecutor(2) as threads:
@@ -28,7 +120,7 @@ def ended(lab: Lab) -> str:
             assert there.result().status == HTTPStatus.BAD_REQUEST, str(there.result())
             check_failed(here.result(), servers.decode, since, "refused by prefill with status 400")
             took.append(here.result().seconds)
-    (other,) = lab.servers("other", replace(prefill, connector=OBSERVED))
+    (other,) = lab.servers("other", lab.tiny_role("llama"))
     wait_until_moving(wrong := Pair(other, servers.decode))
     since = len(servers.decode.log())
     answer = routers.both(wrong, fresh(40)[0], remote_engine_id="named")

@@ -93,6 +93,11 @@ class Scheduler:
         if isinstance(wish, params.Send) and wish.refusal and wish.transfer_id:
             self._sends.refuse(wish.transfer_id, wish.refusal)
             return
+        if isinstance(wish, params.Receive) and wish.refusal:
+            self._receives.refuse(wish)
+            return
+        if request.kv_transfer_params.get(params.WATCHED) and request.abort_immediately:
+            return  # a paused core has refused it, and a router may retry
         own = media.of(request)
         hashed = wish.media if isinstance(wish, params.Receive) and wish.media and not own.digest else own
         portable = media.portable(request, *params.sent_media(request.kv_transfer_params))

@@ -72,12 +72,17 @@ class Receives:
     def begin(self, name: str, wish: params.Receive, prompt: Prompt, sampled: float | None = None) -> None:
         """Registers a new request. sampled: the time, if it is one of several samples."""
         if (room := self._rooms.get(wish.room)) is None:
-            room = self._rooms[wish.room] = _Room(wish.room, Prefill(wish.instance, opened=wish.computed, contact=wish.contact))
+            room = self._rooms[wish.room] = _Room(wish.room, _prefill(wish))
             self._new.append(room)
         room.requests.add(name)
         if sampled is not None and self._copies_samples:
             room.gathers_until = sampled + limits.VLLM_SAMPLES_SECONDS
         self._requests[name] = _Request(room, prompt)
+
+    def refuse(self, wish: params.Receive) -> None:
+        """Tells prefill of a request that will not come, unless another one has brought its room."""
+        if wish.room not in self._rooms:
+            self._calls.append(Decline(wish.room, _prefill(wish), wish.refusal))
 
     def renew(self, name: str, prompt: Prompt, reason: str) -> bool:
         """Replaces a request's prompt after its hash has changed, and aborts its load.
@@ -177,3 +182,7 @@ class Receives:
         if not room.used and all(self._requests[other].state is not _State.WAITS for other in room.requests - {name}):
             room.used = True
             self._calls.append(Decline(room.number, room.prefill, reason))
+
+
+def _prefill(wish: params.Receive) -> Prefill:
+    return Prefill(wish.instance, opened=wish.computed, contact=wish.contact)

@@ -10,7 +10,7 @@ from serve import environment
 
 from ...device import checks as device
 from ...device import direct, peer
-from .. import GPU_OF_DYNAMO, corrupt, reliances, updates
+from .. import GPU_OF_DYNAMO, corrupt, reliances, strays, updates
 from ..checks import Check
 from . import answers, checksums, faults, features, formats, mutants, selftest
 from .lab import Lab
@@ -74,6 +74,7 @@ CHECKS = (
     Check("llama", partial(answers.late, kind="llama"), quick=True),
     Check("aborts", faults.aborts, quick=True),
     Check("reset", lambda lab: updates.reset(lab, lab.tiny_pair())),
+    Check("refused-in-a-pause", lambda lab: strays.refused_in_a_pause(lab, lab.tiny_pair())),
     Check("killed", faults.killed, quick=True),
     Check("weights", lambda lab: updates.weights(lab, lab.tiny_pair())),
     Check("control", answers.control),
