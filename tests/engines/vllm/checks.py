@@ -13,7 +13,7 @@ from .. import selftest
 from ..fault import build_without_copying
 from ..lab import ROOT, request_ids
 from ..models import WIDE_HEADS
-from . import NEWEST, deployments, faults, media, mixed, multi, platforms, reliances, rolling, strays, traffic, updates
+from . import NEWEST, burst, deployments, faults, media, mixed, multi, platforms, reliances, rolling, strays, traffic, updates
 from .compare import compare
 from .getting_started import one_host, walk
 from .lab import Lab
@@ -124,7 +124,10 @@ CHECKS = (
     Check("adapters", lambda lab: updates.adapters(lab, with_adapters(lab))),
     Check("text-only", media.text_only),
     Check("images", media.elsewhere),
+    Check("refused-by-prefill", strays.refused_by_prefill),
+    Check("refused-by-decode", strays.refused_by_decode),
     Check("strays", strays.ended),
+    Check("burst", burst.run),
     Check("state", deployments.with_state),
     Check("mixed", mixed.run),
     Check("compare", compare),

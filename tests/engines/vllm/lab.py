@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import functools
+import os
+import signal
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -73,6 +76,15 @@ class Lab(Workplace):
     def launch(self, name: str, side: str, role: Role) -> Server:
         """Starts a server that the caller must stop."""
         return launch(name, side, role, self.options(), self.environment(), self.scratch())
+
+    def retire(self, server: Server) -> None:
+        """Stops a running server cleanly, as a scale-down does, and waits until it has exited."""
+        os.kill(server.process.pid, signal.SIGTERM)
+        until = time.monotonic() + servers.START_S
+        while server.process.alive():
+            assert time.monotonic() < until, f"the {server.process.name} server does not exit"
+            time.sleep(0.1)
+        self._running.pop(server.process.name).process.stop()
 
     def running(self) -> list[Server]:
         """Returns the servers that tests have left."""

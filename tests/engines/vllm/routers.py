@@ -6,14 +6,14 @@ import contextlib
 import sys
 import time
 import uuid
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from http import HTTPStatus
 from pathlib import Path
 
 from ..processes import Process, free_ports
-from ..requests import Answer, get, get_status, post
-from .servers import Pair
+from ..requests import ANSWER_S, Answer, get, get_status, post
+from .servers import Pair, Server
 
 # The router first asks both servers whether they are healthy.
 ROUTER_S = 60
@@ -86,14 +86,21 @@ def begin_both(threads: ThreadPoolExecutor, pair: Pair, prompt: object, **to_dec
 
 
 @contextlib.contextmanager
-def vllm_router(pair: Pair, environment: Mapping[str, str], folder: Path, kind: str = "nixl") -> Iterator[Callable[[object], Answer]]:
-    """Runs vllm-router, and yields a function that sends it a prompt."""
+def vllm_router(
+    prefills: Sequence[Server],
+    decodes: Sequence[Server],
+    environment: Mapping[str, str],
+    folder: Path,
+    kind: str = "nixl",
+    timeout: float = ANSWER_S,
+) -> Iterator[Callable[[object], Answer]]:
+    """Runs vllm-router with its defaults, and yields a function that sends it a prompt."""
     port, metrics = free_ports(2)
     command = [
         sys.executable, "-m", "vllm_router.launch_router", "--host", "127.0.0.1", "--port", str(port),
-        "--prometheus-host", "127.0.0.1", "--prometheus-port", str(metrics), "--policy", "round_robin",
-        "--vllm-pd-disaggregation", "--kv-connector", kind, "--prefill", pair.prefill.url, str(pair.prefill.node_port),
-        "--decode", pair.decode.url,
+        "--prometheus-host", "127.0.0.1", "--prometheus-port", str(metrics), "--vllm-pd-disaggregation", "--kv-connector", kind,
+        *(word for server in prefills for word in ("--prefill", server.url, str(server.node_port))),
+        *(word for server in decodes for word in ("--decode", server.url)),
     ]  # fmt: skip
     process = Process("router", command, environment, folder / "router.log")
     url = f"http://127.0.0.1:{port}"
@@ -102,6 +109,6 @@ def vllm_router(pair: Pair, environment: Mapping[str, str], folder: Path, kind: 
         while get_status(f"{url}/health") != HTTPStatus.OK:
             assert process.alive() and time.monotonic() < until, f"the router does not start: {process.tail()}"
             time.sleep(0.2)
-        yield lambda prompt: post(f"{url}/v1/completions", pair.decode.sampling | {"prompt": prompt})
+        yield lambda prompt: post(f"{url}/v1/completions", decodes[0].sampling | {"prompt": prompt}, timeout)
     finally:
         process.stop()

@@ -39,7 +39,7 @@ def router(lab: Lab) -> str:
     """Requests through vllm-router get the right answers, and all their caches are transferred."""
     servers = base(lab)
     asked = prompts(seed=11, lengths=LENGTHS)
-    with routers.vllm_router(servers, lab.environment(), lab.scratch()) as ask, all_moved(servers, asked):
+    with routers.vllm_router([servers.prefill], [servers.decode], lab.environment(), lab.scratch()) as ask, all_moved(servers, asked):
         check(lab, asked, together(ask, asked))
     return f"{len(asked)} of {len(asked)} answers are right, {AT_ONCE} at once"
 
@@ -95,7 +95,8 @@ def replayed(lab: Lab) -> str:
         with all_moved(servers, asked):
             check(lab, asked, together(lambda prompt, way=way: way(servers, prompt), asked))
     asked = prompts(seed=30, lengths=(5, 64, 200, 333))
-    with routers.vllm_router(servers, lab.environment(), lab.scratch(), "mooncake") as ask, all_moved(servers, asked):
+    mooncake = routers.vllm_router([servers.prefill], [servers.decode], lab.environment(), lab.scratch(), "mooncake")
+    with mooncake as ask, all_moved(servers, asked):
         check(lab, asked, together(ask, asked))
     return f"{', '.join(way.__name__ for way in ways)}, and vllm-router in mooncake mode"
 

@@ -119,7 +119,7 @@ def _through_router(lab: Lab, kind: str, servers: Pair, router: str = "nixl", se
     second = tiny.continued([*first[:-3], *([*prompt, 3, 3] for prompt in first[-3:])], seed + 1)
     sides = (servers.prefill, servers.decode)
     before = [server.metrics()[HITS] for server in sides]
-    with routers.vllm_router(servers, lab.host_environment(), lab.scratch(), router) as ask:
+    with routers.vllm_router([servers.prefill], [servers.decode], lab.host_environment(), lab.scratch(), router) as ask:
         for asked in (first, second):
             with all_moved(servers, asked):
                 check(lab.tiny(kind), asked, together(ask, asked))
