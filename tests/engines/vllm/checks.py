@@ -127,6 +127,7 @@ CHECKS = (
     Check("refused-by-prefill", strays.refused_by_prefill),
     Check("refused-by-decode", strays.refused_by_decode),
     Check("strays", strays.ended),
+    Check("replicas", strays.replicas),
     Check("burst", burst.run),
     Check("state", deployments.with_state),
     Check("mixed", mixed.run),

@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import os
 import signal
-import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -80,10 +79,7 @@ class Lab(Workplace):
     def retire(self, server: Server) -> None:
         """Stops a running server cleanly, as a scale-down does, and waits until it has exited."""
         os.kill(server.process.pid, signal.SIGTERM)
-        until = time.monotonic() + servers.START_S
-        while server.process.alive():
-            assert time.monotonic() < until, f"the {server.process.name} server does not exit"
-            time.sleep(0.1)
+        server.wait_for_exit()
         self._running.pop(server.process.name).process.stop()
 
     def running(self) -> list[Server]:

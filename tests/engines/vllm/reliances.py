@@ -6,13 +6,10 @@ As a program it writes such a vLLM: python -m engines.vllm.reliances FOLDER
 from __future__ import annotations
 
 import sys
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from serve import environment
-
-from ..servers import START_S
 
 if TYPE_CHECKING:
     from .lab import Lab
@@ -46,12 +43,10 @@ def refused(lab: Lab) -> str:
     copy = lab.scratch()
     lab.program(__name__, str(copy))
     path = {"PYTHONPATH": f"{copy}:{lab.environment()['PYTHONPATH']}"}
-    process = lab.launch("changed", "prefill", lab.tiny_role("llama", environment=path)).process
+    server = lab.launch("changed", "prefill", lab.tiny_role("llama", environment=path))
+    process = server.process
     try:
-        until = time.monotonic() + START_S
-        while process.alive():
-            assert time.monotonic() < until, f"the server still runs after {START_S} s: {process.tail()}"
-            time.sleep(0.2)
+        server.wait_for_exit()
     finally:
         process.stop()
     log = process.log.read_text()

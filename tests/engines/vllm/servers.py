@@ -19,6 +19,7 @@ import psutil
 from ..models import ANSWER_TOKENS
 from ..processes import Process, free_ports
 from ..requests import ANSWER_S, Answer, get, get_status, post
+from ..servers import START_S
 
 KVFERRY = {"kv_connector": "KVFerryConnector", "kv_connector_module_path": "kvferry.vllm", "kv_load_failure_policy": "recompute"}
 ROLES = {"prefill": "kv_producer", "decode": "kv_consumer"}
@@ -75,6 +76,13 @@ class Server:
         """Raises if the server's main process has ended, or its health check fails."""
         assert self.process.alive(), f"the {self.process.name} server died"
         assert self.ready(), f"the {self.process.name} server is not healthy"
+
+    def wait_for_exit(self) -> None:
+        """Waits until the server's main process has ended. Raises if that takes longer than a start may."""
+        until = time.monotonic() + START_S
+        while self.process.alive():
+            assert time.monotonic() < until, f"the {self.process.name} server still runs after {START_S} s: {self.process.tail()}"
+            time.sleep(0.2)
 
     def node(self) -> psutil.Process:
         """Returns the KVFerry node of this server."""

@@ -1,7 +1,8 @@
-"""Tests requests of which one server gets no half: because it refuses that, or because another prefill server gets it."""
+"""Tests requests whose halves do not meet: a server refuses one, or it goes to a server that the other side does not expect."""
 
 from __future__ import annotations
 
+import re
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +12,7 @@ from ..requests import Answer
 from . import routers
 from .deployments import SAMPLED
 from .lab import OBSERVED, Lab
-from .servers import Pair, Server
+from .servers import Pair, Role, Server
 from .tiny_pairs import check, check_failed, check_moved, fresh, wait
 from .traffic import all_moved, check_free, wait_until_moving
 
@@ -25,15 +26,26 @@ AGAINST_SCHEMA = {"stream_options": {"include_usage": True}}, {"temperature": "w
 IN_STREAM = {"stream": True, "logprobs": 100}
 # A router's pause before a retry, and the plug-in's wait for one.
 BACKOFF_S, RETRY_WAIT_S = 1, 10
+# The word alone proves nothing: vLLM logs its settings.
+NAMESAKES = "two servers have one (name, which in vLLM is the )?engine_id"
 
 
 def _servers(lab: Lab) -> Pair:
-    queue = "--max-num-queued-reqs", str(QUEUED)
-    options = *queue, "--max-model-len", str(LONGEST_AT_PREFILL)
-    prefill = lab.tiny_role("llama", options=options, connector=OBSERVED | {"engine_id": "named"})
-    servers = lab.pair(prefill, lab.tiny_role("llama", options=queue, core=1))
+    servers = lab.pair(*_roles(lab))
     check_moved(lab.tiny("llama"), servers, fresh(40))
     return servers
+
+
+def _roles(lab: Lab, *hosts: str) -> list[Role]:
+    """Returns the settings of prefill and of decode. hosts: a name for the host of each, if it has its own."""
+    queue = "--max-num-queued-reqs", str(QUEUED)
+    sides = ("named", (*queue, "--max-model-len", str(LONGEST_AT_PREFILL))), ("decoder", queue)
+    roles = []
+    for core, (name, options) in enumerate(sides):
+        host = {"TMPDIR": str(lab.scratch()), "KVFERRY_NAME": hosts[core]} if hosts else {}  # nodes of one folder find each other
+        settings = host | {"KVFERRY_CONTACT_NETWORKS": "127.0.0.0/8"}
+        roles.append(lab.tiny_role("llama", options=options, connector=OBSERVED | {"engine_id": name}, environment=settings, core=core))
+    return roles
 
 
 def refused_by_prefill(lab: Lab) -> str:
@@ -105,8 +117,31 @@ def _retry(lab: Lab, servers: Pair, prompt: list[int], params: dict[str, object]
         check(lab.tiny("llama"), [prompt], [routers.decode(servers, prompt, params)])
 
 
-def _wait_for_line(server: Server, since: int, text: str) -> None:
-    wait(lambda: text in server.log()[since:], f"{text!r} in the log of {server.process.name}")
+def _wait_for_line(server: Server, since: int, pattern: str) -> None:
+    wait(lambda: re.search(pattern, server.log()[since:]), f"{pattern!r} in the log of {server.process.name}")
+
+
+def replicas(lab: Lab) -> str:
+    """A second server with the engine_id of another one is told so, and so is the request that it fails. The first one goes on."""
+    lab.stop()  # nodes dial the addresses of lost members, and a new node may get one of those
+    first = _servers(lab)
+    beside = lab.launch("beside", "prefill", _roles(lab)[0])
+    try:
+        second = lab.pair(*_roles(lab, "second-prefill", "second-decode"), "second")
+        beside.wait_for_exit()
+    finally:
+        beside.process.stop()
+    _wait_for_line(beside, 0, NAMESAKES)
+    for replica, servers in ((second.prefill, Pair(second.prefill, first.decode)), (second.decode, Pair(first.prefill, second.decode))):
+        since = len(servers.decode.log())
+        check_failed(routers.nixl(servers, fresh(40)[0]), servers.decode, since, "did not receive")
+        _wait_for_line(servers.decode, since, f"did not receive prefill's cache: .*{NAMESAKES}")
+        _wait_for_line(replica, 0, NAMESAKES)
+        check_moved(lab.tiny("llama"), first, fresh(40))
+        lab.retire(replica)
+    check_moved(lab.tiny("llama"), first, fresh(40))
+    lab.stop()  # prefill keeps the caches that the second decode server could not fetch
+    return "on another host, a second prefill and a second decode server are told; on the same host, a second server does not start"
 
 
 def ended(lab: Lab) -> str:
