@@ -124,6 +124,9 @@ func (e *Engine) carry(c actor.Context, effect engine.Effect) {
 		e.Env.Log.Warn("pages are quarantined until their grants can be closed", zap.Stringer("room", f.Room), zap.Int("pages", f.Pages), zap.String("reason", f.Reason))
 	case engine.Replaced:
 		e.Env.Log.Error("engine stops because another one replaces it", zap.Stringer("engine", e.Self), zap.String("cause", f.Cause.GetText()))
+		if e.Own != nil {
+			e.Own.Tell(engine.Broken{Why: f.Cause.GetText()})
+		}
 		c.Stop(c.Self())
 	default:
 		e.carryShared(c, effect)

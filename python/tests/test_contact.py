@@ -133,12 +133,21 @@ def test_two_servers_with_one_name_are_told_so(start, caplog, role, age):
     time.sleep(age)
 
     def request(prefill, decode, number):
-        return move(prefill, decode, Prefill("prefill", opened=True, contact=prefill.engine.gossip), number)
+        prefill.engine.chunk(prefill.engine.open(number, length=4), 4, [Pages([3])], last=True)
+        room = decode.engine.receive(number, Prefill("prefill", opened=True, contact=prefill.engine.gossip), length=4, pages=[Pages([5])])
+        until(lambda: room.state >= State.COMPLETE)
+        return room
 
     assert request(**sides, number=1).state is State.COMPLETE
     assert "engine_id" in request(**(sides | {role: second}), number=2).cause.text
     until(lambda: "engine_id" in second.node.log.read_text() and "engine_id" in caplog.text)
     assert request(**sides, number=3).state is State.COMPLETE
+    if not age:  # the second engine keeps trying to attach
+        until(lambda: not second.engine.connected and "engine_id" in second.engine.open(4, length=4).cause.text)
+        for _ in range(100):
+            assert "engine_id" in second.engine.open(4, length=4).cause.text
+            time.sleep(0.01)
+    assert caplog.text.count("trying again") <= 3
 
 
 def test_the_hosts_of_a_server_join_without_settings_and_after_a_restart(start):

@@ -150,7 +150,7 @@ def test_without_its_prefill_a_request_fails_at_once(workers, caplog):
 
 
 @pytest.mark.parametrize("instance", ["p", ""])
-@pytest.mark.parametrize(("field", "waits"), [("link", True), ("roster", False), ("layers", False)])
+@pytest.mark.parametrize(("field", "waits"), [("link", True), ("silent", True), ("roster", False), ("layers", False)])
 def test_a_load_waits_for_a_pair_that_lacks_only_its_link(workers, instance, field, waits):
     workers.send()
     workers.receiver.engine = engine = mock.Mock(wraps=workers.engines[1])

@@ -6,6 +6,7 @@ import contextlib
 import functools
 import logging
 import os
+import re
 import threading
 import time
 import weakref
@@ -210,9 +211,10 @@ class Link:
             reason = self._attach_once()
             if self._exports.stale or reason == _OLDER:
                 continue
-            if reason != logged and not self.closed:
+            gist = re.sub("#[0-9a-f]+", "", reason)  # each attempt has a new incarnation
+            if gist != logged and not self.closed:
                 log.warning("%s: %s; trying again", self.name or "attaching", reason)
-                logged = reason
+                logged = gist
             if not self.closed:
                 self._wait(None, limits.RETRY_SECONDS)
         self._let_go()
@@ -273,7 +275,7 @@ class Link:
         except RuntimeError as e:  # too many threads
             self.why_not = Cause("no-node", f"the KVFerry node at {self._path} cannot be reached: {e}")
             return self.why_not.text
-        self.why_not = Cause("no-node", f"the KVFerry node at {self._path} has not answered yet")
+        self.why_not = Cause("no-node", self.refused or f"the KVFerry node at {self._path} has not answered yet")
         self._attach.attach.awaited[:] = sorted({node for tenure in self._earlier for node in tenure.awaited()})
         connection.attach(self._attach, [file.fd for file in files])
         self._connection = connection

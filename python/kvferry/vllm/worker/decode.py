@@ -135,5 +135,5 @@ class Receiver:
 
 
 def _may_serve(pair: Pair) -> bool:
-    """Reports whether a pair is ready, or only waits for a link. The node then holds a room until the link is back or the peer is lost."""
-    return pair.ready or {reason.field for reason in pair.reasons} == {"link"}
+    """Reports whether a pair is ready, or its node may yet serve a room: when a link is back, or without a silent rank."""
+    return pair.ready or {reason.field for reason in pair.reasons} in ({"link"}, {"silent"})
