@@ -1,5 +1,7 @@
 package sim
 
+import "kvferry/internal/engine"
+
 // counter identifies a kind of event that Coverage counts.
 type counter uint8
 
@@ -48,6 +50,12 @@ const (
 	coverUnmap
 	coverHungMap
 	coverFrozenReader
+	coverConcurrent
+	coverOpened
+	coverPlain
+	coverLateHalf
+	coverMisnamed
+	coverUnmet
 	counters
 )
 
@@ -61,7 +69,20 @@ func (t counter) String() string {
 		"writes past the rings", "probes failed", "receivers checked with open rows or chunks",
 		"sums carried out", "bits flipped in flight", "bits flipped after landing", "ranks that saw a corrupt room",
 		"copies to and from twins", "outboxes unmapped", "drivers hung while mapping", "engines frozen before they read a twin",
+		"receivers of concurrent requests", "receivers of rooms that prefill has opened", "other receivers of naming engines",
+		"requests with a late half", "requests that name the wrong prefill", "contacts failed",
 	}[t]
+}
+
+// kindOf returns the counter of a naming decode engine's call.
+func kindOf(c engine.Receive) counter {
+	switch {
+	case c.Concurrent:
+		return coverConcurrent
+	case c.Opened:
+		return coverOpened
+	}
+	return coverPlain
 }
 
 // Coverage counts the runs with each kind of fault, and the rare events that they reached.

@@ -11,10 +11,11 @@ import (
 
 // The names of the instances.
 const (
-	prefillName = "p"
-	decodeName  = "d"
-	secondName  = "e" // a second decode instance
-	unfitName   = "x" // a decode instance with another model
+	prefillName      = "p"
+	otherPrefillName = "s" // a second prefill instance, of one rank
+	decodeName       = "d"
+	secondName       = "e" // a second decode instance
+	unfitName        = "x" // a decode instance with another model
 
 	// With both roles, each server is attached twice: the servers of p also decode, and those of d also prefill.
 	backPrefillName = "q" // in the memory of d
@@ -31,6 +32,7 @@ const (
 	slots             = 12       // state slots and metadata rows per engine
 	valueBytes        = 8        // size of the value that a naming engine sends with a room's last chunk
 	servicePort       = ":30000" // requests may name an instance by its name and this port
+	aliasPort         = ":80"    // reaches an instance too, but no instance announces it
 )
 
 // place is one rank of an instance. At most one engine is attached there at a time.
@@ -46,9 +48,11 @@ type replica struct {
 }
 
 func placeOf(e messages.Engine) place { return place{e.Instance, e.Rank} }
-func (p place) prefill() bool         { return p.instance == prefillName || p.instance == backPrefillName }
-func (p place) replica() replica      { return replica{p.instance, p.rank.DP} }
-func (p place) String() string        { return p.instance + "/" + p.rank.String() }
+func (p place) prefill() bool {
+	return p.instance == prefillName || p.instance == otherPrefillName || p.instance == backPrefillName
+}
+func (p place) replica() replica { return replica{p.instance, p.rank.DP} }
+func (p place) String() string   { return p.instance + "/" + p.rank.String() }
 
 func (p place) role() messages.Role {
 	if p.prefill() {
@@ -62,12 +66,12 @@ type shape struct{ tp, pp, dp, pages int }
 
 // deployment describes the instances of a run.
 type deployment struct {
-	prefill, decode shape
-	decodes         []string  // names of the decode instances
-	replicas        []replica // of the decode instances that are compatible with prefill
-	naming          bool      // servers allocate pages and name them in calls; otherwise engines are pooled
-	hashes, state   bool      // requests carry hashes; the model has state
-	layouts         map[layoutKey]*kv.Instance
+	prefill, decode   shape
+	prefills, decodes []string  // names of the instances
+	replicas          []replica // of the decode instances that are compatible with prefill
+	naming            bool      // servers allocate pages and name them in calls; otherwise engines are pooled
+	hashes, state     bool      // requests carry hashes; the model has state
+	layouts           map[layoutKey]*kv.Instance
 
 	prefillGroups, decodeGroups grouping
 	bothRoles                   bool // requests also go from the servers of d to those of p
@@ -86,7 +90,8 @@ func drawDeployment(rng *rand.Rand, naming bool) deployment {
 		return shape{tp: s[0], pp: s[1], dp: 1, pages: pages}
 	}
 	d := deployment{
-		prefill: drawShape(4 + rng.IntN(6)), decode: drawShape(6 + rng.IntN(12)), decodes: []string{decodeName}, replicas: []replica{{decodeName, 0}},
+		prefill: drawShape(4 + rng.IntN(6)), decode: drawShape(6 + rng.IntN(12)),
+		prefills: []string{prefillName}, decodes: []string{decodeName}, replicas: []replica{{decodeName, 0}},
 		naming: naming, hashes: naming && rng.IntN(4) > 0, state: !naming || rng.IntN(2) == 0, layouts: map[layoutKey]*kv.Instance{},
 	}
 	if d.prefill.tp*d.prefill.pp <= 2 && (naming && rng.IntN(3) == 0 || rng.IntN(20) == 0) {
@@ -114,17 +119,15 @@ func (d *deployment) extend(rng *rand.Rand) {
 	case n < 3 && d.decode.tp*d.decode.pp <= 2: // expectations matter most with several replicas
 		d.decodes, d.replicas = append(d.decodes, secondName), append(d.replicas, replica{secondName, 0})
 	}
-}
-
-// varyRows makes the model send an incomplete last row, keep a chunk instead of a sliding window, or both.
-func (d *deployment) varyRows(rng *rand.Rand) {
-	n := rng.IntN(3)
-	d.openRow, d.chunked = n != 0, n != 1
+	if rng.IntN(4) == 0 { // the model sends an incomplete last row, keeps a chunk instead of a sliding window, or both
+		n := rng.IntN(3)
+		d.openRow, d.chunked = n != 0, n != 1
+	}
 }
 
 // groups returns the cache groups of an instance.
 func (d *deployment) groups(instance string) *grouping {
-	if instance == prefillName || instance == backDecodeName {
+	if instance == prefillName || instance == otherPrefillName || instance == backDecodeName {
 		return &d.prefillGroups
 	}
 	return &d.decodeGroups
@@ -158,6 +161,8 @@ func (d *deployment) layout(instance string, larger bool) *kv.Instance {
 	switch instance {
 	case prefillName, backDecodeName:
 		s, c.PageTokens, c.Layout = d.prefill, prefillPageTokens, kv.NHD
+	case otherPrefillName:
+		s, c.PageTokens = shape{tp: 1, pp: 1, dp: 1, pages: d.prefill.pages}, prefillPageTokens
 	case unfitName:
 		c.Model.Components[0].HeadBytes++
 	}

@@ -20,9 +20,6 @@ type directPlan struct {
 	refuses     bool   // the NICs refuse some probes, and some pieces of direct writes
 }
 
-// exports selects half of the runs with rings, both of the extended ones and of the others.
-func exports(seed uint64) bool { return seed/(8*namingEvery)%2 == 1 }
-
 func drawDirect(rng *rand.Rand) directPlan {
 	return directPlan{exported: true, pieceBytes: pick[uint64](rng, 1, 2, 3, 4), garbledFrom: pick[uint64](rng, 0, 0, 0, 1, 2, 3), refuses: rng.IntN(4) == 0}
 }

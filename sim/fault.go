@@ -117,6 +117,7 @@ func (sim *simulation) inject(n int, k faultKind, a, b *host, d time.Duration) {
 		sim.cut(data, d, func(x, y *host) bool { return x == a || y == a })
 	case clockJump:
 		a.clock.skip += d
+		sim.noteTrouble(lost, a, a)
 	}
 	if a.process != nil {
 		a.process.inject(n, k, d)
@@ -141,12 +142,14 @@ func (p *process) inject(n int, k faultKind, d time.Duration) {
 		sim.after(d/4, func() { sim.start(h) })
 	case k == leave:
 		p.leaving = true
+		sim.noteTrouble(lost, h, h)
 		for _, l := range p.links {
 			p.toLink(l.peer, pairing.Leave{Reason: "injected fault"})
 		}
 		p.after(d, p.restart)
 	case k == pause:
 		p.stopped = true
+		sim.noteTrouble(lost, h, h)
 		sim.updateGossip()
 		sim.after(d, func() {
 			if !sim.healed { // in the heal phase, this timer must not resume a process that a scenario has stopped
@@ -158,9 +161,9 @@ func (p *process) inject(n int, k faultKind, d time.Duration) {
 	case k == strayFence && session != nil:
 		p.fenceLink(session.peer, rdma.Generation{}, "injected fault")
 	case k == linkDies && session != nil && !p.stopped && p.link(session.peer) != nil:
-		p.link(session.peer).close()
+		p.link(session.peer).crash()
 	case k == linkDies && !p.stopped && len(p.links) > 0:
-		p.links[n%len(p.links)].close()
+		p.links[n%len(p.links)].crash()
 	case k == detach:
 		p.do(func() { p.detach(server, d/8) })
 	case k == secondEngine && server.engine != nil:

@@ -45,7 +45,7 @@ func (l *link) losePeer() {
 		peer.restart()
 	default:
 		sim.covered.add(coverIdleForgotten)
-		back.close()
+		back.crash()
 	}
 	sim.idleFaults++
 	r := sim.suddenRequest()

@@ -55,6 +55,9 @@ func (p *process) consider(b *process) {
 	}
 	if !now {
 		remove(&p.known, b)
+		if !b.dead {
+			p.sim.noteTrouble(lost, p.host, b.host)
+		}
 		p.gossiped(cluster.Gone{Name: b.id.Name, Incarnation: b.id.Incarnation, Reason: cluster.Dead})
 		return
 	}

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -24,16 +25,17 @@ type job struct {
 	at      kv.Placement
 	cause   *messages.Cause // why the engine failed the job
 
-	placed             bool // it has received its pages
-	freed              bool // it has given them back
-	called, aborted    bool
-	granted, computed  bool // prefill only
-	answered           bool // the engine has reported the result
-	ended, complete    bool
-	calledAt, endedAt  time.Duration
-	mustFail           bool // its call names invalid pages, or the callers disagree about the request
-	namesAnothersPages bool
-	shiftedPages       bool // a mistaken chunk has named its pages as if they held later tokens
+	placed              bool // it has received its pages
+	freed               bool // it has given them back
+	called, aborted     bool
+	granted, computed   bool // prefill only
+	answered            bool // the engine has reported the result
+	ended, complete     bool
+	calledAt, endedAt   time.Duration
+	computedAt, freedAt time.Duration
+	mustFail            bool // its call names invalid pages, or the callers disagree about the request
+	namesAnothersPages  bool
+	shiftedPages        bool // a mistaken chunk has named its pages as if they held later tokens
 }
 
 func (j *job) hasEnded() bool { return j.ended }
@@ -54,6 +56,7 @@ func (j *job) connect() bool {
 			return false
 		}
 		j.engine.server.jobs = append(j.engine.server.jobs, j)
+		j.engine.server.noteFull()
 	}
 	return !j.ended
 }
@@ -82,7 +85,11 @@ func (j *job) open() {
 	onEnded := func(e *engine.Ended) { j.onResult(e.Outcome.GetCause(), "") }
 	switch naming := j.sim.plan.naming; {
 	case naming && j.prefill():
-		j.call(engine.Open{Handle: j.handle, Room: r.room.Room, Length: j.length, Hash: j.hash, Limit: r.limit, Lease: r.lease})
+		c := engine.Open{Handle: j.handle, Room: r.room.Room, Length: j.length, Hash: j.hash, Limit: r.limit, Lease: r.lease, StarvedLease: r.lease}
+		if j.sim.plan.sglang {
+			c.Concurrent, c.GrantedLimit = true, r.limit+r.extra
+		}
+		j.call(c)
 	case naming:
 		j.call(j.receive())
 	case j.prefill():
@@ -98,10 +105,15 @@ func (j *job) open() {
 
 // receive returns the call of a naming decode engine.
 func (j *job) receive() engine.Receive {
+	r := j.request
 	c := engine.Receive{
-		Handle: j.handle, Room: j.request.room.Room, Prefill: j.from, Length: j.length, Prefix: j.prefix,
-		Slot: j.at.Slot, Hash: j.hash, Limit: j.request.limit,
+		Handle: j.handle, Room: r.room.Room, Prefill: j.from, Length: j.length, Prefix: j.prefix,
+		Slot: j.at.Slot, Hash: j.hash, Limit: r.limit, Concurrent: r.concurrent(), Opened: r.order == prefillFirst && !r.offered,
 	}
+	if c.Concurrent && !j.sim.plan.sglang {
+		c.OpenedLimit = r.limit + r.extra
+	}
+	j.sim.covered.add(kindOf(c))
 	mistaken := j.sim.strikes(callerErrors, 6)
 	for _, t := range j.at.Tables {
 		t.Pages = slices.Clone(t.Pages)
@@ -180,7 +192,9 @@ func (j *job) computeFrom(from uint64) {
 		if j.sendChunk(from, to, 0); j.ended || j.aborted {
 			return
 		}
-		if j.computed = to == j.length; !j.computed {
+		if to == j.length {
+			j.computed, j.computedAt = true, sim.now
+		} else {
 			j.computeFrom(to)
 		}
 		j.request.advance()
@@ -193,6 +207,7 @@ func (j *job) sendChunk(from, to uint64, layers int) {
 	if j.ended || j.aborted {
 		return
 	}
+	j.request.chunkAt = cmp.Or(j.request.chunkAt, j.sim.now)
 	fill := func() {
 		j.eachRow(from, to, func(row kv.Row, b []byte) {
 			if layers == 0 || row.Layer < layers {
@@ -254,6 +269,7 @@ func (j *job) abort() {
 	}
 	const reason = "the caller gives up"
 	j.aborted = true
+	j.sim.noteFact(j.request.room)
 	j.trace(reason)
 	if j.sim.plan.naming {
 		j.call(engine.Abort{Handle: j.handle, Reason: reason, Room: j.request.room.Room, Prefill: j.from})
@@ -306,7 +322,7 @@ func (j *job) release() {
 	if j.freed || j.engine == nil {
 		return
 	}
-	j.freed = true
+	j.freed, j.freedAt = true, j.sim.now
 	remove(&j.engine.server.jobs, j)
 	if j.complete && !j.prefill() {
 		j.checkBytes("when its pages are freed")

@@ -10,6 +10,7 @@ import (
 func (j *job) mistakenReceive(c *engine.Receive) {
 	sim := j.sim
 	sim.covered.add(coverMistake)
+	sim.noteFact(j.request.room)
 	switch kind := sim.chance(7); {
 	case kind == 0:
 		c.Length++
@@ -54,6 +55,7 @@ func (j *job) mistakenChunk(c *engine.Chunk, from uint64) {
 	}
 	sim := j.sim
 	sim.covered.add(coverMistake)
+	sim.noteFact(j.request.room)
 	switch kind := sim.chance(9); {
 	case kind == 0 && c.Last:
 		c.Tokens++
@@ -83,6 +85,7 @@ func (r *room) garbleChunk(d *engine.Deliver) {
 		return
 	}
 	r.garbled = true
+	sim.noteFact(r.id)
 	sim.covered.add(coverMistake)
 	switch sim.chance(4) {
 	case 0:

@@ -73,9 +73,11 @@ func (sim *simulation) spares(e *messages.Envelope) bool {
 }
 
 // noteOrder notes when an envelope arrives behind a later one. Its link drops it, so it is as good as lost.
-func (sim *simulation) noteOrder(path *netPath, e *messages.Envelope) {
+func (sim *simulation) noteOrder(from, to *host, e *messages.Envelope) {
+	path := &from.paths[to.index]
 	if e.GetNumber() < path.highest {
 		sim.overtakenAt[e.GetRoom().ID()] = sim.now
+		sim.noteTrouble(delayed, from, to)
 	}
 	path.highest = max(path.highest, e.GetNumber())
 }
@@ -86,12 +88,14 @@ func (sim *simulation) transmit(from, to *host, e *messages.Envelope) {
 	switch n := sim.chance(1000); {
 	case sim.isCut(control, from, to):
 		sim.covered.add(coverCutMessage)
+		sim.noteTrouble(delayed, from, to)
 		return
 	case sim.loseNext != nil && sim.loseNext(e):
 		sim.loseNext = nil
 		return
 	case n < sim.loss && !sim.spares(e):
 		sim.covered.add(coverLostMessage)
+		sim.noteTrouble(delayed, from, to)
 		sim.faultAt = sim.now
 		return
 	case n < sim.loss+sim.plan.twice && !sim.healed:
@@ -99,7 +103,7 @@ func (sim *simulation) transmit(from, to *host, e *messages.Envelope) {
 		times = 2
 	}
 	arrive := func() {
-		sim.noteOrder(&from.paths[to.index], e)
+		sim.noteOrder(from, to, e)
 		if p := to.process; p != nil && p.stopped {
 			p.do(func() { p.arrive(e) })
 		} else if p != nil {

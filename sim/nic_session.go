@@ -102,6 +102,7 @@ func (s *session) disconnect(why error) {
 	sim := s.nic.sim
 	s.broken = true
 	sim.covered.add(coverDisconnect)
+	sim.noteTrouble(delayed, s.nic.p.host, sim.processOf(s.peer).host)
 	sim.trace(s.nic.p.id.Name, s.peer.Name, "", "session %d breaks: %v", s.gen.Number, why)
 	s.finish()
 	s.nic.stepRings(ring.Down{Node: s.peer})
@@ -163,6 +164,7 @@ func (c *nic) fence(peer messages.Node, g rdma.Generation) {
 	}
 	if !c.sim.healed && c.sim.chance(20) == 0 {
 		c.sim.covered.add(coverSlowFence)
+		c.sim.noteTrouble(delayed, c.p.host, c.sim.processOf(peer).host)
 		d = c.sim.between(100*time.Millisecond, 1500*time.Millisecond)
 		c.sim.later(d, func() {}) // makes sim.settle wait for this fence, even if the link is idle
 	}

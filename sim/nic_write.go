@@ -267,6 +267,7 @@ func (s *session) complete(x *write, o rdma.Outcome) {
 	ev := &engine.WriteDone{Room: x.room.id, Write: x.id, Generation: s.gen, Outcome: o, Path: x.path(), Provider: simProvider}
 	if o != rdma.Landed {
 		ev.Err = errDown
+		s.nic.sim.noteFact(x.room.id)
 	}
 	takesRing := o == rdma.Refused && !x.refused && x.unreached && !x.tag.asked
 	if o == rdma.Landed || o == rdma.Unknown || takesRing {

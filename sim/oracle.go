@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -20,6 +21,8 @@ type outcomes struct {
 	writers          []*attachment // prefill engines that have acknowledged a grant, even with a refusal
 	shared           bool          // two requests use the room's number, so the outcomes may differ
 	damaged          bool          // a bit was flipped
+	fact             bool          // see noteFact
+	grantedAt        time.Duration // when the first grant was acknowledged
 }
 
 func (sim *simulation) outcomesOf(id messages.RoomID) *outcomes {
@@ -34,7 +37,7 @@ func (r *room) noteGranted(m *engine.ToPeer) {
 	if body := m.Body.(*messages.Room); body.GetGrantAck() != nil {
 		r.receivers = placeOf(body.GetTo().Engine()).replica()
 		v := r.engine.sim.outcomesOf(r.id)
-		v.writers = append(v.writers, r.engine)
+		v.writers, v.grantedAt = append(v.writers, r.engine), cmp.Or(v.grantedAt, r.engine.sim.now)
 	}
 }
 
@@ -157,6 +160,7 @@ func (j *job) checkResult(cause *messages.Cause, value string) {
 		j.engine.checkOutcome(id, cause)
 	case cause != nil:
 		j.checkNotified()
+		j.checkFact(cause)
 	case j.prefill():
 		if sim.plan.naming && !j.computed {
 			sim.fail("early-complete", "room %s completes at %s before its last chunk", id, j.place)

@@ -12,6 +12,7 @@ import (
 
 	"kvferry/internal/ring"
 	"kvferry/messages"
+	"kvferry/transport/rdma"
 )
 
 // outboxPlan says how the GPUs of engines with a ring read each other's memory.
@@ -23,19 +24,9 @@ type outboxPlan struct {
 	refuses, hangs bool   // what the driver does to some orders to map
 }
 
-// hasOutboxes selects two in three of the verified runs with rings, and a few of the others, which must not use them.
-func hasOutboxes(seed uint64) bool {
-	return hasRings(seed) && seed%3 > 0 && (verifies(seed) || seed%7 == 0)
-}
-
-// addOutboxes gives both sides a ring, and draws the rest. Without the ring, an outbox may fail only if the direct path works.
+// addOutboxes draws the outboxes of a run with rings on both sides. Without the ring, an outbox may fail only if the direct path works.
 func (p *plan) addOutboxes(rng *rand.Rand) {
 	r := &p.rings
-	if r.prefill.slots == 0 {
-		r.prefill = r.decode
-	} else if r.decode.slots == 0 {
-		r.decode = r.prefill
-	}
 	o := outboxPlan{twins: pick[uint32](rng, 2, 3, 6), unlinked: rng.IntN(12) == 0}
 	o.barred = p.verifies && !o.unlinked && rng.IntN(3) == 0
 	if o.barred && r.direct.exported {
@@ -90,6 +81,7 @@ func (e *attachment) toMapper(do func()) {
 		e.mapper.queue.stall(e.sim.between(0, 5*time.Millisecond))
 		if e.sim.plan.rings.outbox.hangs && !e.sim.healed && e.sim.chance(3) == 0 {
 			e.sim.covered.add(coverHungMap)
+			e.sim.noteTrouble(delayed, e.p.host, e.p.host)
 			e.mapper.queue.stall(e.sim.between(0, 15*time.Second))
 		}
 		e.mapper.queue.put(do)
@@ -178,6 +170,7 @@ func (e *attachment) orderTwin(o ring.Order) {
 func (e *attachment) maybeFreeze() {
 	if sim := e.sim; sim.plan.rings.stops && !sim.healed && sim.chance(16) == 0 {
 		sim.covered.add(coverFrozenReader)
+		sim.noteTrouble(delayed, e.p.host, e.p.host)
 		e.copier.queue.stall(sim.between(time.Second, 8*time.Second))
 		e.p.after(sim.between(0, 300*time.Millisecond), func() {
 			if !e.detached && !sim.healed {
@@ -188,8 +181,11 @@ func (e *attachment) maybeFreeze() {
 }
 
 // misplace returns a message as a faulty node might send it: with a twin beyond the outbox.
-func (sim *simulation) misplace(m *messages.Ring) *messages.Ring {
+func (sim *simulation) misplace(to messages.Node, m *messages.Ring) *messages.Ring {
 	if len(m.GetFilled().GetOutbox()) > 0 && sim.plan.rings.fails && !sim.healed && sim.chance(40) == 0 {
+		if g := sim.processOf(to).nic.ringGrant(rdma.GrantID(m.GetGrant())); g != nil {
+			sim.noteFact(g.room.id)
+		}
 		m = proto.CloneOf(m)
 		m.GetFilled().Twin += uint64(sim.plan.rings.outbox.twins) * sim.plan.rings.prefill.slotBytes
 	}

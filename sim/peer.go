@@ -175,6 +175,12 @@ func (l *link) onLost(cause *messages.Cause) {
 	l.p.lostAt[l.peer] = max(l.p.sim.now, l.p.supervisor.until) + 2*lagMost
 }
 
+// crash ends the peer's actor without a reason.
+func (l *link) crash() {
+	l.p.sim.noteTrouble(lost, l.p.host, l.host)
+	l.close()
+}
+
 // close ends the peer's actor. If gossip still lists the peer, a new actor takes over. Otherwise
 // the node fences the remaining generations.
 func (l *link) close() {

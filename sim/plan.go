@@ -10,20 +10,6 @@ import (
 	"kvferry/transfer"
 )
 
-// A run has naming engines if its seed is a multiple of namingEvery.
-const namingEvery = 2
-
-// hasRings selects half of the runs with naming engines.
-func hasRings(seed uint64) bool { return seed%(2*namingEvery) == namingEvery }
-
-// isExtended selects a quarter of the runs with naming engines, with and without rings; see deployment.extend.
-func isExtended(seed uint64) bool {
-	return seed%namingEvery == 0 && seed%(8*namingEvery) >= 6*namingEvery
-}
-
-// hasOtherRows selects a quarter of the extended runs; see deployment.varyRows.
-func hasOtherRows(seed uint64) bool { return isExtended(seed) && seed/(16*namingEvery)%4 == 3 }
-
 // plan is what a seed draws before the run begins.
 type plan struct {
 	deployment
@@ -36,6 +22,10 @@ type plan struct {
 
 	verifies bool // all rooms are verified
 	damages  bool // bits flip in flight and after landing
+
+	sglang     bool // naming engines set their limits as SGLang does; otherwise as vLLM does
+	offers     bool // decode may take a request that prefill offers
+	mayNotDial bool // until the heal phase, nodes refuse to dial contact addresses
 
 	requests int
 	order    order
@@ -56,13 +46,39 @@ func (p *plan) mild() bool { return len(p.kinds) == 0 && p.requests == 1 && p.lo
 func (p *plan) String() string {
 	var kinds []string
 	each(p.kinds, func(k faultKind) { kinds = append(kinds, k.String()) })
-	return fmt.Sprintf("prefill %+v; decode %+v as %v; naming engines: %v; groups %v and %v; both roles: %v; expectations: %v; rings %+v; verified: %v; damage: %v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v; "+
+	return fmt.Sprintf("prefill %+v as %v; decode %+v as %v; naming engines: %v; like SGLang: %v; groups %v and %v; both roles: %v; expectations: %v; rings %+v; verified: %v; damage: %v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v; "+
 		"links idle after %v, %d handshakes at a time, one host's links %s",
-		p.prefill, p.decode, p.replicas, p.naming, p.prefillGroups, p.decodeGroups, p.bothRoles, p.expects, p.rings, p.verifies, p.damages, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest,
+		p.prefill, p.prefills, p.decode, p.replicas, p.naming, p.sglang, p.prefillGroups, p.decodeGroups, p.bothRoles, p.expects, p.rings, p.verifies, p.damages, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest,
 		p.links.IdleAfter, p.links.Handshakes, p.policy)
 }
 
-func draw(rng *rand.Rand, naming bool) plan {
+// draw draws the plan of a run. Most runs resemble servers with GPUs: their engines name pages, have rings, and verify.
+func draw(rng *rand.Rand) plan {
+	p := drawCommon(rng, rng.IntN(5) > 0)
+	if p.naming && rng.IntN(4) == 0 {
+		p.extend(rng)
+	}
+	if p.naming && p.order == decodeFirst && rng.IntN(4) > 0 { // only SGLang's retracted requests come in this order
+		p.order = prefillFirst
+	}
+	p.sglang, p.offers = !p.expects && rng.IntN(3) > 0, p.order == prefillFirst && rng.IntN(4) == 0
+	if p.naming && !p.bothRoles && len(p.decodes) == 1 && rng.IntN(8) == 0 {
+		p.prefills = append(p.prefills, otherPrefillName)
+	}
+	p.mayNotDial = !p.mild() && rng.IntN(6) == 0
+	if p.naming && rng.IntN(10) < 7 {
+		p.rings = drawRings(rng, &p)
+	}
+	p.verifies = rng.IntN(5) < 2 || p.rings.both() && rng.IntN(3) > 0
+	p.damages = p.verifies && slices.ContainsFunc(p.kinds, faultKind.disconnects) && rng.IntN(3) == 0
+	if p.rings.both() && rng.IntN(2) == 0 && (p.verifies || rng.IntN(4) == 0) { // a run that does not verify must not use them
+		p.addOutboxes(rng)
+	}
+	return p
+}
+
+// drawCommon draws what runs of both kinds of engines have.
+func drawCommon(rng *rand.Rand, naming bool) plan {
 	p := plan{deployment: drawDeployment(rng, naming), nic: pick(rng, checked, remote, stuck), lags: rng.IntN(4) == 0}
 	p.requests, p.order = 1+rng.IntN(6), pick(rng, together, together, together, together, prefillFirst, prefillFirst, decodeFirst)
 	p.busyFor = time.Duration(500+rng.IntN(3000)) * time.Millisecond

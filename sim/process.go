@@ -28,8 +28,8 @@ type host struct {
 	paths [hostsMost]netPath // to other hosts, by their index
 }
 
-// hostsMost is the largest cluster: four prefill ranks, four decode ranks and a node without engines.
-const hostsMost = 9
+// hostsMost is the largest cluster: five prefill ranks, four decode ranks and a node without engines.
+const hostsMost = 10
 
 type instancePair struct{ prefill, decode string }
 
@@ -147,6 +147,7 @@ func (p *process) crash() {
 	p.sim.trace(p.id.Name, "", "", "dies")
 	p.sim.note('x', uint64(p.host.index))
 	p.dead, p.host.process = true, nil
+	p.sim.noteTrouble(lost, p.host, p.host)
 	for _, s := range p.nic.sessions {
 		s.over = true
 		s.breakPeer()
@@ -196,7 +197,7 @@ func (p *process) carryDirectory(effect pairing.DirectoryEffect) {
 		p.toEngines(ev)
 	case pairing.EngineLost:
 		p.sim.trace(p.id.Name, "", "", "engine %s is lost: %s", e.Engine, e.Cause.GetText())
-		if p.sim.outboxes != nil {
+		if p.sim.plan.rings.outbox.twins > 0 {
 			p.nic.inbox.put(func() { p.nic.stepRings(ring.Lost{Engine: e.Engine}) })
 		}
 		p.toEngines(&e)

@@ -41,6 +41,7 @@ type request struct {
 	room            messages.RoomID
 	order           order
 	limit           time.Duration
+	extra           time.Duration // what a naming engine adds to the limit once the other side has the request
 	prefill, decode side
 	lease           time.Duration // at a naming prefill engine; 0 means none
 	lastChunkDelay  time.Duration
@@ -50,7 +51,14 @@ type request struct {
 	sudden          bool // see suddenRequest
 	abortOnGrant    bool // a prefill rank gives up when it is granted
 	connected       bool // no fault separates its nodes, so each side must learn the other's outcome
+	offered         bool // decode has taken it before prefill's answer
+	misnamed        bool // decode is told of another prefill instance than the one that gets it
 	retried, over   bool
+
+	// For the oracle.
+	beganAt, chunkAt time.Duration // chunkAt is the time of its first chunk
+	full             bool          // see noteFull
+	excused          bool          // see checkFact
 }
 
 // side is the prefill or decode half of a request.
@@ -67,7 +75,7 @@ type side struct {
 // newRequest draws a request. Its fields may be changed until begin is called.
 func (sim *simulation) newRequest() *request {
 	p := &sim.plan
-	r := &request{sim: sim, order: p.order, limit: p.limit, mustComplete: sim.healed || p.mild()}
+	r := &request{sim: sim, order: p.order, limit: p.limit, extra: pick(sim.rng, 0, p.limit/2), mustComplete: sim.healed || p.mild()}
 	sim.numbers++
 	r.id, r.length = messages.RoomID{Room: sim.numbers, Attempt: 1}, 1+uint64(sim.chance(tokensMost))
 	if sim.chance(3) == 0 {
@@ -81,7 +89,7 @@ func (sim *simulation) newRequest() *request {
 	return r
 }
 
-// anyRequest draws a request that may go in either direction, and may have a lease.
+// anyRequest draws a request that may go in either direction or to either prefill instance. It may have a lease, or a late half.
 func (sim *simulation) anyRequest() *request {
 	r, p := sim.newRequest(), &sim.plan
 	if p.bothRoles && sim.chance(2) == 0 {
@@ -91,7 +99,27 @@ func (sim *simulation) anyRequest() *request {
 	if p.expects && !r.mustComplete && sim.chance(2) == 0 {
 		r.lease, r.decode.queued = lease, pick(sim.rng, 0, sim.between(0, 2*lease))
 	}
+	if len(p.prefills) > 1 {
+		r.prefill.replica = pick(sim.rng, r.prefill.replica, replica{otherPrefillName, 0})
+		r.misnamed = r.concurrent() && !r.mustComplete && sim.chance(3) == 0
+	}
+	if !r.mustComplete && sim.chance(8) == 0 {
+		r.delayHalf(r.limit)
+	}
 	return r
+}
+
+// concurrent reports whether the router asks both sides at once.
+func (r *request) concurrent() bool { return r.order == together || r.order == scripted }
+
+// delayHalf makes one half of the request come late, by less than most.
+func (r *request) delayHalf(most time.Duration) {
+	r.sim.covered.add(coverLateHalf)
+	late := &r.decode
+	if r.order == decodeFirst || r.order == together && r.sim.chance(2) == 0 {
+		late = &r.prefill
+	}
+	late.delay = r.sim.between(0, most)
 }
 
 // begin creates the jobs and calls the side that comes first.
@@ -106,7 +134,7 @@ func (r *request) begin() {
 			r.shareRoom(pick(sim.rng, sim.requests...))
 		}
 	}
-	sim.requests = append(sim.requests, r)
+	sim.requests, r.beganAt = append(sim.requests, r), sim.now
 	sim.result.Rooms++
 	from := r.namePrefill()
 	sim.trace("", "", r.room.String(), "request from %v (named %+v) to %v: %d tokens, %d cached, limit %v", r.prefill.replica, from, r.decode.replica, r.length, r.prefix, r.limit)
@@ -137,6 +165,7 @@ func (r *request) shareRoom(other *request) {
 	r.sim.covered.add(coverSameNumber)
 	r.room, r.connected, other.connected = other.room, false, false
 	r.sim.outcomesOf(r.room).shared = true
+	r.sim.noteFact(r.room)
 	if r.sim.chance(2) == 0 { // only the hash differs
 		r.prefill.replica, r.length, r.prefix = other.prefill.replica, other.length, other.prefix
 		if r.sim.plan.bothRoles {
@@ -150,8 +179,21 @@ func (r *request) namePrefill() engine.Prefill {
 	if !r.sim.plan.naming {
 		return engine.Prefill{Instance: prefillName, DP: r.prefill.dp}
 	}
-	from := pick(r.sim.rng, []engine.Prefill{{Instance: r.prefill.instance}, {Address: r.prefill.instance + servicePort}, {Address: "unknown:80"}, {}}...)
-	from.DP = pick(r.sim.rng, r.prefill.dp, r.prefill.dp, -1)
+	name, dp := r.prefill.instance, r.prefill.dp
+	if r.misnamed {
+		r.sim.covered.add(coverMisnamed)
+		name, dp, r.connected = r.sim.plan.prefills[1-slices.Index(r.sim.plan.prefills, name)], 0, false
+	}
+	address, alias := name+servicePort, name+aliasPort
+	all := []engine.Prefill{
+		{Address: address, Contact: address}, {Instance: name, Contact: address}, {Instance: name},
+		{Address: alias, Contact: alias}, {},
+	}
+	if r.misnamed {
+		all = all[:3]
+	}
+	from := pick(r.sim.rng, all...)
+	from.DP = pick(r.sim.rng, dp, dp, -1)
 	return from
 }
 
@@ -187,8 +229,9 @@ func (r *request) schedule(s *side) {
 // onOffered sometimes lets decode take a request before the router calls it.
 func (sim *simulation) onOffered(number uint64) {
 	for _, r := range sim.requests {
-		if r.room.Room == number && r.order == prefillFirst && sim.chance(2) == 0 {
+		if r.room.Room == number && r.order == prefillFirst && !r.decode.started && sim.chance(2) == 0 {
 			sim.covered.add(coverOffered)
+			r.offered = true
 			r.start(&r.decode)
 		}
 	}
@@ -252,7 +295,10 @@ func (r *request) retry() {
 		return
 	}
 	r.retried = true
-	next := &request{sim: r.sim, prompt: r.prompt, order: r.order, limit: r.limit, lease: r.lease, connected: r.connected}
+	if !r.sim.plan.naming { // the next attempt has the same room number
+		r.sim.noteFact(r.room)
+	}
+	next := &request{sim: r.sim, prompt: r.prompt, order: r.order, limit: r.limit, extra: r.extra, lease: r.lease, connected: r.connected}
 	next.prefill.replica, next.decode.replica = r.prefill.replica, r.decode.replica
 	next.id.Attempt++
 	next.begin()

@@ -24,7 +24,8 @@ type ringPlan struct {
 // ringSize is zero for an engine whose cache is mapped.
 type ringSize struct{ slots, slotBytes uint64 }
 
-func (p *ringPlan) any() bool { return p.prefill.slots+p.decode.slots > 0 }
+func (p *ringPlan) any() bool  { return p.prefill.slots+p.decode.slots > 0 }
+func (p *ringPlan) both() bool { return p.prefill.slots > 0 && p.decode.slots > 0 }
 
 func drawRings(rng *rand.Rand, of *plan) (p ringPlan) {
 	size := func() ringSize {
@@ -34,7 +35,7 @@ func drawRings(rng *rand.Rand, of *plan) (p ringPlan) {
 	if of.slowest < 10*time.Millisecond && rng.IntN(4) == 0 { // such slots cut most pages, and need many round trips
 		p.prefill.slotBytes = ring.Align
 	}
-	switch rng.IntN(5) {
+	switch rng.IntN(10) {
 	case 0:
 		p.prefill = ringSize{}
 	case 1:
@@ -42,6 +43,9 @@ func drawRings(rng *rand.Rand, of *plan) (p ringPlan) {
 	}
 	if slices.ContainsFunc(of.kinds, faultKind.disconnects) {
 		p.stops, p.fails = rng.IntN(2) == 0, rng.IntN(4) == 0
+	}
+	if rng.IntN(2) == 0 {
+		p.direct = drawDirect(rng)
 	}
 	return p
 }
@@ -122,8 +126,13 @@ func (c *nic) installInRing(g *grant, f engine.Install) {
 	c.stepRings(ring.Install{From: f.Writer, To: e.id, Node: f.Node, Room: r.id, Grant: g.id, Ranges: f.Ranges})
 }
 
+// ringGrant returns a room's grant that is in force, or nil.
+func (c *nic) ringGrant(id rdma.GrantID) *grant {
+	return find(c.rings.grants, func(g *grant) bool { return g.id == id })
+}
+
 func (c *nic) revokeInRing(id rdma.GrantID) {
-	if g := find(c.rings.grants, func(g *grant) bool { return g.id == id }); g != nil || c.sim.plan.verifies {
+	if g := c.ringGrant(id); g != nil || c.sim.plan.verifies {
 		remove(&c.rings.grants, g)
 		c.stepRings(ring.Revoke{Grant: id})
 	}
@@ -176,7 +185,7 @@ func (c *nic) carryRing(effect ring.Effect) {
 			e.send(&engine.WritesLand{Node: f.Node})
 		}
 	case ring.Send:
-		c.p.toLink(f.Node, pairing.Submit{Body: c.sim.misplace(f.Message)})
+		c.p.toLink(f.Node, pairing.Submit{Body: c.sim.misplace(f.Node, f.Message)})
 	case ring.Fence:
 		c.p.fenceLink(f.Node, f.Generation, f.Reason)
 	case ring.Pass:
@@ -250,6 +259,7 @@ func (e *attachment) enqueueLate(room messages.RoomID, carryOut func()) {
 		k.queue.stall(sim.between(0, time.Millisecond))
 		if sim.plan.rings.stops && !sim.healed && sim.chance(12) == 0 {
 			sim.covered.add(coverStoppedEngine)
+			sim.noteTrouble(delayed, e.p.host, e.p.host)
 			k.queue.stall(sim.between(0, 5*time.Second))
 		}
 		k.queue.put(func() {
@@ -263,6 +273,7 @@ func (e *attachment) carryOut(o ring.Order, slots []byte) {
 	sim, k, done := e.sim, &e.copier, ring.Done{Engine: e.id, Orders: []uint64{o.ID}}
 	if e.checkOrder(o); sim.plan.rings.fails && !sim.healed && sim.chance(30) == 0 {
 		done.Error = "injected fault"
+		sim.noteFact(o.Room)
 	} else {
 		sim.covered.add(coverOrder)
 		o.Apply(func(region uint64) []byte { return e.area(e.regions, uint32(region)).bytes }, slots)

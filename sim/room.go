@@ -101,6 +101,7 @@ func (r *room) carry(effect engine.Effect) {
 
 func (r *room) crash() {
 	r.engine.sim.covered.add(coverRoomCrash)
+	r.engine.sim.noteFact(r.id)
 	r.engine.sim.trace(r.engine.server.name, "", r.id.String(), "the room's actor crashes")
 	r.exit()
 }

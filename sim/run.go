@@ -64,7 +64,8 @@ type simulation struct {
 	pending  int       // see later
 
 	outcomes    map[messages.RoomID]*outcomes
-	outboxes    map[string]*outbox                // by name; nil unless the plan has them
+	outboxes    map[string]*outbox                // by name
+	troubles    map[[2]string]trouble             // see noteTrouble
 	overtakenAt map[messages.RoomID]time.Duration // see noteOrder; the zero ID stands for links and pairing
 	digest      uint64
 	covered     Coverage
@@ -79,24 +80,8 @@ const eventsMost = 600_000
 func Run(seed uint64, o Options) (r Result) {
 	sim := &simulation{options: o, rng: rand.New(rand.NewPCG(seed, 0x6b76)), digest: fnvOffset, outcomes: map[messages.RoomID]*outcomes{}}
 	sim.overtakenAt = map[messages.RoomID]time.Duration{}
-	sim.plan = draw(sim.rng, seed%namingEvery == 0)
-	if isExtended(seed) {
-		sim.plan.extend(sim.rng)
-	}
-	if hasOtherRows(seed) {
-		sim.plan.varyRows(sim.rng)
-	}
-	if hasRings(seed) {
-		sim.plan.rings = drawRings(sim.rng, &sim.plan)
-		if exports(seed) {
-			sim.plan.rings.direct = drawDirect(sim.rng)
-		}
-	}
-	sim.plan.verifies, sim.plan.damages = verifies(seed), damages(seed, &sim.plan)
-	if hasOutboxes(seed) {
-		sim.plan.addOutboxes(sim.rng)
-		sim.outboxes = map[string]*outbox{}
-	}
+	sim.outboxes, sim.troubles = map[string]*outbox{}, map[[2]string]trouble{}
+	sim.plan = draw(sim.rng)
 	defer func() {
 		if p := recover(); p != nil { // from runFor, or from a state machine
 			sim.fail("panic", "%v", p)
@@ -114,10 +99,8 @@ func Run(seed uint64, o Options) (r Result) {
 // begin schedules the hosts, the requests and the faults.
 func (sim *simulation) begin() {
 	sim.trace("", "", "", "%s", &sim.plan)
-	sim.addHosts(prefillName)
-	for _, name := range sim.plan.decodes {
-		sim.addHosts(name)
-	}
+	each(sim.plan.prefills, sim.addHosts)
+	each(sim.plan.decodes, sim.addHosts)
 	if sim.plan.bare {
 		sim.addHost("bare")
 	}

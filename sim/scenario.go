@@ -24,6 +24,8 @@ func (sim *simulation) drawScenario() scenario {
 	switch p, d := sim.plan.prefill, sim.plan.decode; {
 	case slices.Contains(sim.plan.decodes, unfitName):
 		return scenario{"incompatible instances", incompatible}
+	case len(sim.plan.prefills) > 1 && sim.chance(3) == 0:
+		return scenario{"a request names the wrong prefill", wrongPrefill}
 	case sim.plan.expects && sim.chance(3) == 0:
 		return pick(sim.rng, leaseScenarios...)
 	case len(sim.plan.replicas) > 1 && sim.chance(3) > 0:
@@ -38,11 +40,15 @@ func (sim *simulation) drawScenario() scenario {
 		{"ranks disagree", disagreement},
 		{"the limit expires", expiry},
 		{"burst", burst},
+		{"one half comes late", lateHalf},
 	}
 	if sim.plan.naming {
 		all = append(all, scenario{"slow callers", slowCallers}, scenario{"prefill gives up", abortOnGrant}, scenario{"the decider never asks", absentDecider})
 	} else {
 		all = append(all, scenario{"decode first", decodeBatch}, scenario{"burst", burst}, scenario{"ranks queue in opposite orders", oppositeQueues})
+	}
+	if len(sim.plan.decodes) > 1 {
+		all = []scenario{pick(sim.rng, all...), {"another decode instance is lost", otherDecodeLost}}
 	}
 	if sim.plan.nic == remote {
 		all = append(all, scenario{"a fence is reported late", lateFenceReport})
@@ -209,17 +215,31 @@ func decodeBatch(sim *simulation) {
 	}
 }
 
-// slowCallers makes the callers of naming engines use most of their limit. The request must complete.
+// lateHalf makes one half of a request come late by any time below its limit. The request must complete.
+func lateHalf(sim *simulation) {
+	sim.loss = 0
+	r := sim.anyRequest()
+	r.limit = pick(sim.rng, longLimit/3, longLimit/3, longLimit)
+	r.delayHalf(r.limit*95/100 - time.Second) // clocks drift, and the late half needs a moment
+	r.begin()
+}
+
+// otherDecodeLost restarts a node of one decode instance, while prefill has a request that comes late to the other.
+func otherDecodeLost(sim *simulation) {
+	r := sim.script(1, true)
+	r.call(&r.prefill)
+	sim.hostOf(secondName).process.restart()
+	r.decode.delay = sim.between(0, longLimit/3)
+	r.start(&r.decode)
+}
+
+// slowCallers makes a naming prefill engine use most of its limit. The request must complete.
 func slowCallers(sim *simulation) {
 	r, long := sim.newRequest(), longLimit*6/10
 	r.prefix = pick(sim.rng, r.prefix, r.length) // with everything cached, some ranks have nothing to send
-	switch {
-	case r.order == prefillFirst:
-		r.lastChunkDelay, r.decode.delay = long, long // each delay fits, because prefill's limit restarts at the last chunk
-	case sim.chance(3) == 0:
-		r.lastChunkDelay = long
-	default:
-		r.prefill.delay = long
+	r.lastChunkDelay = long
+	if r.order == prefillFirst {
+		r.decode.delay = long // each delay fits, because prefill's limit restarts at the last chunk
 	}
 	r.begin()
 }

@@ -19,6 +19,15 @@ func incompatible(sim *simulation) {
 	sim.expectEnd("waited-out", r.jobs())
 }
 
+// wrongPrefill sends a request to one prefill instance, and names the other to decode.
+func wrongPrefill(sim *simulation) {
+	sim.loss = 0
+	r := sim.newRequest()
+	r.order, r.misnamed, r.mustComplete = together, true, false
+	r.begin()
+	sim.expectEnd("waited-out", r.jobs())
+}
+
 // refusal makes one decode rank end a request without opening a room. Prefill may be replaced
 // before it gets the request.
 func refusal(sim *simulation) {
@@ -32,6 +41,7 @@ func refusal(sim *simulation) {
 		j.abort()
 	} else {
 		j.from = engine.Prefill{Instance: prefillName, DP: sim.plan.prefill.dp}
+		sim.noteFact(r.room)
 	}
 	r.call(&r.decode)
 	if !r.prefill.started && sim.chance(2) == 0 {
@@ -184,6 +194,7 @@ func disagreement(sim *simulation) {
 		each(odd, func(j *job) { j.length -= 2 })
 	}
 	each(r.decode.jobs, func(j *job) { j.mustFail = true })
+	sim.noteFact(r.room)
 	r.limit, r.connected = 3*time.Second, false
 	r.call(pick(sim.rng, &r.prefill, &r.decode))
 	r.start(&r.prefill)
@@ -204,7 +215,7 @@ func expiry(sim *simulation) {
 		waiter, other = other, waiter
 	}
 	if sim.plan.naming && sim.chance(2) == 0 { // decode finds its prefill, which never computes
-		r.prefill.scheduled, endFirstWait = true, func() { r.start(other) }
+		r.prefill.scheduled, r.extra, endFirstWait = true, 0, func() { r.start(other) }
 	} else {
 		other.skip()
 	}

@@ -89,7 +89,7 @@ func unheardDetach(sim *simulation) {
 	sim.loss = 1000
 	sim.runFor(pollEvery)
 	sim.loss = 0
-	each(filter(p.links, (*link).idle), (*link).close)
+	each(filter(p.links, (*link).idle), (*link).crash)
 	if !sim.await(away, func() bool { return sim.staleEngine() == "" }) {
 		sim.fail("stale-engine", "%v after the detach, %s", away, sim.staleEngine())
 	}
@@ -108,6 +108,7 @@ func frozenDecode(sim *simulation) {
 	sim.runFor(sim.between(500*time.Millisecond, 3*time.Second))
 	frozen := r.decode.jobs[0].host.process
 	frozen.stopped = true
+	sim.noteTrouble(lost, frozen.host, frozen.host)
 	sim.expect("unwatched", suspectMost, r.jobs(), "suspect link", func(j *job) bool {
 		l, room := j.host.process.link(frozen.id), j.engine.rooms[r.room]
 		return l == nil || room == nil || j.ended || !room.dependsOn(l) || l.suspect || l.gone

@@ -48,6 +48,7 @@ func (sim *simulation) settle(when string) {
 	if !sim.await(limit, func() bool { return sim.pending == 0 && every(sim.requests, over) && sim.busy() == "" }) {
 		sim.fail("stuck", "%v %s: %s", limit, when, cmp.Or(sim.busy(), "a request has not ended"))
 	}
+	clear(sim.troubles)
 }
 
 // busy describes something that is still open, or returns "" if all nodes are idle and paired.
@@ -116,6 +117,8 @@ func (s *server) paired() bool {
 		return ready[instancePair{backPrefillName, backDecodeName}]
 	}
 	return every(s.sim.plan.replicas, func(r replica) bool {
-		return ready[instancePair{prefillName, r.instance}] || !s.prefill() && s.instance != r.instance
+		return every(s.sim.plan.prefills, func(name string) bool {
+			return ready[instancePair{name, r.instance}] || s.instance != name && s.instance != r.instance
+		})
 	})
 }

@@ -30,7 +30,7 @@ func (p *process) attach(s *server) {
 		NewTag: sim.unique, NewGrantID: sim.newGrantID, Reports: p.sim.plan.verifies,
 	}
 	if sim.plan.naming {
-		c.Naming = &engine.Naming{ValueBytes: valueBytes, Hashes: sim.plan.hashes, Offers: sim.plan.order == prefillFirst, Held: s.reconnect()}
+		c.Naming = &engine.Naming{ValueBytes: valueBytes, Hashes: sim.plan.hashes, Offers: sim.plan.offers, Contacts: contacts{p}, Held: s.reconnect()}
 	}
 	e := &attachment{
 		sim: sim, p: p, server: s, id: id, machine: engine.New(c), inbox: mailbox{p: p}, calls: mailbox{p: p}, notices: mailbox{p: p},
@@ -81,6 +81,7 @@ func (p *process) detach(s *server, pause time.Duration) {
 	}
 	sim.covered.add(coverReattached)
 	sim.trace(s.name, "", "", "is detached")
+	sim.noteTrouble(lost, p.host, p.host)
 	s.disconnect()
 	clear(e.rooms)
 	e.step(engine.Stopped{})
@@ -138,6 +139,7 @@ func (p *process) stepDrops(ev engine.Event) {
 func (p *process) toEngines(ev engine.Event) {
 	if p.sim.strikes(slowActors, 6) {
 		p.supervisor.stall(p.sim.between(0, time.Second))
+		p.sim.noteTrouble(delayed, p.host, p.host)
 	}
 	p.supervisor.put(func() {
 		if _, ok := ev.(*pairing.Seen); ok {
@@ -155,6 +157,7 @@ func (p *process) toEngines(ev engine.Event) {
 func (p *process) sendToNode(out *engine.ToPeer) {
 	m := out.Body.(*messages.Room)
 	if p.sim.muted != nil && p.sim.muted(m) {
+		p.sim.noteTrouble(delayed, p.host, p.host)
 		return
 	}
 	if p.sim.options.Story != nil {

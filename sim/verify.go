@@ -11,20 +11,13 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// verifies selects two runs in five, of every kind. The others show what the protocol does without sums.
-func verifies(seed uint64) bool { return seed%5 < 2 }
-
-// damages selects half of those, if their plan lets rooms fail.
-func damages(seed uint64, p *plan) bool {
-	return seed%5 == 1 && slices.ContainsFunc(p.kinds, faultKind.disconnects)
-}
-
 // damage flips one bit of some bytes of a room, with a chance of 1 in n.
 func (sim *simulation) damage(room messages.RoomID, b []byte, n int, what counter) {
 	if sim.plan.damages && !sim.healed && len(b) > 0 && sim.chance(n) == 0 {
 		sim.covered.add(what)
 		sim.trace("", "", room.String(), "a bit is flipped")
 		sim.outcomesOf(room).damaged = true
+		sim.noteFact(room)
 		b[sim.chance(len(b))] ^= 1 << sim.chance(8)
 	}
 }
@@ -74,6 +67,7 @@ func (e *attachment) orderSum(o ring.SumOrder) {
 		done := carryOut()
 		if sim.plan.rings.fails && !sim.healed && sim.chance(30) == 0 { // a kernel that has not run
 			clear(done.Sums[0].Results)
+			sim.noteFact(o.Room)
 		}
 		sim.overSocket(&e.calls, func() { e.p.nic.inbox.put(func() { e.p.nic.stepRings(done) }) })
 	})

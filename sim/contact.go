@@ -1,0 +1,40 @@
+package sim
+
+import (
+	"errors"
+	"strings"
+
+	"kvferry/internal/engine"
+)
+
+// contacts is the engine.Contacts of a process. Simulated gossip finds all nodes by itself, so a contact only has a result.
+type contacts struct{ p *process }
+
+var errMayNotDial = errors.New("this node may not dial there")
+
+// Meet fails if the node may not dial, or if gossip does not reach the first host of the instance at the address.
+func (c contacts) Meet(address string) (err error) {
+	sim := c.p.sim
+	instance, _, _ := strings.Cut(address, ":")
+	h := sim.hostOf(instance)
+	switch {
+	case sim.plan.mayNotDial && !sim.healed:
+		err = errMayNotDial
+	case h.process == nil || h.process.stopped || !sim.connects(gossip, c.p.host, h):
+		err = engine.ErrNoAnswer
+	default:
+		return nil
+	}
+	sim.covered.add(coverUnmet)
+	sim.noteTrouble(unmet, c.p.host, h)
+	return err
+}
+
+func (contacts) Unmet(string, error) {}
+
+// hostOf returns the host of an instance's first rank.
+func (sim *simulation) hostOf(instance string) *host {
+	return find(sim.hosts, func(h *host) bool {
+		return !every(h.places, func(at place) bool { return at.instance != instance })
+	})
+}
