@@ -3,12 +3,16 @@ package sim
 import (
 	"errors"
 	"strings"
+	"time"
 
 	"kvferry/internal/engine"
 )
 
 // contacts is the engine.Contacts of a process. Simulated gossip finds all nodes by itself, so a contact only has a result.
 type contacts struct{ p *process }
+
+// meetWait is the documented wait for first contact.
+const meetWait = 6 * time.Second
 
 var errMayNotDial = errors.New("this node may not dial there")
 
@@ -20,7 +24,11 @@ func (c contacts) Meet(address string) (err error) {
 	switch {
 	case sim.plan.mayNotDial && !sim.healed:
 		err = errMayNotDial
-	case h.process == nil || h.process.stopped || !sim.connects(gossip, c.p.host, h):
+	case h == nil:
+		return engine.ErrNoAnswer
+	case h.process == nil:
+		err = errors.Join(engine.ErrNoAnswer, engine.ErrRefused)
+	case h.process.stopped || !sim.connects(gossip, c.p.host, h):
 		err = engine.ErrNoAnswer
 	default:
 		return nil
@@ -32,9 +40,7 @@ func (c contacts) Meet(address string) (err error) {
 
 func (contacts) Unmet(string, error) {}
 
-// hostOf returns the host of an instance's first rank.
+// hostOf returns the host of an instance's first rank, or nil.
 func (sim *simulation) hostOf(instance string) *host {
-	return find(sim.hosts, func(h *host) bool {
-		return !every(h.places, func(at place) bool { return at.instance != instance })
-	})
+	return find(sim.hosts, func(h *host) bool { return h.has(instance) })
 }

@@ -56,6 +56,7 @@ const (
 	coverLateHalf
 	coverMisnamed
 	coverUnmet
+	coverSilent
 	counters
 )
 
@@ -70,7 +71,7 @@ func (t counter) String() string {
 		"sums carried out", "bits flipped in flight", "bits flipped after landing", "ranks that saw a corrupt room",
 		"copies to and from twins", "outboxes unmapped", "drivers hung while mapping", "engines frozen before they read a twin",
 		"receivers of concurrent requests", "receivers of rooms that prefill has opened", "other receivers of naming engines",
-		"requests with a late half", "requests that name the wrong prefill", "contacts failed",
+		"requests with a late half", "requests that name the wrong prefill", "contacts failed", "engines fallen silent",
 	}[t]
 }
 

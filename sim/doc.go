@@ -15,21 +15,27 @@
 //
 // # Runs
 //
-// A run has 2 to 9 hosts, whose NICs behave like one of the providers: tcp, verbs or shm. Up to six requests, with
+// A run has 2 to 10 hosts, whose NICs behave like one of the providers: tcp, verbs or shm. Up to six requests, with
 // up to three attempts each, meet a random subset of the faults. After them one more request must complete, or a
 // scripted scenario runs, such as a burst, a stalled replica or a lost outcome. Finally the cluster must go idle.
 //
-// Even seeds have naming engines. In half of those runs, one side or both have rings, and their engines may stop
+// Four runs in five have naming engines, which call their nodes as the plug-ins for SGLang and vLLM do. A request is
+// concurrent if the router asks both sides at once, and opened if it comes to decode after prefill's answer. It may carry a
+// contact address. Some runs have a second prefill instance, and requests that name the wrong one. In some, the engines give
+// signs of life.
+//
+// In most runs with naming engines, one side or both have rings, and their engines may stop
 // with open orders, or fail them. Half of these also take the direct path, on NICs that may refuse a probe, or move
 // wrong bytes from some generation on.
 //
-// A quarter of the even seeds adds what vLLM needs. Each side draws its own cache groups, which may differ in page
-// size, share memory or hold state. Decode may expect the requests in its queue, while prefill gives them a lease.
+// A quarter of the runs with naming engines adds what vLLM needs. Each side draws its own cache groups, which may differ in
+// page size, share memory or hold state. Decode may expect the requests in its queue, while prefill gives them a lease.
 // The servers may have both roles in one memory, so that requests go in both directions. Some of these runs have a
 // chunked window, or send an incomplete last row.
 //
-// Two runs in five verify their rooms. In half of those, bits flip in flight and after landing. In most verified runs
-// with rings, prefill has an outbox. Its drivers may refuse or hang, or be unable to replace it, and the ring may be forbidden.
+// More than a third of all runs have rings on both sides and verify their rooms, as servers with GPUs do. Of the others, two
+// in five verify. In some verified runs, bits flip in flight and after landing. In half of the verified runs
+// with two rings, prefill has an outbox. Its drivers may refuse or hang, or be unable to replace it, and the ring may be forbidden.
 //
 // # Faults
 //
@@ -39,11 +45,13 @@
 //   - actors: the actor of a room or a peer crashes; link events are late.
 //   - pairing: late announcements; a request arrives as a link goes idle, or after an idle peer lost its state.
 //   - engines: detach and attach again; two engines claim the same memory; restart with another protocol version or
-//     pool size.
+//     pool size; a server freezes while its node runs on, for less or more than the silence timeout.
 //   - layouts: random parallel sizes and prefixes.
 //   - transport: a NIC, session or stripe fails; writes or arrivals are lost or late; fences are slow or needless.
 //   - aborts: callers give up or retry early.
-//   - callers: come late, free late, reuse a room number, pass wrong pages or chunks.
+//   - callers: come late by any time below their limit, free late, reuse a room number, pass wrong pages or chunks, or
+//     name the wrong prefill.
+//   - contacts: the node may not dial, or the address refuses or does not answer.
 //   - resources: full pools.
 //
 // # Rules
@@ -61,6 +69,7 @@
 //   - read-after-free: a sender posts a write from released pages, or a NIC starts to read such pages for a write.
 //   - shared-page: two rooms may write the same byte.
 //   - false-alarm: a node gives up the direct path for good, or calls a room corrupt, although the bytes are right.
+//     Or it calls an engine silent before the timeout, or one that has never given a sign of life.
 //   - unchecked: in a run that verifies, a room completes without having compared its sums. Or another run has an outbox.
 //   - shared-slot: a slot of a ring is reused while its order is open, or while a peer may still write it. Or a
 //     twin is reused before an engine has scattered it.
@@ -75,9 +84,10 @@
 //     engine.
 //   - early-complete: a prefill engine that allocates its own pages gets Complete before its last chunk.
 //   - not-complete: a request fails without a fault.
+//   - no-fact: a request fails before its time limit, although none of the facts below holds.
 //   - starved: a stalled decode replica blocks a request for another replica.
 //   - dead-end: the two sides wait for each other's pages.
-//   - waited-out: a caller keeps waiting for a request that has ended elsewhere.
+//   - waited-out: a caller keeps waiting for a request that has ended elsewhere, or that a fact has doomed.
 //   - over-limit: a caller waits longer than its limit.
 //   - over-lease: prefill keeps a request that nobody expects for longer than its lease.
 //   - connect-before-fence: a generation connects before the previous one is fenced.
@@ -90,4 +100,19 @@
 //   - false-outage, slow-wake: without a fault, a link or pairing fails, or a wake-up delays a room.
 //   - stuck: a room, page, grant or write is left after all deadlines, or a link or pairing is missing.
 //   - panic, endless: a state machine panics, or the run does not end.
+//
+// # Facts
+//
+// The rule no-fact holds in every run and phase. The oracle takes each fact from what the simulator has done.
+//
+//   - To the request: a caller has aborted or retried it, made a mistake, named the wrong prefill or an incompatible
+//     instance, or used its number or its pages for another request. One of its writes or orders has failed, one of
+//     its bits is flipped, or the actor of its room has crashed.
+//   - To its two instances, since the cluster last settled: a node, an engine or a link between them has ended, a node
+//     is frozen, an engine is silent, or gossip has declared a node dead. The loss of another instance is no fact.
+//   - Bytes may stand still: the request has a grant and a chunk, and messages, sessions or GPUs have been disturbed.
+//   - Prefill's cache is full: this request and others need more than three quarters of it.
+//   - Its lease has passed without a grant. Or it has a contact address, and the contact has failed or the wait for it is over.
+//
+// That the other half of a request has not arrived yet is no fact.
 package sim

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"time"
 
 	"kvferry/internal/engine"
 	"kvferry/messages"
@@ -25,6 +26,7 @@ type attachment struct {
 	calls, notices mailbox
 	open           []engine.Held // requests that are neither complete nor quiet
 	starved        bool          // what the engine has last reported
+	thawAt         time.Duration // until when its process is frozen
 
 	regions []*messages.Region
 	ring    []byte // nil if the cache is mapped
@@ -34,6 +36,7 @@ type attachment struct {
 	mapper  mapper
 
 	// For the oracle.
+	aliveAt time.Time // when the machine last got Alive, by its clock
 	callers map[messages.RoomID]*job
 	ended   map[messages.RoomID]bool // rooms whose outcome the machine has seen
 }
@@ -78,6 +81,7 @@ func (e *attachment) carry(effect engine.Effect) {
 	case *engine.Drop:
 		p.supervisor.put(func() { p.stepDrops(f) })
 	case *pairing.EngineSilent:
+		e.checkSilent(f)
 		p.toDirectory(*f)
 	case *engine.ToPeer:
 		p.sendToNode(f)

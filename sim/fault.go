@@ -32,6 +32,7 @@ const (
 	strayFence                    // a session is fenced without need
 	linkDies                      // the actor of a peer crashes
 	detach                        // an engine is detached
+	freeze                        // the process of a naming engine stops for a while, and its node runs on
 	secondEngine                  // an engine tries to attach to memory that has an owner
 	abortRoom                     // a caller gives up
 	preempt                       // a request is retried while its last attempt is open
@@ -56,7 +57,7 @@ const (
 func (k faultKind) String() string {
 	return [faultKinds]string{
 		"cut control", "cut data", "cut gossip", "partition", "cut host", "cut link", "nic loss", "crash", "other version", "other layout",
-		"leave", "pause", "clock jump", "drop session", "stray fence", "link dies", "detach", "second engine", "abort", "preempt",
+		"leave", "pause", "clock jump", "drop session", "stray fence", "link dies", "detach", "frozen server", "second engine", "abort", "preempt",
 		"lost writes", "lost acks", "late writes", "slow receiver", "full pools", "old messages", "caller errors", "late callers",
 		"same room number", "room crash", "slow actors", "room as link idles", "idle peer lost",
 	}[k]
@@ -118,6 +119,7 @@ func (sim *simulation) inject(n int, k faultKind, a, b *host, d time.Duration) {
 	case clockJump:
 		a.clock.skip += d
 		sim.noteTrouble(lost, a, a)
+		sim.later(2*aliveEvery, func() {}) // until their next signs of life, its engines may fall silent
 	}
 	if a.process != nil {
 		a.process.inject(n, k, d)
@@ -139,7 +141,11 @@ func (p *process) inject(n int, k faultKind, d time.Duration) {
 	case k == crash, k == otherVersion, k == otherLayout:
 		p.crash()
 		h.newer, h.larger = h.newer || k == otherVersion, h.larger || k == otherLayout
-		sim.after(d/4, func() { sim.start(h) })
+		sim.after(d/4, func() {
+			if !sim.healed { // see pause
+				sim.start(h)
+			}
+		})
 	case k == leave:
 		p.leaving = true
 		sim.noteTrouble(lost, h, h)
@@ -166,6 +172,8 @@ func (p *process) inject(n int, k faultKind, d time.Duration) {
 		p.links[n%len(p.links)].crash()
 	case k == detach:
 		p.do(func() { p.detach(server, d/8) })
+	case k == freeze && server.engine != nil:
+		server.freeze(d)
 	case k == secondEngine && server.engine != nil:
 		p.claim(messages.Engine{Instance: "intruder", Rank: server.rank}, server, uint64(n))
 	case k == abortRoom && caller != nil:

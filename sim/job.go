@@ -42,6 +42,9 @@ func (j *job) hasEnded() bool { return j.ended }
 func (j *job) failed() bool   { return j.ended && !j.complete }
 func (j *job) hasPages() bool { return j.placed && j.called }
 
+// server returns the server at the job's place, whose host must be up.
+func (j *job) server() *server { return j.host.process.engineAt(j.place).server }
+
 func (j *job) trace(format string, args ...any) {
 	if j.sim.options.Story != nil {
 		j.sim.trace(j.place.String(), "", j.request.room.String(), format, args...)
@@ -72,7 +75,7 @@ func (j *job) arrive() {
 	} else if j.sim.strikes(lateCallers, 4) {
 		delay = j.sim.between(0, 3*time.Second)
 	}
-	j.sim.later(j.delay+delay, j.open)
+	j.sim.later(j.delay+delay, func() { j.whenThawed(j.open) })
 }
 
 func (j *job) open() {
@@ -188,8 +191,9 @@ func (j *job) computeFrom(from uint64) {
 	if to == j.length {
 		delay += j.request.lastChunkDelay
 	}
-	sim.after(delay, func() {
-		if j.sendChunk(from, to, 0); j.ended || j.aborted {
+	send := func() {
+		j.sendChunk(from, to, 0)
+		if j.ended || j.aborted {
 			return
 		}
 		if to == j.length {
@@ -198,7 +202,8 @@ func (j *job) computeFrom(from uint64) {
 			j.computeFrom(to)
 		}
 		j.request.advance()
-	})
+	}
+	sim.after(delay, func() { j.whenThawed(send) })
 }
 
 // sendChunk computes and sends the tokens [from, to). The layers argument limits the chunk to that many

@@ -59,7 +59,7 @@ var engineMutations = []mutation{
 	},
 	{
 		name: "engine-waiters-forgotten", rule: "opening: queued callers are not served when pages become free",
-		edits: []edit{{"internal/engine/machine.go", "\tm.serve()\n", ""}},
+		edits: []edit{{"internal/engine/machine.go", "\tm.serve()\n\treturn m.Flush()", "return m.Flush()"}},
 	},
 	{
 		name: "memory-of-two", rule: "owners: an engine may attach to memory that has an owner",

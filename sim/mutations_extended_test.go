@@ -32,7 +32,7 @@ var extendedMutations = []mutation{
 	},
 	{
 		name: "expected-once", rule: "leases: an expectation is not repeated",
-		edits: []edit{{"internal/engine/expect.go", "\t\t\tm.announce(e)\n\t\t\te.askAt", "\t\t\te.askAt"}},
+		edits: []edit{{"internal/engine/verdict.go", "ask(askPrefill, 0, expectEvery)", "ask(askPrefill, 0, time.Hour)"}},
 	},
 	{
 		name: "expected-is-stalled", rule: "leases: expected requests are shed although prefill has pages",

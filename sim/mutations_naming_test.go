@@ -56,7 +56,7 @@ var namingMutations = []mutation{
 	},
 	{
 		name: "asked-once", rule: "finding: prefill is asked once whether it has a room",
-		edits: []edit{{"internal/engine/inquiry.go", "\t\t\tm.askAgain(q, state)\n", ""}},
+		edits: []edit{{"internal/engine/verdict.go", "\t\task(to, 0, pause)\n", "if q.askAt.IsZero() {\nask(to, 0, pause)\n}\n"}},
 	},
 	{
 		name: "strange-address-is-nobody", rule: "finding: a request that names an unknown address finds no prefill",
@@ -64,7 +64,7 @@ var namingMutations = []mutation{
 	},
 	{
 		name: "first-rank-asked", rule: "finding: only the first DP rank of prefill is asked for a room",
-		edits: []edit{{"internal/engine/inquiry.go", "(from.DP < 0 || from.DP == r.DP)", "r.DP == 0"}},
+		edits: []edit{{"internal/engine/inquiry.go", "q.from.DP < 0 || q.from.DP == e.Rank.DP", "e.Rank.DP == 0"}},
 	},
 	{
 		name: "no-look-limit", rule: "deadlines: decode looks for a request's prefill without a time limit",

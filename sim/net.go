@@ -112,6 +112,9 @@ func (sim *simulation) transmit(from, to *host, e *messages.Envelope) {
 	}
 	for range times {
 		at, path := sim.now+sim.latency(), &from.paths[to.index]
+		if at-sim.now > 100*time.Millisecond { // a few such delays add up to the shortest limit for progress
+			sim.noteTrouble(delayed, from, to)
+		}
 		if sim.healed || sim.chance(4) > 0 { // otherwise it takes a second connection and may overtake
 			at = max(at, path.latest)
 			path.latest = at

@@ -287,6 +287,7 @@ func (c *nic) revoke(e *attachment, f engine.Revoke) {
 	case sim.plan.nic == stuck && s != nil && (sim.stickGrants || !sim.healed && sim.chance(4) == 0):
 		sim.covered.add(coverStuckGrant)
 		sim.stuckGrants++
+		sim.noteTrouble(delayed, c.p.host, c.p.host)
 		g.frozenOn, g.frozen = s.gen, sim.now+sim.between(200*time.Millisecond, 3*time.Second)
 		sim.after(g.frozen-sim.now, func() { c.close(g) })
 		answer.Closed = sim.bug("slot-without-fence")

@@ -267,7 +267,10 @@ func (s *session) complete(x *write, o rdma.Outcome) {
 	ev := &engine.WriteDone{Room: x.room.id, Write: x.id, Generation: s.gen, Outcome: o, Path: x.path(), Provider: simProvider}
 	if o != rdma.Landed {
 		ev.Err = errDown
-		s.nic.sim.noteFact(x.room.id)
+	}
+	if sim := s.nic.sim; o == rdma.Unknown || o == rdma.Refused {
+		sim.noteFact(x.room.id)
+		sim.noteTrouble(delayed, s.nic.p.host, sim.processOf(s.peer).host)
 	}
 	takesRing := o == rdma.Refused && !x.refused && x.unreached && !x.tag.asked
 	if o == rdma.Landed || o == rdma.Unknown || takesRing {

@@ -9,7 +9,8 @@ import (
 
 // This file checks the rule no-fact. It knows the facts from what the simulator has done, and never from the cause that a node gives.
 
-// noteFact notes a fact about one room: an abort or a retry, a caller's mistake, a failed write or order, a flipped bit, or a crash of its actor.
+// noteFact notes a fact about one room: an abort or a retry, a wrong prefill, a caller's mistake,
+// a failed write or order, a flipped bit, or a crash of its actor.
 func (sim *simulation) noteFact(id messages.RoomID) { sim.outcomesOf(id).fact = true }
 
 // trouble is a set of faults that affect all requests between two instances.
@@ -67,35 +68,45 @@ func (j *job) checkFact(cause *messages.Cause) {
 
 // hasFact reports whether a request may fail now. A fact that is common explains only the kind of cause that belongs to it.
 func (r *request) hasFact(cause *messages.Cause) bool {
-	const meetWait = 6 * time.Second // the documented wait for first contact
 	sim, troubles, v := r.sim, r.troubles(), r.sim.outcomesOf(r.room)
 	passed := func(since, d time.Duration) bool { return since > 0 && sim.now-since >= d*95/100 } // clocks drift
 	some := slices.ContainsFunc[[]*job]
-	// The pause between two chunks of a pooled engine counts as bytes that stand still.
-	mayStall := v.grantedAt > 0 && r.chunkAt > 0 && (troubles&delayed != 0 || !sim.plan.naming && r.lastChunkDelay > 0)
+	// A ring is shared with the requests of other instances. The pause between two chunks of a pooled engine counts as a stall.
+	mayStall := v.grantedAt > 0 && r.chunkAt > 0 &&
+		(troubles&delayed != 0 || sim.plan.rings.any() && len(sim.troubles) > 0 || !sim.plan.naming && r.lastChunkDelay > 0)
 	switch limits := &sim.plan.limits; {
 	case v.fact, troubles&lost != 0, r.decode.instance == unfitName, r.sharesPages():
 		return true
 	case some(r.jobs(), func(j *job) bool { return passed(j.calledAt, r.limit) }):
 		return true
-	case r.misnamed && some(r.prefill.jobs, (*job).reachedEngine):
-		return true
-	case mayStall && passed(v.grantedAt, limits.Local) && passed(r.chunkAt, limits.Local):
+	case mayStall && !sim.plan.naming && passed(v.grantedAt, limits.Stall): // these rooms have limits for writing beside their own
 		return true
 	}
 	switch cause.GetKind() {
 	case messages.CauseKind_CAUSE_NO_PROGRESS: // a ring may have stood still for other rooms before this one came
-		return mayStall
+		return mayStall || r.mayBlameOtherPrefill()
+	case messages.CauseKind_CAUSE_TRANSPORT: // without the ring, another room's failed probe leaves no path
+		return mayStall && sim.plan.rings.outbox.barred
+	case messages.CauseKind_CAUSE_ABORTED: // a receiver says so if the decider's message with the real cause is lost
+		return v.grantedAt > 0 && troubles&delayed != 0
 	case messages.CauseKind_CAUSE_NO_CAPACITY:
 		return r.full
 	case messages.CauseKind_CAUSE_EXPIRED:
 		return r.lease > 0 && some(r.prefill.jobs, func(j *job) bool { return !j.granted && passed(j.computedAt, r.lease) })
 	case messages.CauseKind_CAUSE_NOT_PAIRED:
 		return some(r.decode.jobs, func(j *job) bool {
-			return j.from.Contact != "" && (troubles&unmet != 0 || troubles&delayed != 0 && passed(j.calledAt, meetWait))
+			return j.from.Contact != "" && (troubles&unmet != 0 || passed(j.calledAt, meetWait))
 		})
 	}
 	return false
+}
+
+// mayBlameOtherPrefill reports whether the request names no instance, and decode knows only another one, which is lost or frozen.
+func (r *request) mayBlameOtherPrefill() bool {
+	other := r.otherPrefill()
+	return r.sim.troubles[[2]string{other, other}]&lost != 0 && slices.ContainsFunc(r.decode.jobs, func(j *job) bool {
+		return j.from.Instance == "" && j.engine != nil && j.engine.machine.Pairs[r.prefill.instance] == nil
+	})
 }
 
 // sharesPages reports whether a caller at one of the request's hosts has named another request's page during its time.

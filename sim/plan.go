@@ -24,6 +24,7 @@ type plan struct {
 	damages  bool // bits flip in flight and after landing
 
 	sglang     bool // naming engines set their limits as SGLang does; otherwise as vLLM does
+	beats      bool // naming engines give signs of life, which costs events
 	offers     bool // decode may take a request that prefill offers
 	mayNotDial bool // until the heal phase, nodes refuse to dial contact addresses
 
@@ -46,9 +47,9 @@ func (p *plan) mild() bool { return len(p.kinds) == 0 && p.requests == 1 && p.lo
 func (p *plan) String() string {
 	var kinds []string
 	each(p.kinds, func(k faultKind) { kinds = append(kinds, k.String()) })
-	return fmt.Sprintf("prefill %+v as %v; decode %+v as %v; naming engines: %v; like SGLang: %v; groups %v and %v; both roles: %v; expectations: %v; rings %+v; verified: %v; damage: %v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v; "+
+	return fmt.Sprintf("prefill %+v as %v; decode %+v as %v; naming engines: %v; like SGLang: %v; signs of life: %v; groups %v and %v; both roles: %v; expectations: %v; rings %+v; verified: %v; damage: %v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v; "+
 		"links idle after %v, %d handshakes at a time, one host's links %s",
-		p.prefill, p.prefills, p.decode, p.replicas, p.naming, p.sglang, p.prefillGroups, p.decodeGroups, p.bothRoles, p.expects, p.rings, p.verifies, p.damages, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest,
+		p.prefill, p.prefills, p.decode, p.replicas, p.naming, p.sglang, p.beats, p.prefillGroups, p.decodeGroups, p.bothRoles, p.expects, p.rings, p.verifies, p.damages, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest,
 		p.links.IdleAfter, p.links.Handshakes, p.policy)
 }
 
@@ -65,6 +66,7 @@ func draw(rng *rand.Rand) plan {
 	if p.naming && !p.bothRoles && len(p.decodes) == 1 && rng.IntN(8) == 0 {
 		p.prefills = append(p.prefills, otherPrefillName)
 	}
+	p.beats = p.naming && (p.has(freeze) && rng.IntN(8) > 0 || rng.IntN(8) == 0)
 	p.mayNotDial = !p.mild() && rng.IntN(6) == 0
 	if p.naming && rng.IntN(10) < 7 {
 		p.rings = drawRings(rng, &p)
@@ -86,7 +88,7 @@ func drawCommon(rng *rand.Rand, naming bool) plan {
 	// Each run has only some kinds of faults (swarm testing), so that one kind cannot always hide another.
 	oneIn := pick(rng, 4, 4, 4, 12, 0)
 	for k := range faultKinds {
-		if oneIn > 0 && rng.IntN(oneIn) == 0 && (k != sameNumber || p.hashes) {
+		if oneIn > 0 && rng.IntN(oneIn) == 0 && (k != sameNumber || p.hashes) && (k != freeze || naming) {
 			p.kinds, p.faults = append(p.kinds, k), 1+rng.IntN(8)
 		}
 	}

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"kvferry/cluster"
@@ -26,6 +27,11 @@ type host struct {
 	larger  bool // its engines have larger pools
 
 	paths [hostsMost]netPath // to other hosts, by their index
+}
+
+// has reports whether the host has a rank of an instance.
+func (h *host) has(instance string) bool {
+	return slices.ContainsFunc(h.places, func(at place) bool { return at.instance == instance })
 }
 
 // hostsMost is the largest cluster: five prefill ranks, four decode ranks and a node without engines.
@@ -63,6 +69,7 @@ type process struct {
 	dropAlarm  alarm
 
 	// For the oracle.
+	anySilent bool // its directory lists a silent engine
 	resumedAt time.Duration
 	lostAt    map[messages.Node]time.Duration // by peer: when the engines learn that it is lost; only the latest loss counts
 }
@@ -204,6 +211,7 @@ func (p *process) carryDirectory(effect pairing.DirectoryEffect) {
 	case pairing.Seen:
 		p.toEngines(&e)
 	case pairing.SilentEngines:
+		p.anySilent = len(e.Engines) > 0
 		p.toEngines(&e)
 	case pairing.ProbeNode:
 		if !p.toLink(e.Node, pairing.Probe{}) {

@@ -174,6 +174,14 @@ func (r *request) shareRoom(other *request) {
 	}
 }
 
+// otherPrefill returns the prefill instance that does not get the request. The run need not have it.
+func (r *request) otherPrefill() string {
+	if r.prefill.instance == otherPrefillName {
+		return prefillName
+	}
+	return otherPrefillName
+}
+
 // namePrefill draws what decode knows about the request's prefill.
 func (r *request) namePrefill() engine.Prefill {
 	if !r.sim.plan.naming {
@@ -182,7 +190,8 @@ func (r *request) namePrefill() engine.Prefill {
 	name, dp := r.prefill.instance, r.prefill.dp
 	if r.misnamed {
 		r.sim.covered.add(coverMisnamed)
-		name, dp, r.connected = r.sim.plan.prefills[1-slices.Index(r.sim.plan.prefills, name)], 0, false
+		r.sim.noteFact(r.room)
+		name, dp, r.connected = r.otherPrefill(), 0, false
 	}
 	address, alias := name+servicePort, name+aliasPort
 	all := []engine.Prefill{

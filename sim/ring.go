@@ -27,6 +27,14 @@ type ringSize struct{ slots, slotBytes uint64 }
 func (p *ringPlan) any() bool  { return p.prefill.slots+p.decode.slots > 0 }
 func (p *ringPlan) both() bool { return p.prefill.slots > 0 && p.decode.slots > 0 }
 
+// of returns the size of the ring at a place.
+func (p *ringPlan) of(at place) ringSize {
+	if at.prefill() {
+		return p.prefill
+	}
+	return p.decode
+}
+
 func drawRings(rng *rand.Rand, of *plan) (p ringPlan) {
 	size := func() ringSize {
 		return ringSize{pick[uint64](rng, 2, 4, 8), ring.Align * pick[uint64](rng, 4, 16, 64)}
@@ -83,10 +91,7 @@ var simKeys = []*messages.RegionKey{{Provider: simProvider, Region: 1}}
 
 // register gives an engine its regions, and a new ring if the plan has one for it.
 func (e *attachment) register() {
-	keys, size := simKeys, e.sim.plan.rings.decode
-	if e.server.prefill() {
-		size = e.sim.plan.rings.prefill
-	}
+	keys, size := simKeys, e.sim.plan.rings.of(e.server.place)
 	cache := &messages.Region{Bytes: uint64(len(e.server.memory)), Keys: keys}
 	e.p.nic.rings.engines[e.id] = e
 	if e.regions = []*messages.Region{cache}; size.slots > 0 {
@@ -172,6 +177,9 @@ func (c *nic) carryRing(effect ring.Effect) {
 	case ring.Summed:
 		c.engineOf(f.Engine).answer(f.Room, &f)
 	case ring.Written:
+		if f.Outcome == rdma.Unknown { // a fence has ended it
+			c.sim.noteFact(f.Room)
+		}
 		rooms[ringRoom{f.Engine, f.Room}].engine.answer(f.Room, &engine.WriteDone{
 			Room: f.Room, Write: f.Write, Generation: f.Generation, Outcome: f.Outcome, Err: f.Err, Bytes: f.Bytes, Arrivals: f.Arrivals,
 			Path: string(f.Path), Provider: f.Provider,
@@ -274,6 +282,7 @@ func (e *attachment) carryOut(o ring.Order, slots []byte) {
 	if e.checkOrder(o); sim.plan.rings.fails && !sim.healed && sim.chance(30) == 0 {
 		done.Error = "injected fault"
 		sim.noteFact(o.Room)
+		sim.noteTrouble(delayed, e.p.host, e.p.host)
 	} else {
 		sim.covered.add(coverOrder)
 		o.Apply(func(region uint64) []byte { return e.area(e.regions, uint32(region)).bytes }, slots)

@@ -78,7 +78,7 @@ const eventsMost = 600_000
 
 // Run simulates one seed.
 func Run(seed uint64, o Options) (r Result) {
-	sim := &simulation{options: o, rng: rand.New(rand.NewPCG(seed, 0x6b76)), digest: fnvOffset, outcomes: map[messages.RoomID]*outcomes{}}
+	sim := &simulation{options: o, rng: newRand(seed), digest: fnvOffset, outcomes: map[messages.RoomID]*outcomes{}}
 	sim.overtakenAt = map[messages.RoomID]time.Duration{}
 	sim.outboxes, sim.troubles = map[string]*outbox{}, map[[2]string]trouble{}
 	sim.plan = draw(sim.rng)
@@ -95,6 +95,8 @@ func Run(seed uint64, o Options) (r Result) {
 	sim.finish()
 	return r
 }
+
+func newRand(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, 0x6b76)) }
 
 // begin schedules the hosts, the requests and the faults.
 func (sim *simulation) begin() {

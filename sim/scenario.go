@@ -24,7 +24,7 @@ func (sim *simulation) drawScenario() scenario {
 	switch p, d := sim.plan.prefill, sim.plan.decode; {
 	case slices.Contains(sim.plan.decodes, unfitName):
 		return scenario{"incompatible instances", incompatible}
-	case len(sim.plan.prefills) > 1 && sim.chance(3) == 0:
+	case len(sim.plan.prefills) > 1 && !sim.plan.offers && sim.chance(3) == 0:
 		return scenario{"a request names the wrong prefill", wrongPrefill}
 	case sim.plan.expects && sim.chance(3) == 0:
 		return pick(sim.rng, leaseScenarios...)
@@ -43,7 +43,8 @@ func (sim *simulation) drawScenario() scenario {
 		{"one half comes late", lateHalf},
 	}
 	if sim.plan.naming {
-		all = append(all, scenario{"slow callers", slowCallers}, scenario{"prefill gives up", abortOnGrant}, scenario{"the decider never asks", absentDecider})
+		all = append(all, scenario{"slow callers", slowCallers}, scenario{"prefill gives up", abortOnGrant}, scenario{"the decider never asks", absentDecider},
+			scenario{"prefill forgets a request that it has answered", forgetfulPrefill}, scenario{"the prefill server is missing", missingPrefill})
 	} else {
 		all = append(all, scenario{"decode first", decodeBatch}, scenario{"burst", burst}, scenario{"ranks queue in opposite orders", oppositeQueues})
 	}

@@ -28,6 +28,39 @@ func wrongPrefill(sim *simulation) {
 	sim.expectEnd("waited-out", r.jobs())
 }
 
+// forgetfulPrefill replaces prefill's engines after their answer, before the router calls decode.
+func forgetfulPrefill(sim *simulation) {
+	r := sim.scriptFound(false)
+	each(r.decode.jobs, func(j *job) { j.from = engine.Prefill{Instance: prefillName} })
+	r.eager = true
+	r.call(&r.prefill)
+	each(r.prefill.jobs, func(j *job) { j.host.process.detach(j.engine.server, 0) })
+	sim.await(promptly, func() bool { return sim.busy() == "" })
+	r.order = prefillFirst
+	r.start(&r.decode)
+	sim.expectEnd("waited-out", r.decode.jobs)
+}
+
+// missingPrefill sends decode a request for a prefill server that has died, or that has never run.
+func missingPrefill(sim *simulation) {
+	sim.loss = 0
+	name, within := "nobody", meetWait+atOnce
+	r := sim.script(1, false)
+	r.prefill.skip()
+	sim.noteFact(r.room)
+	if sim.chance(2) == 0 {
+		name, within = prefillName, atOnce
+		for _, h := range filter(sim.hosts, func(h *host) bool { return h.has(prefillName) }) {
+			h.process.crash()
+			defer sim.start(h)
+		}
+		sim.runFor(deadAfterHigh + atOnce)
+	}
+	each(r.decode.jobs, func(j *job) { j.from = engine.Prefill{Address: name + servicePort, Contact: name + servicePort} })
+	r.start(&r.decode)
+	sim.expect("waited-out", within, r.decode.jobs, "result", (*job).hasEnded)
+}
+
 // refusal makes one decode rank end a request without opening a room. Prefill may be replaced
 // before it gets the request.
 func refusal(sim *simulation) {

@@ -11,6 +11,8 @@ func (sim *simulation) finish() {
 	sim.settle("after the faults")
 	sim.loss = pick(sim.rng, 0, 0, 50)
 	switch s := sim.drawScenario(); {
+	case sim.plan.beats && sim.chance(3) == 0:
+		sim.runScenario(pick(sim.rng, freezeScenarios...))
 	case sim.chance(3) == 0 || sim.plan.naming && sim.chance(2) == 0:
 		sim.runScenario(s)
 	case sim.chance(25) == 0:
@@ -73,6 +75,8 @@ func (p *process) busy() string {
 		return "a ring has a part, an order or a grant"
 	case !p.drops.Deadline().IsZero():
 		return "a drop is not acknowledged"
+	case p.anySilent:
+		return "an engine is silent"
 	case p.supervisor.until > p.sim.now:
 		return "the supervisor has messages"
 	}

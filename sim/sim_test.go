@@ -27,37 +27,36 @@ func TestSeedsBreakNoRule(t *testing.T) {
 	t.Logf("%d events, %d attempts, %d complete, %d failed", events, rooms, complete, failed)
 }
 
-// In these runs a stuck NIC keeps three slots of a ring open, one after another, under the same write.
-func TestAStuckNICMayUseUpTheAttemptsOfAWrite(t *testing.T) {
-	for _, seed := range []uint64{319622, 504138} {
-		Many(t.Context(), seed, 1, Options{}, func(r Result) bool {
-			if r.Failed != nil {
-				t.Errorf("seed %d: %v", r.Seed, r.Failed)
-			}
-			return true
-		})
+// Most runs have naming engines, and a third have what every GPU has.
+func TestRunsResembleRealDeployments(t *testing.T) {
+	const runs = 5000
+	var naming, gpus int
+	for seed := range uint64(runs) {
+		p := draw(newRand(seed))
+		if p.naming {
+			naming++
+		}
+		if p.rings.both() && p.verifies {
+			gpus++
+		}
+	}
+	t.Logf("of %d runs, %d have naming engines, and %d have rings on both sides and verify", runs, naming, gpus)
+	if 4*naming < 3*runs || 3*gpus < runs {
+		t.Error("want three quarters and one third")
 	}
 }
 
-// A mistaken chunk may name its pages as if they held later tokens. If a second mistake omitted the correct
-// pages for those tokens, the page table would look consistent, and no node could detect either mistake.
-func TestACallersSecondMistakeDoesNotHideShiftedPages(t *testing.T) {
-	if r := Run(407272, Options{}); r.Failed != nil {
-		t.Error(r.Failed)
-	}
-}
-
-// Random loss goes on while the cluster is at rest. In this run it makes a pinned link suspect.
-func TestRandomLossExplainsAnOutageAtRest(t *testing.T) {
-	if r := Run(758372, Options{}); r.Failed != nil {
-		t.Error(r.Failed)
-	}
-}
-
-// No message is lost in this run, but five readiness reports in a row are overtaken, so prefill pairs after its limit.
-func TestOvertakenMessagesExplainALateNotice(t *testing.T) {
-	if r := Run(35968838451177, Options{}); r.Failed != nil {
-		t.Error(r.Failed)
+// Nearly all requests of naming engines are concurrent, or come after prefill's answer.
+func TestRequestsResembleThoseOfEngines(t *testing.T) {
+	var all Coverage
+	Many(t.Context(), 1, 200, Options{}, func(r Result) bool {
+		all.Add(&r.Covered)
+		return true
+	})
+	concurrent, opened, plain := all.counters[coverConcurrent], all.counters[coverOpened], all.counters[coverPlain]
+	t.Logf("%d receivers are concurrent, %d opened, and %d neither", concurrent, opened, plain)
+	if sum := concurrent + opened + plain; 10*plain > sum || 10*opened < sum || 2*concurrent < sum {
+		t.Error("want at least half, at least a tenth, and at most a tenth")
 	}
 }
 

@@ -24,10 +24,10 @@ func (p *process) attach(s *server) {
 		p.after(pollEvery, func() { p.attach(s) })
 		return
 	}
-	limits, _ := engine.Limits{}.Resolve()
+	limits, _ := engine.Limits{SilenceTimeout: silenceTimeout}.Resolve()
 	c := engine.Config{
 		Self: id, Role: s.role(), Layout: l, MetaRows: s.kv.Meta.Rows, Limits: limits, Rooms: sim.plan.limits,
-		NewTag: sim.unique, NewGrantID: sim.newGrantID, Reports: p.sim.plan.verifies,
+		Ring: sim.plan.rings.of(s.place).slots > 0, NewTag: sim.unique, NewGrantID: sim.newGrantID, Reports: p.sim.plan.verifies,
 	}
 	if sim.plan.naming {
 		c.Naming = &engine.Naming{ValueBytes: valueBytes, Hashes: sim.plan.hashes, Offers: sim.plan.offers, Contacts: contacts{p}, Held: s.reconnect()}
@@ -39,6 +39,9 @@ func (p *process) attach(s *server) {
 	e.alarm = alarm{p: p, due: e.machine.Deadline, tick: func() { e.step(engine.Tick{}) }}
 	s.engine = e
 	e.register()
+	if sim.plan.beats {
+		e.beat()
+	}
 	p.announce()
 	for _, seen := range p.drops.Prefills() {
 		e.send(seen)
