@@ -48,6 +48,9 @@ func (sim *simulation) drawScenario() scenario {
 	} else {
 		all = append(all, scenario{"decode first", decodeBatch}, scenario{"burst", burst}, scenario{"ranks queue in opposite orders", oppositeQueues})
 	}
+	if d := sim.plan.decode; sim.plan.naming && d.tp*d.pp > 1 {
+		all = append(all, scenario{"a receiver never asks", absentReceiver})
+	}
 	if len(sim.plan.decodes) > 1 {
 		all = []scenario{pick(sim.rng, all...), {"another decode instance is lost", otherDecodeLost}}
 	}

@@ -98,6 +98,16 @@ func absentDecider(sim *simulation) {
 	sim.expectEnd("waited-out", r.jobs())
 }
 
+// absentReceiver calls one decode rank only after the limit. The decider must not wait for its vote beyond the limit.
+func absentReceiver(sim *simulation) {
+	sim.loss = 0
+	r := sim.script(1, false)
+	r.eager, r.limit, r.extra, r.connected = true, 3*time.Second, 0, false
+	r.decode.jobs[1].delay = 2 * r.limit
+	r.callBoth()
+	sim.expect("over-limit", r.limit+atOnce, r.decode.jobs[:1], "result", (*job).hasEnded)
+}
+
 // abortOnGrant makes each prefill rank give up when it gets Granted. Decode already has all tokens,
 // so it grants only the ranks that write metadata or the request's state. It sends Excused to the other ranks.
 // Random loss may hit an Excused message, and the room may fail before the resend. Decode must still resend
