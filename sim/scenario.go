@@ -223,6 +223,7 @@ func decodeBatch(sim *simulation) {
 func lateHalf(sim *simulation) {
 	sim.loss = 0
 	r := sim.anyRequest()
+	r.prefix = pick(sim.rng, r.prefix, r.length) // with everything cached, some ranks have nothing to send
 	r.limit = pick(sim.rng, longLimit/3, longLimit/3, longLimit)
 	r.delayHalf(r.limit*95/100 - time.Second) // clocks drift, and the late half needs a moment
 	r.begin()
