@@ -66,8 +66,12 @@ func (c *nic) carryProbe(effect ring.Effect) {
 	case ring.Read:
 		c.stepRings(ring.SlotRead{Grant: f.Grant, Bytes: slices.Clone(c.engineOf(f.Engine).slots()[f.Offset:][:f.Bytes])})
 	case ring.Probed:
-		if c.checkProbed(f); !f.Intact {
+		c.checkProbed(f)
+		if !f.Intact {
 			c.sim.covered.add(coverFailedProbe)
+		}
+		if f.Pause > 0 && !f.Outbox && c.sim.plan.rings.outbox.barred { // no path may be left during the pause
+			c.sim.later(f.Pause*105/100, func() {})
 		}
 	case ring.Reprobe:
 	default:

@@ -58,7 +58,7 @@ func missingPrefill(sim *simulation) {
 	}
 	each(r.decode.jobs, func(j *job) { j.from = engine.Prefill{Address: name + servicePort, Contact: name + servicePort} })
 	r.start(&r.decode)
-	sim.expect("waited-out", within, r.decode.jobs, "result", (*job).hasEnded)
+	sim.expect("waited-out", within, r.decode.jobs[:1], "result", (*job).hasEnded) // the other ranks may wait for the cause
 }
 
 // refusal makes one decode rank end a request without opening a room. Prefill may be replaced

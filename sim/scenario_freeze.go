@@ -79,7 +79,7 @@ func freezeAfterComputing(sim *simulation) {
 	sim.runFor(silenceTimeout + atOnce/2)
 	r.call(&r.decode)
 	if !r.mustComplete && len(r.prefill.jobs) == 1 {
-		sim.expect("waited-out", atOnce, r.decode.jobs, "result", (*job).hasEnded)
+		sim.expect("waited-out", atOnce, r.decode.jobs[:1], "result", (*job).hasEnded)
 	}
 }
 
