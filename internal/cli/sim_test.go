@@ -58,8 +58,11 @@ func TestSim(t *testing.T) {
 func TestSimReportsAFailingRun(t *testing.T) {
 	trace := filepath.Join(t.TempDir(), "trace.jsonl")
 	seed := 1
-	for seed < 10000 && sim.Run(uint64(seed), sim.Options{Bug: "unpin-early"}).Failed == nil {
-		seed++
+	for ; seed < 10000; seed++ {
+		failed := sim.Run(uint64(seed), sim.Options{Bug: "unpin-early"}).Failed
+		if failed != nil && failed.Rule == "read-after-free" {
+			break
+		}
 	}
 	args := []string{"--seed", fmt.Sprint(seed), "--bug", "unpin-early", "--trace", trace, "-o", "json"}
 	out, err := runSim(t, args...)
