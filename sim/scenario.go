@@ -240,6 +240,10 @@ func otherDecodeLost(sim *simulation) {
 
 // slowCallers makes a naming prefill engine use most of its limit. The request must complete.
 func slowCallers(sim *simulation) {
+	if !sim.plan.sglang && sim.plan.order == together && sim.chance(2) == 0 {
+		slowAfterOpening(sim)
+		return
+	}
 	r, long := sim.newRequest(), longLimit*6/10
 	r.prefix = pick(sim.rng, r.prefix, r.length) // with everything cached, some ranks have nothing to send
 	r.lastChunkDelay = long
@@ -247,4 +251,14 @@ func slowCallers(sim *simulation) {
 		r.decode.delay = long // each delay fits, because prefill's limit restarts at the last chunk
 	}
 	r.begin()
+}
+
+// slowAfterOpening lets prefill compute for longer than vLLM's decode waits for a request that prefill does not have.
+func slowAfterOpening(sim *simulation) {
+	sim.loss = 0
+	r := sim.script(tokensMost, true)
+	r.lastChunkDelay = 5 * time.Second
+	r.call(&r.prefill)
+	r.limit, r.extra = 3*time.Second, longLimit
+	r.call(&r.decode)
 }

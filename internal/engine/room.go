@@ -23,11 +23,10 @@ import (
 type Room struct {
 	ID messages.RoomID
 
-	self   messages.Engine
-	tag    rdma.Tag
-	naming bool
-	begin  func() (roomMachine, []transfer.Effect, error)
-	first  []transfer.Event // the events that Start handles
+	self  messages.Engine
+	tag   rdma.Tag
+	begin func() (roomMachine, []transfer.Effect, error)
+	first []transfer.Event // the events that Start handles
 
 	machine roomMachine
 	pairing *messages.Pairing
@@ -252,9 +251,7 @@ func (r *Room) route(effects []transfer.Effect) {
 		case transfer.ReadMeta:
 			r.out = append(r.out, e)
 		case transfer.Announced:
-			if !r.naming { // only a pooled engine counts unannounced rooms
-				r.report = append(r.report, e)
-			}
+			r.report = append(r.report, e)
 		case transfer.Record:
 			r.outcome, r.report = e.Outcome, append(r.report, e)
 		case transfer.Closed:

@@ -99,7 +99,7 @@ func (m *Machine) startReceiver(r *entry, since time.Time, c transfer.ReceiverCo
 	if m.naming() {
 		c.Own, c.ValueBytes, c.ValuesVary = true, m.config.Naming.ValueBytes, m.config.Naming.ValuesVary
 	}
-	r.started = &Room{ID: r.ID, self: m.self, naming: c.Own, first: first, begin: func() (roomMachine, []transfer.Effect, error) {
+	r.started = &Room{ID: r.ID, self: m.self, first: first, begin: func() (roomMachine, []transfer.Effect, error) {
 		return transfer.NewReceiver(since, c)
 	}}
 	m.start(r)
