@@ -180,6 +180,10 @@ func (m *Machine) forgetInquiry(a Arrival) {
 // answer returns the state of a room in this engine.
 func (m *Machine) answer(id messages.RoomID) *messages.Inquired {
 	if o := m.Records.Get(m.now, id); o != nil {
+		// Decode may ask several instances. That this one has lost decode says nothing about a request that it has never had.
+		if m.prefill && m.naming() && o.GetCause().GetKind() == messages.CauseKind_CAUSE_PEER_LOST && !m.used(id.Room, 0) {
+			return &messages.Inquired{}
+		}
 		return &messages.Inquired{Known: m.prefill, Failed: o.GetCause()}
 	}
 	q := m.requests[id]
