@@ -24,11 +24,11 @@ func shortFreeze(sim *simulation) {
 	r := sim.anyRequest()
 	r.begin()
 	sim.runFor(sim.between(0, 4*jitterMost))
-	most := silenceTimeout*9/10 - aliveEvery
-	if sim.plan.rings.outbox.barred { // a server gets a third of the ring's patience to make or map the outbox, which may be the only path
+	most, victim := silenceTimeout*9/10-aliveEvery, pick(sim.rng, r.jobs()...)
+	if sim.plan.rings.outbox.barred && victim.prefill() { // it gets a third of the ring's patience to make an outbox, which may be the only path
 		most = min(most, sim.plan.limits.Stall/4)
 	}
-	pick(sim.rng, r.jobs()...).server().freeze(sim.between(0, most))
+	victim.server().freeze(sim.between(0, most))
 }
 
 // longFreeze freezes a server beyond the limit, at any step of a request. That request must end at the other servers,

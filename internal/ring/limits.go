@@ -80,8 +80,13 @@ func furtherMost(slots int) (forAny, forFirst int) {
 func twinsMost(twins int) int { return max(1, twins*2/3) }
 
 // mapPatience returns how long an engine may take to make or map an outbox. Drivers take milliseconds, and about a second
-// with IMEX. The rest of Patience is left for the other paths.
-func (l *Limits) mapPatience() time.Duration { return l.Patience / 3 }
+// with IMEX. The rest of Patience is left for the other paths. If a waiting part has no other path, a paused engine gets nearly all of it.
+func (l *Limits) mapPatience(only bool) time.Duration {
+	if only {
+		return l.Patience * 5 / 6
+	}
+	return l.Patience / 3
+}
 
 // twinPatience returns how long a server may hold all its twins until its further parts go through the host. A twin of a
 // healthy server is free again within milliseconds, and then saves more time than the wait has cost.

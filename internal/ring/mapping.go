@@ -16,13 +16,14 @@ import (
 // and then until its parts have ended.
 type mapping struct {
 	pair
-	node   messages.Node // of the sender
-	outbox *messages.Outbox
-	id     uint64    // of its Map
-	dueAt  time.Time // when that counts as failed; zero once it is answered
-	mapped bool
-	err    error
-	until  time.Time // how long err counts; the sender's pause is longer
+	node     messages.Node // of the sender
+	outbox   *messages.Outbox
+	id       uint64        // of its Map
+	dueAt    time.Time     // when that counts as failed; zero once it is answered
+	patience time.Duration // from the Map to dueAt
+	mapped   bool
+	err      error
+	until    time.Time // how long err counts; the sender's pause is longer
 
 	retired bool
 }
@@ -43,7 +44,8 @@ func (x *mapping) covers(f *messages.RingFilled, end uint64) error {
 
 // mappingFor returns the mapping of an outbox that a sender describes, or nil if it describes none. It orders a new one, and
 // reminds the sender of one that has failed.
-func (m *Machine) mappingFor(k *link, g *grant, o *messages.Outbox) *mapping {
+func (m *Machine) mappingFor(k *link, g *grant, ask *messages.RingAsk) *mapping {
+	o := ask.GetOutbox()
 	if o == nil || g.ring == nil || m.isLost(g.From) {
 		return nil
 	}
@@ -61,7 +63,8 @@ func (m *Machine) mappingFor(k *link, g *grant, o *messages.Outbox) *mapping {
 	if err := m.whyNotMap(g, o); err != nil {
 		m.failMapping(x, err)
 	} else {
-		x.id, x.dueAt = m.newID(), m.now.Add(m.limits.mapPatience())
+		x.patience = m.limits.mapPatience(ask.GetOnly() && !paths.Memory(g.ring.regions).ReachedBy(k.provider))
+		x.id, x.dueAt = m.newID(), m.now.Add(x.patience)
 		m.wakeBy(x.dueAt)
 		m.emit(Map{Engine: g.To, ID: x.id, Outbox: o})
 	}
@@ -75,14 +78,14 @@ func (m *Machine) whyNotMap(g *grant, o *messages.Outbox) error {
 		return fmt.Errorf("%s is not in the setting paths of its node", path)
 	}
 	// Each order that waits behind one that hangs would keep another outbox alive.
-	if slices.ContainsFunc(m.mappings, func(x *mapping) bool { return x.to == g.To && !x.dueAt.IsZero() && x.err != nil }) {
-		return m.errOverdue()
+	if x := find(m.mappings, func(x *mapping) bool { return x.to == g.To && !x.dueAt.IsZero() && x.err != nil }); x != nil {
+		return x.errOverdue()
 	}
 	return checkOutbox(o)
 }
 
-func (m *Machine) errOverdue() error {
-	return fmt.Errorf("its driver has not answered within %v", m.limits.mapPatience())
+func (x *mapping) errOverdue() error {
+	return fmt.Errorf("its driver has not answered within %v", x.patience)
 }
 
 func (m *Machine) retireMappings(which func(*mapping) bool) {
@@ -137,7 +140,7 @@ func (m *Machine) tickMappings() {
 		case m.now.Before(x.dueAt):
 			m.wakeBy(x.dueAt)
 		default:
-			m.failMapping(x, m.errOverdue())
+			m.failMapping(x, x.errOverdue())
 		}
 	}
 }

@@ -88,7 +88,7 @@ func (o *outbox) isUnmade() bool { return o == nil || o.made == nil || o.err != 
 
 // makeOutbox gives an engine a new outbox, in place of any that it has.
 func (m *Machine) makeOutbox(e messages.Engine) {
-	old, o := m.outboxOf(e), &outbox{engine: e, id: m.newID(), dueAt: m.now.Add(m.limits.mapPatience())}
+	old, o := m.outboxOf(e), &outbox{engine: e, id: m.newID(), dueAt: m.now.Add(m.limits.mapPatience(false))}
 	if m.outboxes = append(m.outboxes, o); old != nil {
 		old.retired, old.twins = true, nil
 		m.askAgain(old, func(*part) bool { return true })
@@ -340,7 +340,7 @@ func (m *Machine) tickOutboxes() {
 		case m.now.Before(o.dueAt):
 			m.wakeBy(o.dueAt)
 		default:
-			m.failOutbox(o, fmt.Errorf("prefill's engine has not made an outbox within %v", m.limits.mapPatience()))
+			m.failOutbox(o, fmt.Errorf("prefill's engine has not made an outbox within %v", m.limits.mapPatience(false)))
 		}
 		for _, t := range o.twins {
 			k := m.linkOf(t.node)

@@ -367,6 +367,10 @@ func TestADriverThatRefusesOrHangsLeavesThePairOnTheRing(t *testing.T) {
 		{true, false, "decode's engine could not use the outbox: its driver has not answered within 10s"},
 	} {
 		for _, change := range [][]func(*messages.Region){nil, {barred}} {
+			c, limit := c, patience/3
+			if change != nil && c.decode && !c.answers { // decode may only be paused
+				c.why, limit = strings.Replace(c.why, "10s", "25s", 1), patience*5/6
+			}
 			w, sound := newLinked(t, change...), false
 			w.driver = func(m Map) (bool, string) {
 				if sound || c.decode != (m.Outbox != nil) {
@@ -379,7 +383,7 @@ func TestADriverThatRefusesOrHangsLeavesThePairOnTheRing(t *testing.T) {
 			if w.run(); change == nil && r.landed != r.writes {
 				t.Errorf("%s: a part has waited for the driver", c.why)
 			}
-			w.pass(patience/3 + time.Second)
+			w.pass(limit + time.Second)
 			if change != nil && (r.last.Outcome != rdma.Refused || !strings.Contains(r.err.Error(), c.why)) {
 				t.Errorf("without the ring: got %v, want %q", r.err, c.why)
 			}

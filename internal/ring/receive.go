@@ -63,7 +63,7 @@ func (m *Machine) onSender(k *link, r *messages.Ring) {
 		return
 	}
 	in := find(g.inlets, func(in *inlet) bool { return in.part == r.GetPart() })
-	x, only := m.mappingFor(k, g, r.GetAsk().GetOutbox()), r.GetAsk().GetOnly()
+	x, only := m.mappingFor(k, g, r.GetAsk()), r.GetAsk().GetOnly()
 	if in != nil && x != nil && in.filled == nil {
 		in.mapping, in.only = x, only
 	}
