@@ -57,6 +57,10 @@ KINDS: dict[str, tuple[str, dict[str, Any]]] = {
     ),
 }  # fmt: skip
 
+# Logits that differ by no more than this count as equal. On CPUs, one vLLM server alone is off by up to 0.01 with this model,
+# depending on the batch.
+TIES = {"state": 0.02}
+
 
 class Tiny:
     """A model with random weights in a folder, and the oracle for its answers."""
@@ -66,7 +70,7 @@ class Tiny:
         torch.manual_seed(seed)
         torch.set_num_threads(1)
         name, settings = KINDS[kind]
-        self.folder = folder
+        self.folder, self.tie = folder, TIES.get(kind, 0.0)
         self._model = AutoModelForCausalLM.from_config(AutoConfig.for_model(name, **COMMON | settings)).float().eval()
         if self._model.config.tie_word_embeddings:  # otherwise each answer repeats the prompt's last token
             self._model.get_input_embeddings().weight.data *= 0.05
@@ -80,6 +84,13 @@ class Tiny:
                 mask = self.mask(len(prompt), len(tokens))
                 tokens.append(int(self._model(torch.tensor([tokens]), attention_mask=mask, use_cache=False).logits[0, -1].argmax()))
         return tokens[len(prompt) :]
+
+    def allows(self, prompt: Sequence[int], answer: Sequence[int]) -> bool:
+        """Reports whether each token of an answer is the most probable one after those before it, or ties with that."""
+        tokens = [*prompt, *answer[:-1]]
+        with torch.no_grad():
+            logits = self._model(torch.tensor([tokens]), attention_mask=self.mask(len(prompt), len(tokens)), use_cache=False).logits
+        return all(row.max() - row[token] <= self.tie for row, token in zip(logits[0, len(prompt) - 1 :], answer, strict=True))
 
     def mask(self, prompt_tokens: int, tokens: int) -> Any:
         """Returns the attention mask of a prompt and its answer so far. None: the model's own."""

@@ -24,7 +24,9 @@ def fresh(*lengths: int) -> list[list[int]]:
 def check(model: tiny.Tiny, asked: Sequence[Sequence[int]], answers: Sequence[Answer]) -> None:
     """Raises if an answer differs from that of transformers."""
     for prompt, answer in zip(asked, answers, strict=True):
-        assert answer.tokens == (want := model.answer(prompt)), f"prompt {prompt}: want {want}, got {answer}"
+        got, want = answer.tokens or [], model.answer(prompt)
+        ties = got != want and len(got) == len(want) and model.tie and model.allows(prompt, got)
+        assert got == want or ties, f"prompt {prompt}: want {want}, got {answer}"
 
 
 def check_moved(model: tiny.Tiny, servers: Pair, asked: Sequence[list[int]]) -> None:
