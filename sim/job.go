@@ -90,7 +90,7 @@ func (j *job) open() {
 	case naming && j.prefill():
 		c := engine.Open{Handle: j.handle, Room: r.room.Room, Length: j.length, Hash: j.hash, Limit: r.limit, Lease: r.lease, StarvedLease: r.lease}
 		if j.sim.plan.sglang {
-			c.Concurrent, c.GrantedLimit = true, r.limit+r.extra
+			c.GrantedLimit = r.limit + r.extra
 		}
 		j.call(c)
 	case naming:

@@ -44,10 +44,10 @@ var silenceMutations = []mutation{
 	},
 	{
 		name: "silent-prefill-searched", rule: "silence: a request looks for its prefill although all instances are silent",
-		edits: []edit{{"internal/engine/find.go", "case len(m.silent) > 0 && !m.meeting(q):", "case false:"}},
+		edits: []edit{{"internal/engine/verdict.go", "if len(m.silent) == 0 || q.room", "if len(m.silent) >= 0 || q.room"}},
 	},
 	{
 		name: "silent-still-expects", rule: "silence: a silent decode engine goes on expecting its queued requests",
-		edits: []edit{{"internal/engine/silence.go", "\t\tm.abandon(id, m.expected.byRoom[id].from, cause)\n", "_ = id\n"}},
+		edits: []edit{{"internal/engine/silence.go", "\t\tm.abandon(id, m.expected.byRoom[id].from, cause)\n", ""}},
 	},
 }

@@ -50,10 +50,10 @@ var verdictMutations = []mutation{
 	},
 	{
 		name: "unmet-waited-for", rule: "waiting: a request waits although no node answers at its contact address",
-		edits: []edit{{"internal/engine/contact.go", " || late && errors.Is(q.unmet, ErrNoAnswer)", ""}},
+		edits: []edit{{"internal/engine/contact.go", " || late && errors.Is(q.unmet, ErrNoAnswer) && m.Pairs[last] == nil", ""}},
 	},
 	{
 		name: "refused-dial-waited-for", rule: "waiting: a request waits although its prefill server is gone and refuses the dial",
-		edits: []edit{{"internal/engine/contact.go", "(hopeless || errors.Is(q.unmet, ErrRefused))", "hopeless"}},
+		edits: []edit{{"internal/engine/contact.go", "(hopeless || refused)", "(hopeless || refused && false)"}},
 	},
 }

@@ -26,7 +26,6 @@ type (
 		StarvedLease time.Duration // takes the place of Lease while the engine is starved; 0 means Lease
 		GrantedLimit time.Duration // takes the place of Limit for all but the wait for a grant; 0 means Limit
 		PortableHash string        // see transfer.Prompt
-		Concurrent   bool          // the router has sent the request to decode too; only older nodes use that
 	}
 
 	// Chunk reports what prefill has computed.

@@ -115,7 +115,7 @@ func (p *player) namingCall(name string, f fields) Event {
 	case "open":
 		return Open{
 			Handle: handle, Room: room, Length: prompt.Length, Hash: prompt.Hash, Limit: prompt.Limit,
-			Lease: f.duration("lease", 0), StarvedLease: f.duration("starved", 0), Concurrent: f.has("concurrent"), GrantedLimit: f.duration("then", 0),
+			Lease: f.duration("lease", 0), StarvedLease: f.duration("starved", 0), GrantedLimit: f.duration("then", 0),
 		}
 	case "expect":
 		return Expect{Room: room, Prefill: f.prefill(), Limit: prompt.Limit}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"kvferry/messages"
-	"kvferry/pairing"
 )
 
 // A request may name a prefill server that this node has never heard of. If it has a contact address, the
@@ -91,11 +90,13 @@ func (m *Machine) notMet(q *request) *messages.Cause {
 	alone := !slices.ContainsFunc(candidates, func(c string) bool { return m.Pairs[c] != nil })
 	// A request that names its instance can do without the cache. For any other, the nodes may yet meet through their seeds.
 	// An address that may not be dialed can be another name of a paired instance.
-	hopeless := alone && (late || q.unmet != nil && q.from.Instance != "") || late && errors.Is(q.unmet, ErrNoAnswer)
-	gone := m.gone[cmp.Or(q.from.Instance, q.from.Address)]
+	last := m.aliased(q.from)
+	hopeless := alone && (late || q.unmet != nil && q.from.Instance != "") || late && errors.Is(q.unmet, ErrNoAnswer) && m.Pairs[last] == nil
+	// The paired instances get a moment to say that they have the request all the same.
+	refused := errors.Is(q.unmet, ErrRefused) && (alone || m.now.Sub(q.since) >= routerSkew)
 	switch {
-	case gone != "" && m.prefills.unknown(q.from) && (hopeless || errors.Is(q.unmet, ErrRefused)):
-		return m.cause(messages.CauseKind_CAUSE_PEER_LOST, "prefill instance %s is gone, and is not back at %s", gone, q.from.Contact)
+	case last != "" && m.prefills[last] == nil && (hopeless || refused):
+		return m.cause(messages.CauseKind_CAUSE_PEER_LOST, "prefill instance %s is gone, and is not back at %s", last, q.from.Contact)
 	case !hopeless:
 		return nil
 	}
@@ -110,14 +111,32 @@ func (m *Machine) notMet(q *request) *messages.Cause {
 	return cmp.Or(m.allUnfit(candidates), m.cause(messages.CauseKind_CAUSE_NOT_PAIRED, "decode is not paired with %s at %s: %s", server, q.from.Contact, why))
 }
 
-// noteGone remembers the name and the addresses of a prefill instance that has gone.
-func (m *Machine) noteGone(s *pairing.Seen) {
-	if len(m.gone) >= goneMost {
-		clear(m.gone)
+func (m *Machine) noteServed(key, instance string) {
+	if len(m.served) >= servedMost {
+		clear(m.served)
 	}
-	for _, key := range append([]string{s.Instance}, s.Addresses...) {
-		m.gone[key] = s.Instance
+	m.served[key] = instance
+}
+
+// noteAlias notes the instance that has a request whose address no instance lists, such as a DNS name. If two running instances have
+// had requests with that address, it says nothing about either.
+func (m *Machine) noteAlias(from Prefill, instance string) {
+	if from.Instance != "" || from.Address == "" || !m.prefills.unknown(from) {
+		return
 	}
+	last, noted := m.served[from.Address]
+	if noted && last != instance && (last == "" || m.prefills[last] != nil) {
+		instance = ""
+	}
+	m.noteServed(from.Address, instance)
+}
+
+// aliased returns the instance that was last behind a name or address that no instance lists now, or "".
+func (m *Machine) aliased(from Prefill) string {
+	if !m.prefills.unknown(from) {
+		return ""
+	}
+	return m.served[cmp.Or(from.Instance, from.Address)]
 }
 
 // A second server with the name of a known instance, its namesake, would never be contacted. So if a request gives a new

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -33,17 +32,19 @@ func (m *Machine) onExpect(c Expect) {
 	m.review(q, messages.Inquire_MOVING, true)
 }
 
-// end forgets the expectation of a room, because its request has left the engine's queue.
-func (x *expectations) end(now time.Time, id messages.RoomID) {
-	if x.byRoom[id] != nil {
-		delete(x.byRoom, id)
-		x.moved = now
+// endExpectation forgets the expectation of a room, because its request has left the engine's queue.
+func (m *Machine) endExpectation(id messages.RoomID) {
+	if q := m.expected.byRoom[id]; q != nil {
+		m.forget(q)
+		m.expected.moved = m.now
 	}
 }
 
-// expire forgets the expectations whose limit has passed.
-func (x *expectations) expire(now time.Time) {
-	maps.DeleteFunc(x.byRoom, func(_ messages.RoomID, q *request) bool { return now.Sub(q.since) >= q.prompt.Limit })
+// forget ends an expectation.
+func (m *Machine) forget(q *request) {
+	q.ended = true
+	m.agenda.set(q, time.Time{})
+	delete(m.expected.byRoom, q.id)
 }
 
 // expectation returns the state of the engine's own queue.
@@ -58,7 +59,7 @@ func (m *Machine) expectation() messages.Inquire_Expectation {
 func (m *Machine) onExpectedAnswer(q *request, a Arrival, answer *messages.Inquired) {
 	switch found := (Prefill{Instance: a.From.Instance, DP: a.From.Rank.DP}); {
 	case answer.GetFailed() != nil:
-		delete(m.expected.byRoom, q.id) // the engine learns the cause when it asks for the cache
+		m.forget(q) // the engine learns the cause when it asks for the cache
 	case answer.GetKnown() && q.from != found:
 		told := m.prefills.named(q.from) != ""
 		q.from = found

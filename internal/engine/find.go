@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -77,10 +76,6 @@ func (m *Machine) find(q *request) {
 	case m.naming() && name != "" && (q.from.DP >= 0 || size == 1):
 		q.from = Prefill{Instance: name, DP: max(0, q.from.DP), Contact: q.from.Contact}
 		m.open(q)
-	case len(m.silent) > 0 && !m.meeting(q):
-		if cause := ofAll(candidates, func(name string) *messages.Cause { return cmp.Or(m.allSilent(name, m.dpSize(name)), m.Unfit[name]) }); cause != nil {
-			m.abort(q, cause)
-		}
 	}
 }
 
@@ -104,22 +99,25 @@ func (m *Machine) findAll() {
 	}
 	for _, q := range slices.Collect(m.queue.Each) {
 		q.askAt = m.now
+		m.agenda.set(q, m.now)
 		m.find(q)
 	}
-	m.reviewAll()
+	m.reviewDue()
 }
 
 // onSeen updates a prefill instance. If the instance is gone, a naming engine fails the requests that
 // name the instance.
 func (m *Machine) onSeen(s *pairing.Seen) {
 	if len(s.Members) == 0 && m.naming() {
-		for _, q := range m.queue.Remove(func(q *request) bool { return m.prefills.named(q.from) == s.Instance }) {
+		for _, q := range m.queue.Remove(func(q *request) bool {
+			return m.prefills.named(q.from) == s.Instance || m.aliased(q.from) == s.Instance
+		}) {
 			q.from.Instance = s.Instance
 			m.abort(q, m.cause(messages.CauseKind_CAUSE_PEER_LOST, "prefill instance %s is gone", s.Instance))
 		}
 	}
-	if before := m.prefills[s.Instance]; before != nil && len(s.Members) == 0 {
-		m.noteGone(before)
+	for _, key := range append([]string{s.Instance}, s.Addresses...) {
+		m.noteServed(key, s.Instance)
 	}
 	delete(m.foundAt, s.Instance)
 	m.prefills.update(s)

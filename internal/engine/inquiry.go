@@ -111,6 +111,9 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 		m.note(q, a.From, answer)
 	case m.naming():
 		if answer.GetKnown() && !sibling {
+			if answer.GetFailed() == nil { // any instance may have heard of a failure
+				m.noteAlias(q.from, a.From.Instance)
+			}
 			q.from = Prefill{Instance: a.From.Instance, DP: a.From.Rank.DP, Contact: q.from.Contact}
 			m.open(q)
 		}

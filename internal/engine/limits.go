@@ -125,9 +125,9 @@ const (
 	// sent it again, and the first attempt ends within that time.
 	strayFor = 5 * time.Second
 
-	// goneMost bounds the names and addresses of gone instances that decode remembers. That covers a rollout of a large fleet.
+	// servedMost bounds the names and addresses of prefill instances that decode remembers. That covers a rollout of a large fleet.
 	// A request for a forgotten one waits for meetWait.
-	goneMost = 4096
+	servedMost = 4096
 
 	// routerSkew is how much later a request may reach one side than the other when a router asks both sides
 	// at once. An engine draws conclusions from the other side's silence only after routerSkew has passed.

@@ -91,7 +91,8 @@ type Machine struct {
 	// Decode only.
 	votes    *transfer.EarlyVotes
 	prefills instances
-	gone     map[string]string // the prefill instances that have gone, by name and by address
+	agenda   agenda
+	served   map[string]string // the prefill instance behind each name and address, even if it has gone; see noteAlias
 	foundAt  map[string]string // by prefill instance: the contact address of the last request that it had
 	turns    uint64            // how many requests have received pages
 
@@ -107,7 +108,7 @@ func New(c Config) *Machine {
 		Router: NewRouter[*entry](c.Self, c.Role, c.Limits), config: c,
 		requests: map[messages.RoomID]*request{}, pools: NewPools(c.Layout, c.Self.Rank, c.MetaRows),
 		handles: map[Handle]*request{}, pages: pagesOf(c.Layout, c.Self.Rank),
-		votes: transfer.NewEarlyVotes(c.Rooms), prefills: instances{}, gone: map[string]string{}, foundAt: map[string]string{}, ready: map[string]Pair{},
+		votes: transfer.NewEarlyVotes(c.Rooms), prefills: instances{}, served: map[string]string{}, foundAt: map[string]string{}, ready: map[string]Pair{},
 		asked: map[messages.RoomID][]*inquiry{}, backlogged: map[replica]time.Time{},
 	}
 	if c.Naming != nil {
@@ -197,7 +198,7 @@ func (m *Machine) onTick() {
 		m.shed()
 		m.endLeases()
 	} else {
-		m.reviewAll()
+		m.reviewDue()
 	}
 	m.wakeBy(m.queue.Due())
 }

@@ -40,7 +40,7 @@ func (m *Machine) onNamingCall(call Call) {
 		if c.Limit < q.prompt.Limit {
 			q.unknownLimit = c.Limit
 		}
-		m.expected.end(m.now, q.id)
+		m.endExpectation(q.id)
 		if m.admitNaming(false, q) && m.place(q, c) {
 			m.beginMeeting(q)
 			m.enqueue(q)
@@ -53,7 +53,7 @@ func (m *Machine) onNamingCall(call Call) {
 		}
 	case Abort:
 		cause := m.cause(messages.CauseKind_CAUSE_ABORTED, "%s", c.Reason)
-		m.expected.end(m.now, messages.RoomID{Room: c.Room})
+		m.endExpectation(messages.RoomID{Room: c.Room})
 		if q := m.handles[c.Handle]; q != nil {
 			m.abort(q, cause)
 		} else if c.Room != 0 && !m.used(c.Room, 0) {

@@ -224,6 +224,9 @@ func (m *Machine) release(q *request) {
 // settle frees the pages of a request once nothing uses the pages any more. If the caller also has the
 // result, settle forgets the request. No other function frees a page.
 func (m *Machine) settle(q *request) {
+	if q.ended {
+		m.agenda.set(q, time.Time{})
+	}
 	if q.taken && q.released && q.freed {
 		q.taken = false
 		m.pools.Give(q.at)

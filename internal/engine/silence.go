@@ -94,8 +94,8 @@ func (m *Machine) failSilent(cause *messages.Cause, self bool) {
 	}
 	for _, id := range sortedIDs(m.expected.byRoom) {
 		m.abandon(id, m.expected.byRoom[id].from, cause)
+		m.endExpectation(id)
 	}
-	clear(m.expected.byRoom)
 }
 
 // tellPair sends the state of a pair to a naming engine. A pair is not ready while one of its instances can serve no request.

@@ -25,6 +25,7 @@ type waits struct {
 	unmet        error         // why the node has not joined its server
 	answers      map[messages.Engine]answer
 	askAt        time.Time // no inquiry is due before then
+	reviewAt     time.Time // its one timer; see agenda
 	judged       bool      // a verdict has ended it
 }
 
@@ -118,7 +119,7 @@ func (q *request) searches() bool { return q.concurrent && (q.room == nil || !q.
 
 // refuted returns why a request cannot succeed, or nil.
 func (m *Machine) refuted(q *request) (cause *messages.Cause, astray bool) {
-	if cause := m.notMet(q); cause != nil {
+	if cause := cmp.Or(m.notMet(q), m.unservable(q)); cause != nil {
 		return cause, false
 	}
 	for _, from := range slices.SortedFunc(maps.Keys(q.answers), compareEngines) {
@@ -142,53 +143,50 @@ func (m *Machine) refuted(q *request) (cause *messages.Cause, astray bool) {
 	return nil, false
 }
 
+// unservable returns a cause if a request looks for its prefill, and every rank that could have it is silent or does not fit.
+func (m *Machine) unservable(q *request) *messages.Cause {
+	if len(m.silent) == 0 || q.room != nil || q.expected {
+		return nil
+	}
+	names := m.candidates(q.from)
+	if name := m.aliased(q.from); m.prefills[name] != nil {
+		names = []string{name}
+	} else if m.meeting(q) {
+		return nil
+	}
+	return ofAll(names, func(name string) *messages.Cause { return cmp.Or(m.allSilent(name, m.dpSize(name)), m.Unfit[name]) })
+}
+
 // misrouted returns the cause for a request that is not at its prefill server. evidence continues "the request names X, and".
 func (m *Machine) misrouted(q *request, evidence string) *messages.Cause {
 	return m.cause(messages.CauseKind_CAUSE_EXPIRED, "the request names %s, and %s, so check the address and bootstrap port that it has for each",
 		m.describe(q.from), evidence)
 }
 
-// reviewAll reviews the requests of a decode engine. The most overdue inquiries go first. A search comes last, because
-// delaying it harms no good request.
-func (m *Machine) reviewAll() {
-	type judged struct {
-		*request
-		verdict
-	}
-	var due []judged
+// reviewDue reviews the requests whose time has come, the most overdue first, until it has sent inquiriesMost messages.
+func (m *Machine) reviewDue() {
 	queue := m.queueState()
-	m.expected.expire(m.now)
-	for _, all := range []map[messages.RoomID]*request{m.requests, m.expected.byRoom} {
-		for _, q := range all {
-			if q.ended || q.judged {
-				continue
-			}
-			v := m.judge(q, queue)
-			if v.fail != nil || v.ask != 0 || q.meets() {
-				due = append(due, judged{q, v})
-			} else if !v.next.IsZero() {
-				m.wakeFrom(v.next)
-			}
+	for q := range m.queue.Each {
+		if q.reported != queue && m.now.Before(q.reviewAt) {
+			m.agenda.set(q, m.now)
 		}
 	}
-	slices.SortFunc(due, func(a, b judged) int {
-		return cmp.Or(cmp.Compare(oneIf(a.ask == askOthers), oneIf(b.ask == askOthers)), a.askAt.Compare(b.askAt), compareIDs(a.id, b.id))
-	})
-	limit := len(m.out) + inquiriesMost
-	for _, q := range due {
-		m.review(q.request, queue, len(m.out) < limit)
+	for limit := len(m.out) + inquiriesMost; len(m.agenda) > 0; {
+		q := m.agenda[0]
+		if m.now.Before(q.reviewAt) || len(m.out) >= limit {
+			m.wakeFrom(q.reviewAt)
+			return
+		}
+		m.review(q, queue, true)
 	}
-}
-
-func oneIf(b bool) int {
-	if b {
-		return 1
-	}
-	return 0
 }
 
 // review carries out the verdict on a request, and sets the timer. Without mayAsk, its inquiries wait for the next Tick.
 func (m *Machine) review(q *request, queue messages.Inquire_Queue, mayAsk bool) {
+	m.agenda.set(q, time.Time{})
+	if q.expected && m.now.Sub(q.since) >= q.prompt.Limit {
+		m.forget(q)
+	}
 	if q.ended || q.judged {
 		return
 	}
@@ -210,6 +208,7 @@ func (m *Machine) review(q *request, queue messages.Inquire_Queue, mayAsk bool) 
 	} else if v.ask != 0 {
 		v.next = m.now
 	}
+	m.agenda.set(q, v.next)
 	if !v.next.IsZero() {
 		m.wakeFrom(v.next)
 	}

@@ -82,7 +82,7 @@ func (r *callReader) open(m *api.Open) (engine.Call, error) {
 		Lease: time.Duration(m.GetLeaseMs()) * time.Millisecond, StarvedLease: time.Duration(m.GetStarvedLeaseMs()) * time.Millisecond,
 		Label:        engine.NewLabel(string(m.GetRequestId()), string(m.GetTraceparent())),
 		GrantedLimit: min(time.Duration(m.GetGrantedLimitMs())*time.Millisecond, limitMax),
-		PortableHash: string(m.GetPortableHash()), Concurrent: m.GetConcurrent(),
+		PortableHash: string(m.GetPortableHash()),
 	}
 	return c, checkRoom(c.Room, c.Hash, c.PortableHash, c.Limit)
 }

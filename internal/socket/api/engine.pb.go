@@ -2394,7 +2394,7 @@ type Open struct {
 	// A second hash, for prompts whose `hash` can differ between servers that could share the cache. If both sides give one,
 	// only these are compared. Up to 64 bytes; only with Attach.hashes.
 	PortableHash  []byte `protobuf:"bytes,11,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"`
-	Concurrent    bool   `protobuf:"varint,12,opt,name=concurrent,proto3" json:"concurrent,omitempty"` // the router has sent the request to both sides at once
+	Concurrent    bool   `protobuf:"varint,12,opt,name=concurrent,proto3" json:"concurrent,omitempty"` // only nodes of release 0.3.0 read it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2755,7 +2755,8 @@ type Receive struct {
 	// second instead of at its limit. A node from before this field waits for the limit.
 	Opened       bool   `protobuf:"varint,12,opt,name=opened,proto3" json:"opened,omitempty"`
 	PortableHash []byte `protobuf:"bytes,13,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"` // as in Open
-	// As in Open. The room fails if another prefill instance than the named one has had the request for 5 s.
+	// The router has sent the request to both sides at once. The room fails if another prefill instance than the named one
+	// has had the request for 5 s.
 	Concurrent bool `protobuf:"varint,14,opt,name=concurrent,proto3" json:"concurrent,omitempty"`
 	// If not 0, it takes the place of limit_ms once prefill has opened the room. Only with `concurrent`.
 	OpenedLimitMs uint32 `protobuf:"varint,15,opt,name=opened_limit_ms,json=openedLimitMs,proto3" json:"opened_limit_ms,omitempty"`

@@ -23,7 +23,7 @@ func message(c engine.Call) *api.ToNode {
 			Handle: uint64(c.Handle), Room: c.Room, Length: c.Length, Hash: []byte(c.Hash), LimitMs: milliseconds(c.Limit),
 			RequestId: []byte(c.Label.RequestID), Traceparent: []byte(c.Label.Traceparent),
 			LeaseMs: milliseconds(c.Lease), StarvedLeaseMs: milliseconds(c.StarvedLease), GrantedLimitMs: milliseconds(c.GrantedLimit),
-			PortableHash: []byte(c.PortableHash), Concurrent: c.Concurrent,
+			PortableHash: []byte(c.PortableHash),
 		}}}
 	case engine.Chunk:
 		return &api.ToNode{Body: &api.ToNode_Chunk{Chunk: &api.Chunk{

@@ -176,8 +176,8 @@ class Engine:
         starved_lease: takes the place of `lease` while the engine is `starved`.
         wait: seconds that the room waits for decode's pages before its last chunk, if that is less than `limit`.
         portable_hash: compared in place of `hash` if both sides give one. It lets an engine change its hash during a rolling update.
-        concurrent: the router has sent the request to both sides at once. The room then fails if another prefill server than the
-            named one has the request.
+        concurrent: the router has sent the request to both sides at once. It matters only in `receive`: the room then fails if
+            another prefill server than the named one has the request.
         """
         return self._begin(
             number,

@@ -407,7 +407,6 @@ REFUSALS = Feature(
         *members(_SCHEDULER, "FINISH_ABORT", "message status_code"),
         *_request("bootstrap_port to_finish finished_reason"),
         *takes(_UTILS, "prepare_abort", "error_message status_code"),
-        *members("sglang.srt.environ", "Envs", "SGLANG_RUST_SERVER"),
     ],
     otherwise="a request that one server refuses waits at the other until its time-out",
 )

@@ -21,7 +21,6 @@ from http import HTTPStatus
 from typing import Any
 
 from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
-from sglang.srt.environ import envs
 
 from .. import limits
 from ..plugin.retries import Retries, is_final
@@ -31,6 +30,7 @@ log = logging.getLogger("kvferry")
 
 _NO_REQUEST = "kvferry-refusal"
 _GREETING = "kvferry-greeting"
+_heard: set[str] = set()  # those of the two that have reached this scheduler
 # The other side's refusal, and the causes of a room whose number the request should not have had.
 _CLIENT_ERROR = re.compile(r"refused by (?:prefill|decode) with status 4\d\d: |a room number is used once|number: got -?\d+, want 1 to")
 
@@ -62,11 +62,10 @@ def of_request(request: Any) -> Refusal:
 def may_return(request: Any) -> bool:
     """Reports whether the scheduler has refused a request with a status after which a router may send it again.
 
-    The HTTP process then reports it. The Rust HTTP server has no hook for that, so the scheduler reports all its refusals at once.
+    The HTTP process then reports it. If its greetings do not reach the scheduler, as with the Rust HTTP server, neither would
+    that report, so the scheduler reports all its refusals at once.
     """
-    if request is None or not features.verdict().has(features.REFUSALS) or envs.SGLANG_RUST_SERVER.get():
-        return False
-    status = of_request(request).status
+    status = of_request(request).status if request is not None and _GREETING in _heard else None
     return status is not None and not is_final(status)
 
 
@@ -176,6 +175,7 @@ def abort_request(original: Callable[..., Any], scheduler: Any, recv_req: Any, *
     """Passes the HTTP server's refusals and greetings to the node."""
     if recv_req.rid not in (_NO_REQUEST, _GREETING) or not recv_req.abort_message:
         return original(scheduler, recv_req, *args, **options)
+    _heard.add(recv_req.rid)
     try:
         if recv_req.rid == _GREETING:
             scheduler.kvferry.greet_early(*json.loads(recv_req.abort_message))

@@ -59,7 +59,6 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
             wait=self.kv_mgr.limit,
             limit=limits.ROOM_SECONDS,
             label=prompt.label,
-            concurrent=True,
         )
 
     def poll(self) -> int:

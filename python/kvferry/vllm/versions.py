@@ -25,7 +25,7 @@ def announces_ready_cache() -> bool:
 
 def returns_loaded_experts() -> bool:
     """Reports whether vLLM can return routed experts after a load. That came with 0.35, like the hook on_kv_cache_ready."""
-    return hasattr(features.verdict().load("KVConnectorBase_V1"), "on_kv_cache_ready")
+    return announces_ready_cache()
 
 
 def asks_for_loaded_groups() -> bool:

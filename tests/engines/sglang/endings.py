@@ -126,6 +126,7 @@ class Endings:
         for server, way, prompts in itertools.product(self._servers, range(3), (1, 2)):
             _run(retry(Http(server), way, prompts))
 
+    @mock.patch.object(refusals, "_heard", {refusals._GREETING})
     def unqueued(self, _: int) -> None:
         """The scheduler leaves a room usable if it refuses the request with a status that routers retry."""
         for server, status in itertools.product(self._servers, RETRIED):
@@ -141,11 +142,11 @@ class Endings:
         self._calls.moves(room)
 
     def rust_server(self, _: int) -> None:
-        """Without Python's HTTP server, the scheduler reports such a refusal itself."""
+        """If no greeting of the HTTP server arrives, the scheduler reports such a refusal itself."""
         sender = self._calls.prefill.side(Sender, self._calls.prefill.request(room := _room()))
         request = self._calls.decode.request(room)
         request.to_finish = engine.FINISH_ABORT("busy", HTTPStatus.SERVICE_UNAVAILABLE)
-        with mock.patch.dict("os.environ", SGLANG_RUST_SERVER="1"):
+        with mock.patch.object(refusals, "_heard", set()):
             hooks._bind(self._calls.decode.queue, request, None)
         until(sender, KVPoll.Failed)
         assert "busy" in why(sender)
