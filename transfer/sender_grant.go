@@ -41,6 +41,8 @@ func (s *Sender) onGrant(from messages.Engine, g *messages.Grant) {
 		s.answerMismatch(from, differs("part", fmt.Sprintf("part %d of grant %s", p.part, p.id), fmt.Sprintf("one of grant %s", t.part.id)))
 	case t.got == len(t.parts):
 		s.accept(t)
+	default:
+		s.waitFor(p.remaining)
 	}
 }
 
