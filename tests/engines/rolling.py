@@ -60,8 +60,8 @@ class Engine(Protocol):
     def body(self, prompt: Sequence[int]) -> Mapping[str, object]:
         """Returns the request for a prompt."""
 
-    def mixed(self, prefill: Any, decode: Any) -> None:
-        """Tries what else must work between an old server and a new one."""
+    def mixed(self, prefill: Any, decode: Any) -> int:
+        """Tries what else must work between an old server and a new one. Returns the number of caches that it has moved."""
 
 
 def run(lab: Workplace, engine: Engine, release: str = RELEASE) -> str:
@@ -90,8 +90,7 @@ def run(lab: Workplace, engine: Engine, release: str = RELEASE) -> str:
             update.admit("new", fleet["new"])
             update.serve()
             for prefill, decode in (("old", "new"), ("new", "old")):
-                with update.beside():
-                    engine.mixed(fleet[prefill]["prefill"], fleet[decode]["decode"])
+                update.beside(engine.mixed(fleet[prefill]["prefill"], fleet[decode]["decode"]))
             for role in ROLES:
                 update.retire(f"old {role}")
                 update.serve()
@@ -186,12 +185,9 @@ class _Update:
         for other in self._routed:
             _check_gone(other, self._servers[other], members=len(self._routed))
 
-    @contextlib.contextmanager
-    def beside(self) -> Iterator[None]:
-        """Runs a block whose caches do not pass the router."""
-        before = sum(self._moved().values())
-        yield
-        self._beside += sum(self._moved().values()) - before
+    def beside(self, caches: int) -> None:
+        """Counts caches that have not passed the router."""
+        self._beside += caches
 
     def summary(self, release: str) -> str:
         """Returns the outcome of the whole update."""

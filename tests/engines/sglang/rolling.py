@@ -46,7 +46,7 @@ class _SGLang:
     def body(self, prompt: Sequence[int]) -> Mapping[str, object]:
         return {"input_ids": list(prompt), "sampling_params": self._deployment.sampling}
 
-    def mixed(self, prefill: Server, decode: Server) -> None:
+    def mixed(self, prefill: Server, decode: Server) -> int:
         """An image gets its cache. So does a request that reaches prefill late, whichever of the servers is old."""
         servers = Pair(prefill, decode, self._deployment)
         media.check(servers, self.model, seed=1)
@@ -57,3 +57,4 @@ class _SGLang:
             time.sleep(media.SLOW_S)
             prefill.generate(body)
         assert waiting.result().tokens == self._lab.oracle(self.model).answer(prompt), str(waiting.result())
+        return 2

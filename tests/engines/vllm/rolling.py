@@ -55,6 +55,7 @@ class _VLLM:
     def body(self, prompt: Sequence[int]) -> Mapping[str, object]:
         return GREEDY | {"prompt": list(prompt)}
 
-    def mixed(self, prefill: Server, decode: Server) -> None:
+    def mixed(self, prefill: Server, decode: Server) -> int:
         """An image gets its cache, even if only one side has a portable hash."""
         media.check(Pair(prefill, decode), next(self._colors))
+        return 1
