@@ -126,7 +126,7 @@ class Endings:
         for server, way, prompts in itertools.product(self._servers, range(3), (1, 2)):
             _run(retry(Http(server), way, prompts))
 
-    @mock.patch.object(refusals, "_heard", {refusals._GREETING})
+    @mock.patch("kvferry.sglang.refusals._heard", {"kvferry-greeting"})
     def unqueued(self, _: int) -> None:
         """The scheduler leaves a room usable if it refuses the request with a status that routers retry."""
         for server, status in itertools.product(self._servers, RETRIED):
