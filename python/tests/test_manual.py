@@ -15,7 +15,7 @@ PAGE = (Path(__file__).parents[2] / "docs" / "failures.md").read_text()
 @pytest.mark.parametrize(
     ("row", "seconds"),
     [
-        ("at a prefill server that has met no", limits.SGLANG_ALONE_SECONDS),
+        ("at a prefill server that knows no", limits.SGLANG_ALONE_SECONDS),
         ("at prefill, while decode does not have it", limits.VLLM_LEASE_SECONDS),
         ("the same, if prefill needs the blocks", limits.VLLM_SHORT_LEASE_SECONDS),
         ("at decode, while prefill has it", limits.VLLM_DECODE_SECONDS),

@@ -275,7 +275,8 @@ class Link:
         except RuntimeError as e:  # too many threads
             self.why_not = Cause("no-node", f"the KVFerry node at {self._path} cannot be reached: {e}")
             return self.why_not.text
-        self.why_not = Cause("no-node", self.refused or f"the KVFerry node at {self._path} has not answered yet")
+        earlier = self.refused and f", and last time said: {self.refused}"
+        self.why_not = Cause("no-node", f"the KVFerry node at {self._path} has not answered yet{earlier}")
         self._attach.attach.awaited[:] = sorted({node for tenure in self._earlier for node in tenure.awaited()})
         connection.attach(self._attach, [file.fd for file in files])
         self._connection = connection
