@@ -208,10 +208,11 @@ func (m *Machine) onTick() {
 func (m *Machine) onPeers(ev Event) {
 	switch ev := ev.(type) {
 	case *pairing.PairUp:
-		switch p := ev.Pairing; m.self.Instance {
-		case p.Prefill:
+		switch p := ev.Pairing; {
+		case m.naming(): // it allocates its own pages, and its ranks may divide them among the pools in different ways
+		case m.self.Instance == p.Prefill:
 			m.pools.matchSmallest(p.Fit.Prefill(), m.self.Rank.DP)
-		case p.Decode:
+		case m.self.Instance == p.Decode:
 			m.pools.matchSmallest(p.Fit.Decode(), m.self.Rank.DP)
 		}
 		m.onPair(Pair{Prefill: ev.Pairing.Prefill, Decode: ev.Pairing.Decode, Ready: true, Verified: ev.Verified})
