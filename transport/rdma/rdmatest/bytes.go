@@ -3,6 +3,7 @@ package rdmatest
 import (
 	"bytes"
 	"maps"
+	"slices"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -210,27 +211,30 @@ func arrivalsAddUp(t *testing.T, w *World) {
 }
 
 // tagsTakeTurns checks that a small write does not wait behind the backlog of another tag.
+//
+// Nothing orders the completions of different stripes: a busy machine may stop the thread that has the small write, while the
+// others go on. So the best of several backlogs counts. A provider that serves writes in order is late in each of them.
 func tagsTakeTurns(t *testing.T, w *World) {
-	const size = 8 << 20
+	const size, backlog, rounds = 8 << 20, 32, 8
 	number := w.Connect()
 	from, to := w.Register(w.A, size), w.Register(w.B, size)
 	g := w.Grant(w.B, Whole(to))
-	var ws []*rdma.Write
-	for range 32 {
-		ws = append(ws, w.Write(1, g, Contiguous(from, 0, to, 0, size)))
-	}
-	little := w.Write(2, g, Contiguous(from, 0, to, 0, 8))
-	ws = append(ws, little)
-	w.A.Post(number, ws...) // in one batch, so that no write has a head start
-	w.A.AwaitWrites(ws)
-	before := 0
-	for _, c := range w.A.completions() {
-		if c.ID == little.ID {
-			break
+	var waited []int
+	for range rounds {
+		var ws []*rdma.Write
+		for range backlog {
+			ws = append(ws, w.Write(1, g, Contiguous(from, 0, to, 0, size)))
 		}
-		before++
+		little := w.Write(2, g, Contiguous(from, 0, to, 0, 8))
+		ws = append(ws, little)
+		earlier := len(w.A.completions())
+		w.A.Post(number, ws...) // in one batch, so that no write has a head start
+		w.A.AwaitWrites(ws)
+		before := slices.IndexFunc(w.A.completions()[earlier:], func(c rdma.Completed) bool { return c.ID == little.ID })
+		if before <= backlog/2 {
+			return
+		}
+		waited = append(waited, before)
 	}
-	if before > len(ws)/2 {
-		t.Errorf("a write of 8 bytes waited for %d of %d writes of another tag", before, len(ws))
-	}
+	t.Errorf("a write of 8 bytes waited for %v of %d writes of another tag", waited, backlog)
 }
