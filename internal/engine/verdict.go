@@ -12,7 +12,8 @@ import (
 
 // A request at decode may wait for pages, for its prefill server, or for the other ranks. Before its limit it ends only on
 // a fact. That prefill does not have it yet is no fact: it may be in a router, in the network or in an HTTP server.
-// judge makes every such decision, and review carries it out.
+// judge weighs the facts that come with time and with answers, and review carries its verdict out. A fact that comes as one
+// event, such as a lost instance or a silent rank, ends its requests where that event is handled.
 
 // waits is what decode knows about a request that waits.
 type waits struct {
