@@ -258,6 +258,7 @@ def cpu_environment(path: Sequence[Path], temporary: Path) -> dict[str, str]:
     return os.environ | {
         "PYTHONPATH": ":".join(map(str, [*path, STAND_IN])),
         **CPU_VARIABLES,
+        "SGLANG_ENABLE_TP_MEMORY_INBALANCE_CHECK": "0",  # on CPUs, it fails a start during which another process allocates
         "OMP_NUM_THREADS": "1",
         "TMPDIR": str(temporary),
         "KVFERRY_LOG_ROOMS": "true",
