@@ -139,7 +139,7 @@ type (
 		Target []*messages.Region // of the receiving engine
 		Copies []kv.Copy
 
-		From, To messages.Engine // needed if either has a ring
+		From, To messages.Engine // needed if either has a ring, and to count a session's ranks
 	}
 	// QuiesceRoom ends all writes that carry Tag. RoomQuiesced answers it.
 	QuiesceRoom struct {
@@ -156,7 +156,7 @@ type (
 		Regions []*messages.Region // of the receiving engine
 		Ranges  []kv.Range
 
-		From, To messages.Engine // needed if the receiving engine has a ring, or with Probed
+		From, To messages.Engine // needed if the receiving engine has a ring, with Probed, and to count a session's ranks
 		Probed   bool            // the writer may probe the direct path
 	}
 	// RevokeGrant closes a grant as far as the providers can. GrantRevoked answers it.

@@ -132,6 +132,11 @@ func (p watchedProvider) Close() error {
 	return err
 }
 
+func (p watchedProvider) Widen(s rdma.SessionID, ranks int) bool {
+	w, ok := p.Provider.(rdma.Widener)
+	return ok && w.Widen(s, ranks)
+}
+
 // stopNotice is the interval between warnings while Close waits for the providers. Providers stop
 // within a few seconds unless a device or the kernel blocks them.
 const stopNotice = 10 * time.Second

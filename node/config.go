@@ -22,6 +22,7 @@ import (
 	"kvferry/node/internal/contact"
 	"kvferry/node/remoting"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/tcp"
 )
 
 // Config configures a node. Every field has a default.
@@ -113,6 +114,10 @@ type Config struct {
 	// Checksum selects which frames the tcp provider verifies before it reports their arrival: off,
 	// sampled or full. The default is sampled, which verifies one frame in 16.
 	Checksum Checksum
+
+	// TCPConnections fixes the number of connections of each link over the tcp provider, 1 to 64. By default
+	// a link has 4 for each rank that uses it, up to 32.
+	TCPConnections int
 
 	// EngineSocket is the path of the Unix socket through which engines in other processes attach. If it
 	// is empty, the node opens no socket.
@@ -272,6 +277,9 @@ func (c Config) resolve() (Config, error) {
 		return c, err
 	}
 	if err := c.Checksum.Check(); err != nil {
+		return c, err
+	}
+	if err := (tcp.Config{Connections: c.TCPConnections}).Check(); err != nil {
 		return c, err
 	}
 	if err := c.Tracing.Check(); err != nil {

@@ -49,7 +49,11 @@ var makers = []maker{
 			AdvertiseHost: c.dataAddr.host,
 			AdvertisePort: c.dataAddr.port,
 			Checksum:      c.Checksum,
+			Connections:   c.TCPConnections,
 			TLS:           n.security.data,
+			Warn: func(err error) {
+				c.Log.Warn("a link has fewer connections than it needs; still trying", zap.String("provider", "tcp"), zap.Error(err))
+			},
 		})
 	}},
 }

@@ -26,6 +26,8 @@ type grant struct {
 	open    map[*provider]string // providers that could not close it, with the reason
 	ending  *ending              // set when the engine is gone
 	slot    bool                 // the grant is for a slot of a ring; its events go to the ring, not to the room
+
+	from, to messages.Engine // zero for a slot
 }
 
 func (a *Actor) onInstallGrant(c actor.Context, m *actors.InstallGrant) {
@@ -66,6 +68,10 @@ func (a *Actor) install(c actor.Context, m *actors.InstallGrant, slot bool) erro
 	}
 	a.grants[m.Grant] = &grant{
 		room: m.Room, owner: m.Owner, writer: m.Writer, asked: map[*provider]bool{}, open: map[*provider]string{}, slot: slot,
+		from: m.From, to: m.To,
+	}
+	if s := a.sessions[m.Writer.String()]; s != nil && !slot {
+		s.use(m.To, m.From)
 	}
 	if inRing {
 		a.stepRings(c, ring.Install{From: m.From, To: m.To, Node: m.Writer, Room: m.Room, Grant: m.Grant, Ranges: m.Ranges})

@@ -32,6 +32,7 @@ type scripted struct {
 	posted   chan *rdma.Write
 	full     bool          // Post returns ErrFull; set before the first Post
 	quiesce  chan rdma.Tag // receives the tag of each Quiesce call
+	widened  []int         // the ranks of each Widen call
 }
 
 func newScripted(name string) *scripted {

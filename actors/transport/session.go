@@ -24,6 +24,9 @@ type session struct {
 	queue      rdma.RoundRobin[*write] // writes that wait for space in the window
 	generation rdma.Generation
 
+	ranks   ranks
+	widener rdma.Widener // nil unless ranks are being counted
+
 	arrivedAt, landedAt time.Time // when DataMoved was last sent
 }
 
@@ -55,6 +58,7 @@ func (a *Actor) onConnectSession(c actor.Context, m *actors.ConnectSession) {
 func (a *Actor) connected(c actor.Context, ev rdma.Connected) {
 	if s := a.sessionOf(ev.Session); s != nil {
 		s.up, s.connected = true, true
+		a.beginCounting(s)
 		c.Send(s.reply, &actors.SessionUp{Node: s.node, Generation: s.generation})
 	}
 }

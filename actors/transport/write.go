@@ -55,7 +55,11 @@ type tag struct {
 
 func (a *Actor) onPostWrite(c actor.Context, m *actors.PostWrite) {
 	var err error
-	switch s, t := a.sessions[m.Node.String()], a.tags[m.Tag]; {
+	s, t := a.sessions[m.Node.String()], a.tags[m.Tag]
+	if s != nil {
+		s.use(m.From, m.To)
+	}
+	switch {
 	case s == nil || !s.up:
 		err = rdma.ErrNotConnected
 	case t != nil && t.asked > 0: // the quiesce in progress would not cover this write

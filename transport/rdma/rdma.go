@@ -366,6 +366,14 @@ type Provider interface {
 	Close() error
 }
 
+// Widener is a Provider that gives a session more stripes if more ranks share it. A Provider that wraps
+// another should pass Widen on.
+type Widener interface {
+	// Widen asks for the stripes of a number of ranks. They join the session in the background, and
+	// its writes go on meanwhile. Widen reports whether more ranks would get more stripes.
+	Widen(s SessionID, ranks int) (grows bool)
+}
+
 var (
 	ErrFull         = errors.New("rdma: window is full")
 	ErrNotConnected = errors.New("rdma: session is not connected")

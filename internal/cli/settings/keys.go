@@ -97,6 +97,8 @@ func (s *Settings) keys() []key {
 			help: "Which caches are compared from prefill's pages to decode's. With auto, those in which a GPU or an RDMA card takes part."},
 		{name: "checksum", field: (*string)(&c.Checksum), unit: "off, sampled or full", zero: "sampled",
 			help: "Which tcp frames are checked with CRC32C."},
+		{name: "tcp-connections", field: &c.TCPConnections, unit: "1 to 64", zero: "4 for each rank that uses the link, up to 32", subject: "tcp: connections",
+			help: "Connections of each tcp link. Use the same value on all nodes."},
 		{name: "rdma-device", field: &s.devices, unit: "list of DEVICE[:PORT[/GID]]", zero: "automatic choice", subject: "devices",
 			help: "RDMA ports to use."},
 		{name: "rdma-traffic-class", field: &s.trafficClass, unit: "0 to 255", zero: "the port's configured class, or else 106 on RoCE v2", subject: "traffic class",

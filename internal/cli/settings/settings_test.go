@@ -63,6 +63,7 @@ func TestAWrongValueOfAnyKeyIsLocated(t *testing.T) {
 		"providers": "udp|[tcp, tcp]|[[tcp]]", "checksum": "some", "rdma-device": "a:b|mlx5_0\nproviders: tcp", "rdma-traffic-class": "256|-1", "rdma-service-level": "16",
 		"rdma-timeout": "21|1s", "rdma-retries": "7", "rdma-relaxed-ordering": "auto", "rdma-partition-key": "0x10000|-1|ffff",
 		"rdma-queue-pairs": "17", "stall-after": "5|-1s", "stalled-share": "101|75%", "drain-delay": "-1s", "drain-timeout": "soon", "gossip-dead-memory": "-1s",
+		"tcp-connections": "65|-1|auto",
 		"silence-timeout": "30|-1s|1s", "link-idle-after": "30|-1s", "link-keep-open": "always",
 		"log-level": "loud", "log-rooms": "some", "log-json": "2", "trace-endpoint": "a:4318|http://me:s3cret@a", "trace-ratio": "2|-1|NaN|0,5",
 	}

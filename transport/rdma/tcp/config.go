@@ -21,12 +21,14 @@ type Config struct {
 	// port.
 	AdvertisePort int
 
-	// Connections is how many connections this side opens when it dials a peer, 1 to 64. 0 means
-	// 4.
+	// Connections fixes the number of a session's connections, 1 to 64. 0 means 4, and up to 32
+	// after Widen. The dialer's value applies. If that is 0, the listener's applies, but the session
+	// has at least 4.
 	Connections int
 
 	// FrameBytes is the largest payload of a frame, 4 KiB to 64 MiB. Large frames cost less per
-	// byte, and small ones let tags take turns sooner. 0 means 4 MiB.
+	// byte, and small ones let tags take turns sooner. 0 means 4 MiB. A session with 8 connections
+	// or more uses a part of it and of WindowBytes, down to a quarter.
 	FrameBytes int
 
 	// WindowBytes bounds the unacknowledged bytes per connection. It must be at least
@@ -61,6 +63,16 @@ type Config struct {
 	// TLS encrypts every connection and authenticates both of its ends. nil means plaintext. A
 	// provider with TLS and one without refuse each other.
 	TLS *TLS
+
+	// Warn is called if a session cannot open a further connection, and goes on without it. It must
+	// not block. nil ignores such errors.
+	Warn func(error)
+}
+
+// Check returns an error for an invalid setting. Bind may be empty.
+func (c Config) Check() error {
+	c.Bind = cmp.Or(c.Bind, "127.0.0.1:0")
+	return c.resolve()
 }
 
 // Checksum selects which frames carry a checksum.
@@ -84,7 +96,7 @@ func (p Checksum) Check() error {
 // resolve fills in defaults and rejects invalid settings.
 func (c *Config) resolve() error {
 	s := provider.Settings{Provider: "tcp"}
-	s.Int("connections", &c.Connections, connectionsDefault, 1, connectionsMax)
+	s.Int("connections", &c.Connections, connectionsPerRank, 1, connectionsMax)
 	s.Int("frame bytes", &c.FrameBytes, frameBytesDefault, frameBytesMin, frameBytesMax)
 	s.Int("window bytes", &c.WindowBytes, windowFullFrames*c.FrameBytes, c.FrameBytes, 1<<40)
 	s.Session(&c.WindowWrites, &c.HandshakeTimeout)
@@ -94,10 +106,20 @@ func (c *Config) resolve() error {
 	s.Timeout("user timeout", &c.UserTimeout, userTimeoutDefault)
 	s.Duration("keep-alive", &c.KeepAlive, keepAliveDefault, keepAliveMost)
 	s.Address(c.Bind, &c.AdvertiseHost, c.AdvertisePort)
+	if c.Warn == nil {
+		c.Warn = func(error) {}
+	}
 	if c.TLS != nil {
 		s.Check(c.TLS.check())
 	}
 	return s.Err
+}
+
+// frameAndWindow returns the bytes of a frame and of a stripe's window. More stripes get smaller
+// ones, so that a few writes reach them all, and no slow stripe is left with a long tail.
+func (c *Config) frameAndWindow(stripes int) (frame, window int) {
+	divisor := min(max(stripes/connectionsPerRank, 1), divisorMost)
+	return max(c.FrameBytes/divisor, frameBytesMin), c.WindowBytes / divisor
 }
 
 // sums reports whether the frame with this number carries a checksum.

@@ -69,6 +69,16 @@ func newConn(s *session, stripe uint32, st stream) (*conn, error) {
 	return c, nil
 }
 
+// start runs the reader and the writer. The caller must hold Provider.mu, and the session must be up.
+func (c *conn) start() {
+	if c.records != nil {
+		c.records.start()
+	}
+	c.started.Store(int32(len(c.conns)))
+	c.Running.Go(c.write)
+	c.Running.Go(c.read)
+}
+
 // outgoing is the data being written: either acks or one frame.
 type outgoing struct {
 	head    []byte // head and body of the frame

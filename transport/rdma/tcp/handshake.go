@@ -21,13 +21,14 @@ func (p *Provider) greet(accepted net.Conn) {
 			h, err = readHello(st.plaintext())
 		}
 		if errors.Is(err, errPeerPlain) || errors.Is(err, errPeerTLS) {
-			_ = writeReply(sock, mismatchMagic)
+			_ = writeReply(sock, mismatchMagic, width{})
 		}
 		return err
 	})
 	p.core.Route(sock, &provider.Hello[*session]{
 		Session:     rdma.SessionID{Peer: h.from, Generation: h.generation},
 		To:          h.to,
+		MayJoin:     true,
 		AdoptLocked: func(s *session) error { return s.adoptLocked(h, st) },
 		Close:       func() { _ = sock.Close() },
 	}, err)
@@ -49,6 +50,9 @@ func (p *Provider) handshake(sock *net.TCPConn, exchange func() error) error {
 
 // adoptLocked attaches a connection that the peer dialed.
 func (s *session) adoptLocked(h hello, st stream) error {
+	if s.State == provider.Up {
+		return s.joinLocked(h, st)
+	}
 	if s.conns == nil {
 		s.conns = make([]*conn, h.stripes)
 	}
@@ -58,25 +62,45 @@ func (s *session) adoptLocked(h hello, st stream) error {
 	return s.attachLocked(uint32(h.stripe), st)
 }
 
-// dial opens the connection of one stripe.
-func (s *session) dial(stripe uint32) {
-	h := hello{from: s.Self, to: s.ID.Peer, generation: s.ID.Generation, stripe: uint16(stripe), stripes: uint16(len(s.conns))}
+// dial opens the connection of one of the session's first stripes.
+func (s *session) dial(stripe, stripes int) {
+	attach := func(st stream) error { return s.attachLocked(uint32(stripe), st) }
+	if err := s.open(stripe, stripes, false, attach); err != nil {
+		s.Fail(err)
+	}
+}
+
+// open connects a stripe, and passes it to attachLocked. A stripe that joins a session that is up
+// awaits its welcome without a deadline: the listener may use it already, so closing it would end the session.
+func (s *session) open(stripe, stripes int, joins bool, attachLocked func(stream) error) error {
+	h := hello{from: s.Self, to: s.ID.Peer, generation: s.ID.Generation, stripe: uint16(stripe), stripes: uint16(stripes)}
 	var st stream
+	var theirs width
 	greet := func(sock *net.TCPConn) error {
 		st.sock = sock
 		return s.provider.handshake(sock, func() error {
 			if err := s.provider.config.TLS.dial(&st, string(s.Endpoint)); err != nil {
 				return err
 			}
+			if joins {
+				_ = sock.SetDeadline(time.Time{}) // fails only on a closed socket, as the next write does
+			}
 			// Read even if the write fails: the peer may have sent its reason before it closed.
-			_, err := st.plaintext().Write(h.encode())
-			return cmp.Or(readWelcome(st.plaintext()), err)
+			_, unsent := st.plaintext().Write(h.encode())
+			var err error
+			theirs, err = readWelcome(st.plaintext())
+			return cmp.Or(err, unsent)
 		})
 	}
-	attach := func(*net.TCPConn) error { return s.attachLocked(stripe, st) }
-	if err := s.DialTCP(string(s.Endpoint), s.provider.config.DialTimeout, greet, attach); err != nil {
-		s.Fail(fmt.Errorf("tcp: stripe %d: connect to %s: %w", stripe, s.Endpoint, err))
+	attach := func(*net.TCPConn) error {
+		s.theirs = theirs
+		return attachLocked(st)
 	}
+	err := s.DialTCP(string(s.Endpoint), s.provider.config.DialTimeout, greet, attach)
+	if err != nil {
+		return fmt.Errorf("tcp: stripe %d: connect to %s: %w", stripe, s.Endpoint, err)
+	}
+	return nil
 }
 
 // attachLocked adds a connection to the session. The last one brings the session up.
@@ -94,7 +118,7 @@ func (s *session) attachLocked(stripe uint32, st stream) error {
 	}
 	if !s.Dial {
 		for _, c := range s.conns {
-			if err := writeWelcome(c.plaintext()); err != nil { // cannot block: the send buffer is empty
+			if err := writeWelcome(c.plaintext(), s.provider.width); err != nil { // cannot block: the send buffer is empty
 				s.FailLocked(fmt.Errorf("tcp: welcome: %w", err))
 				return nil
 			}
@@ -102,11 +126,7 @@ func (s *session) attachLocked(stripe uint32, st stream) error {
 	}
 	s.UpLocked()
 	for _, c := range s.conns {
-		if c.records != nil {
-			c.records.start()
-		}
-		s.Running.Go(c.write)
-		s.Running.Go(c.read)
+		c.start()
 	}
 	return nil
 }

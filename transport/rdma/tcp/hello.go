@@ -17,6 +17,10 @@ import (
 //	magic u32, version u16, stripe u16, stripes u16, from u16, to u16, reserved u16,
 //	number u64, low u64, high u64, then two names, whose lengths are "from" and "to"
 //
+// A welcome is magic u32, version u16, and the listener's width: least u8, most u8. Release 0.3.0
+// sends zeros for the width and ignores it. If the width allows, the dialer may add stripes to a
+// session that is up, one at a time. The hello of such a stripe names it as the last one.
+//
 // If only one side uses TLS, the listener sends a plaintext welcome with mismatchMagic and closes
 // the connection. The dialer uses that reply only to choose its error message.
 const (
@@ -82,30 +86,31 @@ func readHello(r io.Reader) (h hello, err error) {
 	return h, err
 }
 
-func writeWelcome(c net.Conn) error { return writeReply(c, welcomeMagic) }
+func writeWelcome(c net.Conn, w width) error { return writeReply(c, welcomeMagic, w) }
 
-func writeReply(c net.Conn, magic uint32) error {
+func writeReply(c net.Conn, magic uint32, w width) error {
 	var b [welcomeBytes]byte
 	binary.LittleEndian.PutUint32(b[0:], magic)
 	binary.LittleEndian.PutUint16(b[4:], version)
+	b[6], b[7] = w.least, w.most
 	_, err := c.Write(b[:])
 	return err
 }
 
-func readWelcome(c net.Conn) error {
+func readWelcome(c net.Conn) (width, error) {
 	var b [welcomeBytes]byte
 	switch _, err := io.ReadFull(c, b[:]); {
 	case isAlert(err, alertReceived):
 		// In TLS 1.3, the client finishes its handshake before the server verifies the client's
 		// certificate. So a rejection arrives here, at the first read.
-		return explainTLS(err)
+		return width{}, explainTLS(err)
 	case err != nil:
-		return fmt.Errorf("the peer closed the connection, or never answered it: %w", err)
+		return width{}, fmt.Errorf("the peer closed the connection, or never answered it: %w", err)
 	case binary.LittleEndian.Uint32(b[0:]) == mismatchMagic:
-		return errPeerTLS
+		return width{}, errPeerTLS
 	}
 	if m, v := binary.LittleEndian.Uint32(b[0:]), binary.LittleEndian.Uint16(b[4:]); m != welcomeMagic || v != version {
-		return fmt.Errorf("welcome is %#x version %d, want %#x version %d", m, v, uint32(welcomeMagic), version)
+		return width{}, fmt.Errorf("welcome is %#x version %d, want %#x version %d", m, v, uint32(welcomeMagic), version)
 	}
-	return nil
+	return width{least: b[6], most: b[7]}, nil
 }

@@ -3,10 +3,16 @@ package tcp
 import "time"
 
 const (
-	// connectionsDefault saturates loopback and fast networks. One connection reaches only two
+	// connectionsPerRank saturates loopback and fast networks. One connection reaches only two
 	// thirds of that rate.
-	connectionsDefault = 4
-	connectionsMax     = 64
+	connectionsPerRank = 4
+
+	// connectionsWidest serves a host of eight ranks. It carries 160 Gb/s in a cloud that limits
+	// each connection to 5.
+	connectionsWidest = 8 * connectionsPerRank
+
+	// connectionsMax bounds the setting. Released listeners refuse a hello with more.
+	connectionsMax = 64
 
 	// frameBytesDefault makes the cost of headers, acks and wake-ups negligible (1 MiB is 15 %
 	// slower), yet lets tags take turns and keeps the padding after a Quiesce short. Incoming
@@ -14,6 +20,10 @@ const (
 	frameBytesDefault = 4 << 20
 	frameBytesMin     = 4 << 10
 	frameBytesMax     = 64 << 20
+
+	// divisorMost limits how much smaller the frames and windows of a session with many stripes are;
+	// see frameAndWindow. Below a quarter of the default, frames cost too much CPU time.
+	divisorMost = 4
 
 	// windowFullFrames is the default window: one frame is sent while another is acknowledged.
 	// More is no faster.

@@ -62,7 +62,7 @@ func newFakePeer(t *testing.T, p *Provider, name string) *fakePeer {
 		x.conns[h.stripe] = c.(*net.TCPConn)
 	}
 	for _, c := range x.conns {
-		if err := writeWelcome(c); err != nil {
+		if err := writeWelcome(c, width{}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -10,6 +10,9 @@
 // frames. If one connection fails, the session ends and the writes that have begun complete as
 // Unknown.
 //
+// A session comes up with a few stripes, so that a waiting write needs few handshakes. After Widen,
+// the dialer adds more while the session carries writes. It never removes one.
+//
 // # Stopping writes
 //
 // Only non-blocking system calls, checksums and, with TLS, memory copies touch registered memory.
@@ -49,6 +52,7 @@ import (
 // Provider implements rdma.Provider over TCP.
 type Provider struct {
 	config    Config
+	width     width
 	endpoint  []byte
 	closeOnce sync.Once
 
@@ -69,6 +73,7 @@ type grant struct {
 
 // Listen starts a provider.
 func Listen(c Config) (*Provider, error) {
+	w := widthOf(c.Connections)
 	if err := c.resolve(); err != nil {
 		return nil, err
 	}
@@ -76,7 +81,7 @@ func Listen(c Config) (*Provider, error) {
 	if err != nil {
 		return nil, fmt.Errorf("tcp: %w", err)
 	}
-	p := &Provider{config: c, endpoint: []byte(address), grants: map[rdma.GrantID]*grant{}}
+	p := &Provider{config: c, width: w, endpoint: []byte(address), grants: map[rdma.GrantID]*grant{}}
 	p.core.Init(&p.mu, provider.Options{Name: "tcp", Window: c.WindowWrites, HandshakeTimeout: c.HandshakeTimeout})
 	p.core.Serve(l, provider.HandshakesMax, p.greet)
 	return p, nil

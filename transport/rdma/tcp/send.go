@@ -70,8 +70,8 @@ func (c *conn) writeSome() (sent bool, err error) {
 func (c *conn) nextFrame() *write {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	cfg := &c.provider.config
-	if c.n == windowFrames || c.inFlight > 0 && c.inFlight+cfg.FrameBytes > cfg.WindowBytes {
+	frameBytes, windowBytes := c.provider.config.frameAndWindow(int(c.started.Load()))
+	if c.n == windowFrames || c.inFlight > 0 && c.inFlight+frameBytes > windowBytes {
 		return nil
 	}
 	w, ok := c.queue.Front()
@@ -86,7 +86,7 @@ func (c *conn) nextFrame() *write {
 	o.body.reset()
 	o.body.stripe = c.stripe
 	o.made = append(o.made[:0], unix.Iovec{}) // placeholder for the head
-	if cut(w.Write, w.sources, &w.at, &o.body, &o.made, uint64(cfg.FrameBytes)) {
+	if cut(w.Write, w.sources, &w.at, &o.body, &o.made, uint64(frameBytes)) {
 		w.cut = true
 		c.queue.Pop()
 	} else {
@@ -150,6 +150,9 @@ func (c *conn) settle(number uint64, status uint8) error {
 	switch {
 	case w.ended: // Quiesce has already decided its outcome
 	case status == statusLanded:
+		for len(w.landed) <= int(c.stripe) {
+			w.landed = append(w.landed, 0)
+		}
 		w.landed[c.stripe]++
 	default:
 		w.refused = true

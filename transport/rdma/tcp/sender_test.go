@@ -48,7 +48,7 @@ func TestMalformedMessagesEndTheSession(t *testing.T) {
 				t.Fatal(err)
 			}
 			c := dialled(t, p, hello{from: "x", to: "b", generation: g, stripes: 1})
-			if err := readWelcome(c); err != nil {
+			if _, err := readWelcome(c); err != nil {
 				t.Fatal(err)
 			}
 			raw := handFrame(rdma.GrantID{1}, 1, 1, statusWhole)
@@ -94,7 +94,7 @@ func TestAHelloThatDoesNotMatchTheSessionIsRefused(t *testing.T) {
 	refusedHello(t, p, "another number of stripes", hello{from: "x", to: "b", generation: g, stripe: 1, stripes: 3}, first)
 	last := dialled(t, p, hello{from: "x", to: "b", generation: g, stripe: 1, stripes: 2})
 	for _, c := range []net.Conn{first, last} {
-		if err := readWelcome(c); err != nil {
+		if _, err := readWelcome(c); err != nil {
 			t.Error(err)
 		}
 	}
@@ -173,7 +173,7 @@ func byHand(t *testing.T) (*Provider, *rdma.Memory, net.Conn) {
 		t.Fatal(err)
 	}
 	c := dialled(t, p, hello{from: "x", to: "b", generation: g, stripes: 1})
-	if err := readWelcome(c); err != nil {
+	if _, err := readWelcome(c); err != nil {
 		t.Fatal(err)
 	}
 	return p, m, c

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"kvferry/transport/rdma"
@@ -25,6 +26,11 @@ type session struct {
 	// Guarded by provider.mu.
 	conns    []*conn // by stripe; nil until connected
 	attached int
+	theirs   width // from the welcome, if this side dials
+	wanted   int   // the number of stripes that Widen has asked for
+	widening bool  // widen is running
+
+	started atomic.Int32 // len(conns) once the session is up, for the writers
 
 	// mu guards the send state that the connections share. Never take provider.mu while holding
 	// it.
@@ -46,12 +52,12 @@ type write struct {
 
 	// Guarded by session.mu.
 	at       cursor
-	begun    bool // a frame was cut
-	cut      bool // all frames were cut
-	ended    bool // it has completed, or is about to
-	refused  bool // a frame was refused
-	inFlight int  // frames without an ack
-	landed   []uint64
+	begun    bool     // a frame was cut
+	cut      bool     // all frames were cut
+	ended    bool     // it has completed, or is about to
+	refused  bool     // a frame was refused
+	inFlight int      // frames without an ack
+	landed   []uint64 // frames, by stripe; shorter than conns if the session has widened since Post
 }
 
 // Connect implements rdma.Provider.
@@ -67,7 +73,7 @@ func (p *Provider) Connect(c rdma.Connection) error {
 	if c.Dial {
 		s.conns = make([]*conn, p.config.Connections)
 		for i := range s.conns {
-			s.Running.Go(func() { s.dial(uint32(i)) })
+			s.Running.Go(func() { s.dial(i, p.config.Connections) })
 		}
 		return nil
 	}

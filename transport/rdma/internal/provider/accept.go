@@ -25,6 +25,7 @@ func (r Rejection) Error() string { return "connection refused: " + string(r) }
 type Hello[S any] struct {
 	Session     rdma.SessionID
 	To          string        // the dialer's name for this side
+	MayJoin     bool          // AdoptLocked also handles a session that is up
 	AdoptLocked func(S) error // passes the connection to its session
 	Close       func()        // releases the connection if no session adopts it
 
@@ -110,7 +111,9 @@ func (t *Table[S]) AwaitDialerLocked(s S) {
 }
 
 func (t *Table[S]) adoptLocked(s S, h *Hello[S]) {
-	if c := s.common(); c.Dial || c.Self != h.To || c.State != Connecting {
+	c := s.common()
+	open := c.State == Connecting || c.State == Up && h.MayJoin
+	if c.Dial || c.Self != h.To || !open {
 		t.rejectLocked(h, ErrUnexpected)
 	} else if err := h.AdoptLocked(s); err != nil {
 		t.rejectLocked(h, err)

@@ -1,0 +1,57 @@
+package transport_test
+
+import (
+	"slices"
+	"testing"
+
+	"kvferry/actors"
+	"kvferry/kv"
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// Widen records its calls, and wants to hear of four ranks at most.
+func (s *scripted) Widen(_ rdma.SessionID, ranks int) bool {
+	s.widened = append(s.widened, ranks)
+	return ranks < 4
+}
+
+func TestTheProviderLearnsTheRanksOfTheSideThatHasMore(t *testing.T) {
+	g := newGrants(t) // its grant names one engine on each side
+	rank := func(instance string, tp int) messages.Engine {
+		return messages.Engine{Instance: instance, Rank: kv.Rank{TP: tp}}
+	}
+	var id rdma.GrantID
+	grant := func(writer messages.Node, local, remote messages.Engine) {
+		id[1]++
+		g.send(&actors.InstallGrant{Owner: g.owner, Grant: id, Writer: writer, From: remote, To: local})
+		expect[*actors.GrantInstalled](g)
+	}
+	post := func(local, remote messages.Engine) {
+		g.send(&actors.PostWrite{Owner: g.owner, Node: g.writer, From: local, To: remote})
+		<-g.tcp.posted
+	}
+	expectCalls := func(after string, want ...int) {
+		t.Helper()
+		g.inFlight() // waits for the actor
+		if !slices.Equal(g.tcp.widened, want) {
+			t.Fatalf("after %s: got %v, want %v", after, g.tcp.widened, want)
+		}
+	}
+	grant(g.writer, rank("here", 0), rank("there", 0))
+	grant(messages.Node{Name: "c", Incarnation: 3}, rank("here", 7), rank("elsewhere", 0))
+	g.connect(g.tcp, 1)
+	g.tcp.events <- rdma.Connected{Session: rdma.SessionID{Peer: g.writer.String(), Generation: rdma.Generation{Number: 1}}}
+	expect[*actors.SessionUp](g)
+	expectCalls("grants that are older than the session", 1, 2)
+	post(rank("here", 0), rank("there", 0))
+	expectCalls("a write between the same engines", 1, 2)
+	post(rank("here", 0), rank("there", 1))
+	expectCalls("a write to a new rank", 1, 2, 3)
+	grant(g.writer, rank("here", 1), rank("there", 1))
+	expectCalls("a new rank on the smaller side", 1, 2, 3)
+	grant(g.writer, rank("here", 2), rank("there", 1))
+	expectCalls("a grant of a new rank", 1, 2, 3, 4)
+	post(rank("here", 3), rank("there", 1))
+	expectCalls("the provider has enough", 1, 2, 3, 4)
+}
