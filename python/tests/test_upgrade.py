@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import os
 import re
@@ -18,6 +19,7 @@ from conftest import ELEMENTS, HEADS, LAYERS, MODEL, PAGES, TOKENS, Node, Side, 
 from kvferry import AttachError, Pages, Prefill, State
 from kvferry.device import Cache, DeviceEngine
 from kvferry.node import program
+from test_connections import LONG, attach, connections, over_tcp
 from test_long_prompt import SHAPE
 from test_ring import Side as RingSide
 from test_ring import begin, move
@@ -112,6 +114,22 @@ def test_caches_move_through_the_rings_of_an_old_and_a_new_node(nodes, step):
     prefill, decode = (RingSide(node, role, 0) for node, role in zip(nodes[::step], ("prefill", "decode"), strict=True))
     with prefill.engine, decode.engine:
         move([prefill], [decode], 101, prefix=7)
+
+
+@with_the_last_release
+@pytest.mark.parametrize("step", [1, -1], ids=["old prefill", "old decode"])
+@pytest.mark.parametrize(("old_name", "setting", "want"), [("a", "0", 4), ("z", "0", 4), ("z", "32", 32)])  # the smaller name dials
+def test_many_ranks_share_a_tcp_link_with_an_old_node(release, short_path, monkeypatch, old_name, setting, want, step):
+    with contextlib.ExitStack() as stack:
+        with monkeypatch.context() as patch:
+            patch.setattr(program, "path", lambda: str(release / "kvferry"))
+            old = over_tcp(stack, short_path, old_name)
+        new = over_tcp(stack, short_path, "new", old, TCP_CONNECTIONS=setting)
+        sides = attach(stack, (old, new)[::step], (4, 4))
+        move(*sides, LONG)
+        move(*sides, LONG)
+        assert connections(old, new) == want
+        assert "refused" not in old.log.read_text()
 
 
 @with_the_last_release

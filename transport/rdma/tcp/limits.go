@@ -21,6 +21,10 @@ const (
 	frameBytesMin     = 4 << 10
 	frameBytesMax     = 64 << 20
 
+	// widenBytes is the payload that a session begins to carry before it gets more stripes. A long request
+	// reaches it with the first frame on each stripe. A short one that wakes a link competes with no handshakes.
+	widenBytes = connectionsPerRank * frameBytesDefault
+
 	// divisorMost limits how much smaller the frames and windows of a session with many stripes are;
 	// see frameAndWindow. Below a quarter of the default, frames cost too much CPU time.
 	divisorMost = 4

@@ -11,7 +11,7 @@
 // Unknown.
 //
 // A session comes up with a few stripes, so that a waiting write needs few handshakes. After Widen,
-// the dialer adds more while the session carries writes. It never removes one.
+// and once the session is busy, the dialer adds more while the writes go on. It never removes one.
 //
 // # Stopping writes
 //

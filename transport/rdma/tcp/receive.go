@@ -70,6 +70,7 @@ func (c *conn) takeFrame(h *head) error {
 	if in.body.stripe != c.stripe {
 		return &malformed{fmt.Errorf("frame of stripe %d on stripe %d", in.body.stripe, c.stripe)}
 	}
+	c.carry(h.payload)
 	in.left = h.payload + trailerBytes
 	in.refused = ""
 	in.summed, in.sum = h.status == statusSummed, 0

@@ -44,6 +44,7 @@ func (c *conn) writeSome() (sent bool, err error) {
 	if w == nil {
 		return false, nil
 	}
+	c.carry(c.out.body.bytes)
 	c.encodeFrame(w)
 	if err := c.writeAll(); err != nil {
 		return false, err

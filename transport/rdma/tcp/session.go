@@ -30,7 +30,9 @@ type session struct {
 	wanted   int   // the number of stripes that Widen has asked for
 	widening bool  // widen is running
 
-	started atomic.Int32 // len(conns) once the session is up, for the writers
+	started atomic.Int32  // len(conns) once the session is up, for the writers
+	carried atomic.Uint64 // payload of the frames that have begun, in both directions
+	busy    chan struct{} // closed when carried reaches widenBytes
 
 	// mu guards the send state that the connections share. Never take provider.mu while holding
 	// it.
@@ -67,7 +69,7 @@ func (p *Provider) Connect(c rdma.Connection) error {
 	if err := p.core.CheckConnectLocked(c); err != nil {
 		return err
 	}
-	s := &session{provider: p, live: map[uint64]*write{}}
+	s := &session{provider: p, busy: make(chan struct{}), live: map[uint64]*write{}}
 	p.core.AddLocked(s, c, s.interruptLocked)
 	p.core.Running.Go(s.reap)
 	if c.Dial {

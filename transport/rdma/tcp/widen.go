@@ -49,11 +49,24 @@ func (p *Provider) Widen(id rdma.SessionID, ranks int) (grows bool) {
 	return grows
 }
 
-// widen opens the missing stripes. It opens one at a time, so that handshakes take little from
-// the writes, and many peers that wake together do not flood a listener.
+// carry counts the payload of a frame that begins.
+func (s *session) carry(bytes uint64) {
+	total := s.carried.Add(bytes)
+	if total >= widenBytes && total-bytes < widenBytes {
+		close(s.busy)
+	}
+}
+
+// widen opens the missing stripes once the session is busy. It opens one at a time, so that handshakes
+// take little from the writes, and many peers that wake together do not flood a listener.
 //
 // The session works without them, so a failure only delays the next attempt.
 func (s *session) widen() {
+	select {
+	case <-s.busy:
+	case <-s.Context.Done():
+		return
+	}
 	config, warned := &s.provider.config, false
 	for {
 		stripe, ok := s.missingStripe()

@@ -65,6 +65,16 @@ func TestAWriteSpreadsOverAWideSession(t *testing.T) {
 	}
 }
 
+// widenNow widens a session, if it exists, without waiting for traffic.
+func widenNow(p *Provider, id rdma.SessionID, ranks int) {
+	p.Widen(id, ranks)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if s := p.core.Sessions[id.Peer]; s != nil {
+		s.carry(widenBytes)
+	}
+}
+
 // widening widens each session as its first writes begin, so that stripes join during whatever a test does next.
 type widening struct {
 	*Provider
@@ -72,8 +82,8 @@ type widening struct {
 }
 
 func (w widening) Post(s rdma.SessionID, ws []*rdma.Write) error {
-	w.Widen(s, 8)
-	w.peer.Widen(rdma.SessionID{Peer: "b", Generation: s.Generation}, 8) // only a dials
+	widenNow(w.Provider, s, 8)
+	widenNow(w.peer, rdma.SessionID{Peer: "b", Generation: s.Generation}, 8) // only a dials
 	return w.Provider.Post(s, ws)
 }
 
@@ -94,16 +104,16 @@ func TestContractWhileSessionsWiden(t *testing.T) {
 	})
 }
 
-// awaitStripes waits until the session with a peer has n stripes, and returns it.
-func awaitStripes(t *testing.T, p *Provider, peer string, n int) *session {
+// awaitStripes waits until the session with a peer has n stripes.
+func awaitStripes(t *testing.T, p *Provider, peer string, n int) {
 	t.Helper()
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) {
 		p.mu.Lock()
 		s := p.core.Sessions[peer]
-		got, widening := len(s.conns), s.widening
+		got := len(s.conns)
 		p.mu.Unlock()
-		if got == n && !widening {
-			return s
+		if got == n {
+			return
 		}
 		if time.Now().After(end) {
 			t.Fatalf("got %d stripes, want %d", got, n)
@@ -114,12 +124,29 @@ func awaitStripes(t *testing.T, p *Provider, peer string, n int) *session {
 // moveExactly copies a region from one node to the other.
 func moveExactly(t *testing.T, w *rdmatest.World, number uint64, from, to *rdmatest.Node) {
 	t.Helper()
-	const size = 4 << 20
+	const size = widenBytes / 4
 	source, target := w.Register(from, size), w.Register(to, size)
 	rdmatest.Randomize(source, number)
 	from.MustArrive(number, w.Write(1, w.Grant(to, rdmatest.Whole(target)), rdmatest.Contiguous(source, 0, target, 0, size)))
 	if !bytes.Equal(source.Memory.Bytes(), target.Memory.Bytes()) {
 		t.Error("the bytes differ")
+	}
+}
+
+func TestASessionWidensOnceItIsBusyInEitherDirection(t *testing.T) {
+	for _, dialerSends := range []bool{true, false} {
+		a := listen(t, Config{})
+		w := newFixture(t, a, listen(t, Config{}))
+		number, from, to := w.Connect(), w.A, w.B
+		if !dialerSends {
+			from, to = to, from
+		}
+		a.Widen(w.A.Session(number), 8)
+		for range 4 {
+			awaitStripes(t, a, "b", 4)
+			moveExactly(t, w, number, from, to)
+		}
+		awaitStripes(t, a, "b", 32)
 	}
 }
 
@@ -134,7 +161,7 @@ func TestAWidenedSessionCarriesBothDirections(t *testing.T) {
 				t.Error("a listener's session grows, or an unknown one")
 			}
 			for _, step := range []struct{ ranks, stripes int }{{1, 4}, {3, 12}, {2, 12}, {9, 32}} {
-				a.Widen(w.A.Session(number), step.ranks)
+				widenNow(a, w.A.Session(number), step.ranks)
 				awaitStripes(t, a, "b", step.stripes)
 				awaitStripes(t, b, "a", step.stripes)
 			}
@@ -179,7 +206,7 @@ func TestAStripeThatCannotConnectFailsNothingAndIsTriedAgain(t *testing.T) {
 	w := newFixture(t, a, listen(t, Config{TLS: fixed(member())}))
 	number := w.Connect()
 	current.Store(identity(clusterCA, "127.0.0.1", -time.Minute))
-	a.Widen(w.A.Session(number), 2)
+	widenNow(a, w.A.Session(number), 2)
 	moveExactly(t, w, number, w.A, w.B)
 	select {
 	case err := <-warnings:
@@ -218,7 +245,7 @@ func TestALateWelcomeIsAwaitedAndDelaysNoFence(t *testing.T) {
 	}
 	awaitEvent[rdma.Connected](t, p)
 	p.config.HandshakeTimeout = 200 * time.Millisecond
-	p.Widen(id, 2)
+	widenNow(p, id, 2)
 	late := accept()
 	_ = late.SetReadDeadline(time.Now().Add(2 * p.config.HandshakeTimeout))
 	if _, err := late.Read(make([]byte, 1)); err == io.EOF {
