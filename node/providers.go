@@ -51,9 +51,6 @@ var makers = []maker{
 			Checksum:      c.Checksum,
 			Connections:   c.TCPConnections,
 			TLS:           n.security.data,
-			Warn: func(err error) {
-				c.Log.Warn("a link has fewer connections than it needs; still trying", zap.String("provider", "tcp"), zap.Error(err))
-			},
 		})
 	}},
 }

@@ -224,6 +224,8 @@ func (a *Actor) onPumped(c actor.Context, m *pumped) {
 			a.quiesced(c, m.provider, ev)
 		case rdma.Fenced:
 			a.fenced(c, ev)
+		case rdma.NotWidened:
+			a.env.Log.Warn("a link has fewer connections than its ranks need; still trying", zap.String("peer", ev.Session.Peer), zap.Error(ev.Err))
 		case rdma.Stale:
 			a.refused(ev)
 		default:

@@ -1,6 +1,7 @@
 package transport_test
 
 import (
+	"errors"
 	"slices"
 	"testing"
 
@@ -54,4 +55,9 @@ func TestTheProviderLearnsTheRanksOfTheSideThatHasMore(t *testing.T) {
 	expectCalls("a grant of a new rank", 1, 2, 3, 4)
 	post(rank("here", 3), rank("there", 1))
 	expectCalls("the provider has enough", 1, 2, 3, 4)
+
+	session := rdma.SessionID{Peer: g.writer.String(), Generation: rdma.Generation{Number: 1}}
+	g.tcp.events <- rdma.NotWidened{Session: session, Err: errors.New("refused")}
+	g.tcp.events <- rdma.Completed{Session: session, ID: 1, Outcome: rdma.Landed}
+	expect[*actors.WriteDone](g) // the session goes on
 }

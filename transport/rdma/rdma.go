@@ -270,6 +270,13 @@ type (
 		Open    []OpenGrant
 	}
 
+	// NotWidened reports that a stripe for Widen has failed to connect. The session works without it,
+	// and the provider keeps trying.
+	NotWidened struct {
+		Session SessionID
+		Err     error
+	}
+
 	// Stale reports refused input from a peer, such as a malformed frame or a write outside a
 	// grant. Reason is one of a few constant texts, so it can label a metric.
 	Stale struct {
@@ -299,6 +306,7 @@ func (Sending) event()      {}
 func (Revoked) event()      {}
 func (Quiesced) event()     {}
 func (Fenced) event()       {}
+func (NotWidened) event()   {}
 func (Stale) event()        {}
 
 // Connection is the argument of Connect. Both sides pass the same generation, and exactly one

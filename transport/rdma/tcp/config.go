@@ -63,10 +63,6 @@ type Config struct {
 	// TLS encrypts every connection and authenticates both of its ends. nil means plaintext. A
 	// provider with TLS and one without refuse each other.
 	TLS *TLS
-
-	// Warn is called if a session cannot open a further connection, and goes on without it. It must
-	// not block. nil ignores such errors.
-	Warn func(error)
 }
 
 // Check returns an error for an invalid setting. Bind may be empty.
@@ -106,9 +102,6 @@ func (c *Config) resolve() error {
 	s.Timeout("user timeout", &c.UserTimeout, userTimeoutDefault)
 	s.Duration("keep-alive", &c.KeepAlive, keepAliveDefault, keepAliveMost)
 	s.Address(c.Bind, &c.AdvertiseHost, c.AdvertisePort)
-	if c.Warn == nil {
-		c.Warn = func(error) {}
-	}
 	if c.TLS != nil {
 		s.Check(c.TLS.check())
 	}

@@ -67,7 +67,7 @@ func (s *session) widen() {
 	case <-s.Context.Done():
 		return
 	}
-	config, warned := &s.provider.config, false
+	warned := false
 	for {
 		stripe, ok := s.missingStripe()
 		if !ok {
@@ -77,15 +77,15 @@ func (s *session) widen() {
 		if err == nil || s.Context.Err() != nil {
 			continue
 		}
-		// A peer that ends the session refuses stripes too, so the warning waits for the pause.
+		// A peer that ends the session refuses stripes too, so the report waits for the pause.
 		select {
 		case <-s.Context.Done():
 			return
-		case <-time.After(config.DialTimeout):
+		case <-time.After(s.provider.config.DialTimeout):
 		}
 		if !warned {
 			warned = true
-			config.Warn(err)
+			s.provider.core.Emit(rdma.NotWidened{Session: s.ID, Err: err})
 		}
 	}
 }

@@ -92,7 +92,7 @@ func (w widening) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 	n, err := w.Provider.Poll(ctx, evs)
 	return len(slices.DeleteFunc(evs[:n], func(ev rdma.Event) bool {
 		stale, ok := ev.(rdma.Stale)
-		return ok && strings.Contains(stale.Reason, "connection refused")
+		return is[rdma.NotWidened](ev) || ok && strings.Contains(stale.Reason, "connection refused")
 	})), err
 }
 
@@ -201,20 +201,14 @@ func TestAWriteThatIsUnderWayUsesANewStripeAndCountsItsArrivals(t *testing.T) {
 func TestAStripeThatCannotConnectFailsNothingAndIsTriedAgain(t *testing.T) {
 	var current atomic.Pointer[tls.Config]
 	current.Store(member())
-	warnings := make(chan error, 8)
-	a := listen(t, Config{TLS: &TLS{Server: current.Load, Client: current.Load}, DialTimeout: time.Second, Warn: func(err error) { warnings <- err }})
+	a := listen(t, Config{TLS: &TLS{Server: current.Load, Client: current.Load}, DialTimeout: time.Second})
 	w := newFixture(t, a, listen(t, Config{TLS: fixed(member())}))
 	number := w.Connect()
 	current.Store(identity(clusterCA, "127.0.0.1", -time.Minute))
 	widenNow(a, w.A.Session(number), 2)
 	moveExactly(t, w, number, w.A, w.B)
-	select {
-	case err := <-warnings:
-		if !strings.Contains(err.Error(), "stripe 4") {
-			t.Errorf("got the warning %q, want one about stripe 4", err)
-		}
-	case <-time.After(30 * time.Second):
-		t.Fatal("got no warning")
+	if err := firstEvent[rdma.NotWidened](w.A).Err; !strings.Contains(err.Error(), "stripe 4") {
+		t.Errorf("got %q, want an error about stripe 4", err)
 	}
 	current.Store(member())
 	awaitStripes(t, a, "b", 8)
