@@ -1,0 +1,34 @@
+"""What the commands share: their common arguments, and how they end."""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import sys
+from collections.abc import Callable
+
+from .network import Failure
+
+
+def positive(text: str) -> int:
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"got {text!r}, want a whole number of at least 1")
+    return int(text)
+
+
+def parser(name: str, description: str | None) -> argparse.ArgumentParser:
+    made = argparse.ArgumentParser(f"scripts/compare-libraries {name}", None, description, formatter_class=argparse.RawTextHelpFormatter)
+    made.add_argument("--program", required=True, help="the kvferry binary (default: that of this checkout)")
+    made.add_argument("--rounds", type=positive, default=3, help="each figure is the median of these (default: 3)")
+    return made
+
+
+def run(main: Callable[[], None]) -> None:
+    """Runs a command. However it ends, it removes its processes and namespaces."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
+    try:
+        main()
+    except Failure as error:
+        sys.exit(f"compare-libraries: {error}")
+    except KeyboardInterrupt:
+        sys.exit(128 + signal.SIGINT)

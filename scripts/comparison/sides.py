@@ -1,0 +1,266 @@
+"""One process of each library: its pool, and its part of a transfer."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import os
+import queue
+import time
+from dataclasses import dataclass
+from multiprocessing.connection import Connection
+from typing import Any
+
+import numpy as np
+
+import kvferry
+from kvferry.client import quiet
+from kvferry.device import Cache, DeviceEngine
+
+from .network import Failure
+from .shapes import POOL_BYTES, Array, Shape
+
+_WORDS = POOL_BYTES // 8
+# Word n of prefill's pool is n times this odd number, so all words differ.
+_ODD = np.uint64(0x9E3779B97F4A7C15)
+_POISON = np.uint64(2**64 - 1)
+
+
+@dataclass(frozen=True)
+class Setup:
+    decodes: bool
+    address: str
+    socket: str  # of KVFerry's node
+
+
+class Side:
+    """What all libraries share. pair.py calls the public methods."""
+
+    # The CPU seconds of the current transfer that do not count.
+    spun = 0.0
+
+    def __init__(self, setup: Setup, other: Connection) -> None:
+        self.setup, self.decodes, self.other = setup, setup.decodes, other
+        self.pool = self._allocate()
+        for at in range(0, _WORDS, step := 1 << 17):  # in steps, to need no second pool
+            self.pool[at : at + step] = 0 if self.decodes else np.arange(at, at + step, dtype=np.uint64) * _ODD
+        self.address = self.pool.ctypes.data
+
+    def use(self, shape: Shape) -> None:
+        self.shape = shape
+
+    def choose(self, seed: int, tokens: int) -> None:
+        """Draws the pages of the next request. Both sides draw the same ones."""
+        s, draw = self.shape, np.random.default_rng(seed)
+        self.seed, self.tokens = seed, tokens
+        self.source, self.target = (draw.permutation(s.runs)[: tokens // s.run_tokens] for _ in range(2))
+        self.pages = ((self.target if self.decodes else self.source)[:, None] * s.run_pages + np.arange(s.run_pages)).ravel()
+
+    def poison(self) -> None:
+        self.pool[:] = _POISON
+
+    def check(self) -> None:
+        """Compares every byte of decode's pool after `poison` and a transfer: the request's pages, and all others."""
+        s, (cache,) = self.shape, self._views()
+        words = s.run_tokens * s.row_bytes // 8
+        first = (self.source[:, None] * words + np.arange(words)).astype(np.uint64) * _ODD
+        for tensor in range(s.tensors):
+            got = cache[tensor, self.pages]
+            for rank in range(s.ranks):
+                base = np.array([(rank * s.tensors + tensor) * s.runs * words], np.uint64) * _ODD
+                if not np.array_equal(got[:, :, rank].reshape(first.shape), first + base):
+                    raise Failure(f"tensor {tensor} has wrong bytes from rank {rank}")
+            cache[tensor, self.pages] = _POISON
+        if self.pool.min() != _POISON:
+            raise Failure("bytes outside the request have changed")
+
+    def offer(self) -> None:
+        """Does what prefill does when it has computed the request."""
+
+    def serve(self) -> None:
+        """Does prefill's part of the transfer."""
+
+    def fetch(self) -> tuple[float, float]:
+        """Does decode's part. Returns the seconds of the transfer, and the CPU seconds that do not count."""
+        began = time.perf_counter()
+        self._receive()
+        return time.perf_counter() - began, self.spun
+
+    def _receive(self) -> None:
+        raise NotImplementedError
+
+    def _allocate(self) -> Array:
+        raw = np.empty(_WORDS + 512, np.uint64)
+        return raw[-raw.ctypes.data % 4096 // 8 :][:_WORDS]
+
+    def _swap(self, value: Any) -> Any:
+        """Exchanges a value with the other side."""
+        self.other.send(value)
+        return self.other.recv()
+
+    def _views(self) -> Array:
+        """Returns the pool by rank, tensor, page, row, head and word."""
+        s = self.shape
+        ranks, heads = (1, s.ranks) if self.decodes else (s.ranks, 1)
+        sizes = ranks, s.tensors, s.runs * s.run_pages, s.page_tokens, heads, s.row_bytes // 8
+        return self.pool[: math.prod(sizes)].reshape(sizes)
+
+
+class KVFerry(Side):
+    """KVFerry with caches in ordinary memory, which travel through the rings."""
+
+    def __init__(self, setup: Setup, other: Connection) -> None:
+        super().__init__(setup, other)
+        self.engines: list[kvferry.Engine] = []
+        self.numbers = itertools.count()
+        self.ended: queue.SimpleQueue[None] = queue.SimpleQueue()
+        end = quiet.end
+
+        def end_and_wake(room: kvferry.Room, complete: Any) -> None:
+            end(room, complete)
+            self.ended.put(None)
+
+        if self.decodes:  # Room.wait polls once a millisecond, which is too coarse for short requests
+            quiet.end = end_and_wake
+
+    def use(self, shape: Shape) -> None:
+        super().use(shape)
+        for engine in self.engines:
+            engine.close()
+        self._swap(None)
+        time.sleep(0.2)  # until the nodes have let go of the memory
+        number, views, names = next(self.numbers), self._views(), "kv"[: shape.parts]
+        role = "decode" if self.decodes else "prefill"
+        components = [kvferry.Component(name, range(shape.layers), shape.ranks, shape.row_bytes, "bf16") for name in names]
+        common = {"role": role, "instance": f"{role}{number}", "model": kvferry.Model(f"m{number}", components), "software": "comparison"}
+        self.prefill, self.engines = kvferry.Prefill(f"prefill{number}"), []
+        self.caches = [self._own(view, len(views)) for view in views]
+        for rank, cache in enumerate(self.caches):
+            parts = {name: dict(enumerate(cache[at * shape.layers : (at + 1) * shape.layers])) for at, name in enumerate(names)}
+            self.engines.append(self._attach(parts, rank, common | {"rank": kvferry.Rank(tp=rank), "size": kvferry.Size(tp=len(views))}))
+
+    def offer(self) -> None:
+        for engine in self.engines:
+            engine.chunk(engine.open(self.seed, length=self.tokens), self.tokens, [kvferry.Pages(self.pages)], last=True)
+
+    def _receive(self) -> None:
+        room = self.engines[0].receive(self.seed, self.prefill, length=self.tokens, pages=[kvferry.Pages(self.pages)])
+        self.ended.get()
+        if room.state is not kvferry.State.COMPLETE:
+            raise Failure(repr(room))
+
+    def _own(self, view: Array, ranks: int) -> Array:
+        """Returns the memory of one rank."""
+        return view
+
+    def _attach(self, parts: dict[str, dict[int, Array]], rank: int, options: dict[str, Any]) -> kvferry.Engine:
+        return DeviceEngine.of(self.setup.socket, [Cache.of(name, part, head_low=rank) for name, part in parts.items()], **options)
+
+
+class MappedKVFerry(KVFerry):
+    """KVFerry with caches that its nodes map."""
+
+    def _allocate(self) -> Array:
+        pool: Array = kvferry.Region(POOL_BYTES).array((_WORDS,), np.uint64)
+        return pool
+
+    def _own(self, view: Array, ranks: int) -> Array:
+        if ranks == 1:
+            return view
+        own: Array = kvferry.Region(view.nbytes).array(view.shape, np.uint64)  # ranks may not share a region
+        own[:] = view
+        return own
+
+    def _attach(self, parts: dict[str, dict[int, Array]], rank: int, options: dict[str, Any]) -> kvferry.Engine:
+        tensors = [kvferry.Tensor.of(name, part, head_low=rank) for name, part in parts.items()]
+        return kvferry.Engine.attach(self.setup.socket, tensors=tensors, **options)
+
+
+class NixlRead(Side):
+    """Prepares descriptors for the whole pool once, as vLLM does. Only the passive side has a progress thread, which sleeps when idle."""
+
+    operation = "READ"
+
+    def __init__(self, setup: Setup, other: Connection) -> None:
+        super().__init__(setup, other)
+        from nixl import _api
+
+        make = _api.nixlBind.nixlAgent
+
+        def sleeping(name: str, config: Any) -> Any:
+            config.pthrDelay = 100
+            return make(name, config)
+
+        _api.nixlBind.nixlAgent = sleeping
+        self.active = self.decodes == (self.operation == "READ")
+        self.agent = _api.nixl_agent(f"side{self.decodes}", _api.nixl_agent_config(enable_prog_thread=not self.active, backends=[]))
+        self.agent.create_backend("UCX", {})
+        self.agent.register_memory([(self.address, POOL_BYTES, 0, "")], "DRAM")
+        metadata, self.far = self._swap((self.agent.get_agent_metadata(), self.address))
+        self.peer = self.agent.add_remote_agent(metadata)
+
+    def use(self, shape: Shape) -> None:
+        super().use(shape)
+        piece = shape.piece_bytes
+        pools = (("NIXL_INIT_AGENT", self.address), (self.peer, self.far)) if self.active else ()
+        self.lists = [
+            self.agent.prep_xfer_dlist(agent, np.array([[at, piece, 0, piece, POOL_BYTES // piece]], np.uint64), "DRAM")
+            for agent, at in pools
+        ]
+
+    def _receive(self) -> None:
+        far, near = self.shape.pieces(self.source, self.target)
+        self._move(near, far)
+
+    def _move(self, near: Array, far: Array) -> None:
+        handle = self.agent.make_prepped_xfer(self.operation, self.lists[0], near.astype(np.int32), self.lists[1], far.astype(np.int32))
+        state = self.agent.transfer(handle)
+        while state == "PROC":
+            state = self.agent.check_xfer_state(handle)
+        if state != "DONE":
+            raise Failure(f"state of the transfer: got {state}, want DONE")
+        handle.release()
+
+
+class NixlWrite(NixlRead):
+    """Decode sends its pages to prefill, which writes them and answers."""
+
+    operation = "WRITE"
+
+    def serve(self) -> None:
+        self._move(*self.shape.pieces(self.source, self.other.recv()))
+        self.other.send(None)
+
+    def _receive(self) -> None:
+        self._swap(self.target)
+
+
+class Mooncake(Side):
+    """Decode reads. Its calls spin until a batch has ended, so they yield the core to other threads, and their CPU time does not count."""
+
+    batch = 1024  # pieces
+
+    def __init__(self, setup: Setup, other: Connection) -> None:
+        super().__init__(setup, other)
+        from mooncake.engine import TransferEngine
+
+        self.engine = TransferEngine()
+        self._must("initialize", self.engine.initialize(setup.address, "P2PHANDSHAKE", "tcp", ""))
+        self._must("register_memory", self.engine.register_memory(self.address, POOL_BYTES))
+        self.peer, self.far = self._swap((f"{setup.address}:{self.engine.get_rpc_port()}", self.address))
+
+    def _receive(self) -> None:
+        piece, (source, target) = self.shape.piece_bytes, self.shape.pieces(self.source, self.target)
+        near, far = (target * piece + self.address).tolist(), (source * piece + self.far).tolist()
+        began = time.thread_time()
+        os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+        for at in range(0, len(near), self.batch):
+            some = near[at : at + self.batch]
+            self._must("read", self.engine.batch_transfer_sync_read(self.peer, some, far[at : at + self.batch], [piece] * len(some)))
+        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
+        self.spun = time.thread_time() - began
+
+    @staticmethod
+    def _must(call: str, status: int) -> None:
+        if status:
+            raise Failure(f"status of {call}: got {status}, want 0")
