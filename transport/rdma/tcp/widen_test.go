@@ -59,7 +59,7 @@ func TestAWriteSpreadsOverAWideSession(t *testing.T) {
 		for range min(connections, int(4<<20/want)) { // a window has two frames
 			raw := <-heads
 			if h := must(parseHead(raw[:])); h.payload != want {
-				t.Errorf("%d connections: got a frame of %d bytes, want %d", connections, h.payload, want)
+				t.Fatalf("%d connections: got a frame of %d bytes, want %d", connections, h.payload, want)
 			}
 		}
 	}
