@@ -3448,6 +3448,7 @@ type Grant struct {
 	Hash          []byte                 `protobuf:"bytes,15,opt,name=hash,proto3" json:"hash,omitempty"`                                     // the prompt's hash, if the engine gives one
 	Verify        bool                   `protobuf:"varint,16,opt,name=verify,proto3" json:"verify,omitempty"`                                // Done must carry sums
 	PortableHash  []byte                 `protobuf:"bytes,17,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"` // compared in place of hash, if the writer's caller gave one too
+	Recomputes    bool                   `protobuf:"varint,18,opt,name=recomputes,proto3" json:"recomputes,omitempty"`                        // if the room fails, the receiver's caller computes the prompt itself
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3599,6 +3600,13 @@ func (x *Grant) GetPortableHash() []byte {
 		return x.PortableHash
 	}
 	return nil
+}
+
+func (x *Grant) GetRecomputes() bool {
+	if x != nil {
+		return x.Recomputes
+	}
+	return false
 }
 
 // WindowPages lists the decode pages in the pool of one sliding window, or of one group.
@@ -6414,7 +6422,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\vdropped_ack\x18! \x01(\v2\x16.kvferry.v1.DroppedAckH\x00R\n" +
 	"droppedAck\x12/\n" +
 	"\aoffered\x18\" \x01(\v2\x13.kvferry.v1.OfferedH\x00R\aofferedB\x06\n" +
-	"\x04body\"\xf4\x03\n" +
+	"\x04body\"\x94\x04\n" +
 	"\x05Grant\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12%\n" +
 	"\x0eprefill_roster\x18\x02 \x01(\fR\rprefillRoster\x12#\n" +
@@ -6434,7 +6442,10 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x04slot\x18\x0e \x01(\rR\x04slot\x12\x12\n" +
 	"\x04hash\x18\x0f \x01(\fR\x04hash\x12\x16\n" +
 	"\x06verify\x18\x10 \x01(\bR\x06verify\x12#\n" +
-	"\rportable_hash\x18\x11 \x01(\fR\fportableHash\"\x84\x01\n" +
+	"\rportable_hash\x18\x11 \x01(\fR\fportableHash\x12\x1e\n" +
+	"\n" +
+	"recomputes\x18\x12 \x01(\bR\n" +
+	"recomputes\"\x84\x01\n" +
 	"\vWindowPages\x12\x16\n" +
 	"\x06window\x18\x01 \x01(\x04R\x06window\x12\x1f\n" +
 	"\vfirst_token\x18\x02 \x01(\x04R\n" +

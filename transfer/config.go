@@ -66,6 +66,9 @@ type ReceiverConfig struct {
 	ValueBytes   int
 	ValuesVary   bool
 
+	// Recomputes is true if the caller computes the prompt itself after a failure. The grants tell prefill so.
+	Recomputes bool
+
 	// NewGrantID returns a random grant ID. The caller supplies it, so that the machine
 	// stays deterministic.
 	NewGrantID func() rdma.GrantID

@@ -51,6 +51,9 @@ func (w *harness) describe(effect Effect) string {
 	case Tombstone:
 		return "tombstone"
 	case Granted:
+		if f.Recomputes {
+			return "granted, and decode recomputes"
+		}
 		return "granted"
 	case Closed:
 		return "closed"

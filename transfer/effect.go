@@ -108,6 +108,8 @@ type (
 	// once, and only if the engine names its own pages. (Sender)
 	Granted struct {
 		Prefix uint64 // the most leading tokens that one of the receivers already has
+		// Recomputes is true if there are grants, and each says that its caller computes the prompt itself after a failure.
+		Recomputes bool
 	}
 
 	// Closed is the last effect: the machine has nothing left to do.

@@ -62,11 +62,14 @@ func (p *player) forge(what string) {
 	for _, m := range p.w.net {
 		switch b := m.body.(type) {
 		case *messages.Grant:
-			if what == "digest" {
-				c := proto.Clone(b).(*messages.Grant)
+			c := proto.Clone(b).(*messages.Grant)
+			switch what {
+			case "digest":
 				c.Digest[0] ^= 1
-				m.body = c
+			case "recomputes":
+				c.Recomputes = true
 			}
+			m.body = c
 		case *messages.Landed:
 			c := proto.Clone(b).(*messages.Landed)
 			switch what {

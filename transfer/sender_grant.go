@@ -90,7 +90,7 @@ func (s *Sender) accept(t *target) {
 		return
 	}
 	t.state, t.grant, t.pair, t.at = granted, p.id, pair, at
-	t.prefix, t.length, t.prompt = p.prefix, p.length, p.prompt
+	t.prefix, t.length, t.prompt, t.recomputes = p.prefix, p.length, p.prompt, p.recomputes
 	if p.verify {
 		t.sums = map[string]uint64{}
 	}

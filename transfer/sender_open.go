@@ -37,6 +37,7 @@ type target struct {
 	answer         *messages.GrantAck // the refusal, if the grant was refused
 	prefix, length uint64
 	prompt         hashes
+	recomputes     bool
 	pair           *kv.Pair
 	at             kv.Placement // the receiver's pages
 	knownSent      bool         // the room's announcement has been sent to the receiver

@@ -60,11 +60,12 @@ func (s *Sender) emitGranted() {
 		return
 	}
 	s.granted = true
-	var prefix uint64
+	g := Granted{Recomputes: !s.allExcused()}
 	for _, t := range s.targets {
-		prefix = max(prefix, t.prefix)
+		g.Prefix = max(g.Prefix, t.prefix)
+		g.Recomputes = g.Recomputes && (t.recomputes || t.state == excused)
 	}
-	s.emit(Granted{Prefix: prefix})
+	s.emit(g)
 	if s.allExcused() { // restart the deadline, to wait for the last chunk
 		s.awaitAnswers(0)
 	}

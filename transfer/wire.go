@@ -63,6 +63,7 @@ type grantPart struct {
 	part, parts    uint32
 	prompt         hashes
 	verify         bool
+	recomputes     bool
 }
 
 func readGrant(g *messages.Grant, l *Limits) (p grantPart, bad *mismatch) {
@@ -76,7 +77,7 @@ func readGrant(g *messages.Grant, l *Limits) (p grantPart, bad *mismatch) {
 		return p, bad
 	}
 	p.prefix, p.length, p.slot, p.metaRow = g.GetPrefix(), g.GetLength(), g.GetSlot(), g.GetMetaRow()
-	p.part, p.parts, p.verify = g.GetPart(), g.GetParts(), g.GetVerify()
+	p.part, p.parts, p.verify, p.recomputes = g.GetPart(), g.GetParts(), g.GetVerify(), g.GetRecomputes()
 	p.remaining, p.prompt = l.remaining(g.GetRemainingMs()), readHashes(g)
 	switch {
 	case p.length > LengthMost:

@@ -56,6 +56,7 @@ type (
 		PortableHash string        // see transfer.Prompt
 		Concurrent   bool          // the router has sent the request to prefill too; see verdict.go
 		OpenedLimit  time.Duration // with Concurrent, takes the place of Limit once prefill has opened the room; 0 means Limit
+		Recomputes   bool          // see transfer.ReceiverConfig
 	}
 
 	// Abort gives up a request. If the engine never called Open or Receive for the request, Room identifies
@@ -120,8 +121,9 @@ type (
 	// Granted reports to prefill that decode has pages for the room, or that decode needs nothing from this
 	// rank.
 	Granted struct {
-		Handle Handle
-		Prefix uint64 // see transfer.Granted
+		Handle     Handle
+		Prefix     uint64 // see transfer.Granted
+		Recomputes bool   // see transfer.Granted
 	}
 
 	// Complete reports that every byte has arrived. The room no longer touches its pages.

@@ -30,7 +30,7 @@ func (m *Machine) onNamingCall(call Call) {
 		}
 	case Receive:
 		q := &request{
-			id: messages.RoomID{Room: c.Room}, handle: c.Handle, from: c.Prefill, prefix: c.Prefix, label: c.Label,
+			id: messages.RoomID{Room: c.Room}, handle: c.Handle, from: c.Prefill, prefix: c.Prefix, label: c.Label, recomputes: c.Recomputes,
 			prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, PortableHash: c.PortableHash, Limit: c.Limit},
 		}
 		q.byName, q.opened, q.concurrent = c.Prefill.Instance != "", c.Opened, c.Concurrent && isFirst(m.self.Rank)

@@ -48,6 +48,7 @@ type request struct {
 	// Decode only.
 	from        Prefill
 	prefix      uint64
+	recomputes  bool           // see transfer.ReceiverConfig
 	owns        []kv.PoolTable // naming engines: the pages and the slot that the request owns in Machine.pages
 	quarantined bool
 	quarantine  string // the reason for the quarantine

@@ -65,7 +65,7 @@ func (m *Machine) open(q *request) {
 		q.room = m.addRoom(q.id, q)
 		m.startReceiver(q.room, q.since, transfer.ReceiverConfig{
 			Prefix: q.prefix, Length: q.prompt.Length, Hash: q.prompt.Hash, PortableHash: q.prompt.PortableHash,
-			At: q.at, Wait: wait, Limit: q.prompt.Limit,
+			At: q.at, Wait: wait, Limit: q.prompt.Limit, Recomputes: q.recomputes,
 		})
 	case q.room == nil:
 		q.room = m.addRoom(q.id, q)
@@ -158,7 +158,7 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 			}
 		case transfer.Granted:
 			if q := r.request; q != nil && !q.ended {
-				m.emit(Tell{Granted{q.handle, e.Prefix}})
+				m.emit(Tell{Granted{q.handle, e.Prefix, e.Recomputes}})
 			}
 		case transfer.Record:
 			if q := r.request; q != nil && m.prefill && len(m.asked[r.ID]) > 0 { // the request is still in decode's queue

@@ -110,6 +110,7 @@ class Room:
         "number",
         "prefix",
         "quiet",
+        "recomputes",
         "sources",
         "state",
         "value",
@@ -124,6 +125,7 @@ class Room:
         self.value = b""  # the extra bytes sent with the last chunk; at decode, set before state is COMPLETE
         self.moved = 0  # bytes, by this rank; set before state is COMPLETE
         self.prefix = 0  # prefill: the leading tokens that decode already has; set before state is GRANTED
+        self.recomputes = False  # prefill: if the room fails, decode computes the prompt itself; set before state is GRANTED
         self.sources = 0  # prefill: source pages before this token are free already
         self.limit = limit  # seconds
         self.deadline = time.monotonic() + limit

@@ -2760,6 +2760,7 @@ type Receive struct {
 	Concurrent bool `protobuf:"varint,14,opt,name=concurrent,proto3" json:"concurrent,omitempty"`
 	// If not 0, it takes the place of limit_ms once prefill has opened the room. Only with `concurrent`.
 	OpenedLimitMs uint32 `protobuf:"varint,15,opt,name=opened_limit_ms,json=openedLimitMs,proto3" json:"opened_limit_ms,omitempty"`
+	Recomputes    bool   `protobuf:"varint,16,opt,name=recomputes,proto3" json:"recomputes,omitempty"` // if the room fails, the engine computes the prompt itself. Prefill learns that from Granted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2897,6 +2898,13 @@ func (x *Receive) GetOpenedLimitMs() uint32 {
 		return x.OpenedLimitMs
 	}
 	return 0
+}
+
+func (x *Receive) GetRecomputes() bool {
+	if x != nil {
+		return x.Recomputes
+	}
+	return false
 }
 
 // Roll is ignored. Engines of release 0.3.0 send it.
@@ -3552,7 +3560,8 @@ func (x *PairReason) GetText() string {
 type Granted struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Handle        uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
-	Prefix        uint64                 `protobuf:"varint,2,opt,name=prefix,proto3" json:"prefix,omitempty"` // the largest Receive.prefix among the ranks that this rank writes to; 0 from a node before this field
+	Prefix        uint64                 `protobuf:"varint,2,opt,name=prefix,proto3" json:"prefix,omitempty"`         // the largest Receive.prefix among the ranks that this rank writes to; 0 from a node before this field
+	Recomputes    bool                   `protobuf:"varint,3,opt,name=recomputes,proto3" json:"recomputes,omitempty"` // this rank writes to some ranks, and all have set Receive.recomputes; false if a node predates that field
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3599,6 +3608,13 @@ func (x *Granted) GetPrefix() uint64 {
 		return x.Prefix
 	}
 	return 0
+}
+
+func (x *Granted) GetRecomputes() bool {
+	if x != nil {
+		return x.Recomputes
+	}
+	return false
 }
 
 // Sources reports that the source pages before `tokens` are free. A node is not required to send
@@ -4216,7 +4232,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x03_dp\"3\n" +
 	"\x05Reach\x12\x12\n" +
 	"\x04join\x18\x01 \x01(\tR\x04join\x12\x16\n" +
-	"\x06listen\x18\x02 \x01(\tR\x06listen\"\xd4\x03\n" +
+	"\x06listen\x18\x02 \x01(\tR\x06listen\"\xf4\x03\n" +
 	"\aReceive\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x124\n" +
@@ -4236,7 +4252,10 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
 	"concurrent\x18\x0e \x01(\bR\n" +
 	"concurrent\x12&\n" +
-	"\x0fopened_limit_ms\x18\x0f \x01(\rR\ropenedLimitMs\"\x1c\n" +
+	"\x0fopened_limit_ms\x18\x0f \x01(\rR\ropenedLimitMs\x12\x1e\n" +
+	"\n" +
+	"recomputes\x18\x10 \x01(\bR\n" +
+	"recomputes\"\x1c\n" +
 	"\x04Roll\x12\x14\n" +
 	"\x05rooms\x18\x01 \x03(\x06R\x05rooms\"m\n" +
 	"\x06Expect\x12\x12\n" +
@@ -4281,10 +4300,13 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\tcomponent\x18\x02 \x01(\tR\tcomponent\x12\x18\n" +
 	"\aprefill\x18\x03 \x01(\tR\aprefill\x12\x16\n" +
 	"\x06decode\x18\x04 \x01(\tR\x06decode\x12\x12\n" +
-	"\x04text\x18\x05 \x01(\tR\x04text\"9\n" +
+	"\x04text\x18\x05 \x01(\tR\x04text\"Y\n" +
 	"\aGranted\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
-	"\x06prefix\x18\x02 \x01(\x04R\x06prefix\"9\n" +
+	"\x06prefix\x18\x02 \x01(\x04R\x06prefix\x12\x1e\n" +
+	"\n" +
+	"recomputes\x18\x03 \x01(\bR\n" +
+	"recomputes\"9\n" +
 	"\aSources\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06tokens\x18\x02 \x01(\x04R\x06tokens\"N\n" +

@@ -234,6 +234,7 @@ def receive(
     portable_hash: bytes = b"",
     concurrent: bool = False,
     wait: float | None = None,
+    recomputes: bool = False,
 ) -> Any:
     return ToNode(
         receive={
@@ -250,6 +251,7 @@ def receive(
             "concurrent": concurrent,
             "limit_ms": _limit(limit) if wait is None else _limit(wait, "wait"),
             "opened_limit_ms": 0 if wait is None else _limit(limit),
+            "recomputes": recomputes,
             "request_id": _label(label.request_id),
             "traceparent": _label(label.traceparent),
         }

@@ -235,12 +235,14 @@ class Engine:
         portable_hash: bytes = b"",
         concurrent: bool = False,
         wait: float | None = None,
+        recomputes: bool = False,
         after: Any = None,
     ) -> Room:
         """Requests the cache of a prompt. The room owns the given pages until it is quiet. (decode)
 
         prefix: the number of tokens already cached here; the pages hold the tokens after them.
         wait: seconds that a concurrent room waits for prefill to open it, if that is less than `limit`.
+        recomputes: if the room fails, this engine computes the prompt itself. Prefill sees that in `Room.recomputes`.
         after: as in `chunk`, for the GPU work that last used the pages.
         The other arguments are as in `open` and `chunk`.
         """
@@ -248,7 +250,7 @@ class Engine:
             number,
             limit,
             lambda handle: encoding.receive(
-                handle, number, prefill, length, prefix, pages, slot, hash, limit, label, portable_hash, concurrent, wait
+                handle, number, prefill, length, prefix, pages, slot, hash, limit, label, portable_hash, concurrent, wait, recomputes
             ),
             lambda reason: (encoding.decline(next(self._handles), number, prefill, reason),),
             functools.partial(self._ask, after=after),

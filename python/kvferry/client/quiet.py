@@ -66,7 +66,7 @@ class Tenure:
             return None
         if kind == "granted":
             if room.state is State.OPEN:
-                room.prefix, room.state = body.prefix, State.GRANTED
+                room.prefix, room.recomputes, room.state = body.prefix, body.recomputes, State.GRANTED
         elif kind == "sources":
             room.sources = body.tokens
         elif kind == "failed":
