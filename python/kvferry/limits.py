@@ -197,6 +197,9 @@ VLLM_SAMPLES_SECONDS = 0.02
 # Such a copy passes through a temporary tensor of at most this size, for which vLLM has not planned.
 VLLM_COPY_BYTES = 16 << 20
 
+# The random bytes of a transfer ID that vLLM's prefill chooses. A grant releases blocks, so nobody may guess one.
+VLLM_SECRET_BYTES = 16
+
 # Decode's limit for a prompt that prefill has computed. Only the transfer is left.
 VLLM_TRANSFER_SECONDS = 30.0
 
@@ -241,7 +244,7 @@ ADDRESS_BYTES = 259
 # Retracted requests that a decode server has SGLang's prefill compute at a time: as many as SGLang's own backends do.
 RECOMPUTE_THREADS = 16
 
-# The steps whose ends a vLLM worker with a draft model remembers as GPU events. A cache is named at most as many steps after
+# The steps whose ends a vLLM worker remembers as GPU events. A cache is named at most as many steps after
 # its last one as are in flight; for an older step, a later event serves.
 VLLM_MARKED_STEPS = 16
 

@@ -50,11 +50,12 @@ class Workers:
         ]
         until(lambda: all(any(pair.ready for pair in engine.pairs.values()) for engine in self.engines))
 
-    def renew(self, prompt=PROMPT, mark=None):
+    def renew(self, prompt=PROMPT, mark=None, written_late=False, at_decode=None):
+        """mark and at_decode make the events of the two GPUs."""
         self.sent, self.received, tables = Numbers(), Numbers(), Tables({0: Group(TOKENS)})
         self.sender, self.receiver = (
-            Sender(self.engines[0], tables, self.sent, self.setup, mark),
-            Receiver(self.engines[1], tables, self.received, self.setup, True),
+            Sender(self.engines[0], tables, self.sent, self.setup, mark, written_late),
+            Receiver(self.engines[1], tables, self.received, self.setup, at_decode, written_late, is_first=True, copy=lambda call: None),
         )
         self.room, self.target[:] = next(numbers), 0
         self.sender.open(Open(7, self.room, prompt))
@@ -230,7 +231,7 @@ def test_a_cache_waits_for_the_draft_of_its_step_but_not_for_later_steps(shared)
             shared.source[SOURCE[0]] = late
 
     shared.source[SOURCE[0]] = 0
-    shared.renew(mark=Mark)
+    shared.renew(mark=Mark, written_late=True)
     for step in (4, 5, 6):
         shared.sender.begin(step)
     shared.sender.send(Send(7, "there", PROMPT.length, SOURCE, step=4))

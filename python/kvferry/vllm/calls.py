@@ -26,6 +26,26 @@ class Open:
 
 
 @dataclass(frozen=True)
+class Fill:
+    """With this step, a request's blocks hold the tokens of a room's prompt up to `end`. They may go ahead of `Send`."""
+
+    ticket: int
+    end: int
+    blocks: Blocks
+    step: int
+    # `end` is the prompt's length, and nobody learns the room before vLLM keeps these blocks. So a grant proves that it does.
+    is_secret: bool = False
+
+
+@dataclass(frozen=True)
+class Withdraw:
+    """The blocks of a room's earlier Fills may get another prompt's bytes."""
+
+    ticket: int
+    reason: str
+
+
+@dataclass(frozen=True)
 class Send:
     """A request has computed a room's prompt. vLLM keeps its blocks until every worker reports it as sent."""
 
@@ -71,6 +91,7 @@ class Receive:
     prompt: Prompt
     prefix: int  # tokens that are here already
     blocks: Blocks
+    recomputes: bool = False  # if the load fails, the request does not
 
 
 @dataclass(frozen=True)
@@ -101,7 +122,7 @@ class Decline:
     reason: str
 
 
-Call = Open | Send | Abort | Refuse | Expect | Receive | Clone | Drop | Decline
+Call = Open | Fill | Withdraw | Send | Abort | Refuse | Expect | Receive | Clone | Drop | Decline
 
 
 @dataclass

@@ -18,6 +18,8 @@ from .callers import caller
 from .calls import Call, News
 from .scheduler import owners, zeroing
 from .scheduler.core import Scheduler
+from .scheduler.decode import touches_blocks
+from .scheduler.prefill import Plan
 from .scheduler.updates import Checkpoint, Updates
 from .worker import described
 from .worker.core import Worker
@@ -42,6 +44,7 @@ class Step(KVConnectorMetadata):  # type: ignore[misc, valid-type]
     calls: list[Call] = field(default_factory=list)
     starved: bool = False  # prefill cannot admit a request while it keeps blocks for decode
     number: int = 0
+    touches_blocks: bool = True
 
 
 @dataclass
@@ -86,7 +89,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
         if self._is_nested:
             VLLM.require(features.MULTI, "KVFerry inside another connector")
         self._config, self._cache = vllm_config, kv_cache_config
-        self._setup = setup.read(vllm_config, kv_cache_config)
+        self._setup = setup.read(vllm_config, kv_cache_config, self._is_nested)
         self._tensors: dict[str, Any] = {}
         self._worker: Worker | None = None  # once the cache is ready
         if role.name == "SCHEDULER":
@@ -184,7 +187,9 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
             self._keep_media(scheduler_output.scheduled_new_reqs)
         if self._setup.checksums:
             self._scheduler.add_checksums(scheduler_output.kv_checksums_to_send or {})
-        return Step(*self._scheduler.step(first), self._scheduler.steps)
+        plan = self._plan(scheduler_output) if self._setup.sends_early else None
+        calls, starved = self._scheduler.step(first, plan)
+        return Step(calls, starved, self._scheduler.steps, touches_blocks(self._setup, scheduler_output))
 
     @guarded(lambda: None)
     def update_connector_output(self, connector_output: Any) -> None:
@@ -207,6 +212,11 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
         """Drops the caches that prefill keeps. vLLM calls it for a reset with reset_external, and when it pauses or sleeps."""
         self._scheduler.release("the server's caches were reset")
         return True
+
+    def _plan(self, output: Any) -> Plan:
+        """Returns what a step does to the blocks of its requests."""
+        blocks = self._owner.manager.get_block_ids_for_computed_tokens
+        return Plan(output.num_scheduled_tokens, output.preempted_req_ids or (), lambda name, end: self._transferred(blocks(name, end)))
 
     def _keep_media(self, new_requests: Sequence[Any]) -> None:
         """Gives the workers the media whose tokens are loaded, which vLLM leaves out.
@@ -258,10 +268,11 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
     def bind_connector_metadata(self, connector_metadata: Any) -> None:
         super().bind_connector_metadata(connector_metadata)
         if worker := self._worker:
-            if worker.sender:
-                worker.sender.begin(connector_metadata.number)
+            if worker.receiver and connector_metadata.touches_blocks:
+                worker.receiver.follow_gpu()
             worker.execute(connector_metadata.calls)
             if worker.sender:
+                worker.sender.begin(connector_metadata.number)
                 worker.sender.engine.starved(connector_metadata.starved)
 
     def start_load_kv(self, forward_context: Any, **more: Any) -> None:
@@ -271,7 +282,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
         """Does nothing: requests are computed only when they are loaded."""
 
     def save_kv_layer(self, layer_name: str, kv_layer: Any, attn_metadata: Any, **more: Any) -> None:
-        """Does nothing: a cache is sent when its request has finished."""
+        """Does nothing: a cache moves by chunks, which needs no hook inside a CUDA graph."""
 
     def wait_for_save(self) -> None:
         """Does nothing: vLLM keeps the blocks until they are sent."""

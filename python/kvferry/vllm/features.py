@@ -395,6 +395,25 @@ POLLING = Feature(
     [since(_0_35, *calls(_WORKERS, _base("supports_transfer_polling")))],
     otherwise="a loaded request may begin one step later",
 )
+EARLY = Feature(
+    "blocks that go ahead",
+    [
+        *members(f"{_SCHEDULING}.output", "SchedulerOutput", "num_scheduled_tokens preempted_req_ids"),
+        *members(_REQUEST, "Request", "max_tokens"),
+        *members(_CONFIG, "KVTransferConfig", "kv_load_failure_policy"),
+        *calls(_SCHEDULING, _base("bind_kv_cache_manager")),
+        *takes("vllm.v1.core.kv_cache_manager", "KVCacheManager.get_block_ids_for_computed_tokens", "request_id num_computed_tokens"),
+    ],
+    otherwise="a cache leaves prefill only in a step after its request has finished",
+)
+FRESH = Feature(
+    "loads beside a running step",
+    [
+        *members(f"{_SCHEDULING}.output", "SchedulerOutput", "new_block_ids_to_zero kv_cache_block_copies"),
+        *members(_SCHEDULER, "Scheduler", "defer_block_free"),
+    ],
+    otherwise="a load begins only when the running step has ended",
+)
 CONTACT = Feature(
     "first contact",
     [
@@ -438,7 +457,7 @@ CONTRACT = Contract(
     core=CORE,
     features=(
         RANKS, LATENTS, QUANTIZED, LOADED, WINDOWS, STATE, WHOLE_PAGES, DRAFTS, TURNS, MEDIA, ADAPTERS, WEIGHTS, RESETS, MULTI, CHECKSUMS,
-        ROWS, DIRECT, PREFIXES, FRONTEND, SCHEMA, POLLING, CONTACT, METRICS, GOODBYE,
+        ROWS, DIRECT, PREFIXES, FRONTEND, SCHEMA, POLLING, EARLY, FRESH, CONTACT, METRICS, GOODBYE,
     ),
     counterparts=[news.CONNECTOR],
     unknown=news.unknown_calls,

@@ -39,7 +39,7 @@ class ParamsError(ValueError):
 class Send:
     """Prefill: another server decodes the request."""
 
-    transfer_id: str | None  # None: decode learns the request's own id from the answer
+    transfer_id: str | None  # None: decode learns an ID from the answer
     refusal: str = ""  # the request only stands for one that the HTTP process has refused
 
 

@@ -42,6 +42,28 @@ class Setup:
     checksums: bool = False  # vLLM sums each cache, and compares the sums at decode
     caches_prefixes: bool = True
     moves_all_groups: bool = True
+    is_nested: bool = False  # KVFerry runs inside another connector, which may use the blocks too
+    sleeps: bool = False  # vLLM may take the cache's memory away, and give it back
+    recomputes: bool = False  # vLLM computes a prompt whose load has failed
+    tells_steps: bool = False  # this vLLM tells which blocks a step fills, and which requests it has preempted
+    frees_after_steps: bool = False  # this vLLM gives a load only blocks whose steps have ended
+
+    @property
+    def sends_early(self) -> bool:
+        """Whether the workers learn a request's blocks before it has finished.
+
+        A server that also loads caches may compute a prompt again in the same blocks. vLLM's checksums exist only after the finish.
+        """
+        return self.tells_steps and not (self.receives or self.is_nested or self.checksums)
+
+    @property
+    def streams(self) -> bool:
+        """Whether a chunk may move while prefill computes the next one.
+
+        Windows and state reuse their blocks, and a draft model rewrites rows. Before it sleeps, vLLM waits only for the rooms of
+        finished requests.
+        """
+        return self.sends_early and not (self.left or self.lookahead or self.sleeps)
 
     @property
     def completes_prefixes(self) -> bool:
@@ -117,7 +139,7 @@ def check_checksums(config: Any, groups: Sequence[Group]) -> None:
         )
 
 
-def read(config: Any, cache: Any) -> Setup:
+def read(config: Any, cache: Any, is_nested: bool = False) -> Setup:
     """Returns the setup of a server. Raises UnsupportedError.
 
     config: VllmConfig.
@@ -159,6 +181,12 @@ def read(config: Any, cache: Any) -> Setup:
         checksums=getattr(transfer, "enable_kv_checksum", False),
         caches_prefixes=bool(config.cache_config.enable_prefix_caching),
         moves_all_groups=len(groups) == len(cache.kv_cache_groups),
+        is_nested=is_nested,
+        sleeps=config.model_config.enable_sleep_mode,
+        # The outer connector's policy counts, and an inner one does not see it.
+        recomputes=not is_nested and getattr(transfer, "kv_load_failure_policy", "") == "recompute",
+        tells_steps=features.verdict().has(features.EARLY),
+        frees_after_steps=versions.frees_after_steps(),
     )
 
 

@@ -33,6 +33,15 @@ def asks_for_loaded_groups() -> bool:
     return hasattr(features.verdict().load("KVConnectorBase_V1"), "get_loaded_kv_cache_group_ids")
 
 
+def frees_after_steps() -> bool:
+    """Reports whether a server that loads caches frees a block only when the steps that use it have ended.
+
+    No name shows that, so it holds only for the tested versions.
+    """
+    verdict = features.verdict()
+    return verdict.version in features.CONTRACT.tested and verdict.has(features.FRESH)
+
+
 def check_loads(config: Any, groups: Sequence[Group]) -> None:
     """Raises UnsupportedError for a cache that vLLM 0.31 would use wrongly after a load. config: VllmConfig."""
     if asks_for_loaded_groups():

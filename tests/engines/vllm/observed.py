@@ -22,7 +22,8 @@ def _held(connector: Any) -> dict[str, int]:
     if connector.role.name == "SCHEDULER":
         return {"requests": len(connector._scheduler._requests), "rooms": len(connector._scheduler._sends._by_ticket)}
     sender, receiver = (getattr(connector._worker, part, None) for part in ("sender", "receiver"))
-    return {"kept caches": len(sender._held) if sender else 0, "loads": len(receiver._loads) if receiver else 0}
+    kept = {"kept caches": len(sender._held), "blocks ahead": len(sender._early)} if sender else {}
+    return kept | {"loads": len(receiver._loads) if receiver else 0}
 
 
 def _report(connector: Any) -> None:

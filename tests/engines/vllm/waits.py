@@ -1,14 +1,64 @@
-"""A mutant for each wait in the connector. simulated/mutants.py runs them. Its other waits for the GPU are those of kvferry.device."""
+"""A mutant for each wait in the connector, and for each rule by which blocks go ahead. simulated/mutants.py runs them.
+
+The connector's other waits for the GPU are those of kvferry.device.
+"""
 
 from __future__ import annotations
 
 from ..device.mutants import Mutant
 
+_SENDER, _RECEIVER = "vllm/worker/prefill.py", "vllm/worker/decode.py"
+_SENDS, _RECEIVES, _CORE, _SETUP = "vllm/scheduler/prefill.py", "vllm/scheduler/decode.py", "vllm/scheduler/core.py", "vllm/setup.py"
 # Each names a test of the package, with threads in place of a GPU.
 _COPYING = "test_blocks_are_kept_while_an_order_copies_them"
+_STAY, _FOLLOW, _TOUCHES = "test_blocks_that_may_not_go_ahead", "test_a_load_waits_for_work_on_its_blocks", "test_a_step_touches"
 
-MUTANTS = [
-    Mutant("quiet at prefill", "vllm/worker/prefill.py", " and room.quiet)", ")", f"{_COPYING} and prefill", "still copies"),
-    Mutant("quiet at decode", "vllm/worker/decode.py", " and load.room.quiet}", "}", f"{_COPYING} and decode", "still copies"),
-    Mutant("draft", "vllm/worker/prefill.py", "after=after", "after=COMPUTED", "test_a_cache_waits_for_the_draft", "before the draft"),
+_WAITS = [
+    Mutant("quiet at prefill", _SENDER, " and room.quiet)", ")", f"{_COPYING} and prefill", "still copies"),
+    Mutant("quiet at decode", _RECEIVER, " and load.room.quiet}", "}", f"{_COPYING} and decode", "still copies"),
+    Mutant("quiet before Send", _SENDER, " and not early.is_whole:", ":", "test_blocks_that_a_grant_has_named_are_kept", "still copies"),
+    Mutant("draft", _SENDER, "if self._written_late else COMPUTED", "if False else COMPUTED", "waits_for_the_draft", "before the draft"),
+    Mutant("draft and grant", _SENDER, "(is_queued or not written_late)", "True", "test_a_grant_waits_for_the_step", "too early"),
+    Mutant("event of a chunk", _SENDER, "after=self._end_of(fill.step)", "after=COMPUTED", "test_each_chunk_moves", "before their step"),
+    Mutant("queued chunk", _SENDER, "if is_queued and room.recomputes", "if room.recomputes", "test_each_chunk_moves", "too early"),
+    Mutant("full blocks", _SENDER, "fill.end - fill.end % self._stripe", "fill.end", "test_each_chunk_moves", "too early"),
+    Mutant("zeroing", _RECEIVES, "output.new_block_ids_to_zero or ", "", f"{_TOUCHES} and zero", "must wait"),
+    Mutant("copies", _RECEIVES, " or output.kv_cache_block_copies", "", f"{_TOUCHES} and copies", "must wait"),
+    Mutant("nested load", _RECEIVES, "setup.is_nested or ", "", f"{_TOUCHES} and nested", "must wait"),
+    Mutant("load after sleep", _RECEIVES, "setup.sleeps or ", "", f"{_TOUCHES} and sleeps", "must wait"),
+    Mutant("untested", _RECEIVES, " or not setup.frees_after_steps", "", f"{_TOUCHES} and frees", "must wait"),
+    Mutant("touched", _RECEIVER, '"""\n        self._follows = True', '"""', f"{_FOLLOW} and step", "overwritten"),
+    Mutant("clone", _RECEIVER, "self.follow_gpu()  #", "#", f"{_FOLLOW} and clone", "overwritten"),
+    Mutant("draft at decode", _RECEIVER, " or self._written_late", "", f"{_FOLLOW} and draft", "overwritten"),
 ]
+_RULES = [
+    Mutant("grant", _SENDER, "room.state is not State.GRANTED", "False", "test_a_grant_names", "too early"),
+    Mutant("recomputes", _SENDER, "room.recomputes and ", "", "test_chunks_wait and cannot", "too early"),
+    Mutant("late chunk", _SENDER, "room.recomputes and not written_late", "room.recomputes", "test_chunks_wait and late", "too early"),
+    Mutant("abort", _SENDER, "if early and early.named:", "if False:", "test_a_room_whose_named_blocks and withdrawn", "another prompt"),
+    Mutant(
+        "named again", _SENDER, "(room, 0, length,", "(room, 8, length,", "test_a_room_whose_named_blocks and unnoticed", "another prompt"
+    ),
+    Mutant("router's ID", _SENDS, "is_secret=not room.is_known", "is_secret=True", "test_each_step_tells", "only a secret"),
+    Mutant("secret", _SENDS, "transfer_id or self._secret()", "transfer_id or name", "test_nobody_can_know", "could know"),
+    Mutant("answer", _SENDS, "room.filler and room.aborted", "False", "test_an_answer_names and weights", "vLLM has freed"),
+    Mutant("alike", _SENDS, "and room.fill.is_secret and", "and False and", "test_an_answer_names and moved", "vLLM has freed"),
+    Mutant(
+        "preemption", _SENDS, "for name in plan.preempted:", "for name in ():", "test_blocks_are_withdrawn and preempted", "still stand"
+    ),
+    Mutant("fall", _SENDS, "token < room.fill.end", "False", "test_blocks_are_withdrawn and fallen", "still stand"),
+    Mutant(
+        "retry", _SENDS, 'self._withdraw(name, "the request', 'str("the request', "test_blocks_are_withdrawn and retried", "still stand"
+    ),
+    Mutant("sample", _SENDS, "not place.is_sample and ", "", f"{_STAY} and sample", "gone ahead"),
+    Mutant("own room", _SENDS, "place.is_sample, prompt)", "prompt)", "test_no_sample_joins", "shares the room"),
+    Mutant("more tokens", _CORE, "(left > 0 or request.max_tokens == 1)", "True", f"{_STAY} and tokens", "gone ahead"),
+    Mutant("media", _CORE, " and name not in self._without_media", "", "test_decode_says and media", "cannot recompute"),
+    Mutant("both roles", _SETUP, "(self.receives or ", "(", f"{_STAY} and both", "gone ahead"),
+    Mutant("nested", _SETUP, "self.is_nested or ", "", f"{_STAY} and nested", "gone ahead"),
+    Mutant("checksums", _SETUP, " or self.checksums)", ")", f"{_STAY} and checksums", "gone ahead"),
+    Mutant("windows", _SETUP, "(self.left or ", "(", f"{_STAY} and windows", "gone ahead"),
+    Mutant("lookahead", _SETUP, "self.lookahead or ", "", f"{_STAY} and draft", "gone ahead"),
+    Mutant("sleep", _SETUP, " or self.sleeps)", ")", f"{_STAY} and sleep", "gone ahead"),
+]
+MUTANTS = [*_WAITS, *_RULES]

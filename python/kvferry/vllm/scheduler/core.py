@@ -17,7 +17,7 @@ from ..setup import Setup
 from . import names
 from .adapters import Adapters
 from .decode import Receives
-from .prefill import Sends
+from .prefill import Plan, Sends
 from .space import Shortage
 
 log = logging.getLogger("kvferry")
@@ -108,11 +108,19 @@ class Scheduler:
         if isinstance(wish, params.Receive):
             self._sends.decodes = True
             if place.is_first:
-                self._receives.begin(name, wish, found, self._clock() if place.prompt != name else None)
+                self._receives.begin(name, wish, found, self._clock() if place.is_sample else None)
             if not own.digest:
                 self._begin_without_media(request, wish.media)
         # Without a transfer, the answer has no parameters, and decode computes the prompt.
-        elif found.length and self._sends.begin(name, place, wish, found, self._clock()) and (left := self._setup.left):
+        elif found.length:
+            self._begin_send(request, place, wish, found)
+
+    def _begin_send(self, request: Any, place: names.Place, wish: params.Send, found: prompt.Prompt) -> None:
+        left = self._setup.left
+        # A request that generates more than one token has further steps, which write into the prompt's last block.
+        is_early = self._setup.sends_early and (left > 0 or request.max_tokens == 1)
+        is_wanted = self._sends.begin(request.request_id, place, wish, found, self._clock(), is_early)
+        if is_wanted and left:
             if self._setup.lookahead:
                 prompt.dictate(request, left, self._setup.vocabulary)
             prompt.shorten(request, left)
@@ -150,16 +158,17 @@ class Scheduler:
         self._lacks_blocks = False
         self._shortage.end()
         self._sends.allocate(name)
-        self._receives.allocate(name, loaded, blocks)
+        self._receives.allocate(name, loaded, blocks, self._setup.recomputes and name not in self._without_media)
 
     def is_loading(self, name: str) -> bool:
         """Reports whether a request has got blocks for a load, and has not moved on."""
         return self._receives.is_loading(name)
 
-    def step(self, first: Mapping[str, int]) -> tuple[list[Call], bool]:
+    def step(self, first: Mapping[str, int], plan: Plan | None = None) -> tuple[list[Call], bool]:
         """Returns what the workers have to do in the next step, and whether prefill lacks the blocks that it keeps.
 
         first: the first token that the step computes for each of its requests.
+        plan: needed if `Setup.sends_early`.
         """
         for name in [name for name, end in self._without_media.items() if first.get(name, end) < end]:
             del self._without_media[name]
@@ -168,6 +177,8 @@ class Scheduler:
         self._shortage.step(starved, self._sends.held, self._clock())
         self.steps += 1
         self._sends.compute(first, self.steps)
+        if plan is not None:
+            self._sends.fill(first, plan, self.steps)
         self._sends.step(starved and not self._owner.runs(), starved and self._receives.waits, self._clock())
         return self.take_calls(), starved
 

@@ -5,12 +5,22 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 from ... import limits
 from ...room import Prefill
 from .. import params
 from ..calls import NOT_NEEDED, Blocks, Call, Clone, Decline, Drop, Expect, Receive
 from ..prompt import Prompt
+from ..setup import Setup
+
+
+def touches_blocks(setup: Setup, output: Any) -> bool:
+    """Reports whether GPU work that is queued when a step begins may use the blocks of a load. output: SchedulerOutput."""
+    # Another connector may have work of its own, and vLLM may clear its cache when it wakes.
+    if setup.is_nested or setup.sleeps or not setup.frees_after_steps:
+        return True
+    return bool(output.new_block_ids_to_zero or output.kv_cache_block_copies)
 
 
 class _State(enum.Enum):
@@ -117,8 +127,11 @@ class Receives:
         room.loading, request.prefix = room.loading if request.copies else name, computed
         return request.prompt.length - computed
 
-    def allocate(self, name: str, loaded: int, blocks: Callable[[], Blocks]) -> None:
-        """Schedules the load into a request's blocks. If `loaded` is 0, the request continues without the room."""
+    def allocate(self, name: str, loaded: int, blocks: Callable[[], Blocks], recomputes: bool = False) -> None:
+        """Schedules the load into a request's blocks. If `loaded` is 0, the request continues without the room.
+
+        recomputes: as in `Receive`.
+        """
         request = self._requests.get(name)
         if request is None or request.state is _State.OVER:
             return
@@ -132,7 +145,8 @@ class Receives:
                 if room.source is None:  # vLLM may allocate some steps after the match
                     self._due.append(room)
             else:
-                self._calls.append(load := Receive(name, room.number, room.prefill, request.prompt, request.prefix, own))
+                load = Receive(name, room.number, room.prefill, request.prompt, request.prefix, own, recomputes)
+                self._calls.append(load)
                 room.source = load if self._copies_samples else None
 
     def hear(self, name: str, failed: bool) -> None:

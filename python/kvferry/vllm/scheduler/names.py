@@ -17,10 +17,12 @@ class Place:
     prompt: str  # equal for all samples of one prompt
     batch: str = ""  # equal for all prompts of a list; "": unknown
     is_first: bool = True  # routers pass on the parameters of only the first prompt
+    is_sample: bool = False  # the prompt has several
 
 
 def place(name: str, numbers_prompts: bool) -> Place:
     """numbers_prompts: see `Setup`."""
     prompt = _SAMPLE.sub("", name)
     found = _PROMPT.fullmatch(prompt) if numbers_prompts else None
-    return Place(prompt, found[1], not int(found[2])) if found else Place(prompt)
+    batch, is_first = (found[1], not int(found[2])) if found else ("", True)
+    return Place(prompt, batch, is_first, prompt != name)

@@ -1,21 +1,34 @@
 """The scheduler's decisions at prefill: when a prompt may be computed, and which request keeps its blocks for decode.
 
-Blocks are named only when their request has finished. Before that, a preemption could give them to another prompt.
+Until a request has finished, a preemption can give its blocks to another prompt. So a room may complete only after that.
+The workers learn of the finish from a Send, which may be a whole step behind. To spare that wait, steps tell them earlier which
+blocks they fill, and worker/prefill.py decides when those may be named.
 """
 
 from __future__ import annotations
 
 import itertools
+import secrets
 from collections import Counter
-from collections.abc import Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from ... import limits
 from .. import params
-from ..calls import FAILED_ELSEWHERE, Abort, Blocks, Call, News, Open, Refuse, Send
+from ..cache.tables import Tables
+from ..calls import FAILED_ELSEWHERE, Abort, Blocks, Call, Fill, News, Open, Refuse, Send, Withdraw
 from ..prompt import Prompt
 from ..setup import Setup
 from .names import Place
+
+
+@dataclass(frozen=True)
+class Plan:
+    """What a step does to the blocks of requests."""
+
+    tokens: Mapping[str, int]  # how many it computes, by request
+    preempted: Iterable[str]  # the requests that have lost their blocks since the last step
+    blocks: Callable[[str, int], Blocks]  # returns those of a request, up to a token
 
 
 @dataclass(eq=False)
@@ -36,16 +49,18 @@ class _Room:
     grants: int = 0  # by the number of workers
     filled: bool = False  # a request has finished, and has left its blocks
     unsent: Send | None = None  # names them. It starts the lease, so it waits until the HTTP answer can leave
-    aborted: bool = False
+    aborted: str = ""  # why
+    filler: str = ""  # the request whose blocks go ahead of its Send
+    fill: Fill | None = None  # its latest one, unless that is withdrawn
     release: tuple[float, str] | None = None  # when it is aborted if it is still kept, and why
 
 
 class Sends:
     """The requests that other servers decode."""
 
-    def __init__(self, setup: Setup) -> None:
+    def __init__(self, setup: Setup, secret: Callable[[], str] = lambda: secrets.token_hex(limits.VLLM_SECRET_BYTES)) -> None:
         self.calls: list[Call] = []  # for the workers
-        self._setup, self._tickets = setup, itertools.count()
+        self._setup, self._secret, self._tickets = setup, secret, itertools.count()
         self._by_key: dict[Hashable, _Room] = {}
         self._by_ticket: dict[int, _Room] = {}
         self._by_request: dict[str, _Room] = {}
@@ -68,15 +83,18 @@ class Sends:
         """The number of finished requests that keep blocks."""
         return len(self._held)
 
-    def begin(self, name: str, place: Place, wish: params.Send, prompt: Prompt, now: float) -> bool:
-        """Registers a new request, and reports whether its cache is wanted."""
+    def begin(self, name: str, place: Place, wish: params.Send, prompt: Prompt, now: float, is_early: bool = False) -> bool:
+        """Registers a new request, and reports whether its cache is wanted. is_early: its blocks may go ahead."""
         if not place.is_first:
             self._later[name] = place.batch
             self._batches[place.batch] += 1
             return False
-        key = wish.transfer_id or (place.prompt, prompt)
+        key, is_known = wish.transfer_id or (place.prompt, place.is_sample, prompt), wish.transfer_id is not None
         if (room := self._by_key.get(key)) is None:
-            room = _Room(next(self._tickets), key, wish.transfer_id or name, wish.transfer_id is not None, prompt, place.batch, now)
+            room = _Room(next(self._tickets), key, wish.transfer_id or self._secret(), is_known, prompt, place.batch, now)
+            # vLLM keeps the blocks of only the last sample, and each sample's answer reveals the room.
+            if is_early and not place.is_sample and (self._setup.streams or not is_known):
+                room.filler = name
             self._by_key[key] = self._by_ticket[room.ticket] = room
         if room.prompt != prompt:
             return False
@@ -123,6 +141,28 @@ class Sends:
         for room in filter(None, map(self._by_request.get, names)):
             room.step = step
 
+    def fill(self, first: Mapping[str, int], plan: Plan, step: int) -> None:
+        """Tells the workers which blocks a step fills, and which have been lost. first: as in `Scheduler.step`."""
+        for name in plan.preempted:
+            self._withdraw(name, "prefill has preempted the request while its cache was moving")
+        for name, token in first.items():
+            room = self._by_request.get(name)
+            if room is None or room.filler != name or room.aborted:
+                continue
+            if room.fill and token < room.fill.end:
+                self._withdraw(name, "prefill computes tokens again whose cache was moving")
+            end = min(token + plan.tokens[name], room.prompt.length)
+            # Only a known room can have a grant before the prompt's end. With a second request, vLLM may not keep this one's blocks.
+            if (room.is_known or end == room.prompt.length) and len(room.requests) == 1:
+                room.fill = Fill(room.ticket, end, plan.blocks(name, end), step, is_secret=not room.is_known)
+                self.calls.append(room.fill)
+
+    def _withdraw(self, name: str, reason: str) -> None:
+        room = self._by_request.get(name)
+        if room and room.filler == name and room.fill:
+            room.fill = None
+            self.calls.append(Withdraw(room.ticket, reason))
+
     def step(self, is_stuck: bool, has_loads: bool, now: float) -> None:
         """Ends the planning of a step.
 
@@ -157,22 +197,45 @@ class Sends:
         if batch := self._later.pop(name, None):
             self._batches -= Counter([batch])
             self._settle(now)
-        if (room := self._by_request.pop(name, None)) is None:
+        if (room := self._by_request.get(name)) is None:
             return False, None
         room.requests.discard(name)
         length = room.prompt.length
         if room.requests or room.filled:  # the last sample leaves its blocks, because the others may need them until then
-            pass
+            self._withdraw(name, "the request whose cache was moving has ended before another one with its transfer_id")
         elif reason:
             self._abort(room, reason)
         elif computed < length or (computed > length and self._setup.left):
             self._abort(room, f"tokens in the cache of the finished request: got {computed}, want {length}")
+        elif room.fill and room.fill.is_secret and not self._are_alike(length, room.fill.blocks, blocks):
+            self._abort(room, "the finished request has other blocks than its last step had")
         elif not room.aborted:
             room.filled, room.release, self._held[name] = True, self._releasing, room
             room.unsent = Send(room.ticket, name, length, blocks, room.step)
             self._settle(now)
+        del self._by_request[name]
         self._forget(room)
-        return name in self._held, None if reason else room.transfer
+        return name in self._held, None if reason else self._reveal(room)
+
+    def _are_alike(self, length: int, one: Blocks, other: Blocks) -> bool:
+        """Reports whether two lists of blocks have a prompt's cache in the same places. Outside a window they may differ."""
+        tables = Tables(dict(enumerate(self._setup.groups)))
+        try:
+            return tables.of(0, length, one) == tables.of(0, length, other)
+        except ValueError:
+            return False
+
+    def _reveal(self, room: _Room) -> str:
+        """Returns the transfer ID for an answer.
+
+        An Abort may reach the workers after decode's grant, which would make them name blocks that vLLM has freed. So decode gets
+        the ID of another room, which fails with the same cause.
+        """
+        if room.is_known or not (room.filler and room.aborted):
+            return room.transfer
+        other = self._secret()
+        self.calls.append(Refuse(params.room_of(other), room.aborted))
+        return other
 
     def add_checksums(self, checksums: Mapping[str, bytes]) -> None:
         """Adds vLLM's checksums, by request, to the calls that name blocks. vLLM gives them in the step after a request has finished."""
@@ -236,7 +299,7 @@ class Sends:
     def _abort(self, room: _Room, reason: str) -> None:
         if room.opened and not room.aborted:
             self.calls.append(Abort(room.ticket, reason))
-        room.aborted = True
+        room.aborted = room.aborted or reason
         self._ahead.discard(room)
 
     def _forget(self, room: _Room) -> None:

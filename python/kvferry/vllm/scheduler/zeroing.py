@@ -4,7 +4,7 @@ With state or mixed precision, the bytes of a block's last user may read as NaNs
 0.31 exempts the blocks of every asynchronous load, but KVFerry does not write the rows after the prompt.
 
 Without the exemption, vLLM still zeroes only blocks that it has just allocated, and never a shared prefix. The zeroing cannot
-overwrite the load: a worker queues it before it starts the step's loads, and a load waits for all queued work (`GatedEngine`).
+overwrite the load: a worker queues it before it starts the step's loads, and those then wait for it (`Receiver.follow_gpu`).
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from ...device.cache import device
 from ...plugin import stopping
 from .. import features, host, setup, versions
 from ..callers import caller
-from ..calls import Abort, Call, Clone, Decline, Drop, Expect, Open, Receive, Refuse, Send
+from ..calls import Abort, Call, Clone, Decline, Drop, Expect, Fill, Open, Receive, Refuse, Send, Withdraw
 from ..params import instance_of
 from ..stats import Numbers
 from . import copies, sleep
@@ -49,16 +49,24 @@ class Worker:
             log.info("the cache has blocks of %s tokens%s", sizes, whole and f"; these parts need an equal layout on both sides: {whole}")
         self._device = device(described.layout.caches[0].sample)
         tables = described.layout.tables
-        mark = functools.partial(gpu.after_queued, self._device) if described.written_late and self._device is not None else None
-        self.sender = Sender(self._attach("prefill"), tables, self.numbers, settings, mark) if settings.sends else None
+        mark = None if self._device is None else functools.partial(gpu.after_queued, self._device)
+        shared = tables, self.numbers, settings, mark, described.written_late
+        self.sender = Sender(self._attach("prefill"), *shared) if settings.sends else None
         copy = functools.partial(copies.copy, described.layout)
-        self.receiver = Receiver(self._attach("decode"), tables, self.numbers, settings, is_first, copy) if settings.receives else None
+        self.receiver = Receiver(self._attach("decode"), *shared, is_first=is_first, copy=copy) if settings.receives else None
         stopping.listen()
         if unannounced is not None:
             sleep.follow(unannounced, self.release, self.restore)
         self._acts: dict[type, Callable[[Any], None]] = {}
         if sender := self.sender:
-            self._acts |= {Open: sender.open, Send: sender.send, Abort: sender.abort, Refuse: sender.refuse}
+            self._acts |= {
+                Open: sender.open,
+                Fill: sender.fill,
+                Withdraw: sender.withdraw,
+                Send: sender.send,
+                Abort: sender.abort,
+                Refuse: sender.refuse,
+            }
         if receiver := self.receiver:
             self._acts |= {
                 Expect: receiver.expect,
@@ -114,6 +122,8 @@ class Worker:
         """Exports the cache's new memory after `release`."""
         for engine in self._engines():
             engine.wake()
+        if self.receiver:
+            self.receiver.follow_gpu()
 
     def close(self, crashed: bool = False) -> None:
         """Ends the attachments. vLLM shuts its workers down in order after a crash too, and then they say no goodbye."""

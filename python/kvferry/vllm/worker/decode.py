@@ -6,9 +6,11 @@ import logging
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Any
 
 from ... import limits
 from ...client import Engine
+from ...device import COMPUTED
 from ...pair import Pair, is_gone
 from ...plugin.drought import Drought
 from ...room import Cause, Prefill, Room, State
@@ -32,15 +34,41 @@ class Receiver:
     """The rooms of decode."""
 
     def __init__(
-        self, engine: Engine, tables: Tables, numbers: Numbers, setup: Setup, is_first: bool, copy: Callable[[Clone], None] | None = None
+        self,
+        engine: Engine,
+        tables: Tables,
+        numbers: Numbers,
+        setup: Setup,
+        mark: Callable[[], Any] | None = None,
+        written_late: bool = False,
+        *,
+        is_first: bool,
+        copy: Callable[[Clone], None] | None = None,
     ) -> None:
-        """is_first: this worker speaks for the server. copy: queues a copy within the cache, before the model's next work."""
+        """The first arguments are as for `Sender`.
+
+        is_first: this worker speaks for the server.
+        copy: queues a copy within the cache, before the model's next work.
+        """
         self.engine, self._copy = engine, copy
+        self._mark, self._written_late = mark, written_late
+        self._after: Any = COMPUTED  # the GPU work that loads wait for
+        self._follows = True  # the next load needs a newer event
         self._copied: dict[str, bool] = {}  # by request, whether that has succeeded
         self._tables, self._numbers, self._setup, self._is_first = tables, numbers, setup, is_first
         self._drought = Drought()
         self._loads: dict[str, _Load] = {}  # by request
         self._checksums: dict[str, bytes] = {}  # vLLM's own, by request
+
+    def follow_gpu(self) -> None:
+        """Makes later loads wait for the GPU work that is queued by now. They need not wait for the model's steps."""
+        self._follows = True
+
+    def _last_use(self) -> Any:
+        """Returns an event after all GPU work that may use the blocks of a new load."""
+        if self._mark is not None and (self._follows or self._written_late):  # a draft model may still write into a freed block
+            self._after, self._follows = self._mark(), False
+        return self._after
 
     def expect(self, call: Expect) -> None:
         """Makes prefill keep a cache whose request waits in the queue."""
@@ -70,6 +98,8 @@ class Receiver:
                     portable_hash=prompt.portable_hash,
                     concurrent=not call.prefill.opened,
                     wait=min(limit, self._setup.unknown_limit or limits.VLLM_UNKNOWN_SECONDS),
+                    recomputes=call.recomputes,
+                    after=self._last_use(),
                 )
         except ValueError as error:
             reason = str(error)
@@ -86,6 +116,7 @@ class Receiver:
         """Gives a request the cache that another one has loaded."""
         self._copied[call.request] = False  # also after an exception, or vLLM would wait for ever
         if call.source is not None and self._copy is not None:
+            self.follow_gpu()  # vLLM does not know of the copy, and may free its blocks before it has run
             self._copy(call)
             self._copied[call.request] = True
 

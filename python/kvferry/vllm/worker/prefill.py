@@ -1,9 +1,12 @@
-"""Prefill on one worker: names the blocks of finished requests, and reports when they are free."""
+"""Prefill on one worker: names the blocks of requests to the node, and reports when they are free."""
 
 from __future__ import annotations
 
+import math
+import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 from ... import limits
@@ -12,28 +15,68 @@ from ...device import COMPUTED
 from ...room import Prefill, Room, State
 from .. import checksums
 from ..cache.tables import Tables
-from ..calls import Abort, News, Open, Refuse, Send
+from ..calls import Abort, Blocks, Fill, News, Open, Refuse, Send, Withdraw
 from ..setup import Setup
 from ..stats import Numbers
 
 
-class Sender:
-    """The rooms of prefill."""
+@dataclass
+class _Early:
+    """The blocks of a room that have gone ahead of its Send."""
 
-    def __init__(self, engine: Engine, tables: Tables, numbers: Numbers, setup: Setup, mark: Callable[[], Any] | None = None) -> None:
-        """mark: returns an event after the GPU's queued work. It is needed if `Described.written_late`."""
+    room: Room
+    fills: list[Fill] = field(default_factory=list)  # that may yet be named, oldest first
+    named: int = 0  # tokens
+    is_whole: bool = False  # the last chunk is named
+
+
+def due(fills: Sequence[Fill], room: Room, step: int, written_late: bool) -> Fill | None:
+    """Returns the fill whose blocks may be named before the room's Send has come, if any. step: the latest that has begun."""
+    if room.state is not State.GRANTED:
+        return None
+    for fill in reversed(fills):
+        is_queued = fill.step < step  # an event follows all of its work
+        if fill.is_secret and (is_queued or not written_late):
+            return fill
+        # The request may yet be preempted. That ends the room, so decode must be able to do without it.
+        if is_queued and room.recomputes and not written_late:
+            return fill
+    return None
+
+
+class Sender:
+    """The rooms of prefill. The model's thread makes all calls, but the client's thread names blocks when a grant comes."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        tables: Tables,
+        numbers: Numbers,
+        setup: Setup,
+        mark: Callable[[], Any] | None = None,
+        written_late: bool = False,
+    ) -> None:
+        """mark: returns an event after the GPU's queued work, if there is a GPU. written_late: see `Described`."""
         self.engine = engine
-        self._mark = mark
-        self._marks: deque[tuple[int, Any]] = deque(maxlen=limits.VLLM_MARKED_STEPS)  # each with the step that it precedes
+        self._mark, self._written_late = mark, written_late
         self._tables, self._numbers, self._setup = tables, numbers, setup
+        self._stripe = math.lcm(*(group.stripe for group in setup.groups))
         self._rooms: dict[int, Room] = {}  # by ticket, until their end is reported
         self._granted: set[int] = set()  # tickets that are reported as granted
-        self._held: dict[str, Room | None] = {}  # by request; None: its room has already failed
+        self._held: dict[str, Room | None] = {}  # by request; None: its room has already ended
+        self._lock = threading.Lock()  # guards the rest
+        self._step = 0
+        self._marks: deque[tuple[int, Any]] = deque(maxlen=limits.VLLM_MARKED_STEPS)  # each with the step that it precedes
+        self._early: dict[int, _Early] = {}  # by ticket
+        engine._link.changed = self._name_due
 
     def begin(self, step: int) -> None:
-        """Records that the GPU has been given all work of the steps before this one."""
-        if self._mark is not None and self._rooms:
-            self._marks.append((step, self._mark()))
+        """Records that the GPU has been given all work of the steps before this one. Call it after the step's calls."""
+        with self._lock:
+            self._step = step
+            if self._mark is not None and (self._early or (self._written_late and self._rooms)):
+                self._marks.append((step, self._mark()))
+        self._name_due()
 
     def open(self, call: Open) -> None:
         """Opens a room."""
@@ -52,16 +95,58 @@ class Sender:
         """Fails a room that will never be opened."""
         self.engine.decline(call.room, Prefill(), call.reason)
 
+    def fill(self, call: Fill) -> None:
+        """Keeps the blocks that a step fills."""
+        if room := self._rooms.get(call.ticket):
+            with self._lock:
+                early = self._early.setdefault(call.ticket, _Early(room))
+                early.fills = [*early.fills[-1:], call]
+
+    def withdraw(self, call: Withdraw) -> None:
+        """Forgets a room's blocks. If some are named, the room must not complete."""
+        with self._lock:
+            early = self._early.pop(call.ticket, None)
+        if early and early.named:
+            self.engine.abort(early.room, call.reason)
+
     def send(self, call: Send) -> None:
-        """Names a request's blocks. The scheduler has its token, so the model has computed them, whatever the GPU works on by now."""
-        room = self._held[call.request] = self._rooms.get(call.ticket)
-        if room is not None:
-            after = COMPUTED if self._mark is None else next((event for step, event in self._marks if step > call.step), None)
-            value = checksums.pack(call.checksums) if self._setup.checksums else b""
-            try:
-                self.engine.chunk(room, call.length, self._tables.of(0, call.length, call.blocks), last=True, value=value, after=after)
-            except ValueError as error:
-                self.engine.abort(room, str(error))
+        """Names a finished request's blocks, unless a grant has done so."""
+        with self._lock:
+            early = self._early.pop(call.ticket, None)
+            room = self._held[call.request] = early.room if early else self._rooms.get(call.ticket)
+            if room is not None and not (early and early.is_whole):
+                self._name_all(room, call.length, call.blocks, call.step, checksums.pack(call.checksums) if self._setup.checksums else b"")
+
+    def _name_due(self) -> None:
+        with self._lock:
+            for early in self._early.values():
+                fill = due(early.fills, early.room, self._step, self._written_late)
+                if fill is None:
+                    continue
+                del early.fills[: early.fills.index(fill) + 1]
+                if fill.is_secret:
+                    early.named, early.is_whole = fill.end, True
+                    self._name_all(early.room, fill.end, fill.blocks, fill.step)
+                elif (end := fill.end - fill.end % self._stripe) > early.named:  # the next step writes into a block that is not full
+                    first, early.named = early.named, end
+                    self._name(early.room, first, end, fill.blocks, after=self._end_of(fill.step))
+
+    def _name_all(self, room: Room, length: int, blocks: Blocks, step: int, value: bytes = b"") -> None:
+        """Names the last chunk. The scheduler has the request's token, so the model has computed it, whatever the GPU works on by now.
+
+        The blocks of earlier chunks are named again. The node fails the room if they differ.
+        """
+        self._name(room, 0, length, blocks, last=True, value=value, after=self._end_of(step) if self._written_late else COMPUTED)
+
+    def _name(self, room: Room, first: int, end: int, blocks: Blocks, **more: Any) -> None:
+        try:
+            self.engine.chunk(room, end, self._tables.of(first, end, blocks), **more)
+        except ValueError as error:
+            self.engine.abort(room, str(error))
+
+    def _end_of(self, step: int) -> Any:
+        """Returns an event after a step's work, or None for all work that is queued."""
+        return next((event for later, event in self._marks if later > step), None)
 
     def abort(self, call: Abort) -> None:
         """Aborts a room, unless it has ended."""
@@ -83,6 +168,9 @@ class Sender:
                 self._numbers.count(self._rooms.pop(ticket))
                 self._granted.discard(ticket)
                 news.failed += [ticket] * (room.state is State.FAILED)
+                with self._lock:
+                    if (early := self._early.get(ticket)) and not early.is_whole:  # otherwise a Send follows, and waits until it is quiet
+                        del self._early[ticket]
             elif room.state is State.GRANTED and ticket not in self._granted:
                 self._granted.add(ticket)
                 news.granted.append(ticket)

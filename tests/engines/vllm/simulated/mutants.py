@@ -1,4 +1,4 @@
-"""Tests that each wait in the connector is needed: without it, a test fails."""
+"""Tests that each wait and each rule of the connector is needed: without it, a test fails."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from ...lab import ROOT
 from ..waits import MUTANTS
 from .lab import Lab
 
-TESTS = str(ROOT / "python" / "tests" / "test_vllm_rooms.py")
+TESTS = [str(ROOT / "python" / "tests" / f"test_vllm_{name}.py") for name in ("rooms", "fills", "early")]
 
 
 def threads(lab: Lab) -> str:
-    """The package's tests pass, but not if a wait for another thread is removed."""
+    """The package's tests pass, but not if a wait or a rule is removed."""
 
     def run(path: object, tests: str) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-m", "pytest", "-qx", "-p", "no:cacheprovider", "-k", tests, TESTS]
+        command = [sys.executable, "-m", "pytest", "-qx", "-p", "no:cacheprovider", "-k", tests, *TESTS]
         return subprocess.run(command, env=lab.host_environment() | {"PYTHONPATH": str(path)}, check=False, capture_output=True, text=True)
 
     done = run(lab.site, " or ".join(mutant.caught_by for mutant in MUTANTS))
@@ -28,4 +28,4 @@ def threads(lab: Lab) -> str:
             done = run(path, mutant.caught_by)
         caught = "1 failed" in done.stdout and re.search(f"^E .*{mutant.symptom}", done.stdout, re.MULTILINE)
         assert caught, f"{mutant.name}: want a failure of {mutant.caught_by}, got {done.stdout}"
-    return f"each of {len(MUTANTS)} removed waits fails a test"
+    return f"each of {len(MUTANTS)} removed waits and rules fails a test"

@@ -1,0 +1,170 @@
+"""What the steps of vLLM's scheduler tell the workers about the blocks that they fill, without vLLM."""
+
+from __future__ import annotations
+
+import dataclasses
+from types import SimpleNamespace
+
+import pytest
+
+from kvferry.plugin.weights import Weights
+from kvferry.vllm.cache.groups import Group
+from kvferry.vllm.calls import Abort, Fill, News, Open, Refuse, Send, Withdraw
+from kvferry.vllm.params import room_of
+from kvferry.vllm.scheduler.decode import touches_blocks
+from kvferry.vllm.scheduler.prefill import Plan
+from test_vllm_prefill import STATE, WINDOWS, is_empty, kinds
+from test_vllm_scheduler import FROM, SETUP, SIZE, TO_PREFILL, Server
+
+LENGTH, KNOWN = 11, TO_PREFILL | {"transfer_id": "t"}
+
+
+class Prefill(Server):
+    """A server that computes prompts in steps."""
+
+    def __init__(self, **more):
+        super().__init__(**{"receives": False, "tells_steps": True} | more)
+
+    def admit(self, name="a", params=TO_PREFILL, max_tokens=1):
+        made = self.new(name, LENGTH, params, max_tokens=max_tokens)
+        self.schedule(made)
+        return made
+
+    def compute(self, first=0, end=LENGTH, name="a", preempted=()):
+        """Returns the calls of a step that computes these tokens."""
+        plan = Plan(
+            {name: end - first}, preempted, lambda name, end: [self.blocks[name][: -(-end // SIZE)]] * len(self.scheduler._setup.groups)
+        )
+        return self.scheduler.step({name: first} if end > first else {}, plan if self.scheduler._setup.sends_early else None)[0]
+
+
+def test_the_last_step_of_a_prompt_tells_its_blocks():
+    server = Prefill()
+    made = server.admit()
+    (opened,) = server.compute(0, 6)
+    assert server.compute(6) == [Fill(opened.ticket, LENGTH, [server.blocks["a"]], step=2, is_secret=True)]
+    assert room_of(server.finish(made)["remote_request_id"]) == opened.room
+    assert kinds(server.step()) == [Send]
+    server.scheduler.hear(None, ["a"])
+    assert is_empty(server)
+
+
+def test_each_step_tells_its_blocks_if_the_router_knows_the_room():
+    server = Prefill()
+    server.admit(params=KNOWN)
+    fills = [call for first, end in ((0, 6), (6, LENGTH)) for call in server.compute(first, end) if isinstance(call, Fill)]
+    assert [(fill.end, fill.blocks, fill.step) for fill in fills] == [(6, [[1, 2]], 1), (LENGTH, [[1, 2, 3]], 2)]
+    assert not any(fill.is_secret for fill in fills), "only a secret room's grant proves the finish"
+
+
+def test_nobody_can_know_a_room_before_its_answer():
+    """Neither a client that chooses the request's name, nor one that replays the answer to an earlier request of that name."""
+    server, known = Prefill(), {room_of("a")}
+    for _ in range(3):
+        made = server.admit()
+        (opened,) = (call for call in server.compute() if isinstance(call, Open))
+        assert opened.room not in known, "a client could know the room"
+        transfer = server.finish(made)["remote_request_id"]
+        assert len(bytes.fromhex(transfer)) >= 16
+        known.add(room_of(transfer))
+        server.scheduler.hear(None, ["a"])
+
+
+@pytest.mark.parametrize("fault", ["weights", "failed", "short", "moved"])
+def test_an_answer_names_a_room_only_if_vllm_keeps_its_blocks(fault):
+    server = Prefill()
+    made = server.admit()
+    opened, _ = server.compute()
+    if fault == "weights":
+        server.scheduler.use(Weights("files b"))
+    elif fault == "failed":
+        server.scheduler.hear(News([], [opened.ticket]), [])
+    elif fault == "moved":
+        server.schedule(made)
+    named = room_of(server.finish(made, more=-(fault == "short"))["remote_request_id"])
+    assert not made.kept and named != opened.room, "a grant would name blocks that vLLM has freed or changed"
+    aborted, refused = server.step()
+    assert aborted == Abort(opened.ticket, refused.reason) and refused == Refuse(named, aborted.reason) and is_empty(server)
+
+
+def test_blocks_outside_a_window_may_go_before_the_finish():
+    server = Prefill(groups=[Group(SIZE), Group(SIZE, 2)])
+    made = server.admit()
+    opened, fill = server.compute()
+    made.num_computed_tokens = fill.end
+    kept, params = server.scheduler.finish(made, [fill.blocks[0], [0, 0, fill.blocks[1][2]]])
+    assert kept and room_of(params["remote_request_id"]) == opened.room
+
+
+@pytest.mark.parametrize("loss", ["preempted", "fallen", "retried"])
+def test_blocks_are_withdrawn_with_the_next_step(loss):
+    server = Prefill()
+    made = server.admit(params=KNOWN)
+    server.compute(0, 8)
+    if loss == "retried":
+        server.admit("b", KNOWN)
+        server.finish(made)
+    calls = server.compute(4, 8) if loss == "fallen" else server.compute(0, 0, preempted=["a"] * (loss == "preempted"))
+    assert kinds(calls)[:1] == [Withdraw], "the blocks still stand for the room"
+
+
+def test_a_preempted_prompt_tells_its_new_blocks():
+    server = Prefill()
+    made = server.admit()
+    opened, _ = server.compute()
+    server.schedule(made)
+    withdrawn, fill = server.compute(preempted=["a"])
+    assert isinstance(withdrawn, Withdraw) and fill.blocks == [[4, 5, 6]]
+    assert room_of(server.finish(made)["remote_request_id"]) == opened.room and made.kept
+
+
+@pytest.mark.parametrize(
+    ("settings", "fields", "rooms"),
+    [
+        pytest.param({}, {"name": "0_a"}, (TO_PREFILL, KNOWN), id="sample"),
+        pytest.param({}, {"max_tokens": 2}, (TO_PREFILL, KNOWN), id="tokens"),
+        pytest.param({"receives": True}, {}, (TO_PREFILL, KNOWN), id="both"),
+        pytest.param({"is_nested": True}, {}, (TO_PREFILL, KNOWN), id="nested"),
+        pytest.param({"checksums": True}, {}, (TO_PREFILL, KNOWN), id="checksums"),
+        pytest.param({"tells_steps": False}, {}, (TO_PREFILL, KNOWN), id="names"),
+        pytest.param({"groups": WINDOWS}, {}, (KNOWN,), id="windows"),
+        pytest.param({"groups": STATE}, {}, (KNOWN,), id="state"),
+        pytest.param({"lookahead": 1}, {}, (KNOWN,), id="draft"),
+        pytest.param({"sleeps": True}, {}, (KNOWN,), id="sleep"),
+    ],
+)
+def test_blocks_that_may_not_go_ahead_wait_for_their_send(settings, fields, rooms):
+    for params in (TO_PREFILL, KNOWN):
+        server = Prefill(**settings)
+        made = server.admit(params=params, **fields)
+        has_gone = Fill in kinds(server.compute(name=made.request_id))
+        assert has_gone == (params not in rooms), f"the blocks have gone ahead: {has_gone}"
+
+
+@pytest.mark.parametrize("names", [("a", "0_a"), ("0_a", "a")])
+def test_no_sample_joins_the_room_of_a_single_request(names):
+    server = Prefill()
+    for name in names:
+        server.admit(name)
+    assert kinds(server.compute()).count(Open) == 2, "a sample shares the room"
+
+
+@pytest.mark.parametrize(
+    ("recomputes", "more", "says"),
+    [(True, {}, True), (False, {}, False), pytest.param(True, {"remote_media": f"4:{'0' * 64}"}, False, id="media")],
+)
+def test_decode_says_whether_it_can_recompute_a_request(recomputes, more, says):
+    server = Server(recomputes=recomputes)
+    server.schedule(server.new("a", LENGTH, FROM | more))
+    (load,) = server.step()
+    assert not server.owner.failed and load.recomputes == says, "decode cannot recompute it" if load.recomputes else "it can"
+
+
+@pytest.mark.parametrize("field", ["", "new_block_ids_to_zero", "kv_cache_block_copies", "is_nested", "sleeps", "frees_after_steps"])
+def test_a_step_touches_the_blocks_of_loads_only_for_a_reason(field):
+    setup, output = dataclasses.replace(SETUP, frees_after_steps=True), {"new_block_ids_to_zero": None, "kv_cache_block_copies": None}
+    if field in output:
+        output[field] = [3]
+    elif field:
+        setup = dataclasses.replace(setup, **{field: not getattr(setup, field)})
+    assert touches_blocks(setup, SimpleNamespace(**output)) == bool(field), "a load must wait" if field else "it need not"
