@@ -17,6 +17,7 @@ from test_vllm_prefill import STATE, WINDOWS, is_empty, kinds
 from test_vllm_scheduler import FROM, SETUP, SIZE, TO_PREFILL, Server
 
 LENGTH, KNOWN = 11, TO_PREFILL | {"transfer_id": "t"}
+IMAGE = SimpleNamespace(modality="image", identifier="a", mm_position=SimpleNamespace(offset=0, length=4))
 
 
 class Prefill(Server):
@@ -150,21 +151,30 @@ def test_no_sample_joins_the_room_of_a_single_request(names):
 
 
 @pytest.mark.parametrize(
-    ("recomputes", "more", "says"),
-    [(True, {}, True), (False, {}, False), pytest.param(True, {"remote_media": f"4:{'0' * 64}"}, False, id="media")],
+    ("recomputes", "more", "media", "says"),
+    [
+        (True, {}, [], True),
+        (False, {}, [], False),
+        pytest.param(True, {"remote_media": f"4:{'0' * 64}"}, [], False, id="placeholders"),
+        pytest.param(True, {}, [IMAGE], False, id="metadata"),
+    ],
 )
-def test_decode_says_whether_it_can_recompute_a_request(recomputes, more, says):
+def test_decode_says_whether_it_can_recompute_a_request(recomputes, more, media, says):
     server = Server(recomputes=recomputes)
-    server.schedule(server.new("a", LENGTH, FROM | more))
+    server.schedule(server.new("a", LENGTH, FROM | more, mm_features=media))
     (load,) = server.step()
     assert not server.owner.failed and load.recomputes == says, "decode cannot recompute it" if load.recomputes else "it can"
 
 
-@pytest.mark.parametrize("field", ["", "new_block_ids_to_zero", "kv_cache_block_copies", "is_nested", "sleeps", "frees_after_steps"])
+@pytest.mark.parametrize(
+    "field", ["", "new_block_ids_to_zero", "kv_cache_block_copies", "is_nested", "sleeps", "frees_after_steps", "state"]
+)
 def test_a_step_touches_the_blocks_of_loads_only_for_a_reason(field):
     setup, output = dataclasses.replace(SETUP, frees_after_steps=True), {"new_block_ids_to_zero": None, "kv_cache_block_copies": None}
     if field in output:
         output[field] = [3]
+    elif field == "state":
+        setup = dataclasses.replace(setup, groups=[Group(SIZE, None)])
     elif field:
         setup = dataclasses.replace(setup, **{field: not getattr(setup, field)})
     assert touches_blocks(setup, SimpleNamespace(**output)) == bool(field), "a load must wait" if field else "it need not"

@@ -158,7 +158,12 @@ class Scheduler:
         self._lacks_blocks = False
         self._shortage.end()
         self._sends.allocate(name)
-        self._receives.allocate(name, loaded, blocks, self._setup.recomputes and name not in self._without_media)
+        self._receives.allocate(name, loaded, blocks, self._can_recompute(name))
+
+    def _can_recompute(self, name: str) -> bool:
+        """Reports whether a request surely survives a failed load. Of its media, decode may have nothing, or only the metadata."""
+        request = self._requests.get(name)
+        return self._setup.recomputes and request is not None and not request.media.digest and name not in self._without_media
 
     def is_loading(self, name: str) -> bool:
         """Reports whether a request has got blocks for a load, and has not moved on."""
