@@ -12,7 +12,7 @@ from ...device import checks as device
 from ...device import direct, peer
 from .. import GPU_OF_DYNAMO, corrupt, reliances, strays, updates
 from ..checks import Check
-from . import answers, checksums, faults, features, formats, mutants, selftest
+from . import answers, checksums, early, faults, features, formats, mutants, selftest
 from .lab import Lab
 
 __all__ = ["CHECKS", "DIRECT", "PEER", "Lab"]
@@ -82,6 +82,8 @@ CHECKS = (
     Check("stopped", faults.stopped),
     Check("bad-card", faults.behind_a_bad_card),
     Check("tp-2-to-1", answers.two_to_one),
+    Check("disturbed", early.disturbed),
+    Check("steps", early.steps),
     Check("microbatches", answers.microbatches),
     Check("seeded", answers.seeded),
     Check("offloading", answers.offloading),
@@ -99,8 +101,8 @@ CHECKS = (
 )
 # The tests that --direct runs.
 DIRECT = (
-    "both-roles", "llama", "aborts", "reset", "killed", "weights", "tp-2-to-1", "microbatches", "seeded", "offloading", "windows", "state",
-    "latents", "unlike-blocks", "fp8", "draft", "bad-card",
+    "both-roles", "llama", "aborts", "reset", "killed", "weights", "tp-2-to-1", "disturbed", "microbatches", "seeded", "offloading",
+    "windows", "state", "latents", "unlike-blocks", "fp8", "draft", "bad-card",
 )  # fmt: skip
 # The tests that --peer runs.
 _RUNS = {check.name: check.run for check in CHECKS} | {"sleep": _sleep, "restarted": faults.restarted, "strided": answers.strided}
