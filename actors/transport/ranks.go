@@ -29,7 +29,7 @@ func (r *ranks) add(local, remote messages.Engine) bool {
 // use tells the provider if the room of two engines adds a rank to the session. The provider ends the
 // counting once it needs no more, which bounds the lists.
 func (s *session) use(local, remote messages.Engine) {
-	if s.widener == nil {
+	if s.widener == nil || local.Instance == "" { // the writes of a preflight belong to no engine
 		return
 	}
 	grown := s.ranks.add(local, remote)

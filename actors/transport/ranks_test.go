@@ -18,7 +18,7 @@ func (s *scripted) Widen(_ rdma.SessionID, ranks int) bool {
 }
 
 func TestTheProviderLearnsTheRanksOfTheSideThatHasMore(t *testing.T) {
-	g := newGrants(t) // its grant names one engine on each side
+	g := newGrants(t) // its grant names no engine
 	rank := func(instance string, tp int) messages.Engine {
 		return messages.Engine{Instance: instance, Rank: kv.Rank{TP: tp}}
 	}
@@ -40,6 +40,7 @@ func TestTheProviderLearnsTheRanksOfTheSideThatHasMore(t *testing.T) {
 		}
 	}
 	grant(g.writer, rank("here", 0), rank("there", 0))
+	grant(g.writer, rank("other", 0), rank("there", 9))
 	grant(messages.Node{Name: "c", Incarnation: 3}, rank("here", 7), rank("elsewhere", 0))
 	g.connect(g.tcp, 1)
 	g.tcp.events <- rdma.Connected{Session: rdma.SessionID{Peer: g.writer.String(), Generation: rdma.Generation{Number: 1}}}
@@ -47,6 +48,8 @@ func TestTheProviderLearnsTheRanksOfTheSideThatHasMore(t *testing.T) {
 	expectCalls("grants that are older than the session", 1, 2)
 	post(rank("here", 0), rank("there", 0))
 	expectCalls("a write between the same engines", 1, 2)
+	post(messages.Engine{}, messages.Engine{})
+	expectCalls("a write of no engine", 1, 2)
 	post(rank("here", 0), rank("there", 1))
 	expectCalls("a write to a new rank", 1, 2, 3)
 	grant(g.writer, rank("here", 1), rank("there", 1))

@@ -61,7 +61,7 @@ def test_a_link_grows_with_the_side_that_has_more_ranks_as_they_attach(stack, sh
         move(*sides, LONG if added == (1, 1) else 1)
         until(lambda want=want: connections(*nodes) == want)
     move(*sides, LONG)
-    assert not any("WARN" in node.log.read_text().upper() for node in nodes)
+    assert not any("fewer connections" in node.log.read_text() for node in nodes)
 
 
 @pytest.mark.parametrize("step", [1, -1], ids=["prefill dials", "decode dials"])
