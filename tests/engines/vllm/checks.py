@@ -13,7 +13,7 @@ from .. import selftest
 from ..fault import build_without_copying
 from ..lab import ROOT, request_ids
 from ..models import WIDE_HEADS
-from . import NEWEST, burst, deployments, faults, media, mixed, multi, platforms, reliances, rolling, strays, traffic, updates
+from . import NEWEST, burst, deployments, faults, media, mixed, multi, platforms, reliances, rolling, strays, traffic, ttft, updates
 from .compare import compare
 from .getting_started import one_host, walk
 from .lab import Lab
@@ -47,6 +47,13 @@ def scheduler(lab: Lab) -> str:
 def newest(lab: Lab) -> str:
     """Runs the scheduler test against the Python files of the newest vLLM."""
     return lab.program("engines.vllm.scheduling", str(lab.model(WIDE_HEADS)), path=environment.overlay(NEWEST))
+
+
+def disturbed(lab: Lab) -> str:
+    """Disturbs a prompt at each of its steps in vLLM's scheduler, and in that of the newest vLLM."""
+    return "; ".join(
+        lab.program("engines.vllm.disturbed", str(lab.model(WIDE_HEADS)), path=path) for path in ((), environment.overlay(NEWEST))
+    )
 
 
 def nans(lab: Lab) -> str:
@@ -87,6 +94,7 @@ CHECKS = (
     Check("tensors", tensors, quick=True),
     Check("scheduler", scheduler, quick=True),
     Check("newest", newest, quick=True),
+    Check("disturbed", disturbed),
     Check("nans", nans),
     Check("offline", offline),
     Check("getting-started", walk),
@@ -132,5 +140,6 @@ CHECKS = (
     Check("state", deployments.with_state),
     Check("mixed", mixed.run),
     Check("compare", compare),
+    Check("ttft", ttft.compare),
     Check("selftest-engine", lambda lab: selftest.on_cpu(lab, "vllm")),
 )

@@ -27,10 +27,18 @@ def _sleeping_agent(name: str, config: Any) -> Any:
 _api.nixlBind.nixlAgent = _sleeping_agent
 
 
-class NixlConnector(connector.NixlConnector):  # type: ignore[misc]
+class _Unpinned:
     """Preserves the CPU affinity of the thread that creates the connector."""
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         cores = os.sched_getaffinity(0)
         super().__init__(*arguments, **named)
         os.sched_setaffinity(0, cores)
+
+
+class NixlConnector(_Unpinned, connector.NixlConnector):  # type: ignore[misc]
+    """Decode reads the cache."""
+
+
+class NixlPushConnector(_Unpinned, connector.NixlPushConnector):  # type: ignore[misc]
+    """Prefill writes the cache."""
