@@ -102,6 +102,10 @@ type Config struct {
 	// them. A pair that would use a slower provider or the ring, or would be unchecked, is not ready.
 	Require []string
 
+	// AllCards registers the cache of an engine with a ring with all RDMA cards, and not only with the nearest. It then stays
+	// direct when those do not reach the peer. Requiring direct implies it, and so does Paths without ring.
+	AllCards bool
+
 	// Verify selects the rooms whose bytes are compared by checksums, from prefill's pages to decode's: auto, all or off.
 	// The default is auto: those in which a GPU or an RDMA card takes part, or all if Require lists verified. Off on
 	// either side of a pair wins, and then all.
@@ -276,6 +280,7 @@ func (c Config) resolve() (Config, error) {
 	if c.paths, err = paths.Parse(c.Paths, c.Require, c.Verify, Providers()); err != nil {
 		return c, err
 	}
+	c.paths.AllCards = c.AllCards
 	if err := c.Checksum.Check(); err != nil {
 		return c, err
 	}

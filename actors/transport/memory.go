@@ -125,6 +125,11 @@ func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, ring 
 	if len(export) == 0 {
 		return "the engine has not exported its cache" + strings.TrimSuffix(": "+ring.Unexported, ": ")
 	}
+	for _, m := range export {
+		near := m.Near()
+		near.Only = a.env.Paths.NearOnly()
+		m.SetNear(near)
+	}
 	register := func(p *provider) ([]*messages.Region, error) { return a.register(export, p) }
 	if gpu := a.gpuOf(export[0]); gpu.movable {
 		if !a.env.Paths.NamesDirect {

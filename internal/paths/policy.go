@@ -13,6 +13,7 @@ type Policy struct {
 	NoDirect, NoRing bool // for pairs in which an engine has a ring
 	Peer, Fabric     bool // off by default: no real GPU has run them, and a fault of the link ends decode
 	NamesDirect      bool // a setting names the direct path, which an AMD GPU takes only then
+	AllCards         bool // the setting rdma-all-cards
 
 	RequireDirect bool     // a pair that would use the ring is not ready
 	Providers     []string // if not empty, a pair whose link has another provider is not ready
@@ -20,6 +21,10 @@ type Policy struct {
 	Verify          messages.Verify // zero means auto
 	RequireVerified bool            // an unchecked pair is not ready; auto then means all
 }
+
+// NearOnly reports whether the cache of an engine with a ring is registered with its nearest cards only. The ring then
+// stands in for the others, so it must be acceptable.
+func (p *Policy) NearOnly() bool { return !p.AllCards && !p.NoRing && !p.RequireDirect }
 
 // verified is the word of the setting require for Policy.RequireVerified.
 const verified = "verified"

@@ -32,16 +32,21 @@ type Memory struct {
 // Near describes where memory is, so that a provider can choose the nearest devices. The zero
 // value states no preference.
 type Near struct {
-	Devices []string // device names, such as mlx5_0; they override PCI and NUMA
+	Devices []string // such as mlx5_0, mlx5_0:1 or a PCI address; they override PCI and NUMA
 	PCI     string   // address of the device that holds the memory, such as 0000:17:00.0
 	NUMA    *int     // NUMA node
+
+	// Only keeps device memory from all but the nearest devices, which saves time and space in the others' tables.
+	// A write that those cannot carry is refused with ErrDeviceMemory, so the caller needs another way for it.
+	Only bool
 }
 
 // SetNear records where the memory is. Call it before Register.
 func (m *Memory) SetNear(n Near) { m.near = n }
 
 // SetPinned marks memory that another process has registered with a GPU. Providers then leave its pages where
-// they are: on AMD, each page that moves suspends that process's work on the GPU. Call it before Register.
+// they are: on AMD, each page that moves suspends that process's work on the GPU. Devices that are not the nearest
+// may refuse such memory. Call it before Register.
 func (m *Memory) SetPinned() { m.pinned = true }
 
 // Pinned reports whether SetPinned was called.

@@ -101,6 +101,8 @@ func (s *Settings) keys() []key {
 			help: "Connections of each tcp link. Use the same value on all nodes."},
 		{name: "rdma-device", field: &s.devices, unit: "list of DEVICE[:PORT[/GID]]", zero: "automatic choice", subject: "devices",
 			help: "RDMA ports to use."},
+		{name: "rdma-all-cards", field: &c.AllCards, unit: boolean,
+			help: "Register an NVIDIA GPU's cache with all cards, so that it stays direct when its nearest do not reach the peer. That takes more time and memory. It is implied by require=direct, and by paths without ring."},
 		{name: "rdma-traffic-class", field: &s.trafficClass, unit: "0 to 255", zero: "the port's configured class, or else 106 on RoCE v2", subject: "traffic class",
 			help: "Traffic class of RoCE packets: the DSCP times 4. A value of 0 is class 0."},
 		{name: "rdma-service-level", field: &c.Verbs.ServiceLevel, unit: "0 to 15", zero: "level 0", subject: "service level",

@@ -16,6 +16,7 @@ type card struct {
 	index    int
 	device   string
 	port     int
+	pci      string // "" if unknown
 	nic      nic
 	limits   Limits
 	ethernet bool
@@ -44,7 +45,7 @@ func (p *Provider) openCards() error {
 	}
 	for i, x := range ports {
 		c := &card{
-			provider: p, index: i, device: x.choice.Device.Name, port: x.choice.Port.Number, nic: x.nic, limits: x.nic.limits(),
+			provider: p, index: i, device: x.choice.Device.Name, port: x.choice.Port.Number, pci: x.choice.Device.PCI, nic: x.nic, limits: x.nic.limits(),
 			ethernet: x.choice.Port.Link == Ethernet, usable: x.usable, down: x.down, gone: make(chan struct{}),
 		}
 		c.mtu, p.cards = c.limits.MTU, append(p.cards, c)

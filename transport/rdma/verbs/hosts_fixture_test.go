@@ -20,6 +20,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
+	"kvferry/pairing"
 	"kvferry/tests/support/harness"
 	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
@@ -46,6 +47,14 @@ type setup struct {
 	verbs.Wiring
 	Prefill, Decode server
 	DecodeDials     bool
+	Settings        settings // of both nodes
+}
+
+// settings holds fields of node.Config.
+type settings struct {
+	AllCards       bool
+	Paths, Require []string
+	Verify         string
 }
 
 // hosts is a setup that runs: two whole nodes that have only the verbs provider.
@@ -55,6 +64,7 @@ type hosts struct {
 	site            *verbs.Site
 	prefill, decode *side
 	rooms           uint64
+	settings        settings
 }
 
 type side struct {
@@ -77,7 +87,7 @@ func onHosts(t *testing.T, s setup, test func(*hosts)) {
 		out, began := zapcore.Lock(zapcore.AddSync(&log)), time.Now()
 		encoder := zap.NewDevelopmentEncoderConfig()
 		encoder.EncodeTime = func(at time.Time, to zapcore.PrimitiveArrayEncoder) { to.AppendString(at.Sub(began).String()) }
-		h := &hosts{t: t, cluster: harness.NewCluster(t), site: verbs.NewSite(t, s.Wiring)}
+		h := &hosts{t: t, cluster: harness.NewCluster(t), site: verbs.NewSite(t, s.Wiring), settings: s.Settings}
 		h.cluster.Log = zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(encoder), out, zap.InfoLevel))
 		defer func() {
 			h.cluster.Close()
@@ -107,7 +117,10 @@ func (h *hosts) start(name string, number int, instance string, role messages.Ro
 	if err != nil {
 		h.t.Fatalf("%s has no RDMA: %v", instance, err)
 	}
-	h.cluster.Config = func(_ string, c *node.Config) { c.Embed.Providers = []rdma.Provider{card} }
+	h.cluster.Config = func(_ string, c *node.Config) {
+		c.Embed.Providers = []rdma.Provider{card}
+		c.AllCards, c.Paths, c.Require, c.Verify = h.settings.AllCards, h.settings.Paths, h.settings.Require, h.settings.Verify
+	}
 	x.node = h.cluster.Start(name, address)
 	model := harness.ModelOf(2, 8, 256)
 	for i := range model.Components {
@@ -127,6 +140,7 @@ func (h *hosts) start(name string, number int, instance string, role messages.Ro
 		for _, m := range append([]*rdma.Memory{copies.Probe}, r.cache.Memory...) {
 			x.Place(m, gpu)
 		}
+		x.PlaceRing(copies.Memory, gpu)
 		c := node.EngineConfig{Instance: instance, Rank: own.Rank, Layout: layout, Memory: r.cache.Memory}
 		if r.Engine, err = named.Attach(h.cluster.Ctx(time.Minute), x.node.Node, role, c, copies); err != nil {
 			h.t.Fatalf("attach %s on GPU %d: %v", instance, gpu, err)
@@ -202,16 +216,24 @@ func (h *hosts) checkCaches() {
 	}
 }
 
+// checkPath checks the pair's path at both nodes, and that the reason for it has some text.
+func (h *hosts) checkPath(path, why string) {
+	h.t.Helper()
+	for _, x := range []*side{h.prefill, h.decode} {
+		got := must(x.node.Status(h.cluster.Ctx(time.Second))).Pairs[0].Paths
+		if len(got) == 0 || slices.ContainsFunc(got, func(p pairing.PathStatus) bool {
+			return p.Provider != "verbs" || p.Path != path || !strings.Contains(p.Why, why)
+		}) {
+			h.t.Errorf("paths: got %+v, want only the provider verbs and the path %s, with %q in the reason", got, path, why)
+		}
+	}
+}
+
 // checkDirect checks that the pages moved since the last call went from GPU to GPU, and by the two GPUs' own cards
 // wherever those can carry them.
 func (h *hosts) checkDirect(pages int) {
 	h.t.Helper()
-	for _, x := range []*side{h.prefill, h.decode} {
-		pairs := must(x.node.Status(h.cluster.Ctx(time.Second))).Pairs
-		if got := pairs[0].Paths; len(got) != 1 || got[0].Provider != "verbs" || got[0].Path != "direct" {
-			h.t.Errorf("paths: got %+v, want only the provider verbs and the path direct", got)
-		}
-	}
+	h.checkPath("direct", "")
 	total := uint64(0)
 	for r, n := range h.site.TakeCarried() {
 		total += n

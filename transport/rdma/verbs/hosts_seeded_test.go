@@ -27,6 +27,7 @@ func TestSeededHosts(t *testing.T) {
 			d := draws{rand.New(rand.NewPCG(seed, 0))}
 			kept := d.IntN(verbs.HostRails)
 			s := setup{Wiring: d.wiring(), Prefill: d.server(kept), Decode: d.server(kept), DecodeDials: d.oneIn(2)}
+			s.Settings.AllCards = d.oneIn(2)
 			onHosts(t, s, func(h *hosts) { d.run(h, kept) })
 		})
 	}
@@ -72,6 +73,8 @@ func (d draws) server(kept int) server {
 	if d.oneIn(2) {
 		p.Refusing = d.rails(-1)
 	}
+	p.Hidden = d.oneIn(3)
+	p.Mapped = d.oneIn(2) // also if the card is not in use
 	return server{p, d.Perm(verbs.HostRails)[:oneOf(d, 1, 1, 2, 2, 2, 4, 4, 8)]}
 }
 

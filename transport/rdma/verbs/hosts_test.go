@@ -1,13 +1,17 @@
 package verbs_test
 
 import (
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"kvferry/pairing"
 	"kvferry/transport/rdma/verbs"
 )
 
-// Hosts that are no twins complete every request by the direct path, and no request waits for a card to give up.
+// Hosts that are no twins complete every request by the direct path, and no request waits for a card to give up. Those
+// that need far cards for it have the setting rdma-all-cards, or else take the ring and name that setting.
 func TestUnlikeHostsGoDirectByTheNearestCards(t *testing.T) {
 	type pod = verbs.Pod
 	wired := func(p verbs.Plan, c verbs.Crossing) verbs.Wiring { return verbs.Wiring{Plan: p, Crossing: c} }
@@ -51,8 +55,13 @@ func TestUnlikeHostsGoDirectByTheNearestCards(t *testing.T) {
 			if testing.Short() && decodeDials == (i%2 == 0) {
 				continue
 			}
+			if c.far && c.name != "port-slow-silent" { // a slow port is not in use, so it is not the nearest
+				t.Run(c.name+"/"+dialer+"/ring", func(t *testing.T) {
+					onHosts(t, setup{c.wiring, c.prefill, c.decode, decodeDials, settings{}}, takesTheRing)
+				})
+			}
 			t.Run(c.name+"/"+dialer, func(t *testing.T) {
-				onHosts(t, setup{c.wiring, c.prefill, c.decode, decodeDials}, func(h *hosts) {
+				onHosts(t, setup{c.wiring, c.prefill, c.decode, decodeDials, settings{AllCards: c.far}}, func(h *hosts) {
 					h.waitPaired()
 					for range 14 { // long enough for lost stripes to be offered again several times
 						if took := h.move(2); took >= verbs.RetryTime {
@@ -64,6 +73,28 @@ func TestUnlikeHostsGoDirectByTheNearestCards(t *testing.T) {
 					h.checkRails(c.rails, c.far)
 				})
 			})
+		}
+	}
+}
+
+// takesTheRing checks hosts on which the nearest cards of some GPUs do not reach each other.
+func takesTheRing(h *hosts) {
+	h.waitPaired()
+	for range 2 {
+		if took := h.move(2); took >= verbs.RetryTime {
+			h.t.Errorf("room %d took %v, want less than a card's retry time", h.rooms, took)
+		}
+	}
+	time.Sleep(time.Second)
+	for _, x := range []*side{h.prefill, h.decode} {
+		got := must(x.node.Status(h.cluster.Ctx(time.Second))).Pairs[0].Paths
+		if !slices.ContainsFunc(got, func(p pairing.PathStatus) bool { return p.Path == "ring" && strings.Contains(p.Why, "rdma-all-cards") }) {
+			h.t.Errorf("paths: got %+v, want the ring, with the setting rdma-all-cards in the reason", got)
+		}
+	}
+	for r, n := range h.site.TakeCarried() {
+		if r.From != r.Source || r.To != r.Target {
+			h.t.Errorf("%d bytes from GPU %d to GPU %d: got cards %d and %d, want the GPUs' own, or the ring", n, r.Source, r.Target, r.From, r.To)
 		}
 	}
 }
@@ -100,7 +131,7 @@ func TestARailThatComesBackIsUsedAgain(t *testing.T) {
 // If the only ports that still work were not partners, they become so before a card gives up.
 func TestTheLastWorkingPortsFindEachOther(t *testing.T) {
 	for _, decodeDials := range []bool{false, true} {
-		s := setup{verbs.Wiring{Plan: verbs.SubnetPerRail, Crossing: verbs.Routed, SetUp: true}, server{GPUs: all8[:1]}, server{GPUs: all8[:1]}, decodeDials}
+		s := setup{verbs.Wiring{Plan: verbs.SubnetPerRail, Crossing: verbs.Routed, SetUp: true}, server{GPUs: all8[:1]}, server{GPUs: all8[:1]}, decodeDials, settings{AllCards: true}}
 		onHosts(t, s, func(h *hosts) {
 			h.waitPaired()
 			h.move(1)

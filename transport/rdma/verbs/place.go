@@ -13,6 +13,8 @@ type place struct {
 	next    uint64 // the nearest after those
 	refused uint64 // cards that have no key for the memory
 	far     uint64 // cards whose use is reported, because they are far from the memory's GPU
+
+	nearOnly bool // the setting rdma-all-cards would give further cards a key
 }
 
 // The distances between a card and memory.
@@ -36,7 +38,7 @@ func (p place) distance(card int) int {
 
 // and returns the place of memory that lies in both places.
 func (p place) and(q place) place {
-	both := place{refused: p.refused | q.refused, far: p.far | q.far}
+	both := place{refused: p.refused | q.refused, far: p.far | q.far, nearOnly: p.nearOnly || q.nearOnly}
 	switch {
 	case p.near == 0:
 		both.near, both.next = q.near, q.next
@@ -72,7 +74,7 @@ func (p *Provider) locate(m *rdma.Memory) (at place, err error) {
 	for _, name := range n.Devices {
 		named := p.cardsNamed(name)
 		if named == 0 {
-			return at, fmt.Errorf("verbs: memory %q should be near %q, which is not in use; the ports in use are %s", m.Name(), name, joined(p.cards, (*card).name))
+			return at, fmt.Errorf("verbs: memory %q should be near %q, which is not in use; want one of %s, or add it to rdma-device", m.Name(), name, joined(p.cards, (*card).name))
 		}
 		at.near |= named
 	}
@@ -117,10 +119,10 @@ func (p *Provider) locate(m *rdma.Memory) (at place, err error) {
 	return at, nil
 }
 
-// cardsNamed returns the bit set of the cards that match DEVICE or DEVICE:PORT.
+// cardsNamed returns the bit set of the cards that match DEVICE, DEVICE:PORT or a PCI address.
 func (p *Provider) cardsNamed(name string) (set uint64) {
 	for _, c := range p.cards {
-		if name == c.device || name == c.name() {
+		if name == c.device || name == c.name() || c.pci != "" && pciAddress(name) == c.pci {
 			set |= 1 << c.index
 		}
 	}

@@ -88,8 +88,8 @@ func (p *Provider) Name() string { return "verbs" }
 // Endpoint returns the channel's address and the ports in use, encoded.
 func (p *Provider) Endpoint() []byte { return p.endpoint }
 
-// Register registers memory with every port in use, and blocks while the pages are pinned. Device
-// memory needs only one port that accepts it. If it fails, the error wraps a *MemoryError.
+// Register registers memory with every port in use, unless rdma.Near.Only is set. It blocks while the pages are
+// pinned. Device memory needs only one port that accepts it. If it fails, the error wraps a *MemoryError.
 func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 	if err := p.begin(); err != nil {
 		return rdma.Descriptor{}, err

@@ -75,6 +75,31 @@ func TestACardHasOneReadBackKeyForAGPU(t *testing.T) {
 	w.Close()
 }
 
+// Which cards one engine's memory is kept from says nothing about those of another engine on the same GPU.
+func TestEnginesOfOneGPUMayHaveDifferentCards(t *testing.T) {
+	w := newSoftPair(t, newSoft(), 2, 2)
+	for i, c := range []struct {
+		near    rdma.Near
+		refused uint64
+	}{{rdma.Near{Only: true}, 0b10}, {rdma.Near{Only: true, Devices: []string{"b1"}}, 0b01}, {rdma.Near{}, 0}} {
+		m, err := rdma.NewDeviceMemory("gpu", rdma.DMABuf{File: w.to.Memory.File(), Addr: 1 << 44, Bytes: 1 << 20})
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.near.PCI = gpuAt
+		m.SetNear(c.near)
+		d, err := w.b.Register(m)
+		if err != nil {
+			t.Fatalf("memory %d: %v", i, err)
+		}
+		if got := w.b.memory[d.Region].refused; got != c.refused {
+			t.Errorf("memory %d: got no key from the cards %b, want %b", i, got, c.refused)
+		}
+	}
+	w.B.Revoke(w.grant)
+	w.Close()
+}
+
 // Only the near card gets an AMD GPU's memory, and it writes the scratch byte with a strictly ordered key before each read.
 func TestAnAMDGPUGetsAnOrderedWriteBeforeTheFlush(t *testing.T) {
 	for vendor, amd := range map[string]bool{"0x1002": true, "0x10de": false} {

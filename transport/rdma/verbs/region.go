@@ -14,7 +14,7 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// region is local memory, registered in pieces with every card that accepts it. The pieces have equal
+// region is local memory, registered in pieces with each card that is asked and accepts it. The pieces have equal
 // length, except that the last may be shorter. A region is immutable until it is deregistered.
 type region struct {
 	id    rdma.RegionID
@@ -23,6 +23,7 @@ type region struct {
 	piece uint64
 	place
 	keys    [][]registration // by card
+	unasked uint64           // the cards among refused that were not asked
 	pci     string           // the address of its GPU, or "" if that is unknown
 	exports []rdma.DMABuf    // nil for host memory
 	scratch bool             // flushes write to its last byte before they read
@@ -35,9 +36,8 @@ func addressOf(m *rdma.Memory) uint64 {
 // pieces returns the number of registrations that cover bytes.
 func pieces(bytes, piece uint64) int { return int((bytes + piece - 1) / piece) }
 
-// registerAll registers memory with all cards in parallel, because pinning pages is slow. A far card gets its keys now too:
-// that takes seconds, for which no room could wait when a near port fails.
-func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
+// newRegion describes memory that no card has registered yet.
+func (p *Provider) newRegion(m *rdma.Memory) (*region, error) {
 	at, err := p.locate(m)
 	if err != nil {
 		return nil, err
@@ -48,40 +48,67 @@ func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
 			r.piece = min(r.piece, most)
 		}
 	}
-	if r.exports = m.Exports(); r.exports != nil {
-		r.addr = r.exports[0].Addr
-		if len(r.exports) > 1 {
-			r.piece = gcd(r.piece, r.exports[0].Bytes) // no piece may span two exports
+	r.exports = m.Exports()
+	if r.exports == nil {
+		return r, nil
+	}
+	r.addr = r.exports[0].Addr
+	if len(r.exports) > 1 {
+		r.piece = gcd(r.piece, r.exports[0].Bytes) // no piece may span two exports
+	}
+	switch others := p.allCards() &^ r.near; {
+	case r.pci != "" && isAMD(p.config.Sysfs, r.pci): // its driver does not refuse a card that cannot reach the GPU, but moves the memory to the host
+		r.unasked, r.scratch = others, m.HasScratch()
+	case m.Near().Only && r.near != 0:
+		r.unasked, r.nearOnly = others, others != 0
+	}
+	r.refused = r.unasked
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, other := range p.memory { // so that a probe, which is registered last, takes the same cards as its cache
+		if other.exports != nil && r.sharesDevice(other) {
+			r.refused |= other.refused &^ other.unasked
 		}
-		// AMD's driver does not refuse a card that cannot reach the GPU. It moves the memory to the host.
-		if r.pci != "" && isAMD(p.config.Sysfs, r.pci) {
-			r.refused, r.scratch = p.allCards()&^r.near, m.HasScratch()
-		}
+	}
+	return r, nil
+}
+
+// needs returns the cards that must all accept the region, and those of which one must. Of the cards that are alive, those
+// in use have worked at some time.
+func (r *region) needs(pinned bool, inUse, alive uint64) (all, one uint64) {
+	switch {
+	case r.nearOnly && r.near&inUse == 0: // the ring stands in until one comes up
+		return 0, alive
+	case r.exports != nil:
+		return 0, inUse
+	case pinned && r.near != 0:
+		return inUse & r.near, inUse
+	}
+	return inUse, inUse
+}
+
+// registerAll registers memory with each card that may carry it. No card gets keys later: that takes seconds, for which no
+// room could wait.
+func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
+	r, err := p.newRegion(m)
+	if err != nil {
+		return nil, err
 	}
 	p.mu.Lock()
 	inUse := p.cardsLocked((*card).inUse)
-	for _, other := range p.memory { // so that a probe, which is registered last, takes the same cards as its cache
-		if r.exports != nil && other.exports != nil && r.sharesDevice(other) {
-			r.refused |= other.refused
-		}
-	}
+	all, one := r.needs(m.Pinned(), inUse, p.cardsLocked(func(c *card) bool { return !c.dead }))
 	p.mu.Unlock()
 	began, errs := time.Now(), make([]error, len(p.cards))
-	var all sync.WaitGroup
-	for i, c := range p.cards {
-		if !has(r.refused, i) {
-			all.Go(func() { errs[i] = p.registerWith(c, r) })
-		}
-	}
-	all.Wait()
-	for i, err := range errs {
-		if err != nil {
-			r.refused |= 1 << i
-		}
+	p.registerWithEach(all, r, errs) // first, so that the others cannot use up the limit on locked memory
+	if all&r.refused == 0 {
+		p.registerWithEach(p.allCards()&^all&^r.refused, r, errs)
 	}
 	switch n := proto.Size(r.wire(false)); {
-	case inUse&^r.refused == 0 || r.exports == nil && inUse&r.refused != 0:
-		err = cmp.Or(errors.Join(errs...), fmt.Errorf("verbs: memory %q: no port that is near %s is active", m.Name(), r.pci))
+	case all&r.refused != 0 || one&^r.refused == 0:
+		err = cmp.Or(errors.Join(errs...), fmt.Errorf("verbs: memory %q: no port that is near %s is active and accepts it", m.Name(), r.pci))
+		if r.nearOnly {
+			err = fmt.Errorf("%s: %w", allCardsAdvice, err)
+		}
 	case n > frameMost-frameSpare:
 		err = fmt.Errorf("verbs: register %d bytes: %d keys take a message of %d bytes, want at most %d: raise RegionBytes, or use fewer ports",
 			r.bytes, len(r.keys)*pieces(r.bytes, r.piece), n, frameMost-frameSpare)
@@ -99,6 +126,23 @@ func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
 		p.config.Log(Info, fmt.Sprintf("memory %q: registering %d bytes took %.1f s", m.Name(), r.bytes, took.Seconds()))
 	}
 	return r, nil
+}
+
+// registerWithEach registers a region with some cards in parallel, because pinning pages is slow. It notes those that
+// refuse, and their errors.
+func (p *Provider) registerWithEach(cards uint64, r *region, errs []error) {
+	var all sync.WaitGroup
+	for i, c := range p.cards {
+		if has(cards, i) {
+			all.Go(func() { errs[i] = p.registerWith(c, r) })
+		}
+	}
+	all.Wait()
+	for i, err := range errs {
+		if err != nil {
+			r.refused |= 1 << i
+		}
+	}
 }
 
 func gcd(a, b uint64) uint64 {
@@ -171,7 +215,7 @@ func (r *region) local(card int, offset uint64) (key uint32, rest uint64) {
 
 // wire converts the region to its protobuf form. A peer that is not current expects keys of every rail.
 func (r *region) wire(current bool) *control.Region {
-	w := &control.Region{Id: uint64(r.id), Address: r.addr, Bytes: r.bytes, Piece: r.piece, Next: r.next, Refused: r.refused, Far: r.far}
+	w := &control.Region{Id: uint64(r.id), Address: r.addr, Bytes: r.bytes, Piece: r.piece, Next: r.next, Refused: r.refused, Far: r.far, NearOnly: r.nearOnly}
 	for i, card := range r.keys {
 		keys := &control.Keys{}
 		for _, x := range card {
@@ -204,7 +248,7 @@ func readRegion(w *control.Region, rails int) (*remoteRegion, error) {
 	case len(w.GetRails()) != rails:
 		return nil, fmt.Errorf("region %d has keys of %d rails, want %d", w.GetId(), len(w.GetRails()), rails)
 	}
-	r.next, r.refused, r.far = w.GetNext(), w.GetRefused(), w.GetFar()
+	r.next, r.refused, r.far, r.nearOnly = w.GetNext(), w.GetRefused(), w.GetFar(), w.GetNearOnly()
 	want := (r.bytes + r.piece - 1) / r.piece
 	for i, k := range w.GetRails() {
 		if uint64(len(k.GetKeys())) != want && !has(r.refused, i) {

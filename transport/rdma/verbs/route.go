@@ -13,6 +13,9 @@ import (
 
 var errNoRoute = fmt.Errorf("%w by any pair of cards that works", rdma.ErrDeviceMemory)
 
+// allCardsAdvice follows an error that far cards might have prevented.
+const allCardsAdvice = "a GPU is registered with its nearest cards only, unless its node has the setting rdma-all-cards"
+
 // places holds those of a write's sources and targets.
 type places struct{ source, target place }
 
@@ -141,7 +144,11 @@ func (s *session) checkKeysLocked(r *route, distance int, now time.Time) {
 	case r.cutOff.IsZero():
 		r.cutOff = now
 	case now.Sub(r.cutOff) > routeTimeout:
-		s.stopLocked(errNoRoute, func(w *write) bool { return w.route == r })
+		why := errNoRoute
+		if r.source.nearOnly || r.target.nearOnly {
+			why = fmt.Errorf("%w; %s", why, allCardsAdvice)
+		}
+		s.stopLocked(why, func(w *write) bool { return w.route == r })
 		r.turns = slices.DeleteFunc(r.turns, func(b *backlog) bool { return !r.trimLocked(b) })
 	case now.Sub(r.cutOff) > s.provider.config.patience:
 		for card := range s.provider.cards {

@@ -1,6 +1,7 @@
 package verbs
 
 import (
+	"math"
 	"runtime"
 	"slices"
 	"syscall"
@@ -28,10 +29,15 @@ type siteCard struct {
 }
 
 func (c *siteCard) register(w window, x access) (registration, error) {
+	unlock := c.site.lock()
 	if w.dmabuf < 0 {
+		gpu, isRing := c.site.rings[w.addr]
+		unlock()
+		if isRing && c.port.host.RingsOnlyOwn && gpu != c.port.rail {
+			return nil, &MemoryError{Device: c.port.device, Bytes: w.bytes, Limit: math.MaxUint64, Err: syscall.ENOMEM}
+		}
 		return c.nic.register(w, x)
 	}
-	unlock := c.site.lock()
 	gpu, known := c.site.gpus[c.site.inode(w.dmabuf)]
 	unlock()
 	if !known || !c.port.host.Accepts(c.port.rail, gpu) {

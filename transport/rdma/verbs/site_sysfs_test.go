@@ -44,16 +44,20 @@ func (p *sitePort) address(foreign bool) netip.Addr {
 func (p *sitePort) describe() {
 	x, numa, bus := p.host.sysfs, p.rail/(HostRails/2), switchBus(p.rail)
 	gpu := fmt.Sprintf("devices/%s/0000:%02x:01.0/%s", switchPath(p.rail), bus+1, gpuAddress(p.rail))
+	function := fmt.Sprintf("%s/0000:%02x:00.0/0000:%02x:00.", switchPath(p.rail), bus+1, bus+2)
+	if p.host.Hidden {
+		gpu, function = fmt.Sprintf("devices/pci0000:%02x/%s", bus+3, gpuAddress(p.rail)), fmt.Sprintf("pci0000:%02x/0000:%02[1]x:00.", bus+2)
+	}
 	x.file(fmt.Sprint(numa), gpu, "numa_node")
 	x.link(filepath.Join(x.root, gpu), "bus/pci/devices", gpuAddress(p.rail))
 
-	function := fmt.Sprintf("%s/0000:%02x:00.0/0000:%02x:00.", switchPath(p.rail), bus+1, bus+2)
 	number := (p.host.FirstName + p.rail) % HostRails
-	p.device = fmt.Sprintf("mlx5_%d", number)
+	p.device, p.pci = fmt.Sprintf("mlx5_%d", number), filepath.Base(function+"0")
 	x.device(p.device, "mlx5_core", function+"0", numa)
 	if p.host.Virtual {
 		p.describeFunction(p.device, true)
 		p.device = fmt.Sprintf("mlx5_%d", HostRails*(1+p.host.number)+number) // each pod gets other names
+		p.pci = filepath.Base(function + "2")
 		x.device(p.device, "mlx5_core", function+"2", numa)
 		x.link("../"+filepath.Base(function+"0"), "devices", function+"2", "physfn")
 	}

@@ -63,6 +63,10 @@ type Pod struct {
 	Refusing   []int // cards that refuse every GPU
 	OnlyNear   bool  // each card refuses the GPUs behind other switches
 	ChunkBytes int
+
+	Hidden       bool // a VM: sysfs shows each GPU and each card alone under a root of its own
+	Mapped       bool // engines name their GPUs' own cards
+	RingsOnlyOwn bool // each card refuses the rings of other GPUs
 }
 
 // Route is the way of some bytes from a GPU of one host to a GPU of another.
@@ -80,11 +84,12 @@ type Site struct {
 	gpus    map[uint64]int       // by the inode of a dma-buf
 	keys    map[uint32]int       // the GPU of each registration of a dma-buf
 	carried map[Route]uint64
+	rings   map[uint64]int // the GPU of each ring, by its address
 }
 
 // NewSite returns a site without hosts.
 func NewSite(t *testing.T, w Wiring) *Site {
-	s := &Site{t: t, wiring: w, soft: newSoft(), ports: map[string]*sitePort{}, gpus: map[uint64]int{}, keys: map[uint32]int{}, carried: map[Route]uint64{}}
+	s := &Site{t: t, wiring: w, soft: newSoft(), ports: map[string]*sitePort{}, gpus: map[uint64]int{}, keys: map[uint32]int{}, carried: map[Route]uint64{}, rings: map[uint64]int{}}
 	s.soft.retry, s.soft.wire, s.soft.visibleAfter, s.soft.onLanded = RetryTime, requestTime, visibleTime, s.countLocked
 	return s
 }
@@ -103,6 +108,7 @@ type sitePort struct {
 	host     *Host
 	rail     int
 	device   string
+	pci      string
 	commands chan struct{} // held while the card's firmware works
 
 	// Guarded by soft.mu.
@@ -130,9 +136,32 @@ func (h *Host) Listen(address string, log func(Level, string)) (*Provider, error
 
 // Place puts memory on a GPU.
 func (h *Host) Place(m *rdma.Memory, gpu int) {
-	m.SetNear(rdma.Near{PCI: gpuAddress(gpu)})
+	m.SetNear(h.near(gpu))
 	defer h.site.lock()()
 	h.site.gpus[h.site.inode(int(m.File().Fd()))] = gpu
+}
+
+// PlaceRing makes host memory the ring of a GPU.
+func (h *Host) PlaceRing(m *rdma.Memory, gpu int) {
+	m.SetNear(h.near(gpu))
+	m.SetPinned()
+	defer h.site.lock()()
+	h.site.rings[addressOf(m)] = gpu
+}
+
+// near names a card by its device as SGLang does, or by its address as vLLM does.
+func (h *Host) near(gpu int) rdma.Near {
+	near := rdma.Near{PCI: gpuAddress(gpu)}
+	if h.Mapped {
+		near.Devices = []string{[]string{h.ports[gpu].device, h.ports[gpu].pci}[gpu%2]}
+	}
+	return near
+}
+
+// GPURegistrations counts the registrations of GPU memory that the cards have made.
+func (s *Site) GPURegistrations() int {
+	defer s.lock()()
+	return len(s.keys)
 }
 
 // Accepts reports whether the node can register a GPU's memory with a card.

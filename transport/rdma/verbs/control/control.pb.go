@@ -1015,9 +1015,10 @@ type Region struct {
 	Rails   []*Keys                `protobuf:"bytes,5,rep,name=rails,proto3" json:"rails,omitempty"`       // indexed by the sender's rail
 	Near    []uint32               `protobuf:"varint,6,rep,packed,name=near,proto3" json:"near,omitempty"` // the rails nearest to the memory
 	// Sets of rails. Bit i stands for rail i.
-	Next          uint64 `protobuf:"varint,7,opt,name=next,proto3" json:"next,omitempty"`       // the nearest after those
-	Refused       uint64 `protobuf:"varint,8,opt,name=refused,proto3" json:"refused,omitempty"` // rails that have not registered the memory; their lists of keys are empty
-	Far           uint64 `protobuf:"varint,9,opt,name=far,proto3" json:"far,omitempty"`         // rails that are far from the GPU to which the memory belongs
+	Next          uint64 `protobuf:"varint,7,opt,name=next,proto3" json:"next,omitempty"`                          // the nearest after those
+	Refused       uint64 `protobuf:"varint,8,opt,name=refused,proto3" json:"refused,omitempty"`                    // rails that have not registered the memory; their lists of keys are empty
+	Far           uint64 `protobuf:"varint,9,opt,name=far,proto3" json:"far,omitempty"`                            // rails that are far from the GPU to which the memory belongs
+	NearOnly      bool   `protobuf:"varint,10,opt,name=near_only,json=nearOnly,proto3" json:"near_only,omitempty"` // a setting could register the memory with further rails
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1113,6 +1114,13 @@ func (x *Region) GetFar() uint64 {
 		return x.Far
 	}
 	return 0
+}
+
+func (x *Region) GetNearOnly() bool {
+	if x != nil {
+		return x.NearOnly
+	}
+	return false
 }
 
 // Keys lists the remote keys of a region's registrations on one rail.
@@ -1837,7 +1845,7 @@ const file_kvferry_verbs_v1_control_proto_rawDesc = "" +
 	"\x04Gone\x12\x16\n" +
 	"\x06stripe\x18\x01 \x01(\rR\x06stripe\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
-	"\aarrived\x18\x03 \x01(\x04R\aarrived\"\xe0\x01\n" +
+	"\aarrived\x18\x03 \x01(\x04R\aarrived\"\xfd\x01\n" +
 	"\x06Region\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\x04R\aaddress\x12\x14\n" +
@@ -1847,7 +1855,9 @@ const file_kvferry_verbs_v1_control_proto_rawDesc = "" +
 	"\x04near\x18\x06 \x03(\rR\x04near\x12\x12\n" +
 	"\x04next\x18\a \x01(\x04R\x04next\x12\x18\n" +
 	"\arefused\x18\b \x01(\x04R\arefused\x12\x10\n" +
-	"\x03far\x18\t \x01(\x04R\x03far\"\x1a\n" +
+	"\x03far\x18\t \x01(\x04R\x03far\x12\x1b\n" +
+	"\tnear_only\x18\n" +
+	" \x01(\bR\bnearOnly\"\x1a\n" +
 	"\x04Keys\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\aR\x04keys\"\x92\x01\n" +
 	"\x05Grant\x12\x0e\n" +
