@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
@@ -67,6 +68,7 @@ type Engine struct {
 	ignored            sync.Map // the reasons that have been logged
 	draining, stopping bool
 	drained            []func()
+	started            time.Time
 
 	// For Serve.
 	machine  *engine.Machine
@@ -105,7 +107,7 @@ func NewEngine(c EngineConfig, role messages.Role) (_ *Engine, err error) {
 
 // Start asks the transport to register the engine's memory. MemoryRegistered answers it.
 func (e *Engine) Start(c actor.Context) {
-	e.pid, e.supervisor = c.Self(), c.Parent()
+	e.pid, e.supervisor, e.started = c.Self(), c.Parent(), e.Env.Clock.Now()
 	m := &RegisterMemory{Owner: e.pid, Memory: e.Memory, Sums: e.machine != nil}
 	if e.Own != nil && e.Own.SlotBytes > 0 {
 		m.Ring = &Ring{
@@ -148,7 +150,7 @@ func (e *Engine) OnAttached(c actor.Context, m *EngineAttached) bool {
 	if slots, has := e.Layout.Slots(e.Self.Rank); has {
 		fields = append(fields, zap.Uint32("slots", slots))
 	}
-	e.Env.Log.Info("engine attached", fields...)
+	e.Env.Log.Info("engine attached", append(fields, zap.Duration("took", e.Env.Clock.Now().Sub(e.started)))...)
 	e.attached(nil)
 	return true
 }

@@ -73,6 +73,58 @@ func (Role) EnumDescriptor() ([]byte, []int) {
 	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{0}
 }
 
+// Flush says whether the cards flush their writes to an engine's cache.
+type Flush int32
+
+const (
+	Flush_FLUSH_UNSPECIFIED Flush = 0 // the node is of release 0.3.0 or older, and obeys Region.indirect in any case
+	Flush_FLUSH_AS_NEEDED   Flush = 1
+	// A card has no loopback, and the GPU should need no flush. Region.indirect says so. It does not apply to a pair that is
+	// verified, if the other engine's node knows this field.
+	Flush_FLUSH_MISSING Flush = 2
+)
+
+// Enum value maps for Flush.
+var (
+	Flush_name = map[int32]string{
+		0: "FLUSH_UNSPECIFIED",
+		1: "FLUSH_AS_NEEDED",
+		2: "FLUSH_MISSING",
+	}
+	Flush_value = map[string]int32{
+		"FLUSH_UNSPECIFIED": 0,
+		"FLUSH_AS_NEEDED":   1,
+		"FLUSH_MISSING":     2,
+	}
+)
+
+func (x Flush) Enum() *Flush {
+	p := new(Flush)
+	*p = x
+	return p
+}
+
+func (x Flush) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Flush) Descriptor() protoreflect.EnumDescriptor {
+	return file_kvferry_v1_kvferry_proto_enumTypes[1].Descriptor()
+}
+
+func (Flush) Type() protoreflect.EnumType {
+	return &file_kvferry_v1_kvferry_proto_enumTypes[1]
+}
+
+func (x Flush) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Flush.Descriptor instead.
+func (Flush) EnumDescriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{1}
+}
+
 // Verify says which rooms of an engine its node wants verified. OFF on either side wins, and then ALL.
 type Verify int32
 
@@ -110,11 +162,11 @@ func (x Verify) String() string {
 }
 
 func (Verify) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvferry_v1_kvferry_proto_enumTypes[1].Descriptor()
+	return file_kvferry_v1_kvferry_proto_enumTypes[2].Descriptor()
 }
 
 func (Verify) Type() protoreflect.EnumType {
-	return &file_kvferry_v1_kvferry_proto_enumTypes[1]
+	return &file_kvferry_v1_kvferry_proto_enumTypes[2]
 }
 
 func (x Verify) Number() protoreflect.EnumNumber {
@@ -123,7 +175,7 @@ func (x Verify) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Verify.Descriptor instead.
 func (Verify) EnumDescriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{1}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{2}
 }
 
 // CauseKind classifies a failure, so that the caller can decide how to react.
@@ -211,11 +263,11 @@ func (x CauseKind) String() string {
 }
 
 func (CauseKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvferry_v1_kvferry_proto_enumTypes[2].Descriptor()
+	return file_kvferry_v1_kvferry_proto_enumTypes[3].Descriptor()
 }
 
 func (CauseKind) Type() protoreflect.EnumType {
-	return &file_kvferry_v1_kvferry_proto_enumTypes[2]
+	return &file_kvferry_v1_kvferry_proto_enumTypes[3]
 }
 
 func (x CauseKind) Number() protoreflect.EnumNumber {
@@ -224,7 +276,7 @@ func (x CauseKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CauseKind.Descriptor instead.
 func (CauseKind) EnumDescriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{2}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{3}
 }
 
 // Queue is the state of the decode engine's queue for pages.
@@ -261,11 +313,11 @@ func (x Inquire_Queue) String() string {
 }
 
 func (Inquire_Queue) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvferry_v1_kvferry_proto_enumTypes[3].Descriptor()
+	return file_kvferry_v1_kvferry_proto_enumTypes[4].Descriptor()
 }
 
 func (Inquire_Queue) Type() protoreflect.EnumType {
-	return &file_kvferry_v1_kvferry_proto_enumTypes[3]
+	return &file_kvferry_v1_kvferry_proto_enumTypes[4]
 }
 
 func (x Inquire_Queue) Number() protoreflect.EnumNumber {
@@ -312,11 +364,11 @@ func (x Inquire_Expectation) String() string {
 }
 
 func (Inquire_Expectation) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvferry_v1_kvferry_proto_enumTypes[4].Descriptor()
+	return file_kvferry_v1_kvferry_proto_enumTypes[5].Descriptor()
 }
 
 func (Inquire_Expectation) Type() protoreflect.EnumType {
-	return &file_kvferry_v1_kvferry_proto_enumTypes[4]
+	return &file_kvferry_v1_kvferry_proto_enumTypes[5]
 }
 
 func (x Inquire_Expectation) Number() protoreflect.EnumNumber {
@@ -362,11 +414,11 @@ func (x Inquired_Roll) String() string {
 }
 
 func (Inquired_Roll) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvferry_v1_kvferry_proto_enumTypes[5].Descriptor()
+	return file_kvferry_v1_kvferry_proto_enumTypes[6].Descriptor()
 }
 
 func (Inquired_Roll) Type() protoreflect.EnumType {
-	return &file_kvferry_v1_kvferry_proto_enumTypes[5]
+	return &file_kvferry_v1_kvferry_proto_enumTypes[6]
 }
 
 func (x Inquired_Roll) Number() protoreflect.EnumNumber {
@@ -1877,8 +1929,9 @@ type Region struct {
 	NoRing   bool   `protobuf:"varint,6,opt,name=no_ring,json=noRing,proto3" json:"no_ring,omitempty"` // the engine's node does not allow the ring
 	// Set only in an engine's last region. Neither is part of a roster's hash, so nodes that differ in them still pair.
 	Verify        Verify    `protobuf:"varint,7,opt,name=verify,proto3,enum=kvferry.v1.Verify" json:"verify,omitempty"`
-	Unsummed      string    `protobuf:"bytes,8,opt,name=unsummed,proto3" json:"unsummed,omitempty"` // why the cache cannot be summed
-	Links         *GpuLinks `protobuf:"bytes,9,opt,name=links,proto3" json:"links,omitempty"`       // set only in a ring, and only if its engine can have outboxes
+	Unsummed      string    `protobuf:"bytes,8,opt,name=unsummed,proto3" json:"unsummed,omitempty"`                   // why the cache cannot be summed
+	Links         *GpuLinks `protobuf:"bytes,9,opt,name=links,proto3" json:"links,omitempty"`                         // set only in a ring, and only if its engine can have outboxes
+	Flush         Flush     `protobuf:"varint,10,opt,name=flush,proto3,enum=kvferry.v1.Flush" json:"flush,omitempty"` // set only in an engine's last region
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1974,6 +2027,13 @@ func (x *Region) GetLinks() *GpuLinks {
 		return x.Links
 	}
 	return nil
+}
+
+func (x *Region) GetFlush() Flush {
+	if x != nil {
+		return x.Flush
+	}
+	return Flush_FLUSH_UNSPECIFIED
 }
 
 // GpuLinks says which GPUs can read the memory of an engine's GPU. Its first four fields are as in engine.proto.
@@ -6285,7 +6345,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	" \x03(\v2\x12.kvferry.v1.RegionR\aregions\x12\x19\n" +
 	"\bcp_split\x18\v \x01(\rR\acpSplit\x12\x1c\n" +
 	"\taddresses\x18\f \x03(\tR\taddresses\x12\x1a\n" +
-	"\bprotocol\x18\r \x01(\rR\bprotocol\"\xa9\x02\n" +
+	"\bprotocol\x18\r \x01(\rR\bprotocol\"\xd2\x02\n" +
 	"\x06Region\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12)\n" +
 	"\x04keys\x18\x02 \x03(\v2\x15.kvferry.v1.RegionKeyR\x04keys\x12\x1d\n" +
@@ -6296,7 +6356,9 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\ano_ring\x18\x06 \x01(\bR\x06noRing\x12*\n" +
 	"\x06verify\x18\a \x01(\x0e2\x12.kvferry.v1.VerifyR\x06verify\x12\x1a\n" +
 	"\bunsummed\x18\b \x01(\tR\bunsummed\x12*\n" +
-	"\x05links\x18\t \x01(\v2\x14.kvferry.v1.GpuLinksR\x05links\"\x90\x01\n" +
+	"\x05links\x18\t \x01(\v2\x14.kvferry.v1.GpuLinksR\x05links\x12'\n" +
+	"\x05flush\x18\n" +
+	" \x01(\x0e2\x11.kvferry.v1.FlushR\x05flush\"\x90\x01\n" +
 	"\bGpuLinks\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x16\n" +
 	"\x06linked\x18\x02 \x03(\fR\x06linked\x12\x16\n" +
@@ -6638,7 +6700,11 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fROLE_PREFILL\x10\x01\x12\x0f\n" +
-	"\vROLE_DECODE\x10\x02*Q\n" +
+	"\vROLE_DECODE\x10\x02*F\n" +
+	"\x05Flush\x12\x15\n" +
+	"\x11FLUSH_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fFLUSH_AS_NEEDED\x10\x01\x12\x11\n" +
+	"\rFLUSH_MISSING\x10\x02*Q\n" +
 	"\x06Verify\x12\x16\n" +
 	"\x12VERIFY_UNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +
@@ -6681,203 +6747,205 @@ func file_kvferry_v1_kvferry_proto_rawDescGZIP() []byte {
 	return file_kvferry_v1_kvferry_proto_rawDescData
 }
 
-var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
+var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
 var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
 var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(Role)(0),                 // 0: kvferry.v1.Role
-	(Verify)(0),               // 1: kvferry.v1.Verify
-	(CauseKind)(0),            // 2: kvferry.v1.CauseKind
-	(Inquire_Queue)(0),        // 3: kvferry.v1.Inquire.Queue
-	(Inquire_Expectation)(0),  // 4: kvferry.v1.Inquire.Expectation
-	(Inquired_Roll)(0),        // 5: kvferry.v1.Inquired.Roll
-	(*NodeRef)(nil),           // 6: kvferry.v1.NodeRef
-	(*EngineRef)(nil),         // 7: kvferry.v1.EngineRef
-	(*Generation)(nil),        // 8: kvferry.v1.Generation
-	(*Envelope)(nil),          // 9: kvferry.v1.Envelope
-	(*QueryPart)(nil),         // 10: kvferry.v1.QueryPart
-	(*Endpoint)(nil),          // 11: kvferry.v1.Endpoint
-	(*Hello)(nil),             // 12: kvferry.v1.Hello
-	(*HelloAck)(nil),          // 13: kvferry.v1.HelloAck
-	(*Ping)(nil),              // 14: kvferry.v1.Ping
-	(*Pong)(nil),              // 15: kvferry.v1.Pong
-	(*Bye)(nil),               // 16: kvferry.v1.Bye
-	(*ByeAck)(nil),            // 17: kvferry.v1.ByeAck
-	(*NotFit)(nil),            // 18: kvferry.v1.NotFit
-	(*Catalog)(nil),           // 19: kvferry.v1.Catalog
-	(*Ending)(nil),            // 20: kvferry.v1.Ending
-	(*CatalogAck)(nil),        // 21: kvferry.v1.CatalogAck
-	(*EngineDescription)(nil), // 22: kvferry.v1.EngineDescription
-	(*Region)(nil),            // 23: kvferry.v1.Region
-	(*GpuLinks)(nil),          // 24: kvferry.v1.GpuLinks
-	(*RegionKey)(nil),         // 25: kvferry.v1.RegionKey
-	(*Model)(nil),             // 26: kvferry.v1.Model
-	(*Fact)(nil),              // 27: kvferry.v1.Fact
-	(*Component)(nil),         // 28: kvferry.v1.Component
-	(*Span)(nil),              // 29: kvferry.v1.Span
-	(*Shard)(nil),             // 30: kvferry.v1.Shard
-	(*LayerTensor)(nil),       // 31: kvferry.v1.LayerTensor
-	(*MetaRows)(nil),          // 32: kvferry.v1.MetaRows
-	(*Readiness)(nil),         // 33: kvferry.v1.Readiness
-	(*ReadinessAck)(nil),      // 34: kvferry.v1.ReadinessAck
-	(*Reason)(nil),            // 35: kvferry.v1.Reason
-	(*Room)(nil),              // 36: kvferry.v1.Room
-	(*Grant)(nil),             // 37: kvferry.v1.Grant
-	(*WindowPages)(nil),       // 38: kvferry.v1.WindowPages
-	(*GrantAck)(nil),          // 39: kvferry.v1.GrantAck
-	(*Known)(nil),             // 40: kvferry.v1.Known
-	(*KnownAck)(nil),          // 41: kvferry.v1.KnownAck
-	(*Excused)(nil),           // 42: kvferry.v1.Excused
-	(*ExcusedAck)(nil),        // 43: kvferry.v1.ExcusedAck
-	(*Declined)(nil),          // 44: kvferry.v1.Declined
-	(*DeclinedAck)(nil),       // 45: kvferry.v1.DeclinedAck
-	(*Done)(nil),              // 46: kvferry.v1.Done
-	(*Sum)(nil),               // 47: kvferry.v1.Sum
-	(*Arrivals)(nil),          // 48: kvferry.v1.Arrivals
-	(*Missing)(nil),           // 49: kvferry.v1.Missing
-	(*MissingAck)(nil),        // 50: kvferry.v1.MissingAck
-	(*Landed)(nil),            // 51: kvferry.v1.Landed
-	(*LandedAck)(nil),         // 52: kvferry.v1.LandedAck
-	(*Failed)(nil),            // 53: kvferry.v1.Failed
-	(*FailedAck)(nil),         // 54: kvferry.v1.FailedAck
-	(*Outcome)(nil),           // 55: kvferry.v1.Outcome
-	(*OutcomeAck)(nil),        // 56: kvferry.v1.OutcomeAck
-	(*Quiet)(nil),             // 57: kvferry.v1.Quiet
-	(*QuietAck)(nil),          // 58: kvferry.v1.QuietAck
-	(*Inquire)(nil),           // 59: kvferry.v1.Inquire
-	(*Inquired)(nil),          // 60: kvferry.v1.Inquired
-	(*Dropped)(nil),           // 61: kvferry.v1.Dropped
-	(*DroppedAck)(nil),        // 62: kvferry.v1.DroppedAck
-	(*Offered)(nil),           // 63: kvferry.v1.Offered
-	(*Answer)(nil),            // 64: kvferry.v1.Answer
-	(*Cause)(nil),             // 65: kvferry.v1.Cause
-	(*Ring)(nil),              // 66: kvferry.v1.Ring
-	(*RingAsk)(nil),           // 67: kvferry.v1.RingAsk
-	(*Outbox)(nil),            // 68: kvferry.v1.Outbox
-	(*RingWait)(nil),          // 69: kvferry.v1.RingWait
-	(*Receiving)(nil),         // 70: kvferry.v1.Receiving
-	(*RingSlot)(nil),          // 71: kvferry.v1.RingSlot
-	(*RingFilled)(nil),        // 72: kvferry.v1.RingFilled
-	(*RingUnmapped)(nil),      // 73: kvferry.v1.RingUnmapped
-	(*RingRecall)(nil),        // 74: kvferry.v1.RingRecall
-	(*RingRecalled)(nil),      // 75: kvferry.v1.RingRecalled
-	(*RingScattered)(nil),     // 76: kvferry.v1.RingScattered
-	(*RingProbed)(nil),        // 77: kvferry.v1.RingProbed
-	(*RingDamaged)(nil),       // 78: kvferry.v1.RingDamaged
+	(Flush)(0),                // 1: kvferry.v1.Flush
+	(Verify)(0),               // 2: kvferry.v1.Verify
+	(CauseKind)(0),            // 3: kvferry.v1.CauseKind
+	(Inquire_Queue)(0),        // 4: kvferry.v1.Inquire.Queue
+	(Inquire_Expectation)(0),  // 5: kvferry.v1.Inquire.Expectation
+	(Inquired_Roll)(0),        // 6: kvferry.v1.Inquired.Roll
+	(*NodeRef)(nil),           // 7: kvferry.v1.NodeRef
+	(*EngineRef)(nil),         // 8: kvferry.v1.EngineRef
+	(*Generation)(nil),        // 9: kvferry.v1.Generation
+	(*Envelope)(nil),          // 10: kvferry.v1.Envelope
+	(*QueryPart)(nil),         // 11: kvferry.v1.QueryPart
+	(*Endpoint)(nil),          // 12: kvferry.v1.Endpoint
+	(*Hello)(nil),             // 13: kvferry.v1.Hello
+	(*HelloAck)(nil),          // 14: kvferry.v1.HelloAck
+	(*Ping)(nil),              // 15: kvferry.v1.Ping
+	(*Pong)(nil),              // 16: kvferry.v1.Pong
+	(*Bye)(nil),               // 17: kvferry.v1.Bye
+	(*ByeAck)(nil),            // 18: kvferry.v1.ByeAck
+	(*NotFit)(nil),            // 19: kvferry.v1.NotFit
+	(*Catalog)(nil),           // 20: kvferry.v1.Catalog
+	(*Ending)(nil),            // 21: kvferry.v1.Ending
+	(*CatalogAck)(nil),        // 22: kvferry.v1.CatalogAck
+	(*EngineDescription)(nil), // 23: kvferry.v1.EngineDescription
+	(*Region)(nil),            // 24: kvferry.v1.Region
+	(*GpuLinks)(nil),          // 25: kvferry.v1.GpuLinks
+	(*RegionKey)(nil),         // 26: kvferry.v1.RegionKey
+	(*Model)(nil),             // 27: kvferry.v1.Model
+	(*Fact)(nil),              // 28: kvferry.v1.Fact
+	(*Component)(nil),         // 29: kvferry.v1.Component
+	(*Span)(nil),              // 30: kvferry.v1.Span
+	(*Shard)(nil),             // 31: kvferry.v1.Shard
+	(*LayerTensor)(nil),       // 32: kvferry.v1.LayerTensor
+	(*MetaRows)(nil),          // 33: kvferry.v1.MetaRows
+	(*Readiness)(nil),         // 34: kvferry.v1.Readiness
+	(*ReadinessAck)(nil),      // 35: kvferry.v1.ReadinessAck
+	(*Reason)(nil),            // 36: kvferry.v1.Reason
+	(*Room)(nil),              // 37: kvferry.v1.Room
+	(*Grant)(nil),             // 38: kvferry.v1.Grant
+	(*WindowPages)(nil),       // 39: kvferry.v1.WindowPages
+	(*GrantAck)(nil),          // 40: kvferry.v1.GrantAck
+	(*Known)(nil),             // 41: kvferry.v1.Known
+	(*KnownAck)(nil),          // 42: kvferry.v1.KnownAck
+	(*Excused)(nil),           // 43: kvferry.v1.Excused
+	(*ExcusedAck)(nil),        // 44: kvferry.v1.ExcusedAck
+	(*Declined)(nil),          // 45: kvferry.v1.Declined
+	(*DeclinedAck)(nil),       // 46: kvferry.v1.DeclinedAck
+	(*Done)(nil),              // 47: kvferry.v1.Done
+	(*Sum)(nil),               // 48: kvferry.v1.Sum
+	(*Arrivals)(nil),          // 49: kvferry.v1.Arrivals
+	(*Missing)(nil),           // 50: kvferry.v1.Missing
+	(*MissingAck)(nil),        // 51: kvferry.v1.MissingAck
+	(*Landed)(nil),            // 52: kvferry.v1.Landed
+	(*LandedAck)(nil),         // 53: kvferry.v1.LandedAck
+	(*Failed)(nil),            // 54: kvferry.v1.Failed
+	(*FailedAck)(nil),         // 55: kvferry.v1.FailedAck
+	(*Outcome)(nil),           // 56: kvferry.v1.Outcome
+	(*OutcomeAck)(nil),        // 57: kvferry.v1.OutcomeAck
+	(*Quiet)(nil),             // 58: kvferry.v1.Quiet
+	(*QuietAck)(nil),          // 59: kvferry.v1.QuietAck
+	(*Inquire)(nil),           // 60: kvferry.v1.Inquire
+	(*Inquired)(nil),          // 61: kvferry.v1.Inquired
+	(*Dropped)(nil),           // 62: kvferry.v1.Dropped
+	(*DroppedAck)(nil),        // 63: kvferry.v1.DroppedAck
+	(*Offered)(nil),           // 64: kvferry.v1.Offered
+	(*Answer)(nil),            // 65: kvferry.v1.Answer
+	(*Cause)(nil),             // 66: kvferry.v1.Cause
+	(*Ring)(nil),              // 67: kvferry.v1.Ring
+	(*RingAsk)(nil),           // 68: kvferry.v1.RingAsk
+	(*Outbox)(nil),            // 69: kvferry.v1.Outbox
+	(*RingWait)(nil),          // 70: kvferry.v1.RingWait
+	(*Receiving)(nil),         // 71: kvferry.v1.Receiving
+	(*RingSlot)(nil),          // 72: kvferry.v1.RingSlot
+	(*RingFilled)(nil),        // 73: kvferry.v1.RingFilled
+	(*RingUnmapped)(nil),      // 74: kvferry.v1.RingUnmapped
+	(*RingRecall)(nil),        // 75: kvferry.v1.RingRecall
+	(*RingRecalled)(nil),      // 76: kvferry.v1.RingRecalled
+	(*RingScattered)(nil),     // 77: kvferry.v1.RingScattered
+	(*RingProbed)(nil),        // 78: kvferry.v1.RingProbed
+	(*RingDamaged)(nil),       // 79: kvferry.v1.RingDamaged
 }
 var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
-	6,   // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
-	6,   // 1: kvferry.v1.Envelope.to:type_name -> kvferry.v1.NodeRef
-	12,  // 2: kvferry.v1.Envelope.hello:type_name -> kvferry.v1.Hello
-	13,  // 3: kvferry.v1.Envelope.hello_ack:type_name -> kvferry.v1.HelloAck
-	14,  // 4: kvferry.v1.Envelope.ping:type_name -> kvferry.v1.Ping
-	15,  // 5: kvferry.v1.Envelope.pong:type_name -> kvferry.v1.Pong
-	16,  // 6: kvferry.v1.Envelope.bye:type_name -> kvferry.v1.Bye
-	17,  // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
-	18,  // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
-	19,  // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
-	21,  // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
-	33,  // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
-	34,  // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
-	36,  // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
-	66,  // 14: kvferry.v1.Envelope.ring:type_name -> kvferry.v1.Ring
-	10,  // 15: kvferry.v1.Envelope.query:type_name -> kvferry.v1.QueryPart
-	11,  // 16: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
-	8,   // 17: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
-	11,  // 18: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
-	8,   // 19: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
-	8,   // 20: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
-	22,  // 21: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
-	7,   // 22: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
-	20,  // 23: kvferry.v1.Catalog.endings:type_name -> kvferry.v1.Ending
-	7,   // 24: kvferry.v1.Catalog.silent:type_name -> kvferry.v1.EngineRef
-	7,   // 25: kvferry.v1.Ending.engine:type_name -> kvferry.v1.EngineRef
-	7,   // 26: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
+	7,   // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
+	7,   // 1: kvferry.v1.Envelope.to:type_name -> kvferry.v1.NodeRef
+	13,  // 2: kvferry.v1.Envelope.hello:type_name -> kvferry.v1.Hello
+	14,  // 3: kvferry.v1.Envelope.hello_ack:type_name -> kvferry.v1.HelloAck
+	15,  // 4: kvferry.v1.Envelope.ping:type_name -> kvferry.v1.Ping
+	16,  // 5: kvferry.v1.Envelope.pong:type_name -> kvferry.v1.Pong
+	17,  // 6: kvferry.v1.Envelope.bye:type_name -> kvferry.v1.Bye
+	18,  // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
+	19,  // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
+	20,  // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
+	22,  // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
+	34,  // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
+	35,  // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
+	37,  // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
+	67,  // 14: kvferry.v1.Envelope.ring:type_name -> kvferry.v1.Ring
+	11,  // 15: kvferry.v1.Envelope.query:type_name -> kvferry.v1.QueryPart
+	12,  // 16: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
+	9,   // 17: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
+	12,  // 18: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
+	9,   // 19: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
+	9,   // 20: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
+	23,  // 21: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
+	8,   // 22: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
+	21,  // 23: kvferry.v1.Catalog.endings:type_name -> kvferry.v1.Ending
+	8,   // 24: kvferry.v1.Catalog.silent:type_name -> kvferry.v1.EngineRef
+	8,   // 25: kvferry.v1.Ending.engine:type_name -> kvferry.v1.EngineRef
+	8,   // 26: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
 	0,   // 27: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
-	26,  // 28: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
-	30,  // 29: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
-	32,  // 30: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
-	23,  // 31: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
-	25,  // 32: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
-	1,   // 33: kvferry.v1.Region.verify:type_name -> kvferry.v1.Verify
-	24,  // 34: kvferry.v1.Region.links:type_name -> kvferry.v1.GpuLinks
-	28,  // 35: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
-	27,  // 36: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
-	29,  // 37: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
-	31,  // 38: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
-	35,  // 39: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
-	7,   // 40: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
-	7,   // 41: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
-	37,  // 42: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
-	39,  // 43: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
-	40,  // 44: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
-	41,  // 45: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
-	42,  // 46: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
-	43,  // 47: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
-	44,  // 48: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
-	45,  // 49: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
-	46,  // 50: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
-	49,  // 51: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
-	50,  // 52: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
-	51,  // 53: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
-	52,  // 54: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
-	53,  // 55: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
-	54,  // 56: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
-	55,  // 57: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
-	56,  // 58: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
-	57,  // 59: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
-	58,  // 60: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
-	64,  // 61: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
-	59,  // 62: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
-	60,  // 63: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
-	61,  // 64: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
-	62,  // 65: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
-	63,  // 66: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
-	29,  // 67: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
-	38,  // 68: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
-	29,  // 69: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
-	65,  // 70: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
-	65,  // 71: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
-	65,  // 72: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
-	8,   // 73: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
-	48,  // 74: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
-	47,  // 75: kvferry.v1.Done.sums:type_name -> kvferry.v1.Sum
-	8,   // 76: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
-	8,   // 77: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
-	65,  // 78: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
-	65,  // 79: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
-	8,   // 80: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
-	3,   // 81: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
-	4,   // 82: kvferry.v1.Inquire.expected:type_name -> kvferry.v1.Inquire.Expectation
-	65,  // 83: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
-	5,   // 84: kvferry.v1.Inquired.roll:type_name -> kvferry.v1.Inquired.Roll
-	65,  // 85: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
-	55,  // 86: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
-	2,   // 87: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
-	8,   // 88: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
-	67,  // 89: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
-	71,  // 90: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
-	72,  // 91: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
-	76,  // 92: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
-	77,  // 93: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
-	69,  // 94: kvferry.v1.Ring.wait:type_name -> kvferry.v1.RingWait
-	78,  // 95: kvferry.v1.Ring.damaged:type_name -> kvferry.v1.RingDamaged
-	73,  // 96: kvferry.v1.Ring.unmapped:type_name -> kvferry.v1.RingUnmapped
-	74,  // 97: kvferry.v1.Ring.recall:type_name -> kvferry.v1.RingRecall
-	75,  // 98: kvferry.v1.Ring.recalled:type_name -> kvferry.v1.RingRecalled
-	70,  // 99: kvferry.v1.Ring.receiving:type_name -> kvferry.v1.Receiving
-	68,  // 100: kvferry.v1.RingAsk.outbox:type_name -> kvferry.v1.Outbox
-	23,  // 101: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
-	48,  // 102: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
-	7,   // 103: kvferry.v1.RingUnmapped.from:type_name -> kvferry.v1.EngineRef
-	7,   // 104: kvferry.v1.RingUnmapped.to:type_name -> kvferry.v1.EngineRef
-	7,   // 105: kvferry.v1.RingRecall.to:type_name -> kvferry.v1.EngineRef
-	7,   // 106: kvferry.v1.RingDamaged.from:type_name -> kvferry.v1.EngineRef
-	7,   // 107: kvferry.v1.RingDamaged.to:type_name -> kvferry.v1.EngineRef
-	108, // [108:108] is the sub-list for method output_type
-	108, // [108:108] is the sub-list for method input_type
-	108, // [108:108] is the sub-list for extension type_name
-	108, // [108:108] is the sub-list for extension extendee
-	0,   // [0:108] is the sub-list for field type_name
+	27,  // 28: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
+	31,  // 29: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
+	33,  // 30: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
+	24,  // 31: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
+	26,  // 32: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
+	2,   // 33: kvferry.v1.Region.verify:type_name -> kvferry.v1.Verify
+	25,  // 34: kvferry.v1.Region.links:type_name -> kvferry.v1.GpuLinks
+	1,   // 35: kvferry.v1.Region.flush:type_name -> kvferry.v1.Flush
+	29,  // 36: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
+	28,  // 37: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
+	30,  // 38: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
+	32,  // 39: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
+	36,  // 40: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
+	8,   // 41: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
+	8,   // 42: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
+	38,  // 43: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
+	40,  // 44: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
+	41,  // 45: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
+	42,  // 46: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
+	43,  // 47: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
+	44,  // 48: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
+	45,  // 49: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
+	46,  // 50: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
+	47,  // 51: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
+	50,  // 52: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
+	51,  // 53: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
+	52,  // 54: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
+	53,  // 55: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
+	54,  // 56: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
+	55,  // 57: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
+	56,  // 58: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
+	57,  // 59: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
+	58,  // 60: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
+	59,  // 61: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
+	65,  // 62: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
+	60,  // 63: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
+	61,  // 64: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
+	62,  // 65: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
+	63,  // 66: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
+	64,  // 67: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
+	30,  // 68: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
+	39,  // 69: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
+	30,  // 70: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
+	66,  // 71: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
+	66,  // 72: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
+	66,  // 73: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
+	9,   // 74: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
+	49,  // 75: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
+	48,  // 76: kvferry.v1.Done.sums:type_name -> kvferry.v1.Sum
+	9,   // 77: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
+	9,   // 78: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
+	66,  // 79: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
+	66,  // 80: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
+	9,   // 81: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
+	4,   // 82: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
+	5,   // 83: kvferry.v1.Inquire.expected:type_name -> kvferry.v1.Inquire.Expectation
+	66,  // 84: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
+	6,   // 85: kvferry.v1.Inquired.roll:type_name -> kvferry.v1.Inquired.Roll
+	66,  // 86: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
+	56,  // 87: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
+	3,   // 88: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
+	9,   // 89: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
+	68,  // 90: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
+	72,  // 91: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
+	73,  // 92: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
+	77,  // 93: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
+	78,  // 94: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
+	70,  // 95: kvferry.v1.Ring.wait:type_name -> kvferry.v1.RingWait
+	79,  // 96: kvferry.v1.Ring.damaged:type_name -> kvferry.v1.RingDamaged
+	74,  // 97: kvferry.v1.Ring.unmapped:type_name -> kvferry.v1.RingUnmapped
+	75,  // 98: kvferry.v1.Ring.recall:type_name -> kvferry.v1.RingRecall
+	76,  // 99: kvferry.v1.Ring.recalled:type_name -> kvferry.v1.RingRecalled
+	71,  // 100: kvferry.v1.Ring.receiving:type_name -> kvferry.v1.Receiving
+	69,  // 101: kvferry.v1.RingAsk.outbox:type_name -> kvferry.v1.Outbox
+	24,  // 102: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
+	49,  // 103: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
+	8,   // 104: kvferry.v1.RingUnmapped.from:type_name -> kvferry.v1.EngineRef
+	8,   // 105: kvferry.v1.RingUnmapped.to:type_name -> kvferry.v1.EngineRef
+	8,   // 106: kvferry.v1.RingRecall.to:type_name -> kvferry.v1.EngineRef
+	8,   // 107: kvferry.v1.RingDamaged.from:type_name -> kvferry.v1.EngineRef
+	8,   // 108: kvferry.v1.RingDamaged.to:type_name -> kvferry.v1.EngineRef
+	109, // [109:109] is the sub-list for method output_type
+	109, // [109:109] is the sub-list for method input_type
+	109, // [109:109] is the sub-list for extension type_name
+	109, // [109:109] is the sub-list for extension extendee
+	0,   // [0:109] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_v1_kvferry_proto_init() }
@@ -6945,7 +7013,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_v1_kvferry_proto_rawDesc), len(file_kvferry_v1_kvferry_proto_rawDesc)),
-			NumEnums:      6,
+			NumEnums:      7,
 			NumMessages:   73,
 			NumExtensions: 0,
 			NumServices:   0,

@@ -58,6 +58,7 @@ func (n *Node) recordRails() {
 
 func railsOf(now time.Time, self, peer string, r verbs.Rails) *status.Rails {
 	rails := &status.Rails{Seen: now, Local: portsOf(self, r.Local), Remote: portsOf(peer, r.Remote)}
+	rails.Local.Switchless = r.Switchless
 	for _, f := range r.Far {
 		far := status.FarPort{Node: self, Port: f.Port, GPU: f.Device, Bytes: f.Bytes, Last: f.Last}
 		if f.Remote {

@@ -99,6 +99,7 @@ func (a *Actor) registerEngine(m *actors.RegisterMemory) ([]*messages.Region, er
 		return nil, err
 	}
 	last := regions[len(regions)-1]
+	last.Flush = messages.Flush_FLUSH_AS_NEEDED
 	a.describeSums(last, m)
 	if last.NoRing = a.env.Paths.NoRing; a.env.Paths.NoDirect {
 		last.Indirect = "the setting paths does not allow the direct path"
@@ -114,16 +115,22 @@ func (a *Actor) registerEngine(m *actors.RegisterMemory) ([]*messages.Region, er
 	for i, bytes := range m.Ring.Cache {
 		cache[i] = &messages.Region{Bytes: bytes}
 	}
-	if last.SlotBytes = m.Ring.SlotBytes; last.Indirect == "" {
-		last.Indirect = messages.CutText(a.tryExport(cache, m.Memory[:len(m.Memory)-1], m.Ring), paths.WhyBytesMost)
+	last.SlotBytes = m.Ring.SlotBytes
+	if last.Indirect == "" {
+		why, flush := a.tryExport(cache, m.Memory[:len(m.Memory)-1], m.Ring)
+		last.Indirect, last.Flush = messages.CutText(why, paths.WhyBytesMost), flush
 	}
 	return append(cache, last), nil
 }
 
-// tryExport adds to a cache the keys of each provider that accepts all of its export. If none does, it returns why.
-func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, ring *actors.Ring) (why string) {
+// unflushed is why a pair takes the ring if messages.Flush_FLUSH_MISSING applies.
+const unflushed = "a card has no loopback to flush its writes, so the direct path needs verified rooms, and nodes newer than 0.3.0"
+
+// tryExport adds to a cache the keys of each provider that accepts all of its export. It returns Region.indirect and Region.flush.
+func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, ring *actors.Ring) (why string, flush messages.Flush) {
+	flush = messages.Flush_FLUSH_AS_NEEDED
 	if len(export) == 0 {
-		return "the engine has not exported its cache" + strings.TrimSuffix(": "+ring.Unexported, ": ")
+		return "the engine has not exported its cache" + strings.TrimSuffix(": "+ring.Unexported, ": "), flush
 	}
 	for _, m := range export {
 		near := m.Near()
@@ -133,7 +140,7 @@ func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, ring 
 	register := func(p *provider) ([]*messages.Region, error) { return a.register(export, p) }
 	if gpu := a.gpuOf(export[0]); gpu.movable {
 		if !a.env.Paths.NamesDirect {
-			return notNamed
+			return notNamed, flush
 		}
 		register = func(p *provider) ([]*messages.Region, error) { return a.registerInPlace(gpu, export, p) }
 	}
@@ -148,12 +155,16 @@ func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, ring 
 		}
 		for i, r := range regions {
 			cache[i].Keys, cache[i].Device = append(cache[i].Keys, r.Keys...), true
+			flush = max(flush, r.Flush)
 		}
 	}
-	if len(cache[0].Keys) > 0 {
-		return ""
+	switch {
+	case flush == messages.Flush_FLUSH_MISSING:
+		return unflushed, flush
+	case len(cache[0].Keys) > 0:
+		return "", flush
 	}
-	return why
+	return why, flush
 }
 
 // register registers all memory with each of the providers, or nothing. It runs in a background goroutine.
@@ -163,7 +174,9 @@ func (a *Actor) register(all []*rdma.Memory, with ...*provider) ([]*messages.Reg
 		region := &messages.Region{Bytes: memory.Len(), Device: memory.Device() != nil}
 		regions = append(regions, region)
 		for _, p := range with {
+			memory.SetProgress(0)
 			d, err := p.Register(memory)
+			memory.SetProgress(memory.Len())
 			if errors.Is(err, rdma.ErrDeviceMemory) {
 				err = fmt.Errorf("%w: every provider of the node must reach device memory: use verbs alone", err)
 			}
@@ -172,6 +185,9 @@ func (a *Actor) register(all []*rdma.Memory, with ...*provider) ([]*messages.Reg
 				return nil, fmt.Errorf("register memory %d (%q, %d bytes) with %s: %w", i, memory.Name(), memory.Len(), p.Name(), err)
 			}
 			region.Keys = append(region.Keys, &messages.RegionKey{Provider: p.Name(), Region: uint64(d.Region), Opaque: d.Opaque})
+			if d.Unflushed {
+				region.Flush = messages.Flush_FLUSH_MISSING
+			}
 		}
 	}
 	return regions, nil

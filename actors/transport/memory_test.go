@@ -37,6 +37,9 @@ func TestRegistrationDoesNotBlockTheActor(t *testing.T) {
 		close(hold)
 		t.Fatal("the actor blocks during a registration")
 	}
+	for _, running := m.Progress(); !running; _, running = m.Progress() { // an engine that waits is told of it
+		time.Sleep(time.Millisecond)
+	}
 	select {
 	case <-free:
 		t.Error("the memory is reported free while a provider registers it")
@@ -47,6 +50,9 @@ func TestRegistrationDoesNotBlockTheActor(t *testing.T) {
 	case <-free:
 	case <-time.After(10 * time.Second):
 		t.Fatal("the memory is never free")
+	}
+	if done, running := m.Progress(); running || done != m.Len() {
+		t.Errorf("progress: got %d bytes, running %t; want all, and the end", done, running)
 	}
 	if len(g.shm.gone) != 1 || len(g.tcp.gone) != 1 {
 		t.Errorf("%d and %d regions were deregistered, want 1 with each provider", len(g.shm.gone), len(g.tcp.gone))

@@ -33,7 +33,8 @@ func newDoctorCommand() *cobra.Command {
 with its state, link, MTU, traffic class and address. It explains why each port is or is not used.
 
 It reads the rdma-* settings from KVFERRY_* variables and the file in KVFERRY_CONFIG, as a node
-does. It warns where variables of NCCL, UCX, Mooncake or Mori differ from them.
+does. It warns where variables of NCCL, UCX, Mooncake or Mori differ from them, and if a GPU
+shares no PCIe switch with a card.
 
 By default, KVFerry uses the fastest of the active ports that it can open. On RoCE it picks each
 port's address by these criteria, in order:
@@ -177,6 +178,7 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 	for _, c := range chosen {
 		r.Used = append(r.Used, c.Name())
 	}
+	r.checkSwitches(f, devices)
 	if f.near != "" && r.Loaded {
 		near, why := verbs.Near(chosen, place)
 		r.NearWhy = why

@@ -70,7 +70,7 @@ func (h Host) Differences(getenv func(string) string) (all []string) {
 		return nil
 	}
 	for _, v := range variables {
-		if value := strings.TrimSpace(getenv(v.name)); value != "" {
+		if value := strings.TrimSpace(getenv(v.name)); value != "" && !setForEachGPU(getenv, v.name) {
 			if ours := v.compare(h, value); ours != "" {
 				all = append(all, fmt.Sprintf("%s is %q, but KVFerry uses %s", v.name, value, ours))
 			}

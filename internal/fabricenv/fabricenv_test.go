@@ -89,3 +89,25 @@ func TestAHostWithoutRDMAGetsNoWarning(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 }
+
+// vLLM gives each worker its own card in these variables. Advice to follow one worker's would put all GPUs on that card.
+func TestVariablesThatVLLMSetsForEachGPUAreNotCompared(t *testing.T) {
+	h := hostOf(t, verbs.Ethernet, verbs.Config{})
+	for _, c := range []struct {
+		mapping, variables string
+		want               int
+	}{
+		{"0009:00:00.0=0105:00:00.0", "UCX_NET_DEVICES:1, NCCL_IB_HCA:1,MC_TE_FILTERS", 0},
+		{"0009:00:00.0=0105:00:00.0", "UCX_NET_DEVICES:1", 2},
+		{"", "UCX_NET_DEVICES:1", 3},
+	} {
+		got := h.Differences(func(name string) string {
+			return map[string]string{
+				vllmMapping: c.mapping, vllmVariables: c.variables, "UCX_NET_DEVICES": "mlx5_0:1", "NCCL_IB_HCA": "mlx5_0:1", "MC_TE_FILTERS": "mlx5_0",
+			}[name]
+		})
+		if len(got) != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}

@@ -62,8 +62,11 @@ func (m Memory) ReachedBy(provider string) bool {
 	return slices.ContainsFunc(m.first().GetKeys(), func(k *messages.RegionKey) bool { return k.GetProvider() == provider })
 }
 
-// whyIndirect returns why no provider may write between the cache and one that has a ring, or "".
-func (m Memory) whyIndirect() string {
+// whyIndirect returns why no provider may write between the cache and another, if either has a ring, or "".
+func (m Memory) whyIndirect(other Memory) string {
+	if m.last().GetFlush() == messages.Flush_FLUSH_MISSING && other.last().GetFlush() != messages.Flush_FLUSH_UNSPECIFIED && Unchecked(m, other, true) == "" {
+		return "" // the sums show a write that the GPU does not see in time
+	}
 	if why := m.last().GetIndirect(); why != "" || len(m.first().GetKeys()) > 0 {
 		return messages.CutText(why, WhyBytesMost)
 	}
@@ -79,7 +82,7 @@ func Between(source, target Memory, provider string) (_ Path, why string) {
 		}
 		return Mapped, ""
 	}
-	switch prefill, decode := source.whyIndirect(), target.whyIndirect(); {
+	switch prefill, decode := source.whyIndirect(target), target.whyIndirect(source); {
 	case prefill != "" && prefill == decode:
 		return Ring, prefill
 	case prefill != "":
@@ -111,7 +114,7 @@ func DirectProvider(source, target Memory) string {
 // Chooses reports whether, over some provider, direct or ring is chosen for each write between two engines. Their
 // copies and ranges are then merged.
 func Chooses(source, target Memory) bool {
-	return (source.HasRing() || target.HasRing()) && source.whyIndirect() == "" && target.whyIndirect() == ""
+	return (source.HasRing() || target.HasRing()) && source.whyIndirect(target) == "" && target.whyIndirect(source) == ""
 }
 
 // RingBarred reports whether the node of either engine forbids the ring.

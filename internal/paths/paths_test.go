@@ -34,6 +34,33 @@ func TestThePathIsTheFastestThatBothEnginesAllow(t *testing.T) {
 	}
 }
 
+// A node of release 0.3.0 sees only Indirect, so a pair with one must take the ring, or the two would cut their writes differently.
+func TestACacheThatIsNotFlushedGoesDirectOnlyIfVerified(t *testing.T) {
+	keys := []*messages.RegionKey{{Provider: Card}}
+	engine := func(flush messages.Flush, verify messages.Verify, unsummed string) Memory {
+		indirect := map[messages.Flush]string{messages.Flush_FLUSH_MISSING: "no loopback"}[flush]
+		return Memory{{Keys: keys, Device: true}, {Keys: keys, SlotBytes: 16, Flush: flush, Indirect: indirect, Verify: verify, Unsummed: unsummed}}
+	}
+	const missing, flushed, all = messages.Flush_FLUSH_MISSING, messages.Flush_FLUSH_AS_NEEDED, messages.Verify_VERIFY_ALL
+	for name, c := range map[string]struct {
+		other Memory
+		want  Path
+	}{
+		"verified":      {engine(flushed, all, ""), Direct},
+		"also missing":  {engine(missing, all, ""), Direct},
+		"verify is off": {engine(flushed, messages.Verify_VERIFY_OFF, ""), Ring},
+		"no sums":       {engine(flushed, all, "no kernel"), Ring},
+		"release 0.3.0": {engine(0, all, ""), Ring},
+	} {
+		own := engine(missing, all, "")
+		for _, pair := range [][2]Memory{{own, c.other}, {c.other, own}} {
+			if got, _ := Between(pair[0], pair[1], Card); got != c.want || Chooses(pair[0], pair[1]) != (c.want == Direct) {
+				t.Errorf("%s: got %s, and Chooses %t; want %s", name, got, Chooses(pair[0], pair[1]), c.want)
+			}
+		}
+	}
+}
+
 func TestSettingsThatCannotBeMetAreRefusedByName(t *testing.T) {
 	for want, c := range map[string][2][]string{
 		`paths: got "mapped", want some of direct, ring, peer and fabric`:     {{"mapped"}, nil},

@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 
@@ -39,6 +40,7 @@ func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 		Goodbye:    a.GetGoodbye(),
 		Awaited:    a.GetAwaited(),
 		BothRoles:  slices.Contains(a.GetFeatures(), FeatureBothRoles),
+		Progress:   a.GetProgress(),
 	}
 	switch a.GetRole() {
 	case api.Role_ROLE_PREFILL:
@@ -53,6 +55,7 @@ func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 	}
 	r.most("value_bytes", out.ValueBytes, valueBytesMax)
 	r.addresses(out.Addresses)
+	r.cards(a.GetCards())
 	out.Facts = r.facts(a.GetModel().GetFacts())
 	out.Layout = r.instance(a)
 	if a.GetRing() == nil {
@@ -67,6 +70,7 @@ func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 		out.unmap()
 		return nil, err
 	}
+	describeGPU(out.Memory, a, runtime.GOARCH)
 	return out, nil
 }
 

@@ -190,7 +190,7 @@ func refused(why error) *api.ToEngine {
 
 // write attaches the engine and then sends its notifications.
 func (c *connection) write(ctx context.Context) {
-	e, err := c.server.host.Attach(ctx, c.Attachment, c.notify)
+	e, err := c.attach(ctx)
 	if err != nil {
 		c.refuse(err)
 		c.end(err)

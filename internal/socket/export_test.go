@@ -13,6 +13,8 @@ import (
 
 var Features = features
 
+const ProgressEvery = progressEvery
+
 func LenderAt(name []byte) string { return lenderAt(name) }
 
 func Parse(b []byte, m proto.Message) error { return parse(b, m) }

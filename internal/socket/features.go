@@ -24,12 +24,13 @@ const (
 	FeatureRoll      = "roll"
 	FeatureAlive     = "alive"
 	FeatureOutbox    = "outbox"
+	FeatureCards     = "cards"
 )
 
 // features lists those of this build. A released feature stays.
 var features = []string{
 	FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing, FeatureRows, FeatureContact, FeatureGoodbye, FeatureParts, FeatureMovable,
-	FeatureSum, FeatureRoll, FeatureAlive, FeatureOutbox,
+	FeatureSum, FeatureRoll, FeatureAlive, FeatureOutbox, FeatureCards,
 }
 
 // features checks that the node has what an engine needs.

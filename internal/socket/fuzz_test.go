@@ -124,7 +124,7 @@ func frameOf(t testing.TB, m proto.Message) []byte {
 }
 
 // firstMessage returns the first message that a client sends.
-func firstMessage(f *testing.F, a client.Attach) *api.ToNode {
+func firstMessage(f testing.TB, a client.Attach) *api.ToNode {
 	f.Helper()
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(f.TempDir(), "s"), Net: "unix"})
 	if err != nil {

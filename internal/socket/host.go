@@ -70,6 +70,7 @@ type Attachment struct {
 	Offers     bool // decode is notified when prefill begins a request
 	Goodbye    bool // the engine announces a planned end
 	BothRoles  bool // an attachment of the other role that sets this too may have the same memory
+	Progress   bool // the engine wants to hear how far its memory is registered
 
 	// Awaited is set if the engine has outlived its previous node. It lists the other nodes that may still be
 	// copying into the engine's memory. The engine does not reuse the pages of its old rooms until each of

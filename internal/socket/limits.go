@@ -81,6 +81,15 @@ const (
 	// signPause is the time between signs of life while accepts fail. Engines give a silent node up after 4 s.
 	signPause = time.Second
 
+	// progressEvery is the time between two Registering messages. It is far below an engine's wait for an answer, 60 s by default.
+	progressEvery = time.Second
+
+	// cardsMax limits the cards that an engine names. A node uses fewer.
+	cardsMax = 64
+
+	// orderedFrom is the compute capability of Hopper. From there on, NCCL flushes no writes to a GPU of an x86-64 host.
+	orderedFrom = 90
+
 	// refsTries and refsPause control the retries after ETOOMANYREFS. The kernel limits a user's descriptors
 	// in flight, and receivers normally read them within milliseconds.
 	refsTries = 100

@@ -6,6 +6,7 @@ import (
 	"math"
 	"os"
 	"slices"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -25,8 +26,11 @@ type Memory struct {
 	pinned   bool
 	movable  bool
 	scratch  bool
+	ordered  bool
 	exports  []DMABuf // nil for host memory
 	ownsFile bool     // Close closes the dma-bufs
+
+	progress atomic.Pointer[uint64] // nil until a registration begins
 }
 
 // Near describes where memory is, so that a provider can choose the nearest devices. The zero
@@ -64,6 +68,25 @@ func (m *Memory) SetScratch() { m.scratch = true }
 
 // HasScratch reports whether SetScratch was called.
 func (m *Memory) HasScratch() bool { return m.scratch }
+
+// SetOrdered marks device memory whose device sees a card's writes by the time that the host sees their completion. A provider
+// that cannot flush them accepts it, and sets Descriptor.Unflushed. Call it before Register.
+func (m *Memory) SetOrdered() { m.ordered = true }
+
+// Ordered reports whether SetOrdered was called.
+func (m *Memory) Ordered() bool { return m.ordered }
+
+// SetProgress records how many bytes a registration has covered. A provider whose Register is slow calls it with values
+// below Len. The caller of Register passes 0 before it, and Len afterwards.
+func (m *Memory) SetProgress(bytes uint64) { m.progress.Store(&bytes) }
+
+// Progress returns the last value of SetProgress, and whether a registration is running. Any goroutine may call it.
+func (m *Memory) Progress() (bytes uint64, running bool) {
+	if at := m.progress.Load(); at != nil {
+		return *at, *at < m.Len()
+	}
+	return 0, false
+}
 
 // Near returns the value given to SetNear.
 func (m *Memory) Near() Near { return m.near }
@@ -146,7 +169,7 @@ func (m *Memory) Duplicate() (*Memory, error) {
 	if m.exports == nil {
 		return nil, fmt.Errorf("memory %q: duplicate: got host memory, want device memory", m.name)
 	}
-	own := &Memory{name: m.name, near: m.near, movable: m.movable, scratch: m.scratch, ownsFile: true, exports: make([]DMABuf, 0, len(m.exports))}
+	own := &Memory{name: m.name, near: m.near, movable: m.movable, scratch: m.scratch, ordered: m.ordered, ownsFile: true, exports: make([]DMABuf, 0, len(m.exports))}
 	for _, d := range m.exports {
 		fd, err := unix.FcntlInt(d.File.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 		if err != nil {

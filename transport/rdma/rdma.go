@@ -71,6 +71,9 @@ type Descriptor struct {
 	Region RegionID
 	Bytes  uint64
 	Opaque []byte
+
+	// Unflushed is set if the provider relies on Memory.Ordered, because a device cannot flush its writes.
+	Unflushed bool
 }
 
 // Run selects Count units: First, First+Step, and so on. A unit is usually a page.

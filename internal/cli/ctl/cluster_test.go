@@ -30,13 +30,14 @@ func TestPairsShowRailsOnlyWithRDMA(t *testing.T) {
 		t.Errorf("got %s", got)
 	}
 	got := draw(&status.Rails{
-		Local:  status.Ports{Node: "p", Working: []string{"a:1", "b:1"}, Trying: []string{"c:1"}},
+		Local:  status.Ports{Node: "p", Working: []string{"a:1", "b:1"}, Trying: []string{"c:1"}, Switchless: []string{"0001:00:00.0"}},
 		Remote: status.Ports{Node: "d", Working: []string{"a:1"}, Failed: []status.FailedPort{{Port: "b:1", Why: "it is down"}}},
 		Far:    []status.FarPort{{Node: "d", Port: "a:1", GPU: "0000:19:00.0", Bytes: 1 << 30}},
 	})
 	for _, want := range []string{
 		"PATH RAILS IN-FLIGHT", " 1/2 ", "still trying c:1 of p", "b:1 of d does not reach p: it is down",
 		"far card: a:1 of d carried 1 GiB of GPU 0000:19:00.0", "the link is idle",
+		"no card of p shares a PCIe switch with GPU 0001:00:00.0: if the host hides", "VLLM_GPU_NIC_PCIE_MAPPING",
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in %s", want, got)

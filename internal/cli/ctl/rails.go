@@ -25,7 +25,7 @@ func railCounts(p status.Pair) string {
 	return joinDistinct(",", counts...)
 }
 
-// railNotes names the ports of a link that do not work, and the far ports that have carried a GPU's bytes.
+// railNotes names the ports of a link that do not work, the GPUs without a card of their own, and the far ports that have carried a GPU's bytes.
 func railNotes(l status.Link) (notes []string) {
 	r := l.Rails
 	if r == nil {
@@ -37,6 +37,9 @@ func railNotes(l status.Link) (notes []string) {
 		}
 		if len(end[0].Trying) > 0 {
 			notes = append(notes, fmt.Sprintf("still trying %s of %s", strings.Join(end[0].Trying, ", "), end[0].Node))
+		}
+		if gpus := end[0].Switchless; len(gpus) > 0 {
+			notes = append(notes, fmt.Sprintf("no card of %s shares a PCIe switch with GPU %s: %s", end[0].Node, strings.Join(gpus, ", "), status.SwitchAdvice))
 		}
 	}
 	for _, f := range r.Far {

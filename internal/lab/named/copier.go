@@ -30,6 +30,9 @@ func export(memory []*node.Memory) (all []*node.Memory, err error) {
 			return nil, err
 		}
 		d.SetNear(m.Near())
+		if m.Ordered() {
+			d.SetOrdered()
+		}
 		all, address = append(all, d), address+1<<40
 	}
 	return all, nil

@@ -16,7 +16,14 @@ type Ports struct {
 	Working []string     `json:"working"` // a packet has crossed between them and the other node
 	Trying  []string     `json:"trying,omitempty"`
 	Failed  []FailedPort `json:"failed,omitempty"`
+
+	// Switchless lists the PCI addresses of the node's GPUs that share no PCIe switch with a port, and whose engines name none.
+	// Only that node knows them.
+	Switchless []string `json:"switchless_gpus,omitempty"`
 }
+
+// SwitchAdvice says what to do about GPUs that share no switch with a card.
+const SwitchAdvice = "if the host hides its switches, as VMs do, name each GPU's card in SGLang's --disaggregation-ib-device or vLLM's VLLM_GPU_NIC_PCIE_MAPPING"
 
 // FailedPort is a port that does not reach the other node.
 type FailedPort struct {

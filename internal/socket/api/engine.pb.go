@@ -358,6 +358,7 @@ type ToEngine struct {
 	//	*ToEngine_Sum
 	//	*ToEngine_Map
 	//	*ToEngine_Unmap
+	//	*ToEngine_Registering
 	Body          isToEngine_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -544,6 +545,15 @@ func (x *ToEngine) GetUnmap() *Unmap {
 	return nil
 }
 
+func (x *ToEngine) GetRegistering() *Registering {
+	if x != nil {
+		if x, ok := x.Body.(*ToEngine_Registering); ok {
+			return x.Registering
+		}
+	}
+	return nil
+}
+
 type isToEngine_Body interface {
 	isToEngine_Body()
 }
@@ -612,6 +622,10 @@ type ToEngine_Unmap struct {
 	Unmap *Unmap `protobuf:"bytes,16,opt,name=unmap,proto3,oneof"`
 }
 
+type ToEngine_Registering struct {
+	Registering *Registering `protobuf:"bytes,17,opt,name=registering,proto3,oneof"` // only before Attached or Refused
+}
+
 func (*ToEngine_Attached) isToEngine_Body() {}
 
 func (*ToEngine_Refused) isToEngine_Body() {}
@@ -643,6 +657,8 @@ func (*ToEngine_Sum) isToEngine_Body() {}
 func (*ToEngine_Map) isToEngine_Body() {}
 
 func (*ToEngine_Unmap) isToEngine_Body() {}
+
+func (*ToEngine_Registering) isToEngine_Body() {}
 
 // Rank holds an engine's position in its instance, or the instance's parallel sizes.
 type Rank struct {
@@ -766,9 +782,15 @@ type Attach struct {
 	//	            not list this.
 	//	alive:      Alive. As with expect, an engine need not list this.
 	//	outbox:     Ring.links, Map, Mapped, Unmap and Order.outbox. As with expect, an engine need not list this.
-	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
-	Ring          *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"`        // set if the node cannot map the cache
-	Goodbye       bool     `protobuf:"varint,19,opt,name=goodbye,proto3" json:"goodbye,omitempty"` // the engine sends Goodbye before a planned end, so any other end is shown as a loss
+	//	cards:      Attach.cards and progress, Registering, and Ring.compute_capability. As with expect, an engine need not list this.
+	Features []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
+	Ring     *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"`        // set if the node cannot map the cache
+	Goodbye  bool     `protobuf:"varint,19,opt,name=goodbye,proto3" json:"goodbye,omitempty"` // the engine sends Goodbye before a planned end, so any other end is shown as a loss
+	// The RDMA cards of this rank's GPU, at most 64. Each is a device (mlx5_0), a port (mlx5_0:1) or a PCI address. They take the
+	// place of those that the node finds nearest. If the node does not use one of them, the ring carries the cache, and an engine
+	// without a GPU is refused.
+	Cards         []string `protobuf:"bytes,20,rep,name=cards,proto3" json:"cards,omitempty"`
+	Progress      bool     `protobuf:"varint,21,opt,name=progress,proto3" json:"progress,omitempty"` // the engine wants Registering
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -936,6 +958,73 @@ func (x *Attach) GetGoodbye() bool {
 	return false
 }
 
+func (x *Attach) GetCards() []string {
+	if x != nil {
+		return x.Cards
+	}
+	return nil
+}
+
+func (x *Attach) GetProgress() bool {
+	if x != nil {
+		return x.Progress
+	}
+	return false
+}
+
+// Registering comes every second while the node registers the engine's memory with its cards, which may take minutes.
+type Registering struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Done          uint64                 `protobuf:"varint,1,opt,name=done,proto3" json:"done,omitempty"` // bytes
+	Total         uint64                 `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Registering) Reset() {
+	*x = Registering{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Registering) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Registering) ProtoMessage() {}
+
+func (x *Registering) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Registering.ProtoReflect.Descriptor instead.
+func (*Registering) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Registering) GetDone() uint64 {
+	if x != nil {
+		return x.Done
+	}
+	return 0
+}
+
+func (x *Registering) GetTotal() uint64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
 // Goodbye says that the engine's end, whenever it comes, is planned. Its rooms go on. The node sends one back when its
 // peers know; from then on the node too may be killed without an alarm. Only a connection's first Goodbye counts.
 type Goodbye struct {
@@ -946,7 +1035,7 @@ type Goodbye struct {
 
 func (x *Goodbye) Reset() {
 	*x = Goodbye{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[4]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -958,7 +1047,7 @@ func (x *Goodbye) String() string {
 func (*Goodbye) ProtoMessage() {}
 
 func (x *Goodbye) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[4]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -971,7 +1060,7 @@ func (x *Goodbye) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Goodbye.ProtoReflect.Descriptor instead.
 func (*Goodbye) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{4}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{5}
 }
 
 // Alive says that the engine's process runs. An engine that sends it does so every second. If it stays away for 10 s, the
@@ -985,7 +1074,7 @@ type Alive struct {
 
 func (x *Alive) Reset() {
 	*x = Alive{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -997,7 +1086,7 @@ func (x *Alive) String() string {
 func (*Alive) ProtoMessage() {}
 
 func (x *Alive) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1010,7 +1099,7 @@ func (x *Alive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alive.ProtoReflect.Descriptor instead.
 func (*Alive) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{5}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{6}
 }
 
 // Ring describes host memory through which the engine itself copies its cache, as the node orders. Its
@@ -1023,22 +1112,23 @@ func (*Alive) Descriptor() ([]byte, []int) {
 // the probe does not arrive intact, the ring carries everything. If the region is longer than the slots need, the
 // node may write to its last byte at any time. On AMD's GPUs it does, to order the writes that it has received.
 type Ring struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	SlotBytes     uint64                 `protobuf:"varint,1,opt,name=slot_bytes,json=slotBytes,proto3" json:"slot_bytes,omitempty"`    // the size of the largest order: a multiple of 16
-	Slots         uint32                 `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"`                             // the memfd has slots * slot_bytes bytes
-	Unexported    string                 `protobuf:"bytes,3,opt,name=unexported,proto3" json:"unexported,omitempty"`                    // why the engine has not exported its cache, for operators
-	Pci           string                 `protobuf:"bytes,4,opt,name=pci,proto3" json:"pci,omitempty"`                                  // optional PCI address of the GPU; NICs near it carry the ring's bytes
-	Sums          bool                   `protobuf:"varint,5,opt,name=sums,proto3" json:"sums,omitempty"`                               // the engine carries out Sum, so that its rooms can be verified
-	Unsummed      string                 `protobuf:"bytes,6,opt,name=unsummed,proto3" json:"unsummed,omitempty"`                        // why it does not, for operators
-	HostMemory    bool                   `protobuf:"varint,7,opt,name=host_memory,json=hostMemory,proto3" json:"host_memory,omitempty"` // the cache is not on a GPU, so the setting verify treats it as a mapped one
-	Links         *GpuLinks              `protobuf:"bytes,8,opt,name=links,proto3" json:"links,omitempty"`                              // set if the engine carries out Map
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	SlotBytes         uint64                 `protobuf:"varint,1,opt,name=slot_bytes,json=slotBytes,proto3" json:"slot_bytes,omitempty"`                         // the size of the largest order: a multiple of 16
+	Slots             uint32                 `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"`                                                  // the memfd has slots * slot_bytes bytes
+	Unexported        string                 `protobuf:"bytes,3,opt,name=unexported,proto3" json:"unexported,omitempty"`                                         // why the engine has not exported its cache, for operators
+	Pci               string                 `protobuf:"bytes,4,opt,name=pci,proto3" json:"pci,omitempty"`                                                       // optional PCI address of the GPU; NICs near it carry the ring's bytes
+	Sums              bool                   `protobuf:"varint,5,opt,name=sums,proto3" json:"sums,omitempty"`                                                    // the engine carries out Sum, so that its rooms can be verified
+	Unsummed          string                 `protobuf:"bytes,6,opt,name=unsummed,proto3" json:"unsummed,omitempty"`                                             // why it does not, for operators
+	HostMemory        bool                   `protobuf:"varint,7,opt,name=host_memory,json=hostMemory,proto3" json:"host_memory,omitempty"`                      // the cache is not on a GPU, so the setting verify treats it as a mapped one
+	Links             *GpuLinks              `protobuf:"bytes,8,opt,name=links,proto3" json:"links,omitempty"`                                                   // set if the engine carries out Map
+	ComputeCapability uint32                 `protobuf:"varint,9,opt,name=compute_capability,json=computeCapability,proto3" json:"compute_capability,omitempty"` // of an NVIDIA GPU, such as 90 for 9.0; otherwise 0
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Ring) Reset() {
 	*x = Ring{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1050,7 +1140,7 @@ func (x *Ring) String() string {
 func (*Ring) ProtoMessage() {}
 
 func (x *Ring) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1063,7 +1153,7 @@ func (x *Ring) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ring.ProtoReflect.Descriptor instead.
 func (*Ring) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{6}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Ring) GetSlotBytes() uint64 {
@@ -1122,6 +1212,13 @@ func (x *Ring) GetLinks() *GpuLinks {
 	return nil
 }
 
+func (x *Ring) GetComputeCapability() uint32 {
+	if x != nil {
+		return x.ComputeCapability
+	}
+	return 0
+}
+
 // GpuLinks says which GPUs can read this engine's GPU over NVLink or xGMI. Each name has at most 32 bytes, and is unique
 // among all hosts.
 type GpuLinks struct {
@@ -1136,7 +1233,7 @@ type GpuLinks struct {
 
 func (x *GpuLinks) Reset() {
 	*x = GpuLinks{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1148,7 +1245,7 @@ func (x *GpuLinks) String() string {
 func (*GpuLinks) ProtoMessage() {}
 
 func (x *GpuLinks) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1161,7 +1258,7 @@ func (x *GpuLinks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GpuLinks.ProtoReflect.Descriptor instead.
 func (*GpuLinks) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{7}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GpuLinks) GetId() []byte {
@@ -1208,7 +1305,7 @@ type Outbox struct {
 
 func (x *Outbox) Reset() {
 	*x = Outbox{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1220,7 +1317,7 @@ func (x *Outbox) String() string {
 func (*Outbox) ProtoMessage() {}
 
 func (x *Outbox) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1233,7 +1330,7 @@ func (x *Outbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outbox.ProtoReflect.Descriptor instead.
 func (*Outbox) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{8}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Outbox) GetName() []byte {
@@ -1292,7 +1389,7 @@ type Map struct {
 
 func (x *Map) Reset() {
 	*x = Map{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1304,7 +1401,7 @@ func (x *Map) String() string {
 func (*Map) ProtoMessage() {}
 
 func (x *Map) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1317,7 +1414,7 @@ func (x *Map) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Map.ProtoReflect.Descriptor instead.
 func (*Map) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{9}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Map) GetId() uint64 {
@@ -1352,7 +1449,7 @@ type Mapped struct {
 
 func (x *Mapped) Reset() {
 	*x = Mapped{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1364,7 +1461,7 @@ func (x *Mapped) String() string {
 func (*Mapped) ProtoMessage() {}
 
 func (x *Mapped) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1377,7 +1474,7 @@ func (x *Mapped) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mapped.ProtoReflect.Descriptor instead.
 func (*Mapped) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{10}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Mapped) GetId() uint64 {
@@ -1411,7 +1508,7 @@ type Unmap struct {
 
 func (x *Unmap) Reset() {
 	*x = Unmap{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1423,7 +1520,7 @@ func (x *Unmap) String() string {
 func (*Unmap) ProtoMessage() {}
 
 func (x *Unmap) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1436,7 +1533,7 @@ func (x *Unmap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unmap.ProtoReflect.Descriptor instead.
 func (*Unmap) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{11}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Unmap) GetId() uint64 {
@@ -1472,7 +1569,7 @@ type Order struct {
 
 func (x *Order) Reset() {
 	*x = Order{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1484,7 +1581,7 @@ func (x *Order) String() string {
 func (*Order) ProtoMessage() {}
 
 func (x *Order) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1497,7 +1594,7 @@ func (x *Order) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Order.ProtoReflect.Descriptor instead.
 func (*Order) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{12}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Order) GetId() uint64 {
@@ -1581,7 +1678,7 @@ type Sum struct {
 
 func (x *Sum) Reset() {
 	*x = Sum{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1593,7 +1690,7 @@ func (x *Sum) String() string {
 func (*Sum) ProtoMessage() {}
 
 func (x *Sum) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1606,7 +1703,7 @@ func (x *Sum) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sum.ProtoReflect.Descriptor instead.
 func (*Sum) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{13}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Sum) GetId() uint64 {
@@ -1656,7 +1753,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1668,7 +1765,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1681,7 +1778,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{14}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Done) GetOrders() []uint64 {
@@ -1719,7 +1816,7 @@ type Summed struct {
 
 func (x *Summed) Reset() {
 	*x = Summed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1731,7 +1828,7 @@ func (x *Summed) String() string {
 func (*Summed) ProtoMessage() {}
 
 func (x *Summed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1744,7 +1841,7 @@ func (x *Summed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Summed.ProtoReflect.Descriptor instead.
 func (*Summed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{15}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Summed) GetOrder() uint64 {
@@ -1784,7 +1881,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1796,7 +1893,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1809,7 +1906,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{16}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Device) GetRegion() uint32 {
@@ -1867,7 +1964,7 @@ type Model struct {
 
 func (x *Model) Reset() {
 	*x = Model{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1879,7 +1976,7 @@ func (x *Model) String() string {
 func (*Model) ProtoMessage() {}
 
 func (x *Model) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1892,7 +1989,7 @@ func (x *Model) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Model.ProtoReflect.Descriptor instead.
 func (*Model) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Model) GetId() string {
@@ -1935,7 +2032,7 @@ type Fact struct {
 
 func (x *Fact) Reset() {
 	*x = Fact{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1947,7 +2044,7 @@ func (x *Fact) String() string {
 func (*Fact) ProtoMessage() {}
 
 func (x *Fact) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1960,7 +2057,7 @@ func (x *Fact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fact.ProtoReflect.Descriptor instead.
 func (*Fact) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Fact) GetName() string {
@@ -2007,7 +2104,7 @@ type Component struct {
 
 func (x *Component) Reset() {
 	*x = Component{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2019,7 +2116,7 @@ func (x *Component) String() string {
 func (*Component) ProtoMessage() {}
 
 func (x *Component) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2032,7 +2129,7 @@ func (x *Component) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Component.ProtoReflect.Descriptor instead.
 func (*Component) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Component) GetName() string {
@@ -2152,7 +2249,7 @@ type Tensor struct {
 
 func (x *Tensor) Reset() {
 	*x = Tensor{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2164,7 +2261,7 @@ func (x *Tensor) String() string {
 func (*Tensor) ProtoMessage() {}
 
 func (x *Tensor) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2177,7 +2274,7 @@ func (x *Tensor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tensor.ProtoReflect.Descriptor instead.
 func (*Tensor) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Tensor) GetComponent() string {
@@ -2248,7 +2345,7 @@ type Layer struct {
 
 func (x *Layer) Reset() {
 	*x = Layer{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2260,7 +2357,7 @@ func (x *Layer) String() string {
 func (*Layer) ProtoMessage() {}
 
 func (x *Layer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2273,7 +2370,7 @@ func (x *Layer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layer.ProtoReflect.Descriptor instead.
 func (*Layer) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Layer) GetLayer() uint32 {
@@ -2317,7 +2414,7 @@ type Pages struct {
 
 func (x *Pages) Reset() {
 	*x = Pages{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2329,7 +2426,7 @@ func (x *Pages) String() string {
 func (*Pages) ProtoMessage() {}
 
 func (x *Pages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2342,7 +2439,7 @@ func (x *Pages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pages.ProtoReflect.Descriptor instead.
 func (*Pages) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Pages) GetWindow() uint64 {
@@ -2401,7 +2498,7 @@ type Open struct {
 
 func (x *Open) Reset() {
 	*x = Open{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2413,7 +2510,7 @@ func (x *Open) String() string {
 func (*Open) ProtoMessage() {}
 
 func (x *Open) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2426,7 +2523,7 @@ func (x *Open) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Open.ProtoReflect.Descriptor instead.
 func (*Open) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Open) GetHandle() uint64 {
@@ -2533,7 +2630,7 @@ type Chunk struct {
 
 func (x *Chunk) Reset() {
 	*x = Chunk{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2545,7 +2642,7 @@ func (x *Chunk) String() string {
 func (*Chunk) ProtoMessage() {}
 
 func (x *Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2558,7 +2655,7 @@ func (x *Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
 func (*Chunk) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Chunk) GetHandle() uint64 {
@@ -2627,7 +2724,7 @@ type Prefill struct {
 
 func (x *Prefill) Reset() {
 	*x = Prefill{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2639,7 +2736,7 @@ func (x *Prefill) String() string {
 func (*Prefill) ProtoMessage() {}
 
 func (x *Prefill) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2652,7 +2749,7 @@ func (x *Prefill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prefill.ProtoReflect.Descriptor instead.
 func (*Prefill) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Prefill) GetInstance() string {
@@ -2695,7 +2792,7 @@ type Reach struct {
 
 func (x *Reach) Reset() {
 	*x = Reach{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2707,7 +2804,7 @@ func (x *Reach) String() string {
 func (*Reach) ProtoMessage() {}
 
 func (x *Reach) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2720,7 +2817,7 @@ func (x *Reach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reach.ProtoReflect.Descriptor instead.
 func (*Reach) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Reach) GetJoin() string {
@@ -2767,7 +2864,7 @@ type Receive struct {
 
 func (x *Receive) Reset() {
 	*x = Receive{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2779,7 +2876,7 @@ func (x *Receive) String() string {
 func (*Receive) ProtoMessage() {}
 
 func (x *Receive) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2792,7 +2889,7 @@ func (x *Receive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receive.ProtoReflect.Descriptor instead.
 func (*Receive) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Receive) GetHandle() uint64 {
@@ -2917,7 +3014,7 @@ type Roll struct {
 
 func (x *Roll) Reset() {
 	*x = Roll{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2929,7 +3026,7 @@ func (x *Roll) String() string {
 func (*Roll) ProtoMessage() {}
 
 func (x *Roll) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2942,7 +3039,7 @@ func (x *Roll) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roll.ProtoReflect.Descriptor instead.
 func (*Roll) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Roll) GetRooms() []uint64 {
@@ -2966,7 +3063,7 @@ type Expect struct {
 
 func (x *Expect) Reset() {
 	*x = Expect{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2978,7 +3075,7 @@ func (x *Expect) String() string {
 func (*Expect) ProtoMessage() {}
 
 func (x *Expect) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2991,7 +3088,7 @@ func (x *Expect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expect.ProtoReflect.Descriptor instead.
 func (*Expect) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Expect) GetRoom() uint64 {
@@ -3026,7 +3123,7 @@ type Starved struct {
 
 func (x *Starved) Reset() {
 	*x = Starved{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3038,7 +3135,7 @@ func (x *Starved) String() string {
 func (*Starved) ProtoMessage() {}
 
 func (x *Starved) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3051,7 +3148,7 @@ func (x *Starved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Starved.ProtoReflect.Descriptor instead.
 func (*Starved) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Starved) GetStarved() bool {
@@ -3076,7 +3173,7 @@ type Abort struct {
 
 func (x *Abort) Reset() {
 	*x = Abort{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3088,7 +3185,7 @@ func (x *Abort) String() string {
 func (*Abort) ProtoMessage() {}
 
 func (x *Abort) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3101,7 +3198,7 @@ func (x *Abort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Abort.ProtoReflect.Descriptor instead.
 func (*Abort) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Abort) GetHandle() uint64 {
@@ -3152,7 +3249,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3164,7 +3261,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3177,7 +3274,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Attached) GetVersion() uint32 {
@@ -3239,7 +3336,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3251,7 +3348,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3264,7 +3361,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Held) GetHandle() uint64 {
@@ -3292,7 +3389,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3304,7 +3401,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3317,7 +3414,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Refused) GetReasons() []*Reason {
@@ -3346,7 +3443,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3358,7 +3455,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3371,7 +3468,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Reason) GetField() string {
@@ -3417,7 +3514,7 @@ type Pair struct {
 
 func (x *Pair) Reset() {
 	*x = Pair{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3429,7 +3526,7 @@ func (x *Pair) String() string {
 func (*Pair) ProtoMessage() {}
 
 func (x *Pair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3442,7 +3539,7 @@ func (x *Pair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pair.ProtoReflect.Descriptor instead.
 func (*Pair) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Pair) GetPrefill() string {
@@ -3493,7 +3590,7 @@ type PairReason struct {
 
 func (x *PairReason) Reset() {
 	*x = PairReason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3505,7 +3602,7 @@ func (x *PairReason) String() string {
 func (*PairReason) ProtoMessage() {}
 
 func (x *PairReason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3518,7 +3615,7 @@ func (x *PairReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PairReason.ProtoReflect.Descriptor instead.
 func (*PairReason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PairReason) GetField() string {
@@ -3568,7 +3665,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3580,7 +3677,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3593,7 +3690,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Granted) GetHandle() uint64 {
@@ -3629,7 +3726,7 @@ type Sources struct {
 
 func (x *Sources) Reset() {
 	*x = Sources{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3641,7 +3738,7 @@ func (x *Sources) String() string {
 func (*Sources) ProtoMessage() {}
 
 func (x *Sources) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3654,7 +3751,7 @@ func (x *Sources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sources.ProtoReflect.Descriptor instead.
 func (*Sources) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Sources) GetHandle() uint64 {
@@ -3683,7 +3780,7 @@ type Complete struct {
 
 func (x *Complete) Reset() {
 	*x = Complete{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3695,7 +3792,7 @@ func (x *Complete) String() string {
 func (*Complete) ProtoMessage() {}
 
 func (x *Complete) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3708,7 +3805,7 @@ func (x *Complete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Complete.ProtoReflect.Descriptor instead.
 func (*Complete) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{40}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Complete) GetHandle() uint64 {
@@ -3745,7 +3842,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3757,7 +3854,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3770,7 +3867,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{41}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Failed) GetHandle() uint64 {
@@ -3811,7 +3908,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3823,7 +3920,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3836,7 +3933,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{42}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Quiet) GetHandle() uint64 {
@@ -3857,7 +3954,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3869,7 +3966,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3882,7 +3979,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{43}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{44}
 }
 
 // Offered reports that prefill has begun a request. The engine may receive it into spare pages
@@ -3901,7 +3998,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3913,7 +4010,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3926,7 +4023,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{44}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -3977,7 +4074,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3989,7 +4086,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4002,7 +4099,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{45}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Shared) GetNode() string {
@@ -4032,7 +4129,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x04roll\x18\v \x01(\v2\x17.kvferry.engine.v1.RollH\x00R\x04roll\x120\n" +
 	"\x05alive\x18\f \x01(\v2\x18.kvferry.engine.v1.AliveH\x00R\x05alive\x123\n" +
 	"\x06mapped\x18\r \x01(\v2\x19.kvferry.engine.v1.MappedH\x00R\x06mappedB\x06\n" +
-	"\x04body\"\xe2\x06\n" +
+	"\x04body\"\xa6\a\n" +
 	"\bToEngine\x129\n" +
 	"\battached\x18\x01 \x01(\v2\x1b.kvferry.engine.v1.AttachedH\x00R\battached\x126\n" +
 	"\arefused\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.RefusedH\x00R\arefused\x12-\n" +
@@ -4050,13 +4147,14 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\agoodbye\x18\r \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbye\x12*\n" +
 	"\x03sum\x18\x0e \x01(\v2\x16.kvferry.engine.v1.SumH\x00R\x03sum\x12*\n" +
 	"\x03map\x18\x0f \x01(\v2\x16.kvferry.engine.v1.MapH\x00R\x03map\x120\n" +
-	"\x05unmap\x18\x10 \x01(\v2\x18.kvferry.engine.v1.UnmapH\x00R\x05unmapB\x06\n" +
+	"\x05unmap\x18\x10 \x01(\v2\x18.kvferry.engine.v1.UnmapH\x00R\x05unmap\x12B\n" +
+	"\vregistering\x18\x11 \x01(\v2\x1e.kvferry.engine.v1.RegisteringH\x00R\vregisteringB\x06\n" +
 	"\x04body\"F\n" +
 	"\x04Rank\x12\x0e\n" +
 	"\x02dp\x18\x01 \x01(\rR\x02dp\x12\x0e\n" +
 	"\x02pp\x18\x02 \x01(\rR\x02pp\x12\x0e\n" +
 	"\x02cp\x18\x03 \x01(\rR\x02cp\x12\x0e\n" +
-	"\x02tp\x18\x04 \x01(\rR\x02tp\"\x9c\x05\n" +
+	"\x02tp\x18\x04 \x01(\rR\x02tp\"\xce\x05\n" +
 	"\x06Attach\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x1a\n" +
 	"\bsoftware\x18\x02 \x01(\tR\bsoftware\x12+\n" +
@@ -4078,9 +4176,14 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\aawaited\x18\x10 \x03(\tR\aawaited\x12\x1a\n" +
 	"\bfeatures\x18\x11 \x03(\tR\bfeatures\x12+\n" +
 	"\x04ring\x18\x12 \x01(\v2\x17.kvferry.engine.v1.RingR\x04ring\x12\x18\n" +
-	"\agoodbye\x18\x13 \x01(\bR\agoodbye\"\t\n" +
+	"\agoodbye\x18\x13 \x01(\bR\agoodbye\x12\x14\n" +
+	"\x05cards\x18\x14 \x03(\tR\x05cards\x12\x1a\n" +
+	"\bprogress\x18\x15 \x01(\bR\bprogress\"7\n" +
+	"\vRegistering\x12\x12\n" +
+	"\x04done\x18\x01 \x01(\x04R\x04done\x12\x14\n" +
+	"\x05total\x18\x02 \x01(\x04R\x05total\"\t\n" +
 	"\aGoodbye\"\a\n" +
-	"\x05Alive\"\xf1\x01\n" +
+	"\x05Alive\"\xa0\x02\n" +
 	"\x04Ring\x12\x1d\n" +
 	"\n" +
 	"slot_bytes\x18\x01 \x01(\x04R\tslotBytes\x12\x14\n" +
@@ -4093,7 +4196,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\bunsummed\x18\x06 \x01(\tR\bunsummed\x12\x1f\n" +
 	"\vhost_memory\x18\a \x01(\bR\n" +
 	"hostMemory\x121\n" +
-	"\x05links\x18\b \x01(\v2\x1b.kvferry.engine.v1.GpuLinksR\x05links\"d\n" +
+	"\x05links\x18\b \x01(\v2\x1b.kvferry.engine.v1.GpuLinksR\x05links\x12-\n" +
+	"\x12compute_capability\x18\t \x01(\rR\x11computeCapability\"d\n" +
 	"\bGpuLinks\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x16\n" +
 	"\x06linked\x18\x02 \x03(\fR\x06linked\x12\x16\n" +
@@ -4350,115 +4454,117 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
-	(Role)(0),          // 0: kvferry.engine.v1.Role
-	(*ToNode)(nil),     // 1: kvferry.engine.v1.ToNode
-	(*ToEngine)(nil),   // 2: kvferry.engine.v1.ToEngine
-	(*Rank)(nil),       // 3: kvferry.engine.v1.Rank
-	(*Attach)(nil),     // 4: kvferry.engine.v1.Attach
-	(*Goodbye)(nil),    // 5: kvferry.engine.v1.Goodbye
-	(*Alive)(nil),      // 6: kvferry.engine.v1.Alive
-	(*Ring)(nil),       // 7: kvferry.engine.v1.Ring
-	(*GpuLinks)(nil),   // 8: kvferry.engine.v1.GpuLinks
-	(*Outbox)(nil),     // 9: kvferry.engine.v1.Outbox
-	(*Map)(nil),        // 10: kvferry.engine.v1.Map
-	(*Mapped)(nil),     // 11: kvferry.engine.v1.Mapped
-	(*Unmap)(nil),      // 12: kvferry.engine.v1.Unmap
-	(*Order)(nil),      // 13: kvferry.engine.v1.Order
-	(*Sum)(nil),        // 14: kvferry.engine.v1.Sum
-	(*Done)(nil),       // 15: kvferry.engine.v1.Done
-	(*Summed)(nil),     // 16: kvferry.engine.v1.Summed
-	(*Device)(nil),     // 17: kvferry.engine.v1.Device
-	(*Model)(nil),      // 18: kvferry.engine.v1.Model
-	(*Fact)(nil),       // 19: kvferry.engine.v1.Fact
-	(*Component)(nil),  // 20: kvferry.engine.v1.Component
-	(*Tensor)(nil),     // 21: kvferry.engine.v1.Tensor
-	(*Layer)(nil),      // 22: kvferry.engine.v1.Layer
-	(*Pages)(nil),      // 23: kvferry.engine.v1.Pages
-	(*Open)(nil),       // 24: kvferry.engine.v1.Open
-	(*Chunk)(nil),      // 25: kvferry.engine.v1.Chunk
-	(*Prefill)(nil),    // 26: kvferry.engine.v1.Prefill
-	(*Reach)(nil),      // 27: kvferry.engine.v1.Reach
-	(*Receive)(nil),    // 28: kvferry.engine.v1.Receive
-	(*Roll)(nil),       // 29: kvferry.engine.v1.Roll
-	(*Expect)(nil),     // 30: kvferry.engine.v1.Expect
-	(*Starved)(nil),    // 31: kvferry.engine.v1.Starved
-	(*Abort)(nil),      // 32: kvferry.engine.v1.Abort
-	(*Attached)(nil),   // 33: kvferry.engine.v1.Attached
-	(*Held)(nil),       // 34: kvferry.engine.v1.Held
-	(*Refused)(nil),    // 35: kvferry.engine.v1.Refused
-	(*Reason)(nil),     // 36: kvferry.engine.v1.Reason
-	(*Pair)(nil),       // 37: kvferry.engine.v1.Pair
-	(*PairReason)(nil), // 38: kvferry.engine.v1.PairReason
-	(*Granted)(nil),    // 39: kvferry.engine.v1.Granted
-	(*Sources)(nil),    // 40: kvferry.engine.v1.Sources
-	(*Complete)(nil),   // 41: kvferry.engine.v1.Complete
-	(*Failed)(nil),     // 42: kvferry.engine.v1.Failed
-	(*Quiet)(nil),      // 43: kvferry.engine.v1.Quiet
-	(*Released)(nil),   // 44: kvferry.engine.v1.Released
-	(*Offered)(nil),    // 45: kvferry.engine.v1.Offered
-	(*Shared)(nil),     // 46: kvferry.engine.v1.Shared
+	(Role)(0),           // 0: kvferry.engine.v1.Role
+	(*ToNode)(nil),      // 1: kvferry.engine.v1.ToNode
+	(*ToEngine)(nil),    // 2: kvferry.engine.v1.ToEngine
+	(*Rank)(nil),        // 3: kvferry.engine.v1.Rank
+	(*Attach)(nil),      // 4: kvferry.engine.v1.Attach
+	(*Registering)(nil), // 5: kvferry.engine.v1.Registering
+	(*Goodbye)(nil),     // 6: kvferry.engine.v1.Goodbye
+	(*Alive)(nil),       // 7: kvferry.engine.v1.Alive
+	(*Ring)(nil),        // 8: kvferry.engine.v1.Ring
+	(*GpuLinks)(nil),    // 9: kvferry.engine.v1.GpuLinks
+	(*Outbox)(nil),      // 10: kvferry.engine.v1.Outbox
+	(*Map)(nil),         // 11: kvferry.engine.v1.Map
+	(*Mapped)(nil),      // 12: kvferry.engine.v1.Mapped
+	(*Unmap)(nil),       // 13: kvferry.engine.v1.Unmap
+	(*Order)(nil),       // 14: kvferry.engine.v1.Order
+	(*Sum)(nil),         // 15: kvferry.engine.v1.Sum
+	(*Done)(nil),        // 16: kvferry.engine.v1.Done
+	(*Summed)(nil),      // 17: kvferry.engine.v1.Summed
+	(*Device)(nil),      // 18: kvferry.engine.v1.Device
+	(*Model)(nil),       // 19: kvferry.engine.v1.Model
+	(*Fact)(nil),        // 20: kvferry.engine.v1.Fact
+	(*Component)(nil),   // 21: kvferry.engine.v1.Component
+	(*Tensor)(nil),      // 22: kvferry.engine.v1.Tensor
+	(*Layer)(nil),       // 23: kvferry.engine.v1.Layer
+	(*Pages)(nil),       // 24: kvferry.engine.v1.Pages
+	(*Open)(nil),        // 25: kvferry.engine.v1.Open
+	(*Chunk)(nil),       // 26: kvferry.engine.v1.Chunk
+	(*Prefill)(nil),     // 27: kvferry.engine.v1.Prefill
+	(*Reach)(nil),       // 28: kvferry.engine.v1.Reach
+	(*Receive)(nil),     // 29: kvferry.engine.v1.Receive
+	(*Roll)(nil),        // 30: kvferry.engine.v1.Roll
+	(*Expect)(nil),      // 31: kvferry.engine.v1.Expect
+	(*Starved)(nil),     // 32: kvferry.engine.v1.Starved
+	(*Abort)(nil),       // 33: kvferry.engine.v1.Abort
+	(*Attached)(nil),    // 34: kvferry.engine.v1.Attached
+	(*Held)(nil),        // 35: kvferry.engine.v1.Held
+	(*Refused)(nil),     // 36: kvferry.engine.v1.Refused
+	(*Reason)(nil),      // 37: kvferry.engine.v1.Reason
+	(*Pair)(nil),        // 38: kvferry.engine.v1.Pair
+	(*PairReason)(nil),  // 39: kvferry.engine.v1.PairReason
+	(*Granted)(nil),     // 40: kvferry.engine.v1.Granted
+	(*Sources)(nil),     // 41: kvferry.engine.v1.Sources
+	(*Complete)(nil),    // 42: kvferry.engine.v1.Complete
+	(*Failed)(nil),      // 43: kvferry.engine.v1.Failed
+	(*Quiet)(nil),       // 44: kvferry.engine.v1.Quiet
+	(*Released)(nil),    // 45: kvferry.engine.v1.Released
+	(*Offered)(nil),     // 46: kvferry.engine.v1.Offered
+	(*Shared)(nil),      // 47: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
-	24, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
-	25, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
-	28, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
-	32, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
-	30, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
-	31, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
-	15, // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
-	27, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
-	5,  // 9: kvferry.engine.v1.ToNode.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	29, // 10: kvferry.engine.v1.ToNode.roll:type_name -> kvferry.engine.v1.Roll
-	6,  // 11: kvferry.engine.v1.ToNode.alive:type_name -> kvferry.engine.v1.Alive
-	11, // 12: kvferry.engine.v1.ToNode.mapped:type_name -> kvferry.engine.v1.Mapped
-	33, // 13: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
-	35, // 14: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
-	37, // 15: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
-	39, // 16: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
-	40, // 17: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
-	41, // 18: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
-	42, // 19: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
-	43, // 20: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	46, // 21: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	45, // 22: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
-	13, // 23: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
-	44, // 24: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
-	5,  // 25: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	14, // 26: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
-	10, // 27: kvferry.engine.v1.ToEngine.map:type_name -> kvferry.engine.v1.Map
-	12, // 28: kvferry.engine.v1.ToEngine.unmap:type_name -> kvferry.engine.v1.Unmap
-	0,  // 29: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
-	3,  // 30: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
-	3,  // 31: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
-	18, // 32: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	21, // 33: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
-	17, // 34: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
-	7,  // 35: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
-	8,  // 36: kvferry.engine.v1.Ring.links:type_name -> kvferry.engine.v1.GpuLinks
-	9,  // 37: kvferry.engine.v1.Map.outbox:type_name -> kvferry.engine.v1.Outbox
-	9,  // 38: kvferry.engine.v1.Mapped.outbox:type_name -> kvferry.engine.v1.Outbox
-	16, // 39: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
-	19, // 40: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	20, // 41: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	22, // 42: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	23, // 43: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	26, // 44: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	23, // 45: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	26, // 46: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
-	26, // 47: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	34, // 48: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	23, // 49: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	36, // 50: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	38, // 51: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	26, // 52: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	53, // [53:53] is the sub-list for method output_type
-	53, // [53:53] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	25, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
+	26, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
+	29, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
+	33, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
+	31, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
+	32, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
+	16, // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
+	28, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
+	6,  // 9: kvferry.engine.v1.ToNode.goodbye:type_name -> kvferry.engine.v1.Goodbye
+	30, // 10: kvferry.engine.v1.ToNode.roll:type_name -> kvferry.engine.v1.Roll
+	7,  // 11: kvferry.engine.v1.ToNode.alive:type_name -> kvferry.engine.v1.Alive
+	12, // 12: kvferry.engine.v1.ToNode.mapped:type_name -> kvferry.engine.v1.Mapped
+	34, // 13: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
+	36, // 14: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
+	38, // 15: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
+	40, // 16: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
+	41, // 17: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
+	42, // 18: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
+	43, // 19: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
+	44, // 20: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
+	47, // 21: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	46, // 22: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	14, // 23: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
+	45, // 24: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
+	6,  // 25: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
+	15, // 26: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
+	11, // 27: kvferry.engine.v1.ToEngine.map:type_name -> kvferry.engine.v1.Map
+	13, // 28: kvferry.engine.v1.ToEngine.unmap:type_name -> kvferry.engine.v1.Unmap
+	5,  // 29: kvferry.engine.v1.ToEngine.registering:type_name -> kvferry.engine.v1.Registering
+	0,  // 30: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
+	3,  // 31: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
+	3,  // 32: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
+	19, // 33: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
+	22, // 34: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	18, // 35: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
+	8,  // 36: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
+	9,  // 37: kvferry.engine.v1.Ring.links:type_name -> kvferry.engine.v1.GpuLinks
+	10, // 38: kvferry.engine.v1.Map.outbox:type_name -> kvferry.engine.v1.Outbox
+	10, // 39: kvferry.engine.v1.Mapped.outbox:type_name -> kvferry.engine.v1.Outbox
+	17, // 40: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
+	20, // 41: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	21, // 42: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	23, // 43: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	24, // 44: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	27, // 45: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	24, // 46: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	27, // 47: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	27, // 48: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	35, // 49: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	24, // 50: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	37, // 51: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	39, // 52: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	27, // 53: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	54, // [54:54] is the sub-list for method output_type
+	54, // [54:54] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -4498,15 +4604,16 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToEngine_Sum)(nil),
 		(*ToEngine_Map)(nil),
 		(*ToEngine_Unmap)(nil),
+		(*ToEngine_Registering)(nil),
 	}
-	file_kvferry_engine_v1_engine_proto_msgTypes[25].OneofWrappers = []any{}
+	file_kvferry_engine_v1_engine_proto_msgTypes[26].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   46,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/internal/observe/status"
 	"kvferry/node"
 	"kvferry/tests/support/browser"
 	"kvferry/tests/support/incident"
@@ -57,7 +58,7 @@ func TestPageShowsTheRailsOfAnIdleLink(t *testing.T) {
 	whole := []verbs.Rail{{Name: "mlx5_0:1", Works: true}, {Name: "mlx5_1:1", Works: true}, {Name: "mlx5_2:1"}}
 	broken := []verbs.Rail{whole[0], {Name: "mlx5_1:1", Why: "its state is <b>DOWN</b>"}, {Name: "mlx5_2:1", Works: true}}
 	far := []verbs.Far{{Port: "mlx5_0:1", Remote: true, Bytes: 3 << 30, Last: time.Now()}}
-	prefill := c.Attach(start("gpu-1", verbs.Rails{Local: whole, Remote: broken, Far: far}), "prefill", "prefill-a", 1)
+	prefill := c.Attach(start("gpu-1", verbs.Rails{Local: whole, Remote: broken, Far: far, Switchless: []string{"0001:00:00.0"}}), "prefill", "prefill-a", 1)
 	decode := c.Attach(start("gpu-2", verbs.Rails{Local: broken, Remote: whole}), "decode", "decode-a", 1)
 	c.Pair(prefill, decode)
 	c.Complete(prefill, decode, 1, "").Free()
@@ -65,7 +66,7 @@ func TestPageShowsTheRailsOfAnIdleLink(t *testing.T) {
 
 	p := open(t, urlOf(decode.Node))
 	p.WaitText("#pairs", "2 of 3", "mlx5_1:1 of gpu-2 does not reach gpu-1: its state is <b>DOWN</b>", "still trying mlx5_2:1 of gpu-1",
-		"far card: mlx5_0:1 of gpu-2 carried 3", "of a GPU", "the link is idle")
+		"far card: mlx5_0:1 of gpu-2 carried 3", "of a GPU", "the link is idle", "no card of gpu-1 shares a PCIe switch with GPU 0001:00:00.0: "+status.SwitchAdvice)
 	p.audit("rails")
 	scrape := httptest.NewRecorder()
 	decode.Node.Metrics().ServeHTTP(scrape, httptest.NewRequest("GET", "/metrics", nil))

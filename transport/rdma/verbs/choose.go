@@ -299,6 +299,12 @@ func Near(choices []Choice, p Place) ([]Choice, string) {
 	return choices, "none is known to be nearer"
 }
 
+// SharesSwitch reports whether a PCIe switch joins the device and p, so that bytes between them do not cross the CPU.
+func (d *Device) SharesSwitch(p Place) bool {
+	const rootAndPort = 2 // only a switch puts two devices below one port of a root complex
+	return sharedPath(d.Path, p.Path) >= rootAndPort
+}
+
 // sharedPath returns the number of leading elements that two PCIe paths share.
 func sharedPath(a, b string) int {
 	if a == "" || b == "" {

@@ -10,7 +10,7 @@
 //     nonces.
 //   - A stripe is a queue pair between a local card and one of the peer's rails.
 //   - A proof is a write of at most one packet, to unused records. A stripe carries data only after its proof has completed.
-//   - A place says which cards are near to some memory, and which have refused it. A route holds
+//   - A place says which cards are near to some memory, and which have no key for it. A route holds
 //     the queued writes between a local place and one of the peer's.
 //   - A chunk is a part of a write that is posted as one chain of work requests.
 //   - A record ends each chunk, and holds its size and sequence number. It is sent by

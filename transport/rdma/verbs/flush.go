@@ -34,8 +34,17 @@ type loop struct {
 	ids     uint64
 }
 
+// noLoop is the error of a card whose packets do not reach itself. Other errors of a flush may be the GPU's.
+type noLoop struct{ error }
+
+func (e noLoop) Unwrap() error { return e.error }
+
 // flush waits until the card's earlier writes to the given device regions are visible.
 func (c *card) flush(regions []*region) error {
+	regions = slices.DeleteFunc(slices.Clone(regions), func(r *region) bool { return has(r.unasked, c.index) || r.loopless[c.index] != nil })
+	if len(regions) == 0 {
+		return nil
+	}
 	f := &c.flusher
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -107,6 +116,9 @@ func (c *card) newLoop() (*loop, error) {
 		if err = l.queue.accept(k); err == nil {
 			err = l.queue.send(k)
 		}
+		if err != nil {
+			err = noLoop{err}
+		}
 	}
 	if err != nil {
 		c.flusher.ended = append(c.flusher.ended, l)
@@ -165,6 +177,8 @@ func (l *loop) await(c *card, id uint64) error {
 		}
 		for _, x := range done {
 			switch {
+			case x.Status.Blame() == Path:
+				return noLoop{&QueueError{Device: c.name(), Status: x.Status, Vendor: x.Vendor}}
 			case x.Status != statusSuccess:
 				return &QueueError{Device: c.name(), Status: x.Status, Vendor: x.Vendor}
 			case x.ID == id:
@@ -173,7 +187,7 @@ func (l *loop) await(c *card, id uint64) error {
 		}
 		switch waited, most := time.Since(start), c.provider.config.drain; {
 		case waited > most:
-			return fmt.Errorf("the read did not complete within %v", most)
+			return noLoop{fmt.Errorf("the read did not complete within %v", most)}
 		case waited > spinDefault:
 			time.Sleep(drainPause)
 		}
@@ -267,9 +281,12 @@ func (st *stripe) settle() {
 	if len(regions) == 0 {
 		return
 	}
-	if err := st.card.flush(regions); err != nil {
+	err := st.card.flush(regions)
+	if err != nil {
 		p.config.Log(Warn, err.Error())
-		time.Sleep(settleTime)
+	}
+	if err != nil || slices.ContainsFunc(regions, func(r *region) bool { return r.loopless[st.card.index] != nil }) {
+		time.Sleep(settleTime) // these writes have no completion that would order them
 	}
 }
 

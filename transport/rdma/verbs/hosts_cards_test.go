@@ -1,9 +1,12 @@
 package verbs_test
 
 import (
+	"maps"
+	"slices"
 	"testing"
 	"time"
 
+	"kvferry/internal/ring"
 	"kvferry/transport/rdma/verbs"
 )
 
@@ -112,4 +115,72 @@ func TestANamedCardThatIsNotInUseCostsTheDirectPath(t *testing.T) {
 		h.move(2)
 		h.checkPath("ring", `should be near "mlx5_2", which is not in use`)
 	})
+}
+
+// Each node names its GPUs that share no switch with a card, unless their engines name cards.
+func TestGPUsWithoutASwitchAreReported(t *testing.T) {
+	for name, c := range map[string]struct {
+		pod  verbs.Pod
+		want []string
+	}{
+		"own cards":              {verbs.Pod{}, nil},
+		"hidden":                 {verbs.Pod{Hidden: true}, []string{"0000:14:00.0", "0000:24:00.0"}},
+		"hidden and named":       {verbs.Pod{Hidden: true, Mapped: true}, nil},
+		"another switch's card":  {verbs.Pod{Virtual: true, Lacks: all8[1:]}, []string{"0000:24:00.0"}},
+		"another socket's cards": {verbs.Pod{Lacks: all8[:4]}, []string{"0000:14:00.0", "0000:24:00.0"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := twins(c.pod)
+			s.Prefill.GPUs, s.Decode.GPUs = all8[:2], all8[:2]
+			onHosts(t, s, func(h *hosts) {
+				h.waitPaired()
+				h.move(1)
+				for _, x := range []*side{h.prefill, h.decode} {
+					if got := slices.Collect(maps.Values(x.provider.Rails())); len(got) != 1 || !slices.Equal(got[0].Switchless, c.want) {
+						h.t.Errorf("got %+v, want the GPUs %v", got, c.want)
+					}
+				}
+			})
+		})
+	}
+}
+
+// Without loopback, only a verified pair of GPUs that need no flush goes direct. A flush that works is made in any case.
+func TestACardWithoutLoopback(t *testing.T) {
+	type pod = verbs.Pod
+	hopper, ampere, whole := pod{Hopper: true, Loopless: all8}, pod{Loopless: all8}, pod{Hopper: true, Late: true}
+	for name, c := range map[string]struct {
+		prefill, decode pod
+		settings        settings
+		why             string // of the ring
+	}{
+		"verified":               {hopper, hopper, settings{}, ""},
+		"direct is required":     {hopper, hopper, settings{Require: []string{"direct"}}, ""},
+		"unverified":             {whole, hopper, settings{Verify: "off"}, "decode: a card has no loopback"},
+		"unverified at prefill":  {hopper, whole, settings{Verify: "off"}, "prefill: a card has no loopback"},
+		"an older GPU":           {hopper, ampere, settings{}, "cannot read device memory back"},
+		"loopback works":         {whole, whole, settings{Verify: "off"}, ""},
+		"only far cards lack it": {whole, pod{Hopper: true, Late: true, Loopless: all8[2:]}, settings{Verify: "off"}, ""},
+		"the GPU does need it":   {whole, pod{Hopper: true, Late: true, Loopless: all8}, settings{}, "the probe arrived with wrong bytes"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := twins(pod{})
+			s.Prefill, s.Decode, s.Settings = server{c.prefill, all8[:2]}, server{c.decode, all8[:2]}, c.settings
+			onHosts(t, s, func(h *hosts) {
+				h.waitPaired()
+				h.move(2, 3)
+				time.Sleep(time.Second)
+				if c.why == "" {
+					h.checkDirect(5)
+					return
+				}
+				h.checkPath("ring", c.why)
+				for r, n := range h.site.TakeCarried() {
+					if n > ring.ProbeBytes {
+						h.t.Errorf("%+v: got %d direct bytes, want at most a probe", r, n)
+					}
+				}
+			})
+		})
+	}
 }

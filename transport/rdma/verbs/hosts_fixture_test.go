@@ -69,8 +69,9 @@ type hosts struct {
 
 type side struct {
 	*verbs.Host
-	node  *harness.Member
-	ranks []*rank
+	node     *harness.Member
+	provider *verbs.Provider
+	ranks    []*rank
 }
 
 type rank struct {
@@ -121,7 +122,7 @@ func (h *hosts) start(name string, number int, instance string, role messages.Ro
 		c.Embed.Providers = []rdma.Provider{card}
 		c.AllCards, c.Paths, c.Require, c.Verify = h.settings.AllCards, h.settings.Paths, h.settings.Require, h.settings.Verify
 	}
-	x.node = h.cluster.Start(name, address)
+	x.node, x.provider = h.cluster.Start(name, address), card
 	model := harness.ModelOf(2, 8, 256)
 	for i := range model.Components {
 		model.Components[i].Tensor = "kv"

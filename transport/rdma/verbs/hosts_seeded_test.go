@@ -75,6 +75,7 @@ func (d draws) server(kept int) server {
 	}
 	p.Hidden = d.oneIn(3)
 	p.Mapped = d.oneIn(2) // also if the card is not in use
+	p.Hopper, p.Loopless = d.oneIn(2), d.rails(-1)
 	return server{p, d.Perm(verbs.HostRails)[:oneOf(d, 1, 1, 2, 2, 2, 4, 4, 8)]}
 }
 

@@ -74,9 +74,6 @@ const (
 	regionBytesDefault = 2 << 30
 	regionBytesMin     = 4 << 10
 
-	// A registration that takes longer than slowRegistration is logged, because it delays a server's start.
-	slowRegistration = time.Second
-
 	// An immediate holds a grant's slot and the slot's epoch. That allows a million grants at
 	// once. A late arrival could be misattributed only after 4,096 reuses of its slot.
 	slotBits  = 20

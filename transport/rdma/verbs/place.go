@@ -15,6 +15,7 @@ type place struct {
 	far     uint64 // cards whose use is reported, because they are far from the memory's GPU
 
 	nearOnly bool // the setting rdma-all-cards would give further cards a key
+	guessed  bool // no card is named, and none shares a switch with the GPU; known only locally
 }
 
 // The distances between a card and memory.
@@ -107,6 +108,7 @@ func (p *Provider) locate(m *rdma.Memory) (at place, err error) {
 	if at.near == 0 {
 		var text string
 		at.near, text = nearest(0)
+		at.guessed = n.PCI != "" && !slices.ContainsFunc(choices, func(x Choice) bool { return x.Device.SharesSwitch(where) })
 		p.config.Log(Info, fmt.Sprintf("memory %q uses %s", m.Name(), text))
 	}
 	at.next, _ = nearest(at.near)

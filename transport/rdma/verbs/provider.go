@@ -110,7 +110,7 @@ func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 	if r.exports != nil {
 		p.devices.Add(1)
 	}
-	return rdma.Descriptor{Region: r.id, Bytes: m.Len()}, nil
+	return rdma.Descriptor{Region: r.id, Bytes: m.Len(), Unflushed: r.isUnflushed()}, nil
 }
 
 // begin makes Close wait until the caller calls core.Running.Done.

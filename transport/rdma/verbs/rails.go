@@ -15,6 +15,7 @@ import (
 type Rails struct {
 	Local, Remote []Rail
 	Far           []Far
+	Switchless    []string // the local GPUs that share no PCIe switch with a port, and whose engines name none
 }
 
 // Rail is a port of either side.
@@ -51,12 +52,12 @@ type farKey struct {
 func (p *Provider) Rails() map[string]Rails {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	all := map[string]Rails{}
+	all, switchless := map[string]Rails{}, p.switchlessLocked()
 	for peer, s := range p.core.Sessions {
 		if s.State != provider.Up {
 			continue
 		}
-		r := Rails{Local: s.describeLocked(localSide, p.railsLocked()), Remote: s.describeLocked(remoteSide, s.ports)}
+		r := Rails{Local: s.describeLocked(localSide, p.railsLocked()), Remote: s.describeLocked(remoteSide, s.ports), Switchless: switchless}
 		for _, k := range slices.SortedFunc(maps.Keys(s.far), func(a, b farKey) int {
 			return cmp.Or(a.side-b.side, a.index-b.index, cmp.Compare(a.device, b.device))
 		}) {
@@ -65,6 +66,17 @@ func (p *Provider) Rails() map[string]Rails {
 		all[peer] = r
 	}
 	return all
+}
+
+// switchlessLocked returns the sorted addresses of the GPUs whose nearest cards are only a guess.
+func (p *Provider) switchlessLocked() (gpus []string) {
+	for _, r := range p.memory {
+		if r.exports != nil && r.guessed && !slices.Contains(gpus, r.pci) {
+			gpus = append(gpus, r.pci)
+		}
+	}
+	slices.Sort(gpus)
+	return gpus
 }
 
 // FarBytes returns the bytes of this node's GPUs that ports far from them have carried.

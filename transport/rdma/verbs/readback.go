@@ -2,6 +2,7 @@ package verbs
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 )
 
@@ -29,19 +30,42 @@ type readBack struct {
 }
 
 // addReadBack makes sure that the card can flush a region's GPU. It tests each new key, so that unreadable memory fails in
-// Register rather than at its first arrival.
+// Register rather than at its first arrival. Only ordered memory may do without loopback.
 func (c *card) addReadBack(r *region) error {
 	f := &c.flusher
 	f.changing.Lock()
 	defer f.changing.Unlock()
+	known := slices.IndexFunc(f.regions, func(x *region) bool { return x.sharesDevice(r) && x.loopless[c.index] != nil })
 	f.regions = append(f.regions, r)
+	if known >= 0 { // a test that fails takes seconds
+		return r.doWithoutLoop(c, f.regions[known].loopless[c.index])
+	}
 	if b := f.backs[r.deviceKey()]; b != nil && b.key != nil && (b.of.scratch || !r.scratch) {
 		return nil
 	}
 	if err := c.moveReadBack(r.deviceKey(), r); err != nil || c.isDown() != nil { // the test needs a working port
 		return err
 	}
-	return c.flush([]*region{r})
+	err := c.flush([]*region{r})
+	if !errors.As(err, new(noLoop)) || !r.ordered {
+		return err
+	}
+	c.provider.config.Log(Warn, fmt.Sprintf("%s has no loopback, so it does not flush its writes to GPU %s. Only verified pairs go direct: %v", c.name(), r.pci, errors.Unwrap(err)))
+	return r.doWithoutLoop(c, err)
+}
+
+// doWithoutLoop notes that a card does not flush the region. It returns why if the region needs that.
+func (r *region) doWithoutLoop(c *card, why error) error {
+	if !r.ordered {
+		return why
+	}
+	r.loopless[c.index] = why
+	return nil
+}
+
+// isUnflushed reports whether some card does not flush the region.
+func (r *region) isUnflushed() bool {
+	return slices.ContainsFunc(r.loopless, func(why error) bool { return why != nil })
 }
 
 // removeReadBack ends the card's use of a region for flushes, after any flush in progress.

@@ -3,6 +3,8 @@ package verbs
 import (
 	"maps"
 	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
 
 	"kvferry/transport/rdma"
@@ -82,10 +84,7 @@ func TestEnginesOfOneGPUMayHaveDifferentCards(t *testing.T) {
 		near    rdma.Near
 		refused uint64
 	}{{rdma.Near{Only: true}, 0b10}, {rdma.Near{Only: true, Devices: []string{"b1"}}, 0b01}, {rdma.Near{}, 0}} {
-		m, err := rdma.NewDeviceMemory("gpu", rdma.DMABuf{File: w.to.Memory.File(), Addr: 1 << 44, Bytes: 1 << 20})
-		if err != nil {
-			t.Fatal(err)
-		}
+		m := onGPU(t, 1<<20)
 		c.near.PCI = gpuAt
 		m.SetNear(c.near)
 		d, err := w.b.Register(m)
@@ -98,6 +97,66 @@ func TestEnginesOfOneGPUMayHaveDifferentCards(t *testing.T) {
 	}
 	w.B.Revoke(w.grant)
 	w.Close()
+}
+
+// A card whose reads get no answer warns once of ordered memory, and refuses all other memory of that GPU.
+func TestOnlyOrderedMemoryDoesWithoutLoopback(t *testing.T) {
+	f := newSoft()
+	var reads, warnings atomic.Int64
+	unreadable(f, &reads)
+	p := softNode(t, f, "a", 1, func(c *Config) {
+		c.Log = func(l Level, text string) {
+			if l == Warn && strings.Contains(text, "a0:1 has no loopback") {
+				warnings.Add(1)
+			}
+		}
+	})
+	reads.Store(1 << 40)
+	for i, ordered := range []bool{false, true, false, true} {
+		m := onGPU(t, 1<<20)
+		if ordered {
+			m.SetOrdered()
+		}
+		if d, err := p.Register(m); (err == nil) != ordered || d.Unflushed != ordered {
+			t.Errorf("memory %d, ordered %t: got %+v and error %v", i, ordered, d, err)
+		}
+	}
+	if got := warnings.Load(); got != 1 {
+		t.Errorf("got %d warnings, want 1", got)
+	}
+}
+
+// onGPU returns new memory that poses as that of the GPU at gpuAt.
+func onGPU(t *testing.T, bytes uint64) *rdma.Memory {
+	host, err := rdma.NewMemory("gpu", bytes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { host.Close() })
+	m, err := rdma.NewDeviceMemory("gpu", rdma.DMABuf{File: host.File(), Addr: 1 << 44, Bytes: bytes})
+	if err != nil {
+		t.Fatal(err)
+	}
+	m.SetNear(rdma.Near{PCI: gpuAt})
+	return m
+}
+
+// The progress of one large region shows with each of its pieces.
+func TestARegistrationReportsEachPiece(t *testing.T) {
+	f, m := newSoft(), onGPU(t, 3<<20)
+	var got []uint64
+	f.deny = func(w window, x access) error {
+		if done, running := m.Progress(); running && w.bytes == 1<<20 {
+			got = append(got, done>>20)
+		}
+		return nil
+	}
+	if _, err := softNode(t, f, "a", 1, func(c *Config) { c.RegionBytes = 1 << 20 }).Register(m); err != nil {
+		t.Fatal(err)
+	}
+	if want := []uint64{0, 1, 2}; !slices.Equal(got, want) {
+		t.Errorf("got %v MiB, want %v", got, want)
+	}
 }
 
 // Only the near card gets an AMD GPU's memory, and it writes the scratch byte with a strictly ordered key before each read.

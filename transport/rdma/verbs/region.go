@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math/bits"
 	"sync"
-	"time"
 	"unsafe"
 
 	"google.golang.org/protobuf/proto"
@@ -27,6 +27,9 @@ type region struct {
 	pci     string           // the address of its GPU, or "" if that is unknown
 	exports []rdma.DMABuf    // nil for host memory
 	scratch bool             // flushes write to its last byte before they read
+
+	ordered  bool    // see rdma.Memory.SetOrdered
+	loopless []error // by card: why it has no loopback, and so does not flush the region
 }
 
 func addressOf(m *rdma.Memory) uint64 {
@@ -52,7 +55,7 @@ func (p *Provider) newRegion(m *rdma.Memory) (*region, error) {
 	if r.exports == nil {
 		return r, nil
 	}
-	r.addr = r.exports[0].Addr
+	r.addr, r.ordered, r.loopless = r.exports[0].Addr, m.Ordered(), make([]error, len(p.cards))
 	if len(r.exports) > 1 {
 		r.piece = gcd(r.piece, r.exports[0].Bytes) // no piece may span two exports
 	}
@@ -98,10 +101,10 @@ func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
 	inUse := p.cardsLocked((*card).inUse)
 	all, one := r.needs(m.Pinned(), inUse, p.cardsLocked(func(c *card) bool { return !c.dead }))
 	p.mu.Unlock()
-	began, errs := time.Now(), make([]error, len(p.cards))
-	p.registerWithEach(all, r, errs) // first, so that the others cannot use up the limit on locked memory
+	errs := make([]error, len(p.cards))
+	p.registerWithEach(all, r, errs, m.SetProgress) // first, so that the others cannot use up the limit on locked memory
 	if all&r.refused == 0 {
-		p.registerWithEach(p.allCards()&^all&^r.refused, r, errs)
+		p.registerWithEach(p.allCards()&^all&^r.refused, r, errs, m.SetProgress)
 	}
 	switch n := proto.Size(r.wire(false)); {
 	case all&r.refused != 0 || one&^r.refused == 0:
@@ -122,19 +125,20 @@ func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
 			p.config.Log(Warn, fmt.Sprintf("memory %q does without %s: %v", m.Name(), p.cards[i].name(), err))
 		}
 	}
-	if took := time.Since(began); took > slowRegistration {
-		p.config.Log(Info, fmt.Sprintf("memory %q: registering %d bytes took %.1f s", m.Name(), r.bytes, took.Seconds()))
-	}
 	return r, nil
 }
 
 // registerWithEach registers a region with some cards in parallel, because pinning pages is slow. It notes those that
-// refuse, and their errors.
-func (p *Provider) registerWithEach(cards uint64, r *region, errs []error) {
+// refuse, and their errors. The first card reports its progress.
+func (p *Provider) registerWithEach(cards uint64, r *region, errs []error, progress func(uint64)) {
 	var all sync.WaitGroup
 	for i, c := range p.cards {
+		report := progress
+		if i != bits.TrailingZeros64(cards) {
+			report = func(uint64) {}
+		}
 		if has(cards, i) {
-			all.Go(func() { errs[i] = p.registerWith(c, r) })
+			all.Go(func() { errs[i] = p.registerWith(c, r, report) })
 		}
 	}
 	all.Wait()
@@ -163,12 +167,13 @@ func (r *region) window(at, bytes uint64) window {
 }
 
 // registerWith registers all of a region with a card, or nothing.
-func (p *Provider) registerWith(c *card, r *region) (err error) {
+func (p *Provider) registerWith(c *card, r *region, progress func(uint64)) (err error) {
 	n := pieces(r.bytes, r.piece)
 	if c.limits.MaxMRs > 0 && n > c.limits.MaxMRs {
 		return fmt.Errorf("verbs: register %d bytes with %s: it takes %d registrations of %d bytes, but the device allows only %d", r.bytes, c.device, n, r.piece, c.limits.MaxMRs)
 	}
 	for at := uint64(0); at < r.bytes && err == nil; at += r.piece {
+		progress(at)
 		var x registration
 		if x, err = c.nic.register(r.window(at, min(r.piece, r.bytes-at)), access{remote: true, relaxed: !p.config.StrictOrdering}); err == nil {
 			r.keys[c.index] = append(r.keys[c.index], x)

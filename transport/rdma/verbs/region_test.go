@@ -164,6 +164,27 @@ func TestRegisterRespectsDeviceLimits(t *testing.T) {
 	}
 }
 
+// A ring needs its near cards, other host memory all cards, and a GPU any one.
+func TestWhichCardsMustAcceptMemory(t *testing.T) {
+	const inUse, alive = 0b0111, 0b1111
+	gpu := []rdma.DMABuf{{}}
+	for name, c := range map[string]struct {
+		region
+		pinned   bool
+		all, one uint64
+	}{
+		"host memory":              {region{place: place{near: 1}}, false, inUse, inUse},
+		"a ring":                   {region{place: place{near: 0b1001}}, true, 1, inUse},
+		"a ring without a place":   {region{}, true, inUse, inUse},
+		"a GPU":                    {region{place: place{near: 0b1001, nearOnly: true}, exports: gpu}, false, 0, inUse},
+		"a GPU whose card is down": {region{place: place{near: 0b1000, nearOnly: true}, exports: gpu}, false, 0, alive},
+	} {
+		if all, one := c.needs(c.pinned, inUse, alive); all != c.all || one != c.one {
+			t.Errorf("%s: got all of %b and one of %b, want %b and %b", name, all, one, c.all, c.one)
+		}
+	}
+}
+
 // A card that refuses device memory keeps none of it. If all refuse, the registration fails.
 func TestFailedRegisterIsRolledBack(t *testing.T) {
 	for _, all := range []bool{false, true} {

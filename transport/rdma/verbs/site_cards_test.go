@@ -18,6 +18,8 @@ func (h *Host) open(device string, port int) (nic, error) {
 	if err != nil {
 		return nil, err
 	}
+	defer h.site.lock()()
+	n.(*softNIC).prompt = h.Hopper && !h.Late
 	return &siteCard{nic: n, site: h.site, port: h.ports[i]}, nil
 }
 
@@ -83,6 +85,9 @@ type siteQueue struct {
 
 // accept resolves the peer's address, as the kernel does on RoCE.
 func (q *siteQueue) accept(l *link) error {
+	if q.loop && slices.Contains(q.card.port.host.Loopless, q.card.port.rail) {
+		return q.call("ibv_modify_qp to RTR", syscall.ETIMEDOUT)
+	}
 	if q.loop {
 		return q.softQueue.accept(l)
 	}

@@ -64,9 +64,12 @@ type Pod struct {
 	OnlyNear   bool  // each card refuses the GPUs behind other switches
 	ChunkBytes int
 
-	Hidden       bool // a VM: sysfs shows each GPU and each card alone under a root of its own
-	Mapped       bool // engines name their GPUs' own cards
-	RingsOnlyOwn bool // each card refuses the rings of other GPUs
+	Hidden       bool  // a VM: sysfs shows each GPU and each card alone under a root of its own
+	Mapped       bool  // engines name their GPUs' own cards
+	RingsOnlyOwn bool  // each card refuses the rings of other GPUs
+	Loopless     []int // cards that do not reach themselves
+	Hopper       bool  // the GPUs need no flush
+	Late         bool  // with Hopper: they do need one
 }
 
 // Route is the way of some bytes from a GPU of one host to a GPU of another.
@@ -137,6 +140,9 @@ func (h *Host) Listen(address string, log func(Level, string)) (*Provider, error
 // Place puts memory on a GPU.
 func (h *Host) Place(m *rdma.Memory, gpu int) {
 	m.SetNear(h.near(gpu))
+	if h.Hopper {
+		m.SetOrdered()
+	}
 	defer h.site.lock()()
 	h.site.gpus[h.site.inode(int(m.File().Fd()))] = gpu
 }
@@ -227,7 +233,7 @@ func (s *Site) lock() (unlock func()) {
 	return s.soft.mu.Unlock
 }
 
-// passesLocked reports whether packets pass between two ports. A card always reaches itself.
+// passesLocked reports whether packets pass between two ports. Only Pod.Loopless keeps a card from reaching itself.
 func (s *Site) passesLocked(a, b *sitePort) bool {
 	return a == b || !a.down && !b.down && !a.drops && !b.drops && (a.rail == b.rail || s.wiring.Crossing == Routed)
 }

@@ -82,6 +82,7 @@ type softNIC struct {
 	closed chan struct{}
 	memory map[uint32]*softMemory // by key
 	unseen []softWrite            // writes to device memory that are not yet visible, oldest first
+	prompt bool                   // its writes to device memory need no flush
 }
 
 // softWrite is a write to device memory that is not yet visible.
@@ -189,7 +190,7 @@ func (n *softNIC) at(key uint32, addr uint64, bytes uint64, remote bool) []byte 
 // placeLocked writes to registered memory. In device memory the bytes appear later, or when the
 // same card reads back.
 func (n *softNIC) placeLocked(key uint32, place, bytes []byte) {
-	if n.fabric.visibleAfter == 0 || n.memory[key].mapped == nil {
+	if n.fabric.visibleAfter == 0 || n.prompt || n.memory[key].mapped == nil {
 		copy(place, bytes)
 		return
 	}
