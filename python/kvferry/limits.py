@@ -36,6 +36,9 @@ EXPORT_BYTES = 1 << 30
 # and polling at this rate is cheap.
 RETRY_SECONDS = 0.2
 
+# Interval at which the client logs how much of its memory the node has registered. Each rank of a server does so.
+PROGRESS_SECONDS = 10.0
+
 # The node ends a room within three times its limit: the room may wait up to one limit each for the other side, the data
 # and the other ranks. If a node answers but does not end a room, the client fails the room GRACE_SECONDS after that
 # time, so that no scheduler waits forever.
@@ -214,7 +217,7 @@ VLLM_DEADLOCK_SECONDS = 10.0
 VLLM_SHORTAGE_SECONDS = 5.0
 VLLM_SHORTAGE_WARNING_SECONDS = 60.0
 
-# How long sleep and waking wait for the node. It has to deregister or register a GPU's whole cache, which may take tens of seconds.
+# How long sleep and waking wait for the node. It has to deregister a GPU's whole cache, which may take tens of seconds.
 SLEEP_SECONDS = 60.0
 
 # A checkpoint's fingerprint reads this many samples of this size: 16 MiB. That is one from each tensor of any dense
@@ -343,6 +346,9 @@ SELFTEST_SURVIVE_SECONDS = 30.0
 
 # A GPU has its memory back if less than this share of an outbox is missing. The driver's own use varies by a few MiB.
 SELFTEST_KEPT_SHARE = 0.5
+
+# The cache whose registration is timed takes this share of a GPU's free memory, as in a server with a small model.
+SELFTEST_CACHE_SHARE = 0.75
 
 # The length of each measurement.
 SELFTEST_TIMED_SECONDS = 1.0

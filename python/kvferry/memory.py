@@ -126,6 +126,7 @@ class Orders(Protocol):
     slots: int
     pci: str  # of the GPU, as in `Exported`
     host_memory: bool  # the cache is not on a GPU
+    compute_capability: int  # of an NVIDIA GPU, such as 90; otherwise 0
     unsummed: str  # why it carries out no sums, or nothing
     links: Links | None  # None if it has no outboxes
 

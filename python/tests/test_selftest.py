@@ -212,6 +212,39 @@ def test_a_way_whose_node_refuses_the_cache_is_only_reported(short_path):
     assert "not available: this process may lock" in output and f"ring by tcp: {RIGHT}" in report
 
 
+def test_a_cache_of_a_real_size_is_attached_and_given_back(short_path):
+    fault = """
+        if "kvferry.selftest" in sys.orig_argv:
+            from kvferry.selftest import steps
+            def on_one_host(report, prefill, decode, timed):
+                sides = steps.Sides(report, prefill, decode)
+                for host in sides.hosts:
+                    host["cards"] = [{"used": True}]
+                steps._time_registration(report, sides, sharers=2)
+                with sides.trial(steps.Way(), "check"):
+                    sides.move()
+            steps.on_one_host = on_one_host
+    """
+    like_a_gpu = """
+        import types, weakref
+        from kvferry.device import gpu
+        gpu.free_bytes, attached = lambda: 8 << 30, weakref.WeakSet()
+        def empty_cache():
+            del sys.modules["torch"]
+            assert not attached, "the cache is still in use"
+        def attach(self, *args, attach=cache.Memory.attach, **options):
+            engine = attach(self, *args, **options)
+            if not self.load.lengths:
+                attached.add(self.bytes)
+                sys.modules["torch"] = types.SimpleNamespace(cuda=types.SimpleNamespace(empty_cache=empty_cache))
+            return engine
+        cache.Memory.attach = attach
+    """
+    report = Selftest(short_path, "--device", "cpu", fault=fault, in_ranks=like_a_gpu).end(0)[1]
+    assert re.findall(r"(\w+) attaches 3.0 GiB of its GPU in [\d.]+ s", report) == ["prefill", "decode"], report
+    assert "that time leaves out the cards" in report
+
+
 def test_a_planted_byte_that_is_written_again_is_no_alarm(short_path):
     fault = """
         def write(self, offset, content, write=cache.Memory.write, lost=[]):

@@ -120,6 +120,21 @@ def test_a_rail_is_slow_if_all_its_near_pairs_are(rate, isolated, direct, slow):
     assert [text.removeprefix("slow rail: ").partition(" by ")[0].partition(":")[0] for text in found] == slow
 
 
+@pytest.mark.parametrize(
+    "why, more",
+    [
+        ("", []),
+        ("the provider shm does not reach device memory, and verbs is not in use: the nodes are changing to it", []),
+        ("decode: register memory 7 with verbs: no memory", ["WARNING: the cards refuse a cache of that size, so it would take the ring"]),
+        ("the engine has not exported its cache", ["that time leaves out the cards, because the cache would take the ring"]),
+    ],
+)
+def test_the_time_of_a_registration_is_that_of_the_slowest_rank(why, more):
+    means, status = [[{"seconds": 1}, {"seconds": 4.25}], [{"seconds": 2}]], {"pairs": [{"paths": [{"why": why}]}]}
+    got = [finding.line() for finding in verdicts.registration([[55 << 30, 56 << 30], [1 << 29]], means, [status])]
+    assert got == ["prefill attaches 55.0 GiB of each of 2 GPUs in 4.2 s", "decode attaches 0.5 GiB of its GPU in 2.0 s", *more]
+
+
 def test_a_cache_has_moved_only_if_it_was_far_faster_than_a_bus_and_is_not():
     assert texts(verdicts.moved_caches([2500, 2500], [1200, 45]))[0].startswith("decode's cache has left the GPU")
     assert not verdicts.moved_caches([100, 3], [60, 0.1])

@@ -35,10 +35,13 @@ def attach(
     hashes: bool,
     offers: bool,
     both_roles: bool = False,
+    cards: Sequence[str] = (),
 ) -> tuple[Any, list[Region | Exported | Private]]:
     """Returns the message, and the regions whose descriptors go with it."""
     if role not in ROLES:
         raise ValueError(f"role: got {role!r}, want one of {', '.join(ROLES)}")
+    if isinstance(cards, str) or not all(isinstance(card, str) for card in cards):
+        raise TypeError(f"cards: got {cards!r}, want a list of names, such as ['mlx5_0']")
     components = {component.name: component for component in model.components}
     for component in components.values():
         if not isinstance(component.layers, Iterable):
@@ -86,6 +89,8 @@ def attach(
             "value_bytes": _whole("value_bytes", value_bytes, 0, limits.VALUE_BYTES_MOST),
             "hashes": hashes,
             "offers": offers,
+            "cards": list(cards),
+            "progress": True,
             "features": _features(model, both_roles),
         }
     )
@@ -93,6 +98,7 @@ def attach(
         message.attach.features.append("ring")
         message.attach.ring.slot_bytes, message.attach.ring.slots = private[0].ring.slot_bytes, private[0].ring.slots
         message.attach.ring.pci, message.attach.ring.host_memory = private[0].ring.pci, private[0].ring.host_memory
+        message.attach.ring.compute_capability = private[0].ring.compute_capability
         message.attach.ring.sums, message.attach.ring.unsummed = not private[0].ring.unsummed, _error(private[0].ring.unsummed)
         if (links := private[0].ring.links) is not None:
             message.MergeFrom(ToNode(attach={"ring": {"links": vars(links) | {"unknown": _error(links.unknown)}}}))

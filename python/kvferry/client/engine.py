@@ -18,7 +18,6 @@ import itertools
 import logging
 import math
 import secrets
-import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Literal
@@ -102,6 +101,7 @@ class Engine:
         hashes: bool = False,
         offers: bool = False,
         both_roles: bool = False,
+        cards: Sequence[str] = (),
         timeout: float = 60.0,
     ) -> Engine:
         """Attaches a rank to the node at an engine socket, and waits until the node has its memory.
@@ -117,20 +117,20 @@ class Engine:
         offers: prefill announces requests to decode, for routers that contact decode only after the prompt is computed.
             Decode handles the offers with `on_offer`.
         both_roles: the same tensors are also attached in the other role, under another instance name. Both must say so.
-        timeout: seconds to wait for the node and its answer. If an earlier Engine had this memory and its node has died, this also
-            waits until that Engine's rooms are quiet.
+        cards: the RDMA cards of this rank's GPU, each as "mlx5_0", "mlx5_0:1" or a PCI address. By default the node takes the nearest.
+        timeout: seconds to wait for the node and its answer. They begin again as long as the node registers the memory with its cards.
+            If an earlier Engine had this memory and its node has died, this also waits until that Engine's rooms are quiet.
 
         Raises AttachError.
         """
         try:
             message, regions = encoding.attach(
-                role, instance, model, tensors, software, rank, size, cp_split, addresses, value_bytes, hashes, offers, both_roles
+                role, instance, model, tensors, software, rank, size, cp_split, addresses, value_bytes, hashes, offers, both_roles, cards
             )
         except (TypeError, ValueError) as e:
             raise AttachError(f"attach: {e}") from e
-        until = math.inf if timeout is None else time.monotonic() + timeout
         link = Link(socket, message, regions)
-        link.answered.wait(timeout)
+        until = link.await_answer(math.inf if timeout is None else timeout)
         if link.connected:
             why_not = link.await_memory(until)
         else:

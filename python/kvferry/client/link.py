@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
+import math
 import os
 import re
 import threading
@@ -45,6 +46,7 @@ class Link:
         self.answered = threading.Event()  # the node has accepted or refused the engine
         self.why_not = Cause("no-node", f"there is no KVFerry node at {path}")  # while not connected
         self.closed = False
+        self.took = 0.0  # seconds from the latest Attach until the node accepted it
         self.goodbye = Goodbye(self._send_goodbye)
         self.ended = threading.Event()  # after `close`, the link has let go of the engine's memory
         self.features: frozenset[str] = frozenset()  # of the node
@@ -75,10 +77,12 @@ class Link:
         self._reach: Any = None  # the message that each attachment begins with
         self._looked = time.monotonic()  # time of the last check for overdue rooms
         self._pulse = Pulse(path)  # of the current attachment
+        self._asked = 0.0  # time of the latest Attach
+        self._registering = self._shown = -math.inf  # when this connection's node last reported its progress, and when that was logged
         _links.add(self)
         exits.start("kvferry-reader", self._run, self._is_ending)
 
-    # Called from the engine's threads. Only await_memory, sleep and wake block.
+    # Called from the engine's threads. Only await_answer, await_memory, sleep and wake block.
 
     @property
     def connected(self) -> bool:
@@ -174,12 +178,23 @@ class Link:
                 return True
             self._exports.asleep = False
             os.eventfd_write(self._wake, 1)
-        until = time.monotonic() + seconds
+        began = time.monotonic()
         while self._exports.stale or not self.connected:  # a refusal is not final: the node may still list the earlier attachment
-            if self.closed or time.monotonic() >= until:
+            if self.closed or time.monotonic() >= self._deadline(began, seconds):
                 return False
             time.sleep(limits.RETRY_SECONDS)
         return True
+
+    def await_answer(self, seconds: float) -> float:
+        """Waits until the node accepts or refuses the engine, or until the deadline. Returns that deadline."""
+        began = time.monotonic()
+        while (left := self._deadline(began, seconds) - time.monotonic()) > 0 and not self.answered.is_set():
+            self.answered.wait(min(left, limits.RETRY_SECONDS))
+        return self._deadline(began, seconds)
+
+    def _deadline(self, began: float, seconds: float) -> float:
+        """Returns when a wait for the node ends. It begins again whenever the node says that it is registering the memory."""
+        return max(began, self._registering) + seconds
 
     def await_memory(self, until: float) -> str:
         """Waits for the rooms that an earlier Engine left in the memory and that the node does not know. Returns what is left, or ""."""
@@ -278,6 +293,7 @@ class Link:
         earlier = self.refused and f", and last time said: {self.refused}"
         self.why_not = Cause("no-node", f"the KVFerry node at {self._path} has not answered yet{earlier}")
         self._attach.attach.awaited[:] = sorted({node for tenure in self._earlier for node in tenure.awaited()})
+        self._asked = time.monotonic()
         connection.attach(self._attach, [file.fd for file in files])
         self._connection = connection
         self._step(connection, Event.DIALED)
@@ -297,6 +313,7 @@ class Link:
             log.exception("%s: failed to handle a message from the node", self.name)
             reason = repr(e)
         self._pulse.stop()
+        self._registering = self._shown = -math.inf  # a node that dies in each registration must not prolong the wait for ever
         self._step(connection, Event.ENDED, Cause("node-lost", f"the KVFerry node is lost: {reason}", self.node))
         if self._state is attachment.State.RELEASING:
             self._step(connection, self._await_release(connection))
@@ -413,6 +430,8 @@ class Link:
             raise ConnectionError(self.refused)
         if kind == "attached":
             self._handle_attached(connection, body)
+        elif kind == "registering":
+            self._handle_registering(body)
         elif kind == "refused":
             self.refused = "; ".join(r.text or f"{r.field}: got {r.got}, want {r.want}" for r in body.reasons) or "refused without a reason"
             connection.reason = self.refused
@@ -447,6 +466,14 @@ class Link:
         """Returns the features that the attachment needs and the node does not have."""
         return [name for name in self._attach.attach.features if name not in features]
 
+    def _handle_registering(self, body: Any) -> None:
+        now = self._registering = time.monotonic()
+        progress = f"has registered {body.done / 2**30:.1f} of {body.total / 2**30:.1f} GiB with its cards in {now - self._asked:.0f} s"
+        self.why_not = Cause("no-node", f"the KVFerry node at {self._path} {progress}")
+        if now >= self._shown + limits.PROGRESS_SECONDS:
+            self._shown = now
+            log.info("%s: the node %s", self.name or "attaching", progress)
+
     def _handle_attached(self, connection: Connection, body: Any) -> None:
         if body.node != self.node:
             self._past.append(self._tenure)
@@ -462,7 +489,10 @@ class Link:
         self._pulse = Pulse(self._path)
         self._pulse.start()
         self.name, self.node, self.gossip, self.refused = body.engine, body.node, body.gossip, ""
-        self.features = frozenset(body.features)
+        self.features, self.took = frozenset(body.features), time.monotonic() - self._asked
+        log.info("%s: attached in %.1f s", self.name, self.took)
+        if self._attach.attach.cards and "cards" not in self.features:
+            log.warning("%s: the node ignores the cards %s, so upgrade it", self.name, ", ".join(self._attach.attach.cards))
         if body.moved:
             self._exports.moved, self._exports.due = body.moved, True
         self._step(connection, Event.ACCEPTED)

@@ -86,6 +86,16 @@ def place(device: Any) -> tuple[str, int | None]:
     return pci, node if node >= 0 else None
 
 
+def compute_capability(device: Any) -> int:
+    """Returns that of an NVIDIA GPU, such as 90 for 9.0. It is 0 for AMD's, and without a torch device."""
+    if device is None:
+        return 0
+    import torch
+
+    found = torch.cuda.get_device_properties(gpu.indexed(device))
+    return 0 if torch.version.hip else int(10 * found.major + found.minor)
+
+
 def can_mark_for_rdma(index: int) -> bool:
     """Reports whether an NVIDIA GPU accepts the flag gpuDirectRDMACapable for its virtual memory."""
     value = ctypes.c_int()

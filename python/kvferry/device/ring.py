@@ -96,7 +96,7 @@ class Ring:
         """Allocates and compiles all that orders need. Raises MemoryError and RuntimeError."""
         self.slot_bytes, self.slots, self._device = sizes.slot_bytes, sizes.slots, device
         self.pci, self._numa = drivers.place(device)
-        self.host_memory = device is None
+        self.host_memory, self.compute_capability = device is None, drivers.compute_capability(device)
         self._regions = regions  # keeps the arrays alive: the movers know only their addresses
         self._lengths = [region.length for region in regions]
         self._lock = threading.Lock()

@@ -15,7 +15,7 @@ class Memory:
     """The cache of a load, in one piece."""
 
     def __init__(self, load: Load, role: str, rank: int, device: str) -> None:
-        """device: "shared" for memory that the node maps, "cpu", or a GPU. Prefill's cache gets its content."""
+        """device: "shared" for memory that the node maps, "cpu", or a GPU. Prefill's cache gets the content of its requests."""
         self.load, self.role, self._device = load, role, device
         self._on_gpu = device.startswith("cuda")
         self.bytes: Any
@@ -26,7 +26,7 @@ class Memory:
             self.bytes = spare[-spare.data_ptr() % mmap.PAGESIZE :][: load.memory]
         else:
             self.bytes = Region(load.memory) if device == "shared" else mmap.mmap(-1, load.memory, mmap.MAP_PRIVATE)
-        for array in load.arrays() if role == "prefill" else ():
+        for array in load.arrays() if role == "prefill" and load.lengths else ():
             self.write(array.offset, self._stored(array, (load.source(array, page, rank) for page in range(load.pages))))
 
     def attach(self, socket: str, **options: Any) -> Engine:

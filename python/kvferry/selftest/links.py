@@ -75,7 +75,6 @@ class _Link:
                 plain = {f"a plain copy {'within the GPU' if self._shared else 'between the GPUs'}": self._plain_copy()}
                 self._report.add(Finding(f"{path}, {verdicts.alone(sides.move(timed=True).gb_per_s, plain)}"))
             else:
-                sides.move_each(f"warming up {path} from")
                 self._report.add(*verdicts.table(sides.hosts, sides.move_each(f"timing {path} from", timed=True), path))
             alone, busy = sides.both("multiply", (0, 0)), sides.move(timed=True, beside=True)
             self._report.add(Finding(f"{path}, {verdicts.beside(busy.gb_per_s, busy.products, alone)}"))

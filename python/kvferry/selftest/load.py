@@ -118,3 +118,9 @@ LOADS = {
     "speed": _SPEED,
     "speed-on-cpu": replace(_SPEED, layers=2),
 }
+
+
+def idle(most: int) -> Load:
+    """Returns a load without requests that fills some bytes. It has the 160 arrays of Llama-70B in SGLang."""
+    one = replace(_SPEED, layers=80, pages=1, lengths=())
+    return replace(one, pages=max(1, most // one.memory))

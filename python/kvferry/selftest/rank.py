@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import collections
 import dataclasses
+import gc
 import json
 import logging
 import socket
@@ -21,7 +22,7 @@ from ..device import drivers, gpu, links
 from ..memory import DmaBuf
 from . import speed
 from .cache import Memory
-from .load import LOADS
+from .load import LOADS, idle
 from .rooms import VALUE, Rooms, rest
 
 
@@ -68,6 +69,21 @@ class Rank:
             self._memories[load, mapped] = Memory(LOADS[load], self._role, self._number, "shared" if mapped else self._device)
         self._memory = self._memories[load, mapped]
 
+    def fill(self, sharers: int) -> int:
+        """Chooses a cache of a real size until `free`, and returns its bytes. sharers: the ranks on this GPU."""
+        load = idle(int(gpu.free_bytes() * limits.SELFTEST_CACHE_SHARE / sharers))
+        self._memory = Memory(load, self._role, self._number, self._device)
+        return load.memory
+
+    def free(self) -> None:
+        """Gives that cache back to the driver."""
+        import torch
+
+        del self._memory
+        vars(self).pop("_engine", None)
+        gc.collect()
+        torch.cuda.empty_cache()
+
     def attach(self, socket: str) -> dict[str, Any] | None:
         """Attaches the cache. Returns why that is refused, or what its ring works with if it has one."""
         options = {"instance": f"{self._role}-{self._number}", "software": "selftest", "value_bytes": VALUE.size}
@@ -77,7 +93,7 @@ class Rank:
             return {"refused": str(error)}
         ring: Any = self._engine._link._ring
         exported = any(isinstance(file, DmaBuf) for file in self._engine._link._files)
-        return ring and dataclasses.asdict(ring.means()) | {"exported": exported}
+        return ring and dataclasses.asdict(ring.means()) | {"exported": exported, "seconds": self._engine._link.took}
 
     def pair(self, peers: int) -> dict[str, Any]:
         """Waits until the rank works with all of the other side. Returns why it does not, and whether its rooms are verified."""

@@ -46,6 +46,8 @@ def on_one_host(report: Report, prefill: Asked, decode: Asked, timed: bool) -> N
             if clock is not None:
                 clock.time(path, provider)
     if device == "cuda":
+        if timed:
+            _time_registration(report, sides, sharers=1 + (sides.hosts[0]["ranks"][0]["gpu"] == sides.hosts[1]["ranks"][0]["gpu"]))
         links.attempt(report, sides, timed, one_host=True)
 
 
@@ -73,13 +75,25 @@ def between_hosts(report: Report, prefill: Asked, decode: Asked, timed: bool) ->
         if timed:
             _time_pairs(report, sides)
     if hosts[0]["ranks"][0]["device"] == "cuda":
+        if timed and hosts[0]["program"] == hosts[1]["program"]:  # an older release lacks this step
+            _time_registration(report, sides, sharers=1)
         links.attempt(report, sides, timed, one_host=False)
+
+
+def _time_registration(report: Report, sides: Sides, sharers: int) -> None:
+    """Attaches most of each rank's GPU, all at once, as a server does. sharers: the ranks on one GPU."""
+    if not all(any(card["used"] for card in host["cards"]) for host in sides.hosts):
+        return
+    with _step(report, "a cache of a real size"):
+        sizes = sides.both("fill", sharers=sharers)
+        with sides.trial(Way(verify="all"), ""):
+            report.add(*verdicts.registration(sizes, sides.means, sides.both("status")))
+    sides.both("free")
 
 
 def _time_pairs(report: Report, sides: Sides) -> None:
     hosts, on_gpu = sides.hosts, sides.hosts[0]["ranks"][0]["device"] == "cuda"
     with sides.trial(Way(), "speed" if on_gpu else "speed-on-cpu"):
-        sides.move_each("warming up")
         measured = sides.move_each("timing", timed=True)
         way, rails = verdicts.way(sides.both("status")).text, sides.rails()
         report.add(*verdicts.table(hosts, measured, way + ("" if sides.verified else " without sums")))

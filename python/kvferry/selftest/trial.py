@@ -30,6 +30,7 @@ class Sides:
         self._report, self._sides, self._numbers = report, (prefill, decode), itertools.count(_NUMBERS, _NUMBERS)
         self._described = False
         self.verified = False  # the rooms of the current trial
+        self.means: list[list[Any]] = []  # its ranks' answers to `attach`, by side
         report.progress("starting the ranks")
         self.hosts: list[Host] = self.both("describe")
 
@@ -52,12 +53,16 @@ class Sides:
 
     @contextlib.contextmanager
     def trial(self, way: Way, load: str, mapped: bool = False) -> Iterator[None]:
-        """Starts nodes, and pairs all ranks. Raises Unavailable. After any other Failure except Wrong, the sides are of no use."""
+        """Starts nodes, and pairs all ranks. Raises Unavailable. After any other Failure except Wrong, the sides are of no use.
+
+        load: "" if the ranks have their caches already.
+        """
         try:
             self.one(1, "start", way=way)
             self.one(0, "start", way=way, join=self._sides[1].gossip)
-            self.both("allocate", load=load, mapped=mapped)
-            means = self.both("attach")
+            if load:
+                self.both("allocate", load=load, mapped=mapped)
+            means = self.means = self.both("attach")
             if refusals := [found["refused"] for some in means for found in some if found and "refused" in found]:
                 raise Unavailable("an engine cannot attach", refusals[0])
             self._judge(means)
@@ -93,6 +98,8 @@ class Sides:
         for (prefill, source), (decode, target) in itertools.product(*(enumerate(host["ranks"]) for host in self.hosts)):
             self._report.progress(f"{doing} {verdicts.rank_name('prefill', source)}")
             try:
+                if timed:  # directly before, since a pair that has fallen back to the ring soon waits for its cards again
+                    self.move((prefill, decode))
                 measured.append(self.move((prefill, decode), timed))
             except Wrong as wrong:
                 names = f"from {verdicts.rank_name('prefill', source)} to {verdicts.rank_name('decode', target)}"

@@ -143,6 +143,19 @@ def moved_caches(before: Sequence[float], after: Sequence[float]) -> list[Findin
     ]
 
 
+def registration(sizes: Sequence[Sequence[int]], means: Sequence[Sequence[Json]], statuses: Sequence[Json]) -> Iterator[Finding]:
+    """Yields how long each side's caches took to attach, and whether cards have them. sizes, means: by side and rank."""
+    for role, own, found in zip(ROLES, sizes, means, strict=True):
+        gpus = f"each of {len(own)} GPUs" if len(own) > 1 else "its GPU"
+        yield Finding(f"{role} attaches {min(own) / 2**30:.1f} GiB of {gpus} in {max(rank['seconds'] for rank in found):.1f} s")
+    # A link's provider says nothing about the registration.
+    if whys := sorted({why for path in paths(statuses) if (why := path.get("why", "")) and "does not reach device memory" not in why}):
+        if any("register memory" in why for why in whys):
+            yield Finding("the cards refuse a cache of that size, so it would take the ring", whys[0], "warning")
+        else:
+            yield Finding("that time leaves out the cards, because the cache would take the ring", whys[0])
+
+
 def table(hosts: Sequence[Host], measured: Sequence[Measured], way: str) -> Iterator[Finding]:
     """Yields the rates between two hosts, with a row for each prefill rank."""
     yield Finding(f"GB/s, {way}, to each rank of decode{'; * marks a far card' * any(any(pair.far) for pair in measured)}")

@@ -237,7 +237,11 @@ HOSTS = Feature(
     ],
 )
 DEVICES = Feature(
-    "a list of RDMA devices", defines("sglang.srt.distributed.device_communicators.mooncake_transfer_engine", "parse_ib_device_config")
+    "a list of RDMA devices",
+    [
+        *defines("sglang.srt.distributed.device_communicators.mooncake_transfer_engine", "parse_ib_device_config"),
+        *members(_BASE, "KVArgs", "gpu_id"),
+    ],
 )
 COPIES = Feature(
     "prefill context parallelism",

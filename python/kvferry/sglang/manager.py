@@ -125,6 +125,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             addresses=network.addresses(arguments.host, queue.bootstrap_port) if self.prefill else (),
             value_bytes=self._value_bytes(),
             hashes=True,
+            cards=network.cards(self.kv_args),
         )
         network.reach(self.engine, arguments, queue.bootstrap_port if self.prefill and rank == Rank() else None)
         scheduler.kvferry = self  # for the hooks on the scheduler

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 from typing import Any
@@ -14,6 +15,8 @@ from ..client import Engine
 from ..node import hosts
 from ..room import Prefill
 from .interface import NetworkAddress
+
+log = logging.getLogger("kvferry")
 
 
 def node_socket(arguments: Any, ib_device: str | None) -> str:
@@ -32,14 +35,32 @@ def node_host(arguments: Any) -> str:
 
 
 def rdma_devices(ib_device: str | None) -> str:
-    """Returns the node's devices. Of a mapping by GPU it takes all, and the node uses for each GPU those nearest to it."""
+    """Returns the node's devices. Of a mapping by GPU it takes all, since the ranks share the node."""
+    given = _parse(ib_device)
+    return ",".join(_names(given if isinstance(given, str) else ",".join(given.values())))
+
+
+def cards(kv_args: Any) -> list[str]:
+    """Returns the devices of a rank's GPU, if --disaggregation-ib-device is a mapping by GPU."""
+    given = _parse(getattr(kv_args, "ib_device", None))
+    if isinstance(given, str):
+        return []
+    if kv_args.gpu_id not in given:
+        log.warning("--disaggregation-ib-device has no entry for GPU %s, so that takes the nearest of the other entries", kv_args.gpu_id)
+    return _names(given.get(kv_args.gpu_id, ""))
+
+
+def _parse(ib_device: str | None) -> str | dict[int, str]:
+    """Returns a list of devices for all GPUs, or one for each."""
     if not ib_device:
         return ""
     from sglang.srt.distributed.device_communicators.mooncake_transfer_engine import parse_ib_device_config
 
-    given = parse_ib_device_config(ib_device) or ""
-    lists = [given] if isinstance(given, str) else given.values()
-    return ",".join(dict.fromkeys(name.strip() for names in lists for name in names.split(",") if name.strip()))
+    return parse_ib_device_config(ib_device) or ""
+
+
+def _names(listed: str) -> list[str]:
+    return list(dict.fromkeys(name.strip() for name in listed.split(",") if name.strip()))
 
 
 def reach(engine: Engine, arguments: Any, bootstrap_port: int | None) -> None:

@@ -33,6 +33,7 @@ def run() -> None:
     flags = dict(argument[2:].split("=", 1) for argument in arguments[1:])
     config: dict[str, object] = {key.replace("-", ""): flags[key] for key in ("name", "bind", "http", "engine-socket")}
     config |= {key: os.environ.get(f"KVFERRY_{key.upper()}", "") for key in ("cluster", "verify")}
+    config["allcards"] = os.environ.get("KVFERRY_RDMA_ALL_CARDS") == "true"
     lists = {"join": flags["join"], "paths": os.environ.get("KVFERRY_PATHS"), "require": os.environ.get("KVFERRY_REQUIRE")}
     config |= {key: text.split(",") for key, text in lists.items() if text}
     with socket.socket(socket.AF_UNIX) as connection:

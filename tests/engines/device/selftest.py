@@ -33,6 +33,7 @@ if "kvferry.selftest.rank" in sys.orig_argv:
     from kvferry.device import gpu, kernel
     from kvferry.selftest.load import LOADS
     limits.SELFTEST_COPY_BYTES, limits.SELFTEST_MATRIX_ROWS = 1 << 20, 64
+    limits.SELFTEST_CACHE_SHARE = 0.02
     LOADS["speed"] = dataclasses.replace(LOADS["speed"], layers=1, pages=16, lengths=(64, 64))
     role = os.path.basename(sys.orig_argv[-1]).partition("-")[0]
     def refuse(*args, **options):
@@ -154,9 +155,9 @@ def on_one_host(lab: Workplace) -> str:
     seen = lab.scratch() / "seen"
     with _fabric(lab, {}) as variables:
         code, output = _end(_start(lab, WATCHED.format(str(seen)), variables | {"FABRIC_HOST": "prefill"}, links="fabric"))
-    assert code == 0 and "WARNING" not in output, output
+    assert code == 0 and "WARNING" not in output and "leaves out the cards" not in output, output
     wanted = [f"{rank}: copies by Triton, graph yes, pinned yes, sums yes, exported yes" for rank in ("prefill GPU 0", "decode GPU 1")]
-    wanted += ["nearest card 1: mlx5_1:1", "and views: every byte is right"]
+    wanted += ["nearest card 1: mlx5_1:1", "and views: every byte is right", "prefill attaches ", "decode attaches "]
     for way in "direct by verbs", "ring by verbs", "ring by shm", "ring by tcp":
         wanted += [f"{way}: {RIGHT}", f"{way}, alone: ", f"{way}, beside matrix products: ", f"{way.split()[-1]} between host memory "]
     for path in "peer", "fabric":
@@ -233,6 +234,7 @@ def between_hosts(lab: Workplace) -> str:
     three, address = "    torch.cuda.device_count = lambda: 3", f"127.0.0.2:{free_ports(1)[0]}"
     with _fabric(lab, {"decode": {"Dropping": [1]}, "prefill": {"Crawling": [2]}}) as variables:
         variables |= {"KVFERRY_VERIFY": "off"}  # for the rates, which would else be those of Triton's interpreter
+        variables |= {"KVFERRY_RDMA_ALL_CARDS": "true"}  # likewise: the GPU of the dead rail would else take the ring
         decode = _start(lab, three, variables | {"FABRIC_HOST": "decode"}, "--listen", address)
         try:
             prefill = _end(_start(lab, three, variables | {"FABRIC_HOST": "prefill"}, "--peer", address))
@@ -242,6 +244,7 @@ def between_hosts(lab: Workplace) -> str:
     for code, output in ends:
         report = output.partition("---- The report")[2]
         assert code == 0 and f"direct by verbs, for 9 of 9 pairs of ranks: {RIGHT}" in report, output
+        assert re.findall("(.*) attaches .* GiB of each of 3 GPUs in", report) == ["prefill", "decode"], output
         assert re.findall("dead rail: (.*) does not", report) == ["decode card 1"], output
         assert re.findall("far rail: bytes of (.*) took", report) == ["decode GPU 1"], output
         assert re.search("slow rail: prefill GPU 2 by card 2 reaches .* the best pair", report), output

@@ -11,10 +11,10 @@ from typing import Any, Literal, cast
 from ... import limits
 from ...client import Engine
 from ...description import Rank
-from ...device import DeviceEngine, gpu
+from ...device import DeviceEngine, drivers, gpu
 from ...device.cache import device
 from ...plugin import stopping
-from .. import features, host, setup, versions
+from .. import cards, features, host, setup, versions
 from ..callers import caller
 from ..calls import Abort, Call, Clone, Decline, Drop, Expect, Fill, Open, Receive, Refuse, Send, Withdraw
 from ..params import instance_of
@@ -79,6 +79,7 @@ class Worker:
     def _attach(self, role: Role) -> Engine:
         """Attaches one role. A server with both is two instances, and requests name only the one for prefill."""
         both = self._setup.sends and self._setup.receives
+        pci, _ = drivers.place(self._device)
         return DeviceEngine.of(
             host.node_socket(self._config),
             self._described.layout.caches,
@@ -93,6 +94,7 @@ class Worker:
             value_bytes=limits.VALUE_BYTES * self._setup.checksums,
             hashes=True,
             both_roles=both,
+            cards=cards.of(pci, os.environ),
         )
 
     @property
