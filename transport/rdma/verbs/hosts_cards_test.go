@@ -184,3 +184,22 @@ func TestACardWithoutLoopback(t *testing.T) {
 		})
 	}
 }
+
+// Each probe that finds no cards holds a slot of both rings while it waits. However many there are, they must leave the
+// rings to the requests in time.
+func TestProbesThatFindNoCardsDoNotStarveTheRing(t *testing.T) {
+	for _, crossing := range []verbs.Crossing{verbs.Silent, verbs.Unresolved} {
+		for name, gpus := range map[string][2][]int{"one to many": {{7}, {0, 1, 2, 3, 4, 5, 6, 0}}, "many to one": {{0, 1, 2, 3, 4, 5, 6, 0}, {7}}} {
+			t.Run(string(crossing)+", "+name, func(t *testing.T) {
+				s := twins(verbs.Pod{})
+				s.Crossing, s.Prefill.GPUs, s.Decode.GPUs = crossing, gpus[0], gpus[1]
+				onHosts(t, s, func(h *hosts) {
+					h.waitPaired()
+					if took := h.move(2); took >= 2*verbs.RouteTimeout {
+						h.t.Errorf("the request took %v, want it to wait only once for %v", took, verbs.RouteTimeout)
+					}
+				})
+			})
+		}
+	}
+}

@@ -29,6 +29,10 @@ const (
 	// address resolution, and leaves a room time for a stalled chunk before it and another after it.
 	routeTimeout = 1500 * time.Millisecond
 
+	// After such a wait in vain, writes that may take the ring wait only routePatience times the patience, for the time
+	// impatientFor. A probe holds a slot of both rings meanwhile, so the probes of many pairs would starve the rings.
+	routePatience = 2
+
 	// The sizes of subnets, if no interface states them.
 	subnetBitsIPv4 = 24
 	subnetBitsIPv6 = 64

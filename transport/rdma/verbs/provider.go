@@ -37,6 +37,7 @@ type Provider struct {
 	farBytes uint64
 	// When writes last waited in vain for a stripe between their nearest cards.
 	waitedInVain time.Time
+	foundNoRoute time.Time // when writes were last refused, because no stripe had their keys
 	closeOnce    sync.Once
 	closeErr     error
 }

@@ -72,6 +72,7 @@ type route struct {
 	woken    int       // rotates among the carriers
 	waits    bool      // for an ideal stripe
 	cutOff   time.Time // since when no stripe has both keys; zero if one has
+	refuseAt time.Time // of its writes, while cutOff is set
 }
 
 // backlog holds the writes of one tag, in order. Some at its front may have nothing left to send.
@@ -138,20 +139,29 @@ func (s *session) rerouteLocked(now time.Time) {
 // checkKeysLocked handles a route on which cards have refused the memory. If no stripe has both keys, it asks for all
 // that would. If none of them comes, it refuses the writes.
 func (s *session) checkKeysLocked(r *route, distance int, now time.Time) {
+	p := s.provider
 	switch {
 	case distance != noWay || r.source.refused|r.target.refused == 0:
 		r.cutOff = time.Time{}
 	case r.cutOff.IsZero():
-		r.cutOff = now
-	case now.Sub(r.cutOff) > routeTimeout:
+		wait := routeTimeout
+		if r.source.nearOnly && r.target.nearOnly && now.Sub(p.foundNoRoute) < impatientFor { // both nodes accept the ring
+			wait = routePatience * p.config.patience
+		}
+		r.cutOff, r.refuseAt = now, now.Add(wait)
+		p.core.After(wait, s.reviewLocked)
+	case !now.Before(r.refuseAt):
+		if len(r.backlogs) > 0 {
+			p.foundNoRoute = now
+		}
 		why := errNoRoute
 		if r.source.nearOnly || r.target.nearOnly {
 			why = fmt.Errorf("%w; %s", why, allCardsAdvice)
 		}
 		s.stopLocked(why, func(w *write) bool { return w.route == r })
 		r.turns = slices.DeleteFunc(r.turns, func(b *backlog) bool { return !r.trimLocked(b) })
-	case now.Sub(r.cutOff) > s.provider.config.patience:
-		for card := range s.provider.cards {
+	case now.Sub(r.cutOff) > p.config.patience:
+		for card := range p.cards {
 			for rail := range s.rails {
 				if r.distance(card, rail) != noWay {
 					s.wishLocked(card, rail)

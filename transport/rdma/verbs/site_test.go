@@ -19,6 +19,9 @@ const (
 	// RetryTime is how long a ConnectX card repeats a packet with the default settings.
 	RetryTime = 3700 * time.Millisecond
 
+	// RouteTimeout is the provider's.
+	RouteTimeout = routeTimeout
+
 	resolveTime = time.Second           // until the kernel gives up on an Ethernet address
 	createTime  = 3 * time.Millisecond  // for a queue pair with its completion queue
 	connectTime = 3 * time.Millisecond  // for the changes of a queue pair's state
