@@ -112,6 +112,9 @@ func (c *card) on(ev deviceEvent) {
 	var lost error
 	if ev.kind == eventPort && mine {
 		now, lost = c.check()
+		if lost == nil {
+			c.testLate(now)
+		}
 	}
 	p := c.provider
 	p.mu.Lock()

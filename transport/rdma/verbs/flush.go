@@ -20,6 +20,7 @@ type flusher struct {
 	changing sync.Mutex              // held while keys are replaced; it is taken before mu
 	regions  []*region               // the card's device memory, oldest first
 	backs    map[deviceKey]*readBack // written under both locks
+	untested bool                    // it got a key while its port was down
 
 	mu    sync.Mutex // held while the card reads
 	loop  *loop      // created on demand
@@ -60,7 +61,10 @@ func (c *card) flush(regions []*region) error {
 			if err := c.isDown(); err != nil {
 				return c.unreadable(err)
 			}
-			l, err := c.newLoop()
+			c.provider.mu.Lock()
+			u := c.usable
+			c.provider.mu.Unlock()
+			l, err := c.newLoop(u)
 			if err != nil {
 				return c.unreadable(err)
 			}
@@ -94,11 +98,9 @@ func (c *card) isDown() error {
 }
 
 // newLoop makes a queue pair and connects it to itself.
-func (c *card) newLoop() (*loop, error) {
+func (c *card) newLoop(u usable) (*loop, error) {
 	p := c.provider
-	p.mu.Lock()
-	gid, lid, partition, mtu := c.choice.GID, c.choice.Port.LID, c.partition, c.mtu
-	p.mu.Unlock()
+	gid, lid, partition, mtu := u.choice.GID, u.choice.Port.LID, u.partition, u.mtu
 	l := &loop{}
 	var err error
 	if l.memory, err = rdma.NewMemory("verbs-flush", flushBytes); err != nil {

@@ -1,6 +1,7 @@
 package verbs_test
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"testing"
@@ -201,5 +202,24 @@ func TestProbesThatFindNoCardsDoNotStarveTheRing(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+// A card that is down at the attach shows only later that it has no loopback. It then carries no GPU's cache.
+func TestACardThatComesUpWithoutLoopbackFailsNoRequest(t *testing.T) {
+	for _, hopper := range []bool{false, true} {
+		t.Run(fmt.Sprint("Hopper ", hopper), func(t *testing.T) {
+			s := twins(verbs.Pod{Hidden: true, ChunkBytes: 4096})
+			s.Prefill.GPUs, s.Decode.GPUs = all8[:1], all8[:1]
+			s.Decode.Down, s.Decode.Loopless, s.Decode.Hopper = []int{1}, []int{1}, hopper
+			onHosts(t, s, func(h *hosts) {
+				h.waitPaired()
+				h.move(2)
+				h.decode.SetDown(1, false)
+				time.Sleep(time.Second)
+				h.move(8)
+				h.checkPath("direct", "")
+			})
+		})
 	}
 }

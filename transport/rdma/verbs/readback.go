@@ -43,8 +43,12 @@ func (c *card) addReadBack(r *region) error {
 	if b := f.backs[r.deviceKey()]; b != nil && b.key != nil && (b.of.scratch || !r.scratch) {
 		return nil
 	}
-	if err := c.moveReadBack(r.deviceKey(), r); err != nil || c.isDown() != nil { // the test needs a working port
+	if err := c.moveReadBack(r.deviceKey(), r); err != nil {
 		return err
+	}
+	if c.isDown() != nil { // the test needs a working port
+		f.untested = true
+		return nil
 	}
 	err := c.flush([]*region{r})
 	if !errors.As(err, new(noLoop)) || !r.ordered {
@@ -52,6 +56,53 @@ func (c *card) addReadBack(r *region) error {
 	}
 	c.provider.config.Log(Warn, fmt.Sprintf("%s has no loopback, so it does not flush its writes to GPU %s. Only verified pairs go direct: %v", c.name(), r.pci, errors.Unwrap(err)))
 	return r.doWithoutLoop(c, err)
+}
+
+// testLate makes up for the tests that addReadBack has left out, before the port is used as u. If the card cannot flush,
+// all GPUs that rely on that do without the card. Sessions that have announced their keys end, so that the peers learn it.
+func (c *card) testLate(u usable) {
+	f, p := &c.flusher, c.provider
+	f.changing.Lock()
+	defer f.changing.Unlock()
+	regions := slices.DeleteFunc(slices.Clone(f.regions), func(r *region) bool { return r.loopless[c.index] != nil })
+	if !f.untested || len(regions) == 0 {
+		return
+	}
+	f.untested = false
+	err := c.readOnce(u, regions)
+	if err == nil {
+		return
+	}
+	err = c.unreadable(err)
+	p.config.Log(Warn, fmt.Sprintf("the GPUs that are attached do without %s: %v", c.name(), err))
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for id, r := range p.memory {
+		if !slices.Contains(regions, r) {
+			continue
+		}
+		r.refused |= 1 << c.index
+		for _, s := range p.core.Sessions {
+			if s.announced[id] {
+				s.FailLocked(err)
+			}
+		}
+	}
+}
+
+// readOnce reads the regions back through a loop of its own.
+func (c *card) readOnce(u usable, regions []*region) error {
+	f := &c.flusher
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	l, err := c.newLoop(u)
+	if err != nil {
+		return err
+	}
+	err = l.read(c, regions)
+	f.ended = append(f.ended, l)
+	f.destroyEnded()
+	return err
 }
 
 // doWithoutLoop notes that a card does not flush the region. It returns why if the region needs that.

@@ -15,7 +15,7 @@ import (
 )
 
 // region is local memory, registered in pieces with each card that is asked and accepts it. The pieces have equal
-// length, except that the last may be shorter. A region is immutable until it is deregistered.
+// length, except that the last may be shorter. Once it is registered, only refused changes, under Provider.mu.
 type region struct {
 	id    rdma.RegionID
 	addr  uint64
