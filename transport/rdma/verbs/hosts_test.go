@@ -147,6 +147,26 @@ func TestTheLastWorkingPortsFindEachOther(t *testing.T) {
 	}
 }
 
+// If the only rail that works has long been failing, it is tried at once, and not after its pause.
+func TestARailThatHasFailedIsTriedWhenAllOthersFail(t *testing.T) {
+	for _, decodeDials := range []bool{false, true} {
+		s := setup{verbs.Wiring{Plan: verbs.SubnetPerRail, Crossing: verbs.Unresolved}, server{verbs.Pod{Dropping: []int{6}}, all8[:1]}, server{GPUs: all8[:1]}, decodeDials, settings{AllCards: true}}
+		onHosts(t, s, func(h *hosts) {
+			h.waitPaired()
+			for range 8 {
+				h.move(1)
+				time.Sleep(10 * time.Second)
+			}
+			for rail := range all8 {
+				h.prefill.SetDropping(rail, rail != 6)
+			}
+			if took := h.move(1); took >= verbs.RetryTime {
+				h.t.Errorf("the request took %v, want less than a card's retry time", took)
+			}
+		})
+	}
+}
+
 // With -v, this prints how long the first request of 8 ranks takes after a pause, if queue pairs take a card's
 // set-up times. The time is virtual, so it leaves out the CPU's work.
 func TestAnIdleLinkWakes(t *testing.T) {

@@ -35,6 +35,7 @@ type session struct {
 	ports     []*control.Rail // the peer's rails; nil if it has not described them
 	ranked    []pair          // only at the dialer
 	trials    map[pair]*trial // the listener uses them only to remember its wishes
+	worked    bool            // at the dialer's last review, some stripe worked
 	pending   int             // offers whose stripe has not started
 	answering int             // the peer's offers whose stripe has not started
 	offers    map[uint32]*stripe

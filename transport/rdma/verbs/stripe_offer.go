@@ -87,6 +87,7 @@ func (s *session) reviewLocked() {
 	if s.State == provider.Connecting {
 		now = time.Time{} // no pair is tried twice
 	}
+	s.endPausesLocked()
 	for _, x := range toOffer(s.ranked, s.trials, s.provider.config.QueuePairs, stripesMax-len(s.stripes)-s.pending, now) {
 		s.pending++
 		s.trials[x].trying++
@@ -94,6 +95,19 @@ func (s *session) reviewLocked() {
 	}
 	if s.State == provider.Connecting && s.pending == 0 && len(s.stripes) == 0 {
 		s.FailLocked(fmt.Errorf("%w: %w", errAllFailed, s.refusal))
+	}
+}
+
+// endPausesLocked makes all pairs due when the last stripe stops working. One that has failed before may work again, and no
+// room could wait for its pause, or for the cards to give up.
+func (s *session) endPausesLocked() {
+	worked := s.worked
+	s.worked = slices.ContainsFunc(s.stripes, (*stripe).works)
+	if !worked || s.worked {
+		return
+	}
+	for _, t := range s.trials {
+		t.due = time.Time{}
 	}
 }
 
