@@ -3,6 +3,7 @@ package verbs_test
 import (
 	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"testing"
 	"time"
@@ -14,6 +15,13 @@ import (
 // twins returns two like hosts with a rank on each GPU.
 func twins(p verbs.Pod) setup {
 	return setup{Wiring: verbs.Wiring{Plan: verbs.SubnetPerRail, Crossing: verbs.Routed}, Prefill: server{p, all8}, Decode: server{p, all8}}
+}
+
+// shortRuns skips a case under -short, unless it is one of those named.
+func shortRuns(t *testing.T, names ...string) {
+	if testing.Short() && !slices.Contains(names, path.Base(t.Name())) {
+		t.Skip("-short")
+	}
 }
 
 // ownBytes moves some requests, and returns their direct bytes: those by the cards of both GPUs, and all.
@@ -35,6 +43,7 @@ func (h *hosts) ownBytes() (own, all uint64) {
 func TestNamedCardsCarryEveryByte(t *testing.T) {
 	for name, c := range map[string]struct{ mapped, allCards bool }{"unnamed": {}, "named": {mapped: true}, "named, all cards": {true, true}} {
 		t.Run(name, func(t *testing.T) {
+			shortRuns(t, "named")
 			s := twins(verbs.Pod{Hidden: true, Mapped: c.mapped, ChunkBytes: 4096})
 			s.Settings.AllCards = c.allCards
 			onHosts(t, s, func(h *hosts) {
@@ -57,7 +66,7 @@ func TestAGPUIsRegisteredWithItsNearCardsOnly(t *testing.T) {
 		return n
 	}
 	all := count(verbs.Pod{}, settings{AllCards: true})
-	for _, c := range []struct {
+	for i, c := range []struct {
 		pod      verbs.Pod
 		settings settings
 		cards    int // of each GPU
@@ -69,6 +78,9 @@ func TestAGPUIsRegisteredWithItsNearCardsOnly(t *testing.T) {
 		{verbs.Pod{}, settings{Paths: []string{"direct"}}, 8},
 		{verbs.Pod{}, settings{Require: []string{"direct"}}, 8},
 	} {
+		if testing.Short() && i > 0 {
+			break
+		}
 		if got := count(c.pod, c.settings); got == 0 || got*verbs.HostRails != all*c.cards {
 			t.Errorf("%+v: got %d registrations, want %d eighths of %d", c, got, c.cards, all)
 		}
@@ -80,6 +92,7 @@ func TestAGPUWhoseCardFailsTakesTheRing(t *testing.T) {
 	for name, set := range map[string]func(*verbs.Host, int, bool){"down": (*verbs.Host).SetDown, "dropping": (*verbs.Host).SetDropping} {
 		for _, at := range []string{"prefill", "decode"} {
 			t.Run(name+" at "+at, func(t *testing.T) {
+				shortRuns(t, "dropping_at_decode")
 				s := twins(verbs.Pod{ChunkBytes: 4096})
 				s.Prefill.GPUs, s.Decode.GPUs = []int{2}, []int{2}
 				onHosts(t, s, func(h *hosts) {
@@ -131,6 +144,7 @@ func TestGPUsWithoutASwitchAreReported(t *testing.T) {
 		"another socket's cards": {verbs.Pod{Lacks: all8[:4]}, []string{"0000:14:00.0", "0000:24:00.0"}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			shortRuns(t, "hidden", "hidden_and_named")
 			s := twins(c.pod)
 			s.Prefill.GPUs, s.Decode.GPUs = all8[:2], all8[:2]
 			onHosts(t, s, func(h *hosts) {
@@ -165,6 +179,7 @@ func TestACardWithoutLoopback(t *testing.T) {
 		"the GPU does need it":   {whole, pod{Hopper: true, Late: true, Loopless: all8}, settings{}, "the probe arrived with wrong bytes"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			shortRuns(t, "verified", "unverified", "loopback_works")
 			s := twins(pod{})
 			s.Prefill, s.Decode, s.Settings = server{c.prefill, all8[:2]}, server{c.decode, all8[:2]}, c.settings
 			onHosts(t, s, func(h *hosts) {
@@ -192,6 +207,7 @@ func TestProbesThatFindNoCardsDoNotStarveTheRing(t *testing.T) {
 	for _, crossing := range []verbs.Crossing{verbs.Silent, verbs.Unresolved} {
 		for name, gpus := range map[string][2][]int{"one to many": {{7}, {0, 1, 2, 3, 4, 5, 6, 0}}, "many to one": {{0, 1, 2, 3, 4, 5, 6, 0}, {7}}} {
 			t.Run(string(crossing)+", "+name, func(t *testing.T) {
+				shortRuns(t, "silent,_one_to_many")
 				s := twins(verbs.Pod{})
 				s.Crossing, s.Prefill.GPUs, s.Decode.GPUs = crossing, gpus[0], gpus[1]
 				onHosts(t, s, func(h *hosts) {

@@ -55,7 +55,8 @@ func TestUnlikeHostsGoDirectByTheNearestCards(t *testing.T) {
 			if testing.Short() && decodeDials == (i%2 == 0) {
 				continue
 			}
-			if c.far && c.name != "port-slow-silent" { // a slow port is not in use, so it is not the nearest
+			needsFar := c.far && c.name != "port-slow-silent" // a slow port is not in use, so it is not the nearest
+			if needsFar && (!testing.Short() || c.name == "other-gpus-silent") {
 				t.Run(c.name+"/"+dialer+"/ring", func(t *testing.T) {
 					onHosts(t, setup{c.wiring, c.prefill, c.decode, decodeDials, settings{}}, takesTheRing)
 				})
