@@ -19,13 +19,13 @@ from kvferry.device import Cache, DeviceEngine, drivers
 from kvferry.vllm import cards
 from test_exports import driver  # noqa: F401
 
-TIMEOUT = 1.0
+TIMEOUT = 2.0
 
 
 class SlowNode:
     """Reports a registration on each connection for longer than TIMEOUT. Then it "attaches" the engine, "freezes" or "dies"."""
 
-    def __init__(self, folder, then, reports=2 * TIMEOUT):
+    def __init__(self, folder, then, reports=1.5 * TIMEOUT):
         self.socket, self.asked, self._then, self.reports = str(folder / "s"), [], then, reports
         self._listener = socket.create_server(self.socket, family=socket.AF_UNIX)
         threading.Thread(target=self._accept, daemon=True).start()
@@ -84,7 +84,7 @@ def test_a_node_that_freezes_while_it_registers_is_given_up(short_path):
 
 
 def test_a_node_that_dies_in_each_registration_is_given_up(short_path):
-    with contextlib.closing(SlowNode(short_path, "dies", 0.3)) as node, pytest.raises(AttachError, match="has not answered within 1 s"):
+    with contextlib.closing(SlowNode(short_path, "dies", 0.3)) as node, pytest.raises(AttachError, match="has not answered within 2 s"):
         attach(node)
 
 
@@ -98,7 +98,7 @@ def test_malformed_cards_are_refused(pair, given, text):
     "gpu, mapping, want",
     [
         ("000a:00:00.0", "0009:00:00.0=0105:00:00.0,000a:00:00.0=0205:00:00.0", ["0205:00:00.0"]),
-        ("0000:3f:00.0", " 00000000:3F:00.0 = 0x40:00.1 ,", ["0000:40:00.1"]),
+        ("0000:3f:00.0", " 00000000:3F:00.0 = 0x40:0x00.1 ,", ["0000:40:00.1"]),
         ("0000:3f:00.0", "3f:00.0=40:00.0,3f:00.0=41:00.0", ["0000:41:00.0"]),  # as in vLLM
         ("0000:3f:00.0", "0001:3f:00.0=40:00.0", []),
         ("0000:3f:00.0", " ", []),

@@ -10,7 +10,7 @@ log = logging.getLogger("kvferry")
 
 MAPPING = "VLLM_GPU_NIC_PCIE_MAPPING"
 
-_ADDRESS = re.compile(r"(?:(?:0x)?([0-9a-f]+):)?(?:0x)?([0-9a-f]+):([0-9a-f]+)\.([0-9a-f]+)")
+_ADDRESS = re.compile(r"(?:(?:0x)?([0-9a-f]+):)?(?:0x)?([0-9a-f]+):(?:0x)?([0-9a-f]+)\.([0-9a-f]+)")
 
 
 def of(gpu: str, environment: Mapping[str, str]) -> list[str]:

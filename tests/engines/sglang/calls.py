@@ -137,9 +137,15 @@ class Calls:
     def ib_devices(self, room: int) -> None:
         """Each form of --disaggregation-ib-device reaches the node, which refuses a device that the host lacks."""
         assert [network.rdma_devices(given) for given in (None, " a, b ,", '{"0": "a,b", "1": "b, c"}')] == ["", "a,b", "a,b,c"]
-        by_gpu = '{"0": "a,b", "5": "b, c"}'
+        by_gpu = '{"0": "a,b", "5": "b, c:1/3"}'
         ranks = (None, 0), ("a,b", 0), (by_gpu, 0), (by_gpu, 5), (by_gpu, 1)
-        assert [network.cards(SimpleNamespace(ib_device=given, gpu_id=gpu)) for given, gpu in ranks] == [[], [], ["a", "b"], ["b", "c"], []]
+        assert [network.cards(SimpleNamespace(ib_device=given, gpu_id=gpu)) for given, gpu in ranks] == [
+            [],
+            [],
+            ["a", "b"],
+            ["b", "c:1"],
+            [],
+        ]
         server = SimpleNamespace(host="127.0.0.1", port=room, nnodes=1)
         with tempfile.TemporaryFile("w+") as log, mock.patch("subprocess.Popen", functools.partial(subprocess.Popen, stderr=log)):
             with contextlib.suppress(NodeError):

@@ -120,14 +120,14 @@ func TestAFarCardMayRefuseARing(t *testing.T) {
 	})
 }
 
-// A GPU whose named card is not in use takes the ring, and the pair says why.
-func TestANamedCardThatIsNotInUseCostsTheDirectPath(t *testing.T) {
+// A GPU whose named card is not in use takes its nearest cards, as it does without a name.
+func TestANamedCardThatIsNotInUseIsLeftOut(t *testing.T) {
 	s := twins(verbs.Pod{Mapped: true})
 	s.Prefill.GPUs, s.Decode.GPUs, s.Decode.Slow = []int{2}, []int{2}, []int{2}
 	onHosts(t, s, func(h *hosts) {
 		h.waitPaired()
 		h.move(2)
-		h.checkPath("ring", `should be near "mlx5_2", which is not in use`)
+		h.checkPath("direct", "")
 	})
 }
 

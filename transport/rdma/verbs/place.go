@@ -75,7 +75,7 @@ func (p *Provider) locate(m *rdma.Memory) (at place, err error) {
 	for _, name := range n.Devices {
 		named := p.cardsNamed(name)
 		if named == 0 {
-			return at, fmt.Errorf("verbs: memory %q should be near %q, which is not in use; want one of %s, or add it to rdma-device", m.Name(), name, joined(p.cards, (*card).name))
+			p.warnOfUnused(name)
 		}
 		at.near |= named
 	}
@@ -119,6 +119,15 @@ func (p *Provider) locate(m *rdma.Memory) (at place, err error) {
 		}
 	}
 	return at, nil
+}
+
+// warnOfUnused warns once of a name that matches no card. It is no error: an engine's mapping may be meant for another library.
+func (p *Provider) warnOfUnused(name string) {
+	_, warned := p.unused.LoadOrStore(name, true)
+	if !warned {
+		p.config.Log(Warn, fmt.Sprintf("memory should be near %q, which is not in use, so other cards carry it; want one of %s, or add it to rdma-device",
+			name, joined(p.cards, (*card).name)))
+	}
 }
 
 // cardsNamed returns the bit set of the cards that match DEVICE, DEVICE:PORT or a PCI address.

@@ -37,7 +37,8 @@ type Provider struct {
 	farBytes uint64
 	// When writes last waited in vain for a stripe between their nearest cards.
 	waitedInVain time.Time
-	foundNoRoute time.Time // when writes were last refused, because no stripe had their keys
+	foundNoRoute time.Time // when writes last waited routeTimeout for a stripe that has their keys
+	unused       sync.Map  // the names of cards that memory has asked for in vain
 	closeOnce    sync.Once
 	closeErr     error
 }

@@ -151,7 +151,7 @@ func (s *session) checkKeysLocked(r *route, distance int, now time.Time) {
 		r.cutOff, r.refuseAt = now, now.Add(wait)
 		p.core.After(wait, s.reviewLocked)
 	case !now.Before(r.refuseAt):
-		if len(r.backlogs) > 0 {
+		if len(r.backlogs) > 0 && r.refuseAt.Sub(r.cutOff) >= routeTimeout { // a short wait may miss a route that works
 			p.foundNoRoute = now
 		}
 		why := errNoRoute

@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
+
+	"kvferry/transport/rdma"
 )
 
 // A write uses the nearest live stripe. Nearness to the source matters more than nearness to
@@ -64,5 +67,17 @@ func TestNoCardCarriesMoreStripesOfARouteThanOthers(t *testing.T) {
 	}
 	if slices.Max(counts[:]) > 2*queuePairsDefault {
 		t.Errorf("carriers by card: got %v, want at most %d each", counts, 2*queuePairsDefault)
+	}
+}
+
+// A short wait may miss a route that works. If it made the next one short too, that route might never be found.
+func TestOnlyAFullWaitInVainShortensLaterWaits(t *testing.T) {
+	for wait, shortens := range map[time.Duration]bool{routeTimeout: true, routeTimeout / 2: false} {
+		s, now := &session{provider: &Provider{}}, time.Unix(1000, 0)
+		r := &route{places: places{source: place{refused: 1}}, backlogs: map[rdma.Tag]*backlog{1: {}}, cutOff: now.Add(-wait), refuseAt: now}
+		s.checkKeysLocked(r, noWay, now)
+		if got := s.provider.foundNoRoute.Equal(now); got != shortens {
+			t.Errorf("after a wait of %v, later ones are short: got %v, want %v", wait, got, shortens)
+		}
 	}
 }
