@@ -77,7 +77,7 @@ var engineChecks = regexp.MustCompile(`^(?:KVFERRY_VERIFY=off )?(scripts/engines
 func (r repository) inCI(command string) bool {
 	if m := engineChecks.FindStringSubmatch(command); m != nil {
 		defined := ""
-		for _, module := range []string{"checks.py", "simulated.py"} {
+		for _, module := range []string{"checks.py", "simulated.py", "simulated/__init__.py"} {
 			text, _ := fs.ReadFile(files, path.Join("tests/engines", m[2], module)) // a missing module defines no check
 			defined += string(text)
 		}

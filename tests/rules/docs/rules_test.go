@@ -56,6 +56,7 @@ var commandRules = []rule{
 	{match: `go test ./sim -run TestMutationsBreakTheirRules$`, test: "TestMutationsBreakTheirRules"},
 	{match: `go test ./internal/ring -run GPUToGPU`, test: "TestACacheGoesFromGPUToGPUInTime"},
 	{match: `go test ./internal/ring -run SlowestStage`, test: "TestARoomTakesAsLongAsItsSlowestStage"},
+	{match: `go test ./transport/rdma/verbs -run 'TestNamedCards`, test: "TestNamedCardsCarryEveryByte"},
 	{match: `scripts/python-checks --tests -s -k spins`, ci: "scripts/python-checks"},
 	{match: `make serve`, test: "TestMakeServeAnswersFromATransferredCacheAndLeavesNoProcess"},
 	{match: `make (test|lint|verify)`, test: "TestTheTargetsOfTheMakefileRunTheirChecks"},
