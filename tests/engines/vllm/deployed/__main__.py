@@ -79,11 +79,12 @@ def move(prefill: Server, decode: Server) -> int:
             assert time.monotonic() < until, "prefill does not answer"
         source = Side(prefill, prefill.scheduler.kv_cache_manager.get_block_ids(name))
         loading = decode.ask(name, tokens[:length], prefill.answers[name])
-        decode.step()  # prefill has yet to name its blocks, so nothing has moved
+        planned = decode.scheduler.schedule()  # its workers have yet to ask, so nothing has moved
         target = Side(decode, decode.scheduler.kv_cache_manager.get_block_ids(name))
         before, prefix = oracle.others(target), loading.prefill_stats.num_local_cached_tokens
         assert loading.num_computed_tokens == computed.num_prompt_tokens, f"decode loads {loading.num_computed_tokens} tokens"
         assert oracle.compare(source, target, prefix, computed.num_prompt_tokens)[1], "the bytes were equal before the transfer"
+        decode.step(planned)
         while name not in decode.scheduler.finished_recving_kv_req_ids or name in prefill.scheduler.requests:
             prefill.step()
             if name not in decode.scheduler.finished_recving_kv_req_ids:

@@ -131,9 +131,9 @@ class Server:
         self.scheduler.add_request(request)
         return request
 
-    def step(self) -> Any:
-        """Runs a step that computes nothing, and returns its plan."""
-        planned = self.scheduler.schedule()
+    def step(self, planned: Any = None) -> Any:
+        """Runs a step that computes nothing, and returns its plan. planned: that plan, if the scheduler has made it already."""
+        planned = planned or self.scheduler.schedule()
         requests = [self.scheduler.requests[name] for name in planned.num_scheduled_tokens]
         tokens = [[5] if request.num_computed_tokens >= request.num_tokens else [] for request in requests]
         outputs = []
