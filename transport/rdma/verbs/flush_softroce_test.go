@@ -25,7 +25,7 @@ func TestSoftRoCELoopbackReadsMemory(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := p.cards[0]
-	r := &region{addr: addressOf(m), bytes: flushBytes}
+	r := &region{addr: addressOf(m), bytes: flushBytes, loopless: make([]error, len(p.cards))}
 	if err := c.addReadBack(r); err != nil {
 		t.Fatal(err)
 	}
@@ -39,7 +39,7 @@ func TestSoftRoCELoopbackReadsMemory(t *testing.T) {
 		}
 	}
 	// For AMD's GPUs it first writes the byte that it has read last.
-	scratch := &region{addr: r.addr, bytes: flushBytes, scratch: true}
+	scratch := &region{addr: r.addr, bytes: flushBytes, scratch: true, loopless: r.loopless}
 	if err := c.addReadBack(scratch); err != nil || m.Bytes()[flushBytes-1] != 9 {
 		t.Errorf("wrote %d, want 9; error %v", m.Bytes()[flushBytes-1], err)
 	}
