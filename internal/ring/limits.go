@@ -107,10 +107,6 @@ const (
 // Python's lock for many seconds. A longer wait would let a stopped decode engine keep prefill's pages.
 const patience = 30 * time.Second
 
-// sumLag is how long the sums of an engine with an outbox wait for their room's first gather, which comes a round trip later.
-// They then share its batch. A batch of their own would make the room wait for Python's lock three more times.
-const sumLag = time.Millisecond
-
 // reprobeFirst is how long a pair of engines uses the ring after a probe has failed, and reprobeMost the limit
 // to which that pause grows. A failing probe may break the link for all its rooms, but an outage may be all that failed it.
 const (

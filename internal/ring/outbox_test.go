@@ -3,14 +3,12 @@ package ring
 import (
 	"cmp"
 	"crypto/sha256"
-	"encoding/binary"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -20,10 +18,9 @@ const kernelRate, localRate, linkRate, busRate, cpuRate = 300, 1200, 350, 50, 12
 
 const twins = 12
 
-// linked is a world whose engines have outboxes, and take their orders in batches as the Python client does.
+// linked is a world whose engines have outboxes, and take their orders in batches.
 type linked struct {
 	*world
-	gil       time.Duration // each batch waits three times for it
 	kept      bool
 	refuses   func(Order) bool // the driver refuses the copy
 	driver    func(Map) (answers bool, refusal string)
@@ -33,18 +30,16 @@ type linked struct {
 	maps      int
 	hostBytes uint64
 	failures  []Probed
-	summed    func(*Machine)
 }
 
 type thread struct {
 	copies []Order
-	sums   []SumOrder
 	busy   bool
 }
 
 func newLinked(t *testing.T, change ...func(*messages.Region)) *linked {
 	w := &linked{
-		world: newWorld(t, 0, cpuRate, 0), gil: 50 * time.Microsecond, threads: map[messages.Engine]*thread{},
+		world: newWorld(t, 0, cpuRate, 0), threads: map[messages.Engine]*thread{},
 		mapped: map[uint64]bool{}, imported: map[uint64]bool{}, driver: func(Map) (bool, string) { return true, "" },
 	}
 	w.latency, w.takes = 100*time.Microsecond, w.take
@@ -86,10 +81,6 @@ func (w *linked) take(m *Machine, effect Effect) bool {
 			w.hostBytes += e.Bytes
 		}
 		w.deliver(m, e.Engine, func(t *thread) { t.copies = append(t.copies, e) })
-	case SumOrder:
-		w.deliver(m, e.Engine, func(t *thread) { t.sums = append(t.sums, e) })
-	case Summed:
-		w.summed(m)
 	case Probed:
 		w.failures = append(w.failures, e)
 	default:
@@ -109,26 +100,16 @@ func (w *linked) deliver(m *Machine, e messages.Engine, put func(*thread)) {
 // launch takes all orders that wait, and answers them together.
 func (w *linked) launch(m *Machine, e messages.Engine) {
 	t := w.threads[e]
-	if t.busy || w.stopped[e] || len(t.copies)+len(t.sums) == 0 {
+	if t.busy || w.stopped[e] || len(t.copies) == 0 {
 		return
 	}
-	took, done := 100*time.Microsecond+3*w.gil, Done{Engine: e}
+	took, done := 250*time.Microsecond, Done{Engine: e}
 	for _, o := range t.copies {
 		rate := uint64(busRate)
 		if o.Outbox != 0 {
 			rate = map[bool]uint64{false: localRate, true: linkRate}[o.Scatter]
 		}
 		took, done.Orders = took+time.Duration(o.Bytes/kernelRate+o.Bytes/rate), append(done.Orders, o.ID)
-	}
-	for _, o := range t.sums {
-		answer := SumAnswer{Order: o.ID}
-		for i := range o.Table.Len() {
-			p := o.Table.Piece(i)
-			n := p.Units * p.Count[0] * p.Count[1] * p.Bytes
-			took += time.Duration(n / kernelRate)
-			answer.Results = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(answer.Results, 0), n)
-		}
-		done.Sums = append(done.Sums, answer)
 	}
 	*t = thread{busy: true}
 	w.after(took, func() {
@@ -192,42 +173,6 @@ func (w *linked) resume(to string) {
 }
 
 func (w *linked) freeTwins() int { return len(w.sender.outboxOf(engineNamed("p")).free) }
-
-// untilVote returns the time from the last chunk to decode's vote. Prefill sums at once, and decode when it has prefill's Done.
-func (w *linked) untilVote(bytes int) time.Duration {
-	rows := []kv.Covered{{Units: make([]kv.CoveredUnit, 4096), Tensors: make([]kv.CoveredTensor, 4*bytes/writeBytes)}}
-	for i := range rows[0].Tensors {
-		rows[0].Tensors[i] = kv.CoveredTensor{Layer: i, Bytes: 512, Rows: 1, Heads: 1}
-	}
-	began, summedAt := w.now, map[*Machine]time.Duration{}
-	w.summed = func(m *Machine) { summedAt[m] = w.now }
-	r := w.room("p", "d", bytes)
-	sum := Sum{Engine: r.post.From, Room: r.post.Room, Tag: r.post.Tag, Grant: r.post.Grant, Plan: PlanSum(r.post.Grant, rows)}
-	w.step(w.sender, sum)
-	if w.run(); r.landed != r.writes || summedAt[w.sender] == 0 {
-		w.t.Fatalf("%d of %d writes have landed: %v", r.landed, r.writes, r.err)
-	}
-	w.now, sum.Engine = max(r.endedAt, summedAt[w.sender])+w.latency, r.post.To
-	w.step(w.receiver, sum)
-	w.run()
-	return summedAt[w.receiver] - began
-}
-
-// The times are virtual, and follow from the estimated rates.
-func TestACacheGoesFromGPUToGPUInTime(t *testing.T) {
-	for gil, most := range map[time.Duration]time.Duration{50 * time.Microsecond: 19 * time.Millisecond, 5 * time.Millisecond: 200 * time.Millisecond} {
-		var took [2]time.Duration
-		for i, peer := range []bool{false, true} {
-			w := newLinked(t, func(r *messages.Region) { r.Links.Peer = peer })
-			w.gil = gil
-			w.warm("d")
-			if took[i] = w.untilVote(640 << 20); peer && (took[i] > most || w.hostBytes > 0) {
-				t.Errorf("got %v and %d bytes through the host, want at most %v and none", took[i], w.hostBytes, most)
-			}
-		}
-		t.Logf("with %v for the GIL: %v by ring, %v by peer", gil, took[0].Round(100*time.Microsecond), took[1].Round(100*time.Microsecond))
-	}
-}
 
 // The ranks of a server have more slots than it has twins. Their parts wait for twins, which is faster than the host.
 func TestTheRanksOfAServerShareItsTwins(t *testing.T) {

@@ -192,7 +192,6 @@ func (m *Machine) gather(p *part) {
 			m.move(p)
 		}
 	})
-	m.releaseSums(f.From, func(j *sumJob) bool { return j.Tag == f.Tag })
 }
 
 // releaseOurs frees the slot or the twin of a part, or withdraws its claim.

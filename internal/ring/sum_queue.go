@@ -22,8 +22,7 @@ type summer struct {
 type sumJob struct {
 	Sum
 	since           time.Time
-	heldUntil       time.Time // see sumLag; zero once its orders may be given
-	given, answered int       // of its orders
+	given, answered int // of its orders
 	sums            map[string]uint64
 }
 
@@ -43,11 +42,7 @@ func (m *Machine) onSum(ev Sum) {
 		s = &summer{engine: ev.Engine, open: map[uint64]openSum{}}
 		m.summers = append(m.summers, s)
 	}
-	j := &sumJob{Sum: ev, since: m.now, sums: map[string]uint64{}}
-	if s.jobs = append(s.jobs, j); m.outboxOf(ev.Engine) != nil {
-		j.heldUntil = m.now.Add(sumLag)
-		m.wakeBy(j.heldUntil)
-	}
+	s.jobs = append(s.jobs, &sumJob{Sum: ev, since: m.now, sums: map[string]uint64{}})
 	m.wakeBy(m.now.Add(m.limits.Patience))
 	m.giveSums(s)
 }
@@ -55,7 +50,7 @@ func (m *Machine) onSum(ev Sum) {
 // giveSums gives orders to an engine, by rooms in turn. It forgets a summer that has nothing left.
 func (m *Machine) giveSums(s *summer) {
 	for len(s.open) < sumsOpenMost {
-		j := find(s.jobs, func(j *sumJob) bool { return j.given < len(j.Plan.tables) && j.heldUntil.IsZero() })
+		j := find(s.jobs, func(j *sumJob) bool { return j.given < len(j.Plan.tables) })
 		if j == nil {
 			break
 		}
@@ -75,21 +70,6 @@ func (m *Machine) giveSums(s *summer) {
 	if len(s.jobs)+len(s.open) == 0 {
 		remove(&m.summers, s)
 	}
-}
-
-// releaseSums lets some held sums of an engine begin.
-func (m *Machine) releaseSums(e messages.Engine, which func(*sumJob) bool) {
-	s := m.summerOf(e)
-	if s == nil {
-		return
-	}
-	for _, j := range s.jobs {
-		if which(j) {
-			j.heldUntil = time.Time{}
-		}
-		m.wakeBy(j.heldUntil)
-	}
-	m.giveSums(s)
 }
 
 func (m *Machine) onSumsDone(ev Done) {
@@ -132,7 +112,6 @@ func (m *Machine) withdrawSums(which func(*sumJob) bool) {
 // tickSums fails the sums that have waited for the time Patience since their engine last answered anything.
 func (m *Machine) tickSums() {
 	for _, s := range slices.Clone(m.summers) {
-		m.releaseSums(s.engine, func(j *sumJob) bool { return !m.now.Before(j.heldUntil) })
 		for _, j := range slices.Clone(s.jobs) {
 			due := j.since.Add(m.limits.Patience)
 			if s.answeredAt.After(j.since) {

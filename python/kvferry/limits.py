@@ -3,8 +3,8 @@
 # The largest message from a node. It lists the pages of all rooms that an earlier attachment left.
 MESSAGE_BYTES = 64 << 20
 
-# Bytes of one read from a node: more than a socket's buffer holds by default, so that one read takes all that has arrived.
-READ_BYTES = 1 << 20
+# Bytes of one read from a node: about what a socket's buffer holds by default.
+READ_BYTES = 256 << 10
 
 # Bytes that may queue for a node that does not read; beyond this the connection ends. A healthy node reads within
 # microseconds, and this holds a hundred requests of 131,072 pages.
@@ -99,17 +99,17 @@ RING_BYTES_MOST = 16 << 30
 # Fits the largest table of an order: 1,024 pieces and 32,768 units, or those of a sum with their results.
 TABLE_BYTES = 224 << 10
 
-# The node's own bounds: the sums that are open at a time, and the size of each.
-SUMS = 4
-SUM_BYTES = 256 << 20
-SUM_PIECES = 1024
+# The node's own bounds on the size of an order.
+PIECES = 1024
+COPY_UNITS = 32_768
 SUM_UNITS = 15_000
+SUM_BYTES = 256 << 20
+
+# Orders that may wait for the native thread. A node gives one for each slot of the ring and of an outbox, and a few sums.
+OPEN_ORDERS = 4096
 
 # Lines that a block of a GPU sums at a time. With 64 bytes of each in flight, that hides the latency of memory.
 SUM_BLOCK_LINES = 512
-
-# Lines that numpy sums at a time: up to 4 MiB. Longer steps leave the CPU's cache, and shorter ones wait for the GIL more often.
-SUM_STEP_LINES = 16 << 10
 
 # A slot crosses PCIe 5 in a third of a millisecond, which amortizes the cost of starting a copy, and holds exactly two of
 # the node's writes. A small ring has smaller slots instead of fewer than about SLOTS_WANTED.
@@ -144,11 +144,8 @@ LINKED_GPUS = 64
 # The kernel's blocks, for small to large orders. The most copy several times faster than the bus, and leave most of the GPU to the model.
 KERNEL_BLOCKS = 1, 4, 16
 
-# Shapes of pieces whose boxes are remembered. A request has a few for each component, and its layers share them.
-PIECE_SHAPES = 4096
-
-# numpy gathers runs of this many adjacent bytes with an index for each. For shorter runs, the index costs more than it saves.
-TAKE_BYTES = 64
+# Words that torch copies at a time, in place of the kernel. It needs a few temporary tensors with 8 bytes for each.
+INDEX_WORDS = 512 << 10
 
 # The size of the GPU buffer for staging; engines leave this much free. Copying a full buffer over the bus takes about a
 # millisecond, which amortizes the cost of starting a copy.
@@ -359,6 +356,11 @@ SELFTEST_COPY_BYTES = 256 << 20
 # A product of such matrices fills an H100 for 2 ms, as a layer of a prefill does. The queue outlasts a few waits for the GIL.
 SELFTEST_MATRIX_ROWS = 8192
 SELFTEST_MATRIX_QUEUE = 16
+
+# The rate at which the selftest sums beside them, and the sums that it keeps open for that. It is that of 50 requests a second
+# with 8,192 tokens of Llama-70B at TP 4: about all that a card of 400 Gb/s brings.
+SELFTEST_SUM_BYTES_PER_S = 50 * (640 << 20)
+SELFTEST_OPEN_SUMS = 4
 
 # How long the selftest runs Python between two looks at its rooms and products, as a scheduler does in a step.
 SELFTEST_GIL_SECONDS = 0.005

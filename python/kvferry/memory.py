@@ -9,11 +9,11 @@ import math
 import mmap
 import os
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
-from . import hostmem, limits, linux
+from . import hostmem, limits, linux, native
 
 if TYPE_CHECKING:
     import numpy
@@ -129,6 +129,7 @@ class Orders(Protocol):
     compute_capability: int  # of an NVIDIA GPU, such as 90; otherwise 0
     unsummed: str  # why it carries out no sums, or nothing
     links: Links | None  # None if it has no outboxes
+    cache: native.Cache  # for the connection, after `region`
 
     def export(self, for_older_node: bool, obstacle: str) -> Sequence[Private]:
         """Exports a cache again. Returns its regions, followed by the probe if that has succeeded. Raises RuntimeError."""
@@ -136,20 +137,14 @@ class Orders(Protocol):
     def region(self) -> Region:
         """Returns the memory of the ring, which is new after `retire`. Raises MemoryError and RuntimeError."""
 
-    def put(self, order: Any, send: Callable[[Any], None], *, is_sum: bool = False) -> None:
-        """Queues an Order or a Sum. Its answer is passed to `send`."""
+    def map(self, order: Any, descriptor: int | None, connection: Any) -> None:
+        """Queues a Map of a connection, and takes ownership of its descriptor."""
 
-    def map(self, order: Any, descriptor: int | None, send: Callable[[Any, int | None], None]) -> None:
-        """Queues a Map, and takes ownership of its descriptor. `send` gets the answer and its descriptor, and may wait."""
-
-    def unmap(self, number: int) -> None:
+    def unmap(self, number: int, connection: Any) -> None:
         """Queues an Unmap."""
 
-    def after(self, room: int, show: Callable[[], None]) -> None:
-        """Calls `show`, on any thread, when the orders of a room number have ended."""
-
     def retire(self) -> None:
-        """Drops the orders that wait, waits for the others, and gives up the outboxes and the ring: a peer may still write into it."""
+        """Gives up the outboxes and the ring, into which a peer may still write. The connection's orders must have ended."""
 
     def close(self) -> None:
         """Frees everything."""

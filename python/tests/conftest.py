@@ -7,6 +7,7 @@ import mmap
 import os
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -16,9 +17,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from kvferry import Component, Engine, Model, Region, Tensor
+from kvferry import Component, Engine, Model, Region, Tensor, native
 from kvferry.node import program
 from kvferry.node.keeper import _free_ports
+
+sys.path.append(str(Path(__file__).parents[2] / "tests"))  # for the package engines
+native.PATH = Path(os.environ.get("KVFERRY_TEST_LIBRARY", native.PATH))  # see test_sanitizers.py
 
 LAYERS, PAGES, TOKENS, HEADS, ELEMENTS = 2, 32, 4, 2, 8
 MODEL = Model("test", [Component("k", range(LAYERS), HEADS, 4 * ELEMENTS, "f32")])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
 import shutil
 import subprocess
@@ -14,7 +15,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 SETTING = "KVFERRY_BUILD_WITHOUT_RDMA"
 GO = shutil.which("go")
-pytestmark = pytest.mark.skipif(GO is None, reason="needs Go")
+pytestmark = pytest.mark.skipif(GO is None or shutil.which("gcc") is None, reason="needs Go and gcc")
 
 # A program that prints how it was built.
 MAIN = """package main
@@ -42,6 +43,8 @@ def clone(tmp_path):
     root = tmp_path / "clone"
     shutil.copytree(ROOT / "python/wheel", root / "python/wheel")
     shutil.copytree(ROOT / "internal/base/release", root / "internal/base/release")
+    (root / "python/native").mkdir()
+    (root / "python/native/one.c").write_text('__attribute__((visibility("default"))) int one(void) { return 1; }\n')
     for name in ("pyproject.toml", ".gitignore"):
         shutil.copy(ROOT / name, root)
     for name, text in SOURCES.items():
@@ -53,16 +56,20 @@ def clone(tmp_path):
     return root
 
 
-def build(root, target="wheel", compiler=True, **variables):
-    """Builds with only Go, git and perhaps a gcc on PATH. No source is C, so that gcc never runs."""
+def build(root, target="wheel", compiler=True, front=(), **variables):
+    """Builds with only Go, git and perhaps gcc on PATH."""
     tools = root.parent / "tools"
     shutil.rmtree(tools, ignore_errors=True)
     tools.mkdir()
-    for name, path in {"go": GO, "git": shutil.which("git"), **({"gcc": shutil.which("false")} if compiler else {})}.items():
+    for name, path in {
+        "go": GO,
+        "git": shutil.which("git"),
+        **({name: shutil.which(name) for name in ("gcc", "as", "ld")} if compiler else {}),
+    }.items():
         (tools / name).symlink_to(path)
     environment = {name: value for name, value in os.environ.items() if name not in ("CC", "CGO_ENABLED", SETTING)}
     environment |= {"PATH": str(tools), "GOENV": "off", **variables}
-    command = [sys.executable, "-m", "hatchling", "build", "--target", target]
+    command = [sys.executable, "-m", *(front or ["hatchling", "build", "--target", target])]
     return subprocess.run(command, cwd=root, env=environment, capture_output=True, text=True)
 
 
@@ -92,9 +99,24 @@ def test_a_build_that_would_lack_rdma_unasked_fails(clone, how, message):
     assert not list(clone.glob("dist/*"))
 
 
-@pytest.mark.parametrize(("how", "cgo"), [({}, "true"), ({SETTING: "1"}, "false"), ({SETTING: "1", "compiler": False}, "false")])
+@pytest.mark.parametrize(("how", "cgo"), [({}, "true"), ({SETTING: "1"}, "false")])
 def test_the_setting_decides_on_rdma(clone, how, cgo):
     assert program_says(clone, **how)[-1] == cgo
+
+
+@pytest.mark.skipif("KVFERRY_TEST_TURN" in os.environ, reason="runs with --full, because it fetches Zig")
+def test_pip_builds_the_library_without_a_c_compiler(clone):
+    done = build(clone, compiler=False, front=["pip", "wheel", "--no-deps", "--wheel-dir", "dist", "."], **{SETTING: "1"})
+    assert done.returncode == 0, done.stderr
+    with zipfile.ZipFile(next(clone.glob("dist/*.whl"))) as wheel:
+        assert ctypes.CDLL(wheel.extract("kvferry/bin/libkvferry.so", clone / "dist")).one() == 1
+
+
+@pytest.mark.parametrize("compiler", [False, True])
+def test_a_build_asks_for_zig_only_without_a_c_compiler(clone, compiler):
+    (clone / "ask.py").write_text("import hatchling.build\nprint(hatchling.build.get_requires_for_build_wheel())")
+    done = build(clone, compiler=compiler, front=["ask"])
+    assert done.returncode == 0 and ("ziglang" in done.stdout) != compiler, done
 
 
 def test_the_wheel_and_its_program_have_one_release(clone):

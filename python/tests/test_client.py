@@ -307,7 +307,7 @@ def test_a_forked_child_detaches_without_affecting_its_parent(pair: Pair) -> Non
 def test_an_unexpected_exception_fails_open_rooms(own_pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     engine = own_pair.prefill.engine
     room = engine.open(7, length=1)
-    monkeypatch.setattr(engine._link, "_handle_room", lambda kind, body: 1 / 0)
+    monkeypatch.setattr(engine._link, "_handle_room", lambda *given: 1 / 0)
     engine.abort(room, "trigger a message from the node")
     until(lambda: room.state is State.FAILED)
     assert "division by zero" in str(room.cause)

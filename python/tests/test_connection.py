@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
+import math
 import os
 import resource
+import select
 import socket
 import struct
 import threading
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -19,9 +23,20 @@ from kvferry.client.messages import ToEngine, ToNode
 
 
 @pytest.fixture
-def ends() -> tuple[Connection, socket.socket]:
+def ends() -> Iterator[tuple[Connection, socket.socket]]:
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
-    return Connection(ours), theirs
+    theirs.settimeout(30)
+    with theirs, contextlib.closing(Connection(ours)) as connection:
+        yield connection, theirs
+
+
+def read(connection: Connection, count: float = math.inf) -> list[tuple[Any, Any]]:
+    """Waits for some messages, or for the end."""
+    got: list[tuple[Any, Any]] = []
+    while len(got) < count:
+        assert select.select([connection], [], [], 30)[0]
+        got += connection.read()
+    return got
 
 
 def frame(**body: object) -> bytes:
@@ -31,11 +46,10 @@ def frame(**body: object) -> bytes:
 
 def test_fragmented_messages_are_reassembled(ends: tuple[Connection, socket.socket]) -> None:
     connection, node = ends
-    got = []
-    for byte in frame(granted={"handle": 7}) + frame(quiet={"handle": 8}):
+    for byte in frame(granted={"handle": 7}) + frame() + frame(quiet={"handle": 8}):
         node.send(bytes([byte]))
-        got += [message for message, _ in connection.read()]
-    assert [message.WhichOneof("body") for message in got] == ["granted", "quiet"]
+        until(connection.has_heard)
+    assert [message.WhichOneof("body") for message, _ in read(connection, 3)] == ["granted", None, "quiet"]
 
 
 def test_a_descriptor_belongs_to_the_message_that_names_it(ends: tuple[Connection, socket.socket]) -> None:
@@ -44,9 +58,7 @@ def test_a_descriptor_belongs_to_the_message_that_names_it(ends: tuple[Connectio
     node.send(frame(quiet={"handle": 1}))
     socket.send_fds(node, [frame(shared={"node": "a"})], [writer])
     node.send(frame(quiet={"handle": 2}))
-    got: list[tuple[Any, Any]] = []
-    while len(got) < 3:
-        got += list(connection.read())
+    got = read(connection, 3)
     assert [descriptor is None for _, descriptor in got] == [True, False, True]
     os.write(got[1][1], b"x")
     assert os.read(reader, 1) == b"x"
@@ -56,35 +68,21 @@ def test_a_map_has_a_descriptor_only_for_an_outbox_without_a_handle(ends: tuple[
     connection, node = ends
     others = frame(map={"id": 1}) + frame(map={"id": 2, "outbox": {"handle": b"h"}})
     socket.send_fds(node, [others + frame(map={"id": 3, "outbox": {}})], [node.fileno()])  # one read gets all this
-    *without, descriptor = (descriptor for _, descriptor in connection.read())
+    *without, descriptor = (descriptor for _, descriptor in read(connection, 3))
     assert without == [None, None] and descriptor is not None
     os.close(descriptor)
 
 
-def test_a_descriptor_is_sent_with_its_message_after_the_queued_ones(
-    ends: tuple[Connection, socket.socket], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_descriptor_is_sent_with_its_message_after_the_queued_ones(ends: tuple[Connection, socket.socket]) -> None:
     connection, node = ends
-    real, go = connection._sock, threading.Event()
-
-    class Slow:
-        def sendmsg(self, frames: Any, rights: Any, flags: int) -> int:
-            return real.sendmsg(frames, rights, flags) if rights else 0
-
-        def sendall(self, *arguments: Any) -> None:
-            go.wait()
-            real.sendall(*arguments)
-
-    monkeypatch.setattr(connection, "_sock", Slow())
-    connection.send(ToNode(abort={"handle": 1}))
+    connection.send(ToNode(abort={"handle": 1, "reason": "x" * (2 << 20)}))
     sender = threading.Thread(target=connection.send_with, args=(ToNode(mapped={"id": 7}), node.fileno()), daemon=True)
     sender.start()
     sender.join(0.05)
-    go.set()
-    node.settimeout(30)
+    node.settimeout(None)
     for kind, count in ("abort", 0), ("mapped", 1):
         length, descriptors, _, _ = socket.recv_fds(node, 4, 1)
-        assert ToNode.FromString(node.recv(struct.unpack("<I", length)[0])).HasField(kind) and len(descriptors) == count
+        assert ToNode.FromString(node.recv(struct.unpack("<I", length)[0], socket.MSG_WAITALL)).HasField(kind) and len(descriptors) == count
     os.close(descriptors[0])
 
 
@@ -125,14 +123,36 @@ def test_queued_messages_are_written_in_order(ends: tuple[Connection, socket.soc
         data = data[4 + length :]
 
 
-def test_a_node_that_does_not_read_loses_its_engine(ends: tuple[Connection, socket.socket], monkeypatch: pytest.MonkeyPatch) -> None:
-    connection, _ = ends
+@pytest.fixture
+def small_queues(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "QUEUE_BYTES", 1 << 20)
+    monkeypatch.setattr(limits, "MESSAGE_BYTES", 1 << 20)
+
+
+def test_a_process_whose_python_does_not_read_loses_its_node(small_queues: None, ends: tuple[Connection, socket.socket]) -> None:
+    connection, node = ends
+    with pytest.raises(ConnectionError):
+        node.sendall(1000 * frame(failed={"text": "x" * 10000}))
+    with pytest.raises(ConnectionError, match="Python does not read"):
+        read(connection)
+
+
+def test_a_node_that_does_not_read_loses_its_engine(small_queues: None, ends: tuple[Connection, socket.socket]) -> None:
+    connection, _ = ends
     for _ in range(300):
         connection.send(ToNode(abort={"handle": 1, "reason": "x" * 10000}))
     with pytest.raises(ConnectionError, match="the node does not read: more than 1048576 bytes wait"):
-        list(connection.read())
-    connection.close()
+        read(connection)
+
+
+def test_the_sending_side_shuts_after_the_queued_messages(ends: tuple[Connection, socket.socket]) -> None:
+    connection, node = ends
+    connection.send(message := ToNode(abort={"reason": "x" * (2 << 20)}))
+    connection.finish()
+    connection.send(ToNode(abort={"handle": 2}))
+    assert node.makefile("rb").read()[4:] == message.SerializeToString()
+    node.send(frame(released={}))
+    assert read(connection, 1)[0][0].HasField("released")
 
 
 def test_messages_sent_before_a_close_are_read(ends: tuple[Connection, socket.socket]) -> None:
@@ -140,10 +160,12 @@ def test_messages_sent_before_a_close_are_read(ends: tuple[Connection, socket.so
     node.send(frame(quiet={"handle": 1}))
     node.close()
     connection.send(ToNode(abort={"handle": 1}))
-    until(lambda: connection.reason)
-    assert len(list(connection.read())) == 1
-    with pytest.raises(ConnectionError, match="writing to the node: Broken pipe"):
-        list(connection.read())
+    got = []
+    with pytest.raises(ConnectionError, match=r"writing to the node: Broken pipe|the node closed the connection|reset by peer"):
+        while select.select([connection], [], [], 30)[0]:
+            for message, _ in connection.read():
+                got.append(message.WhichOneof("body"))
+    assert got == ["quiet"]
 
 
 @pytest.mark.parametrize(("data", "text"), [(b"\xff\xff\xff\xff", "4294967295 bytes"), (b"\x01\0\0\0\xff", "invalid message")])
@@ -151,17 +173,17 @@ def test_garbage_ends_the_connection(ends: tuple[Connection, socket.socket], dat
     connection, node = ends
     node.send(data)
     with pytest.raises(ConnectionError, match=text):
-        list(connection.read())
+        read(connection)
 
 
 def test_running_out_of_descriptors_ends_the_connection(ends: tuple[Connection, socket.socket]) -> None:
     connection, node = ends
-    socket.send_fds(node, [frame(shared={"node": "a"})], [node.fileno()])
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (3, hard))
     try:
+        socket.send_fds(node, [frame(shared={"node": "a"})], [node.fileno()])
         with pytest.raises(ConnectionError, match="too many files open"):
-            list(connection.read())
+            read(connection)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
@@ -170,18 +192,9 @@ def test_sending_descriptors_is_retried_when_too_many_are_in_flight(
     ends: tuple[Connection, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     connection, node = ends
-    real, tries = connection._sock, []
-
-    class Busy:
-        def sendmsg(self, *arguments: Any) -> int:
-            tries.append(1)
-            if len(tries) < 3:
-                raise OSError(errno.ETOOMANYREFS, "Too many references")
-            return real.sendmsg(*arguments)
-
-    monkeypatch.setattr(connection, "_sock", Busy())
+    send, refusals = connection._native.send, [errno.ETOOMANYREFS] * 2
+    monkeypatch.setattr(connection._native, "send", lambda *given: refusals.pop() if refusals else send(*given))
     connection.attach(ToNode(attach={"instance": "a"}), [node.fileno()])
-    monkeypatch.undo()
     _, descriptors, _, _ = socket.recv_fds(node, 1 << 16, 1)
     assert len(descriptors) == 1
     os.close(descriptors[0])

@@ -124,7 +124,6 @@ def test_more_parts_than_one_message_carries_reach_the_node(driver, nodes, monke
 
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     monkeypatch.setattr(export, "attempt", enlarged)
-    monkeypatch.setattr("kvferry.device.ring._mover", lambda *given: (None, ""))
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit[1], limit[1]))
     with Side(nodes[0], "prefill", "large", order="pages first").engine:
         assert len(held(nodes[0].process.pid)) == parts + 1 and len(set(held(nodes[0].process.pid))) >= parts

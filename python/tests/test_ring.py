@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import itertools
 import mmap
 import socket
+import sys
 import threading
+import time
 import weakref
 from pathlib import Path
 
 import numpy as np
 import pytest
+from engines.orders import Held, ring_of
 
 from conftest import Node, freeze, until
-from kvferry import AttachError, Component, Engine, Model, Pages, Prefill, Rank, Region, Size, State, Tensor, limits, linux
-from kvferry.device import Cache, DeviceEngine, export, indexed
+from kvferry import AttachError, Component, Engine, Model, Pages, Prefill, Rank, Region, Size, State, Tensor, limits, linux, native
+from kvferry.device import Cache, DeviceEngine, export
 from kvferry.device.layout import Memory
 from kvferry.device.ring import Sizes
 from kvferry.memory import DmaBuf
@@ -136,25 +140,14 @@ def test_pages_that_are_larger_than_a_slot_arrive(sides, order):
     move(*sides(options, options | {"order": order}), 10, prefix=1)
 
 
-class Held:
-    """Stops the scatters of this process before they begin."""
-
-    def __init__(self, monkeypatch, error=None):
-        self.reached, self.released, launch = threading.Event(), threading.Event(), indexed.Indexed.launch
-
-        def held(mover, orders, ring):
-            if orders[0].scatter and not self.reached.is_set():
-                self.reached.set()
-                assert self.released.wait(30)
-                if error:
-                    raise error
-            launch(mover, orders, ring)
-
-        monkeypatch.setattr(indexed.Indexed, "launch", held)
+def held_at(decode, error=None):
+    """Stops the next scatter of a server's first rank before it begins."""
+    return Held(ring_of(decode[0].engine).cache, native.SCATTER, error)
 
 
-def test_a_stopped_engine_keeps_its_pages_and_stops_nobody_else(sides, monkeypatch):
-    (prefill, decode), held = sides(), Held(monkeypatch)
+def test_a_stopped_engine_keeps_its_pages_and_stops_nobody_else(sides):
+    prefill, decode = sides()
+    held = held_at(decode)
     sent, received = begin(prefill, decode, 20)
     assert held.reached.wait(30)
     move(prefill, sides()[1], 30)
@@ -162,22 +155,46 @@ def test_a_stopped_engine_keeps_its_pages_and_stops_nobody_else(sides, monkeypat
     assert sent.wait(30) and sent.state is State.FAILED, "the nodes must not wait for the engine"
     until(lambda: not decode[0].engine._link._tenure.rooms)  # the node has said that the room is quiet
     assert received.state is State.FAILED and not received.quiet
-    held.released.set()
+    held.release()
     assert received.wait(30)
     move(prefill, decode, 20)
 
 
-def test_a_failed_order_fails_its_room_on_both_sides(sides, monkeypatch):
+def test_a_whole_transfer_proceeds_while_another_thread_keeps_the_gil(sides):
     prefill, decode = sides()
-    Held(monkeypatch, MemoryError("the GPU is full")).released.set()
+    move(prefill, decode, 4)
+    decode[0].cache[...] = 0
+    want, keeps, interval = decode[0].cache.copy(), ctypes.PyDLL(None), sys.getswitchinterval()
+    want[decode[0].tokens(200)] = prefill[0].cache[prefill[0].tokens(200)]
+    want, got, pages = want.tobytes(), memoryview(decode[0].cache).cast("B"), [Pages(decode[0].pages(200).tolist())]
+    sent = prefill[0].engine.open(number := next(numbers), length=200)
+    prefill[0].engine.chunk(sent, 200, [Pages(prefill[0].pages(200))], last=True)
+    sys.setswitchinterval(1000)
+    try:
+        time.sleep(0.1)  # until each thread that waits for the GIL has the new interval
+        received, ran = decode[0].engine.receive(number, Prefill(prefill[0].instance), length=200, pages=pages), []
+        decode[0].engine._link.changed = lambda: ran.append("a thread of Python")
+        until_then = time.monotonic() + 30
+        while got != want and time.monotonic() < until_then:
+            keeps.usleep(1000)
+        assert got == want and not ran
+    finally:
+        sys.setswitchinterval(interval)
+    assert received.wait(30) and received.state is State.COMPLETE
+
+
+def test_a_failed_order_fails_its_room_on_both_sides(sides):
+    prefill, decode = sides()
+    held_at(decode, MemoryError("the GPU is full")).release()
     assert all(room.wait(30) and "the GPU is full" in room.cause.text for room in begin(prefill, decode, 20))
     move(prefill, decode, 20)
 
 
-def test_a_new_node_gets_a_new_ring_after_the_old_orders_have_ended(sides, monkeypatch, tmp_path):
+def test_a_new_node_gets_a_new_ring_after_the_old_orders_have_ended(sides, tmp_path):
     own = started(tmp_path)
     try:
-        (prefill, decode), held = sides(on=own), Held(monkeypatch)
+        prefill, decode = sides(on=own)
+        held = held_at(decode)
         engine, (_, received) = decode[0].engine, begin(prefill, decode, 20)
         assert held.reached.wait(30)
         old = engine._link._ring.region()
@@ -185,7 +202,7 @@ def test_a_new_node_gets_a_new_ring_after_the_old_orders_have_ended(sides, monke
         own[1].start()
         until(lambda: received.state is State.FAILED)
         assert not received.wait(0.5) and not engine.connected
-        held.released.set()
+        held.release()
         assert received.wait(30)
         until(lambda: any(pair.ready for pair in engine.pairs.values()))
         assert engine._link._ring.region() is not old

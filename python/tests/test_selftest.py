@@ -256,9 +256,15 @@ def test_a_planted_byte_that_is_written_again_is_no_alarm(short_path):
 
 def test_sums_that_miss_the_planted_byte_fail_it(short_path):
     fault = """
-        from kvferry.device import known, sum_arrays
+        import ctypes
+        from kvferry import native
+        from kvferry.device import known
         known.Known.compare = lambda *args: None
-        sum_arrays._factors = lambda x: 0 * x
+        def without_columns(cache, first, error, own=native.library().on_host):
+            columns = native.Order.from_address(first).columns
+            ctypes.memset(columns.at, 0, columns.length)
+            own(cache, first, error)
+        native.library().on_host = native.CarryOut(without_columns)
     """
     report = Selftest(short_path, "--device", "cpu", "--no-speed", in_ranks=fault).end(1)[1]
     assert "ring by tcp: the sums have missed a planted wrong byte" in report and "and views: every byte is right" in report

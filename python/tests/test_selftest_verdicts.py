@@ -49,7 +49,6 @@ def rails(**local):
     ("change", "text"),
     [
         ({"mover": "torch"}, "the kernel does not run"),
-        ({"graph": False, "ungraphed": "no"}, "the kernel cannot be launched as a graph"),
         ({"pinned": False}, "the ring cannot be pinned"),
         ({"sums": False}, "the sums do not work"),
     ],
@@ -59,8 +58,7 @@ def test_each_fallback_is_a_failure(change, text):
 
 
 def test_what_a_device_does_not_need_is_no_fallback():
-    assert not list(verdicts.fallbacks("amd", {"gpu": 0}, WORKING | {"graph": False}))
-    assert not list(verdicts.fallbacks("cpu", {"gpu": None}, WORKING | {"mover": "numpy", "graph": False, "pinned": False}))
+    assert not list(verdicts.fallbacks("cpu", {"gpu": None}, WORKING | {"mover": "the CPU", "pinned": False}))
 
 
 def test_a_planted_byte_must_fail_both_sides_as_corrupt():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import threading
 import time
 from collections.abc import Iterator
@@ -11,7 +12,7 @@ from typing import Any
 import pytest
 
 from conftest import Node, until
-from kvferry import Pages, Prefill, State
+from kvferry import Pages, Prefill, State, native
 from kvferry.client import encoding
 from test_staging import Pair, Side, separate
 
@@ -27,7 +28,7 @@ def cut(side: Side) -> None:
     """Ends the connection of an engine, which attaches again."""
     connection = side.engine._link._connection
     assert connection is not None
-    connection.end("closed by the test")
+    connection._sock.shutdown(socket.SHUT_RDWR)
 
 
 def copiers() -> int:
@@ -60,14 +61,8 @@ def test_the_engines_own_pages_are_never_sent_to_the_node(pair: Pair, monkeypatc
 def test_the_engine_attaches_again_after_it_could_not_start_a_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     node = Node(tmp_path, "x", [])
     side = Side(node, "decode", separate(40, 4))
-    start, fails = threading.Thread.start, [True]
-
-    def start_or_fail(thread: threading.Thread) -> None:
-        if thread.name == "kvferry-writer" and fails and fails.pop():
-            raise RuntimeError("can't start new thread")
-        start(thread)
-
-    monkeypatch.setattr(threading.Thread, "start", start_or_fail)
+    start, fails = native.library().open, [None]
+    monkeypatch.setattr(native.library(), "open", lambda *given: fails.pop() if fails else start(*given))
     cut(side)
     until(lambda: not fails)
     until(lambda: side.engine.connected)

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+from engines.orders import Held, intercept, intercepted, ring_of
+from engines.verdicts import Verdicts
 
 from conftest import Node, until
-from kvferry import Component, Model, State, limits
-from kvferry.device import indexed, sum_arrays
+from kvferry import Component, Model, State, limits, native
+from kvferry.device import known
 from kvferry.node import program
 from test_ring import HEADS, LAYERS, Side, begin, move, numbers, started
-
-sys.path.append(str(Path(__file__).parents[2] / "tests"))
-from engines.verdicts import Verdicts
 
 BEFORE_SUMS = "6aff6d24"
 LONG = 2 * limits.SUM_UNITS + 77  # tokens
@@ -51,12 +49,21 @@ def sides(nodes):
         side.engine.close()
 
 
-@pytest.fixture
-def summed(monkeypatch):
+def counting(both):
     """Returns a list that gets the number of lines of each order that an engine sums."""
-    lines, launch = [], sum_arrays.ArraySums.launch
-    monkeypatch.setattr(sum_arrays.ArraySums, "launch", lambda *given: lines.extend(order.lines for order in given[1]) or launch(*given))
+    lines = []
+
+    def count(orders, carry_out):
+        lines.extend(order.lines for order in orders if order.kind == native.SUM)
+        carry_out()
+
+    for ring in filter(None, (ring_of(side.engine) for ranks in both for side in ranks)):
+        intercept(ring.cache, count)
     return lines
+
+
+def spoil_sums(patch):
+    patch.setattr(known, "_factor", lambda x: x)
 
 
 @pytest.mark.parametrize(
@@ -68,10 +75,10 @@ def summed(monkeypatch):
         ({"order": "mapped", "rows": 1}, {"order": "pages first", "rows": 1}),
     ],
 )
-def test_a_long_prompt_in_pages_of_one_token_raises_no_alarm(sides, summed, prefill, decode):
+def test_a_long_prompt_in_pages_of_one_token_raises_no_alarm(sides, prefill, decode):
     model = Model("long", [Component(name, range(LAYERS), HEADS, 12, "f16") for name in "kv"])
     both = sides(*(options | {"model": model, "pages": LONG // options["rows"] + 9} for options in (prefill, decode)))
-    summed.clear()
+    summed = counting(both)
     move(*both, LONG, prefix=5)
     engines = 1 if prefill["order"] == "mapped" else 2  # its node sums a mapped cache
     assert sum(summed) == engines * 2 * LAYERS * HEADS * (LONG - 5), "want each row summed once on each side"
@@ -79,18 +86,17 @@ def test_a_long_prompt_in_pages_of_one_token_raises_no_alarm(sides, summed, pref
 
 @pytest.mark.parametrize("order", ["rows first", "elements first"])
 @pytest.mark.parametrize(("token", "changes"), [(6, False), (7, True), (100, True), (101, False)])
-def test_a_bit_that_changes_after_landing_fails_the_room_if_it_is_the_rooms(sides, monkeypatch, order, token, changes):
-    (prefill, decode), launch = sides({"ranks": 2}, {"order": order}), indexed.Indexed.launch
+def test_a_bit_that_changes_after_landing_fails_the_room_if_it_is_the_rooms(sides, order, token, changes):
+    prefill, decode = sides({"ranks": 2}, {"order": order})
     (target,), place = decode, (1, LAYERS - 1, decode[0].pages(101)[token // 4], token % 4, HEADS - 1, -1)
     source = prefill[1].cache[1, LAYERS - 1, prefill[1].pages(101)[token // 4], token % 4, -1, -1]
 
-    def launch_and_flip(mover, orders, ring):
-        launch(mover, orders, ring)
-        if orders[0].scatter:
+    def flip(orders, carry_out):
+        carry_out()
+        if orders[0].kind == native.SCATTER:
             target.cache[place] = source ^ 1
 
-    with monkeypatch.context() as patch:
-        patch.setattr(indexed.Indexed, "launch", launch_and_flip)
+    with intercepted(ring_of(target.engine).cache, flip):
         rooms = begin(prefill, decode, 101, prefix=7)
         assert all(room.wait(30) for room in rooms)
     for room in rooms:
@@ -99,19 +105,18 @@ def test_a_bit_that_changes_after_landing_fails_the_room_if_it_is_the_rooms(side
     move(prefill, decode, 101)
 
 
-def test_a_sum_that_fails_is_no_alarm(sides, monkeypatch):
+def test_a_sum_that_fails_is_no_alarm(sides):
     prefill, decode = sides()
-    with monkeypatch.context() as patch:
-        patch.setattr(sum_arrays.ArraySums, "launch", lambda *given: 1 / 0)
-        for room in begin(prefill, decode, 20):
-            assert room.wait(30) and room.cause.kind != "corrupt" and "ZeroDivisionError" in room.cause.text, room
+    Held(ring_of(decode[0].engine).cache, native.SUM, ZeroDivisionError()).release()
+    for room in begin(prefill, decode, 20):
+        assert room.wait(30) and room.cause.kind != "corrupt" and "ZeroDivisionError" in room.cause.text, room
     move(prefill, decode, 20)
 
 
 def test_an_engine_whose_sums_are_wrong_works_unchecked(sides, nodes, monkeypatch):
-    monkeypatch.setattr(sum_arrays, "_factors", lambda x: x)
+    spoil_sums(monkeypatch)
     move(*sides(verified=False), 20)
-    until(lambda: "numpy cannot sum the cache" in nodes[1].log.read_text())
+    until(lambda: "the CPU cannot sum the cache" in nodes[1].log.read_text())
 
 
 @pytest.mark.parametrize("result", ["different", "unchecked"])
@@ -126,8 +131,11 @@ def test_the_checks_of_real_engines_notice_a_room_that_is_not_equal(sides, monke
 
     def room():
         with monkeypatch.context() as patch:
-            patch.setattr(*((sum_arrays, "_factors") if result == "unchecked" else (indexed.Indexed, "launch")), lambda *given: given[0])
-            assert all(room.wait(30) for room in begin(*sides(on=own, verified=result != "unchecked"), 20))
+            if result == "unchecked":
+                spoil_sums(patch)
+            prefill, decode = sides(on=own, verified=result != "unchecked")
+        intercept(ring_of(decode[0].engine).cache, lambda orders, carry_out: orders[0].kind == native.SUM and carry_out())
+        assert all(room.wait(30) for room in begin(prefill, decode, 20))
 
     monkeypatch.setenv("KVFERRY_VERIFY", "all")
     own, logs, metrics, expecting = started(short_path), Verdicts(short_path), Verdicts(short_path / "none"), Verdicts(short_path)
@@ -155,7 +163,7 @@ def older_program(tmp_path_factory):
     return str(folder / "kvferry")
 
 
-def test_an_engine_at_an_older_node_works_unchecked(sides, older_program, short_path, monkeypatch, summed):
+def test_an_engine_at_an_older_node_works_unchecked(sides, older_program, short_path, monkeypatch):
     monkeypatch.setenv("KVFERRY_VERIFY", "all")
     new = Node(short_path, "new", [])
     with monkeypatch.context() as patch:
@@ -164,7 +172,7 @@ def test_an_engine_at_an_older_node_works_unchecked(sides, older_program, short_
     try:
         for on in (old, new), (new, old):
             both = sides(on=on, verified=False)
-            summed.clear()
+            summed = counting(both)
             move(*both, 20)
             assert not summed
     finally:

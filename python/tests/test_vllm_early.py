@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import threading
 from unittest import mock
 
 import pytest
+from engines.orders import Held, ring_of
 
 from conftest import until
 from kvferry import State
-from kvferry.device.indexed import Indexed
 from kvferry.vllm.calls import Abort, Clone, Fill, Withdraw
 from test_vllm_rooms import PROMPT, SOURCE, TARGET, Workers, numbers
 
@@ -105,26 +104,19 @@ def test_a_grant_waits_for_the_step_of_a_cache_that_is_written_late(shared, name
 
 
 def test_blocks_that_a_grant_has_named_are_kept_until_their_failed_room_is_quiet(shared):
-    copying, go_on, launch = threading.Event(), threading.Event(), Indexed.launch
-
-    def slowly(mover, orders, ring):
-        copying.set()
-        go_on.wait(30)
-        launch(mover, orders, ring)
-
     shared.renew()
-    with mock.patch.object(Indexed, "launch", slowly):
-        try:
-            step(shared, 1, Fill(7, WHOLE, SOURCE, 1, is_secret=True))
-            shared.receive()
-            assert copying.wait(30)
-            shared.sender.abort(Abort(7, "reset"))
-            until(lambda: shared.sender.news().failed)
-            shared.send()
-            assert not shared.sender.finished(), "an order still copies the blocks"
-        finally:
-            go_on.set()
-        until(shared.sender.finished)
+    held = Held(ring_of(shared.engines[0]).cache)
+    try:
+        step(shared, 1, Fill(7, WHOLE, SOURCE, 1, is_secret=True))
+        shared.receive()
+        assert held.reached.wait(30)
+        shared.sender.abort(Abort(7, "reset"))
+        until(lambda: shared.sender.news().failed)
+        shared.send()
+        assert not shared.sender.finished(), "an order still copies the blocks"
+    finally:
+        held.release()
+    until(shared.sender.finished)
 
 
 def test_each_chunk_moves_after_its_step_and_the_last_one_after_its_send(shared, named):

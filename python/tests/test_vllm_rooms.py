@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import threading
 from dataclasses import replace
 from unittest import mock
 
 import numpy as np
 import pytest
+from engines.orders import Held, ring_of
 
 from conftest import Node, until
 from kvferry import Component, Model, Pages, Prefill, limits
 from kvferry.description import Rank, Size
 from kvferry.device import Cache, DeviceEngine
-from kvferry.device.indexed import Indexed
 from kvferry.pair import Pair, Reason
 from kvferry.plugin import opaque
 from kvferry.vllm.cache.groups import Group
@@ -194,28 +193,20 @@ def test_a_cache_outlasts_its_lease_while_its_request_waits_at_decode(shared, mo
 
 @pytest.mark.parametrize("side", ["prefill", "decode"])
 def test_blocks_are_kept_while_an_order_copies_them(workers, side):
-    copying, go_on, launch = threading.Event(), threading.Event(), Indexed.launch
-
-    def slowly(mover, orders, ring):
-        if orders[0].scatter == (side == "decode"):
-            copying.set()
-            go_on.wait(30)
-        launch(mover, orders, ring)
-
-    with mock.patch.object(Indexed, "launch", slowly):
-        try:
-            workers.send()
-            workers.receive()
-            assert copying.wait(30)
-            workers.sender.abort(Abort(7, "reset"))
-            workers.receiver.drop(Drop("here", "the client left"))
-            room = workers.sender._held["there"] if side == "prefill" else workers.receiver._loads["here"].room
-            until(lambda: room.cause)
-            freed = workers.sender.finished() if side == "prefill" else workers.receiver.finished()[0]
-            assert not freed, "an order still copies the blocks"
-        finally:
-            go_on.set()
-        assert not workers.end()
+    held = Held(ring_of(workers.engines[side == "decode"]).cache)
+    try:
+        workers.send()
+        workers.receive()
+        assert held.reached.wait(30)
+        workers.sender.abort(Abort(7, "reset"))
+        workers.receiver.drop(Drop("here", "the client left"))
+        room = workers.sender._held["there"] if side == "prefill" else workers.receiver._loads["here"].room
+        until(lambda: room.cause)
+        freed = workers.sender.finished() if side == "prefill" else workers.receiver.finished()[0]
+        assert not freed, "an order still copies the blocks"
+    finally:
+        held.release()
+    assert not workers.end()
 
 
 def test_a_cache_waits_for_the_draft_of_its_step_but_not_for_later_steps(shared):

@@ -1,4 +1,4 @@
-"""Builds the program kvferry into the wheel, and records the commit in the sdist."""
+"""Builds the program kvferry and the native library into the wheel, and records the commit in the sdist."""
 
 from __future__ import annotations
 
@@ -12,6 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+sys.path.append(str(Path(__file__).parent))
+import build_library
 
 # The file in which an sdist, which is no clone, names its commit.
 COMMIT = "python/wheel/COMMIT"
@@ -70,7 +73,10 @@ def build(root: Path, program: Path) -> None:
 
 
 class BuildProgram(BuildHookInterface):  # type: ignore[type-arg]
-    """Adds the program to a wheel, and the commit to an sdist."""
+    """Adds the program and the library to a wheel, and the commit to an sdist."""
+
+    def dependencies(self) -> list[str]:
+        return [] if self.target_name == "sdist" or build_library.own_compiler() else [build_library.ZIG]
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         root = Path(self.root)
@@ -80,12 +86,12 @@ class BuildProgram(BuildHookInterface):  # type: ignore[type-arg]
             record.write_text(commit(root) + "\n")
             build_data["force_include"][str(record)] = COMMIT
             return
-        if version == "editable":  # the package is imported from the source tree
-            build(root, root / "python/kvferry/bin/kvferry")
-        else:
-            program = Path(self.scratch.name, "kvferry")
-            build(root, program)
-            build_data["force_include"][str(program)] = "kvferry/bin/kvferry"
+        is_editable = version == "editable"  # the package is then imported from the source tree
+        folder = root / "python/kvferry/bin" if is_editable else Path(self.scratch.name)
+        build(root, folder / "kvferry")
+        build_library.build(root / "python/native", folder / build_library.NAME)
+        for name in () if is_editable else ("kvferry", build_library.NAME):
+            build_data["force_include"][str(folder / name)] = f"kvferry/bin/{name}"
         platform = sysconfig.get_platform().replace("-", "_").replace(".", "_")
         build_data["tag"] = f"py3-none-{platform}"
         build_data["pure_python"] = False

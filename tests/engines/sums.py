@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import itertools
-import queue
 import random
+import select
 import struct
-import threading
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -14,13 +13,16 @@ from typing import Any
 import numpy
 
 from kvferry import Component, Model, limits
+from kvferry.client.connection import frame
 from kvferry.client.messages import ToEngine
 from kvferry.device import Cache
 from kvferry.device.cache import device
 from kvferry.device.layout import describe
+from kvferry.device.local import LocalNode
 from kvferry.device.ring import Ring, Sizes
 
-PATIENCE_S = 100
+from .orders import PATIENCE_S, Held
+
 _MASK = (1 << 64) - 1
 _numbers = itertools.count(1)
 
@@ -86,7 +88,7 @@ CASES = {
     "interleaved scales": Case((2, 4, 2, 4), (0, 3, 2, 1, 4)),
     "bytes first": Case((1, 4, 2, 6), (0, 1, 3, 4, 2)),
     "pages of one token": Case((1, 1, 2, 16), pages=limits.SUM_UNITS, pieces=2),
-    "the largest table": Case((1, 1, 1, 16), pages=limits.SUM_UNITS, pieces=limits.SUM_PIECES),
+    "the largest table": Case((1, 1, 1, 16), pages=limits.SUM_UNITS, pieces=limits.PIECES),
 }
 
 
@@ -103,7 +105,12 @@ class Bench:
         (self.tensor,), self.regions = describe([Cache.of("k", arrays)], model)
         self._seen = [(layer.transpose(back) if self.regions[0].view else layer).tobytes() for layer in stored]  # by the node
         self.ring = Ring(self.regions, device(placed), Sizes.of(limits.RING_BYTES_LEAST, roles=1))
-        self.answers: queue.Queue[Any] = queue.Queue()
+        self.node = LocalNode(self.ring.cache)
+        self.node.socket.settimeout(PATIENCE_S)
+
+    def close(self) -> None:
+        self.node.close()
+        self.ring.close()
 
     def order(self, room: int = 1) -> Any:
         """Returns a Sum whose pieces have some rows and heads of some pages. The first two have all pages."""
@@ -129,25 +136,32 @@ class Bench:
         return reference(order, lambda region, at, length: self._seen[region][at : at + length])
 
     def give(self, *orders: Any, meanwhile: Callable[[], object] = lambda: None) -> None:
-        """Gives orders while the ring's thread is busy, so that they all wait together."""
-        busy, given = threading.Event(), threading.Event()
-        (holder := threading.Thread(target=self.ring._call, args=(lambda: (busy.set(), given.wait(PATIENCE_S)),))).start()
-        assert busy.wait(PATIENCE_S)
+        """Gives orders while the thread is busy, so that they all wait together. The answer to what kept it busy is left out."""
+        held, piece = Held(self.ring.cache), struct.pack("<11Q", 0, 0, 0, 1, 1, 0, 1, 0, 0, 1, 0)
+        busy = ToEngine(order={"id": next(_numbers), "offset": self.ring.slot_bytes, "bytes": 1, "pieces": piece, "units": bytes(4)}).order
+        self.node.give(busy)
+        assert held.reached.wait(PATIENCE_S)
         try:
-            for order in orders:
-                self.ring.put(order, lambda message: self.answers.put(message.done), is_sum=order.DESCRIPTOR.name == "Sum")
+            self.node.give(*orders)
+            self.node.socket.sendall(frame(ToEngine()))  # which Python gets when the orders have arrived
+            while not list(self.node.connection.read()):
+                assert select.select([self.node.connection], [], [], PATIENCE_S)[0]
             meanwhile()
         finally:
-            given.set()
-            holder.join()
+            held.release()
+        self._busy = busy.id
+
+    def answers(self, count: int) -> list[Any]:
+        """Returns each Done, until as many orders have ended."""
+        found: list[Any] = []
+        while sum(len(done.orders) + len(done.sums) for done in found) < count:
+            found += [done for done in [self.node.receive().done] if self._busy not in done.orders]
+        return found
 
     def run(self, *orders: Any) -> list[Any]:
         """Gives orders together, and returns each Done."""
         self.give(*orders)
-        found: list[Any] = []
-        while sum(len(done.orders) + len(done.sums) for done in found) < len(orders):
-            found.append(self.answers.get(timeout=PATIENCE_S))
-        return found
+        return self.answers(len(orders))
 
     def check(self, *orders: Any) -> None:
         """Checks the answers to sums that are given together."""

@@ -1,64 +1,71 @@
-"""One connection to a node: frames go out through a bounded queue, and come in as messages.
+"""One connection to a node. The native library's threads read and write it, and carry out its orders. Python gets the other messages.
 
 A frame is four bytes with the length of the message, little endian, and the message.
 """
 
 from __future__ import annotations
 
-import array
+import atexit
 import collections
 import contextlib
+import ctypes
 import errno
 import os
 import socket
 import struct
-import threading
 import time
-from collections.abc import Iterator, Sequence
+import weakref
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from .. import limits, linux
+from .. import limits, linux, native
 from .messages import ToEngine
-from .receive import Receiver
 
 _SO_PEERPIDFD = 77  # Linux 6.5
 
+_open: set[Connection] = set()  # keeps what their threads use
+
 
 class Connection:
-    """A connection to the engine socket of a node."""
+    """A connection to the engine socket of a node. Any thread may send, map and unmap. One thread makes the other calls."""
 
-    reason = ""  # why the connection ended, if this side ended it or the node refused the engine
+    reason = ""  # why the connection ended, if Python knows better than the library
 
-    def __init__(self, sock: socket.socket) -> None:
-        self._sock = sock
-        self._receiver = Receiver()
-        self._arrived = bytearray()
+    def __init__(self, sock: socket.socket, cache: native.Cache | None = None) -> None:
+        """Takes ownership of the socket, unless it raises OSError or RuntimeError. cache: on which orders are carried out."""
+        self._native, self._sock, self._cache = native.library(), sock, cache
+        self._limits = native.Limits(
+            limits.MESSAGE_BYTES, limits.READ_BYTES, limits.QUEUE_BYTES, limits.OPEN_ORDERS,
+            limits.PIECES, limits.COPY_UNITS, limits.SUM_UNITS, limits.SUM_BYTES,
+        )  # fmt: skip
         self._descriptors: collections.deque[int] = collections.deque()
-        self._waiting: collections.deque[memoryview] = collections.deque()
-        self._waiting_bytes = 0
-        self._writing = False  # whether the writer holds a frame that it took off the queue
-        self._changed = threading.Condition()
-        self._ended = False
-        self._finished = False  # no further frame is accepted
-        self._writer = threading.Thread(target=self._write, name="kvferry-writer", daemon=True)
-        self._writer.start()
+        self._shows: list[tuple[int, Callable[[], None]]] = []  # see `after`
+        with contextlib.ExitStack() as files:
+            self._news, wake = _eventfd(files), _eventfd(files)
+            self._handle = self._native.open(sock.fileno(), self._news, wake, self._limits, cache)
+            if not self._handle:
+                raise RuntimeError(f"cannot start a thread: {os.strerror(ctypes.get_errno())}")
+            files.enter_context(sock)
+            self._files = files.pop_all()
+        # Another thread may be in a call when the connection is closed, so the memory stays as long as this object.
+        self._free = weakref.finalize(self, self._native.free, self._handle)
+        self._free.atexit = False
+        _open.add(self)
 
     @classmethod
-    def to(cls, path: str) -> Connection:
-        """Connects to a socket without waiting. Raises OSError, and RuntimeError where no thread can be started."""
-        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    def to(cls, path: str, cache: native.Cache | None = None) -> Connection:
+        """Connects to a socket without waiting, also for a stopped node with a full backlog. Raises OSError and RuntimeError."""
+        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         try:
-            sock.setblocking(False)  # do not block on a stopped node with a full backlog
             sock.connect(path)
-            sock.setblocking(True)
-            return cls(sock)
+            return cls(sock, cache)
         except BaseException:
             sock.close()
             raise
 
     def fileno(self) -> int:
-        """Returns the socket's descriptor, for poll."""
-        return self._sock.fileno()
+        """Returns a descriptor that is readable when `read` has something to do."""
+        return self._news
 
     def process(self) -> int | None:
         """Returns a new pidfd of the node's process, or None where the kernel gives none."""
@@ -74,145 +81,152 @@ class Connection:
 
     def attach(self, message: Any, descriptors: Sequence[int]) -> None:
         """Sends the first message with file descriptors attached. The socket buffer is empty, so they fit."""
-        frame = _frame(message)
+        rest = frame(message)
         while len(descriptors) > limits.DESCRIPTORS:  # send each full batch of descriptors with one byte
-            frame = frame[self._try(frame[:1], descriptors[: limits.DESCRIPTORS]) :]
-            descriptors = descriptors[limits.DESCRIPTORS :]
-        self._put(frame[self._try(frame, descriptors) :])
+            self._send_with(rest[:1], descriptors[: limits.DESCRIPTORS])
+            rest, descriptors = rest[1:], descriptors[limits.DESCRIPTORS :]
+        self._send_with(rest, descriptors)
 
     def send(self, message: Any) -> None:
         """Sends a message, or queues it. It never waits; if the connection has ended it does nothing."""
-        self._put(_frame(message))
+        self._send_with(frame(message), ())
 
     def send_with(self, message: Any, descriptor: int | None) -> None:
         """Is like `send`, but waits until the socket takes a descriptor, if there is one. The caller keeps that."""
-        if descriptor is None:
-            self.send(message)
-            return
-        frame = _frame(message)
-        while True:
-            with self._changed:
-                if self._ended or self._finished:
-                    return
-                if not self._waiting and not self._writing and (sent := self._try(frame, [descriptor])):
-                    self._put(frame[sent:])
-                    return
+        self._send_with(frame(message), () if descriptor is None else [descriptor])
+
+    def _send_with(self, data: bytes, descriptors: Sequence[int]) -> None:
+        array, refusals = (ctypes.c_int * len(descriptors))(*descriptors) if descriptors else None, 0
+        while refusals < limits.REFS_TRIES:
+            failure = self._native.send(self._handle, data, len(data), array, len(descriptors))
+            if not failure:
+                return
+            refusals += failure == errno.ETOOMANYREFS  # other processes have yet to receive this user's descriptors
             time.sleep(limits.REFS_SECONDS)
+        self.reason = "cannot pass file descriptors to the node: this user has too many in flight; raise ulimit -n"
+        self.finish()
 
-    def _put(self, frame: memoryview) -> None:
-        with self._changed:
-            if self._ended or self._finished:
-                return
-            if not self._waiting and not self._writing:
-                # The socket buffer usually has space. Sending directly avoids waiting for the writer thread to get the GIL.
-                frame = frame[self._try(frame) :]
-            if not frame:
-                return
-            self._waiting.append(frame)
-            self._waiting_bytes += len(frame)
-            full = self._waiting_bytes > limits.QUEUE_BYTES
-            self._changed.notify()
-        if full:
-            self.end(f"the node does not read: more than {limits.QUEUE_BYTES} bytes wait for it")
+    def stay_alive(self) -> None:
+        """Gives the node a sign of life from now on, for as long as this process runs."""
+        self._native.stay_alive(self._handle, int(1000 * limits.LOOK_SECONDS))
 
-    def _try(self, frame: memoryview, descriptors: Sequence[int] = ()) -> int:
-        """Sends without blocking and returns the number of bytes sent."""
-        rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", descriptors))] if descriptors else []
-        for _ in range(limits.REFS_TRIES):
-            try:
-                return self._sock.sendmsg([frame], rights, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
-            except OSError as e:  # buffer full or connection closed: the writer thread handles both
-                if e.errno != errno.ETOOMANYREFS:
-                    return 0
-            time.sleep(limits.REFS_SECONDS)  # wait for other processes to receive this user's in-flight descriptors
-        self.end("cannot pass file descriptors to the node: this user has too many in flight; raise ulimit -n")
-        return 0
-
-    def _write(self) -> None:
-        while True:
-            with self._changed:
-                self._writing = False
-                while not self._waiting and not self._ended and not self._finished:
-                    self._changed.wait()
-                if self._ended:
-                    return
-                if not self._waiting:
-                    with contextlib.suppress(OSError):  # the node may have closed it already
-                        self._sock.shutdown(socket.SHUT_WR)
-                    return
-                frame = self._waiting.popleft()
-                self._writing = True
-            try:
-                self._sock.sendall(frame, socket.MSG_NOSIGNAL)
-            except OSError as e:
-                self.end(f"writing to the node: {e.strerror}")
-                return
-            with self._changed:
-                self._waiting_bytes -= len(frame)
+    def has_heard(self) -> bool:
+        """Reports whether the node has sent anything since the last call, be it only an order."""
+        return bool(self._native.has_heard(self._handle))
 
     def read(self) -> Iterator[tuple[Any, int | None]]:
-        """Reads once without waiting, and yields each message that is complete, with the descriptor that came with it.
+        """Yields each message that has arrived, with the descriptor that came with it. It does not wait.
 
         Raises ConnectionError at the end of the connection, and on an invalid frame.
         """
-        try:
-            data, descriptors, dropped = self._receiver.receive(self._sock.fileno())
-        except BlockingIOError:
-            return
-        except OSError as e:
-            raise ConnectionError(self.reason or f"reading from the node: {e.strerror}") from e
-        self._descriptors += descriptors
-        if dropped:
-            raise ConnectionError("the kernel could not pass a descriptor of the node: this process has too many files open")
-        if not data:
-            raise ConnectionError(self.reason or "the node closed the connection")
-        self._arrived += data
-        at = 0
-        while len(self._arrived) - at >= 4:
-            (length,) = struct.unpack_from("<I", self._arrived, at)
-            if length > limits.MESSAGE_BYTES:
-                raise ConnectionError(f"the node sent a message of {length} bytes, more than {limits.MESSAGE_BYTES}")
-            if len(self._arrived) - at - 4 < length:
-                break
+        bodies, ended = self._receive()
+        self._show()
+        for body in bodies:
             try:
-                message = ToEngine.FromString(bytes(self._arrived[at + 4 : at + 4 + length]))
+                message = ToEngine.FromString(body)
             except Exception as e:  # the location of DecodeError depends on the protobuf version
                 raise ConnectionError(f"the node sent an invalid message: {e}") from e
-            at += 4 + length
+            if message.WhichOneof("body") in ("order", "sum"):
+                raise ConnectionError("the node sent an invalid message: an order that this engine cannot take")
             has_one = message.HasField("shared") or (message.map.HasField("outbox") and not message.map.outbox.handle)
-            descriptor = self._descriptors.popleft() if has_one and self._descriptors else None
-            yield message, descriptor
-        del self._arrived[:at]
+            yield message, self._descriptors.popleft() if has_one and self._descriptors else None
+        if ended:
+            raise ConnectionError(self.reason or ended)
+
+    def _receive(self) -> tuple[list[bytes], str]:
+        ended, bodies = ctypes.c_char_p(), []
+        first = address = self._native.receive(self._handle, ended)
+        try:
+            while address:
+                found = native.Frame.from_address(address)
+                if found.descriptor < 0:
+                    bodies.append(ctypes.string_at(address + native.Frame.bytes.offset, found.length))
+                else:
+                    self._descriptors.append(found.descriptor)
+                found.descriptor, address = -1, found.next
+        finally:
+            self._native.free_frames(first)
+        return bodies, (ended.value or b"").decode(errors="replace")
+
+    def after(self, room: int, show: Callable[[], None]) -> None:
+        """Calls `show` when the orders of a room number have ended: at once, or in `read`, `retire` or `close`."""
+        if self._native.is_open(self._handle, room):
+            self._shows.append((room, show))
+        else:
+            show()
+
+    def _show(self) -> None:
+        shows, self._shows = self._shows, []
+        for room, show in shows:
+            self.after(room, show)
+
+    def map(self, outbox: int, address: int, length: int) -> None:
+        """Lets orders use the slots of an outbox. Raises MemoryError."""
+        if not self._native.map(self._handle, outbox, address, length):
+            raise MemoryError("cannot note an outbox")
+
+    def unmap(self, outbox: int) -> None:
+        """Is the reverse of `map`, and waits for the orders that use the outbox."""
+        self._native.unmap(self._handle, outbox)
+
+    def retire(self) -> None:
+        """Drops the orders that wait and all later ones, and waits for the others."""
+        self._native.retire(self._handle, -1)
+        self._show()
 
     def finish(self) -> None:
         """Shuts the sending side down after the queued frames. The node then detaches the engine, and `read` goes on."""
-        with self._changed:
-            self._finished = True
-            self._changed.notify()
-
-    def end(self, reason: str) -> None:
-        """Ends the connection; `read` raises once all that has arrived is read."""
-        with self._changed:
-            if self._ended:
-                return
-            self._ended, self.reason = True, reason
-            self._changed.notify()
-        with contextlib.suppress(OSError):  # the node may have closed it already
-            self._sock.shutdown(socket.SHUT_RDWR)
+        self._native.finish(self._handle)
 
     def close(self) -> None:
-        """Ends the connection and releases its resources."""
-        self.end("closed")
-        self._writer.join()  # the writer must not use the descriptor number after it is reused
-        self._sock.close()
+        """Ends the connection at once, retires its orders, and releases its resources."""
+        if self in _open:
+            self._native.close(self._handle)
+            self._close_files()
+            self._cache = None
+            self._show()
+
+    def _close_files(self) -> None:
+        _open.discard(self)
+        self._files.close()
         while self._descriptors:
             os.close(self._descriptors.popleft())
 
-    def forked(self) -> None:
-        """Closes a forked child's copy of the socket; the parent's connection goes on."""
-        self._sock.close()
+
+def frame(message: Any) -> bytes:
+    """Returns a message with its length."""
+    body: bytes = message.SerializeToString()
+    return struct.pack("<I", len(body)) + body
 
 
-def _frame(message: Any) -> memoryview:
-    body = message.SerializeToString()
-    return memoryview(struct.pack("<I", len(body)) + body)
+def _eventfd(files: contextlib.ExitStack) -> int:
+    made = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+    files.callback(os.close, made)
+    return made
+
+
+class _Absent:
+    """Takes the library's place in a forked child, which has none of its threads, and may have its locks in any state."""
+
+    def __getattr__(self, name: str) -> Callable[..., None]:
+        return lambda *arguments: None
+
+
+def _forked() -> None:
+    """Closes a child's copies of the sockets. Otherwise the node would not notice when the parent exits."""
+    for connection in list(_open):
+        connection._native = _Absent()
+        connection._free.detach()
+        connection._close_files()
+
+
+def _exit() -> None:
+    """Ends the orders before the exit takes the caches and the GPU's runtime away."""
+    until = time.monotonic() + limits.EXIT_SECONDS
+    for connection in list(_open):
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(connection))  # the thread at the socket runs until the process ends
+        connection._native.retire(connection._handle, int(1000 * max(0, until - time.monotonic())))
+
+
+os.register_at_fork(after_in_child=_forked)
+atexit.register(_exit)

@@ -166,12 +166,6 @@ def _device(region: Region | Exported | Private) -> dict[str, Any]:
     return {}
 
 
-def done(orders: Sequence[int], error: str, sums: Sequence[tuple[int, bytes, str]] = ()) -> Any:
-    """Returns the answer to copies and to sums. Each sum has its number, its results and its own error."""
-    summed = [{"order": order, "results": results, "error": _error(why)} for order, results, why in sums]
-    return ToNode(done={"orders": orders, "error": _error(error), "sums": summed})
-
-
 def mapped(number: int, outbox: dict[str, Any] | None, error: str = "") -> Any:
     """Returns the answer to a Map. outbox: the fields of one that was made."""
     return ToNode(mapped={"id": number, "outbox": outbox, "error": _error(error)})
@@ -270,10 +264,6 @@ def expect(room: int, prefill: Prefill, limit: float) -> Any:
 
 def goodbye() -> Any:
     return ToNode(goodbye={})
-
-
-def alive() -> Any:
-    return ToNode(alive={})
 
 
 def starved(now: bool) -> Any:

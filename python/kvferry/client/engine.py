@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Literal
 
+from .. import native
 from ..description import Model, Rank, Size, Tensor
 from ..pair import Pair
 from ..printable import printable
@@ -127,7 +128,8 @@ class Engine:
             message, regions = encoding.attach(
                 role, instance, model, tensors, software, rank, size, cp_split, addresses, value_bytes, hashes, offers, both_roles, cards
             )
-        except (TypeError, ValueError) as e:
+            native.library()
+        except (TypeError, ValueError, OSError) as e:
             raise AttachError(f"attach: {e}") from e
         link = Link(socket, message, regions)
         until = link.await_answer(math.inf if timeout is None else timeout)

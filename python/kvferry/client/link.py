@@ -283,7 +283,7 @@ class Link:
             return self.why_not.text
         self._earlier = [tenure for tenure in quiet.unquiet() if tenure.owner.socket == self._path]
         try:
-            connection = Connection.to(self._path)
+            connection = Connection.to(self._path, None if self._ring is None else self._ring.cache)
         except OSError as e:
             self.why_not = Cause("no-node", f"there is no KVFerry node at {self._path}: {e.strerror or e}")
             return self.why_not.text
@@ -299,13 +299,10 @@ class Link:
         self._step(connection, Event.DIALED)
         try:
             while not (self.closed or self._exports.stale):
-                if self._wait(connection, limits.LOOK_SECONDS):
-                    for message, descriptor in connection.read():
-                        self._pulse.missed = 0
-                        self._follow_pulse(connection)
-                        self._handle(connection, message, descriptor)
-                else:
-                    self._follow_pulse(connection)
+                has_news = self._wait(connection, limits.LOOK_SECONDS)
+                self._follow_pulse(connection)
+                for message, descriptor in connection.read() if has_news else ():
+                    self._handle(connection, message, descriptor)
             reason = "the engine has ended its attachment"
         except ConnectionError as e:
             reason = str(e)
@@ -334,6 +331,8 @@ class Link:
 
     def _follow_pulse(self, connection: Connection) -> None:
         """Fails the rooms when the node stops answering, and accepts new ones when it answers again."""
+        if connection.has_heard():
+            self._pulse.missed = 0
         answers = self._pulse.missed < limits.SILENT_LOOKS
         if not self._state.is_accepted or answers == self.connected:
             return
@@ -386,6 +385,7 @@ class Link:
             case Act.CLOSE:
                 connection.close()
             case Act.RETIRE_RING if self._ring is not None:
+                connection.retire()
                 with contextlib.suppress(RuntimeError):  # the GPU is broken, and copies nothing more
                     self._ring.retire()
             case Act.FREE_PAGES:
@@ -398,7 +398,7 @@ class Link:
     def _wait(self, connection: Connection | None, seconds: float) -> bool:
         """Waits up to `seconds` for the connection to become readable, and reports whether it is.
 
-        Also releases the rooms of exited nodes, fails overdue rooms, and gives the node a sign of life.
+        Also releases the rooms of exited nodes, and fails overdue rooms.
         """
         self.changed()
         files = [] if self.closed else [self._wake]
@@ -409,7 +409,6 @@ class Link:
             os.eventfd_read(self._wake)
         if self.connected and (now := time.monotonic()) >= self._looked + limits.LOOK_SECONDS:
             self._looked = now
-            self.hint(encoding.alive(), "alive")
             for room in self._tenure.overdue(now):
                 room.fail(Cause("node-silent", "the room's limit has passed, and the KVFerry node has not ended it", self.node))
                 self.send(encoding.abort(room.handle, "its limit has passed"))
@@ -444,12 +443,10 @@ class Link:
             if pair != self.pairs.get(other):
                 log.log(*pair.line())
             self.pairs = self._pairs = updated(self._pairs, other, pair)
-        elif kind in ("order", "sum") and self._ring is not None:
-            self._ring.put(body, connection.send, is_sum=kind == "sum")
         elif kind == "map" and self._ring is not None:
-            self._ring.map(body, descriptor, connection.send_with)
+            self._ring.map(body, descriptor, connection)
         elif kind == "unmap" and self._ring is not None:
-            self._ring.unmap(body.id)
+            self._ring.unmap(body.id, connection)
         elif kind == "offered":
             self.offered(Offer(body.room, Prefill(body.prefill.instance, dp=body.prefill.dp), body.length, body.hash, body.request_id))
         elif kind == "goodbye":
@@ -460,7 +457,7 @@ class Link:
                 if tenure.node != self.node:
                     tenure.renew(body.node)
         else:
-            self._handle_room(kind, body)
+            self._handle_room(connection, kind, body)
 
     def _lacking(self, features: Sequence[str]) -> list[str]:
         """Returns the features that the attachment needs and the node does not have."""
@@ -497,22 +494,20 @@ class Link:
             self._exports.moved, self._exports.due = body.moved, True
         self._step(connection, Event.ACCEPTED)
         self._send_goodbye()
-        self.hint(encoding.alive(), "alive")
+        if "alive" in self.features:
+            connection.stay_alive()
         self.answered.set()
 
-    def _handle_room(self, kind: str, body: Any) -> None:
+    def _handle_room(self, connection: Connection, kind: str, body: Any) -> None:
         if (room := self._tenure.update(kind, body)) is not None:
-            show = functools.partial(quiet.end, room, body if kind == "complete" else None)
-            show() if self._ring is None else self._ring.after(room.number, show)
+            connection.after(room.number, functools.partial(quiet.end, room, body if kind == "complete" else None))
 
     def forked(self) -> None:
-        """Closes the connection in a forked child. Otherwise the node would not notice when the parent exits."""
-        connection, self._connection, self.closed = self._connection, None, True
+        """Ends the link in a forked child."""
+        self._connection, self.closed = None, True
         self._state = attachment.State.DETACHED
         self._lock = threading.Lock()  # another thread may have held it during the fork
         self.why_not = Cause("forked", "this process was forked from the one that is attached")
-        if connection is not None:
-            connection.forked()
 
 
 _links: weakref.WeakSet[Link] = weakref.WeakSet()

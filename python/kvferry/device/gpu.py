@@ -81,70 +81,63 @@ def unpin(address: int) -> None:
     _call("HostUnregister", ctypes.c_void_p(address))
 
 
-def copy(target: int, source: int, length: int, stream: int, pinned: bool) -> None:
-    """Queues a transfer by the copy engine. Raises RuntimeError.
-
-    With pinned memory the call returns at once, so it keeps the GIL, which torch's copies give up.
-    """
+def copy(target: int, source: int, length: int, stream: int) -> None:
+    """Queues a transfer by the copy engine. Raises RuntimeError."""
     pointers = map(ctypes.c_void_p, (target, source))
-    _call("MemcpyAsync", *pointers, ctypes.c_size_t(length), ctypes.c_int(BY_ADDRESS), ctypes.c_void_p(stream), keeps_gil=pinned)
+    _call("MemcpyAsync", *pointers, ctypes.c_size_t(length), ctypes.c_int(BY_ADDRESS), ctypes.c_void_p(stream))
 
 
 class Mark:
-    """An event for a thread that waits for its own stream again and again.
-
-    It gives up the GIL once for each wait. An event of torch does so three times: to be recorded, waited for and destroyed.
-    """
+    """An event for a thread that waits for its own stream again and again."""
 
     def __init__(self, stream: int) -> None:
         """Raises RuntimeError."""
-        self.stream = stream
-        self._queue, self._handle = ctypes.c_void_p(stream), ctypes.c_void_p()
-        _call("EventCreateWithFlags", ctypes.byref(self._handle), ctypes.c_uint(BLOCKING_WITHOUT_TIMES))
+        self.stream, self.handle = stream, ctypes.c_void_p()
+        _call("EventCreateWithFlags", ctypes.byref(self.handle), ctypes.c_uint(BLOCKING_WITHOUT_TIMES))
 
     def synchronize(self) -> None:
         """Sleeps until the stream has done the work that it has now. Raises RuntimeError."""
-        _call("EventRecord", self._handle, self._queue, keeps_gil=True)
-        _call("EventSynchronize", self._handle)
+        _call("EventRecord", self.handle, ctypes.c_void_p(self.stream))
+        _call("EventSynchronize", self.handle)
 
     def close(self) -> None:
-        _function("EventDestroy")(self._handle)
+        _function("EventDestroy")(self.handle)
 
 
 class Graph:
-    """Work that is recorded once, and then launched without giving up the GIL."""
+    """Work that is recorded once, so that the native thread can launch it."""
 
     def __init__(self, work: Callable[[], None], stream: int) -> None:
         """Records what a function queues on a stream. Meanwhile no thread may synchronize the device. Raises RuntimeError."""
-        self._queue, self._handle, recorded = ctypes.c_void_p(stream), ctypes.c_void_p(), ctypes.c_void_p()
+        queue, self.handle, recorded = ctypes.c_void_p(stream), ctypes.c_void_p(), ctypes.c_void_p()
         try:
-            _call("StreamBeginCapture", self._queue, ctypes.c_int(RELAXED))
+            _call("StreamBeginCapture", queue, ctypes.c_int(RELAXED))
             try:
                 work()
             finally:
-                _call("StreamEndCapture", self._queue, ctypes.byref(recorded))
-            _call("GraphInstantiateWithFlags", ctypes.byref(self._handle), recorded, ctypes.c_ulonglong(0))
+                _call("StreamEndCapture", queue, ctypes.byref(recorded))
+            _call("GraphInstantiateWithFlags", ctypes.byref(self.handle), recorded, ctypes.c_ulonglong(0))
         finally:
             if recorded:
                 _function("GraphDestroy")(recorded)
             _function("GetLastError")()  # as in `attempt`
 
-    def __call__(self) -> None:
-        """Queues the work. Raises RuntimeError."""
-        _call("GraphLaunch", self._handle, self._queue, keeps_gil=True)
-
     def close(self) -> None:
-        _function("GraphExecDestroy")(self._handle)
+        _function("GraphExecDestroy")(self.handle)
 
 
-def symbol(name: str, keeps_gil: bool = False) -> Any:
+def symbol(name: str) -> Any:
     """Returns a function of the libraries that torch uses, or None."""
     import torch
 
-    load = ctypes.PyDLL if keeps_gil else ctypes.CDLL
     # The dynamic linker's order for torch's own calls: the global symbols, then the libraries that torch links.
     # To load a runtime by its file name could add a second one.
-    return getattr(load(None), name, None) or getattr(load(torch._C.__file__), name, None)
+    return getattr(ctypes.CDLL(None), name, None) or getattr(ctypes.CDLL(torch._C.__file__), name, None)
+
+
+def address_of(name: str) -> int | None:
+    """Returns the address of a function of the runtime, named without its prefix. Raises RuntimeError."""
+    return ctypes.cast(_function(name), ctypes.c_void_p).value
 
 
 def attempt(name: str, *arguments: Any) -> None:
@@ -156,20 +149,20 @@ def attempt(name: str, *arguments: Any) -> None:
         raise
 
 
-def _call(name: str, *arguments: Any, keeps_gil: bool = False) -> None:
+def _call(name: str, *arguments: Any) -> None:
     """Calls a function of the runtime. Raises RuntimeError."""
     import torch
 
-    torch.cuda.check_error(_function(name, keeps_gil)(*arguments))
+    torch.cuda.check_error(_function(name)(*arguments))
 
 
 @functools.cache
-def _function(name: str, keeps_gil: bool = False) -> Any:
+def _function(name: str) -> Any:
     """Returns a function of the runtime that torch uses, named without its prefix. Raises RuntimeError."""
     import torch
 
     name = ("hip" if torch.version.hip else "cuda") + name
-    if (function := symbol(name, keeps_gil)) is None:
+    if (function := symbol(name)) is None:
         raise RuntimeError(f"torch {torch.__version__}: got no function {name}, want a build that links the GPU's runtime dynamically")
     return function
 

@@ -1,141 +1,81 @@
-"""Carries out orders by indexing strided views: with numpy in ordinary memory, and with torch on a GPU that has no Triton."""
+"""Copies a GPU's cache with torch, where the native thread cannot launch the kernel. It lists the place of every word."""
 
 from __future__ import annotations
 
 import ctypes
-import functools
 import math
-import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
-import numpy
-from numpy.lib.stride_tricks import as_strided
+from .. import limits, native
+from .layout import Memory, View
+from .tables import PIECE
 
-from .. import limits
-from . import boxes
-from .layout import Memory
-from .pinned import Pinned
-
-PIECE = struct.Struct("<11q")  # see Order in engine.proto
+WORD = 8  # bytes of the widest integer that torch copies
 
 
 class Indexed:
-    """A `Mover` that needs no compiler. A piece of whole rows takes one or two array operations, in any order of axes."""
-
-    graph, ungraphed, unpinned = False, "", ""
+    """Carries out checked copies on the calling thread's stream."""
 
     def __init__(self, regions: Sequence[Memory], device: Any, slot_bytes: int) -> None:
-        self._device = device
-        self._arrays = [_Array(region, device) for region in regions]
-        if device is not None:
-            import torch
-
-            self._buffer = torch.empty(slot_bytes, dtype=torch.uint8, device=device)
-
-    def __str__(self) -> str:
-        return "numpy" if self._device is None else "torch"
-
-    def close(self) -> None:
-        """Does nothing: the mover has pinned no memory."""
-
-    def launch(self, orders: Sequence[Any], ring: Pinned) -> None:
-        for order in orders:
-            slot = numpy.frombuffer(ring.region, numpy.uint8, order.bytes, order.offset)
-            if self._device is None:
-                self._carry_out(order, slot)
-                continue
-            import torch
-
-            near, far = torch.from_numpy(slot), self._buffer[: order.bytes]
-            if order.scatter:
-                far.copy_(near, non_blocking=True)
-            self._carry_out(order, far)
-            if not order.scatter:
-                near.copy_(far, non_blocking=True)
-
-    def _carry_out(self, order: Any, slot: Any) -> None:
-        self.copy(PIECE.iter_unpack(order.pieces), numpy.frombuffer(order.units, "<u4"), order.scatter, slot)
-
-    def copy(self, pieces: Iterable[Sequence[int]], numbers: Any, scatter: bool, slot: Any) -> None:
-        """Copies between the cache and an array of bytes on its device. numbers: of the units."""
-        table = numbers.astype(numpy.int64)
-        listed = functools.cache(lambda first, count: self._index(table[first : first + count]))  # the layers share their units
-        for region, offset, unit_stride, width, count0, stride0, count1, stride1, first, count, at in pieces:
-            array, (index, units), unit_bytes = self._arrays[region], listed(first, count), count0 * count1 * width
-            step = array.step(unit_stride)
-            alignment = math.gcd(boxes.WORD, array.address, step, unit_bytes)
-            for box in boxes.of_piece(array.order, offset, width, (count0, stride0), (count1, stride1), alignment):
-                sizes, in_cache, in_slot = zip(*box.axes, strict=True)
-                rows = _strided(array.bytes, box.cache, (units, *sizes), (step, *in_cache), box.word)
-                packed = _strided(slot, at + box.slot, (count, *sizes), (unit_bytes, *in_slot), box.word)
-                if scatter:
-                    rows[index] = packed
-                elif not (isinstance(index, numpy.ndarray) and _take(rows, index, packed)):
-                    packed[...] = rows[index]
-
-    def _index(self, units: Any) -> tuple[Any, int]:
-        """Returns an index that selects units, and the length that an axis needs for it."""
-        end = int(units.max()) + 1
-        if (numpy.diff(units) == 1).all():
-            return slice(end - len(units), end), end  # a slice needs no temporary copy
-        if self._device is None:
-            return units, end
         import torch
 
-        return torch.from_numpy(units).to(self._device), end
+        self._regions, self._buffer = regions, torch.empty(slot_bytes, dtype=torch.uint8, device=device)
 
-
-class _Array:
-    """The bytes of a region, and the order in which they lie."""
-
-    def __init__(self, region: Memory, device: Any) -> None:
-        view, self.address = region.view, region.address
-        length = region.length if view is None else view.extent
-        self.order = boxes.CONTIGUOUS if view is None else ((view.item, 1), *zip(view.shape[::-1], view.strides[::-1], strict=True))
-        self._page_bytes = math.prod(size for size, _ in self.order[:-1])  # as the node sees it
-        self.bytes: Any
-        if device is None:
-            self.bytes = numpy.ctypeslib.as_array((ctypes.c_uint8 * length).from_address(region.address))
-            return
+    def copy(self, order: native.Order) -> None:
         import torch
 
-        storage = region.array.untyped_storage()
-        self.bytes = torch.empty(0, dtype=torch.uint8, device=device).set_(storage, region.address - storage.data_ptr(), (length,), (1,))
+        near = torch.frombuffer((ctypes.c_char * order.bytes).from_address(order.slot), dtype=torch.uint8)
+        far, scatter = self._buffer[: order.bytes], order.kind == native.SCATTER
+        units = torch.tensor(memoryview(order.units.read()).cast("I").tolist()).to(far.device)
+        if scatter:
+            far.copy_(near, non_blocking=True)
+        for piece in PIECE.iter_unpack(order.pieces.read()):
+            self._copy_piece(piece, units, scatter)
+        if not scatter:
+            near.copy_(far, non_blocking=True)
 
-    def step(self, unit_stride: int) -> int:
-        """Returns the real distance of two units."""
-        pages, rest = divmod(unit_stride, self._page_bytes)
-        if rest:
-            raise ValueError(f"unit stride of a piece: got {unit_stride}, want whole pages of {self._page_bytes} bytes")
-        return pages * self.order[-1][1]
+    def _copy_piece(self, piece: Sequence[int], units: Any, scatter: bool) -> None:
+        import torch
+
+        number, offset, unit_stride, width, count0, stride0, count1, stride1, first, count, at = piece
+        region = self._regions[number]
+        stride0, stride1 = stride0 * (count0 > 1), stride1 * (count1 > 1)
+        word = math.gcd(WORD, region.address if region.view is None else region.view.grain, offset, unit_stride, width, stride0, stride1)
+        cache, packed = (
+            part.view(getattr(torch, f"int{8 * word}"))
+            for part in (_bytes(region, word), self._buffer[at:][: count * count0 * count1 * width])
+        )
+        for begin in range(0, len(packed), limits.INDEX_WORDS):
+            some = packed[begin : begin + limits.INDEX_WORDS]
+            places = torch.arange(begin * word, (begin + len(some)) * word, word, device=some.device)
+            unit, places = _split(places, [(width, 1), (count1, stride1), (count0, stride0)])
+            places += units[first:][unit] * unit_stride + offset
+            index = (places if region.view is None else _in_view(places, region.view)) // word
+            if scatter:
+                cache[index] = some
+            else:
+                some.copy_(cache[index])
 
 
-def _take(rows: Any, units: Any, packed: Any) -> bool:
-    """Gathers without the temporary copy that indexing makes, if the runs of adjacent words allow it. Reports whether they did.
-
-    `take` needs a contiguous source, so this presents the rows and their gaps as a list of runs.
-    """
-    *sizes, words = rows.shape
-    run = words * rows.itemsize
-    if run < limits.TAKE_BYTES or any(stride % run for stride in rows.strides[:-1]) or not packed.flags.c_contiguous:
-        return False
-    first, *steps = (stride // run for stride in rows.strides[:-1])
-    index = units * first
-    for size, step in zip(sizes[1:], steps, strict=True):
-        index = index[..., None] + numpy.arange(size) * step
-    runs = as_strided(rows, (int(index.max()) + 1, words), (run, rows.itemsize))
-    runs.take(index, 0, packed, "clip")  # the default mode copies `packed` twice
-    return True
-
-
-def _strided(flat: Any, offset: int, shape: Sequence[int], strides: Sequence[int], word: int) -> Any:
-    """Returns a view of bytes as words. The offset and the strides are in bytes. Raises ValueError if the view leaves the bytes."""
-    if isinstance(flat, numpy.ndarray):
-        return numpy.ndarray(shape, f"i{word}", flat, offset, strides)
+def _bytes(region: Memory, word: int) -> Any:
+    """Returns the whole words of a region's memory, as a tensor of bytes."""
     import torch
 
-    end = offset + word + sum((size - 1) * stride for size, stride in zip(shape, strides, strict=True))
-    if end > len(flat):  # torch checks only against the storage
-        raise ValueError(f"piece: got bytes up to {end}, want them within {len(flat)}")
-    return flat[offset:end].view(getattr(torch, f"int{8 * word}")).as_strided(shape, [stride // word for stride in strides])
+    storage, length = region.array.untyped_storage(), region.length if region.view is None else region.view.extent
+    empty = torch.empty(0, dtype=torch.uint8, device=region.array.device)
+    return empty.set_(storage, region.address - storage.data_ptr(), (length // word * word,), (1,))
+
+
+def _split(numbers: Any, axes: Sequence[tuple[int, int]]) -> tuple[Any, Any]:
+    """Takes numbers as indices along axes, each a size and a stride, the innermost first. Returns what is left of them, and the offsets."""
+    offsets = 0
+    for size, stride in axes:
+        numbers, offsets = numbers // size, offsets + numbers % size * stride
+    return numbers, offsets
+
+
+def _in_view(places: Any, view: View) -> Any:
+    """Returns the real offsets of bytes of a region that stands for a view."""
+    page, offsets = _split(places, [(view.item, 1), *zip(view.shape[:0:-1], view.strides[:0:-1], strict=True)])
+    return offsets + page * view.strides[0]

@@ -1,43 +1,15 @@
-"""Carries out orders on a GPU: one Triton kernel for a few orders, and one transfer by the copy engine for each."""
+"""The Triton kernel that carries out a round of copies on a GPU. python/native/gpu.c describes its table of orders."""
 
 from __future__ import annotations
 
-import contextlib
-import functools
-import itertools
-import logging
-import struct
-import threading
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any
-
-import torch
 import triton
 import triton.language as tl
 
-from .. import limits
-from ..memory import Region
-from . import gpu
-from .layout import WIDEST, Memory
-from .outboxes import InOutbox
-from .pinned import Pinned
-
-log = logging.getLogger("kvferry")
-
-# The kernel reads two tables of 64-bit integers.
-#
-# A region has REGION_FIELDS: address, grain, and the bytes of an element, which is 0 unless the region stands for a view.
-# Then come the view's size and stride for element, head, row and strip, and its stride for pages.
-REGION_FIELDS = tl.constexpr(12)
-# The other table begins with a header: the number of orders, and whether they scatter. So every launch has the same arguments.
-# Each order has a header too: the number of its pieces, and the integers until the next header. Its pieces and units follow.
-HEADER = struct.Struct("<2q")
+REGION_FIELDS = tl.constexpr(12)  # see `Memory.fields`
 PIECE_FIELDS = tl.constexpr(11)
 
 LANES = tl.constexpr(2048)  # words that a block moves at a time: 32 KiB, which hides the latency of memory
 WARPS = 8
-
-_hook_lock = threading.Lock()  # see `_unmonitored`
 
 
 @triton.jit  # type: ignore[untyped-decorator]
@@ -112,117 +84,3 @@ def copy_orders(tables: tl.tensor, regions: tl.tensor, buffer: tl.tensor, slot_b
             else:
                 _move(piece, units, region, slot, scatter, turn, 1)
         header += tl.load(header + 1)
-
-
-class Kernel:
-    """A `Mover` for a GPU. Its kernel touches only the GPU's memory, because one that touches unpinned memory ends the server."""
-
-    def __init__(self, regions: Sequence[Memory], device: Any, slot_bytes: int, slots: int, together: int) -> None:
-        """Allocates the buffers, and compiles the kernel. together: orders that one launch may carry out."""
-        self._slot_bytes, self._together = slot_bytes, together
-        self._regions = torch.tensor([fields(region) for region in regions], dtype=torch.int64).to(device)
-        self._buffer = torch.empty(together * slot_bytes, dtype=torch.uint8, device=device)
-        self._far = torch.zeros(together * limits.TABLE_BYTES // 8, dtype=torch.int64, device=device)  # no orders
-        with contextlib.ExitStack() as stack:
-            self._launcher = Launcher(copy_orders, (self._far, self._regions, self._buffer, slot_bytes), stack)
-            self._near = stack.enter_context(contextlib.closing(Pinned(Region(slots * limits.TABLE_BYTES, "kvferry-tables"), device)))
-            self._resources = stack.pop_all()
-        self.graph, self.ungraphed, self.unpinned = self._launcher.graph, self._launcher.ungraphed, self._near.unpinned
-
-    def __str__(self) -> str:
-        return "Triton"
-
-    def close(self) -> None:
-        self._resources.close()
-
-    def launch(self, orders: Sequence[Any], ring: Pinned) -> None:
-        end = 0  # of the tables in host memory, which must stay until the GPU has read them
-        for scatter, alike in itertools.groupby(orders, lambda order: order.scatter):
-            waiting = list(alike)
-            for first in range(0, len(waiting), self._together):
-                group = waiting[first : first + self._together]
-                end = self._upload(group, end)
-                if scatter:
-                    self._transfer(group, ring)
-                self._launcher(sum(order.bytes for order in group) // (LANES.value * WIDEST))
-                if not scatter:
-                    self._transfer(group, ring)
-
-    def _upload(self, orders: Sequence[Any], begin: int) -> int:
-        """Sends the tables of orders to the GPU, by way of host memory from `begin` on. Returns where they end there."""
-        parts = [HEADER.pack(len(orders), orders[0].scatter)]
-        for order in orders:
-            pieces, units = order.pieces, order.units
-            padding = bytes(len(units) % 8)
-            length = HEADER.size + len(pieces) + len(units) + len(padding)
-            if HEADER.size + length > limits.TABLE_BYTES or order.bytes > self._slot_bytes:
-                raise ValueError(
-                    f"order: got {order.bytes} bytes and a table of {length}, want {self._slot_bytes} and {limits.TABLE_BYTES}"
-                )
-            parts += [HEADER.pack(len(pieces) // (8 * PIECE_FIELDS.value), length // 8), pieces, units, padding]
-        tables, near = b"".join(parts), self._near
-        near.region[begin : begin + len(tables)] = tables
-        gpu.copy(self._far.data_ptr(), near.region.address + begin, len(tables), self._launcher.queue, near.pinned)
-        return begin + len(tables)
-
-    def _transfer(self, orders: Sequence[Any], ring: Pinned) -> None:
-        for at, order in enumerate(orders):
-            in_outbox = isinstance(order, InOutbox)
-            slot = order.address if in_outbox else ring.region.address + order.offset
-            buffer = self._buffer.data_ptr() + at * self._slot_bytes
-            gpu.copy(*((buffer, slot) if order.scatter else (slot, buffer)), order.bytes, self._launcher.queue, in_outbox or ring.pinned)
-
-
-class Launcher:
-    """Launches a kernel whose arguments never change, on the stream of the thread that has created this."""
-
-    def __init__(self, kernel: Any, arguments: Sequence[Any], resources: contextlib.ExitStack) -> None:
-        """Compiles the kernel, and launches it with each number of blocks."""
-        self.queue = torch.cuda.current_stream().cuda_stream  # Triton launches on it too
-        self.ungraphed = ""  # why a graph could not be recorded
-        self._launches = {
-            blocks: self._compile(functools.partial(kernel[(blocks,)], *arguments, num_warps=WARPS), resources)
-            for blocks in limits.KERNEL_BLOCKS
-        }
-        self.graph = all(isinstance(launch, gpu.Graph) for launch in self._launches.values())
-
-    def __call__(self, rounds: int) -> None:
-        """Queues the kernel, with no more blocks than it has rounds of work."""
-        self._launches[max(blocks for blocks in self._launches if blocks <= max(1, rounds))]()
-
-    def _compile(self, launch: Callable[[], None], resources: contextlib.ExitStack) -> Callable[[], None]:
-        """Returns a function that launches the kernel, and has done so once. Triton's launcher for NVIDIA gives up the GIL."""
-        with _unmonitored():
-            launch()
-        if not torch.version.hip:
-            try:
-                launch = resources.enter_context(contextlib.closing(gpu.Graph(launch, self.queue)))
-            except RuntimeError as e:
-                self.ungraphed = str(e)
-                log.warning("cannot record the kernel as a graph, so each launch waits for the GIL: %s", e)
-            launch()
-        return launch
-
-
-@contextlib.contextmanager
-def _unmonitored() -> Iterator[None]:
-    """Suspends the hook that Triton calls after a compilation.
-
-    From the end of its warm-up, vLLM uses the hook to warn of compilations during inference, or to fail them. The kernel cannot
-    be compiled before that: with its extensible cache, vLLM creates the connector only afterwards, but before any request.
-    """
-    knobs = getattr(getattr(triton, "knobs", None), "runtime", None)  # since Triton 3.4
-    with _hook_lock, contextlib.ExitStack() as stack:
-        if knobs is not None and (hook := getattr(knobs, "jit_post_compile_hook", None)):
-            stack.callback(setattr, knobs, "jit_post_compile_hook", hook)
-            knobs.jit_post_compile_hook = None
-        yield
-
-
-def fields(region: Memory) -> list[int]:
-    """Returns a region's entry in the kernel's table. The low bits of its grain are set if words of that size are not aligned."""
-    view = region.view
-    if view is None:
-        return [region.address, region.address % WIDEST] + [0] * (REGION_FIELDS.value - 2)
-    axes = [field for axis in (4, 3, 2, 1) for field in (view.shape[axis], view.strides[axis])]
-    return [region.address, view.grain, view.item, *axes, view.strides[0]]

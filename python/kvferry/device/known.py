@@ -1,4 +1,4 @@
-"""Bytes with known sums, on which a summer must prove itself. A wrong sum would fail healthy rooms, or pass damaged ones."""
+"""Known bytes, on which the native thread must prove its copies and sums. A wrong sum would fail healthy rooms, or pass damaged ones."""
 
 from __future__ import annotations
 
@@ -8,17 +8,19 @@ import math
 import operator
 import random
 import struct
-from collections.abc import Iterator, Sequence
-from types import SimpleNamespace
+from collections.abc import Sequence
 from typing import Any
 
 from .. import limits
-from . import sums
+from ..client.messages import ToEngine
+from ..memory import Region
 from .layout import WIDEST, Memory, View
-from .sums import LINE, PIECE, RESULT, UNIT, Sum
+from .local import LocalNode
+from .tables import LINE, PIECE, RESULT, SUM_UNIT
 
 _PAGE_BYTES = 2048
 _PAGES = 3
+_BLOCK_BYTES = 32 << 10  # that a block of the kernel copies at a time
 _UNITS = (1, 0), (2, (1 << 32) - 1), (0, 5)  # page, and the number of its first row
 
 # Each piece is an offset, the bytes of a row, and the counts and strides of rows and heads. They need words of 16, 4 and 1 bytes.
@@ -47,33 +49,69 @@ class Known:
                 stored[at : at + item] = self._bytes[number * item : (number + 1) * item]
             self.regions.append(region := _allocate(bytes(stored), device))
             region.view = View(region.address, item, shape, (_PAGE_BYTES, *strides))
+        self.regions.append(_allocate(bytes(len(self._bytes)), device))  # for a scatter
 
-    def launches(self) -> Iterator[list[Sum]]:
-        """Yields the orders of each launch. There is one for each number of blocks, in which the first block reads twice."""
-        widths = [(0, *piece) for piece in _PLAIN] + [(view, *_VIEWED) for view in range(1, len(self.regions))]
-        for blocks in limits.KERNEL_BLOCKS:
-            long = self._order([(0, 0, 4, blocks * limits.SUM_BLOCK_LINES // 8 + 1, 0, 4, 8)])
-            yield [long, self._order(widths)] if blocks == min(limits.KERNEL_BLOCKS) else [long]
+    def prove_copies(self, node: LocalNode, ring: Region) -> None:
+        """Raises RuntimeError unless the thread copies them, with each number of blocks. It leaves the ring empty."""
+        whole = (len(self.regions) - 1, 0, _PAGE_BYTES, 1, 0, 1, 0)
+        repeated = [(0, 0, _PAGE_BYTES, blocks * _BLOCK_BYTES // _PAGE_BYTES // 2, 0, 1, 0) for blocks in limits.KERNEL_BLOCKS]
+        ring[: 2 * _PAGE_BYTES] = b"".join(self._rows(whole))
+        node.run(self._copy(whole, scatter=True))
+        ring[: 2 * _PAGE_BYTES] = bytes(2 * _PAGE_BYTES)
+        for place in *self._widths(), whole, *repeated:
+            want = b"".join(self._rows(place))
+            try:
+                node.run(self._copy(place))
+                if ring[: len(want)] != want:
+                    raise RuntimeError(f"{self._name(place[0], place[2])}: got other bytes from a copy of {len(want)}")
+            finally:
+                ring[: len(want)] = bytes(len(want))
 
-    def compare(self, orders: Sequence[Sum], results: Sequence[bytes]) -> None:
-        """Raises ValueError unless these are the results of the orders."""
+    def prove_sums(self, node: LocalNode) -> None:
+        """Raises RuntimeError unless the thread sums them."""
+        for orders in self.sums():
+            self.compare(orders, node.run(*orders))
+
+    def sums(self) -> list[list[Any]]:
+        """Returns the orders of each launch. There is one for each number of blocks, in which the first block reads twice."""
+        long = [self._sum([(0, 0, 4, blocks * limits.SUM_BLOCK_LINES // 8 + 1, 0, 4, 8)]) for blocks in limits.KERNEL_BLOCKS]
+        return [[long[0], self._sum(self._widths()), self._sum(self._widths()[:1])], *([order] for order in long[1:])]
+
+    def compare(self, orders: Sequence[Any], results: Sequence[bytes]) -> None:
+        """Raises RuntimeError unless these are the results of the sums."""
         for order, found in zip(orders, results, strict=True):
             for piece, got in zip(PIECE.iter_unpack(order.pieces), RESULT.iter_unpack(found), strict=True):
                 if got != (want := self._result(order, piece)):
-                    rows = f"known rows of {piece[3]} bytes{' in a view' * (piece[0] > self._first)}"
-                    raise ValueError(f"{rows}: got the sum {got[0]:#x} of {got[1]} bytes, want {want[0]:#x} of {want[1]}")
+                    rows = self._name(piece[0] - self._first, piece[3])
+                    raise RuntimeError(f"{rows}: got the sum {got[0]:#x} of {got[1]} bytes, want {want[0]:#x} of {want[1]}")
 
-    def _order(self, places: Sequence[Place]) -> Sum:
-        """Returns an order whose pieces have all units but the first. Each place is a region of this object, and a piece as in _PLAIN."""
-        pieces = [
-            PIECE.pack(self._first + region, offset, _PAGE_BYTES, *rows, 1, len(_UNITS) - 1, self._chance.getrandbits(64))
-            for region, offset, *rows in places
-        ]
-        columns, units = self._chance.randbytes(LINE), b"".join(UNIT.pack(*unit) for unit in _UNITS)
-        order = SimpleNamespace(columns=columns, pieces=b"".join(pieces), units=units)
-        return sums.checked(order, [0] * self._first + [region.length for region in self.regions])
+    def _name(self, region: int, width: int) -> str:
+        return f"known rows of {width} bytes{' in a view' * (self.regions[region].view is not None)}"
 
-    def _result(self, order: Sum, piece: Sequence[int]) -> tuple[int, int]:
+    def _widths(self) -> Sequence[Place]:
+        return [(0, *piece) for piece in _PLAIN] + [(view, *_VIEWED) for view in range(1, len(self.regions) - 1)]
+
+    def _piece(self, place: Place, last: int) -> bytes:
+        """Returns a piece that has all units but the first. place: a region of this object, and a piece as in _PLAIN."""
+        region, offset, *rows = place
+        return PIECE.pack(self._first + region, offset, _PAGE_BYTES, *rows, 1, len(_UNITS) - 1, last)
+
+    def _rows(self, place: Place) -> list[bytes]:
+        _, offset, width, count0, stride0, count1, stride1 = place
+        indices = itertools.product(_UNITS[1:], range(count0), range(count1))
+        starts = (offset + page * _PAGE_BYTES + i * stride0 + j * stride1 for (page, _), i, j in indices)
+        return [self._bytes[at : at + width] for at in starts]
+
+    def _copy(self, place: Place, scatter: bool = False) -> Any:
+        units, length = b"".join(struct.pack("<I", page) for page, _ in _UNITS), sum(map(len, self._rows(place)))
+        return ToEngine(order={"scatter": scatter, "bytes": length, "pieces": self._piece(place, 0), "units": units}).order
+
+    def _sum(self, places: Sequence[Place]) -> Any:
+        pieces = b"".join(self._piece(place, self._chance.getrandbits(64)) for place in places)
+        units = b"".join(SUM_UNIT.pack(*unit) for unit in _UNITS)
+        return ToEngine(sum={"columns": self._chance.randbytes(LINE), "pieces": pieces, "units": units}).sum
+
+    def _result(self, order: Any, piece: Sequence[int]) -> tuple[int, int]:
         _, offset, unit_stride, width, count0, stride0, count1, stride1, first, count, key = piece
         columns, lines, total = struct.unpack("<64I", order.columns), math.ceil(width / LINE), 0
         for (page, first_row), i, j, line in itertools.product(_UNITS[first:], range(count0), range(count1), range(lines)):

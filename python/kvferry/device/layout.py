@@ -75,6 +75,18 @@ class Memory(Private):
     array: Any  # one that lies in the region, and keeps it alive
     view: View | None = None
 
+    def fields(self) -> list[int]:
+        """Returns the region as the kernels and the native library read it.
+
+        That is its address, its grain, and the bytes of an element, which is 0 without a view. The low bits of the grain are set
+        if words of that size are not aligned. Then come the view's size and stride for element, head, row and strip, and its page stride.
+        """
+        view = self.view
+        if view is None:
+            return [self.address, self.address % WIDEST] + [0] * 10
+        axes = [field for axis in (4, 3, 2, 1) for field in (view.shape[axis], view.strides[axis])]
+        return [self.address, view.grain, view.item, *axes, view.strides[0]]
+
 
 def describe(caches: Sequence[Cache], model: Model) -> tuple[list[Tensor], list[Memory]]:
     """Returns the tensors to attach with, and their regions in the order in which the node numbers them. Raises ValueError."""

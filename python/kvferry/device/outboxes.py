@@ -6,32 +6,16 @@ import ctypes
 import hashlib
 import logging
 import os
-from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any
 
 from .. import limits
 from ..client import encoding
+from ..client.connection import Connection
 from . import gpu, sharing
 from .copier import Copier, Copy
 from .sharing import Mapping
 
 log = logging.getLogger("kvferry")
-
-Send = Callable[[Any, int | None], None]  # gets a message, and a descriptor to go with it
-
-
-@dataclass(frozen=True)
-class InOutbox:
-    """An order whose slot is in an outbox."""
-
-    id: int
-    room: int
-    scatter: bool
-    address: int  # of the slot
-    bytes: int
-    pieces: Any
-    units: Any
 
 
 class Outboxes:
@@ -45,16 +29,7 @@ class Outboxes:
         self._has_made = False
         self._thread = Copier(device, (), lambda copy, error: copy.end(error))
 
-    def locate(self, order: Any) -> InOutbox:
-        """Finds the slot of an order. Raises ValueError."""
-        mapping = self._mapped.get(order.outbox)
-        if mapping is None:
-            raise ValueError(f"outbox of an order: got number {order.outbox}, want one that is mapped")
-        if order.offset + order.bytes > mapping.length - limits.PROBE_BYTES:
-            raise ValueError(f"order: got {order.bytes} bytes at {order.offset}, want them within an outbox of {mapping.length}")
-        return InOutbox(order.id, order.room, order.scatter, mapping.address + order.offset, order.bytes, order.pieces, order.units)
-
-    def map(self, order: Any, descriptor: int | None, send: Send) -> None:
+    def map(self, order: Any, descriptor: int | None, connection: Connection) -> None:
         """Queues a Map, and takes ownership of its descriptor."""
         mapped, makes = self._mapped, not order.HasField("outbox")
         probe = ctypes.create_string_buffer(os.urandom(limits.PROBE_BYTES), limits.PROBE_BYTES)
@@ -65,7 +40,7 @@ class Outboxes:
             try:
                 found.append(self._make(order.fabric) if makes else self._driver.map(order.outbox.bytes, order.outbox.handle, descriptor))
                 ends = found[0].address + found[0].length - len(probe), ctypes.addressof(probe)
-                gpu.copy(*(ends if makes else ends[::-1]), len(probe), self._thread.queue, False)
+                gpu.copy(*(ends if makes else ends[::-1]), len(probe), self._thread.queue)
             except (OSError, RuntimeError) as e:  # the node reports it
                 refusals.append(e)
             finally:
@@ -79,9 +54,11 @@ class Outboxes:
             try:
                 if error is None:
                     mapped[order.id] = found[0]
-                    send(encoding.mapped(order.id, self._describe(found[0], name, order.fabric) if makes else None), found[0].descriptor)
+                    connection.map(order.id, found[0].address, found[0].length - len(probe))
+                    made = self._describe(found[0], name, order.fabric) if makes else None
+                    connection.send_with(encoding.mapped(order.id, made), found[0].descriptor)
                 else:
-                    send(encoding.mapped(order.id, None, str(error) or repr(error)), None)
+                    connection.send(encoding.mapped(order.id, None, str(error) or repr(error)))
                     _unmap(*found)
             finally:
                 if found and found[0].descriptor is not None:
@@ -89,10 +66,15 @@ class Outboxes:
 
         self._thread.put(Copy(begin, end))
 
-    def unmap(self, number: int) -> None:
-        """Queues the unmapping of an outbox that no copy uses."""
-        if (mapping := self._mapped.pop(number, None)) is not None:
-            self._thread.put(Copy(lambda: _unmap(mapping), lambda error: None))
+    def unmap(self, number: int, connection: Connection) -> None:
+        """Queues the unmapping of an outbox."""
+        mapping = self._mapped.pop(number, None)
+
+        def run() -> None:
+            connection.unmap(number)  # if the node is wrong, a copy still uses it
+            _unmap(*filter(None, [mapping]))
+
+        self._thread.put(Copy(run, lambda error: None))
 
     def retire(self) -> None:
         """Queues the unmapping of all outboxes, also of those whose Map is under way. No copy may be using them."""

@@ -1,30 +1,15 @@
-"""Sums a cache on a GPU: one Triton kernel for all waiting orders, and a transfer each for their tables and their results."""
+"""The Triton kernel that carries out a round of sums on a GPU. python/native/gpu.c describes its table of orders."""
 
 from __future__ import annotations
 
-import contextlib
-import struct
-from collections.abc import Sequence
-from typing import Any
-
-import torch
 import triton
 import triton.language as tl
 
 from .. import limits
-from ..memory import Region
-from . import gpu, sums
-from .kernel import PIECE_FIELDS, REGION_FIELDS, Launcher, alignment, fields, in_view
-from .layout import Memory
-from .pinned import Pinned
-from .sums import RESULT, Sum
+from .kernel import PIECE_FIELDS, REGION_FIELDS, alignment, in_view
+from .tables import LINE as LINE_BYTES
 
-# The kernel reads the regions as in kernel.py, and a table of 64-bit integers. That begins with a header: the number of orders,
-# and of all their pieces. The results of those pieces follow. They are uploaded as 0, so none is left from an earlier launch.
-# Each order then has a header too: the number of its pieces, and the integers until the next header. Its columns, pieces and units follow.
-HEADER = struct.Struct("<2q")
-
-LINE = tl.constexpr(sums.LINE)
+LINE = tl.constexpr(LINE_BYTES)
 LINES = tl.constexpr(limits.SUM_BLOCK_LINES)
 
 
@@ -107,47 +92,3 @@ def sum_orders(tables: tl.tensor, regions: tl.tensor, VIEWS: tl.constexpr) -> No
                     _sum(piece, units, region, columns, result, begin, lines, 1, VIEWS)
             result += 2
         header += tl.load(header + 1)
-
-
-def table(orders: Sequence[Sum]) -> bytes:
-    """Returns the kernel's table for orders."""
-    count = sum(order.count for order in orders)
-    parts = [HEADER.pack(len(orders), count), bytes(count * RESULT.size)]
-    for order in orders:
-        body = order.columns, order.pieces, order.units
-        parts += [HEADER.pack(order.count, (HEADER.size + sum(map(len, body))) // 8), *body]
-    return b"".join(parts)
-
-
-class SumKernel:
-    """A `Summer` for a GPU. As with `Kernel`, its kernel touches only the GPU's memory."""
-
-    def __init__(self, regions: Sequence[Memory], device: Any) -> None:
-        """Allocates the tables, and compiles the kernel."""
-        length, views = limits.SUMS * limits.TABLE_BYTES, any(region.view is not None for region in regions)
-        self._regions = torch.tensor([fields(region) for region in regions], dtype=torch.int64).to(device)
-        self._far = torch.zeros(length // 8, dtype=torch.int64, device=device)  # no orders
-        self._sizes: list[int] = []  # of the results of the latest launch
-        with contextlib.ExitStack() as stack:
-            self._launcher = Launcher(sum_orders, (self._far, self._regions, views), stack)
-            self._near = stack.enter_context(contextlib.closing(Pinned(Region(length, "kvferry-sums"), device)))
-            self._resources = stack.pop_all()
-        self.graph, self.ungraphed, self.unpinned = self._launcher.graph, self._launcher.ungraphed, self._near.unpinned
-
-    def close(self) -> None:
-        self._resources.close()
-
-    def launch(self, orders: Sequence[Sum]) -> None:
-        tables, near, far = table(orders), self._near.region.address, self._far.data_ptr()
-        self._sizes = [order.count * RESULT.size for order in orders]
-        self._near.region[: len(tables)] = tables
-        gpu.copy(far, near, len(tables), self._launcher.queue, self._near.pinned)
-        self._launcher(sum(order.lines for order in orders) // LINES.value)
-        gpu.copy(near + HEADER.size, far + HEADER.size, sum(self._sizes), self._launcher.queue, self._near.pinned)
-
-    def results(self) -> list[bytes]:
-        found, at = [], HEADER.size
-        for size in self._sizes:
-            found.append(self._near.region[at : at + size])
-            at += size
-        return found

@@ -6,6 +6,7 @@ It imports torch once, and then attaches to one node after another.
 from __future__ import annotations
 
 import collections
+import contextlib
 import dataclasses
 import gc
 import json
@@ -14,16 +15,17 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable
 from typing import Any
 
-from .. import AttachError, Engine, Room, State, limits
+from .. import AttachError, Engine, Room, State, limits, native
 from ..device import drivers, gpu, links
 from ..memory import DmaBuf
 from . import speed
 from .cache import Memory
 from .load import LOADS, idle
 from .rooms import VALUE, Rooms, rest
+from .sums import Sums
 
 
 class Rank:
@@ -93,7 +95,11 @@ class Rank:
             return {"refused": str(error)}
         ring: Any = self._engine._link._ring
         exported = any(isinstance(file, DmaBuf) for file in self._engine._link._files)
-        return ring and dataclasses.asdict(ring.means()) | {"exported": exported, "seconds": self._engine._link.took}
+        if ring is None:
+            return None
+        means = ring.means()
+        older = {"graph": means.mover == "Triton", "ungraphed": ""}  # the other host may have release 0.3.0, which reads these
+        return dataclasses.asdict(means) | older | {"exported": exported, "seconds": self._engine._link.took}
 
     def pair(self, peers: int) -> dict[str, Any]:
         """Waits until the rank works with all of the other side. Returns why it does not, and whether its rooms are verified."""
@@ -188,10 +194,15 @@ class Rank:
 
     def multiply(self) -> float:
         """Returns the matrix products a second without a transfer."""
-        products, until = speed.Products(self._device), time.monotonic() + limits.SELFTEST_TIMED_SECONDS
-        while time.monotonic() < until:
-            products.step()
-        return products.end()
+        return speed.multiply(self._device)
+
+    def multiply_beside_sums(self) -> dict[str, float] | None:
+        """Returns the matrix products a second with and without sums of the cache, and the sums' rate. None if those do not work."""
+        with contextlib.closing(Sums(self._memory.bytes)) as sums:
+            if not sums.work:
+                return None
+            without = speed.multiply(self._device)
+            return {"without": without, "products": speed.multiply(self._device, sums.step), "gb_per_s": sums.gb_per_s()}
 
 
 class Reader:
@@ -209,27 +220,31 @@ class Reader:
         self.reading, self.enough = threading.Event(), threading.Event()
         self.changed, self.error = False, ""  # the outbox's probe; why a copy has failed
         self._copy = torch.empty(self.length, dtype=torch.uint8, device=device)
-        self._mover, self._launch, self._queue = ring._mover, ring._mover.launch, ring._copier.queue
-        self._mover.launch = self._prolong
+        self._ring, self._queue, self._scatter = ring, ring._copier.queue, native.library().on_gpu
+        ring.cache.carry_out = self._callback = native.CarryOut(self._take_over)
 
-    def _prolong(self, orders: Sequence[Any], ring: Any) -> None:
-        del self._mover.launch
+    def _take_over(self, cache: int, orders: int, error: int) -> None:
+        """Runs on the native thread, for one round."""
+        self._ring.cache.carry_out = self._scatter
         try:
-            queued = collections.deque([self._read()])
-            probe = self._probe()
-            while not self.enough.is_set():
-                queued.append(self._read())
-                if len(queued) > limits.SELFTEST_ORPHAN_QUEUE:
-                    self.reading.set()
-                    queued.popleft().synchronize()
-            self._launch(orders, ring)
-            self.changed = self._probe() != probe
-        except RuntimeError as error:
-            self.error = str(error).partition("\n")[0]
-            raise
+            self._ring._call(lambda: self._prolong(lambda: self._scatter(cache, orders, error)))
+        except RuntimeError as failure:
+            self.error = str(failure).partition("\n")[0]
+            native.set_error(error, self.error)
+
+    def _prolong(self, scatter: Callable[[], None]) -> None:
+        queued = collections.deque([self._read()])
+        probe = self._probe()
+        while not self.enough.is_set():
+            queued.append(self._read())
+            if len(queued) > limits.SELFTEST_ORPHAN_QUEUE:
+                self.reading.set()
+                queued.popleft().synchronize()
+        scatter()
+        self.changed = self._probe() != probe
 
     def _read(self) -> Any:
-        gpu.copy(self._copy.data_ptr(), self._address, self.length, self._queue, False)
+        gpu.copy(self._copy.data_ptr(), self._address, self.length, self._queue)
         return gpu.after_queued(self._device)
 
     def _probe(self) -> Any:

@@ -82,6 +82,15 @@ class Products:
         return self._done / (self._ended - self._began) if self._done else 0.0
 
 
+def multiply(device: str, between: Callable[[], None] = lambda: None) -> float:
+    """Returns the matrix products a second. between: called after each step."""
+    products, until = Products(device), time.monotonic() + limits.SELFTEST_TIMED_SECONDS
+    while time.monotonic() < until:
+        products.step()
+        between()
+    return products.end()
+
+
 def _mean_seconds(work: Callable[[], object], seconds: float | None = None) -> float:
     """Repeats work for some seconds, after once without the clock. Returns its mean time."""
     work()

@@ -102,6 +102,13 @@ def _time_pairs(report: Report, sides: Sides) -> None:
         if on_gpu:
             alone, busy = sides.both("multiply", (0, 0)), sides.move(timed=True, beside=True)
             report.add(Finding(f"the first pair, {verdicts.beside(busy.gb_per_s, busy.products, alone)}"))
+    if on_gpu and hosts[0]["program"] == hosts[1]["program"]:  # an older release lacks this step
+        _time_sums(report, sides)
+
+
+def _time_sums(report: Report, sides: Sides) -> None:
+    if found := sides.one(1, "multiply_beside_sums", rank=0)[0]:
+        report.add(verdicts.beside_sums(found))
 
 
 class _Clock:
@@ -115,6 +122,8 @@ class _Clock:
         self._copies = sides.both("copy", (0, 0))  # at once, as in a transfer
         self._products = sides.both("multiply", (0, 0)) if on_gpu else []
         self._reading = sides.in_turn("read") if on_gpu else []
+        if on_gpu:
+            _time_sums(report, sides)
 
     def time(self, path: str, provider: str) -> None:
         sides, name = self._sides, f"{path} by {provider}"

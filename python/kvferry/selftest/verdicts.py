@@ -69,8 +69,8 @@ def of_hosts(hosts: Sequence[Host]) -> Finding | None:
 
 def means(name: str, rank: Json, found: Json) -> Finding:
     """Describes what a rank's ring works with. found: the fields of `device.ring.Means`, and `exported`."""
-    fields = {"graph": "graph", "pinned": "pinned", "sums": "sums", "exported": "exported"} if rank["gpu"] is not None else {"sums": "sums"}
-    said = ", ".join(f"{word} {'yes' if found[field] else 'no'}" for field, word in fields.items())
+    fields = ("pinned", "sums", "exported") if rank["gpu"] is not None else ("sums",)
+    said = ", ".join(f"{field} {'yes' if found[field] else 'no'}" for field in fields)
     return Finding(f"{name}: copies by {found['mover']}, {said}")
 
 
@@ -79,7 +79,6 @@ def fallbacks(name: str, rank: Json, found: Json) -> Iterator[Finding]:
     on_gpu = rank["gpu"] is not None
     for failed, text, why in (
         (on_gpu and found["mover"] != "Triton", "the kernel does not run", found["uncompiled"]),
-        (found["ungraphed"], "the kernel cannot be launched as a graph", found["ungraphed"]),
         (on_gpu and not found["pinned"], "the ring cannot be pinned", found["unpinned"]),
         (not found["sums"], "the sums do not work", found["unsummed"]),
     ):
@@ -128,10 +127,18 @@ def alone(rate: float, parts: Mapping[str, float]) -> str:
 
 def beside(rate: float, products: Sequence[float], without: Sequence[float]) -> str:
     """Describes a rate beside matrix products, and their slowdown. products, without: their rates with and without the transfer."""
-    slower = [
-        f"{round(100 * (1 - now / before))} %" if before else "an unknown share" for now, before in zip(products, without, strict=True)
-    ]
+    slower = list(map(_loss, products, without))
     return f"beside matrix products: {_rate(rate)} GB/s; they lose {slower[0]} of their rate at prefill, and {slower[1]} at decode"
+
+
+def beside_sums(found: Json) -> Finding:
+    """Describes what the sums alone cost matrix products. found: the answer of `Rank.multiply_beside_sums`."""
+    loss = _loss(found["products"], found["without"])
+    return Finding(f"the sums alone, at {_rate(found['gb_per_s'])} GB/s: matrix products on decode's GPU lose {loss} of their rate")
+
+
+def _loss(now: float, before: float) -> str:
+    return f"{round(100 * (1 - now / before))} %" if before else "an unknown share"
 
 
 def moved_caches(before: Sequence[float], after: Sequence[float]) -> list[Finding]:

@@ -22,6 +22,7 @@ from kvferry import limits
 from kvferry.device import kernel
 
 from . import compiled_sums
+from .compiled_sums import HEADER
 from .ptx import Program
 
 H100, MI300X = GPUTarget("cuda", 90, 32), GPUTarget("hip", "gfx942", 64)
@@ -83,7 +84,7 @@ def _launch(program: Program, case: int, cache: Any, slots: Any) -> str:
     slots[:] = noise.integers(0, 256, slots.shape, numpy.uint8)
     want_pages, want_slots = pages[numbers], slots.copy()
 
-    table = kernel.HEADER.pack(ORDERS, scatter)
+    table = HEADER.pack(ORDERS, scatter)
     for order in range(ORDERS):
         pieces, at = b"", 0
         for first, count in PIECES:
@@ -99,7 +100,7 @@ def _launch(program: Program, case: int, cache: Any, slots: Any) -> str:
                 at += len(moved)
             at += -at % 16
         body = pieces + struct.pack(f"<{UNITS}I", *numbers[order * UNITS :][:UNITS])
-        table += kernel.HEADER.pack(len(PIECES), (kernel.HEADER.size + len(body)) // 8) + body
+        table += HEADER.pack(len(PIECES), (HEADER.size + len(body)) // 8) + body
 
     arrays = [numpy.frombuffer(table, numpy.int64).copy(), numpy.array(region, numpy.int64), slots]
     parameters = [*(array.ctypes.data for array in arrays), SLOT_BYTES]

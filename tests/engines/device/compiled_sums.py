@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import random
 import re
+import struct
 from collections.abc import Sequence
 from typing import Any
 
@@ -12,7 +13,7 @@ import numpy
 import torch
 
 from kvferry import limits
-from kvferry.device import kernel, sum_kernel, sums
+from kvferry.device import kernel, sum_kernel, tables
 from kvferry.device.known import Known
 from kvferry.device.layout import Memory, View
 
@@ -24,6 +25,7 @@ WIDE = {"ptx": "ld.global.v4.b32", "amdgcn": "global_load_dwordx4"}
 # Errors to plant in the PTX, by the fault that must follow: numbers are taken for signed, and a warp does not add its threads' sums.
 PLANTED = {"an access leaves its array": (r"cvt\.u64\.u32", "cvt.s64.s32"), "sums are wrong": (r"(shfl.*), 16, 31", r"\1, 0, 31")}
 
+HEADER = struct.Struct("<2q")  # see python/native/gpu.c
 LAUNCHES = 33
 WIDTHS = 1, 4, 6, 12, 16, 132, 256, 258, 656, 1152, 4096  # bytes of a head's row
 UNITS = 6
@@ -53,8 +55,8 @@ def _check_known(program: Program, views: bool) -> None:
     cache = Memory(0, 0, None, View(0, 1, (1,) * 5, (1,) * 5) if views else None)
     known = Known([cache], None)
     arrays = [numpy.frombuffer(region.array, numpy.uint8) for region in known.regions]
-    for blocks, orders in zip(limits.KERNEL_BLOCKS, known.launches(), strict=True):
-        fault, results = _run(program, blocks, orders, [kernel.fields(region) for region in (cache, *known.regions)], arrays)
+    for blocks, orders in zip(limits.KERNEL_BLOCKS, known.sums(), strict=True):
+        fault, results = _run(program, blocks, orders, [region.fields() for region in (cache, *known.regions)], arrays)
         assert not fault, fault
         known.compare(orders, results)
 
@@ -85,14 +87,16 @@ def _launch(program: Program, case: int, views: bool, cache: Any) -> str:
         return bytes(pages[at // page_bytes][places[at % page_bytes :][:length]])
 
     orders = [order_of(chance, pieces, numbers) for pieces in ([piece(0, 4), piece(4, 2)], [piece(1, 5)])]
-    checked = [sums.checked(order, [len(cache)]) for order in orders]
-    fault, results = _run(program, chance.choice(limits.KERNEL_BLOCKS), checked, [region], [cache])
+    fault, results = _run(program, chance.choice(limits.KERNEL_BLOCKS), orders, [region], [cache])
     return fault or ("" if results == [reference(order, read) for order in orders] else "sums are wrong")
 
 
-def _run(program: Program, blocks: int, orders: Sequence[sums.Sum], regions: Any, arrays: Sequence[Any]) -> tuple[str, list[bytes]]:
+def _run(program: Program, blocks: int, orders: Sequence[Any], regions: Any, arrays: Sequence[Any]) -> tuple[str, list[bytes]]:
     """Returns the fault of a launch, and the results of its orders."""
-    tables = [numpy.frombuffer(sum_kernel.table(orders), numpy.int64).copy(), numpy.array(regions, numpy.int64)]
-    fault = program.launch(blocks, [table.ctypes.data for table in tables], [*tables, *arrays])
-    ends = numpy.cumsum([2 * order.count for order in orders])
-    return fault, [part.tobytes() for part in numpy.split(tables[0][2:], ends)[:-1]]
+    counts = [len(order.pieces) // tables.PIECE.size for order in orders]
+    table = HEADER.pack(len(orders), sum(counts)) + bytes(sum(counts) * tables.RESULT.size)
+    for count, body in zip(counts, (order.columns + order.pieces + order.units for order in orders), strict=True):
+        table += HEADER.pack(count, (HEADER.size + len(body)) // 8) + body
+    arguments = [numpy.frombuffer(table, numpy.int64).copy(), numpy.array(regions, numpy.int64)]
+    fault = program.launch(blocks, [argument.ctypes.data for argument in arguments], [*arguments, *arrays])
+    return fault, [part.tobytes() for part in numpy.split(arguments[0][2:], 2 * numpy.cumsum(counts))[:-1]]

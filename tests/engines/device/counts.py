@@ -6,11 +6,13 @@ The caches have the sizes of real models. The kernels are launched but do nothin
 from __future__ import annotations
 
 import collections
+import ctypes
+import functools
 import itertools
 import random
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from unittest import mock
@@ -18,9 +20,11 @@ from unittest import mock
 import torch
 from simulated_gpu import kernels, runtime
 
-from kvferry import Component, Model, Pages, Prefill, State, limits
-from kvferry.device import Cache, DeviceEngine, kernel, known, sum_kernel, sums
+from kvferry import Component, Model, Pages, Prefill, State, limits, native
+from kvferry.device import Cache, DeviceEngine, kernel, known, sum_kernel
+from kvferry.device.tables import PIECE, RESULT
 
+from ..orders import intercept, ring_of
 from .tests.nodes import DEVICES, Nodes, started
 from .tests.support import until
 
@@ -74,17 +78,14 @@ numbers = itertools.count(1)
 summed: collections.Counter[int] = collections.Counter()  # launches, by device
 
 
-class Zeros(sum_kernel.SumKernel):
-    """Launches all that a real summer does, and answers as for a cache of zeros."""
-
-    def launch(self, orders: Sequence[sums.Sum]) -> None:
-        super().launch(orders)
-        summed[torch.cuda.current_device()] += 1
-        sizes = [[piece[3] * piece[4] * piece[6] * piece[9] for piece in sums.PIECE.iter_unpack(order.pieces)] for order in orders]
-        self._zeros = [b"".join(sums.RESULT.pack(0, size) for size in some) for some in sizes]
-
-    def results(self) -> list[bytes]:
-        return self._zeros
+def as_for_zeros(gpu: int, orders: Sequence[native.Order], carry_out: Callable[[], None]) -> None:
+    """Launches all that a real round does, and answers sums as for a cache of zeros."""
+    carry_out()
+    summed[gpu] += orders[0].kind == native.SUM
+    for order in orders if orders[0].kind == native.SUM else ():
+        sizes = [piece[3] * piece[4] * piece[6] * piece[9] for piece in PIECE.iter_unpack(order.pieces.read())]
+        results = b"".join(RESULT.pack(0, size) for size in sizes)
+        ctypes.memmove(order.results, results, len(results))
 
 
 class Side:
@@ -117,6 +118,7 @@ class Side:
         model, before = Model(case.name, components), torch.cuda.memory_allocated(self.gpu)
         self.engine = DeviceEngine.of(nodes[role], caches, role=role, instance=f"{role}-{next(numbers)}", model=model, software="counts")
         self.buffers, self.pinned = torch.cuda.memory_allocated(self.gpu) - before, runtime.totals(self.gpu)[2]
+        intercept(ring_of(self.engine).cache, functools.partial(as_for_zeros, self.gpu))
         self._attached = self._totals()
 
     def _totals(self) -> tuple[int, ...]:
@@ -169,8 +171,8 @@ def main() -> None:
         tempfile.TemporaryDirectory() as folder,
         started(Path(folder)) as nodes,
         mock.patch.object(kernel, "copy_orders", nothing),
-        mock.patch.multiple(sum_kernel, sum_orders=nothing, SumKernel=Zeros),
-        mock.patch.object(known.Known, "compare"),
+        mock.patch.object(sum_kernel, "sum_orders", nothing),
+        mock.patch.multiple(known.Known, prove_copies=mock.DEFAULT, prove_sums=mock.DEFAULT),
     ):
         for case in CASES:
             print(count(nodes, case), flush=True)

@@ -56,18 +56,18 @@ NO_EXPORT = """
     drivers.Nvidia.export = lambda *args: open("/no/such/driver")
 """
 
-# Each run has a fault at either side, and must fail with these lines. The first has one GPU, and its faults have no other effect.
+# Each run has a fault at either side, and must fail with these lines. The first has one GPU.
 FAULTS = {
     """
     torch.cuda.device_count = lambda: 1
     setattr(*((gpu, "pin") if role == "prefill" else (gpu.Graph, "__init__")), refuse)
-    """: ["prefill GPU 0: the ring cannot be pinned", "decode GPU 0: the kernel cannot be launched as a graph"],
+    """: ["prefill GPU 0: the ring cannot be pinned", "decode GPU 0: the kernel does not run", "decode GPU 0: the sums do not work"],
     """
     if role == "prefill":
         sys.modules["kvferry.device.kernel"] = sys.modules["triton"] = None
     else:
-        from kvferry.device.sum_kernel import SumKernel
-        SumKernel.results = lambda self, right=SumKernel.results: [bytes([found[0] ^ 1]) + found[1:] for found in right(self)]
+        from kvferry.device.local import LocalNode
+        LocalNode.run = lambda *given, right=LocalNode.run: [bytes([found[0] ^ 1]) + found[1:] for found in right(*given)]
     """: ["prefill GPU 0: the kernel does not run", "prefill GPU 0: the sums do not work", "decode GPU 1: the sums do not work"],
 }
 
@@ -124,7 +124,7 @@ LINK_FAULTS = {
     },
     "bytes": {
         "change(faults='cuMemImportFromShareableHandle=other')": "FAILED: {}: decode's driver maps other bytes than prefill's",
-        "outboxes.InOutbox.address = property(lambda self: self.at + (role == 'decode'), lambda self, at: vars(self).update(at=at))": (
+        "outboxes.Connection.map = lambda c, n, at, size, map=outboxes.Connection.map: map(c, n, at + (role == 'decode'), size)": (
             "FAILED: {}: rooms fail as corrupt"
         ),
     },
@@ -141,7 +141,9 @@ LINK_FAULTS = {
             f"FAILED: {{}}: the outbox changes under decode's copies {KILLED}"
         ),
         "at_kill(rank, lambda self: (setattr(type(self._exposed[1]), 'cause', property(lambda _: None, lambda *_: None)), "
-        "setattr(self._exposed[0], '_launch', lambda *_: None)))": f"FAILED: {{}}: a room completes with wrong bytes {KILLED}",
+        "setattr(self._exposed[0], '_scatter', lambda *given: rank.native.set_error(given[2], ''))))": (
+            f"FAILED: {{}}: a room completes with wrong bytes {KILLED}"
+        ),
     },
     "counters": {
         "# by the ring": "FAILED: {}: bytes by the node's counters: got peer 0, fabric 0, direct 0, ring ",
@@ -156,8 +158,8 @@ def on_one_host(lab: Workplace) -> str:
     with _fabric(lab, {}) as variables:
         code, output = _end(_start(lab, WATCHED.format(str(seen)), variables | {"FABRIC_HOST": "prefill"}, links="fabric"))
     assert code == 0 and "WARNING" not in output and "leaves out the cards" not in output, output
-    wanted = [f"{rank}: copies by Triton, graph yes, pinned yes, sums yes, exported yes" for rank in ("prefill GPU 0", "decode GPU 1")]
-    wanted += ["nearest card 1: mlx5_1:1", "and views: every byte is right", "prefill attaches ", "decode attaches "]
+    wanted = [f"{rank}: copies by Triton, pinned yes, sums yes, exported yes" for rank in ("prefill GPU 0", "decode GPU 1")]
+    wanted += ["nearest card 1: mlx5_1:1", "and views: every byte is right", "prefill attaches ", "decode attaches ", "the sums alone, at "]
     for way in "direct by verbs", "ring by verbs", "ring by shm", "ring by tcp":
         wanted += [f"{way}: {RIGHT}", f"{way}, alone: ", f"{way}, beside matrix products: ", f"{way.split()[-1]} between host memory "]
     for path in "peer", "fabric":

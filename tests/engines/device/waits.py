@@ -30,6 +30,8 @@ def _outboxes(name: str) -> str:
 BY_PEER = _outboxes("a_room_goes_from_gpu_to_gpu_and_the_outbox_ends_with_prefill[peer]")
 UNMAPPING = _outboxes("an_unmapping_follows_the_open_copies_and_holds_up_nothing")
 ZEROING = "test_rooms.py::test_the_zeroing_of_the_buffer_does_not_overwrite_a_copy"
+# Without its waits the native thread fails the proof at attach, and torch copies.
+PROOF, BY_TORCH = "test_sums.py::test_sums_follow_the_formula[short rows]", "mover='torch'"
 CONTEXTS = "assert {0, 1} == {1}"
 CAPTURE = "during capture"
 
@@ -46,7 +48,7 @@ MUTANTS = [
            "test_rooms.py::test_threads_sleep_while_they_wait_for_the_model[False-ring]", "a thread spins"),
     Mutant("default-priority", "device/gpu.py", "ctypes.c_int(HIGH_PRIORITY)", "ctypes.c_int(0)",
            "test_rooms.py::test_orders_do_not_wait_for_the_model[ring-shared-1]", "waited for a later pass"),
-    Mutant("no-event-after", "device/gpu.py", '_call("EventRecord", self._handle, self._queue, keeps_gil=True)', "pass",
+    Mutant("no-event-after", "device/gpu.py", '_call("EventRecord", self.handle, ctypes.c_void_p(self.stream))', "pass",
            _prefill("current-staged")),
     Mutant("event-on-default-stream", COPIER, "gpu.Mark(stream.cuda_stream)", "gpu.Mark(0)", _prefill("listed-staged")),
     Mutant("no-wait-after", COPIER, "end.synchronize()", "pass", _prefill("current-staged")),
@@ -72,10 +74,15 @@ MUTANTS = [
     Mutant("unpin-breaks-capture", POOL, ", gpu.beside_captures()", "",
            _copier("a_pool_that_is_freed_breaks_no_capture[another]"), CAPTURE),
     Mutant("ring-no-streams", "device/engine.py", "where, streams)", "where)", _decode("listed-ring")),
-    Mutant("ring-no-wait-for-zeros", RING, "torch.cuda.synchronize(device)", "pass", _decode("current-ring")),
-    Mutant("transfer-on-default-stream", "device/kernel.py", "torch.cuda.current_stream().cuda_stream", "0", _prefill("current-ring")),
-    Mutant("graph-on-default-stream", "device/gpu.py", '"GraphLaunch", self._handle, self._queue', '"GraphLaunch", self._handle, None',
-           _prefill("current-ring")),
+    Mutant("ring-no-wait-for-zeros", RING, "torch.cuda.synchronize(self._device)", "pass", _decode("current-ring")),
+    Mutant("capture-on-default-stream", "device/graphs.py", "torch.cuda.current_stream().cuda_stream", "0", PROOF, BY_TORCH),
+    Mutant("transfer-on-default-stream", "gpu.c", "BY_ADDRESS, calls->gpu->stream", "BY_ADDRESS, NULL", PROOF, BY_TORCH),
+    Mutant("graph-on-default-stream", "gpu.c", "graph->handle, calls->gpu->stream", "graph->handle, NULL", PROOF, BY_TORCH),
+    Mutant("round-without-event", "gpu.c", "gpu->event_record(gpu->event, gpu->stream)", "0", PROOF, BY_TORCH),
+    Mutant("round-without-wait", "gpu.c", "gpu->event_synchronize(gpu->event)", "0", PROOF, BY_TORCH),
+    Mutant("round-on-first-device", "gpu.c", "gpu->set_device(gpu->device)", "0", PROOF, CONTEXTS),
+    Mutant("round-breaks-capture", "gpu.c", "gpu->exchange_capture_mode(&(int){RELAXED})", "0",
+           "test_rooms.py::test_a_room_completes_while_the_model_captures_a_graph[ring]", "captur"),
     Mutant("no-mark", "device/gpu.py", "after(torch.cuda.current_stream(device))", "torch.cuda.Event()",
            "test_rooms.py::test_a_mark_follows_the_computation"),
     Mutant("gate-no-streams", GATE, "Waiter(device, streams,", "Waiter(device, (),", _decode("listed-ring")),
@@ -92,13 +99,11 @@ MUTANTS = [
     Mutant("outbox-on-first-device", "device/sharing.py", "Nvidia(gpu.indexed(device).index)", "Nvidia(0)", BY_PEER, "invalid argument"),
     Mutant("mapping-among-orders", OUTBOXES, "self._thread.put(Copy(begin, end))", "begin(); self._thread.put(Copy(lambda: None, end))",
            _outboxes("orders_do_not_wait_for_a_mapping_that_hangs"), "does not come true"),
-    Mutant("unmapping-among-orders", OUTBOXES, "self._thread.put(Copy(lambda: _unmap(mapping), lambda error: None))", "_unmap(mapping)",
-           UNMAPPING, "Empty"),
     Mutant("retiring-among-orders", OUTBOXES, "self._thread.put(Copy(lambda: _unmap(*mapped.values()), lambda error: None))",
            "_unmap(*mapped.values())", UNMAPPING, "Empty"),
-    Mutant("unmapping-during-a-copy", RING, "self._copier.put(Copy(lambda: outboxes.unmap(number), lambda error: None))",
-           "outboxes.unmap(number)", UNMAPPING, "unmapped during a copy"),
-    Mutant("more-orders-than-tables", RING, "self._waiting[: self.slots], self._waiting[self.slots :]", "self._waiting, []",
+    Mutant("unmapping-during-a-copy", OUTBOXES, "connection.unmap(number)", "pass", UNMAPPING, "unmapped during a copy"),
+    Mutant("unmapping-without-wait", "queue.c", " || use_outbox(q->running, id)", "", UNMAPPING, "unmapped during a copy"),
+    Mutant("more-orders-than-tables", "queue.c", "count < together && ", "",
            _outboxes("more_gathers_may_be_open_than_the_ring_has_slots"), "an order has failed"),
 ]
 # fmt: on

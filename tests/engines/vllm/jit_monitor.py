@@ -19,6 +19,7 @@ import triton
 
 from kvferry import Component, Model, limits
 from kvferry.device import Cache, kernel, sum_kernel
+from kvferry.device.known import Known
 from kvferry.device.layout import describe
 from kvferry.device.ring import Ring, Sizes
 
@@ -44,8 +45,9 @@ def check(path: Path, mode: str) -> None:
         function.device_caches.clear()
     cache = torch.zeros(4, 1, 1, 16, dtype=torch.uint8, device="cuda")
     _, regions = describe([Cache.of("k", {0: cache})], Model("m", [Component("k", [0], 1, 16, "uint8")]))
-    ring = Ring(regions, cache.device, Sizes.of(limits.RING_BYTES_LEAST, roles=1))
-    assert str(ring._mover) == "Triton", f"in the mode {mode}, the ring copies by {ring._mover}"
+    with mock.patch.object(Known, "prove_copies"):  # the kernels are only compiled
+        ring = Ring(regions, cache.device, Sizes.of(limits.RING_BYTES_LEAST, roles=1))
+    assert ring.means().mover == "Triton", f"in the mode {mode}, the ring works with {ring.means()}"
     assert "of 0 bytes, want" in ring.unsummed, f"in the mode {mode}, want sums that only lack their launch, got: {ring.unsummed}"
     assert not monitor.logger.warning_once.called, monitor.logger.warning_once.call_args
     ring.close()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import socket
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -12,10 +13,11 @@ from typing import Any
 import pytest
 import torch
 
-from kvferry import Component, Model, Pages, Prefill, State, limits
-from kvferry.device import Cache, DeviceEngine, drivers, kernel
-from kvferry.device.indexed import PIECE
+from kvferry import Component, Model, Pages, Prefill, State, limits, native
+from kvferry.device import Cache, DeviceEngine, drivers
+from kvferry.device.tables import PIECE
 
+from ...orders import intercept, ring_of
 from .. import direct
 from .nodes import ROWS, Kind, Nodes, started, sysfs
 from .support import at, until
@@ -42,15 +44,19 @@ def attached(engine: Any) -> Any:
 def test_each_byte_arrives_without_the_ring(
     direct_nodes: Nodes, vendor: Any, kind: Kind, prefix: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    orders, launch = [], kernel.Kernel.launch
-    monkeypatch.setattr(kernel.Kernel, "launch", lambda *given: orders.extend(given[1]) or launch(*given))
+    def note(orders: list[native.Order], carry_out: Any) -> None:
+        copied.update(piece[0] for order in orders if order.kind != native.SUM for piece in PIECE.iter_unpack(order.pieces.read()))
+        carry_out()
+
     monkeypatch.setattr(drivers, "of", vendor)
     before = [torch.empty(9000, dtype=torch.uint8, device=device) for device in (1, 2)]  # noqa: F841 - the caches do not begin their allocations
-    request = Request(direct_nodes, kind, prefix)
+    request, copied = Request(direct_nodes, kind, prefix), set()
+    for side in request.prefill, request.decode:
+        intercept(ring_of(side.engine).cache, note)
     request.start(computes="listed", overwrites="listed")
     request.check()
     cache, *_, probe = attached(request.decode.engine).devices
-    assert {piece[0] for order in orders for piece in PIECE.iter_unpack(order.pieces)} == {probe.region}, "want orders only for the probe"
+    assert copied == {probe.region}, "want orders only for the probe"
     assert cache.offset % 4096 and (cache.offset > 9000) == (vendor is drivers.Amd)
 
 
@@ -123,7 +129,7 @@ def test_amd_goes_direct_only_if_the_node_names_it_and_nothing_moves(
         # A spare buffer that has moved would pass the next check.
         link = request.prefill.engine._link
         first = link.name
-        link._connection.end("as if the node had restarted")
+        link._connection._sock.shutdown(socket.SHUT_RDWR)  # as if the node had restarted
         until(lambda: link.connected and link.name != first)
         request.decode.engine.sleep()
         request.decode.engine.wake()

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from kvferry import native
 from kvferry.device import gpu, links, sharing
 
 from .. import includes
@@ -23,10 +24,12 @@ from .support import use
 PRELUDE = """
 #include <cstddef>
 #include <type_traits>
+template <class T, class = void> constexpr bool is_complete = false;
+template <class T> constexpr bool is_complete<T, decltype(void(sizeof(T)))> = true;
 template <class T> constexpr bool is(long size) {
   using To = std::remove_pointer_t<T>;
   if constexpr (!std::is_pointer_v<T>) return size == sizeof(T);
-  else if constexpr (std::is_void_v<To>) return size < 0;
+  else if constexpr (std::is_void_v<To> || !is_complete<To>) return size < 0;
   else return size == -1 || -size == sizeof(To);
 }
 template <class R, class... T, class... S> constexpr bool fits(R (*)(T...), S... sizes) { return sizeof(R) == 4 && (is<T>(sizes) && ...); }
@@ -90,6 +93,26 @@ def test_the_calls_for_amd_fit_the_header_of_hip(monkeypatch: pytest.MonkeyPatch
     assert len(calls) == 5
     facts = {"hipIpcMemLazyEnablePeerAccess": sharing.WITH_PEER_ACCESS} | layout(sharing.Handle, "hipIpcMemHandle_t", "reserved")
     check("hip/hip_runtime_api.h", calls, facts)
+
+
+@pytest.mark.parametrize(("prefix", "header"), [("cuda", "cuda_runtime_api.h"), ("hip", "hip/hip_runtime_api.h")])
+def test_the_calls_of_the_native_thread_fit_both_runtimes(prefix: str, header: str) -> None:
+    """The arguments are those of `struct gpu` in python/native/native.h, and of `gpu.Graph`."""
+    number, size, pointer = ctypes.c_int(), ctypes.c_size_t(), ctypes.c_void_p()
+    calls = {
+        "SetDevice": [number],
+        "ThreadExchangeStreamCaptureMode": [ctypes.byref(number)],
+        "MemcpyAsync": [pointer, pointer, size, number, pointer],
+        "GraphLaunch": [pointer, pointer],
+        "EventRecord": [pointer, pointer],
+        "EventSynchronize": [pointer],
+        "StreamBeginCapture": [pointer, number],
+        "StreamEndCapture": [pointer, ctypes.byref(pointer)],
+        "GraphInstantiateWithFlags": [ctypes.byref(pointer), pointer, size],
+    }
+    assert set(native.Gpu.CALLS) - set(calls) == {"GetErrorString"}
+    facts = {f"{prefix}StreamCaptureModeRelaxed": 2, f"{prefix}MemcpyDefault": 4, f"sizeof(*{prefix}GetErrorString({prefix}Success))": 1}
+    check(header, [(prefix + name, arguments) for name, arguments in calls.items()], facts)
 
 
 def test_the_calls_of_nvml_fit_nvidias_bindings(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,22 +4,23 @@ from __future__ import annotations
 
 import random
 import struct
-from types import SimpleNamespace
+import sys
+import threading
 
 import numpy
 import pytest
 import torch
-from simulated_gpu import kernels
 
-from kvferry import Component, Model, Region
-from kvferry.device import Cache, gpu
-from kvferry.device.kernel import Kernel
+from kvferry import Component, Model, limits
+from kvferry.client.messages import ToEngine
+from kvferry.device import Cache
 from kvferry.device.layout import describe
-from kvferry.device.pinned import Pinned
+from kvferry.device.local import LocalNode
+from kvferry.device.ring import Ring, Sizes
 
-from .test_copier import copier_on, copy
+from ...orders import Held
 
-PAGES, SLOT_BYTES, SLOTS = 40, 256 << 10, 5
+PAGES, SLOT_BYTES, SLOTS = 40, 512 << 10, 5
 
 # The sizes of strip, row, head and byte, and the order of the axes in memory.
 ORDERS = {
@@ -35,17 +36,22 @@ ORDERS = {
 
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("scatter", [False, True], ids=["gather", "scatter"])
-def test_orders_copy_exactly_their_rows(order: str, scatter: bool) -> None:
+@pytest.mark.parametrize("mover", ["Triton", "torch"])
+def test_orders_copy_exactly_their_rows(order: str, scatter: bool, mover: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Ring, "_prove", lambda *given: None)  # it takes the interpreter long
+    if mover == "torch":
+        monkeypatch.setitem(sys.modules, "kvferry.device.kernel", None)
+        monkeypatch.setattr(limits, "INDEX_WORDS", 4000)
     (sizes, axes), chance = ORDERS[order], random.Random(1)
     shape, back = (PAGES, *sizes), numpy.argsort(axes).tolist()
     stored = torch.randint(0, 256, [shape[axis] for axis in axes], dtype=torch.uint8)
     cache, want = stored.to("cuda").permute(back), stored.permute(back).numpy().copy()
     want = want.reshape(PAGES, -1, *sizes[2:])
     (tensor,), regions = describe([Cache.of("k", {0: cache})], Model("m", [Component("k", [0], sizes[2], sizes[3], "uint8")]))
-    ring = Pinned(Region(SLOTS * SLOT_BYTES), cache.device)
-    slots = numpy.frombuffer(ring.region, numpy.uint8).reshape(SLOTS, -1)
+    ring = Ring(regions, cache.device, Sizes(SLOT_BYTES, SLOTS, together=3))
+    slots = numpy.frombuffer(ring.region(), numpy.uint8).reshape(SLOTS, -1)
     slots[:] = numpy.random.default_rng(1).integers(0, 256, slots.shape)
-    want_slots, orders, shuffled = slots.copy(), [], chance.sample(range(PAGES), PAGES)
+    want_slots, orders, gaps, shuffled = slots.copy(), [], [], chance.sample(range(PAGES), PAGES)
     for slot in range(SLOTS):
         pages, pieces, at = shuffled[7 * slot :][:7], b"", 0
         for first, count in (0, 5), (5, 2):  # two pieces, each with some rows and heads of its pages
@@ -61,31 +67,14 @@ def test_orders_copy_exactly_their_rows(order: str, scatter: bool) -> None:
             end, at = at + rows.size, -(-(at + rows.size) // 16) * 16
             if not scatter and first == 0:
                 gap = slice(end, at)
-        orders.append(
-            SimpleNamespace(scatter=scatter, offset=slot * SLOT_BYTES, bytes=end, pieces=pieces, units=struct.pack("<7I", *pages))
-        )
-        orders[-1].gap = slice(0) if scatter else gap
-    if scatter:  # gathers run on the default stream, where no graph can be recorded
-        torch.cuda.set_stream(gpu.new_stream())
-    kernel = Kernel(regions, cache.device, SLOT_BYTES, SLOTS, together=3)
-    kernel.launch(orders, ring)
-    torch.cuda.synchronize()
-    for slot, done in enumerate(orders):  # the transfer also moves the gap between the pieces
-        want_slots[slot, done.gap] = slots[slot, done.gap]
+        table = {"pieces": pieces, "units": struct.pack("<7I", *pages)}
+        orders.append(ToEngine(order={"scatter": scatter, "offset": slot * SLOT_BYTES, "bytes": end, **table}).order)
+        gaps.append(slice(0) if scatter else gap)
+    held, node = Held(ring.cache), LocalNode(ring.cache)
+    threading.Timer(0.05, held.release).start()  # so that the others wait together
+    node.run(*orders)
+    assert ring.means().mover == mover
+    for slot, gap in enumerate(gaps):  # the transfer also moves the gap between the pieces
+        want_slots[slot, gap] = slots[slot, gap]
     assert (slots == want_slots).all(), "rows are wrong in the ring"
     assert (cache.cpu().numpy().reshape(want.shape) == want).all(), "rows are wrong in the cache"
-
-
-def test_a_batch_of_orders_gives_up_the_gil_only_to_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Triton's launcher gives it up, and so does each call of the runtime that does not say otherwise."""
-    cache = torch.zeros(PAGES, 1, 1, 16, dtype=torch.uint8, device="cuda")
-    _, regions = describe([Cache.of("k", {0: cache})], Model("m", [Component("k", [0], 1, 16, "uint8")]))
-    ring, copier, slow, function = Pinned(Region(SLOTS * SLOT_BYTES), cache.device), copier_on(cache.device), [], gpu._function
-    made: list[Kernel] = []
-    assert copy(copier, lambda: made.append(Kernel(regions, cache.device, SLOT_BYTES, SLOTS, together=2))) is None
-    monkeypatch.setattr(gpu, "_function", lambda name, keeps_gil: slow.extend([name] * (not keeps_gil)) or function(name, keeps_gil))
-    monkeypatch.setattr(kernels, "launch", lambda *arguments: slow.append("Triton"))
-    table = {"pieces": struct.pack("<11q", 0, 0, 16, 16, 1, 0, 1, 0, 0, 1, 0), "units": bytes(4), "bytes": 16}
-    orders = [SimpleNamespace(scatter=slot > 2, offset=slot * SLOT_BYTES, **table) for slot in range(SLOTS)]
-    assert copy(copier, lambda: made[0].launch(orders, ring)) is None
-    assert slow == ["EventSynchronize"]

@@ -7,6 +7,7 @@ import itertools
 import multiprocessing
 import os
 import signal
+import socket
 import sys
 import threading
 import traceback
@@ -19,8 +20,9 @@ import torch
 from simulated_gpu import runtime
 
 from kvferry import Pages, Prefill, Room, State, limits
-from kvferry.device import drivers, kernel, links, sharing
+from kvferry.device import drivers, links, sharing
 
+from ...orders import Queued, ring_of
 from ..forks import forked
 from .nodes import DEVICES, ROWS, Kind, Nodes, Side, log_of, pairs, sent, with_paths
 from .support import PATIENCE_S, capture_mode, library, taken, until, use
@@ -146,7 +148,7 @@ def test_a_link_that_is_not_used_is_named_and_logged_once(tmp_path: Path) -> Non
 def attach_again(side: Side) -> None:
     link = side.engine._link
     first = link.name
-    link._connection.end("as if the node had restarted")
+    link._connection._sock.shutdown(socket.SHUT_RDWR)  # as if the node had restarted
     until(lambda: link.connected and link.name != first and any(pair.ready for pair in side.engine.pairs.values()))
 
 
@@ -192,14 +194,13 @@ class _Served(Side):
 
     def hold(self) -> None:
         """Makes the next copy stay queued on the GPU until `release`."""
-        self._queued, self._go, launch = threading.Event(), threading.Event(), kernel.Kernel.launch
-        kernel.Kernel.launch = lambda *given: launch(*given) or self._queued.set() or self._go.wait()
+        self._held = Queued(ring_of(self.engine).cache)
 
     def is_held(self) -> bool:
-        return self._queued.is_set()
+        return self._held.reached.is_set()
 
     def release(self) -> None:
-        self._go.set()
+        self._held.release()
 
     def freeze(self) -> None:
         runtime.freeze()

@@ -7,21 +7,23 @@ import hashlib
 import queue
 import struct
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-import pytest
 import torch
 from simulated_gpu import runtime
 
 from kvferry import Component, Model, limits
 from kvferry.client.messages import ToEngine
-from kvferry.device import Cache, kernel
+from kvferry.device import Cache
 from kvferry.device.copier import Copy
 from kvferry.device.layout import describe
+from kvferry.device.local import LocalNode
 from kvferry.device.ring import Ring, Sizes
 
+from ...orders import Queued
 from .nodes import DEVICES, Nodes, pairs, sent
 from .support import PATIENCE_S, taken, until, use
 from .test_rooms import RING, Request
@@ -71,36 +73,35 @@ class Orders:
         self.cache = torch.arange(32, dtype=torch.uint8).repeat_interleave(PAGE_BYTES).view(-1, 1, 1, PAGE_BYTES).to("cuda:1")
         _, regions = describe([Cache.of("k", {0: self.cache})], Model("m", [Component("k", [0], 1, PAGE_BYTES, "uint8")]))
         self.ring = Ring(regions, self.cache.device, Sizes.of(limits.RING_BYTES_LEAST, 1))
-        self._answers: queue.Queue[Any] = queue.Queue()
+        self.node = LocalNode(self.ring.cache)
+        self.node.socket.settimeout(PATIENCE_S)
 
     def make(self, number: int) -> Any:
-        self.ring.map(ToEngine(map={"id": number}).map, None, lambda answer, descriptor: self._answers.put(answer))
-        return self._answers.get(timeout=PATIENCE_S).mapped.outbox
+        self.ring.map(ToEngine(map={"id": number}).map, None, self.node.connection)
+        return self.node.receive().mapped.outbox
 
     def put(self, page: int, outbox: int, offset: int, scatter: bool = False, units: int = 1) -> None:
         """Queues an order for a page, whose number is also that of the order and of its room."""
         piece = struct.pack("<11Q", 0, 0, PAGE_BYTES, PAGE_BYTES, 1, 0, 1, 0, 0, 1, 0)
         fields = {"scatter": scatter, "outbox": outbox, "offset": offset, "pieces": piece, "units": struct.pack("<I", page) * units}
-        self.ring.put(ToEngine(order={"id": page, "room": page, "bytes": PAGE_BYTES, **fields}).order, self._answers.put)
+        self.node.give(ToEngine(order={"id": page, "room": page, "bytes": PAGE_BYTES, **fields}).order)
 
     def errors(self, count: int) -> dict[int, str]:
         """Waits for the answers to some orders."""
         found: dict[int, str] = {}
         while len(found) < count:
-            done = self._answers.get(timeout=PATIENCE_S).done
+            done = self.node.receive().done
             found |= dict.fromkeys(done.orders, done.error)
         return found
 
     @contextmanager
     def held(self, outbox: int) -> Iterator[None]:
         """Keeps the ring's thread in a gather of page 0, which is queued on the GPU and has not run."""
-        queued, go, launch = threading.Event(), threading.Event(), kernel.Kernel.launch
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(kernel.Kernel, "launch", lambda *given: launch(*given) or queued.set() or go.wait())
-            self.put(0, outbox, 0)
-            assert queued.wait(PATIENCE_S)
+        held = Queued(self.ring.cache)
+        self.put(0, outbox, 0)
+        assert held.reached.wait(PATIENCE_S)
         yield
-        go.set()
+        held.release()
 
 
 def test_an_outbox_has_its_probe_when_it_is_answered() -> None:
@@ -126,7 +127,7 @@ def test_more_gathers_may_be_open_than_the_ring_has_slots() -> None:
     pages = range(1, orders.ring.slots + 2)
     with orders.held(1):
         for page in pages:
-            orders.put(page, 1, page * PAGE_BYTES, units=limits.TABLE_BYTES // 4 - 64)
+            orders.put(page, 1, page * PAGE_BYTES, units=limits.COPY_UNITS)
     assert not any(orders.errors(len(pages) + 1).values()), "an order has failed"
     orders.put(31, 1, pages[-1] * PAGE_BYTES, scatter=True)
     assert orders.errors(1) == {31: ""} and orders.cache[31].unique().tolist() == [pages[-1]]
@@ -138,12 +139,14 @@ def test_an_unmapping_follows_the_open_copies_and_holds_up_nothing() -> None:
     for number in 1, 2, 3:
         orders.make(number)
     with orders.held(1):
-        orders.ring.unmap(1)
+        orders.ring.unmap(1, orders.node.connection)
         orders.ring._outboxes._thread.put(Copy(lambda: None, (idle := queue.Queue()).put))
-        idle.get(timeout=PATIENCE_S)
-    assert orders.errors(1) == {0: ""}, "the outbox was unmapped during a copy"
+        time.sleep(0.3)
+        assert idle.empty(), "the outbox was unmapped during a copy"
+    idle.get(timeout=PATIENCE_S)
+    assert orders.errors(1) == {0: ""}
     runtime.change(faults="cuMemUnmap=hang")
-    orders.ring.unmap(2)
+    orders.ring.unmap(2, orders.node.connection)
     orders.put(1, 3, 0)
     assert orders.errors(1) == {1: ""}
     threading.Thread(target=lambda: idle.put(orders.ring.retire()), daemon=True).start()

@@ -9,16 +9,16 @@ import sys
 import threading
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
 
 import pytest
 import torch
 from simulated_gpu import kernels, runtime
 
-from kvferry import Pages, Prefill, Room, State, limits
-from kvferry.device import gpu, kernel
+from kvferry import Pages, Prefill, Room, State, limits, native
+from kvferry.device import gpu
 from kvferry.staging import section
 
+from ...orders import Queued, intercept, ring_of
 from .nodes import DEVICES, HEADS, LAYERS, ROWS, SIZE, Kind, Nodes, Side
 from .support import capture_mode, until
 
@@ -117,18 +117,19 @@ def test_each_kind_of_cache_arrives(nodes: Nodes, kind: Kind, prefix: int, path:
 
 
 @pytest.mark.parametrize("kind", [RING, Kind(elements_first=True), Kind(slot=True)], ids=["rows", "view", "state"])
-def test_a_bit_that_changes_after_its_scatter_fails_the_room(nodes: Nodes, kind: Kind, monkeypatch: pytest.MonkeyPatch) -> None:
-    request, launch = Request(nodes, kind), kernel.Kernel.launch
+def test_a_bit_that_changes_after_its_scatter_fails_the_room(nodes: Nodes, kind: Kind) -> None:
+    request = Request(nodes, kind)
+    ring = ring_of(request.decode.engine)
 
     def flip(cache: torch.Tensor) -> None:
         cache.view(torch.int16)[1, LAYERS - 1, TO[0], ROWS - 1, HEADS - 1, SIZE - 1] ^= 1
 
-    def launch_and_flip(mover: kernel.Kernel, orders: list[Any], ring: Any) -> None:
-        launch(mover, orders, ring)
-        if orders[0].scatter:
-            kernels.queue(flip, request.decode.cache)
+    def scatter_and_flip(orders: list[native.Order], carry_out: Callable[[], None]) -> None:
+        carry_out()
+        if orders[0].kind == native.SCATTER:
+            ring._call(lambda: kernels.queue(flip, request.decode.cache))
 
-    monkeypatch.setattr(kernel.Kernel, "launch", launch_and_flip)
+    intercept(ring.cache, scatter_and_flip)
     request.start()
     request.wait()
     assert all(room.cause.kind == "corrupt" and "component v" in room.cause.text for room in request.rooms), request.rooms
@@ -196,6 +197,34 @@ def test_a_broken_gpu_fails_the_rooms(nodes: Nodes, kind: Kind) -> None:
     request.start(computes="unknown")
     request.wait()
     assert all("launch failure" in str(room.cause) for room in request.rooms)
+
+
+def test_a_gpu_that_hangs_holds_up_no_failure_and_keeps_the_pages(nodes: Nodes) -> None:
+    request = Request(nodes, RING)
+    held = Queued(ring_of(request.decode.engine).cache)
+    request.start()
+    assert held.reached.wait(30)
+    sent, received = request.rooms
+    request.prefill.engine.abort(sent, "given up")
+    until(lambda: sent.quiet and received.cause and not request.decode.engine._link._tenure.rooms)
+    assert "given up" in received.cause.text and not received.quiet
+    held.release()
+    until(lambda: received.quiet)
+
+
+@pytest.mark.parametrize("fault", ["refused", "empty"])
+def test_torch_serves_if_a_capture_fails(
+    nodes: Nodes, fault: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    record = gpu.Graph.__init__
+    work = (lambda: gpu._call("StreamBeginCapture", None, 7)) if fault == "refused" else lambda: None
+    monkeypatch.setattr(gpu.Graph, "__init__", lambda graph, _, stream: record(graph, work, stream))
+    request = Request(nodes, RING)
+    request.start()
+    request.check()
+    means = ring_of(request.decode.engine).means()
+    assert means.mover == "torch" and not means.sums and f"so torch does, far more slowly: {means.uncompiled}" in caplog.text
+    assert ("got other bytes" in means.uncompiled) == (fault == "empty")
 
 
 def test_a_ring_that_cannot_be_pinned_works(nodes: Nodes, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:

@@ -38,7 +38,7 @@ def copy(target: int, source: int, length: int, device: int) -> int:
     """Copies on a stream of its own, and returns the device's error."""
     stream = ctypes.c_void_p()
     assert not (library.cudaSetDevice(device) or library.cudaStreamCreateWithFlags(ctypes.byref(stream), 1))
-    gpu.copy(target, source, length, stream.value, False)
+    gpu.copy(target, source, length, stream.value)
     library.cudaSetDevice(0)
     return library.cudaStreamSynchronize(stream)
 
@@ -50,7 +50,7 @@ def write(address: int, data: bytes, device: int) -> int:
 def queue_read(address: int) -> torch.Tensor:
     """Queues a copy of two bytes to device 0, and returns its target."""
     target = torch.tensor([0, 0], dtype=torch.uint8, device="cuda:0")
-    gpu.copy(target.data_ptr(), address, 2, 0, True)
+    gpu.copy(target.data_ptr(), address, 2, 0)
     return target
 
 
@@ -68,7 +68,7 @@ def test_queued_work_goes_on_while_its_process_is_frozen() -> None:
     def write_and_freeze() -> None:
         made, source = shared("fabric")[0], torch.tensor(list(b"ab"), dtype=torch.uint8, device="cuda:1")
         torch.cuda.set_device(1)
-        gpu.copy(made.address, source.data_ptr(), 2, 0, False)
+        gpu.copy(made.address, source.data_ptr(), 2, 0)
         theirs.send((os.getpid(), made.length, made.handle))
         runtime.freeze()
         assert not library.cudaDeviceSynchronize()

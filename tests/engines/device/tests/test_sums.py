@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import ctypes
 import importlib.util
 import sys
 from pathlib import Path
 
 import pytest
 import torch
-from simulated_gpu import kernels, runtime
+from simulated_gpu import runtime
 
 from kvferry import limits
-from kvferry.device import gpu, kernel
+from kvferry.device import kernel
 from kvferry.device.ring import Means
 
 from ...sums import CASES, Bench
@@ -25,74 +26,56 @@ def bench(case: str = SMALL) -> Bench:
 
 @pytest.mark.parametrize("case", CASES)
 def test_sums_follow_the_formula(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    if CASES[case].pieces == limits.SUM_PIECES:
+    if CASES[case].pieces == limits.PIECES:
         monkeypatch.setattr(limits, "KERNEL_BLOCKS", (1,))  # the interpreter takes each block through each piece in turn
     made = bench(case)
-    assert made.ring.means() == Means("Triton", True, True, True, "", "", "", "")
+    assert made.ring.means() == Means("Triton", True, True, "", "", "")
     made.check(made.order())
     assert runtime.contexts() == {1}
 
 
 def test_the_tables_hold_the_largest_orders_and_more_orders_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "DEVICE_BYTES", 4 << 20)
     made = bench("the largest table")
-    monkeypatch.setattr(kernel.Launcher, "__call__", lambda *given: None)
-    answers = made.run(*[made.order()] * (limits.SUMS + 1))
-    nothing = bytes(16 * limits.SUM_PIECES)  # a kernel that has not run has read no bytes
-    assert [[summed.results for summed in done.sums] for done in answers] == [[nothing] * limits.SUMS, [nothing]]
+    made.ring.cache.gpu.contents.GraphLaunch = ctypes.cast(ctypes.CDLL(None).sched_yield, ctypes.c_void_p)  # it returns 0
+    answers = made.run(*[made.order()] * (made.ring.cache.together + 1))
+    nothing = bytes(16 * limits.PIECES)  # a kernel that has not run has read no bytes
+    assert [[summed.results for summed in done.sums] for done in answers] == [[nothing] * 3, [nothing]]
 
 
-def test_a_batch_has_one_answer_in_which_only_a_wrong_sum_fails() -> None:
+def test_only_a_wrong_sum_fails_and_the_others_share_a_launch() -> None:
     made = bench()
     made.check(made.order(), made.order())  # these leave results in the tables
     first, wrong, last = made.order(), made.order(), made.order()
     wrong.units = b"\xff" * len(wrong.units)
-    (done,) = made.run(scatter := made.scatter(bytes(range(32))), first, wrong, last)
-    assert (list(done.orders), done.error) == ([scatter.id], "")
-    assert [summed.results for summed in done.sums] == [made.want(first), b"", made.want(last)], "rows are wrong"
-    assert ["want them within" in summed.error for summed in done.sums] == [False, True, False]
-
-
-@pytest.mark.parametrize("count", [1, limits.SUMS])
-def test_sums_add_one_kernel_and_two_transfers_to_a_batch_and_nothing_else(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    made, calls, function = bench(), [], gpu._function
-
-    def calls_of(*orders: object) -> list[tuple[str, bool]]:
-        made.give(*orders)
-        made.answers.get(timeout=30)
-        found, calls[:] = calls[2:], []  # without the wait that follows the holder in `give`
-        return found
-
-    before = torch.cuda.memory_stats(1)["allocation.all.allocated"], runtime.totals(1)[2]
-    monkeypatch.setattr(gpu, "_function", lambda name, keeps_gil: calls.append((name, keeps_gil)) or function(name, keeps_gil))
-    monkeypatch.setattr(kernels, "launch", lambda *arguments: calls.append(("Triton or torch", False)))
-    *copying, record, wait = calls_of(made.scatter(bytes(16)))
-    summing = [("MemcpyAsync", True), ("GraphLaunch", True), ("MemcpyAsync", True)]
-    assert calls_of(made.scatter(bytes(16)), *(made.order() for _ in range(count))) == [*copying, *summing, record, wait]
-    assert wait == ("EventSynchronize", False) and all(keeps_gil for _, keeps_gil in [*copying, record])
-    assert (torch.cuda.memory_stats(1)["allocation.all.allocated"], runtime.totals(1)[2]) == before
+    before = torch.cuda.memory_stats(1)["allocation.all.allocated"], runtime.totals(1)
+    refused, copied, summed = made.run(scatter := made.scatter(bytes(range(32))), first, wrong, last)
+    assert (list(copied.orders), copied.error) == ([scatter.id], "") and "want them within" in refused.sums[0].error
+    assert [answer.results for answer in summed.sums] == [made.want(first), made.want(last)], "rows are wrong"
+    launches, _, pinned = runtime.totals(1)
+    assert launches - before[1][0] == 3 * 3, "want a kernel and two transfers each for two copies, and for both sums"
+    assert (torch.cuda.memory_stats(1)["allocation.all.allocated"], pinned) == (before[0], before[1][2])
 
 
 def test_a_broken_gpu_fails_the_sums() -> None:
     made = bench()
     runtime.break_device(runtime.LAUNCH_FAILURE)
-    made.ring.put(made.order(), lambda message: made.answers.put(message.done), is_sum=True)
-    (summed,) = made.answers.get(timeout=30).sums
-    assert "launch failure" in summed.error and not summed.results
+    with pytest.raises(RuntimeError, match="launch failure"):
+        made.node.run(made.order())
 
 
 def test_without_triton_the_engine_says_why_it_cannot_sum(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     for name in "kernel", "sum_kernel":
         monkeypatch.setitem(sys.modules, f"kvferry.device.{name}", None)
     means = bench().ring.means()
-    assert (means.mover, means.graph, means.sums) == ("torch", False, False) and "ModuleNotFoundError" in means.uncompiled
+    assert (means.mover, means.sums) == ("torch", False) and "ModuleNotFoundError" in means.uncompiled
     assert "Triton cannot sum the cache: ModuleNotFoundError" in means.unsummed and means.unsummed in caplog.text
     assert {record.levelname for record in caplog.records} == {"WARNING"}
 
 
 # Each is a text of sum_kernel.py, and what takes its place.
 FAULTS = {
-    "no launch": ("self._launcher(sum(order.lines for order in orders) // LINES.value)", "pass"),
-    "no download": ("sum(self._sizes), self", "0, self"),
+    "no work": ("if begin < lines:", "if begin < 0:"),
     "no count": ("read += tl.where(mask, WIDTH, 0)", "pass"),
     "one round": ("range(begin, lines, tl.num_programs(0) * LINES)", "range(begin, begin + 1)"),
     "the steps of one block": ("lines, tl.num_programs(0) * LINES)", "lines, LINES)"),

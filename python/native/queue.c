@@ -1,0 +1,269 @@
+// The orders of one connection, and the thread that carries them out. That thread alone waits for the GPU.
+#define _GNU_SOURCE
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <time.h>
+
+#include "private.h"
+
+struct outbox {
+	struct outbox *next;
+	uint64_t id;
+	struct slots slots;
+};
+
+struct queue {
+	struct connection *connection;
+	const struct cache *cache;
+	const struct limits *limits;
+	pthread_t thread;
+
+	pthread_mutex_t lock;
+	pthread_cond_t has_work, has_ended;
+	struct order *waiting, *running;
+	struct outbox *outboxes;
+	bool retired;
+};
+
+// Returns the number of orders before the new ones.
+static uint64_t append(struct order **list, struct order *orders) {
+	uint64_t count = 0;
+	for (; *list; list = &(*list)->next)
+		count++;
+	*list = orders;
+	return count;
+}
+
+static void free_orders(struct order *orders) {
+	while (orders) {
+		struct order *next = orders->next;
+		free(orders->frame);
+		free(orders->results);
+		free(orders);
+		orders = next;
+	}
+}
+
+static bool is_awaited(const struct order *orders) {
+	while (orders && !orders->awaited)
+		orders = orders->next;
+	return orders != NULL;
+}
+
+static void answer(struct queue *q, struct order *round, const char *error) {
+	size_t length = write_done(NULL, round, error);
+	uint8_t *frame = malloc(length);
+	if (frame)
+		kvf_send(q->connection, frame, write_done(frame, round, error), NULL, 0);
+	else
+		end_connection(q->connection, "this process has no memory for an answer of %zu bytes", length);
+	free(frame);
+	free_orders(round);
+}
+
+// Takes the first orders of a list that are of one kind. They share a kernel, which may wait for one of the model's.
+// A round is no larger than the largest sum, so that other orders wait no longer for it.
+static struct order *take_round(struct order **list, uint64_t together, uint64_t most_bytes) {
+	struct order *round = *list, *last = round;
+	uint64_t count = 1, bytes = round->bytes;
+	while (count < together && last->next && last->next->kind == round->kind && bytes + last->next->bytes <= most_bytes) {
+		last = last->next;
+		count++;
+		bytes += last->bytes;
+	}
+	*list = last->next;
+	last->next = NULL;
+	return round;
+}
+
+// Moves the sums of a list behind its copies. The wire waits for copies, and a sum need only follow the orders before it.
+static void defer_sums(struct order **list) {
+	struct order *sums = NULL;
+	while (*list) {
+		struct order *order = *list;
+		if (order->kind != SUM) {
+			list = &order->next;
+			continue;
+		}
+		*list = order->next;
+		order->next = NULL;
+		append(&sums, order);
+	}
+	*list = sums;
+}
+
+// Waits for orders, and returns NULL after the queue is retired.
+static struct order *begin_round(struct queue *q) {
+	pthread_mutex_lock(&q->lock);
+	while (!q->waiting && !q->retired)
+		pthread_cond_wait(&q->has_work, &q->lock);
+	struct order *round = q->retired ? NULL : take_round(&q->waiting, q->cache->together, q->limits->sum_bytes);
+	q->running = round;
+	pthread_mutex_unlock(&q->lock);
+	return round;
+}
+
+static void end_round(struct queue *q) {
+	pthread_mutex_lock(&q->lock);
+	if (q->running->kind == SUM)
+		defer_sums(&q->waiting);
+	bool awaited = is_awaited(q->running);
+	q->running = NULL;
+	pthread_cond_broadcast(&q->has_ended);
+	pthread_mutex_unlock(&q->lock);
+	if (awaited)
+		tell_python(q->connection);
+}
+
+static void *run(void *argument) {
+	struct queue *q = argument;
+	for (struct order *round = begin_round(q); round; round = begin_round(q)) {
+		char error[ERROR_BYTES] = "the order has not been carried out";
+		q->cache->carry_out(q->cache, round, error);
+		end_round(q); // before the answer, so that the room's Complete finds no open order
+		answer(q, round, error);
+	}
+	return NULL;
+}
+
+struct queue *start_queue(struct connection *c, const struct cache *cache, const struct limits *limits) {
+	struct queue *q = malloc(sizeof *q);
+	if (!q)
+		return NULL;
+	*q = (struct queue){.connection = c, .cache = cache, .limits = limits, .lock = PTHREAD_MUTEX_INITIALIZER};
+	pthread_condattr_t monotonic;
+	pthread_condattr_init(&monotonic);
+	pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
+	pthread_cond_init(&q->has_work, NULL);
+	pthread_cond_init(&q->has_ended, &monotonic);
+	pthread_condattr_destroy(&monotonic);
+	int failure = start_thread(&q->thread, "kvferry-orders", run, q);
+	if (failure) {
+		free_queue(q);
+		errno = failure;
+		return NULL;
+	}
+	return q;
+}
+
+// Returns the link to an outbox, which is NULL if there is none.
+static struct outbox **find_outbox(struct queue *q, uint64_t id) {
+	struct outbox **link = &q->outboxes;
+	while (*link && (*link)->id != id)
+		link = &(*link)->next;
+	return link;
+}
+
+// Checks an order, and gives a sum its results. The caller holds the lock, so that the outbox stays.
+static bool admit(struct queue *q, struct order *order, char error[ERROR_BYTES]) {
+	const struct slots ring = {q->cache->ring, q->cache->ring_bytes};
+	const struct outbox *outbox = *find_outbox(q, order->outbox);
+	if (!check_order(order, q->cache, order->outbox == 0 ? &ring : outbox ? &outbox->slots : NULL, q->limits, error))
+		return false;
+	if (order->kind != SUM)
+		return true;
+	order->results = calloc(piece_count(order), RESULT_BYTES);
+	snprintf(error, ERROR_BYTES, "this process has no memory for the results of a sum");
+	return order->results != NULL;
+}
+
+void queue_order(struct queue *q, const struct order *given, struct frame *frame) {
+	struct order *order = malloc(sizeof *order);
+	if (!order) {
+		free(frame);
+		end_connection(q->connection, "this process has no memory for an order");
+		return;
+	}
+	*order = *given;
+	order->frame = frame;
+	char error[ERROR_BYTES];
+	pthread_mutex_lock(&q->lock);
+	bool retired = q->retired, admitted = !retired && admit(q, order, error);
+	uint64_t earlier = admitted ? append(&q->waiting, order) : 0;
+	pthread_mutex_unlock(&q->lock);
+	if (admitted)
+		pthread_cond_signal(&q->has_work);
+	else if (retired)
+		free_orders(order);
+	else
+		answer(q, order, error);
+	if (earlier >= q->limits->open_orders)
+		end_connection(q->connection, "the node has given more orders than it has slots");
+}
+
+static bool await_room(struct order *orders, uint64_t room) {
+	bool found = false;
+	for (struct order *order = orders; order; order = order->next) {
+		order->awaited |= order->room == room;
+		found |= order->room == room;
+	}
+	return found;
+}
+
+bool room_is_open(struct queue *q, uint64_t room) {
+	pthread_mutex_lock(&q->lock);
+	bool open = await_room(q->waiting, room) || await_room(q->running, room);
+	pthread_mutex_unlock(&q->lock);
+	return open;
+}
+
+bool add_outbox(struct queue *q, uint64_t id, struct slots slots) {
+	struct outbox *outbox = malloc(sizeof *outbox);
+	if (!outbox)
+		return false;
+	pthread_mutex_lock(&q->lock);
+	*outbox = (struct outbox){q->outboxes, id, slots};
+	q->outboxes = outbox;
+	pthread_mutex_unlock(&q->lock);
+	return true;
+}
+
+static bool use_outbox(const struct order *orders, uint64_t id) {
+	while (orders && orders->outbox != id)
+		orders = orders->next;
+	return orders != NULL;
+}
+
+void remove_outbox(struct queue *q, uint64_t id) {
+	pthread_mutex_lock(&q->lock);
+	struct outbox **link = find_outbox(q, id), *outbox = *link;
+	if (outbox)
+		*link = outbox->next;
+	while (use_outbox(q->waiting, id) || use_outbox(q->running, id))
+		pthread_cond_wait(&q->has_ended, &q->lock);
+	pthread_mutex_unlock(&q->lock);
+	free(outbox);
+}
+
+void retire_queue(struct queue *q, int milliseconds) {
+	int64_t until = now_in_milliseconds() + milliseconds;
+	const struct timespec deadline = {until / 1000, until % 1000 * 1000000};
+	pthread_mutex_lock(&q->lock);
+	struct order *dropped = q->waiting;
+	q->waiting = NULL;
+	q->retired = true;
+	pthread_cond_signal(&q->has_work);
+	pthread_cond_broadcast(&q->has_ended);
+	for (int late = 0; q->running && !late;)
+		late = milliseconds < 0 ? pthread_cond_wait(&q->has_ended, &q->lock) : pthread_cond_timedwait(&q->has_ended, &q->lock, &deadline);
+	pthread_mutex_unlock(&q->lock);
+	free_orders(dropped);
+}
+
+void stop_queue(struct queue *q) {
+	retire_queue(q, 0);
+	pthread_join(q->thread, NULL);
+}
+
+void free_queue(struct queue *q) {
+	while (q->outboxes) {
+		struct outbox *next = q->outboxes->next;
+		free(q->outboxes);
+		q->outboxes = next;
+	}
+	pthread_cond_destroy(&q->has_work);
+	pthread_cond_destroy(&q->has_ended);
+	pthread_mutex_destroy(&q->lock);
+	free(q);
+}

@@ -1,0 +1,1 @@
+"""Implements scripts/time-rooms."""
