@@ -5,11 +5,11 @@
 #include "vector.h"
 
 enum {
-	CACHE_LINE_BYTES = 64,
-	// Pages lie in any order, so the CPU cannot foresee them. It is asked for the start of one that is this far ahead,
-	// which covers the latency of memory. From that start on it reads ahead by itself.
+	// Pages lie in any order, so the CPU cannot foresee them. It is asked for the bytes that come this much later,
+	// which covers the latency of memory.
 	AHEAD_BYTES = 2 << 10,
-	PREFETCH_BYTES = 512,
+	// From this size on, a unit is so long that the CPU reads ahead by itself, and the next one is too far.
+	LONG_UNIT_BYTES = 32 << 10,
 	// An order of this size does not stay in the CPU's caches, so its targets need not be read before they are written.
 	STREAM_ORDER_BYTES = 1 << 20,
 	// Shorter rows consist mostly of partial lines, which must be read anyway.
@@ -22,34 +22,43 @@ struct grid {
 	uint64_t line, item;
 };
 
-static void stream_row(uint8_t *to, const uint8_t *from, uint64_t length) {
-	uint64_t at = -(uintptr_t)to % CACHE_LINE_BYTES;
-	memcpy(to, from, at);
-	for (; at + CACHE_LINE_BYTES <= length; at += CACHE_LINE_BYTES)
+uint64_t ahead_of(const struct order *order, const struct piece *piece, uint64_t unit) {
+	uint64_t bytes = piece->count0 * piece->count1 * piece->bytes, later = unit + 1 + (AHEAD_BYTES - 1) / bytes;
+	if (bytes >= LONG_UNIT_BYTES || later >= piece->units)
+		return AHEAD_BYTES;
+	return ((uint64_t)page_of(order, piece->first_unit + later) - page_of(order, piece->first_unit + unit)) * piece->unit_stride;
+}
+
+// Copies whole lines of the target in vectors. `later` are the bytes that will be needed in the place of `from`.
+INLINE void copy_row(uint8_t *to, const uint8_t *from, uint64_t length, uintptr_t later, bool streams) {
+	uint64_t at = streams ? -(uintptr_t)to % CACHE_LINE_BYTES : 0;
+	if (at > 0)
+		memcpy(to, from, at);
+	for (; at + CACHE_LINE_BYTES <= length; at += CACHE_LINE_BYTES) {
+		prefetch(later + at);
 #pragma GCC unroll 4
-		for (uint64_t part = 0; part < CACHE_LINE_BYTES; part += VECTOR_BYTES)
-			stream(to + at + part, load(from + at + part));
-	memcpy(to + at, from + at, length - at);
+		for (uint64_t part = at; part < at + CACHE_LINE_BYTES; part += VECTOR_BYTES)
+			if (streams)
+				stream(to + part, load(from + part));
+			else
+				store(to + part, load(from + part));
+	}
+	if (at < length) {
+		prefetch(later + at);
+		memcpy(to + at, from + at, length - at);
+	}
 }
 
-void prefetch_unit(const struct region *region, const struct order *order, const struct piece *piece, uint64_t unit) {
-	uint64_t ahead = unit + 1 + AHEAD_BYTES / (piece->count0 * piece->count1 * piece->bytes + 1);
-	if (ahead >= piece->units)
-		return;
-	const uint8_t *row = (const uint8_t *)region->address + piece->offset + page_of(order, piece->first_unit + ahead) * piece->unit_stride;
-	for (uint64_t at = 0; at < least(piece->bytes, PREFETCH_BYTES); at += CACHE_LINE_BYTES)
-		__builtin_prefetch(row + at);
-}
-
-static void copy_plain(const struct piece *piece, uint8_t *first_row, uint8_t *packed, bool scatter, bool streams) {
+static void copy_plain(const struct piece *piece, uint8_t *first_row, uint64_t ahead, uint8_t *packed, bool scatter, bool streams) {
 	for (uint64_t i = 0; i < piece->count0; i++)
 		for (uint64_t j = 0; j < piece->count1; j++) {
 			uint8_t *row = first_row + i * piece->stride0 + j * piece->stride1;
 			uint8_t *to = scatter ? row : packed, *from = scatter ? packed : row;
+			uintptr_t later = scatter && streams ? (uintptr_t)packed + AHEAD_BYTES : (uintptr_t)row + ahead;
 			if (streams)
-				stream_row(to, from, piece->bytes);
+				copy_row(to, from, piece->bytes, later, true);
 			else
-				memcpy(to, from, piece->bytes);
+				copy_row(to, from, piece->bytes, later, false);
 			packed += piece->bytes;
 		}
 }
@@ -184,17 +193,14 @@ static void copy_on_host(const struct cache *cache, const struct order *order) {
 	for (uint64_t number = 0; number < piece_count(order); number++) {
 		const struct piece piece = piece_at(order, number);
 		const struct region *region = &cache->regions[piece.region];
-		bool streams = scatter && order->bytes >= STREAM_ORDER_BYTES && piece.bytes >= STREAM_ROW_BYTES;
+		bool streams = order->bytes >= STREAM_ORDER_BYTES && piece.bytes >= STREAM_ROW_BYTES;
 		for (uint64_t unit = 0; unit < piece.units; unit++) {
 			uint64_t offset = piece.offset + page_of(order, piece.first_unit + unit) * piece.unit_stride;
 			uint8_t *packed = order->slot + piece.at + unit * piece.count0 * piece.count1 * piece.bytes;
-			if (region->item) {
+			if (region->item)
 				copy_view(region, &piece, offset, packed, scatter);
-				continue;
-			}
-			if (!(scatter && streams))
-				prefetch_unit(region, order, &piece, unit);
-			copy_plain(&piece, (uint8_t *)region->address + offset, packed, scatter, streams);
+			else
+				copy_plain(&piece, (uint8_t *)region->address + offset, ahead_of(order, &piece, unit), packed, scatter, streams);
 		}
 	}
 	end_streams();

@@ -12,6 +12,7 @@ struct sum {
 	const uint8_t *columns;
 	uint64_t next; // the key plus the number of the next line
 	uint64_t total, bytes;
+	uint64_t ahead; // see ahead_of
 };
 
 static uint64_t factor(uint64_t x) {
@@ -20,12 +21,15 @@ static uint64_t factor(uint64_t x) {
 	return (x ^ x >> 31) | 1;
 }
 
-INLINE uint64_t weigh(const uint8_t *line, uint64_t length, const uint8_t *columns) {
+INLINE uint64_t weigh(const uint8_t *line, uint64_t length, const uint8_t *columns, uint64_t ahead) {
 	vector totals = {0};
 	uint64_t at = 0, halves[2];
 #pragma GCC unroll 16
-	for (; at + VECTOR_BYTES <= length; at += VECTOR_BYTES)
+	for (; at + VECTOR_BYTES <= length; at += VECTOR_BYTES) {
+		if (at % CACHE_LINE_BYTES == 0)
+			prefetch((uintptr_t)line + at + ahead);
 		totals = add_products(totals, load(line + at), load(columns + at));
+	}
 	if (at < length) {
 		uint8_t padded[VECTOR_BYTES] = {0};
 		memcpy(padded, line + at, length - at);
@@ -38,10 +42,12 @@ INLINE uint64_t weigh(const uint8_t *line, uint64_t length, const uint8_t *colum
 static void add_row(struct sum *sum, const uint8_t *row, uint64_t length) {
 	uint64_t at = 0, total = 0, next = sum->next;
 	for (; at + LINE_BYTES <= length; at += LINE_BYTES)
-		total += factor(next++) * weigh(row + at, LINE_BYTES, sum->columns);
+		total += factor(next++) * weigh(row + at, LINE_BYTES, sum->columns, sum->ahead);
 	if (at < length)
-		total += factor(next++) * weigh(row + at, length - at, sum->columns);
-	*sum = (struct sum){sum->columns, next, sum->total + total, sum->bytes + length};
+		total += factor(next++) * weigh(row + at, length - at, sum->columns, sum->ahead);
+	sum->next = next;
+	sum->total += total;
+	sum->bytes += length;
 }
 
 static void add_plain(struct sum *sum, const struct piece *piece, const uint8_t *first_row) {
@@ -79,7 +85,7 @@ bool sum_on_host(const struct cache *cache, struct order *order) {
 				add_view(&sum, region, &piece, offset, gathered);
 				continue;
 			}
-			prefetch_unit(region, order, &piece, unit);
+			sum.ahead = ahead_of(order, &piece, unit);
 			add_plain(&sum, &piece, (const uint8_t *)region->address + offset);
 		}
 		order->results[2 * number] = sum.total;

@@ -90,6 +90,7 @@ void free_queue(struct queue *q);
 
 // Copies the rows of one unit of a piece between a region and packed bytes. offset: of its first row.
 void copy_view(const struct region *region, const struct piece *piece, uint64_t offset, uint8_t *packed, bool scatter);
-void prefetch_unit(const struct region *region, const struct order *order, const struct piece *piece, uint64_t unit);
+// Returns the distance from the bytes of a unit to those that the CPU should fetch meanwhile, modulo 2^64.
+uint64_t ahead_of(const struct order *order, const struct piece *piece, uint64_t unit);
 // Reports whether there was memory for it.
 bool sum_on_host(const struct cache *cache, struct order *order);

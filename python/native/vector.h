@@ -4,9 +4,12 @@
 #include <stdint.h>
 #include <string.h>
 
-enum { VECTOR_BYTES = 16 };
+enum { VECTOR_BYTES = 16, CACHE_LINE_BYTES = 64 };
 
 #define INLINE static inline __attribute__((always_inline))
+
+// Any address will do: this never faults.
+INLINE void prefetch(uintptr_t address) { __builtin_prefetch((const void *)address); }
 
 // load, store:  need no alignment.
 // stream:       stores past the CPU's caches, at an aligned address. Other threads see it after end_streams.

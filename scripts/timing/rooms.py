@@ -17,6 +17,7 @@ from statistics import mean, median
 from typing import Any
 
 from kvferry.node.keeper import _free_ports
+from kvferry.selftest.engines.sglang_cpu import CPU_VARIABLES, STAND_IN
 
 from .side import LONGEST, TOKEN_BYTES
 
@@ -26,7 +27,8 @@ WIRE = 45e9  # bytes a second, as in tests/support/timednode
 TAKES_MOST = 2  # of the GIL by decode's threads, for a room of one chunk
 START_SECONDS = 300
 
-ENGINE = {"HF_HUB_OFFLINE": "1", "GLOO_SOCKET_IFNAME": "lo", "SGLANG_USE_CPU_ENGINE": "1", "SGLANG_HOST_IP": "127.0.0.1"}
+ENGINE = CPU_VARIABLES | {"HF_HUB_OFFLINE": "1", "GLOO_SOCKET_IFNAME": "lo", "SGLANG_HOST_IP": "127.0.0.1", "TORCHDYNAMO_DISABLE": "1"}
+ENGINE["PYTHONPATH"] = f"{os.environ['PYTHONPATH']}:{STAND_IN}"
 _numbers = itertools.count(1)
 
 Side = Callable[..., Any]  # gets the name of a command, and its arguments
