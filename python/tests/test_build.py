@@ -24,6 +24,11 @@ import "kvferry/internal/base/release"
 
 func main() { println(release.Commit(), release.Number, release.RDMA) }
 """
+LIBRARY = """#if defined(__SSE3__) || defined(__ARM_FEATURE_CRC32)
+#error "older CPUs cannot run this"
+#endif
+__attribute__((visibility("default"))) int one(void) { return 1; }
+"""
 SOURCES = {
     "go.mod": "module kvferry\n\ngo 1.22\n",
     "cmd/node/main.go": MAIN,
@@ -44,7 +49,7 @@ def clone(tmp_path):
     shutil.copytree(ROOT / "python/wheel", root / "python/wheel")
     shutil.copytree(ROOT / "internal/base/release", root / "internal/base/release")
     (root / "python/native").mkdir()
-    (root / "python/native/one.c").write_text('__attribute__((visibility("default"))) int one(void) { return 1; }\n')
+    (root / "python/native/one.c").write_text(LIBRARY)
     for name in ("pyproject.toml", ".gitignore"):
         shutil.copy(ROOT / name, root)
     for name, text in SOURCES.items():

@@ -24,7 +24,8 @@ def own_compiler() -> list[str]:
 
 def build(sources: Path, library: Path, flags: Sequence[str] = ()) -> None:
     """Compiles the files of a folder, and replaces the library at once: a process may have the old one loaded."""
-    compiler, partial = own_compiler() or [sys.executable, "-m", "ziglang", "cc"], library.with_suffix(f".{os.getpid()}.so")
+    compiler = own_compiler() or [sys.executable, "-m", "ziglang", "cc", "-mcpu=baseline"]  # or Zig compiles for this machine's CPU
+    partial = library.with_suffix(f".{os.getpid()}.so")
     library.parent.mkdir(parents=True, exist_ok=True)
     if subprocess.run([*compiler, *FLAGS, *flags, "-o", partial, *sorted(sources.glob("*.c"))]).returncode != 0:
         sys.exit(f"kvferry: {' '.join(compiler)} cannot compile the native library, see above")
