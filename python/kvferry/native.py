@@ -58,14 +58,9 @@ class Kernel(ctypes.Structure):
 class Gpu(ctypes.Structure):
     # The first fields are the runtime's functions with these names.
     CALLS = (
-        "SetDevice",
-        "ThreadExchangeStreamCaptureMode",
-        "MemcpyAsync",
-        "GraphLaunch",
-        "EventRecord",
-        "EventSynchronize",
-        "GetErrorString",
-    )
+        "SetDevice", "ThreadExchangeStreamCaptureMode", "MemcpyAsync", "GraphLaunch",
+        "EventRecord", "EventSynchronize", "StreamSynchronize", "GetErrorString",
+    )  # fmt: skip
     _fields_ = (
         *((name, c_void_p) for name in CALLS),
         ("device", c_int),

@@ -106,8 +106,8 @@ void end_connection(struct connection *c, const char *format, ...) {
 }
 
 static void end_with_errno(struct connection *c, const char *doing, int number) {
-	char text[ERROR_BYTES];
-	end_connection(c, "%s: %s", doing, strerror_r(number, text, sizeof text));
+	errno = number;
+	end_connection(c, "%s: %m", doing);
 }
 
 // Sending
@@ -400,6 +400,7 @@ void kvf_close(struct connection *c) {
 		stop_queue(c->queue);
 	kvf_free_frames(c->in.first);
 	c->in = (struct frames){0};
+	c->news = -1; // its number may soon be that of another file
 }
 
 void kvf_free(struct connection *c) {

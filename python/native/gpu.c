@@ -125,6 +125,15 @@ static void queue_work(struct calls *calls, const struct order *round, const str
 	}
 }
 
+// Waits also after a failure: the GPU may still carry out what came before it. The event lets the thread sleep, where a stream spins.
+static void wait_for_work(struct calls *calls) {
+	const struct gpu *gpu = calls->gpu;
+	note(calls, "EventRecord", gpu->event_record(gpu->event, gpu->stream));
+	note(calls, "EventSynchronize", gpu->event_synchronize(gpu->event));
+	if (calls->error)
+		gpu->stream_synchronize(gpu->stream); // the event may stand for an earlier round
+}
+
 void kvf_on_gpu(const struct cache *cache, struct order *round, char error[ERROR_BYTES]) {
 	const struct gpu *gpu = cache->gpu;
 	const struct totals totals = totals_of(round);
@@ -139,9 +148,7 @@ void kvf_on_gpu(const struct cache *cache, struct order *round, char error[ERROR
 	if (!calls.error) {
 		note(&calls, "ThreadExchangeStreamCaptureMode", gpu->exchange_capture_mode(&(int){RELAXED}));
 		queue_work(&calls, round, &totals, cache->slot_bytes);
-		// Also after a failure: the GPU may still carry out what came before it.
-		note(&calls, "EventRecord", gpu->event_record(gpu->event, gpu->stream));
-		note(&calls, "EventSynchronize", gpu->event_synchronize(gpu->event));
+		wait_for_work(&calls);
 	}
 	if (calls.error) {
 		snprintf(error, ERROR_BYTES, "the GPU's %s has failed: %s (%d)", calls.failed, gpu->error_string(calls.error), calls.error);

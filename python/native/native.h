@@ -76,6 +76,7 @@ struct gpu {
 	int (*graph_launch)(void *graph, void *stream);
 	int (*event_record)(void *event, void *stream);
 	int (*event_synchronize)(void *event);
+	int (*stream_synchronize)(void *stream);
 	const char *(*error_string)(int error);
 	int device;
 	void *stream, *event;

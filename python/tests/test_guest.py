@@ -10,6 +10,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 
@@ -111,6 +112,24 @@ def test_connections_leave_nothing_behind(own, made):
     after = state()
     assert after[0] - before[0] < count * 32 and after[1] == before[1], (before, after)
     until(lambda: len(own()) == 2)
+
+
+def test_a_closed_connection_touches_no_file_that_has_taken_its_numbers(made):
+    connection = made.node.connection
+    connection.close()
+    with contextlib.ExitStack() as stack:
+        files = [stack.enter_context(tempfile.TemporaryFile()) for _ in range(8)]
+        for call in (
+            connection.stay_alive,
+            connection.finish,
+            connection.retire,
+            connection.close,
+            lambda: connection.send(ToNode(alive={})),
+        ):
+            call()
+        with pytest.raises(ConnectionError, match="closed"):
+            list(connection.read())
+        assert not any(os.fstat(file.fileno()).st_size for file in files)
 
 
 @unsanitized

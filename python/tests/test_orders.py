@@ -261,7 +261,7 @@ class Runtime:
         self.calls, self._failing, self._kept = [], failing, []
         self.buffer, self.near, self.far = (ctypes.create_string_buffer(2 * size) for size in (cache.slot_bytes, *[limits.TABLE_BYTES] * 2))
         graphs = (native.Graph * 2)((1, 0), (4, 4096))
-        calls = map(self._function, native.Gpu.CALLS, (1, 1, 5, 2, 2, 1, 1))
+        calls = map(self._function, native.Gpu.CALLS, (1, 1, 5, 2, 2, 1, 1, 1))
         places, kernel = map(ctypes.addressof, (self.buffer, self.near, self.far)), native.Kernel(graphs, 2)
         gpu = native.Gpu(*calls, 3, 5, 6, *places, len(self.near), kernel, kernel)
         cache.gpu, cache.carry_out, cache.together = ctypes.pointer(gpu), native.library().on_gpu, 2
@@ -297,7 +297,9 @@ def test_a_gpu_is_waited_for_whichever_call_fails(bench, kind, failing):
     done = made.node.receive().done
     error = done.sums[0].error if kind == "sum" else done.error
     assert error == ("" if failing is None else f"the GPU's {want[failing].rstrip('14')} has failed: launch failure (719)")
-    assert runtime.calls == (want if failing is None else want[:1] if failing == 0 else want[: min(failing + 1, 5)] + END)
+    assert runtime.calls == (
+        want if failing is None else want[:1] if failing == 0 else [*want[: min(failing + 1, 5)], *END, "StreamSynchronize"]
+    )
 
 
 def test_the_largest_tables_fit_a_round_on_a_gpu(bench):

@@ -293,8 +293,12 @@ class Link:
         earlier = self.refused and f", and last time said: {self.refused}"
         self.why_not = Cause("no-node", f"the KVFerry node at {self._path} has not answered yet{earlier}")
         self._attach.attach.awaited[:] = sorted({node for tenure in self._earlier for node in tenure.awaited()})
+        with contextlib.closing(connection):  # even if this thread dies, or the node would go on hearing that the engine lives
+            return self._serve(connection, [file.fd for file in files])
+
+    def _serve(self, connection: Connection, descriptors: Sequence[int]) -> str:
         self._asked = time.monotonic()
-        connection.attach(self._attach, [file.fd for file in files])
+        connection.attach(self._attach, descriptors)
         self._connection = connection
         self._step(connection, Event.DIALED)
         try:

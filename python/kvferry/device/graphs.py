@@ -29,6 +29,7 @@ class Graphs:
         self._regions = torch.tensor([region.fields() for region in regions], dtype=torch.int64).to(device)
         self._buffer = torch.empty(together * slot_bytes, dtype=torch.uint8, device=device)
         table_bytes, stream = together * limits.TABLE_BYTES, torch.cuda.current_stream().cuda_stream
+        self._recording = gpu.new_stream()  # HIP leaves a stream useless after a capture that has failed
         self._far = torch.zeros(table_bytes // 8, dtype=torch.int64, device=device)
         with contextlib.ExitStack() as stack:
             near = stack.enter_context(contextlib.closing(Pinned(Region(table_bytes, "kvferry-tables"), device)))
@@ -57,6 +58,8 @@ class Graphs:
 
     def _record(self, kernel: Any, arguments: Sequence[Any], block_work: int) -> native.Kernel:
         """Records a graph for each number of blocks. block_work: the bytes or lines that a block takes at a time."""
+        import torch
+
         from .kernel import WARPS
 
         self._far.zero_()  # no orders
@@ -65,7 +68,8 @@ class Graphs:
             launch = functools.partial(kernel[(blocks,)], self._far, self._regions, *arguments, num_warps=WARPS)
             with _unmonitored():
                 launch()  # a capture cannot load a kernel
-            graph = self._resources.enter_context(contextlib.closing(gpu.Graph(launch, self.gpu.stream)))
+            with torch.cuda.stream(self._recording):
+                graph = self._resources.enter_context(contextlib.closing(gpu.Graph(launch, self._recording.cuda_stream)))
             graphs[at] = native.Graph(graph.handle, blocks * block_work if at else 0)
         return native.Kernel(ctypes.cast(graphs, ctypes.POINTER(native.Graph)), len(graphs))
 

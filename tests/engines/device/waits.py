@@ -8,7 +8,7 @@ from __future__ import annotations
 from .mutants import Mutant
 
 COPIER, ENGINE, POOL, GATE = "device/copier.py", "staging/engine.py", "staging/pool.py", "device/gate.py"
-RING, OUTBOXES = "device/ring.py", "device/outboxes.py"
+RING, OUTBOXES, GRAPHS = "device/ring.py", "device/outboxes.py", "device/graphs.py"
 
 
 def _prefill(case: str) -> str:
@@ -75,7 +75,12 @@ MUTANTS = [
            _copier("a_pool_that_is_freed_breaks_no_capture[another]"), CAPTURE),
     Mutant("ring-no-streams", "device/engine.py", "where, streams)", "where)", _decode("listed-ring")),
     Mutant("ring-no-wait-for-zeros", RING, "torch.cuda.synchronize(self._device)", "pass", _decode("current-ring")),
-    Mutant("capture-on-default-stream", "device/graphs.py", "torch.cuda.current_stream().cuda_stream", "0", PROOF, BY_TORCH),
+    Mutant("rounds-on-default-stream", GRAPHS, "torch.cuda.current_stream().cuda_stream", "0",
+           "test_rooms.py::test_orders_do_not_wait_for_the_model[ring-shared-1]", "waited for a later pass"),
+    Mutant("launch-outside-the-capture", GRAPHS, "torch.cuda.stream(self._recording)", "contextlib.nullcontext()", PROOF, BY_TORCH),
+    Mutant("capture-on-default-stream", GRAPHS, "self._recording.cuda_stream", "0", PROOF, BY_TORCH),
+    Mutant("capture-on-the-stream-of-orders", GRAPHS, "gpu.new_stream()", "torch.cuda.current_stream()",
+           "test_rooms.py::test_torch_serves_if_a_capture_fails[stuck]", "AttachError"),
     Mutant("transfer-on-default-stream", "gpu.c", "BY_ADDRESS, calls->gpu->stream", "BY_ADDRESS, NULL", PROOF, BY_TORCH),
     Mutant("graph-on-default-stream", "gpu.c", "graph->handle, calls->gpu->stream", "graph->handle, NULL", PROOF, BY_TORCH),
     Mutant("round-without-event", "gpu.c", "gpu->event_record(gpu->event, gpu->stream)", "0", PROOF, BY_TORCH),

@@ -106,6 +106,7 @@ def test_the_calls_of_the_native_thread_fit_both_runtimes(prefix: str, header: s
         "GraphLaunch": [pointer, pointer],
         "EventRecord": [pointer, pointer],
         "EventSynchronize": [pointer],
+        "StreamSynchronize": [pointer],
         "StreamBeginCapture": [pointer, number],
         "StreamEndCapture": [pointer, ctypes.byref(pointer)],
         "GraphInstantiateWithFlags": [ctypes.byref(pointer), pointer, size],

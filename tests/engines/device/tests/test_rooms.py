@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import itertools
 import os
@@ -9,6 +10,7 @@ import sys
 import threading
 from collections.abc import Callable
 from dataclasses import replace
+from typing import Any
 
 import pytest
 import torch
@@ -212,13 +214,19 @@ def test_a_gpu_that_hangs_holds_up_no_failure_and_keeps_the_pages(nodes: Nodes) 
     until(lambda: received.quiet)
 
 
-@pytest.mark.parametrize("fault", ["refused", "empty"])
+@pytest.mark.parametrize("fault", ["stuck", "empty"])
 def test_torch_serves_if_a_capture_fails(
     nodes: Nodes, fault: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    record = gpu.Graph.__init__
-    work = (lambda: gpu._call("StreamBeginCapture", None, 7)) if fault == "refused" else lambda: None
-    monkeypatch.setattr(gpu.Graph, "__init__", lambda graph, _, stream: record(graph, work, stream))
+    def stuck(graph: gpu.Graph, work: Any, stream: int) -> None:
+        """As with HIP, the stream never leaves the capture."""
+        gpu._call("StreamBeginCapture", ctypes.c_void_p(stream), gpu.RELAXED)
+        raise RuntimeError("the capture is invalid")
+
+    def empty(graph: gpu.Graph, work: Any, stream: int, record: Any = gpu.Graph.__init__) -> None:
+        record(graph, lambda: None, stream)
+
+    monkeypatch.setattr(gpu.Graph, "__init__", stuck if fault == "stuck" else empty)
     request = Request(nodes, RING)
     request.start()
     request.check()
