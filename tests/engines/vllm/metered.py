@@ -20,6 +20,7 @@ from typing import Any
 
 FOLDER = "METERED_FOLDER"  # the variable that names the folder of the files
 THREAD = b"connector"
+RENAMED = b"async", b"kvferry-socket", b"kvferry-orders"  # the threads of UCX, and those of our native library
 _PR_SET_NAME = 15
 _prctl = ctypes.PyDLL(None).prctl
 
@@ -28,8 +29,8 @@ def seconds(folder: Path, pid: int) -> tuple[float, float]:
     """Returns the CPU time of a process's calls into its connector, and that of the connector's threads."""
     file, threads = folder / str(pid), 0
     for task in Path(f"/proc/{pid}/task").iterdir():
-        # UCX renames its thread. A thread of vLLM has the name only within a call, and the servers are idle when they are read.
-        if task.name != str(pid) and (task / "comm").read_bytes().strip() in (THREAD, b"async"):
+        # A thread of vLLM has the name only within a call, and the servers are idle when they are read.
+        if task.name != str(pid) and (task / "comm").read_bytes().strip() in (THREAD, *RENAMED):
             threads += int((task / "schedstat").read_text().split()[0])
     return (struct.unpack("q", file.read_bytes())[0] if file.exists() else 0) / 1e9, threads / 1e9
 
