@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import hashlib
 import queue
+import socket
 import struct
 import threading
 import time
@@ -57,6 +58,9 @@ def test_orders_do_not_wait_for_a_mapping_that_hangs(mixed_nodes: Nodes) -> None
     repeat(request, lambda: request.decode.engine._link._ring._outboxes)
     repeat(request, lambda: True)
     assert set(sent(mixed_nodes) - before) == {"ring"}
+    link, first = request.decode.engine._link, request.decode.engine.name
+    link._connection._sock.shutdown(socket.SHUT_RDWR)  # nor does a new attachment wait
+    until(lambda: link.name != first and any(pair.ready for pair in link.pairs.values()))
     runtime.change(faults="")
     repeat(request, lambda: "peer" in sent(mixed_nodes) - before)
 
@@ -124,7 +128,7 @@ def test_an_order_outside_the_mapped_outboxes_fails_alone() -> None:
 def test_more_gathers_may_be_open_than_the_ring_has_slots() -> None:
     orders = Orders()
     orders.make(1)
-    pages = range(1, orders.ring.slots + 2)
+    pages = range(1, 3 * orders.ring.slots)
     with orders.held(1):
         for page in pages:
             orders.put(page, 1, page * PAGE_BYTES, units=limits.COPY_UNITS)

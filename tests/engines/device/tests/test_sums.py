@@ -29,7 +29,7 @@ def test_sums_follow_the_formula(case: str, monkeypatch: pytest.MonkeyPatch) -> 
     if CASES[case].pieces == limits.PIECES:
         monkeypatch.setattr(limits, "KERNEL_BLOCKS", (1,))  # the interpreter takes each block through each piece in turn
     made = bench(case)
-    assert made.ring.means() == Means("Triton", True, True, "", "", "")
+    assert made.ring.means() == Means("Triton", True, True, "", "", ""), made.ring.means()
     made.check(made.order())
     assert runtime.contexts() == {1}
 
