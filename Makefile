@@ -16,7 +16,7 @@ serve:
 test:
 	scripts/test
 
-# gofmt, vet, staticcheck, ruff and mypy.
+# gofmt, vet, staticcheck, ruff, mypy and cppcheck.
 lint:
 	.ci/run lint
 

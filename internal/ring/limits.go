@@ -103,8 +103,8 @@ const (
 	drain = 2 * time.Second
 )
 
-// patience is how long writes and sums wait for an engine to carry out orders. A server that compiles a kernel keeps
-// Python's lock for many seconds. A longer wait would let a stopped decode engine keep prefill's pages.
+// patience is how long writes and sums wait for an engine to carry out orders. Those of release 0.3.0, and those that copy with
+// torch, need Python's lock, which a compilation keeps for many seconds. A longer wait would let a stopped decode engine keep prefill's pages.
 const patience = 30 * time.Second
 
 // reprobeFirst is how long a pair of engines uses the ring after a probe has failed, and reprobeMost the limit
