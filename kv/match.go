@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"kvferry/internal/base/modelname"
 )
 
 // Fit is the result of matching two instances. A Fit records whether the instances are compatible,
@@ -85,7 +87,7 @@ func (f *Fit) refuse(field, component, prefill, decode, format string, a ...any)
 // compareModels compares the two sides' models, field by field.
 func (f *Fit) compareModels() {
 	p, d := &f.prefill.Model, &f.decode.Model
-	if p.ID != d.ID {
+	if !modelname.Same(p.ID, d.ID) {
 		f.refuse("id", "", p.ID, d.ID,
 			"model id differs: prefill serves %q, decode %q: start both with the same model", p.ID, d.ID)
 	}

@@ -149,7 +149,6 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.join(); err != nil {
 		return err
 	}
-	n.shareLosses()
 	if n.web != nil {
 		n.web.Serve()
 	}

@@ -44,10 +44,6 @@ func (o operated) Losses(ctx context.Context) ([]pairing.Loss, error) {
 	return ask(ctx, o.n, o.n.registry, func(reply func([]pairing.Loss)) any { return &registry.Losses{Reply: reply} })
 }
 
-func (o operated) Hear(ctx context.Context, losses []pairing.Loss) ([]messages.Engine, error) {
-	return ask(ctx, o.n, o.n.registry, func(reply func([]messages.Engine)) any { return &registry.HearLosses{Losses: losses, Reply: reply} })
-}
-
 func (o operated) Dismiss(engines []messages.Engine) {
 	o.n.env.System.Root.Send(o.n.registry, &pairing.Dismiss{Engines: engines})
 }

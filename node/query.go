@@ -38,16 +38,6 @@ func (n *Node) startQueries() (err error) {
 	return err
 }
 
-// shareLosses keeps the node's losses in step with those of the others, until it has stopped.
-func (n *Node) shareLosses() {
-	ctx, cancel := context.WithCancel(context.Background())
-	go n.survey.ShareLosses(ctx)
-	go func() {
-		<-n.stopped
-		cancel()
-	}()
-}
-
 // addressOf returns the actor address of a member, or "".
 func (n *Node) addressOf(node messages.Node) string {
 	if g := n.gossip.Load(); g != nil {
@@ -103,6 +93,9 @@ func askNode[T any](ctx context.Context, n *Node, m cluster.Member, q query) (an
 
 // Answer implements remoting.Answerer.
 func (o operated) Answer(ctx context.Context, encoded []byte) ([]byte, error) {
+	if err := survey.CheckQuery(encoded); err != nil {
+		return nil, err
+	}
 	var q query
 	if err := json.Unmarshal(encoded, &q); err != nil {
 		return nil, fmt.Errorf("query: %w", err)

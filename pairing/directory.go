@@ -11,7 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"kvferry/internal/paths"
-	"kvferry/internal/succession"
 	"kvferry/kv"
 	"kvferry/messages"
 )
@@ -57,9 +56,8 @@ type Directory struct {
 	anySilent  bool // the last SilentEngines listed some
 	resilenced bool // the current step must emit SilentEngines
 
-	departures []departure        // oldest first
-	endings    []ending           // oldest first
-	servers    *succession.Ledger // the instances, by name
+	departures []departure // oldest first
+	endings    []ending    // oldest first
 
 	touched []string                   // instances whose pairs the current step must review
 	stale   map[string]bool            // instances whose roster must be rebuilt
@@ -125,7 +123,6 @@ func NewDirectory(c DirectoryConfig) *Directory {
 		stale:        map[string]bool{},
 		failedProbes: map[enginePair]string{},
 		causes:       map[string]*messages.Cause{},
-		servers:      succession.New(LossShown, LossesMost),
 	}
 }
 
@@ -143,9 +140,8 @@ func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
 	case EngineSilent:
 		d.onEngineSilent(ev)
 	case LossesHeard:
-		d.onLossesHeard(ev)
 	case Dismiss:
-		d.onDismiss(ev)
+		d.endLosses(func(e messages.Engine) bool { return slices.Contains(ev.Engines, e) })
 	case LinkUp:
 		d.onLinkUp(ev)
 	case NodeListed:

@@ -76,7 +76,7 @@ type (
 	// SilentEngines lists all engines that are silent, on any node. It replaces the previous list.
 	SilentEngines struct{ Engines []messages.Engine }
 
-	// InstanceLost reports the first lost engine of an instance, for the log. See Directory.Losses.
+	// InstanceLost reports the first lost engine of an instance, for the log and the count. See Directory.Losses.
 	InstanceLost struct{ Loss Loss }
 
 	// Seen reports each change of a prefill instance, paired or not. Members is empty if

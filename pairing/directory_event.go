@@ -32,10 +32,12 @@ type (
 		Silent bool
 	}
 
-	// LossesHeard carries the losses that another node has. Those without Why are ignored.
+	// LossesHeard has no effect.
+	//
+	// Deprecated: nodes do not tell each other their losses.
 	LossesHeard struct{ Losses []Loss }
 
-	// Dismiss ends the losses of engines, because their end was planned or an operator has dealt with it.
+	// Dismiss ends the losses of engines, because an operator has dealt with them.
 	Dismiss struct{ Engines []messages.Engine }
 
 	// LinkUp reports that a generation with Node is up. Address is the node's actor

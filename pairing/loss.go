@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/base/modelname"
 	"kvferry/messages"
 )
 
@@ -17,8 +18,9 @@ type Loss struct {
 	At              time.Time
 	Why             string
 	WithNode        bool // nothing is known but that its node went
-	Servers         int  // the loss ends when so many servers with its role and model run
-	ServersOfRole   int  // the same for all models together
+
+	// Deprecated: nodes do not know how many servers should run. Both are 0.
+	Servers, ServersOfRole int
 }
 
 // fate says how an engine ends. Of two fates, the later in this list counts.
@@ -44,20 +46,26 @@ type departure struct {
 
 func (o departure) lost(now time.Time) bool { return o.Why != "" && now.Sub(o.At) < LossShown }
 
-// Losses returns the engines that are lost, oldest first. A loss ends after LossShown, when the rank is back, or when its
-// instance has no rank left and a new one has taken its place, as a pod does. hearsay.go has what other nodes add.
+// Losses returns the engines that this node has seen go without warning, oldest first. A loss ends for good when the rank is
+// back, when a new instance of its role and model has all its ranks, on Dismiss, or after LossShown.
+//
+// Only an orchestrator knows how many servers should run. So a loss may outlast a replacement that started before it, and
+// the restart of a healthy server may end it.
 func (d *Directory) Losses(now time.Time) (all []Loss) {
 	for _, gone := range d.departures {
-		if name := gone.Engine.Instance; gone.lost(now) && !(d.servers.Replaced(name) && d.rosters[name] == nil) {
-			need := d.servers.Needed(name)
-			gone.Servers, gone.ServersOfRole = need.OfKind, need.OfRole
+		if gone.lost(now) {
 			all = append(all, gone.Loss)
 		}
 	}
 	return all
 }
 
-// lacksRank reports whether an instance has lost a rank that is not back, even if the instance has been replaced.
+// Excused returns nil.
+//
+// Deprecated: nodes do not tell each other their losses.
+func (d *Directory) Excused(time.Time, []Loss) []messages.Engine { return nil }
+
+// lacksRank reports whether an instance has a lost rank.
 func (d *Directory) lacksRank(instance string) bool {
 	return slices.ContainsFunc(d.departures, func(o departure) bool { return o.Engine.Instance == instance && o.lost(d.now) })
 }
@@ -71,11 +79,8 @@ func (d *Directory) depart(c *claim) {
 	if d.stops(c.Engine.Instance) {
 		gone.Why = ""
 	}
-	if gone.Why != "" {
-		if !d.lacksRank(c.Engine.Instance) {
-			d.emit(InstanceLost{gone.Loss})
-		}
-		d.servers.Lose(d.now, c.Engine.Instance, kindClaimed(c))
+	if gone.Why != "" && !d.lacksRank(c.Engine.Instance) {
+		d.emit(InstanceLost{gone.Loss})
 	}
 	d.remember(gone)
 }
@@ -83,7 +88,8 @@ func (d *Directory) depart(c *claim) {
 // remember keeps a departure. If there are too many, planned ones are forgotten before losses.
 func (d *Directory) remember(gone departure) {
 	d.departures = slices.DeleteFunc(d.departures, func(o departure) bool { return d.now.Sub(o.At) >= LossShown })
-	if d.departures = append(d.departures, gone); len(d.departures) > LossesMost {
+	d.departures = append(d.departures, gone)
+	if len(d.departures) > LossesMost {
 		i := max(0, slices.IndexFunc(d.departures, func(o departure) bool { return o.Why == "" }))
 		d.departures = slices.Delete(d.departures, i, i+1)
 	}
@@ -97,57 +103,54 @@ func (d *Directory) stops(instance string) bool {
 		})
 }
 
-// ending is the fate of a local engine, which catalogs carry from the given version on.
-type ending struct {
-	wire    *messages.Ending
-	version uint64
-	at      time.Time
+// arrive ends the losses that a roster makes good. before is the instance's previous roster, or nil.
+func (d *Directory) arrive(before, r *roster) {
+	back := func(o departure) bool {
+		return o.Engine.Instance == r.instance && slices.ContainsFunc(r.claims, func(c *claim) bool { return c.Engine.Rank == o.Engine.Rank })
+	}
+	if first := r.claims[0]; r.staffed() && !before.staffed() {
+		d.started(r.instance, func(l Loss) bool { return l.Role == first.Role && modelname.Same(l.Model, first.Model.ID) })
+	}
+	starts := before == nil || slices.ContainsFunc(d.departures, back) // earlier goodbyes do not cover this start
+	d.departures = slices.DeleteFunc(d.departures, func(o departure) bool {
+		return o.Engine.Instance == r.instance && (r.staffed() || back(o) || starts && o.Why == "")
+	})
 }
 
-// onEnding publishes the fate of a local engine.
-func (d *Directory) onEnding(ev Ending) {
-	i := slices.IndexFunc(d.local, func(c *claim) bool { return c.Engine == ev.Engine })
-	if i < 0 || d.local[i].fate >= fateOf(ev.Lost) {
+// noteListed takes the instances that gossip newly lists for a node as started, unless the node's catalog will tell. That
+// is how the node of a lost engine hears of a replacement elsewhere. Gossip tells no models, so any model will do.
+func (d *Directory) noteListed(n *remoteNode, before []string) {
+	if len(d.departures) == 0 || n.version > 0 || d.wants(n) {
 		return
 	}
-	d.local[i].fate = fateOf(ev.Lost)
-	d.endings = slices.DeleteFunc(d.endings, func(e ending) bool {
-		return d.now.Sub(e.at) >= LossShown || e.wire.GetEngine().Engine() == ev.Engine
-	})
-	d.endings = append(d.endings, ending{&messages.Ending{Engine: d.local[i].wire.GetEngine(), Lost: ev.Lost}, d.version + 1, d.now})
-	d.endings = d.endings[max(0, len(d.endings)-endingsMost):]
-	d.changed()
-}
-
-func fateOf(lost bool) fate {
-	if lost {
-		return processDied
-	}
-	return planned
-}
-
-// endingsFor returns the catalog parts that carry the endings which a node has not acknowledged. Their number
-// depends only on the catalog's version, so that the parts of a resend fit those of the first attempt.
-func (d *Directory) endingsFor(n *remoteNode) (parts []*messages.Catalog) {
-	for some := range slices.Chunk(d.endings, d.refsPerPart()) {
-		part := &messages.Catalog{}
-		for _, e := range some {
-			if e.version > n.catalog.acked {
-				part.Endings = append(part.Endings, e.wire)
-			}
+	for _, instance := range n.instances() {
+		if d.rosters[instance] != nil || slices.Contains(before, instance) || d.listedElsewhere(n, instance) {
+			continue
 		}
-		parts = append(parts, part)
+		d.started(instance, func(l Loss) bool {
+			return l.Role == messages.Role_ROLE_PREFILL && n.listed.Prefill || l.Role == messages.Role_ROLE_DECODE && n.listed.Decode
+		})
 	}
-	return parts
 }
 
-// noteEndings gives a node's engines the fates that its catalog lists.
-func (n *remoteNode) noteEndings(parts []*messages.Catalog) {
-	for _, part := range parts {
-		for _, e := range part.GetEndings() {
-			if i := slices.IndexFunc(n.claims, func(c *claim) bool { return c.Engine == e.GetEngine().Engine() }); i >= 0 {
-				n.claims[i].fate = max(n.claims[i].fate, fateOf(e.GetLost()))
-			}
+func (d *Directory) listedElsewhere(n *remoteNode, instance string) bool {
+	for _, o := range d.remotes {
+		if o != n && slices.Contains(o.instances(), instance) {
+			return true
 		}
 	}
+	return false
+}
+
+// started ends the loss of one instance: that of the one that has started, or else the oldest that it replaces.
+func (d *Directory) started(instance string, replaces func(Loss) bool) {
+	oldest := slices.IndexFunc(d.departures, func(o departure) bool { return o.lost(d.now) && replaces(o.Loss) })
+	if oldest >= 0 && !d.lacksRank(instance) {
+		instance = d.departures[oldest].Engine.Instance
+	}
+	d.endLosses(func(e messages.Engine) bool { return e.Instance == instance })
+}
+
+func (d *Directory) endLosses(of func(messages.Engine) bool) {
+	d.departures = slices.DeleteFunc(d.departures, func(o departure) bool { return o.Why != "" && of(o.Engine) })
 }

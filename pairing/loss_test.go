@@ -2,6 +2,7 @@ package pairing
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -90,6 +91,8 @@ func (w *witnesses) do(step string) {
 	case "tells": // the host gets a catalog, as in "tells c#1 d:other"
 		node, engine, _ := strings.Cut(name, " ")
 		w.atHost(CatalogReceived{From: nodeNamed(node), Catalog: &messages.Catalog{Version: 1, Parts: 1, Engines: []*messages.EngineDescription{w.describe(engine)}}})
+	case "dismiss":
+		w.atPeer(Dismiss{[]messages.Engine{e}})
 	case "prefill":
 		w.atHost(Attach{Description: alone("q", messages.Role_ROLE_PREFILL, 1)})
 	case "wait":
@@ -160,20 +163,17 @@ func TestWhatCountsAsLost(t *testing.T) {
 		{"start d, kill d, start pod", "", 1},
 		{"start d, start e, kill d, kill e, start pod/0of2, start pod/1of2", "e/tp0", 2},
 		{"start d, kill d, start pod:other", "d/tp0", 1},
-		{two + "kill d/1of2, start pod", "d/tp1", 1},
-		{"start d, start e, kill d, goodbye e, detach e, start e", "d/tp0", 1},
+		{"start d, kill d, start pod/0of2", "d/tp0", 1},
+		{"start d, start e, kill d, dismiss d", "", 1},
+		{"start d, start e, kill d, kill e, dismiss d, start pod", "", 2},
+		{"start d, start e, kill d, kill e, start e", "d/tp0", 2},
 
-		// A healthy server restarts under a new name.
-		{"start d, start e, kill d, stop e, start e2", "d/tp0", 1},
-		{"start d, start e, kill d, start e2, stop e", "d/tp0", 1},
-		{"start d, start e, stop e, kill d, start e2", "d/tp0", 1},
-		{"start d, start e, kill d, stop e, start e2, start pod", "", 1},
-		{"start d, start e, kill d, start pod, wait 4m, stop e", "", 1},
-		{"start d, start e:other, kill d, stop e:other, start pod", "", 1},
+		// No later event brings a loss back.
+		{"start d, start e, kill d, start pod, stop e", "", 1},
+		{"start d, start e, kill d, start pod, stop pod", "", 1},
+		{"start d, start e, start e2, kill d, stop e, start pod", "", 1},
 
-		// The successor comes before the last rank has gone.
 		{two + "kill d/1of2, start pod, stop d/0of2", "", 1},
-		{two + "kill d/1of2, start pod, kill d/0of2", "", 1},
 		{two + "kill d/1of2, start pod, start d/1of2, kill d/1of2", "d/tp1", 2},
 		{two + "kill d/0of2, kill d/1of2, start pod, start d/0of2", "", 1},
 		{two + "start e, kill d/0of2, kill d/1of2, kill e, start d/0of2, start d/1of2", "e/tp0", 2},
@@ -207,25 +207,16 @@ func TestTheNodeOfALostEngineHearsOfItsSuccessorByGossip(t *testing.T) {
 	}
 }
 
-func TestOnlyANewServerElsewhereEndsALoss(t *testing.T) {
+func TestANewServerElsewhereEndsOneLoss(t *testing.T) {
 	const lost = "start d, lists c#1 e, kill d, "
 	for steps, want := range map[string]string{
-		lost + "gone c#1, lists c#2 e":                      "d/tp0",
-		lost + "lists c#2 e, gone c#1":                      "d/tp0",
-		lost + "lists c#1, lists c#1 e":                     "d/tp0",
-		lost + "gone c#1, lists x#1 e2":                     "d/tp0",
-		lost + "lists x#1 e2, gone c#1":                     "d/tp0",
-		lost + "lists c#1 e2":                               "d/tp0",
-		lost + "prefill, tells c#1 e":                       "d/tp0",
-		lost + "prefill, lists x#1 pod, tells x#1 pod:else": "d/tp0",
-		lost + "lists x#1 pod, tells x#1 pod:else":          "d/tp0",
-		lost + "prefill, lists x#1 pod, tells x#1 pod":      "",
-		lost + "gone c#1, lists c#2 e pod":                  "",
-		lost + "lists c#2 e, gone c#1, lists x#1 pod":       "",
-		lost + "gone c#1, lists x#1 e2, lists y#1 pod":      "",
-
-		"start d/0of2, start d/1of2, kill d/1of2, lists x#1 pod, stop d/0of2":             "",
-		"start d/0of2, lists c#1 d, tells c#1 d/1of2, kill d/0of2, gone c#1, lists c#2 d": "d/tp0",
+		lost + "gone c#1":    "d/tp0",
+		lost + "lists c#1 e": "d/tp0",
+		lost + "lists x#1 e": "d/tp0",
+		lost + "prefill, lists x#1 pod, tells x#1 pod:else":         "d/tp0",
+		lost + "prefill, lists x#1 pod, tells x#1 pod":              "",
+		lost + "lists x#1 pod, gone x#1":                            "",
+		"start f, " + lost + "kill f, lists x#1 pod, lists y#1 pod": "f/tp0",
 	} {
 		w := newWitnesses(t)
 		w.held = true
@@ -234,6 +225,32 @@ func TestOnlyANewServerElsewhereEndsALoss(t *testing.T) {
 		}
 		if got := w.lost(w.host); got != want {
 			t.Errorf("%s: got %q, want %q", steps, got, want)
+		}
+	}
+}
+
+// Each crash is counted once, and each later start ends one, whatever else happens.
+func TestNoLossOutlastsAChurnThatReplacesEveryServer(t *testing.T) {
+	for seed := range uint64(200) {
+		w, random := newWitnesses(t), rand.New(rand.NewPCG(seed, 0))
+		var running []string
+		crashes, owed := 0, 0
+		for step := 0; step < 40 || owed > 0; step++ {
+			verb := []string{"start", "start", "stop", "kill"}[random.IntN(4)]
+			if step >= 40 || len(running) == 0 || verb == "start" {
+				running, owed = append(running, fmt.Sprint("d", step)), max(0, owed-1)
+				w.do("start " + running[len(running)-1])
+			} else {
+				i := random.IntN(len(running))
+				w.do(verb + " " + running[i])
+				running = slices.Delete(running, i, i+1)
+				if verb == "kill" {
+					crashes, owed = crashes+1, owed+1
+				}
+			}
+			if got := len(w.peer.Losses(w.now)); got != owed || w.warnings != crashes {
+				t.Fatalf("seed %d, step %d: got %d lost and %d counted, want %d and %d", seed, step, got, w.warnings, owed, crashes)
+			}
 		}
 	}
 }

@@ -164,9 +164,6 @@ func (d *Directory) onLinkLost(ev LinkLost) {
 	// Contenders that were waiting for a probe of this node can take its positions.
 	delete(d.remotes, ev.Node)
 	d.eachUnsettled(d.settle)
-	for _, instance := range n.instances() {
-		d.noteGone(instance)
-	}
 }
 
 // withdraw removes the given claims of a node from their positions.

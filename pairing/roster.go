@@ -35,6 +35,9 @@ type gap struct{ field, value, text string }
 
 func (r *roster) whole() bool { return len(r.gaps) == 0 }
 
+// staffed reports whether every rank has an engine. r may be nil.
+func (r *roster) staffed() bool { return r != nil && len(r.claims) >= r.want }
+
 // reasons converts gaps to protobuf, with each value in the field for the roster's role.
 func (r *roster) reasons(gaps []gap) []*messages.Reason {
 	var rs []*messages.Reason
@@ -66,10 +69,9 @@ func (d *Directory) rebuild() {
 		after := d.rosters[instance]
 		regroup = regroup || before == nil || after == nil || before.role != after.role || before.local != after.local
 		d.touch(instance)
-		if d.see(before, after); after != nil {
+		d.see(before, after)
+		if after != nil {
 			d.arrive(before, after)
-		} else {
-			d.noteGone(instance)
 		}
 	}
 	clear(d.stale)

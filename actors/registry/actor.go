@@ -48,7 +48,9 @@ type Status struct {
 // Losses asks the registry for the engines that are lost.
 type Losses struct{ Reply func([]pairing.Loss) }
 
-// HearLosses passes on the losses that another node has. Reply gets the engines among them that are not lost.
+// HearLosses has no effect. Reply gets nil.
+//
+// Deprecated: nodes do not tell each other their losses.
 type HearLosses struct {
 	Losses []pairing.Loss
 	Reply  func([]messages.Engine)
@@ -149,8 +151,7 @@ func (a *Actor) Receive(c actor.Context) {
 	case *Losses:
 		m.Reply(a.directory.Losses(a.config.Env.Clock.Now()))
 	case *HearLosses:
-		m.Reply(a.directory.Excused(a.config.Env.Clock.Now(), m.Losses))
-		a.step(c, pairing.LossesHeard{Losses: m.Losses})
+		m.Reply(nil)
 	case *pairing.Dismiss:
 		a.step(c, *m)
 	case *AwaitPair:
@@ -243,6 +244,7 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 			}
 			c.Send(a.config.Engines, &e)
 		case pairing.InstanceLost:
+			a.config.Env.Recorder.Count(observe.LostServers)
 			a.config.Env.Log.Warn("server lost", zap.String("instance", e.Loss.Engine.Instance), zap.String("rank", e.Loss.Engine.ShortRank()),
 				zap.String("on", e.Loss.Node.Name), zap.String("why", e.Loss.Why))
 		case pairing.ProbeNode:

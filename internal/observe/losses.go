@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/base/modelname"
 	"kvferry/internal/observe/status"
 	"kvferry/messages"
 	"kvferry/pairing"
@@ -24,7 +25,7 @@ func (r *Recorder) AddLosses(now time.Time, node *status.Node, losses []pairing.
 		}
 		seen[lost.Instance] = true
 		for _, e := range node.Engines {
-			if e.Role != lost.Role && e.Model == lost.Model {
+			if e.Role != lost.Role && modelname.Same(e.Model, lost.Model) {
 				r.ensurePair(now, node, e, lost, l.Ranks, known)
 			}
 		}

@@ -35,6 +35,7 @@ const (
 	RingBytes
 	PeerBytes
 	FabricBytes
+	LostServers
 	lostReports
 	counters
 )
@@ -82,6 +83,7 @@ func (r *Recorder) Counters() status.Counters {
 		RefusedData: r.counts[RefusedData].Load(), IgnoredMessages: r.counts[IgnoredMessages].Load(), LostReports: r.counts[lostReports].Load(),
 		DirectBytes: r.counts[DirectBytes].Load(), RingBytes: r.counts[RingBytes].Load(),
 		PeerBytes: r.counts[PeerBytes].Load(), FabricBytes: r.counts[FabricBytes].Load(),
+		LostServers: r.counts[LostServers].Load(),
 	}
 }
 

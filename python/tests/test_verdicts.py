@@ -7,7 +7,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 import urllib.request
 from pathlib import Path
 
@@ -78,8 +77,11 @@ class Pod:
         return subprocess.run([program.path(), *words, "--address", self.http], capture_output=True, text=True, check=False)
 
     def lost(self):
-        """Returns the servers for which this node would raise the alert."""
+        """Returns the servers that this node shows as lost."""
         return re.findall(r'kvferry_engine_lost_ranks{engine="(.*?)"', self.get("/metrics"))
+
+    def counted(self):
+        return int(re.search(r"\nkvferry_lost_servers_total (\d+)", self.get("/metrics"))[1])
 
     def states(self, kind):
         return sorted(each["state"] for each in json.loads(self.get("/v1/cluster"))[kind])
@@ -131,27 +133,23 @@ def test_a_planned_stop_that_a_frozen_node_has_missed_is_no_loss(start):
     assert p2.command("preflight").returncode == 0
 
 
-def test_a_loss_outlasts_a_restart_of_all_others_until_it_is_forgotten(start):
+def test_a_witness_counts_a_crash_and_shows_it_until_it_is_forgotten(start):
     p1, d1, d2 = start("p1", "prefill"), start("d1", "decode"), start("d2", "decode")
     until(lambda: is_green(p1, 3, 2), 30)
     d2.freeze()  # so that neither process sees the other die
     d2.kill()
-    until(lambda: p1.lost() == d1.lost() == ["d2"], 60)
-    p1.stop()
+    until(lambda: p1.lost() == ["d2"], 60)
     p2 = start("p2", "prefill")
-    until(lambda: p2.lost() == ["d2"], 30)
-    d1.stop()
-    d3 = start("d3", "decode")
-    until(lambda: d3.lost() == p2.lost() == ["d2"] and d3.states("pairs") == ["lost", "ready"], 30)
-    # A node that was killed before its own goodbye is unreachable until gossip misses it.
-    until(lambda: d3.states("members") == p2.states("members") == ["alive", "alive", "dead"], 30)
-    assert d3.command("preflight").returncode == 2
+    until(lambda: p2.states("pairs") == ["lost", "ready", "ready"], 30)
+    until(lambda: d1.states("members") == p2.states("members") == ["alive"] * 3 + ["dead"], 30)
+    assert [pod.counted() for pod in (p1, d1, p2)] == [1, 0, 0] and not p2.lost()
+    assert p2.command("preflight").returncode == 2
 
-    wrong = p2.command("forget", "d3")
-    assert wrong.returncode == 1 and 'got "d3", want the name of a lost server or of a dead node: d2' in wrong.stderr
+    wrong = p2.command("forget", "d1")
+    assert wrong.returncode == 1 and 'got "d1", want the name of a lost server or of a dead node: d2' in wrong.stderr
     assert p2.command("forget", "d2").stdout == "Forgot the lost server d2.\nForgot the dead node d2.\n"
-    time.sleep(2)  # for a node to tell it again
-    assert is_green(p2, 2, 1) and is_green(d3, 2, 1) and d3.command("preflight").returncode == 0
+    assert all(is_green(pod, 3, 2) for pod in (p1, d1, p2)) and d1.command("preflight").returncode == 0
+    assert p1.counted() == 1
 
 
 def test_a_frozen_server_is_silent_until_it_thaws(start):

@@ -26,17 +26,17 @@ var mayImport = map[string]string{
 	// Vocabulary.
 	"internal/base":           "",
 	"internal/observe/status": "",
-	"internal/succession":     "",
-	"kv":                      "",
+	"kv":                      "internal/base/modelname",
 	"kv/kvfile":               "kv internal/base",
 	"transport/rdma":          "internal/base transport/rdma/internal/memfd",
 
+	"internal/base/modelname":       "",
 	"transport/rdma/internal/memfd": "internal/base",
 
 	// Deciding.
 	"messages":        "kv transport/rdma",
 	"internal/paths":  "messages",
-	"pairing":         "internal/paths internal/succession",
+	"pairing":         "internal/paths",
 	"transfer":        "internal/paths",
 	"internal/ring":   "internal/paths",
 	"internal/engine": "pairing transfer internal/ring",

@@ -87,6 +87,7 @@ func (s series) counters(c status.Counters) {
 	s.send("kvferry_forged_messages_total", float64(c.ForgedMessages), "Messages at the actor port that no node would send.")
 	s.send("kvferry_lost_reports_total", float64(c.LostReports), "Ended rooms that logs, metrics and traces missed, counted once for each rank.")
 	s.send("kvferry_lost_log_lines_total", float64(c.LostLogLines), "Lines that were dropped because the log blocked.")
+	s.send("kvferry_lost_servers_total", float64(c.LostServers), "Servers that this node has seen go without warning.")
 	s.send("kvferry_far_bytes_total", float64(c.FarBytes), "Bytes of this node's GPUs that an RDMA port has carried although another is nearer.")
 	for path, n := range map[string]uint64{"direct": c.DirectBytes, "ring": c.RingBytes, "peer": c.PeerBytes, "fabric": c.FabricBytes} {
 		s.with("path", path).send("kvferry_path_bytes_total", float64(n), "Bytes sent on each path, for pairs in which an engine has a ring.")

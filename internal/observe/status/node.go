@@ -143,6 +143,7 @@ type Counters struct {
 	ForgedMessages  uint64 `json:"forged_messages"`  // dropped by remoting's firewall
 	LostReports     uint64 `json:"lost_reports"`     // ended rooms that logs, metrics and traces missed
 	LostLogLines    uint64 `json:"lost_log_lines"`   // dropped because the log blocked
+	LostServers     uint64 `json:"lost_servers"`     // that this node has seen go without warning
 	// What the node has sent on each path, for pairs in which an engine has a ring.
 	DirectBytes uint64 `json:"direct_bytes"`
 	RingBytes   uint64 `json:"ring_bytes"`

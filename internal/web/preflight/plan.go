@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"kvferry/internal/base/modelname"
 	"kvferry/internal/observe/status"
 )
 
@@ -62,7 +63,7 @@ func fitChecks(routes status.Routes) (checks []status.Check, paths map[path]bool
 	}
 	sameModel := func(r status.Route) bool {
 		p, d := instances[r.Prefill], instances[r.Decode]
-		return p.Model == d.Model && p.ModelRevision == d.ModelRevision
+		return modelname.Same(p.Model, d.Model) && p.ModelRevision == d.ModelRevision
 	}
 	for _, r := range routes.Pairs {
 		if paired[r.Prefill], paired[r.Decode] = true, true; sameModel(r) {

@@ -23,7 +23,7 @@ const (
 	KindRooms  Kind = "rooms"
 	KindPages  Kind = "pages"
 	KindEvents Kind = "events"
-	KindLosses Kind = "losses" // tells Query.Missed, and asks for Answer.Excused
+	KindLosses Kind = "losses" // nodes of release 0.3.0 tell their losses with it, and get an empty answer
 	KindForget Kind = "forget" // tells Query.Forget
 )
 
@@ -33,7 +33,6 @@ type Query struct {
 	Limit int              `json:"limit,omitempty"`
 	Rooms status.RoomQuery `json:"rooms,omitzero"`
 
-	Missed Missed           `json:"missed,omitzero"`
 	Forget status.Forgotten `json:"forget,omitzero"`
 
 	// Router marks a query that is made for a router. If a node with engines starts to drain soon after such
@@ -56,7 +55,6 @@ type Answer struct {
 	Rooms        status.Rooms   `json:"rooms,omitzero"`
 	Pages        status.Pages   `json:"pages,omitzero"`
 	Events       []status.Event `json:"events,omitempty"`
-	Excused      Excused        `json:"excused,omitzero"`
 }
 
 // Local is what a node knows about itself.
@@ -113,7 +111,6 @@ func (s *Survey) answerNow(ctx context.Context, q Query) (a Answer, changed <-ch
 		a.Events, changed = s.node.Events(q.After)
 		a.Events = lastOf(a.Events, limit)
 	case KindLosses:
-		a.Excused, err = s.hear(ctx, q.Missed)
 	case KindForget:
 		err = s.forget(ctx, q.Forget)
 	default:

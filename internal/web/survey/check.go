@@ -2,6 +2,7 @@ package survey
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 
 	"kvferry/pairing"
@@ -15,6 +16,17 @@ func (a *Answer) UnmarshalJSON(text []byte) error {
 	}
 	type plain Answer
 	return json.Unmarshal(text, (*plain)(a))
+}
+
+// CheckQuery does the same for any query, before it is decoded. A node takes thousands of queries at once.
+func CheckQuery(text []byte) error {
+	if !json.Valid(text) {
+		return errors.New("query: got other text, want JSON")
+	}
+	if n := countElements(text); n > queryElementsMost {
+		return fmt.Errorf("query: got %d list entries, want at most %d", n, queryElementsMost)
+	}
+	return nil
 }
 
 // countElements returns the number of elements in all arrays of valid JSON. An empty array counts as one.
@@ -48,9 +60,6 @@ func (a *Answer) check(node string) error {
 	}
 	if n := len(a.Node.Lost); n > pairing.LossesMost {
 		return fmt.Errorf("answer: got %d lost engines, want at most %d", n, pairing.LossesMost)
-	}
-	if n := max(len(a.Excused.Engines), len(a.Excused.Nodes)); n > pairing.LossesMost {
-		return fmt.Errorf("answer: got %d excused engines or nodes, want at most %d", n, pairing.LossesMost)
 	}
 	authors := []string{a.Node.Name}
 	for _, e := range a.Node.Engines {

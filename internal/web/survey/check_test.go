@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"kvferry/cluster"
-	"kvferry/messages"
-	"kvferry/pairing"
 )
 
 // answering answers every query with the same text.
@@ -40,23 +38,6 @@ func TestAnswersOfPeersAreChecked(t *testing.T) {
 		err := New(answering{text: text}).ask(t.Context(), cluster.Member{Name: "a"}, Query{}, time.Minute).err
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%.50s: got %v, want %q", text, err, want)
-		}
-	}
-}
-
-func TestLossesThatPeersTellAreChecked(t *testing.T) {
-	for want, change := range map[string]func(*Missed){
-		"":         func(*Missed) {},
-		"entries":  func(m *Missed) { m.Nodes = make([]messages.Node, pairing.LossesMost+1) },
-		"instance": func(m *Missed) { m.Engines[0].Engine.Instance = "" },
-		"node":     func(m *Missed) { m.Engines[0].Node.Name = "a\nb" },
-		"4097":     func(m *Missed) { m.Engines[0].Why = strings.Repeat("x", lossTextMost+1) },
-		"-1s":      func(m *Missed) { m.Engines[0].Age = -time.Second },
-	} {
-		m := Missed{Engines: []Loss{{Loss: pairing.Loss{Engine: messages.Engine{Instance: "d"}, Node: messages.Node{Name: "n"}}}}}
-		change(&m)
-		if err := m.check(); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %q", err, want)
 		}
 	}
 }

@@ -2,15 +2,12 @@ package survey
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
 
 	"kvferry/cluster"
 	"kvferry/internal/observe/status"
-	"kvferry/internal/succession"
-	"kvferry/messages"
 	"kvferry/pairing"
 )
 
@@ -18,47 +15,25 @@ import (
 type deaths struct {
 	mu      sync.Mutex
 	list    []death             // oldest first
-	excused []excuse            // oldest first
 	members map[string]lifetime // by name
-	nodes   *succession.Ledger  // of the members that have engines
 }
+
+// roles says whether a node has prefill engines, and whether it has decode engines.
+type roles [2]bool
 
 // lifetime is what a member has announced.
 type lifetime struct {
-	roles [2]bool // prefill, decode: of its latest engines
+	roles roles // of its latest engines
 	end   cluster.End
 }
 
 type death struct {
 	status.Member
-	id    messages.Node
-	roles [2]bool
+	roles roles
 }
 
 // deadState is the state of a member that has died.
 const deadState = "dead"
-
-// end says how a node has gone, as far as this node knows.
-type end uint8
-
-const (
-	died      end = iota // or has not gone at all
-	stopped              // as planned
-	dismissed            // another node or an operator has said that it is not missed
-)
-
-type excuse struct {
-	id  messages.Node
-	end end
-	at  time.Time
-}
-
-func idOf(m cluster.Member) messages.Node {
-	return messages.Node{Name: m.Name, Incarnation: m.Incarnation}
-}
-
-// kindOf returns the kind of a node with the given roles. Gossip tells no models.
-func kindOf(roles [2]bool) succession.Kind { return succession.Kind{Role: fmt.Sprint(roles)} }
 
 // OnGossip notes a change of the members. It does not block.
 func (s *Survey) OnGossip(event cluster.Event) {
@@ -68,90 +43,52 @@ func (s *Survey) OnGossip(event cluster.Event) {
 }
 
 // step lists a node that has died, unless it had announced its end, and one that left because its engines were lost. A node
-// ends the death of its namesake. With its first engines it may replace a node that had the same roles, as a new pod does.
+// ends the death of its namesake. Otherwise its first engines end the oldest death of a node with the same roles, as a new pod's do.
 func (d *deaths) step(now time.Time, event cluster.Event) {
 	if d.members == nil {
 		d.members = map[string]lifetime{}
-		d.nodes = succession.New(pairing.LossShown, pairing.LossesMost)
 	}
 	d.list = slices.DeleteFunc(d.list, func(m death) bool { return now.Sub(m.Died) >= pairing.LossShown })
 	switch e := event.(type) {
 	case cluster.Up:
-		if i := slices.IndexFunc(d.list, func(m death) bool { return m.Name == e.Member.Name }); i >= 0 {
-			d.nodes.Run(now, e.Member.Name, kindOf(d.list[i].roles))
-			d.list = slices.Delete(d.list, i, i+1)
-		}
-		d.members[e.Member.Name] = lifetime{}
-		d.excused = slices.DeleteFunc(d.excused, func(x excuse) bool { return x.id == idOf(e.Member) })
+		d.members[e.Member.Name] = lifetime{roles: d.endFirst(func(m death) bool { return m.Name == e.Member.Name })}
 	case cluster.Announced:
-		life, roles := d.members[e.Member.Name], [2]bool{e.Engines.Prefill, e.Engines.Decode}
-		if roles != [2]bool{} {
-			d.nodes.Run(now, e.Member.Name, kindOf(roles))
-		} else if e.Engines.End == cluster.Planned {
-			d.nodes.Stop(now, e.Member.Name)
+		had, has := d.members[e.Member.Name].roles, roles{e.Engines.Prefill, e.Engines.Decode}
+		if has != had && has != (roles{}) {
+			d.endFirst(func(m death) bool { return m.roles == has })
 		}
-		d.members[e.Member.Name] = lifetime{cmp.Or(roles, life.roles), e.Engines.End}
+		d.members[e.Member.Name] = lifetime{cmp.Or(has, had), e.Engines.End}
 	case cluster.Down:
 		m, life := e.Member, d.members[e.Member.Name]
 		delete(d.members, m.Name)
 		if e.Reason == cluster.Dead && life.end != cluster.Planned || e.Reason == cluster.Left && life.end == cluster.Lost {
 			dead := status.Member{Name: m.Name, Gossip: m.Gossip, State: deadState, Died: now, Protocol: m.VersionMax}
-			d.list = lastOf(append(d.list, death{dead, idOf(m), life.roles}), pairing.LossesMost)
-			d.nodes.Lose(now, m.Name, kindOf(life.roles))
-		} else {
-			d.nodes.Stop(now, m.Name)
-			if e.Reason == cluster.Left || life.end == cluster.Planned {
-				d.excused = lastOf(append(d.excused, excuse{idOf(m), stopped, now}), pairing.LossesMost)
-			}
+			d.list = lastOf(append(d.list, death{dead, life.roles}), pairing.LossesMost)
 		}
 	}
 }
 
-func (d *deaths) endOf(now time.Time, id messages.Node) end {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if i := slices.IndexFunc(d.excused, func(x excuse) bool { return x.id == id && now.Sub(x.at) < pairing.LossShown }); i >= 0 {
-		return d.excused[i].end
+// endFirst ends the oldest death that matches, and returns the roles of its node.
+func (d *deaths) endFirst(matches func(death) bool) (had roles) {
+	if i := slices.IndexFunc(d.list, matches); i >= 0 {
+		had = d.list[i].roles
+		d.list = slices.Delete(d.list, i, i+1)
 	}
-	return died
+	return had
 }
 
-// dismiss ends the deaths of the nodes that it is told to.
-func (d *deaths) dismiss(now time.Time, named func(messages.Node) bool) {
+func (d *deaths) dismiss(names []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.list = slices.DeleteFunc(d.list, func(m death) bool {
-		if !named(m.id) {
-			return false
-		}
-		d.nodes.Forget(m.Name)
-		d.excused = lastOf(append(d.excused, excuse{m.id, dismissed, now}), pairing.LossesMost)
-		return true
-	})
+	d.list = slices.DeleteFunc(d.list, func(m death) bool { return slices.Contains(names, m.Name) })
 }
 
-func (d *deaths) shows(now time.Time, m death) bool {
-	return now.Sub(m.Died) < pairing.LossShown && !d.nodes.Replaced(m.Name)
-}
-
-// ids returns the nodes that died within pairing.LossShown, and have not been replaced.
-func (d *deaths) ids(now time.Time) (list []messages.Node) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for _, dead := range d.list {
-		if d.shows(now, dead) {
-			list = append(list, dead.id)
-		}
-	}
-	return list
-}
-
-// recent returns the nodes that died within pairing.LossShown, have not been replaced, and are not among the members.
+// recent returns the nodes that died within pairing.LossShown, and are not among the members.
 func (d *deaths) recent(now time.Time, members []status.Member) (list []status.Member) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, dead := range d.list {
-		if d.shows(now, dead) && !slices.ContainsFunc(members, func(m status.Member) bool { return m.Name == dead.Name }) {
+		if now.Sub(dead.Died) < pairing.LossShown && !slices.ContainsFunc(members, func(m status.Member) bool { return m.Name == dead.Name }) {
 			list = append(list, dead.Member)
 		}
 	}

@@ -55,23 +55,21 @@ func TestWhichEndsOfANodeAreDeaths(t *testing.T) {
 	}
 }
 
-func TestOnlyAnAddedNodeEndsADeath(t *testing.T) {
+func TestEachNewNodeEndsOneDeathForGood(t *testing.T) {
 	const dead = "up a, decode a, up b, decode b, dies a, "
 	for steps, want := range map[string]string{
-		dead + "leaves b, up b2, decode b2":                                  "a",
-		dead + "up b2, decode b2, leaves b":                                  "a",
-		dead + "up b2, decode b2, idle b":                                    "a",
-		dead + "leaves b, up b, decode b":                                    "a",
-		dead + "restarts b, up b, decode b":                                  "a",
-		dead + "idle b, decode b":                                            "a",
-		dead + "dies b, up b, decode b":                                      "a",
-		dead + "dies b, up a, up pod, decode pod":                            "",
-		dead + "leaves b, up b2, decode b2, up pod, decode pod":              "",
-		dead + "up pod, decode pod, wait 4m, leaves b":                       "",
-		dead + "up pod, decode pod, leaves pod":                              "",
-		dead + "up pod, decode pod, dies pod":                                "pod",
-		dead + "up pod, decode pod, up a, decode a, dies a":                  "a",
-		"up a, decode a, up b, decode b, leaves b, dies a, up b2, decode b2": "a",
+		dead + "leaves b":                                   "a",
+		dead + "idle b, decode b":                           "a",
+		dead + "wait 29m":                                   "a",
+		dead + "wait 30m":                                   "",
+		dead + "up pod":                                     "a",
+		dead + "dies b, up b, decode b":                     "a",
+		dead + "dies b, up pod, decode pod, decode pod":     "b",
+		dead + "dies b, up a, up pod, decode pod":           "",
+		dead + "up pod, decode pod, leaves b":               "",
+		dead + "up pod, decode pod, leaves pod":             "",
+		dead + "up pod, decode pod, dies pod":               "pod",
+		dead + "up pod, decode pod, up a, decode a, dies a": "a",
 	} {
 		var d deaths
 		var now time.Time

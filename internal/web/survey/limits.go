@@ -36,24 +36,13 @@ const (
 	// average, so a real answer reaches the size limit of 16 MiB first.
 	elementsMost = 1 << 19
 
+	// queryElementsMost does the same for a query. Release 0.3.0 tells up to 1,024 lost engines and as many nodes in one.
+	queryElementsMost = 2 << 10
+
 	// enginesMost limits the engines in one answer, and addressesMost the addresses of each, because merging
 	// them takes quadratic time. They equal the limits of the engine socket.
 	enginesMost   = 1024
 	addressesMost = 64
-
-	// A node with losses tells tellMost members at a time, which reaches any cluster in a few rounds, because those tell others.
-	tellMost = 3
-
-	// The pause between rounds starts at tellPauseLeast after each change of the losses or the members, so that a false
-	// loss ends long before its alert fires. It doubles up to tellPauseMost, so that a real one costs little.
-	tellPauseLeast = time.Second
-	tellPauseMost  = time.Minute
-
-	// tellDelay merges bursts of changes, and lets gossip and the links both take note of one.
-	tellDelay = 250 * time.Millisecond
-
-	// lossTextMost limits the texts of a loss that another node tells. It is more than a model's name and revision may have.
-	lossTextMost = 4 << 10
 
 	// reasonsMost limits the reasons that are listed for one pair.
 	reasonsMost = 256

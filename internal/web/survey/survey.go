@@ -1,5 +1,5 @@
 // Package survey asks the nodes of a cluster about themselves and merges their answers. Nothing is sent
-// while no caller asks and nothing is lost. Concurrent callers share their queries. A node that does not
+// while no caller asks. Concurrent callers share their queries. A node that does not
 // answer in time is listed as missing.
 package survey
 

@@ -86,6 +86,7 @@ func (f *fixture) query(to member, fields string) error {
 func TestQueriesOfPeersAreChecked(t *testing.T) {
 	f := secured(t)
 	write := fmt.Sprintf(`"check":{"peer":%s,"bytes":4096,"target":`, f.json(f.b.Self()))
+	list := func(n int) string { return "[" + strings.Repeat("{},", n-1) + "{}]" }
 	for fields, want := range map[string]string{
 		`"survey":{"kind":"events","limit":-1,"after":18446744073709551615}`: "<nil>",
 		`"survey":{"kind":"pages","limit":9223372036854775807}`:              "<nil>",
@@ -96,9 +97,15 @@ func TestQueriesOfPeersAreChecked(t *testing.T) {
 		`"check":{"bytes":18446744073709551615}`:                             "bytes: got",
 		write + `{"keys":[null]}}`:                                           "target: got",
 		write + `{}}`:                                                        "a write",
+
+		// The most that release 0.3.0 tells, and each list that a query can have.
+		`"survey":{"kind":"losses","missed":{"engines":` + list(1024) + `,"nodes":` + list(1024) + `}}`: "<nil>",
+		`"survey":{"kind":"losses","missed":{"engines":` + list(43_000) + `}}`:                          "43000 list entries",
+		`"survey":{"kind":"forget","forget":{"missing":` + list(43_000) + `}}`:                          "43000 list entries",
+		write + `{"keys":` + list(43_000) + `}}`:                                                        "43000 list entries",
 	} {
 		if err := f.query(f.a, fields); !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("%s: got %v, want %q", fields, err, want)
+			t.Errorf("%.100s: got %v, want %q", fields, err, want)
 		}
 		f.healthy()
 	}

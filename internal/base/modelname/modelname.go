@@ -1,0 +1,21 @@
+// Package modelname compares the names of models, whose files may lie in another place at each server.
+package modelname
+
+import (
+	"path"
+	"strings"
+)
+
+// Short returns a name without its folder or organisation, as model_name in python/kvferry/plugin/identity.py does for a path.
+func Short(name string) string {
+	for part := range strings.SplitSeq(name, "/") {
+		if strings.HasPrefix(part, "models--") { // the hub's cache
+			return part[strings.LastIndex(part, "--")+2:]
+		}
+	}
+	return path.Base(name)
+}
+
+// Same reports whether two servers serve one model. A server announces its served name whole, unless that is also where it has
+// loaded the model from. So one served name may arrive in two forms.
+func Same(a, b string) bool { return a == b || Short(a) == Short(b) }
