@@ -24,10 +24,12 @@ lint:
 verify:
 	go mod tidy -diff
 	scripts/protoc.sh --check
+	scripts/rules.sh | diff - examples/deploy/component/rules.yaml
 
-# Regenerates the code of proto/.
+# Regenerates the code of proto/, and the alert rules for Kubernetes.
 generate:
 	scripts/protoc.sh
+	scripts/rules.sh >examples/deploy/component/rules.yaml
 
 # Writes the manylinux wheels for x86-64 and arm64, and the sdist, to dist/.
 wheels:

@@ -115,7 +115,7 @@ func (e *Engines) Receive(c actor.Context) {
 			e.stepDrops(c, engine.Tick{})
 		}
 	case *EngineLost, *PairUp, *PairWaiting, *PairUnfit, *PairDown, *LinkUp, *LinkDown, *LinkSuspect, *LinkFenced, *LinkLost, *LinkUnused, *WritesLand,
-		*pairing.SilentEngines:
+		*pairing.SilentEngines, *engine.Partners:
 		e.forward(c, m)
 	case *actor.Terminated:
 		e.onTerminated(c, m)

@@ -3002,7 +3002,8 @@ type Room struct {
 	Attempt     uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	From        *EngineRef             `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
 	To          *EngineRef             `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
-	Traceparent string                 `protobuf:"bytes,5,opt,name=traceparent,proto3" json:"traceparent,omitempty"` // the W3C trace context that the sender's caller gave, if any
+	Traceparent string                 `protobuf:"bytes,5,opt,name=traceparent,proto3" json:"traceparent,omitempty"`                        // the W3C trace context that the sender's caller gave, if any
+	ComputedUs  *uint64                `protobuf:"varint,6,opt,name=computed_us,json=computedUs,proto3,oneof" json:"computed_us,omitempty"` // with Done, for reports: how long ago the last chunk was computed
 	// Types that are valid to be assigned to Body:
 	//
 	//	*Room_Grant
@@ -3098,6 +3099,13 @@ func (x *Room) GetTraceparent() string {
 		return x.Traceparent
 	}
 	return ""
+}
+
+func (x *Room) GetComputedUs() uint64 {
+	if x != nil && x.ComputedUs != nil {
+		return *x.ComputedUs
+	}
+	return 0
 }
 
 func (x *Room) GetBody() isRoom_Body {
@@ -6445,13 +6453,15 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\tcomponent\x18\x02 \x01(\tR\tcomponent\x12\x18\n" +
 	"\aprefill\x18\x03 \x01(\tR\aprefill\x12\x16\n" +
 	"\x06decode\x18\x04 \x01(\tR\x06decode\x12\x12\n" +
-	"\x04text\x18\x05 \x01(\tR\x04text\"\xaa\v\n" +
+	"\x04text\x18\x05 \x01(\tR\x04text\"\xe0\v\n" +
 	"\x04Room\x12\x12\n" +
 	"\x04room\x18\x01 \x01(\x04R\x04room\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12)\n" +
 	"\x04from\x18\x03 \x01(\v2\x15.kvferry.v1.EngineRefR\x04from\x12%\n" +
 	"\x02to\x18\x04 \x01(\v2\x15.kvferry.v1.EngineRefR\x02to\x12 \n" +
-	"\vtraceparent\x18\x05 \x01(\tR\vtraceparent\x12)\n" +
+	"\vtraceparent\x18\x05 \x01(\tR\vtraceparent\x12$\n" +
+	"\vcomputed_us\x18\x06 \x01(\x04H\x01R\n" +
+	"computedUs\x88\x01\x01\x12)\n" +
 	"\x05grant\x18\n" +
 	" \x01(\v2\x11.kvferry.v1.GrantH\x00R\x05grant\x123\n" +
 	"\tgrant_ack\x18\v \x01(\v2\x14.kvferry.v1.GrantAckH\x00R\bgrantAck\x12)\n" +
@@ -6484,7 +6494,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\vdropped_ack\x18! \x01(\v2\x16.kvferry.v1.DroppedAckH\x00R\n" +
 	"droppedAck\x12/\n" +
 	"\aoffered\x18\" \x01(\v2\x13.kvferry.v1.OfferedH\x00R\aofferedB\x06\n" +
-	"\x04body\"\x94\x04\n" +
+	"\x04bodyB\x0e\n" +
+	"\f_computed_us\"\x94\x04\n" +
 	"\x05Grant\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12%\n" +
 	"\x0eprefill_roster\x18\x02 \x01(\fR\rprefillRoster\x12#\n" +

@@ -198,8 +198,9 @@ type Embed struct {
 	// dial the system's address. If System is nil, the node starts its own system and remoting.
 	System *actor.ActorSystem
 
-	// PeerDown, if set, is called with the actor address of a node that is down or unreachable. The host
-	// program should close its connection to that address. PeerDown is used only with System.
+	// PeerDown, if set, is called with the actor address of a node that has died or is unreachable. The host
+	// program should close its connection to that address. It is not called for a node that has left in order,
+	// because that node's host program may still run. PeerDown is used only with System.
 	PeerDown func(address string)
 
 	// Prefix is the name of the root actor. All nodes of a cluster must use the same prefix. The default

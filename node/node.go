@@ -178,7 +178,7 @@ func (n *Node) system(names actors.Names) (*actor.ActorSystem, error) {
 		}
 		return nil, fmt.Errorf("actor port: %w", explainPort(err))
 	}
-	n.remote, n.peerDown = remote, remote.PeerDown
+	n.remote, n.peerDown, n.ownRemoting = remote, remote.PeerDown, true
 	return system, nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kvferry/actors/registry"
+	decide "kvferry/internal/engine"
 )
 
 // statusWait limits how long WaitPaired waits for the status that explains its error.
@@ -55,11 +56,7 @@ func whyUnpaired(s Status, prefill, decode string) string {
 			continue
 		}
 		text := fmt.Sprintf("%s: %d of %d prefill engines, %d of %d decode engines", p.State, p.PrefillHave, p.PrefillWant, p.DecodeHave, p.DecodeWant)
-		var reasons []string
-		for _, r := range p.Reasons {
-			reasons = append(reasons, r.GetText())
-		}
-		if len(reasons) > 0 {
+		if reasons := decide.ReasonTexts(p.Reasons); len(reasons) > 0 {
 			text += ": " + strings.Join(reasons, "; ")
 		}
 		return text

@@ -40,8 +40,8 @@ type TreeConfig struct {
 	// If NewTree returns an error, the caller must close them.
 	Providers []rdma.Provider
 
-	// PeerDown, if set, is called with the actor address of a node that is down or unreachable, so that
-	// remoting can close the connection.
+	// PeerDown, if set, is called with the actor address of a node that has died or is unreachable, so that
+	// remoting can close the connection. It is not called for a node that has left in order.
 	PeerDown func(address string)
 
 	// Doubt, if set, is called when the link to a node becomes suspect. It must not block. It should
@@ -106,7 +106,8 @@ type tree struct {
 	transport *actor.PID
 	stopped   chan struct{} // closed when all actors and providers have stopped
 
-	onServing func(messages.Engine, messages.Role) // see registry.Config.Serving; may be nil
+	onServing   func(messages.Engine, messages.Role) // see registry.Config.Serving; may be nil
+	ownRemoting bool                                 // only the node's actors use its connections
 }
 
 func (t *tree) spawn(c TreeConfig, started, failed func(error)) error {
@@ -201,8 +202,8 @@ func (t *tree) onGossip(e cluster.Event) {
 	case cluster.Down:
 		node := nodeOf(e.Member)
 		// Close the connection, because remoting notices a dead node late or never. The exception is a
-		// replaced node: its replacement uses the same address.
-		if t.config.PeerDown != nil && e.Reason != cluster.Replaced {
+		// replaced node: its replacement uses the same address. And a host program may outlive a node that has left.
+		if t.config.PeerDown != nil && e.Reason != cluster.Replaced && (e.Reason != cluster.Left || t.ownRemoting) {
 			t.config.PeerDown(e.Member.Address)
 		}
 		t.env.System.Root.Send(t.peers, &actors.NodeDown{Node: node, Left: e.Reason == cluster.Left, Cause: &messages.Cause{

@@ -72,6 +72,7 @@ func (d *Directory) explainSameHost(w *way) {
 	if w.changing = n.direct != "" && !d.changeBy.IsZero(); w.changing && n.whyMissed == "" {
 		why = "the nodes are changing to it"
 	}
+	w.FellBack = n.whyNot == "" && n.whyMissed != ""
 	w.Why = messages.CutText(fmt.Sprintf("%s, and %s is not in use: %s", w.Why, w.direct, why), paths.WhyBytesMost)
 }
 

@@ -126,16 +126,19 @@ func (d *Directory) reportedProbe(p *pair, node messages.Node, prefill, decode *
 func (w *way) choose(from, to *claim, provider string, failed failures) {
 	path, why := paths.Between(from.Regions, to.Regions, provider)
 	w.direct = paths.DirectProvider(from.Regions, to.Regions)
-	if w.failed = failed.direct != ""; w.failed && (path == paths.Direct || provider == paths.SameHost && w.direct != "") {
-		path, why = paths.Ring, failed.direct
+	w.failed = failed.direct != ""
+	fell := paths.MissesCards(from.Regions, to.Regions, provider)
+	if w.failed && (path == paths.Direct || provider == paths.SameHost && w.direct != "") {
+		path, why, fell = paths.Ring, failed.direct, true
 	}
 	linked, unlinked := paths.Linked(from.Regions, to.Regions)
 	if linked != "" && failed.outbox != "" {
-		unlinked = failed.outbox
+		unlinked, fell = failed.outbox, true
 	} else if linked != "" {
-		path, why = linked, ""
+		path, why, fell = linked, "", false
 	}
 	w.PathStatus = PathStatus{Provider: provider, Path: string(path), Why: why, Unchecked: paths.Unchecked(from.Regions, to.Regions, provider == paths.SameHost), Unlinked: unlinked}
+	w.FellBack = fell
 	w.barred = path == paths.Ring && paths.RingBarred(from.Regions, to.Regions)
 }
 

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/actors"
+	"kvferry/internal/engine"
 	"kvferry/internal/observe"
 	"kvferry/internal/paths"
 	"kvferry/internal/ring"
@@ -89,6 +90,7 @@ type Actor struct {
 	unreached  map[messages.Node]*Unreached
 	reported   map[pairKey]string // pairs reported as unfit because of an unreachable node, with the reason
 	unlinked   map[string]bool    // the logged reasons for which GPUs do not use their link
+	partnersAt time.Time          // when the engines are told their partners; zero if nothing has changed
 }
 
 // New returns the Props of the registry.
@@ -224,8 +226,8 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 			}
 			c.Send(a.config.Engines, &e)
 		case pairing.PairWaiting:
-			a.config.Env.Log.Info("pair not ready; its new rooms wait", zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.Strings("reasons", texts(e.Reasons)))
-			c.Send(a.config.Engines, &actors.PairWaiting{Prefill: e.Prefill, Decode: e.Decode, Why: strings.Join(texts(e.Reasons), "; ")})
+			a.config.Env.Log.Info("pair not ready; its new rooms wait", zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.Strings("reasons", engine.ReasonTexts(e.Reasons)))
+			c.Send(a.config.Engines, &actors.PairWaiting{Prefill: e.Prefill, Decode: e.Decode, Why: strings.Join(engine.ReasonTexts(e.Reasons), "; ")})
 		case pairing.PairUnfit:
 			a.reportUnfit(c, e)
 		case pairing.PathsFound:
@@ -262,6 +264,7 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 		}
 	}
 	a.answerPaired()
+	a.tellPartners(c, len(effects) > 0)
 	a.answerKnown()
 	a.reportUnreachable(c)
 	a.config.Env.Recorder.Touch()
@@ -284,6 +287,9 @@ func (a *Actor) onAwaitHeard(m *AwaitHeard) {
 // answerKnown answers each AwaitHeard whose engine the other nodes know, and sets the timer.
 func (a *Actor) answerKnown() {
 	next := a.directory.Deadline()
+	if !a.partnersAt.IsZero() && (next.IsZero() || a.partnersAt.Before(next)) {
+		next = a.partnersAt
+	}
 	a.announcing = slices.DeleteFunc(a.announcing, func(m *AwaitHeard) bool {
 		if a.config.Env.Clock.Now().Before(m.NotBefore) {
 			if next.IsZero() || m.NotBefore.Before(next) {
@@ -317,7 +323,7 @@ func (a *Actor) answerLost(e pairing.EngineLost) {
 // reportUnfit logs why two instances are incompatible, and reports it to the engines.
 func (a *Actor) reportUnfit(c actor.Context, e pairing.PairUnfit) {
 	m := &actors.PairUnfit{Prefill: e.Prefill, Decode: e.Decode, Found: &e}
-	if all := texts(e.Reasons); len(all) > 0 {
+	if all := engine.ReasonTexts(e.Reasons); len(all) > 0 {
 		a.config.Env.Log.Error("instances do not work together", zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.Strings("reasons", all))
 		m.Cause = messages.NewCause(messages.CauseKind_CAUSE_NOT_PAIRED,
 			fmt.Sprintf("%s and %s do not work together: %s", e.Prefill, e.Decode, strings.Join(all, "; ")), a.config.Self.String())
@@ -376,14 +382,6 @@ func (a *Actor) ignore(e pairing.Ignored) {
 		a.config.Env.Log.Warn("ignored a peer's message with an invalid field; this warning appears once per field", zap.Stringer("peer", e.From),
 			zap.String("field", e.Field), zap.String("got", e.Got), zap.String("want", e.Want))
 	}
-}
-
-func texts(reasons []*messages.Reason) []string {
-	all := make([]string, len(reasons))
-	for i, r := range reasons {
-		all[i] = r.GetText()
-	}
-	return all
 }
 
 func (a *Actor) answer(c actor.Context, engine messages.Engine, err error) {

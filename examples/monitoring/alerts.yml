@@ -1,4 +1,4 @@
-# docs/reference.md says what to do about each alert.
+# docs/reference.md says what to do about each alert. Replace https://git.example.com/kvferry with the address of your copy.
 groups:
   - name: kvferry
     rules:
@@ -9,15 +9,30 @@ groups:
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
           runbook: docs/reference.md#kvferrynodedown
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrynodedown
 
-      # The other nodes report this, so it fires although the server's own node is gone.
+      # The other nodes count this, so it fires although the server's own node is gone.
       - alert: KVFerryServerLost
-        expr: max by (job, role, engine) (kvferry_engine_lost_ranks) > 0
-        for: 30s
+        expr: max by (job) (increase(kvferry_lost_servers_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A server has crashed or was cut off in the last 15 minutes."
+          runbook: docs/reference.md#kvferryserverlost
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryserverlost
+
+      # Servers may meet only at their first request, so the last lines leave out one that is alone and has had none.
+      - alert: KVFerryNoPartner
+        expr: |
+          max by (job, instance) (kvferry_engine_enrolled) == 1
+            unless max by (job, instance) (kvferry_pair_ready) == 1
+            unless (max by (job, instance) (kvferry_gossip_members) == 1
+              unless sum by (job, instance) (kvferry_rooms_total) > 0)
+        for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The {{ $labels.role }} server {{ $labels.engine }} has crashed or is cut off, and nothing has replaced it."
-          runbook: docs/reference.md#kvferryserverlost
+          summary: "The server at {{ $labels.instance }} has no ready partner."
+          runbook: docs/reference.md#kvferrynopartner
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrynopartner
 
       - alert: KVFerryServerSilent
         expr: max by (job, role, engine) (kvferry_engine_silent) > 0
@@ -26,6 +41,7 @@ groups:
         annotations:
           summary: "A process of the {{ $labels.role }} server {{ $labels.engine }} is frozen."
           runbook: docs/reference.md#kvferryserversilent
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryserversilent
 
       - alert: KVFerryNodeStuck
         expr: kvferry_node_responsive == 0
@@ -34,6 +50,7 @@ groups:
         annotations:
           summary: "The actors of {{ $labels.instance }} do not answer."
           runbook: docs/reference.md#kvferrynodestuck
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrynodestuck
 
       # The second half reads vLLM's own /metrics. It also counts the requests that the connector gives up without its node.
       - alert: KVFerryNoCachesArrive
@@ -47,6 +64,7 @@ groups:
         annotations:
           summary: "No request at {{ $labels.instance }} gets its KV cache. They fail, or decode computes each prompt."
           runbook: docs/reference.md#kvferrynocachesarrive
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrynocachesarrive
 
       - alert: KVFerryTransfersFailing
         expr: |
@@ -57,6 +75,7 @@ groups:
         annotations:
           summary: "Over 1 % of rooms fail at {{ $labels.role }} because of the network or a peer."
           runbook: docs/reference.md#kvferrytransfersfailing
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrytransfersfailing
 
       - alert: KVFerryRequestsLate
         expr: |
@@ -67,6 +86,7 @@ groups:
         annotations:
           summary: "Over 5 % of rooms expire at {{ $labels.role }} before data moves."
           runbook: docs/reference.md#kvferryrequestslate
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryrequestslate
 
       - alert: KVFerryOutOfCapacity
         expr: rate(kvferry_rank_failures_total{class="capacity"}[5m]) > 0
@@ -75,6 +95,7 @@ groups:
         annotations:
           summary: "Rooms fail on {{ $labels.instance }} because a pool or queue is full."
           runbook: docs/reference.md#kvferryoutofcapacity
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryoutofcapacity
 
       - alert: KVFerryRequestsMismatched
         expr: rate(kvferry_rank_failures_total{class="mismatch"}[5m]) > 0
@@ -83,6 +104,7 @@ groups:
         annotations:
           summary: "The two sides of rooms on {{ $labels.instance }} do not match."
           runbook: docs/reference.md#kvferryrequestsmismatched
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryrequestsmismatched
 
       - alert: KVFerryCacheCorrupt
         # The second line catches a difference before a node's first scrape.
@@ -93,6 +115,7 @@ groups:
         annotations:
           summary: "A cache has arrived changed on {{ $labels.instance }}, by the path {{ $labels.path }}."
           runbook: docs/reference.md#kvferrycachecorrupt
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrycachecorrupt
 
       - alert: KVFerryPairNotReady
         expr: kvferry_pair_ready == 0 unless kvferry_pair_mismatched == 1
@@ -101,6 +124,16 @@ groups:
         annotations:
           summary: "{{ $labels.prefill }} and {{ $labels.decode }} are not paired."
           runbook: docs/reference.md#kvferrypairnotready
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrypairnotready
+
+      - alert: KVFerrySlowPath
+        expr: max by (job, prefill, decode) (kvferry_pair_fell_back) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.prefill }} and {{ $labels.decode }} have fallen back from their fastest path."
+          runbook: docs/reference.md#kvferryslowpath
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryslowpath
 
       - alert: KVFerryPagesQuarantined
         expr: kvferry_engine_quarantined_pages > 0
@@ -109,6 +142,7 @@ groups:
         annotations:
           summary: "{{ $labels.engine }} cannot reuse the pages of failed rooms."
           runbook: docs/reference.md#kvferrypagesquarantined
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrypagesquarantined
 
       - alert: KVFerryLinksFlapping
         expr: increase(kvferry_fences_total[5m]) > 3
@@ -117,6 +151,7 @@ groups:
         annotations:
           summary: "Data connections of {{ $labels.instance }} keep being replaced."
           runbook: docs/reference.md#kvferrylinksflapping
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrylinksflapping
 
       - alert: KVFerryGossipUnhealthy
         expr: kvferry_gossip_health_score > 0
@@ -125,6 +160,7 @@ groups:
         annotations:
           summary: "Gossip probes of {{ $labels.instance }} go unanswered."
           runbook: docs/reference.md#kvferrygossipunhealthy
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrygossipunhealthy
 
       - alert: KVFerryUnexpectedTraffic
         expr: rate(kvferry_forged_messages_total[5m]) + rate(kvferry_refused_data_total[5m]) > 0
@@ -133,6 +169,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps refusing messages or data."
           runbook: docs/reference.md#kvferryunexpectedtraffic
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryunexpectedtraffic
 
       - alert: KVFerryBug
         expr: |
@@ -142,6 +179,7 @@ groups:
         annotations:
           summary: "An actor crashed or the protocol was broken on {{ $labels.instance }}."
           runbook: docs/reference.md#kvferrybug
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrybug
 
       - alert: KVFerryReportsLost
         expr: increase(kvferry_lost_log_lines_total[15m]) > 0 or increase(kvferry_lost_reports_total[15m]) > 0
@@ -149,3 +187,4 @@ groups:
         annotations:
           summary: "The log of {{ $labels.instance }} has blocked, and lines or reports of rooms were dropped."
           runbook: docs/reference.md#kvferryreportslost
+          runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryreportslost

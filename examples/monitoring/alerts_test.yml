@@ -15,11 +15,42 @@ tests:
   - name: KVFerryServerLost
     interval: 1m
     input_series:
-      - {series: 'kvferry_engine_lost_ranks{job="kvferry",role="decode",engine="d"}', values: 1x40}
+      - {series: 'kvferry_lost_servers_total{job="kvferry"}', values: 0x20 1x20}
+      - {series: 'kvferry_lost_servers_total{job="healthy"}', values: 0 79x40}
+    promql_expr_test:
+      - expr: count by (alertname, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryServerLost",job="kvferry",severity="warning"}', value: 1}]
+
+  - name: KVFerryNoPartner
+    interval: 1m
+    input_series:
+      - {series: 'kvferry_engine_enrolled{job="kvferry",instance="unfit"}', values: 1x40}
+      - {series: 'kvferry_pair_ready{job="kvferry",instance="unfit"}', values: 0x40}
+      - {series: 'kvferry_gossip_members{job="kvferry",instance="unfit"}', values: 2x40}
+      - {series: 'kvferry_engine_enrolled{job="kvferry",instance="left"}', values: 1x40}
+      - {series: 'kvferry_gossip_members{job="kvferry",instance="left"}', values: 1x40}
+      - {series: 'kvferry_rooms_total{job="kvferry",instance="left"}', values: 9x40}
+      - {series: 'kvferry_engine_enrolled{job="healthy",instance="paired"}', values: 1x40}
+      - {series: 'kvferry_pair_ready{job="healthy",instance="paired"}', values: 0x40}
+      - {series: 'kvferry_pair_ready{job="healthy",instance="paired",decode="d"}', values: 1x40}
+      - {series: 'kvferry_engine_enrolled{job="healthy",instance="new"}', values: 1x40}
+      - {series: 'kvferry_gossip_members{job="healthy",instance="new"}', values: 1x40}
+      - {series: 'kvferry_rooms_total{job="healthy",instance="new"}', values: 0x40}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
-        eval_time: 1m
-        exp_samples: [{labels: '{alertname="KVFerryServerLost",job="kvferry"}', value: 1}]
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="KVFerryNoPartner",job="kvferry"}', value: 2}]
+
+  - name: KVFerrySlowPath
+    interval: 1m
+    input_series:
+      - {series: 'kvferry_pair_fell_back{job="kvferry",prefill="p",decode="d"}', values: 1x40}
+      - {series: 'kvferry_pair_fell_back{job="healthy",prefill="p",decode="d"}', values: 0x27 1x1 0x10}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 29m
+        exp_samples: [{labels: '{alertname="KVFerrySlowPath",job="kvferry"}', value: 1}]
 
   - name: KVFerryServerSilent
     interval: 1m

@@ -16,12 +16,13 @@ import (
 type serverFlags struct {
 	engine          string
 	prefill, decode servers.Command
+	anyModel        bool
 }
 
 const serversHelp = `With --engine, check takes the servers' own flags, or their whole commands, and ignores the
 flags that do not bear on the cache. It reports what KVFerry's plug-in would refuse, and what
 would keep the two servers from pairing. --model may be left out if the commands name it.
-With --engine it may also be a folder with a config.json, or any name on the hub.`
+With --engine it may also be a folder with a config.json, or a name in the hub's cache.`
 
 // unseen says what the flags of a server do not show.
 const unseen = `The servers also compare what flags do not show, such as their weights and the scales of a quantized cache.
@@ -33,11 +34,12 @@ func (f *serverFlags) add(c *cobra.Command) {
 	c.Flags().StringVar(&f.decode.Flags, "decode-flags", "", "with --engine: the flags of the decode server")
 	c.Flags().StringVar(&f.prefill.GPU, "prefill-gpu", "", "with --engine: prefill's card, such as h200, gb200 or mi300x (default: decode's, or "+servers.DefaultGPU+")")
 	c.Flags().StringVar(&f.decode.GPU, "decode-gpu", "", "with --engine: decode's card (default: prefill's)")
+	c.Flags().BoolVar(&f.anyModel, "allow-unknown-model", false, "with --engine: judge only the flags of a model that is neither built in nor on this machine")
 }
 
 // used reports whether the user has asked for this form of the command.
 func (f *serverFlags) used(c *cobra.Command) bool {
-	return slices.ContainsFunc([]string{"engine", "prefill-flags", "decode-flags", "prefill-gpu", "decode-gpu"}, c.Flags().Changed)
+	return slices.ContainsFunc([]string{"engine", "prefill-flags", "decode-flags", "prefill-gpu", "decode-gpu", "allow-unknown-model"}, c.Flags().Changed)
 }
 
 func (f *serverFlags) run(c *cobra.Command, model string, o output) (err error) {
@@ -55,6 +57,9 @@ func (f *serverFlags) run(c *cobra.Command, model string, o output) (err error) 
 	v, err := servers.Judge(f.engine, model, f.prefill, f.decode)
 	if err != nil {
 		return err
+	}
+	if v.Unfound != nil && !f.anyModel {
+		return fmt.Errorf("%w\nname its folder with --model, or judge only the flags with --allow-unknown-model", v.Unfound)
 	}
 	verdict := checkOf(v.Fit, v.Reasons, v.Warnings)
 	verdict.Unchecked = v.Unchecked
@@ -83,6 +88,9 @@ func writeVerdict(w io.Writer, v *servers.Verdict) {
 	}
 	writeList(w, "Not checked", unchecked, "\n")
 	writeList(w, "Not all of a request is sent", v.Warnings, "\n")
+	if v.Unswitched {
+		fmt.Fprintln(w, "Neither command names KVFerry. This is the verdict for when both do.")
+	}
 	fmt.Fprintln(w, unseen)
 }
 

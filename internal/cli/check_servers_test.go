@@ -55,14 +55,14 @@ func TestServersGetTheOutputOfDeployments(t *testing.T) {
 
 func TestWhatWasNotReadIsListed(t *testing.T) {
 	const command = "vllm serve $MODEL_PATH -tp 2 $MORE"
-	code, stdout, _ := checkServers("vllm", "", command, command)
+	code, stdout, _ := checkServers("vllm", "", command, command, "--allow-unknown-model")
 	for _, want := range []string{"What could be checked works", "Not checked:", "decode's command: $MODEL_PATH, $MORE", "--model can name one"} {
 		if code != 0 || !strings.Contains(stdout, want) || strings.Contains(stdout, "deployments work together") {
 			t.Errorf("got exit code %d and %s, want 0 and %q", code, stdout, want)
 		}
 	}
 	var got checkJSON
-	if _, stdout, _ = checkServers("vllm", "", command, command, "-o", "json"); json.Unmarshal([]byte(stdout), &got) != nil || len(got.Unchecked) < 3 {
+	if _, stdout, _ = checkServers("vllm", "", command, command, "--allow-unknown-model", "-o", "json"); json.Unmarshal([]byte(stdout), &got) != nil || len(got.Unchecked) < 3 {
 		t.Errorf("got %s, want the same in JSON", stdout)
 	}
 }
@@ -84,6 +84,8 @@ func TestTheTwoFormsOfCheckDoNotMix(t *testing.T) {
 		"--engine trtllm --model qwen3-8b":                                  `--engine is "trtllm", want sglang or vllm`,
 		"--engine vllm":                                                     "--model is missing",
 		"--engine vllm --model qwen3-14b":                                   "the nearest are qwen3-",
+		"--engine vllm --model Qwen/Qwen3-32C":                              "the nearest are qwen3-",
+		"--engine vllm --prefill-flags=/mnt/models":                         "--allow-unknown-model",
 		"--engine vllm --model qwen3-8b --decode-gpu tpu":                   `--decode-gpu is "tpu", want one of a100`,
 	} {
 		if code, _, stderr := kvferry(strings.Fields("check " + args)...); code != 1 || !strings.Contains(stderr, want) {

@@ -26,6 +26,8 @@ type (
 		StarvedLease time.Duration // takes the place of Lease while the engine is starved; 0 means Lease
 		GrantedLimit time.Duration // takes the place of Limit for all but the wait for a grant; 0 means Limit
 		PortableHash string        // see transfer.Prompt
+
+		Queued *time.Duration // for reports: the model begins the request now, after so long a wait
 	}
 
 	// Chunk reports what prefill has computed.
@@ -37,6 +39,8 @@ type (
 		Layers int            // number of layers computed; 0 means all
 		Last   bool
 		Value  string // small data for decode; read from the last chunk
+
+		Begun *time.Duration // for reports: when the model began the request, counted from Open
 	}
 
 	// Receive asks for the cache of a request at decode.

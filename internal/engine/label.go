@@ -3,6 +3,7 @@ package engine
 import (
 	"strings"
 	"unicode"
+	"unicode/utf8"
 
 	"kvferry/messages"
 )
@@ -17,14 +18,24 @@ type Label struct {
 	Traceparent string // in the W3C Trace Context format; a malformed value is treated as absent
 }
 
-// NewLabel accepts any text. It cuts text that is too long, and replaces unprintable characters with "?".
+// NewLabel accepts any text. It keeps the end of text that is too long, because routers put their addresses before a request's ID.
+// It replaces unprintable characters with "?".
 func NewLabel(requestID, traceparent string) Label {
 	return Label{labelText(requestID), labelText(traceparent)}
 }
 
+// Names reports whether the label's ID contains a part. An engine may have added a few characters to the ID that its client got,
+// so a label that was cut is compared with less than it has.
+func (l Label) Names(part string) bool {
+	if len(l.RequestID) > labelBytesMost-utf8.UTFMax {
+		part = strings.ToValidUTF8(part[max(0, len(part)-labelBytesMost/2):], "")
+	}
+	return strings.Contains(l.RequestID, labelText(part))
+}
+
 func labelText(text string) string {
 	if len(text) > labelBytesMost {
-		text = strings.Clone(text[:labelBytesMost]) // a slice would keep the whole text in memory
+		text = strings.Clone(text[len(text)-labelBytesMost:]) // a slice would keep the whole text in memory
 	}
 	return strings.Map(func(r rune) rune {
 		if unicode.IsPrint(r) {

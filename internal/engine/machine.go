@@ -70,6 +70,7 @@ type Machine struct {
 	wake   time.Time // when the next Tick is due
 
 	attached, draining bool
+	partners           *Partners // nil until the registry has told them
 
 	requests    map[messages.RoomID]*request
 	queue       Waiting[*request] // requests without a room: they wait for pages, or look for their prefill
@@ -147,6 +148,8 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		m.onAbortAll(ev)
 	case *pairing.SilentEngines:
 		m.setSilent(ev.Engines, slices.Contains(m.silent, m.self))
+	case *Partners:
+		m.partners = ev
 	case *StallLimits:
 		m.config.Limits.StallAfter, m.config.Limits.StalledShare, m.config.Limits.SilenceTimeout = ev.After, ev.Share, ev.Silence
 		m.wakeFrom(now) // the pending Tick was scheduled for the old limits

@@ -2,10 +2,8 @@ package engine
 
 import (
 	"cmp"
-	"time"
 
 	"kvferry/messages"
-	"kvferry/transfer"
 )
 
 // Report describes one engine's side of a room. If Config.Reports is set, the Machine emits a *Report
@@ -28,86 +26,6 @@ type Report struct {
 	Outcome  *messages.Outcome // nil until the caller has the result
 	Excused  bool
 	WaitsFor string // set only in an Inspection
-}
-
-// Times holds when a room reached each of its steps. The time is zero for a step that the room has not
-// reached.
-type Times struct {
-	Called     time.Time
-	Placed     time.Time // the request has its pages
-	FirstChunk time.Time // prefill only
-	Computed   time.Time // prefill only: when the last chunk came
-	roomTimes
-	Ended time.Time
-}
-
-// roomTimes holds when each step of transfer.Progress was first reached.
-type roomTimes struct {
-	Met, Moving, Landed time.Time
-	main                bool // prefill: this rank writes the decider's metadata, which makes it the Representative
-
-	Check, Path string // decode: see transfer.Progress
-}
-
-func (t *roomTimes) note(now time.Time, p transfer.Progress) {
-	first := func(at *time.Time, reached bool) {
-		if reached && at.IsZero() {
-			*at = now
-		}
-	}
-	first(&t.Met, p.Met)
-	first(&t.Moving, p.Moving)
-	first(&t.Landed, p.Landed)
-	t.main, t.Check, t.Path = t.main || p.Main, p.Check, p.Path
-}
-
-// Stage is a part of a room's time. Stages follow the critical path: work that overlaps an earlier
-// stage, such as sending one chunk while the next is computed, counts towards the earlier stage.
-type Stage uint8
-
-// The stages, in order.
-const (
-	StageQueue     Stage = iota // until the request has pages
-	StageCompute                // prefill only: until the last chunk
-	StagePeer                   // until the other side has opened the room
-	StageFirstByte              // decode only: until the first write has arrived
-	StageTransfer               // until all data of this engine has landed
-	StageCommit                 // until the outcome
-	Stages                      // the number of stages
-)
-
-var stageNames = [Stages]string{"queue", "compute", "peer", "first_byte", "transfer", "commit"}
-
-func (s Stage) String() string { return stageNames[s] }
-
-// Has reports whether this side of a room has a stage.
-func (r *Report) Has(s Stage) bool {
-	return (s != StageCompute || r.Prefill) && (s != StageFirstByte || !r.Prefill)
-}
-
-// Split divides the time from the call to the result into stages, and returns the last stage that the
-// room reached. If the room has no result yet, the last stage ends at the time `now`.
-func (r *Report) Split(now time.Time) (took [Stages]time.Duration, last Stage) {
-	if !r.Ended.IsZero() {
-		now = r.Ended
-	}
-	whole, sum := max(now.Sub(r.Called), 0), time.Duration(0)
-	// A room that has no data to move skips some steps. Their stages take no time.
-	dataDone := r.Outcome.GetComplete() || !r.Landed.IsZero()
-	for i, end := range [...]time.Time{r.Placed, r.Computed, r.Met, r.Moving, r.Landed} {
-		s := Stage(i)
-		if !r.Has(s) || end.IsZero() && dataDone {
-			continue
-		}
-		if end.IsZero() { // the room has not finished this stage
-			took[s] = whole - sum
-			return took, s
-		}
-		took[s] = max(min(end.Sub(r.Called), whole)-sum, 0)
-		sum += took[s]
-	}
-	took[StageCommit] = whole - sum
-	return took, StageCommit
 }
 
 // First reports whether the engine is the first rank of its DP group. Counting only the reports of first
@@ -175,7 +93,7 @@ func (m *Machine) reportOf(q *request) *Report {
 	}
 	r.Called, r.Computed = cmp.Or(q.since, m.now), q.computed // q.since is zero for an invalid call
 	if m.naming() {
-		r.Placed = r.Called
+		r.Called, r.Placed = r.Called.Add(-r.Queued), r.Called
 	}
 	if q.room != nil {
 		r.PeerTraceparent = q.room.peerTraceparent

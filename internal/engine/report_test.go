@@ -1,7 +1,9 @@
 package engine
 
 import (
+	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,7 +18,7 @@ func TestStagesAddUpToTheWhole(t *testing.T) {
 	chance := rand.New(rand.NewPCG(1, 2))
 	for range 20_000 {
 		r := Report{Prefill: chance.IntN(2) == 0, Times: Times{Called: at(10)}}
-		for _, step := range []*time.Time{&r.Placed, &r.Computed, &r.Met, &r.Moving, &r.Landed} {
+		for _, step := range []*time.Time{&r.Placed, &r.Begun, &r.FirstChunk, &r.Computed, &r.LastChunk, &r.Met, &r.Moving, &r.Landed} {
 			if chance.IntN(4) > 0 {
 				*step = at(chance.IntN(100))
 			}
@@ -29,12 +31,66 @@ func TestStagesAddUpToTheWhole(t *testing.T) {
 		took, last := r.Split(at(100))
 		var sum time.Duration
 		for s := range Stages {
-			if sum += took[s]; took[s] < 0 || took[s] > 0 && (s > last || !r.Has(s)) {
+			if sum += took[s]; took[s] < 0 || took[s] > 0 && (!slices.Contains(r.Through(last), s) || !r.Has(s)) {
 				t.Fatalf("%+v: stage %s took %v, and the last is %s", r, s, took[s], last)
 			}
 		}
 		if sum != end.Sub(r.Called) {
 			t.Fatalf("%+v: the stages take %v, the room %v", r, sum, end.Sub(r.Called))
+		}
+	}
+}
+
+func TestAStageIsNamedAfterWhatItWaitedFor(t *testing.T) {
+	// The steps are in milliseconds after the call: placed, begun, first chunk, computed, met, moving, landed and ended. -1 is none.
+	for _, c := range []struct {
+		name    string
+		prefill bool
+		steps   [8]int
+		want    string
+	}{
+		{"SGLang's decode is full", true, [8]int{0, 13401, 13500, 13700, 13400, 13500, 13704, 13705}, "peer 13400 queue 1 compute 299 transfer 4 commit 1"},
+		{"the same, and the start is not told", true, [8]int{0, -1, 13500, 13700, 13400, 13500, 13704, 13705}, "queue 0 peer 13400 compute 300 transfer 4 commit 1"},
+		{"SGLang's prefill is full", true, [8]int{0, 9000, 9100, 9300, 2, 9100, 9304, 9305}, "peer 2 queue 8998 compute 300 transfer 4 commit 1"},
+		{"a slow link", true, [8]int{0, 3, 900, 4200, 2, 900, 7899, 7900}, "peer 2 queue 1 compute 4197 transfer 3699 commit 1"},
+		{"vLLM's prefill is full", true, [8]int{29000, 29000, 33500, 33500, 33530, 33530, 33539, 33540}, "queue 29000 compute 4500 peer 30 transfer 9 commit 1"},
+		{"a grant while vLLM computes", true, [8]int{0, 5, 900, 900, 400, 900, 909, 910}, "queue 5 compute 895 peer 0 transfer 9 commit 1"},
+		{"decode has not come yet", true, [8]int{0, -1, -1, -1, -1, -1, -1, -1}, "queue 0 peer 50000"},
+		{"vLLM still computes", true, [8]int{7, 7, -1, -1, -1, -1, -1, -1}, "queue 7 compute 49993"},
+		{"a fast link", false, [8]int{0, -1, -1, 4700, 2, 2400, 4708, 4709}, "queue 0 peer 2 first_byte 2398 compute 2300 transfer 8 commit 1"},
+		{"one chunk on a slow link", false, [8]int{0, -1, -1, 500, 2, 4000, 4000, 4001}, "queue 0 peer 2 first_byte 498 compute 0 transfer 3500 commit 1"},
+		{"an older prefill", false, [8]int{0, -1, -1, -1, 2, 2400, 4708, 4709}, "queue 0 peer 2 first_byte 2398 compute 0 transfer 2308 commit 1"},
+	} {
+		r := Report{Prefill: c.prefill, Times: Times{Called: at(0)}}
+		computed := map[bool]*time.Time{true: &r.Computed, false: &r.LastChunk}[c.prefill]
+		for i, step := range []*time.Time{&r.Placed, &r.Begun, &r.FirstChunk, computed, &r.Met, &r.Moving, &r.Landed, &r.Ended} {
+			if c.steps[i] >= 0 {
+				*step = at(c.steps[i])
+			}
+		}
+		took, last := r.Split(at(50_000))
+		var got []string
+		for _, s := range r.Through(last) {
+			got = append(got, fmt.Sprint(s, " ", took[s].Milliseconds()))
+		}
+		if strings.Join(got, " ") != c.want {
+			t.Errorf("%s: got %v, want %s", c.name, got, c.want)
+		}
+	}
+}
+
+func TestARequestIsFoundByTheIDThatItsClientGot(t *testing.T) {
+	for n := range 400 {
+		for _, filler := range []string{"a", "ä", "\t"} {
+			id := func(unique string) string {
+				return "cmpl-" + strings.Repeat(filler, n) + "_" + strings.Repeat(unique, 32)
+			}
+			for _, suffix := range []string{"", "-0-8f14e45f"} { // vLLM's
+				l := NewLabel(id("1")+suffix, "")
+				if !l.Names(id("1")) || !l.Names("11111111") || l.Names(id("2")) || len(l.RequestID) > labelBytesMost {
+					t.Fatalf("%d of %q, and %q: the label is %q", n, filler, suffix, l.RequestID)
+				}
+			}
 		}
 	}
 }

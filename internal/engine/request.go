@@ -187,6 +187,7 @@ func (m *Machine) finish(q *request, result *Ended) {
 		return
 	}
 	q.ended, q.failed = true, !result.Outcome.GetComplete()
+	result.Outcome = m.explainUnpaired(q, result.Outcome)
 	switch {
 	case m.naming() && q.failed:
 		m.emit(Tell{Failed{q.handle, result.Outcome.GetCause()}})

@@ -35,6 +35,7 @@ type Room struct {
 	voted   bool   // the room may complete elsewhere, so this side must not report a failure
 	bytes   uint64 // bytes that have landed (sender) or arrived (receiver)
 	times   roomTimes
+	now     time.Time
 	out     []Effect
 	report  []transfer.Effect // the effects of this step that need the engine
 
@@ -89,6 +90,9 @@ func (r *Room) Step(now time.Time, ev Event) []Effect {
 	case *FromPeer:
 		m := ev.Body.(*messages.Room)
 		r.peerTraceparent = cmp.Or(r.peerTraceparent, labelText(m.GetTraceparent()))
+		if ago := Reported(m.ComputedUs); ago != nil && m.GetDone() != nil && now.Add(-*ago).After(r.times.LastChunk) {
+			r.times.LastChunk = now.Add(-*ago)
+		}
 		r.step(now, transfer.Received{From: m.GetFrom().Engine(), Body: m.Unwrap()})
 	case *WriteDone:
 		if ev.Outcome != rdma.Unknown {
@@ -145,7 +149,12 @@ func (r *Room) Closed() bool { return r.closed }
 func (r *Room) State() string { return r.machine.State() }
 
 func (r *Room) step(now time.Time, ev transfer.Event) {
+	r.now = now
 	switch e := ev.(type) {
+	case transfer.Chunk:
+		if e.Last && e.Layers == 0 {
+			r.times.LastChunk = now
+		}
 	case transfer.Paired:
 		r.pairing = e.Pairing
 	case unlessVoted:
@@ -277,7 +286,17 @@ func (r *Room) send(e transfer.Send) {
 		r.report = append(r.report, e)
 		return
 	}
-	r.out = append(r.out, withTraceparent(address(r.ID, r.pairing, r.self, e.To, e.Body), r.traceparent))
+	r.out = append(r.out, r.withLastChunk(withTraceparent(address(r.ID, r.pairing, r.self, e.To, e.Body), r.traceparent)))
+}
+
+// withLastChunk lets a Done tell decode how much of its wait was for the model.
+func (r *Room) withLastChunk(e Effect) Effect {
+	if to, ok := e.(*ToPeer); ok && !r.times.LastChunk.IsZero() {
+		if m := to.Body.(*messages.Room); m.GetDone() != nil {
+			m.ComputedUs = Microseconds(new(r.now.Sub(r.times.LastChunk)))
+		}
+	}
+	return e
 }
 
 // FenceFor converts a room's Fence effect into a FenceLink. The FenceLink names the node of the engine f.Peer.

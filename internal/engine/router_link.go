@@ -49,7 +49,7 @@ func (t *Router[R]) OnLink(ev Event) bool {
 		delete(t.suspects, ev.Node)
 		delete(t.used, ev.Node)
 	case *LinkDown: // rooms notice the end of a generation through their writes and the next LinkUp
-	case *pairing.Seen, *pairing.SilentEngines:
+	case *pairing.Seen, *pairing.SilentEngines, *Partners:
 	default:
 		return false
 	}

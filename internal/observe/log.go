@@ -67,6 +67,9 @@ func roomFields(fields []zap.Field, r *engine.Report) []zap.Field {
 			fields = append(fields, zap.Int64(stageKeys[s], took[s].Microseconds()))
 		}
 	}
+	if r.Summarizes() {
+		fields = append(fields, zap.Int64("added_us", engine.Added(took).Microseconds()))
+	}
 	if c := causeOf(r); c != nil {
 		fields = append(fields, zap.Stringer("stage", last), zap.String("kind", c.Kind), zap.String("class", c.Class),
 			zap.String("cause", c.Text), zap.String("origin", c.Origin))

@@ -18,7 +18,7 @@ func matcher(id string) func(messages.RoomID, engine.Label) bool {
 	room, roomErr := strconv.ParseUint(roomText, 10, 64)
 	attempt, attemptErr := strconv.ParseUint(attemptText, 10, 32)
 	return func(r messages.RoomID, l engine.Label) bool {
-		if id == "" || l.RequestID == id || len(id) >= partialIDLeast && strings.Contains(l.RequestID, id) {
+		if id == "" || l.RequestID == id || len(id) >= partialIDLeast && l.Names(id) {
 			return true
 		}
 		return roomErr == nil && r.Room == room && (!hasAttempt || attemptErr == nil && uint64(r.Attempt) == attempt)
@@ -82,9 +82,14 @@ func roomOf(node string, now time.Time, r *engine.Report) status.Room {
 		room.Outcome = status.Failed
 	}
 	var whole time.Duration
-	for s := range last + 1 {
-		if whole += took[s]; r.Has(s) {
-			room.Stages = append(room.Stages, status.Stage{Name: s.String(), Seconds: took[s].Seconds()})
+	for _, s := range r.Through(last) {
+		whole += took[s]
+		room.Stages = append(room.Stages, status.Stage{Name: s.String(), Seconds: took[s].Seconds()})
+	}
+	if r.Summarizes() {
+		room.Summary = &status.Summary{
+			Queue: took[engine.StageQueue].Seconds(), Decode: took[engine.StagePeer].Seconds(),
+			Model: took[engine.StageCompute].Seconds(), Added: engine.Added(took).Seconds(),
 		}
 	}
 	room.Seconds, room.Steps = whole.Seconds(), stepsOf(r, room.Outcome)
@@ -102,6 +107,7 @@ func stepsOf(r *engine.Report, outcome string) (steps []status.Step) {
 		add(r.Placed, "got its pages")
 	}
 	if r.Prefill {
+		add(r.Begun, "the model began")
 		if !r.FirstChunk.Equal(r.Computed) {
 			add(r.FirstChunk, "first chunk computed")
 		}

@@ -57,6 +57,11 @@ func (m Memory) WhyUnchecked() string {
 	}
 }
 
+// MissesCards reports whether two engines use TCP although both nodes have RDMA cards.
+func MissesCards(source, target Memory, provider string) bool {
+	return provider == "tcp" && source.hasCard() && target.hasCard()
+}
+
 func (m Memory) hasCard() bool {
 	return slices.ContainsFunc(m.last().GetKeys(), func(k *messages.RegionKey) bool { return k.GetProvider() == Card })
 }

@@ -9,6 +9,7 @@ import signal
 import stat
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -235,6 +236,13 @@ def test_a_server_on_all_addresses_gets_a_node_on_any_machine(host: str, address
     finally:
         server.kill()
         server.wait()
+
+
+def test_a_host_without_a_temporary_folder_is_told_the_variable(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", None)
+    monkeypatch.setattr(tempfile, "_candidate_tempdir_list", lambda: ["/proc"])
+    with pytest.raises(NodeError, match=r"TMPDIR: got .*, want a folder"):
+        node.for_server("127.0.0.1", "read-only")
 
 
 @pytest.mark.parametrize("length", [70, 100])

@@ -103,9 +103,11 @@ def test_it_passes_without_numpy_and_joins_no_cluster(short_path):
     assert f"with your settings, mapped by shm: {RIGHT}" in report
 
 
-@pytest.mark.parametrize(("device", "module"), [("cpu", "numpy"), ("cuda", "torch")])
-def test_a_missing_library_is_named(short_path, device, module):
-    assert f"{module} is missing" in Selftest(short_path, "--device", device, fault=f"sys.modules['{module}'] = None").end(1)[1]
+@pytest.mark.parametrize(
+    ("device", "module", "code", "words"), [("cpu", "numpy", 2, "pip install numpy"), ("cuda", "torch", 1, "torch is missing")]
+)
+def test_a_missing_library_is_named(short_path, device, module, code, words):
+    assert words in Selftest(short_path, "--device", device, fault=f"sys.modules['{module}'] = None").end(code)[0]
 
 
 @pytest.mark.parametrize("path", ["/srv/models/kvferry", "/bin/false", "/dev/null"])
@@ -281,8 +283,15 @@ def test_two_hosts_with_a_key_and_certificates_print_the_same_report(short_path,
     assert re.search(r"from prefill: +\d[\d.e-]*\n", prefill)
 
 
-def test_hosts_with_different_keys_do_not_meet(short_path):
-    prefill, decode = ({"fault": "limits.SELFTEST_PEER_SECONDS = 2", **key(short_path, name)} for name in "ab")
+@pytest.mark.parametrize("in_file", [False, True])
+def test_hosts_with_different_keys_do_not_meet(short_path, in_file):
+    def credentials(name):
+        if not in_file:
+            return key(short_path, name)
+        (file := short_path / f"{name}.yaml").write_text(f"gossip-key-file: {key(short_path, name)['KVFERRY_GOSSIP_KEY_FILE']}")
+        return {"KVFERRY_CONFIG": str(file)}
+
+    prefill, decode = ({"fault": "limits.SELFTEST_PEER_SECONDS = 2", **credentials(name)} for name in "ab")
     for test in two_hosts(short_path, prefill=prefill, decode=decode):
         output, report = test.end(1)
         assert "waited in vain for the other host" in report and "the same key" in output

@@ -42,7 +42,7 @@ def attach(socket, role, instance, head_bytes=256, **more):
 class Node:
     """A node whose log goes through a pipe. `reader` copies it to a file."""
 
-    def __init__(self, folder, name, seed=None, flags=(), embedded=False):
+    def __init__(self, folder, name, seed=None, flags=(), embedded=False, cards=False):
         self.port, self.socket = next(_ports), str(folder / f"{name}.sock")
         bind, self.http = f"127.0.0.1:{self.port}", f"127.0.0.1:{self.port + 4}"
         joins = [f"127.0.0.1:{seed.port}"] if seed else []
@@ -51,13 +51,15 @@ class Node:
         read, self.pipe = os.pipe()
         with (folder / f"{name}.log").open("w") as log:
             self.reader = start(["cat"], stdin=read, stdout=log)
-        self.process = start([folder / "embedded", name, bind, self.http, self.socket, *joins] if embedded else command, stderr=self.pipe)
+        if embedded or cards:
+            command = [folder / "embedded", *[f"-card=127.0.0.1:{self.port + 3}"] * cards, name, bind, self.http, self.socket, *joins]
+        self.process = start(command, stderr=self.pipe)
 
 
 class Cluster:
-    def __init__(self, folder, name, flags=(), embedded=False, head_bytes=256):
-        self.p = Node(folder, f"{name}-p", flags=flags)
-        self.d = Node(folder, f"{name}-d", self.p, flags, embedded)
+    def __init__(self, folder, name, flags=(), embedded=False, cards=False, head_bytes=256):
+        self.p = Node(folder, f"{name}-p", flags=flags, cards=cards)
+        self.d = Node(folder, f"{name}-d", self.p, flags, embedded, cards)
         self.prefill = attach(self.p.socket, "prefill", "p", head_bytes)
         self.decode = attach(self.d.socket, "decode", "d", head_bytes)
         self.await_pair("d")

@@ -47,6 +47,18 @@ def killed_server(c):
     c.server("doomed").kill()
 
 
+@fault("KVFerryNoPartner", once=True)
+def last_decode_server_stops(c):
+    c.decode.close()
+
+
+@fault("KVFerrySlowPath", once=True, cards=True)
+def cards_cut_off(c):
+    """Both nodes have a stand-in for RDMA, whose port the firewall then closes."""
+    _filter("cards", f"tcp dport {{ {c.p.port + 3}, {c.d.port + 3} }} reject with tcp reset")
+    c.request()
+
+
 @fault("KVFerryServerSilent", once=True)
 def frozen_server(c):
     server = c.server("frozen")

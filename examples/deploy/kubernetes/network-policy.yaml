@@ -7,12 +7,12 @@ metadata:
   name: kvferry
 spec:
   podSelector:
-    matchLabels: {kvferry/node: "true"}
+    matchExpressions: [{key: kvferry/node, operator: Exists}]
   policyTypes: [Ingress]
   ingress:
     - from:
         - podSelector:
-            matchLabels: {kvferry/node: "true"}
+            matchExpressions: [{key: kvferry/node, operator: Exists}]
     - ports:
         - {protocol: TCP, port: 1, endPort: 7945}
         - {protocol: TCP, port: 7950, endPort: 65535}

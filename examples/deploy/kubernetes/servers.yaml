@@ -61,14 +61,16 @@ spec:
           resources: # no CPU limit: over TCP the node copies the data, and throttling delays every request
             requests: {cpu: "6", memory: 24Gi, ephemeral-storage: 10Gi}
             limits: {memory: 24Gi, nvidia.com/gpu: 1}
-          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: key, mountPath: /etc/kvferry, readOnly: true}
             - {name: home, mountPath: /home/engine}
+            - {name: tmp, mountPath: /tmp}
             - {name: shm, mountPath: /dev/shm}
       volumes:
         - {name: key, secret: {secretName: kvferry, defaultMode: 0440}}
         - {name: home, emptyDir: {}} # the model and compiled kernels
+        - {name: tmp, emptyDir: {}} # the sockets of the node and of vLLM
         - {name: shm, emptyDir: {medium: Memory, sizeLimit: 8Gi}} # counts towards the memory limit
 ---
 apiVersion: v1
@@ -129,14 +131,16 @@ spec:
           resources:
             requests: {cpu: "6", memory: 24Gi, ephemeral-storage: 10Gi}
             limits: {memory: 24Gi, nvidia.com/gpu: 1}
-          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: key, mountPath: /etc/kvferry, readOnly: true}
             - {name: home, mountPath: /home/engine}
+            - {name: tmp, mountPath: /tmp}
             - {name: shm, mountPath: /dev/shm}
       volumes:
         - {name: key, secret: {secretName: kvferry, defaultMode: 0440}}
         - {name: home, emptyDir: {}}
+        - {name: tmp, emptyDir: {}}
         - {name: shm, emptyDir: {medium: Memory, sizeLimit: 8Gi}}
 ---
 apiVersion: v1

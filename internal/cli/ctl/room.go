@@ -28,7 +28,7 @@ func roomCommand(o *options) *cobra.Command {
 		Use:   "room ID",
 		Short: "Show one transfer on both sides: stages, pages and cause",
 		Long: `Show a live or recently ended room on both sides. ID is a room number,
-ROOM.ATTEMPT, the engine's request ID, or at least 8 characters of that ID.
+ROOM.ATTEMPT, the "id" in the body of the answer, or at least 8 characters of it.
 The exit code is 2 if no room matches.`,
 		Example:           "  kvferry room 4711\n  kvferry room chatcmpl-8f14e45f --watch",
 		ValidArgsFunction: o.completeRooms,
@@ -94,7 +94,8 @@ func poolsOf(all []status.Pool, entries []status.Room) []status.Pool {
 
 func (d RoomDetail) draw(s *screen, id string) {
 	if len(d.Rooms) == 0 {
-		s.printf("No room matches %s. Nodes remember only their live and most recent rooms, and a dead node none.", id)
+		s.hang("", fmt.Sprintf(`No room matches %s. Use the "id" in the body of the answer, or at least 8 characters of it: routers replace `+
+			`or drop the header X-Request-Id. Nodes remember only their live and most recent rooms, and a dead node none.`, id))
 	}
 	for _, sides := range groupRooms(d.Rooms) {
 		drawRoom(s, sides, d.Pools)
@@ -129,6 +130,7 @@ func drawRoom(s *screen, sides []side, pools []status.Pool) {
 	s.field("request", joinDistinct(", ", requests...))
 	s.field("opened", axis.start.Local().Format(time.DateTime+".000 MST"))
 	s.field("tokens", fmt.Sprintf("%s (%s cached at decode)", report.Grouped(tokens), report.Grouped(prefix)))
+	s.field("time", all.summary())
 	s.field("cause", joinDistinct("; ", causes...))
 	for _, side := range sides {
 		drawSide(s, side, axis, poolsOf(pools, side))

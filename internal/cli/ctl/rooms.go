@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/url"
@@ -59,7 +60,7 @@ func drawRooms(s *screen, list status.Rooms, state string, limit int) {
 	for _, room := range groupRooms(list.Rooms) {
 		for _, side := range room {
 			r := side.slowest()
-			t.add(idOf(r), r.Role, stateOf(r), duration(r.Seconds), r.Tokens, report.Bytes(side.bytes()), r.Instance+"/"+r.Rank, r.RequestID, clock(r.Started), explain(r))
+			t.add(idOf(r), r.Role, stateOf(r), duration(r.Seconds), r.Tokens, report.Bytes(side.bytes()), r.Instance+"/"+r.Rank, r.RequestID, clock(r.Started), cmp.Or(side.summary(), explain(r)))
 		}
 	}
 	s.table(t, "No "+state+" rooms.")

@@ -71,7 +71,18 @@ func endOf(r status.Room) time.Time {
 
 func ago(t time.Time) string { return duration(time.Since(t).Seconds()) + " ago" }
 
-// explain returns why a room failed, what it waits for, or else where most of its time went.
+// summary says where the time of a complete room went. It is "" unless this is prefill's side.
+func (s side) summary() string {
+	for _, r := range s {
+		if t := r.Summary; t != nil {
+			return fmt.Sprintf("the transfer added %s; waited for prefill's queue %s, for decode %s, for the model %s",
+				duration(t.Added), duration(t.Queue), duration(t.Decode), duration(t.Model))
+		}
+	}
+	return ""
+}
+
+// explain returns why a room failed, or what it waits for.
 func explain(r status.Room) string {
 	waits := prefixed("waits for ", r.WaitsFor)
 	switch {
@@ -79,11 +90,8 @@ func explain(r status.Room) string {
 		return joinDistinct("; ", fmt.Sprintf("in stage %s, class %s: %s", r.Stage, r.Cause.Class, r.Cause.Text), waits)
 	case r.Excused:
 		return "had nothing to send"
-	case waits != "" || len(r.Stages) == 0 || r.Seconds == 0:
-		return waits
 	}
-	longest := slices.MaxFunc(r.Stages, func(a, b status.Stage) int { return cmp.Compare(a.Seconds, b.Seconds) })
-	return fmt.Sprintf("%.0f%% %s", 100*longest.Seconds/r.Seconds, longest.Name)
+	return waits
 }
 
 func clock(t time.Time) string { return t.Local().Format(time.TimeOnly) }

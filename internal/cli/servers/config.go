@@ -60,7 +60,7 @@ func hubCache() string {
 // notJSON matches the numbers that Python writes and JSON lacks.
 var notJSON = regexp.MustCompile(`([:,\[]\s*)(-?Infinity|NaN)\b`)
 
-func readConfig(file string) (config, error) {
+func readObject(file string) (config, error) {
 	f, err := os.Open(file)
 	if err != nil {
 		return nil, err
@@ -74,6 +74,21 @@ func readConfig(file string) (config, error) {
 	if err := json.Unmarshal([]byte(notJSON.ReplaceAllString(pasted.Replace(string(text)), "${1}null")), &c); err != nil || c == nil {
 		return nil, fmt.Errorf("%s: got %v, want a JSON object in UTF-8", file, cmp.Or(err, errors.New("null")))
 	}
+	return c, nil
+}
+
+// modelOptFile is where ModelOpt describes a quantization, beside config.json. A config has its content under that key.
+const modelOptFile = "hf_quant_config.json"
+
+func readConfig(file string) (config, error) {
+	c, err := readObject(file)
+	if err != nil {
+		return nil, err
+	}
+	modelOpt, err := readObject(filepath.Join(filepath.Dir(file), modelOptFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
 	// A model that also takes images or audio has its language model inside. Only a few keys of the whole apply to it.
 	for _, key := range []string{"thinker_config", "text_config", "llm_config", "language_config"} {
 		if inner, ok := c[key].(map[string]any); ok {
@@ -85,6 +100,7 @@ func readConfig(file string) (config, error) {
 			c = inner
 		}
 	}
+	c[modelOptFile] = modelOpt["quantization"]
 	return c, nil
 }
 
@@ -103,8 +119,9 @@ var ofOtherCache = regexp.MustCompile(`mamba|ssm|conv(_|$|\dd)|linear_|recurr|lr
 	`index|compress|sparse_att|sparse_config|window|swa|chunk_size$|local_att|global_head|per_layer|shared_(kv|layers)|kv_shar|use_cla|` +
 	`cross_att|encoder_decoder|block_(config|type)|attn_(type|layer)|attention_(type|layer|pattern|interval)|layers?_(block_)?types?|loop|ut_steps`)
 
-// unusual returns a key which shows that the cache is more than the keys and values, or the latents, of all tokens in all layers.
-func (c config) unusual() string {
+// unusual returns the keys which show that the cache is more than the keys and values, or the latents, of all tokens in all
+// layers. The words in a key's list follow it.
+func (c config) unusual() (words []string) {
 	window := c.size("sliding_window")
 	unused := c["use_sliding_window"] == false || window == 0 || window >= cmp.Or(c.size("max_position_embeddings"), window+1)
 	for _, key := range slices.Sorted(maps.Keys(c)) {
@@ -113,20 +130,31 @@ func (c config) unusual() string {
 		case !ofOtherCache.MatchString(key), value == nil, value == false, value == 0.0:
 		case isList && !slices.ContainsFunc(list, func(kind any) bool { return kind != "full_attention" }):
 		case key == "attn_type_list" && !slices.ContainsFunc(list, func(kind any) bool { return kind != 1.0 }): // MiniMax's word for the same
-		case unused && slices.Contains([]string{"sliding_window", "use_sliding_window", "max_window_layers"}, key):
+		case unused && slices.Contains([]string{"sliding_window", "use_sliding_window", "max_window_layers", "sliding_window_pattern"}, key):
 		case strings.HasPrefix(key, "mlp_") || strings.HasPrefix(key, "moe_") || strings.HasSuffix(key, "_token_index") || strings.Contains(key, "norm"):
 		default:
-			return key
+			words = append(words, key)
+			for _, entry := range list {
+				if word, ok := entry.(string); ok {
+					words = append(words, word)
+				}
+			}
 		}
 	}
-	return ""
+	return words
 }
 
-// components returns the cache of a model with plain attention or latents. The error says why the model is another.
+// components returns the cache of a model with plain attention or latents. The error says why the model is another. The
+// components are then those of its attention, if they are known.
 func (c config) components() ([]kv.Component, error) {
-	if key := c.unusual(); key != "" {
-		return nil, fmt.Errorf("it has %s, so its cache is more than plain attention or latents", key)
+	components, err := c.attention()
+	if words := c.unusual(); len(words) > 0 {
+		err = fmt.Errorf("it has %s, so its cache is more than plain attention or latents", words[0])
 	}
+	return components, err
+}
+
+func (c config) attention() ([]kv.Component, error) {
 	layers, queries := c.size("num_hidden_layers", "n_layer", "n_layers", "num_layers"), c.size("num_attention_heads", "n_head", "n_heads")
 	heads := cmp.Or(c.size("num_key_value_heads", "num_kv_heads", "n_head_kv", "multi_query_group_num", "num_attention_groups"), queries)
 	if inner, ok := c["attn_config"].(map[string]any); ok {
@@ -168,8 +196,16 @@ func (c config) weightsType() string {
 	return ""
 }
 
-// declaresCache reports whether the checkpoint asks for a quantized cache.
-func (c config) declaresCache() bool {
-	quantization, _ := c["quantization_config"].(map[string]any)
-	return quantization["kv_cache_scheme"] != nil || quantization["kv_cache_quant_algo"] != nil
+// cacheQuantization returns how the checkpoint asks for its cache to be quantized, or "". Only ModelOpt gives that a name.
+func (c config) cacheQuantization() (name string) {
+	for _, key := range []string{"quantization_config", modelOptFile} {
+		quantization, _ := c[key].(map[string]any)
+		if algorithm, _ := quantization["kv_cache_quant_algo"].(string); algorithm != "" {
+			return strings.ToUpper(algorithm)
+		}
+		if quantization["kv_cache_scheme"] != nil {
+			name = "a scheme"
+		}
+	}
+	return name
 }

@@ -18,7 +18,8 @@ const maxCount = 1 << 16
 type kind uint8
 
 const (
-	word   kind = iota // any text, or one of the flag's choices
+	word   kind = iota // any text
+	dtype              // any text; the engines add types in every release
 	count              // a whole number of at least 1
 	number             // any number
 	toggle             // no value; --no-NAME turns it off
@@ -28,9 +29,8 @@ const (
 
 // flag is a flag of a server that bears on its cache, or a key of such a flag's JSON.
 type flag struct {
-	names   string // separated by spaces; values has it under the first
-	kind    kind
-	choices string // separated by spaces
+	names string // separated by spaces; values has it under the first
+	kind  kind
 }
 
 func (f flag) name() string { return strings.Fields(f.names)[0] }
@@ -139,7 +139,7 @@ func spelled(name string) string {
 // store checks and records a value. given names the flag in an error.
 func (f flag) store(v values, given, value string) error {
 	want := ""
-	switch choices := strings.Fields(f.choices); f.kind {
+	switch f.kind {
 	case count:
 		if n, err := strconv.Atoi(value); err != nil || n < 1 || n > maxCount {
 			want = fmt.Sprintf("a whole number from 1 to %d", maxCount)
@@ -149,12 +149,9 @@ func (f flag) store(v values, given, value string) error {
 			want = "a number"
 		}
 	case toggle:
-		if value = strings.ToLower(value); value != "true" && value != "false" {
+		value = strings.ToLower(value)
+		if value != "true" && value != "false" {
 			want = "no value"
-		}
-	case word:
-		if len(choices) > 0 && !slices.Contains(choices, value) {
-			want = "one of " + strings.Join(choices, ", ")
 		}
 	}
 	if want != "" {

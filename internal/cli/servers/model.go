@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"path"
 	"slices"
 	"strings"
 
+	"kvferry/internal/base/modelname"
 	"kvferry/kv"
 	"kvferry/kv/kvfile"
 )
@@ -22,41 +24,47 @@ type checkpoint struct {
 	unknown string // why its cache is
 }
 
-// lookUp reads a checkpoint's config.json, and looks for its name among the built-in models. Where the two disagree, the file counts.
-func lookUp(name, revision string) (checkpoint, error) {
-	c := checkpoint{name: name}
-	if c.model, c.builtIn = kv.LookupModel(name); !c.builtIn {
-		c.model, c.builtIn = kv.LookupModel(baseName(name))
-	}
+// lookUp reads a checkpoint's files. Only if it has none here, or is named as on the hub, may its name select a built-in model.
+// Where the two disagree, the files count.
+func lookUp(name, revision string) (c checkpoint, err error) {
 	file := findConfig(name, revision)
-	if c.onHub = hubName(name) && file != path.Join(name, "config.json"); file == "" {
+	c.name, c.onHub = name, hubName(name) && file != path.Join(name, "config.json")
+	if file == "" || c.onHub || strings.Contains(name, "models--") {
+		c.model, c.builtIn = lookUpBuiltIn(name)
+	}
+	if file == "" {
 		if !c.builtIn {
-			c.model.ID, c.unknown = baseName(name), "it is not built in, and no config.json was found in such a folder or in the hub's cache; --model can name one"
+			c.model.ID, c.unknown = baseName(name), notFound
 		}
 		return c, nil
 	}
-	var err error
-	if c.config, err = readConfig(file); err != nil {
+	c.config, err = readConfig(file)
+	if err != nil {
 		return c, err
 	}
-	switch components, err := c.config.components(); {
-	case err == nil && !(c.builtIn && sameCache(c.model, kv.Model{Components: components})):
-		c.model, c.builtIn = kv.Model{ID: baseName(name), Components: components}, false
-	case err != nil && !c.builtIn:
-		c.model.ID, c.unknown = baseName(name), fmt.Sprintf("%s was read, but %v", file, err)
+	components, whyMore := c.config.components()
+	read := kv.Model{ID: baseName(name), Components: components}
+	if c.builtIn && (whyMore != nil || sameCache(c.model, read)) {
+		return c, nil
+	}
+	c.model, c.builtIn = read, false
+	if whyMore != nil {
+		c.unknown = fmt.Sprintf("%s was read, but %v", file, whyMore)
 	}
 	return c, nil
 }
 
-// baseName returns a checkpoint's name without its folder or organisation; see python/kvferry/plugin/identity.py.
-func baseName(name string) string {
-	for part := range strings.SplitSeq(name, "/") {
-		if strings.HasPrefix(part, "models--") { // the hub's cache
-			return part[strings.LastIndex(part, "--")+2:]
-		}
+const notFound = "it is not built in, and no config.json was found in such a folder or in the hub's cache; --model can name one"
+
+func lookUpBuiltIn(name string) (kv.Model, bool) {
+	if m, ok := kv.LookupModel(name); ok {
+		return m, true
 	}
-	return path.Base(strings.TrimSuffix(name, "/config.json"))
+	return kv.LookupModel(baseName(name))
 }
+
+// baseName returns a checkpoint's name without its folder or organisation.
+func baseName(name string) string { return modelname.Short(strings.TrimSuffix(name, "/config.json")) }
 
 func sameCache(a, b kv.Model) bool {
 	needed := func(m kv.Model) []kv.Component {
@@ -119,10 +127,22 @@ func (v *Verdict) findModels(name string, p, d *server) error {
 	}
 	best := slices.MaxFunc([]checkpoint{given, p.checkpoint, d.checkpoint}, func(a, b checkpoint) int { return a.insight() - b.insight() })
 	for _, s := range []*server{p, d} {
-		if s.values["checkpoint"] = s.name + " " + name; len(v.Reasons) == 0 {
+		s.values["checkpoint"] = s.name + " " + name
+		if files := s.config; len(v.Reasons) == 0 {
 			s.checkpoint = best
+			if files != nil { // they say how this side is quantized
+				s.config = files
+			}
 		}
-		s.traits = traitsOf(s.model)
+		s.traits = traitsOf(s.model, s.builtIn)
+	}
+	switch {
+	case len(v.Reasons) > 0:
+	case best.unknown == notFound:
+		_, err := kvfile.Model(baseName(best.name))
+		v.Unfound = fmt.Errorf("the model %s has no config.json in such a folder or in the hub's cache, and is not built in: %w", best.name, err)
+	case best.config == nil && name == "" && !best.onHub && strings.Contains(best.name, "/") && !strings.Contains(best.name, "models--"):
+		v.Unchecked = append(v.Unchecked, fmt.Sprintf("whether %s, which is not here, holds %s; --model can say so", best.name, best.model.ID))
 	}
 	return nil
 }
@@ -159,30 +179,40 @@ func (v *Verdict) compareModels(p, d checkpoint, vouched bool) error {
 	return nil
 }
 
-// judgeFlags judges two servers whose cache is unknown. It tries their flags with every built-in model: what only some of
-// those refuse is left open.
+// judgeFlags judges two servers whose cache is not wholly known. It tries their flags with every built-in model that is like
+// theirs: what only some of those refuse is left open.
 func (v *Verdict) judgeFlags(e *engine, p, d *server) {
-	models, refused := kv.Models(), map[string]int{}
-	var open []string
-	for _, m := range models {
+	models, refused := likeModels(p.config), map[string]int{}
+	var first []kv.Reason
+	for i, m := range models {
 		p, d := *p, *d
 		for _, s := range []*server{&p, &d} {
-			s.model, s.traits = m, traitsOf(m)
+			heads := s.heads
+			s.traits = traitsOf(m, true)
+			s.heads = cmp.Or(heads, s.heads)
 			e.settle(s)
 		}
-		for _, r := range slices.Concat(e.refuse(&p), e.refuse(&d), e.compare(&p, &d)) {
-			refused[r.Text]++
-			open = append(open, r.Field)
+		reasons, open := e.judge(&p, &d)
+		if i == 0 {
+			first = reasons
+			v.Unchecked = append(v.Unchecked, open...)
+		}
+		fields := map[string]bool{}
+		for _, r := range reasons {
+			fields[r.Field] = true
+		}
+		for field := range fields {
+			refused[field]++
 		}
 	}
-	for _, r := range slices.Concat(e.refuse(p), e.refuse(d)) {
-		if refused[r.Text] == len(models) {
-			v.Reasons = append(v.Reasons, r)
-		}
+	v.Reasons = slices.DeleteFunc(first, func(r kv.Reason) bool { return refused[r.Field] < len(models) })
+	what := "the cache"
+	if len(p.model.Components) > 0 {
+		what = "all the cache"
+		v.Reasons = append(v.Reasons, kv.MatchDeployments(v.Prefill.Deployment, v.Decode.Deployment, 1, 1).Reasons()...)
 	}
-	v.Reasons = append(v.Reasons, e.compare(p, d)...)
-	v.Unchecked = append(v.Unchecked, fmt.Sprintf("whether the ranks can divide the cache of %s: %s", p.name, p.unknown))
-	if slices.Sort(open); len(open) > 0 && len(v.Reasons) == 0 {
-		v.Unchecked = append(v.Unchecked, "whether this model allows what some others do not: "+strings.Join(slices.Compact(open), "; "))
+	v.Unchecked = append(v.Unchecked, fmt.Sprintf("whether the ranks can divide %s of %s: %s", what, p.name, p.unknown))
+	if len(refused) > 0 && len(v.Reasons) == 0 {
+		v.Unchecked = append(v.Unchecked, "whether this model allows what some others do not: "+strings.Join(slices.Sorted(maps.Keys(refused)), "; "))
 	}
 }

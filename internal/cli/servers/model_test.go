@@ -61,6 +61,9 @@ func TestEachSideHasItsOwnModel(t *testing.T) {
 	withModels(t, map[string]string{
 		"a/config.json": narrow, "b/config.json": narrow, "wide/config.json": `{"hidden_size": 4096, ` + qwen + `}`,
 		"qwen3-32b/config.json": narrow, "half/config.json": strings.Replace(narrow, "bfloat16", "float16", 1),
+		"modelopt/config.json": narrow, "modelopt/hf_quant_config.json": `{"quantization": {"kv_cache_quant_algo": "FP8"}}`,
+		"broken/config.json": narrow, "broken/hf_quant_config.json": `{`,
+		"scheme/config.json":               `{"quantization_config": {"kv_cache_scheme": {"num_bits": 8}}, ` + qwen + `}`,
 		"hybrid/config.json":               `{"mamba_d_state": 16, ` + qwen + `}`,
 		"hub/models--org--Small/refs/main": "1\n", "hub/models--org--Small/snapshots/1/config.json": narrow,
 		"hub/models--org--Small/snapshots/2/config.json": `{"mamba_d_state": 16}`,
@@ -93,9 +96,20 @@ func TestEachSideHasItsOwnModel(t *testing.T) {
 		{"./missing/m", "", "", "error: has no config.json"},
 
 		{"org/New", "", "-tp 3", "unchecked: whether the ranks can divide"},
-		{"", "hybrid", "hybrid --mamba-cache-dtype float32", "unchecked: --mamba-cache-dtype"},
-		{"org/New", "", "--dtype bfloat16", "unchecked: whether the engine chooses"},
-		{"org/New", "", "--kv-cache-dtype fp8", "reason: the cache's type"},
+		{"", "hybrid", "hybrid --mamba-cache-dtype float32", "reason: --mamba-cache-dtype"},
+		{"org/New", "", "--dtype bfloat16", "unchecked: whether both sides agree in the cache's type"},
+		{"org/New", "", "--kv-cache-dtype fp8", "unchecked: whether both sides agree in the cache's type"},
+		{"org/New", "", "--kv-cache-dtype fp8_e5m2", "reason: the cache's type"},
+		{"", "a --kv-cache-dtype next", "a --kv-cache-dtype next", "unchecked: whether the engine knows --kv-cache-dtype next"},
+		{"", "/m/Qwen3-8B", "/m/Qwen3-8B", "unchecked: which is not here, holds qwen3-8b"},
+		{"", "a", "a KVFERRY_VERIFY=no", `error: --decode-flags: KVFERRY_VERIFY=no: verify: got "no"`},
+
+		{"", "modelopt", "modelopt --kv-cache-dtype fp8", "works"},
+		{"", "modelopt", "modelopt --kv-cache-dtype bfloat16", "reason: the cache's type"},
+		{"", "modelopt KVFERRY_WEIGHTS=w", "a KVFERRY_WEIGHTS=w", "reason: the cache's type"},
+		{"", "scheme", "scheme --kv-cache-dtype fp8", "unchecked: whether both sides agree in the cache's type"},
+		{"", "broken", "broken", "error: hf_quant_config.json: got"},
+
 		{"org/New", "-pcp 2", "", "reason: --prefill-context-parallel-size"},
 		{"org/New", "", "-tp 8 -dcp 2", "unchecked: --decode-context-parallel-size"},
 	} {
@@ -112,6 +126,32 @@ func TestEachSideHasItsOwnModel(t *testing.T) {
 		}
 		if kind, text, _ := strings.Cut(c.want, ": "); !strings.HasPrefix(got, kind) || !strings.Contains(got, text) {
 			t.Errorf("%+v: got %s", c, got)
+		}
+	}
+}
+
+func TestAFoldersNameChangesNoVerdict(t *testing.T) {
+	const latents = `"kv_lora_rank": 512, "qk_rope_head_dim": 64, `
+	for _, c := range []struct{ keys, prefill, decode, field string }{
+		{``, "--block-size 16", "--block-size 64", ""},
+		{`"sliding_window": 128, `, "--block-size 16", "--block-size 64", "--block-size, for a model with windows"},
+		{`"sliding_window": 128, `, "-tp 2", "-tp 3", "heads"},
+		{`"sliding_window": 128, `, "-tp 2", "-tp 4", ""},
+		{`"attention_chunk_size": 8192, `, "--block-size 16", "--block-size 64", ""},
+		{`"layer_types": ["full_attention", "linear_attention"], `, "--mamba-ssm-cache-dtype float16", "", "--mamba-ssm-cache-dtype"},
+		{latents + `"index_topk": 2048, `, "--block-size 128", "", "--block-size, for a cache that moves in whole blocks"},
+		{`"ut_steps": 4, `, "--block-size 16", "--block-size 64", ""},
+		{latents, "--kv-cache-dtype fp8", "", "the cache's type (--kv-cache-dtype)"},
+	} {
+		for _, folder := range []string{"model", "gpt-oss-120b", "DeepSeek-V4.1", "GLM-5-NVFP4", "Llama-4-Maverick"} {
+			withModels(t, map[string]string{folder + "/config.json": "{" + c.keys + qwen + "}"})
+			v, err := Judge("vllm", "./"+folder, Command{Flags: c.prefill, GPU: "b200"}, Command{Flags: c.decode})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if (len(v.Reasons) == 0) != (c.field == "") || len(v.Reasons) > 0 && v.Reasons[0].Field != c.field {
+				t.Errorf("%+v in %s: got %v", c, folder, v.Reasons)
+			}
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"kvferry/internal/base/modelname"
 	"kvferry/kv"
 )
 
@@ -24,7 +25,13 @@ type engine struct {
 	refusals []refusal
 	facts    []fact
 	doubts   []doubt
+
+	backend     func(*server) string // that moves the cache: own, another, or "" if the command names none
+	backendFlag string
 }
+
+// own is the name of KVFerry as a backend.
+const own = "kvferry"
 
 var engines = []*engine{&sglang, &vllm}
 
@@ -37,7 +44,7 @@ type refusal struct {
 
 func (r refusal) field() string { return spelled(r.flag) }
 
-// fact is something that must be equal on both sides. It is "" where it does not apply.
+// fact is something that must be equal on both sides. It is "" where it does not apply, and may be a guess.
 type fact struct {
 	name string
 	of   func(*server) string
@@ -57,6 +64,7 @@ type server struct {
 	checkpoint
 	side    kv.Side
 	gpu     family
+	node    *node    // nil if the command does not show its settings
 	skipped []string // see parse
 
 	tp, pp, dp int    // tp counts the ranks of one stage of one dp rank
@@ -85,6 +93,8 @@ type Verdict struct {
 	Reasons         []kv.Reason
 	Warnings        []kv.Reason
 	Unchecked       []string // what could not be read, and so may still keep the servers apart
+	Unswitched      bool     // neither command names KVFerry
+	Unfound         error    // the model is neither built in nor here, so only the flags were judged
 }
 
 // Judge reads the commands of both sides. If model is "", they must name it. An error means bad input, and
@@ -112,10 +122,7 @@ func Judge(engineName, model string, prefill, decode Command) (*Verdict, error) 
 		}
 	}
 	v.Prefill, v.Decode = p.deployed(), d.deployed()
-	if formats := []string{p.format, d.format}; slices.Contains(formats, enginesChoice) && slices.ContainsFunc(formats, isUnquantized) {
-		v.Unchecked = append(v.Unchecked, "whether the engine chooses the type of the cache that only one side names")
-		p.format = d.format
-	}
+	v.Unswitched = e.backend(p) != own && e.backend(d) != own
 	switch {
 	case len(v.Reasons) > 0: // two models
 		return v, nil
@@ -123,7 +130,8 @@ func Judge(engineName, model string, prefill, decode Command) (*Verdict, error) 
 		v.judgeFlags(e, p, d)
 	default:
 		v.Fit = kv.MatchDeployments(v.Prefill.Deployment, v.Decode.Deployment, 1, 1)
-		v.Reasons = slices.Concat(e.refuse(p), e.refuse(d), e.compare(p, d), v.Fit.Reasons())
+		reasons, open := e.judge(p, d)
+		v.Reasons, v.Unchecked = append(reasons, v.Fit.Reasons()...), append(v.Unchecked, open...)
 	}
 	if len(v.Reasons) == 0 && p.draft == "" && d.draft != "" {
 		v.Warnings = append(v.Warnings, kv.Reason{Field: "draft", Decode: d.draft,
@@ -140,7 +148,11 @@ func Judge(engineName, model string, prefill, decode Command) (*Verdict, error) 
 func (e *engine) read(side kv.Side, c Command, otherGPU string) (*server, error) {
 	s := &server{side: side}
 	var errFlags, errGPU error
-	if s.values, s.skipped, errFlags = e.parse(c.Flags); errFlags != nil { // one line for each bad value
+	s.values, s.skipped, errFlags = e.parse(c.Flags)
+	if errFlags == nil {
+		s.node, errFlags = nodeOf(s.values)
+	}
+	if errFlags != nil { // one line for each bad value
 		where := "--" + side.String() + "-flags: "
 		errFlags = errors.New(where + strings.ReplaceAll(errFlags.Error(), "\n", "\n"+where))
 	}
@@ -166,15 +178,69 @@ func (e *engine) refuse(s *server) (reasons []kv.Reason) {
 	return reasons
 }
 
-// compare returns why two servers do not pair.
-func (e *engine) compare(p, d *server) (reasons []kv.Reason) {
-	for _, f := range slices.Concat(identity, e.facts) {
-		if ours, theirs := f.of(p), f.of(d); ours != theirs && ours != "" && theirs != "" {
-			reasons = append(reasons, kv.Reason{Field: f.name, Prefill: ours, Decode: theirs,
-				Text: fmt.Sprintf("both sides must agree in %s: prefill has %s, decode %s", f.name, ours, theirs)})
+// judge returns why two servers do not start or do not pair, and what it could only guess.
+func (e *engine) judge(p, d *server) (reasons []kv.Reason, open []string) {
+	reasons, open = slices.Concat(e.refuse(p), e.refuse(d)), e.unknownTypes(p, d)
+	facts := slices.Concat([]fact{{e.backendFlag, e.switched(p, d)}}, identity, e.facts)
+	if p.node != nil && d.node != nil {
+		reasons, facts = append(reasons, misfits(p.node, d.node)...), append(facts, ofNodes...)
+	} else {
+		open = append(open, "whether the settings of the two nodes fit: the commands do not show them all")
+	}
+	for _, f := range facts {
+		ours, theirs := f.of(p), f.of(d)
+		text := fmt.Sprintf("agree in %s: prefill has %s, decode %s", f.name, ours, theirs)
+		switch {
+		case ours == theirs || ours == "" || theirs == "":
+		case mayBeEqual(ours, theirs):
+			open = append(open, "whether both sides "+text)
+		default:
+			reasons = append(reasons, kv.Reason{Field: f.name, Prefill: ours, Decode: theirs, Text: "both sides must " + text})
 		}
 	}
-	return reasons
+	return reasons, open
+}
+
+// switched returns the backend as a fact. It applies only once a side has KVFerry, because people check before they switch.
+func (e *engine) switched(p, d *server) func(*server) string {
+	return func(s *server) string {
+		unnamed := "none"
+		if len(s.skipped) > 0 {
+			unnamed = guess(own, "another")
+		}
+		return only(e.backend(p) == own || e.backend(d) == own, cmp.Or(e.backend(s), unnamed))
+	}
+}
+
+// unknownTypes lists the types that are only compared by their names.
+func (e *engine) unknownTypes(p, d *server) (open []string) {
+	for _, f := range e.flags {
+		for _, name := range slices.Compact([]string{p.given(f.name(), ""), d.given(f.name(), "")}) {
+			if _, err := kv.ParseDType(name); f.kind == dtype && name != "" && name != "fp8" && err != nil {
+				open = append(open, fmt.Sprintf("whether the engine knows %s %s", spelled(f.name()), name))
+			}
+		}
+	}
+	return open
+}
+
+// A guess is the value of a fact that lists what it may be.
+const guessed, guessedOr = "perhaps ", " or "
+
+func guess(values ...string) string { return guessed + strings.Join(values, guessedOr) }
+
+func isGuess(value string) bool { return strings.HasPrefix(value, guessed) }
+
+func possible(value string) []string {
+	if list, ok := strings.CutPrefix(value, guessed); ok {
+		return strings.Split(list, guessedOr)
+	}
+	return []string{value}
+}
+
+// mayBeEqual reports whether two different texts may stand for one value.
+func mayBeEqual(a, b string) bool {
+	return expansion.MatchString(a+" "+b) || slices.ContainsFunc(possible(a), func(value string) bool { return slices.Contains(possible(b), value) })
 }
 
 // ofCache matches the keys of a model's configuration that change its cache.
@@ -183,46 +249,39 @@ var ofCache = regexp.MustCompile(`rope|layer|head|window|lora-rank|chunk-size`)
 // identity holds the facts of both engines; see python/kvferry/plugin/identity.py.
 var identity = []fact{
 	{"the model's name (--served-model-name)", (*server).servedName},
+	{"KVFERRY_WEIGHTS", func(s *server) string { return cmp.Or(strings.TrimSpace(s.values["$KVFERRY_WEIGHTS"]), "none") }},
 	{"--revision", func(s *server) string { return cmp.Or(s.values["revision"], "none") }},
 	{"the override of the model's configuration", func(s *server) string { return cmp.Or(s.under("overrides", ofCache), "none") }},
 	{"the cache's type (--kv-cache-dtype)", func(s *server) string { return s.format }},
 }
 
 func (s *server) servedName() string {
-	checkpoint := s.values["model"]
-	if served, _, _ := strings.Cut(s.values["served-model-name"], " "); served != "" && served != checkpoint {
-		return served
+	if served, _, _ := strings.Cut(s.values["served-model-name"], " "); served != "" {
+		return modelname.Short(served)
 	}
-	return baseName(checkpoint)
+	return baseName(s.values["model"])
 }
 
-// declaresCache matches the names of checkpoints that often ask for an 8-bit cache.
-var declaresCache = regexp.MustCompile(`(?i)[-_ ](nv)?fp4|[-_]kv\b`)
+// quantized matches the names of checkpoints that may ask for a quantized cache.
+var quantized = regexp.MustCompile(`(?i)[-_ ]((nv)?fp[48]|kv\b)`)
 
 // cacheType returns the type of the cache that the engines choose for most models.
 func (s *server) cacheType() string {
-	switch given := cmp.Or(s.values["kv-cache-dtype"], "auto"); {
-	case given == "auto" && (declaresCache.MatchString(s.values["checkpoint"]) || s.config.declaresCache()):
-		return "the checkpoint's choice (perhaps " + s.gpu.fp8() + ")"
-	case given == "auto":
-		return s.weightsType()
-	case given == "fp8" || given == "fp8_e4m3":
+	given, asked := s.given("kv-cache-dtype", ""), s.config.cacheQuantization()
+	switch {
+	case given == "fp8" || given == "fp8_e4m3" || given == "" && asked == "FP8":
 		return s.gpu.fp8()
-	default:
+	case given != "":
 		return plainType(given)
+	case asked != "" || s.config == nil && (!s.builtIn || quantized.MatchString(s.values["checkpoint"])):
+		return guess(append(possible(s.weightsType()), s.gpu.fp8(), "nvfp4")...)
 	}
-}
-
-// enginesChoice stands for a type that neither the flags nor the checkpoint name.
-const enginesChoice = "the engine's choice"
-
-func isUnquantized(format string) bool {
-	t, err := kv.ParseDType(format)
-	return err == nil && t.Bytes() >= 2
+	return s.weightsType()
 }
 
 // weightsType returns the type in which the model computes. All built-in models have bf16.
 func (s *server) weightsType() string {
+	enginesChoice := guess(kv.BF16.String(), kv.F16.String(), kv.F32.String())
 	return plainType(s.given("dtype", cmp.Or(s.config.weightsType(), only(s.builtIn, "bf16"), enginesChoice)))
 }
 
@@ -263,7 +322,7 @@ func (s *server) deployed() Side {
 			d.PageTokens = s.model.DefaultPage()
 		}
 	}
-	cache := fmt.Sprintf("cache in %s on %s", s.format, s.gpu)
+	cache := fmt.Sprintf("cache in %s on %s", strings.TrimPrefix(s.format, guessed), s.gpu)
 	if s.draft != "" {
 		cache += ", draft " + s.draft
 	}

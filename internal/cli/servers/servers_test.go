@@ -11,6 +11,11 @@ type pair struct{ model, prefill, decode, field string }
 
 const (
 	dynamo   = "python3 -m dynamo.vllm "
+	backend  = "--disaggregation-transfer-backend "
+	nixl     = "--kv-transfer-config.kv_connector NixlConnector "
+	ours     = "--kv-transfer-config.kv_connector KVFerryConnector "
+	module   = "--kv-transfer-config.kv_connector_module_path kvferry.vllm "
+	multi    = `--kv-transfer-config {"kv_connector":"MultiConnector","kv_connector_extra_config":{"connectors":[{"kv_connector":"KVFerryConnector","kv_connector_module_path":"kvferry.vllm"}]}}`
 	vllmSums = `--kv-transfer-config {"enable_kv_checksum":true}`
 )
 
@@ -20,7 +25,37 @@ var pairs = map[*engine][]pair{
 		{"qwen3-32b", "--kv-cache-dtype fp8_e4m3", "mi355x:--kv-cache-dtype fp8_e4m3", ""},
 		{"qwen3-32b", "h100:--kv-cache-dtype fp8_e4m3", "mi300x:--kv-cache-dtype fp8_e4m3", "the cache's type (--kv-cache-dtype)"},
 		{"qwen3-32b", "--dtype half", "", "the cache's type"},
-		{"Qwen3-32B NVFP4", "--kv-cache-dtype bf16", "", "the cache's type"},
+		{"Qwen3-32B NVFP4", "--kv-cache-dtype bf16", "", ""},
+		{"nvidia/Llama-3.1-70B-Instruct-FP8", "--kv-cache-dtype fp8_e4m3", "", ""},
+		{"Qwen3-32B NVFP4", "--kv-cache-dtype fp8_e5m2", "", "the cache's type"},
+		{"qwen3-32b", "--model Qwen/Qwen3-32B --served-model-name Qwen/Qwen3-32B", "--model /mnt/models --served-model-name Qwen/Qwen3-32B", ""},
+		{"qwen3-32b", "--served-model-name $NAME", "--served-model-name m", ""},
+
+		{"qwen3-32b", backend + "kvferry", backend + "kvferry", ""},
+		{"qwen3-32b", backend + "nixl", backend + "mooncake", ""},
+		{"qwen3-32b", backend + "kvferry", "", "--disaggregation-transfer-backend"},
+		{"qwen3-32b", backend + "mooncake", backend + "kvferry", "--disaggregation-transfer-backend"},
+		{"qwen3-32b", backend + "kvferry", "--tp 2 $MORE", ""},
+		{"qwen3-32b", "python -m dynamo.sglang " + backend + "kvferry", backend + "kvferry", "--disaggregation-transfer-backend"},
+		{"qwen3-32b", "python -m kvferry.dynamo.sglang " + backend + "kvferry", backend + "kvferry", ""},
+
+		{"qwen3-32b", "KVFERRY_WEIGHTS=a", "", "KVFERRY_WEIGHTS"},
+		{"qwen3-32b", "KVFERRY_WEIGHTS=a", "KVFERRY_WEIGHTS=b", "KVFERRY_WEIGHTS"},
+		{"qwen3-32b", "KVFERRY_CLUSTER=kvferry KVFERRY_GOSSIP_KEY_FILE=/a", "KVFERRY_GOSSIP_KEY_FILE=/b", ""},
+		{"qwen3-32b", "KVFERRY_CLUSTER=blue", "", "KVFERRY_CLUSTER"},
+		{"qwen3-32b", "KVFERRY_CLUSTER=blue", "KVFERRY_CONFIG=node.yaml", ""},
+		{"qwen3-32b", "", "KVFERRY_GOSSIP_KEY_FILE=/b", "KVFERRY_GOSSIP_KEY_FILE"},
+		{"qwen3-32b", "KVFERRY_TLS_CERT=/a", "KVFERRY_ACTORS_CERT=/a", "KVFERRY_TLS_CERT"},
+		{"qwen3-32b", "", "KVFERRY_ACTORS_CERT=/a", "KVFERRY_ACTORS_CERT"},
+		{"qwen3-32b", "KVFERRY_VERIFY=off", "KVFERRY_VERIFY=all", ""},
+		{"qwen3-32b", "KVFERRY_VERIFY=off", "KVFERRY_REQUIRE=verbs,verified", "KVFERRY_VERIFY"},
+		{"qwen3-32b", "KVFERRY_PROVIDERS=verbs", "KVFERRY_PROVIDERS=shm,tcp", "KVFERRY_PROVIDERS"},
+		{"qwen3-32b", "KVFERRY_REQUIRE=verbs", "KVFERRY_PROVIDERS=tcp", "KVFERRY_PROVIDERS"},
+		{"qwen3-32b", "KVFERRY_REQUIRE=direct", "KVFERRY_PATHS=ring", "KVFERRY_PATHS"},
+		{"qwen3-32b", "KVFERRY_PATHS=direct", "KVFERRY_PROVIDERS=tcp", "KVFERRY_PATHS"},
+		{"qwen3-32b", "KVFERRY_PATHS=peer", "KVFERRY_PATHS=fabric,ring", "KVFERRY_PATHS"},
+		{"qwen3-32b", "KVFERRY_PATHS=peer", "KVFERRY_PATHS=peer,ring", ""},
+
 		{"qwen3-32b", "--model /a/qwen", "--model /hub/models--org--qwen/snapshots/1", ""},
 		{"qwen3-32b", "--model /a/one --served-model-name m", "--model /a/two --served-model-name m", ""},
 		{"qwen3-32b", "--served-model-name m", "", "the model's name (--served-model-name)"},
@@ -93,6 +128,19 @@ var pairs = map[*engine][]pair{
 		{"qwen3-32b", `--kv-transfer-config {"kv_role":"kv_consumer"}`, "", "kv_role of --kv-transfer-config"},
 		{"qwen3-32b", "--nnodes 2 --kv-transfer-config.engine_id p", "", ""},
 		{"qwen3-32b", "--nnodes 2", "", ""},
+		{"qwen3-32b", "--kv-transfer-config.kv_role sender", "", "kv_role of --kv-transfer-config"},
+		{"qwen3-32b", nixl, nixl, ""},
+		{"qwen3-32b", ours + module, nixl + module, ""},
+		{"qwen3-32b", ours + module, multi, ""},
+		{"qwen3-32b", dynamo + nixl + module, dynamo + nixl + module, ""},
+		{"qwen3-32b", ours + module, nixl, "kv_connector of --kv-transfer-config"},
+		{"qwen3-32b", "", multi, "kv_connector of --kv-transfer-config"},
+		{"qwen3-32b", dynamo + ours + module, dynamo + ours + module, "kv_connector of --kv-transfer-config"},
+		{"qwen3-32b", module, module, "kv_connector of --kv-transfer-config"},
+		{"qwen3-32b", ours, ours, "kv_connector_module_path of --kv-transfer-config"},
+		{"gpt-oss-120b", "--kv-cache-dtype nvfp4_swa_fp8", "--kv-cache-dtype nvfp4_swa_fp8", ""},
+		{"qwen3.5-397b", "--mamba-ssm-cache-dtype int8", "--mamba-ssm-cache-dtype int8", ""},
+		{"qwen3.5-397b", "--mamba-ssm-cache-dtype int8", "--mamba-ssm-cache-dtype next", "--mamba-ssm-cache-dtype"},
 		{"qwen3-32b", `--kv-transfer-config {"enable_kv_checksum":true}`, `--kv-transfer-config {"enable_kv_checksum":false}`, "enable_kv_checksum of --kv-transfer-config"},
 		{"qwen3.5-397b", vllmSums, vllmSums + " -tp 2", ""},
 		{"qwen3.5-397b", vllmSums, vllmSums + " --spec-method ngram", "enable_kv_checksum of --kv-transfer-config"},

@@ -18,7 +18,8 @@ var sglang = engine{
 		{names: "served-model-name"},
 		{names: "revision"},
 		{names: "overrides json-model-override-args", kind: object},
-		{names: "disaggregation-mode", choices: "prefill decode null"},
+		{names: "disaggregation-mode"},
+		{names: "disaggregation-transfer-backend"},
 		{names: "tp-size tensor-parallel-size tp", kind: count},
 		{names: "pp-size pipeline-parallel-size pp", kind: count},
 		{names: "dp-size data-parallel-size dp", kind: count},
@@ -28,12 +29,12 @@ var sglang = engine{
 		{names: "enable-dp-attention", kind: toggle},
 		{names: "enable-prefill-cp enable-nsa-prefill-context-parallel enable-dsa-prefill-context-parallel", kind: toggle},
 		{names: "page-size", kind: count},
-		{names: "dtype", choices: "auto half float16 bfloat16 float float32"},
-		{names: "kv-cache-dtype", choices: "auto fp8_e4m3 fp8_e5m2 mxfp8 bf16 bfloat16 nvfp4 fp4_e2m1 fp4_mx_block16 fp4_e4m3_block16"},
-		{names: "mamba-ssm-dtype", choices: "float32 bfloat16 float16"},
+		{names: "dtype", kind: dtype},
+		{names: "kv-cache-dtype", kind: dtype},
+		{names: "mamba-ssm-dtype", kind: dtype},
 		{names: "attention-backend"},
 		{names: "decode-attention-backend"},
-		{names: "qsa-indexer-dtype", choices: "auto bfloat16 fp8_e4m3"},
+		{names: "qsa-indexer-dtype", kind: dtype},
 		{names: "dsa-prefill-backend nsa-prefill-backend"},
 		{names: "dsa-decode-backend nsa-decode-backend"},
 		{names: "enable-fp4-indexer enable-deepseek-v4-fp4-indexer enable-dsa-fp4-indexer", kind: toggle},
@@ -56,8 +57,12 @@ var sglang = engine{
 		{names: "enable-pd-role-switch", kind: toggle},
 		{names: "enable-amd-monokernel", kind: toggle},
 	},
-	settle: settleSGLang,
+	settle:      settleSGLang,
+	backend:     sglangBackend,
+	backendFlag: "--disaggregation-transfer-backend",
 	refusals: []refusal{
+		{"disaggregation-transfer-backend", func(s *server) bool { return s.values["launcher"] == "dynamo.sglang" && sglangBackend(s) == own },
+			"it only with the launcher kvferry.dynamo.sglang: dynamo.sglang rejects it"},
 		{"disaggregation-mode", func(s *server) bool { return s.given("disaggregation-mode", s.side.String()) != s.side.String() }, "the role of this side"},
 		{"tp-size", func(s *server) bool { return s.count("tp-size")%(attentionDP(s)*s.cp*s.dcp) != 0 },
 			"a multiple of the ranks of dp attention and context parallelism, which SGLang counts within it"},
@@ -78,7 +83,7 @@ var sglang = engine{
 		{"dcp-size", func(s *server) bool { return s.dcp > 1 && (!s.latent || s.index || sglangOpaque(s)) },
 			"1: where prefill and decode are apart, ranks divide the tokens only of latents without an indexer"},
 		{"disaggregation-enable-kv-checksum", func(s *server) bool {
-			return s.on("disaggregation-enable-kv-checksum") && (s.compressed || s.latent && strings.Contains(s.format, "fp4"))
+			return s.on("disaggregation-enable-kv-checksum") && (s.compressed || s.latent && !isGuess(s.format) && strings.Contains(s.format, "fp4"))
 		}, "it off: SGLang cannot sum a compressed cache or 4-bit latents"},
 		{"dcp-size", func(s *server) bool { return s.dcp > 1 && s.cp > 1 }, "1 together with --attn-cp-size"},
 		{"page-size", func(s *server) bool {
@@ -121,6 +126,8 @@ var sglang = engine{
 		}},
 	},
 }
+
+func sglangBackend(s *server) string { return s.values["disaggregation-transfer-backend"] }
 
 func settleSGLang(s *server) {
 	s.tp, s.pp, s.dp = max(1, s.count("tp-size")/attentionDP(s)), s.count("pp-size"), max(s.count("dp-size"), attentionDP(s))
@@ -195,7 +202,7 @@ func hasNativeScales(s *server) bool {
 
 // sglangWindows reports whether the server frees the tokens before a window.
 func sglangWindows(s *server) bool {
-	is := func(family string) bool { return strings.HasPrefix(s.model.ID, family) }
+	is := func(family string) bool { return strings.HasPrefix(s.lineage, family) }
 	backend := s.values["attention-backend"]
 	fa3, aiter := backend == "fa3" || backend == "" && s.gpu == hopper, backend == "aiter" || backend == "" && s.gpu.amd()
 	keepsAll := is("k-exaone") || is("mistral") || is("gemma-3") && (fa3 || aiter) || is("gemma-2") && aiter
@@ -230,7 +237,7 @@ func indexRotation(s *server) string {
 	case s.gpu.amd():
 		return strconv.FormatBool(s.on("$SGLANG_DISABLE_AITER_FUSED_FP8_DSA_INDEXER") || s.gpu == cdna4 && !s.on("no-enable-dsa-fused-indexer"))
 	}
-	return strconv.FormatBool(s.on("$SGLANG_DISABLE_DSA_INDEXER_FUSION") || strings.HasPrefix(s.model.ID, "deepseek"))
+	return strconv.FormatBool(s.on("$SGLANG_DISABLE_DSA_INDEXER_FUSION") || strings.HasPrefix(s.lineage, "deepseek"))
 }
 
 // indexRing returns the rows in which Qwen4's indexer keeps its open group of 4 tokens and a draft's tokens: a power of two.
@@ -245,7 +252,7 @@ func indexRing(s *server) string {
 // compressedBackend returns the kernels of a compressed cache. Each has its own layout.
 func compressedBackend(s *server) string {
 	usual := "flashmla"
-	if strings.HasPrefix(s.model.ID, "deepseek-v4.1") && s.gpu == blackwell {
+	if strings.HasPrefix(s.lineage, "deepseek-v4.1") && s.gpu == blackwell {
 		usual = "flashmla_mega"
 	}
 	return only(s.compressed, s.given("dsv4-attn-backend", usual))

@@ -1,24 +1,35 @@
 package servers
 
 import (
+	"regexp"
 	"strings"
 
 	"kvferry/kv"
 )
 
-// traits says which kinds of cache a model has.
+// traits says what decides the rules for a model.
 type traits struct {
-	latent       bool // latents instead of keys and values
-	full, window bool // some layers keep all tokens; some keep only the last
-	state        bool // of Mamba or linear attention
-	index        bool // keys of an indexer
-	pooled       bool // the indexer has one key for several tokens
-	compressed   bool // DeepSeek-V4
-	heads        int  // the most heads of a component with pages
-	drafts       int  // layers of the model's own draft
+	kinds
+	full    bool   // some layers keep all tokens
+	pooled  bool   // the indexer has one key for several tokens
+	heads   int    // the most heads of a component with pages
+	drafts  int    // layers of the model's own draft
+	lineage string // the ID of a built-in model, for the engines' special cases; "" for any other
 }
 
-func traitsOf(m kv.Model) (t traits) {
+// kinds lists the kinds of cache that a config.json shows.
+type kinds struct {
+	latent     bool // latents instead of keys and values
+	window     bool // some layers keep only the last tokens
+	chunked    bool // such a window is the last chunk
+	state      bool // of Mamba or linear attention
+	index      bool // keys of an indexer
+	compressed bool // DeepSeek-V4
+}
+
+func traitsOf(m kv.Model, builtIn bool) (t traits) {
+	t.lineage = only(builtIn, m.ID)
+	t.chunked = strings.HasPrefix(t.lineage, "llama-4") // its components have a window
 	for _, c := range m.Components {
 		switch {
 		case c.Optional:
@@ -31,6 +42,7 @@ func traitsOf(m kv.Model) (t traits) {
 			t.latent = t.latent || c.Name == "latent"
 			t.full = t.full || c.Window == 0
 			t.window = t.window || c.Window > 0
+			t.chunked = t.chunked || c.Chunked
 			t.compressed = t.compressed || c.RowTokens > 1
 			t.heads = max(t.heads, c.Heads)
 		}
@@ -39,4 +51,40 @@ func traitsOf(m kv.Model) (t traits) {
 }
 
 // sparse reports whether the model has DeepSeek's sparse attention: latents with an indexer.
-func (t traits) sparse() bool { return t.latent && t.index }
+func (k kinds) sparse() bool { return k.latent && k.index }
+
+// These match the keys of a config.json, and the entries of its lists of layers.
+var (
+	ofChunks      = regexp.MustCompile(`attention_chunk_size|chunked_attention`).MatchString
+	ofWindows     = regexp.MustCompile(`sliding_window|sliding_attention`).MatchString
+	ofState       = regexp.MustCompile(`mamba|ssm|linear_(att|conv|key|num|value)`).MatchString
+	ofIndex       = regexp.MustCompile(`^index(er)?_`).MatchString
+	ofCompression = regexp.MustCompile(`compress_rat|compressed_`).MatchString
+)
+
+// kinds returns the kinds of cache that the configuration names. It may have others.
+func (c config) kinds() kinds {
+	k := kinds{latent: c.size("kv_lora_rank") > 0}
+	for _, word := range c.unusual() {
+		k.chunked = k.chunked || ofChunks(word)
+		k.window = k.window || k.chunked || ofWindows(word)
+		k.state = k.state || ofState(word)
+		k.index = k.index || ofIndex(word)
+		k.compressed = k.compressed || ofCompression(word)
+	}
+	return k
+}
+
+// likeModels returns the built-in models that have the same kinds of cache as a configuration, or all if that tells nothing.
+func likeModels(c config) (like []kv.Model) {
+	k := c.kinds()
+	for _, m := range kv.Models() {
+		if traitsOf(m, true).kinds == k {
+			like = append(like, m)
+		}
+	}
+	if len(like) == 0 || k == (kinds{latent: k.latent}) {
+		return kv.Models()
+	}
+	return like
+}

@@ -21,7 +21,7 @@ var vllm = engine{
 		{names: "revision"},
 		{names: "overrides hf-overrides", kind: object},
 		{names: "kv-transfer-config", kind: object},
-		{names: "kv-transfer-config.kv-role", choices: "kv_producer kv_consumer kv_both"},
+		{names: "kv-transfer-config.kv-role"},
 		{names: "kv-transfer-config.enable-kv-checksum", kind: toggle},
 		{names: "tensor-parallel-size tp", kind: count},
 		{names: "pipeline-parallel-size pp", kind: count},
@@ -31,13 +31,11 @@ var vllm = engine{
 		{names: "cp-kv-cache-interleave-size dcp-kv-cache-interleave-size", kind: count},
 		{names: "nnodes n", kind: count},
 		{names: "block-size", kind: count},
-		{names: "dtype", choices: "auto half float16 bfloat16 float float32"},
-		{names: "kv-cache-dtype", choices: `auto float16 bfloat16 fp8 fp8_e4m3 fp8_e5m2 fp8_inc fp8_ds_mla nvfp4_ds_mla nvfp4 nvfp4_4over6 mxfp4_mla
-			int4_per_token_head int8_per_token_head fp8_per_token_head turboquant_k8v4 turboquant_4bit_nc turboquant_k3v4_nc turboquant_3bit_nc
-			octave_k3v4 octave_k3v3 octave_k3v3_compact ultraquant_4bit`},
+		{names: "dtype", kind: dtype},
+		{names: "kv-cache-dtype", kind: dtype},
 		{names: "kv-cache-dtype-skip-layers", kind: list},
-		{names: "mamba-cache-dtype", choices: "auto float32 float16 bfloat16"},
-		{names: "mamba-ssm-cache-dtype", choices: "auto float32 float16 bfloat16"},
+		{names: "mamba-cache-dtype", kind: dtype},
+		{names: "mamba-ssm-cache-dtype", kind: dtype},
 		{names: "mamba-cache-mode"},
 		{names: "enable-prefix-caching", kind: toggle},
 		{names: "swa-bounded-replay", kind: toggle},
@@ -52,10 +50,18 @@ var vllm = engine{
 		{names: "speculative-config.kv-cache-dtype"},
 		{names: "spec-tokens speculative-config.num-speculative-tokens", kind: count},
 	},
-	settle: settleVLLM,
+	settle:      settleVLLM,
+	backend:     vllmConnector,
+	backendFlag: "kv_connector of --kv-transfer-config",
 	refusals: []refusal{
+		{"kv-transfer-config.kv-connector-module-path", func(s *server) bool { return transferMentions(s, ownConnector) && vllmConnector(s) != own }, ownModule},
+		{"kv-transfer-config.kv-connector", func(s *server) bool {
+			name := s.values["kv-transfer-config.kv-connector"]
+			return s.values["kv-transfer-config.kv-connector-module-path"] == ownModule && name != "NixlConnector" && (name != ownConnector || ofDynamo(s))
+		}, ownConnector + ", or under Dynamo NixlConnector, which KVFerry's module offers too"},
 		{"kv-transfer-config.kv-role", func(s *server) bool {
-			return s.values["kv-transfer-config.kv-role"] == map[kv.Side]string{kv.Prefill: "kv_consumer", kv.Decode: "kv_producer"}[s.side]
+			role := s.given("kv-transfer-config.kv-role", "kv_both")
+			return role != "kv_both" && role != map[kv.Side]string{kv.Prefill: "kv_producer", kv.Decode: "kv_consumer"}[s.side]
 		}, "kv_producer at prefill and kv_consumer at decode, or kv_both"},
 		{"prefill-context-parallel-size", func(s *server) bool { return s.count("prefill-context-parallel-size") > 1 }, "1: KVFerry does not move such a cache"},
 		{"decode-context-parallel-size", func(s *server) bool { return s.dcp > 1 && (s.tp%s.dcp != 0 || s.tp < s.dcp*s.heads) },
@@ -93,14 +99,14 @@ var vllm = engine{
 			return only(vllmOpaque(s) && s.state || strings.HasPrefix(s.format, "nvfp4") && !s.latent && !s.compressed || shuffled(s) && !s.latent, s.tp)
 		}},
 		{"--tensor-parallel-size, for this model in Dynamo's vLLM 0.31", func(s *server) string { // it does not mark the compressor's ring as replicated
-			return only(ofDynamo(s) && strings.HasPrefix(s.model.ID, "deepseek-v4.1"), s.tp)
+			return only(ofDynamo(s) && strings.HasPrefix(s.lineage, "deepseek-v4.1"), s.tp)
 		}},
 		{"VLLM_ROCM_SHUFFLE_KV_CACHE_LAYOUT", func(s *server) string { return only(s.gpu.amd(), shuffled(s)) }},
 		{"VLLM_ROCM_USE_AITER, for a cache that moves in whole blocks", func(s *server) string {
 			return only(s.gpu.amd() && vllmOpaque(s), s.on("$VLLM_ROCM_USE_AITER"))
 		}},
 		{"num_speculative_tokens, for an indexer with a ring of keys", func(s *server) string { // the ring has a row for each
-			return only(s.pooled && !strings.HasPrefix(s.model.ID, "deepseek-v4-"), s.given("spec-tokens", "0"))
+			return only(s.pooled && !strings.HasPrefix(s.lineage, "deepseek-v4-"), s.given("spec-tokens", "0"))
 		}},
 		{"kv_cache_dtype of --speculative-config", func(s *server) string {
 			return only(s.draft != "", s.given("speculative-config.kv-cache-dtype", "the model's"))
@@ -115,6 +121,21 @@ var vllm = engine{
 	},
 }
 
+const ownConnector, ownModule = "KVFerryConnector", "kvferry.vllm"
+
+// transferMentions also finds a word in the list of a MultiConnector.
+func transferMentions(s *server, word string) bool {
+	return strings.Contains(s.under("kv-transfer-config", anyKey), word)
+}
+
+// vllmConnector goes by the module, which vLLM prefers to its own connector of the same name.
+func vllmConnector(s *server) string {
+	if transferMentions(s, ownModule) {
+		return own
+	}
+	return s.values["kv-transfer-config.kv-connector"]
+}
+
 // withoutDraft matches the methods of speculation that have no cache.
 var withoutDraft = regexp.MustCompile(`^(ngram|suffix|medusa|mlp_speculator)`)
 
@@ -122,7 +143,7 @@ func settleVLLM(s *server) {
 	s.tp, s.pp, s.dp = s.count("tensor-parallel-size"), s.count("pipeline-parallel-size"), s.count("data-parallel-size")
 	s.cp, s.dcp = 1, s.count("decode-context-parallel-size")
 	s.page, s.format = vllmBlock(s), s.cacheType()
-	if s.gpu == blackwell && strings.HasPrefix(s.model.ID, "glm-5") && s.given("kv-cache-dtype", "") == "" {
+	if s.gpu == blackwell && strings.HasPrefix(s.lineage, "glm-5") && s.given("kv-cache-dtype", "") == "" {
 		s.format = s.gpu.fp8()
 	}
 	switch s.draft = cmp.Or(s.values["spec-method"], only(s.values["spec-model"] != "", "draft_model")); {
@@ -138,7 +159,7 @@ func ofDynamo(s *server) bool { return s.values["launcher"] == "dynamo.vllm" }
 
 // replaysWindows reports whether vLLM 0.31 keeps the model's windows out of its prefix cache.
 func replaysWindows(s *server) bool {
-	return strings.HasPrefix(s.model.ID, "deepseek-v4.1") && s.values["swa-bounded-replay"] != "false" &&
+	return strings.HasPrefix(s.lineage, "deepseek-v4.1") && s.values["swa-bounded-replay"] != "false" &&
 		!s.gpu.amd() && s.values["$VLLM_USE_V2_MODEL_RUNNER"] != "0"
 }
 
@@ -147,7 +168,7 @@ var withMamba = regexp.MustCompile(`^(nemotron|falcon-h1|jamba|mamba)`)
 
 // cachesAllStates reports whether vLLM 0.31 keeps a state in every block.
 func cachesAllStates(s *server) bool {
-	return s.values["mamba-cache-mode"] == "all" && s.values["enable-prefix-caching"] != "false" && withMamba.MatchString(s.model.ID)
+	return s.values["mamba-cache-mode"] == "all" && s.values["enable-prefix-caching"] != "false" && withMamba.MatchString(s.lineage)
 }
 
 func shuffled(s *server) bool { return s.gpu.amd() && s.on("$VLLM_ROCM_SHUFFLE_KV_CACHE_LAYOUT") }
@@ -167,7 +188,7 @@ func speculates(s *server) bool {
 
 // vllmWindows reports whether the server frees the tokens before a sliding window. Llama 4 has chunks instead.
 func vllmWindows(s *server) bool {
-	return s.window && !strings.HasPrefix(s.model.ID, "llama-4") && !(s.full && s.on("disable-hybrid-kv-cache-manager"))
+	return s.window && !s.chunked && !(s.full && s.on("disable-hybrid-kv-cache-manager"))
 }
 
 // vllmBlock returns the block size. vLLM raises it for a model with state, where it may differ between the sides.

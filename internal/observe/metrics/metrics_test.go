@@ -118,7 +118,14 @@ func TestGaugesAndStagesFollowARoom(t *testing.T) {
 		s.Chunk(32)
 		e = scrapeAll(w)
 		e.want(t, `kvferry_pair_in_flight_requests`, 0)
-		e.want(t, `kvferry_room_stage_duration_seconds_sum{role="prefill",stage="compute"`, 1)
+		for _, role := range []string{"prefill", "decode"} {
+			stage := map[string]string{"prefill": "compute", "decode": "first_byte"}[role]
+			if got, _ := e.sum(`kvferry_room_stage_duration_seconds_sum{role="` + role + `",stage="` + stage + `"`); got < 0.99 || got > 1.01 {
+				t.Errorf("%s: got %v s in stage %s, want 1", role, got, stage)
+			}
+		}
+		e.want(t, `kvferry_room_added_seconds_count`, 1)
+		e.want(t, `kvferry_room_added_seconds_bucket{le="0.01"`, 1)
 		whole, _ := e.sum("kvferry_room_duration_seconds_sum")
 		e.want(t, "kvferry_room_stage_duration_seconds_sum", whole)
 	})

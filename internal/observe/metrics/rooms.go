@@ -20,6 +20,7 @@ var secondsBuckets = []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .02
 type Rooms struct {
 	registry        *prometheus.Registry
 	prefill, decode side
+	added           prometheus.Observer
 	verified        map[check]prometheus.Counter
 }
 
@@ -50,7 +51,8 @@ func NewRooms() *Rooms {
 		checks       = counter("kvferry_verified_rooms_total", "Rooms whose bytes have all arrived, by the result of comparing their sums; once for each decode rank.", "path", "result")
 		sent         = counter("kvferry_sent_bytes_total", "Bytes of complete rooms at prefill.")
 		received     = counter("kvferry_received_bytes_total", "Bytes of complete rooms at decode.")
-		whole        = histogram("kvferry_room_duration_seconds", "Duration of complete rooms, from the call that opens the room to the outcome.", "role")
+		whole        = histogram("kvferry_room_duration_seconds", "Duration of complete rooms, from their request's arrival to the outcome.", "role")
+		added        = histogram("kvferry_room_added_seconds", "Time that the transfer has added to a request, after prefill had computed it and decode had pages.")
 		stages       = histogram("kvferry_room_stage_duration_seconds", "Time of complete rooms in each stage.", "role", "stage")
 	)
 	newSide := func(prefill bool, bytes *prometheus.CounterVec) side {
@@ -80,7 +82,7 @@ func NewRooms() *Rooms {
 			verified[check{path, result}] = checks.WithLabelValues(path, result)
 		}
 	}
-	return &Rooms{registry, newSide(true, sent), newSide(false, received), verified}
+	return &Rooms{registry, newSide(true, sent), newSide(false, received), added.WithLabelValues(), verified}
 }
 
 // everyFailure returns each kind of failure in the first and in the last stage. A failure's class depends
@@ -113,6 +115,10 @@ func (m *Rooms) Record(batch []*engine.Report) {
 		}
 		if c := m.verified[check{r.Path, r.Check}]; c != nil {
 			c.Inc()
+		}
+		if r.Summarizes() {
+			took, _ := r.Split(r.Ended)
+			m.added.Observe(engine.Added(took).Seconds())
 		}
 		if r.Outcome.GetComplete() {
 			s.countComplete(r)

@@ -2,6 +2,7 @@ package metrics
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -184,6 +185,8 @@ func (s series) pair(role string, p status.Pair) {
 	for path := range paths {
 		s.with("provider", path.Provider).with("path", path.Path).send("kvferry_pair_path", 1, "1 for each provider and path that the pair's caches take.")
 	}
+	fell := slices.ContainsFunc(p.Paths, func(path status.Path) bool { return path.FellBack })
+	s.send("kvferry_pair_fell_back", oneIf(fell), "1 while a faster path or RDMA is allowed and present, but does not work.")
 	if role == status.Decode {
 		s.send("kvferry_pair_bytes_total", float64(p.Bytes), "Bytes of the pair's complete rooms, counted at decode.")
 	}

@@ -94,6 +94,8 @@ type Path struct {
 
 	Unchecked string `json:"unchecked,omitempty"` // why its caches are not verified
 	Unlinked  string `json:"unlinked,omitempty"`  // why not "peer" or "fabric", if the GPUs have a link or a setting asks for one
+
+	FellBack bool `json:"fell_back,omitempty"` // a faster path or RDMA is allowed and present, but does not work
 }
 
 // Count compares how many engines of an instance are known with how many it needs.

@@ -35,6 +35,9 @@ type Room struct {
 	Stages  []Stage   `json:"stages"`  // consecutive; they add up to Seconds
 	Steps   []Step    `json:"steps"`
 
+	// Summary is set at one prefill rank of a complete room.
+	Summary *Summary `json:"summary,omitempty"`
+
 	// Stage is the current stage, or the one in which the room ended.
 	Stage    string `json:"stage"`
 	WaitsFor string `json:"waits_for,omitempty"` // empty once the room has ended and released its pages
@@ -42,6 +45,14 @@ type Room struct {
 	Outcome string `json:"outcome,omitempty"` // empty until the room has one
 	Excused bool   `json:"excused,omitempty"` // no receiver needed data from this prefill engine
 	Cause   *Cause `json:"cause,omitempty"`
+}
+
+// Summary says what a request waited for. The parts add up to Room.Seconds.
+type Summary struct {
+	Queue  float64 `json:"queue_seconds"`  // for its turn at prefill
+	Decode float64 `json:"decode_seconds"` // for decode to have pages for it
+	Model  float64 `json:"model_seconds"`  // for prefill to compute it
+	Added  float64 `json:"added_seconds"`  // for the transfer, after all of those
 }
 
 // Stage is the time that a room spent in one stage. engine.Stage lists the names.

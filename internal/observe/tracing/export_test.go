@@ -95,8 +95,8 @@ func TestSpansReachAnOTLPReceiver(t *testing.T) {
 			tracer := start(t, Config{Endpoint: server.URL, Ratio: 1}, zaptest.NewLogger(t))
 			defer tracer.Close()
 			tracer.Record(oneRoom())
-			if err := tracer.pipeline.provider.ForceFlush(t.Context()); err != nil || r.spans.Load() != 6 {
-				t.Errorf("got %d spans and error %v, want 6", r.spans.Load(), err)
+			if err := tracer.pipeline.provider.ForceFlush(t.Context()); err != nil || r.spans.Load() != 7 {
+				t.Errorf("got %d spans and error %v, want 7", r.spans.Load(), err)
 			}
 		})
 	}

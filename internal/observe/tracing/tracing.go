@@ -75,10 +75,7 @@ func (t *Tracer) emit(ctx context.Context, r *engine.Report, links []trace.Link)
 	ctx, side := t.spans.Start(ctx, name,
 		trace.WithTimestamp(at), trace.WithSpanKind(kind), trace.WithLinks(links...), trace.WithAttributes(t.attributes(r)...))
 	took, last := r.Split(r.Ended)
-	for s := range last + 1 {
-		if !r.Has(s) {
-			continue
-		}
+	for _, s := range r.Through(last) {
 		_, stage := t.spans.Start(ctx, "kvferry."+s.String(), trace.WithTimestamp(at))
 		if s == last && !r.Outcome.GetComplete() {
 			stage.SetStatus(codes.Error, r.Outcome.GetCause().GetText())

@@ -2479,7 +2479,7 @@ type Open struct {
 	Hash    []byte                 `protobuf:"bytes,4,opt,name=hash,proto3" json:"hash,omitempty"`                       // covers everything that the cache depends on; up to 64 bytes; only with Attach.hashes
 	LimitMs uint32                 `protobuf:"varint,5,opt,name=limit_ms,json=limitMs,proto3" json:"limit_ms,omitempty"` // the room's time limit, at least 1; restarts at the last chunk
 	// Optional, for logs and traces. They are bytes so that no value can make the frame invalid.
-	// The node keeps the first 128 bytes of each.
+	// The node keeps the last 128 bytes of each.
 	RequestId   []byte `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"` // the engine's own ID for the request
 	Traceparent []byte `protobuf:"bytes,7,opt,name=traceparent,proto3" json:"traceparent,omitempty"`              // the W3C trace context of the request
 	// If not 0, the room fails when no decode engine has expected or asked for it for this long after the
@@ -2490,8 +2490,10 @@ type Open struct {
 	GrantedLimitMs uint32 `protobuf:"varint,10,opt,name=granted_limit_ms,json=grantedLimitMs,proto3" json:"granted_limit_ms,omitempty"`
 	// A second hash, for prompts whose `hash` can differ between servers that could share the cache. If both sides give one,
 	// only these are compared. Up to 64 bytes; only with Attach.hashes.
-	PortableHash  []byte `protobuf:"bytes,11,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"`
-	Concurrent    bool   `protobuf:"varint,12,opt,name=concurrent,proto3" json:"concurrent,omitempty"` // only nodes of release 0.3.0 read it
+	PortableHash []byte `protobuf:"bytes,11,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"`
+	Concurrent   bool   `protobuf:"varint,12,opt,name=concurrent,proto3" json:"concurrent,omitempty"` // only nodes of release 0.3.0 read it
+	// For reports: the model begins the request now, which has waited this long in the engine's queue.
+	QueuedUs      *uint64 `protobuf:"varint,13,opt,name=queued_us,json=queuedUs,proto3,oneof" json:"queued_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2610,6 +2612,13 @@ func (x *Open) GetConcurrent() bool {
 	return false
 }
 
+func (x *Open) GetQueuedUs() uint64 {
+	if x != nil && x.QueuedUs != nil {
+		return *x.QueuedUs
+	}
+	return 0
+}
+
 // Chunk reports computed tokens. (prefill)
 type Chunk struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -2621,9 +2630,11 @@ type Chunk struct {
 	Slot  uint32   `protobuf:"varint,4,opt,name=slot,proto3" json:"slot,omitempty"` // the request's slot, if the model has state; set in the last chunk
 	// Only the layers below this number are computed; 0 means all. To send a chunk layer by layer,
 	// repeat it with the same `tokens` and `last` and increasing `layers`, and end with 0.
-	Layers        uint32 `protobuf:"varint,5,opt,name=layers,proto3" json:"layers,omitempty"`
-	Last          bool   `protobuf:"varint,6,opt,name=last,proto3" json:"last,omitempty"`  // marks the last chunk, which every room needs; it need not add tokens
-	Value         []byte `protobuf:"bytes,7,opt,name=value,proto3" json:"value,omitempty"` // the inline value, Attach.value_bytes long; set in the last chunk
+	Layers uint32 `protobuf:"varint,5,opt,name=layers,proto3" json:"layers,omitempty"`
+	Last   bool   `protobuf:"varint,6,opt,name=last,proto3" json:"last,omitempty"`  // marks the last chunk, which every room needs; it need not add tokens
+	Value  []byte `protobuf:"bytes,7,opt,name=value,proto3" json:"value,omitempty"` // the inline value, Attach.value_bytes long; set in the last chunk
+	// For reports: how long after Open the model began the request. Otherwise the wait in the queue counts as computing.
+	BegunUs       *uint64 `protobuf:"varint,8,opt,name=begun_us,json=begunUs,proto3,oneof" json:"begun_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2705,6 +2716,13 @@ func (x *Chunk) GetValue() []byte {
 		return x.Value
 	}
 	return nil
+}
+
+func (x *Chunk) GetBegunUs() uint64 {
+	if x != nil && x.BegunUs != nil {
+		return *x.BegunUs
+	}
+	return 0
 }
 
 // Prefill identifies the instance that computes a request. Each field is optional. An
@@ -4302,7 +4320,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\vfirst_token\x18\x02 \x01(\x04R\n" +
 	"firstToken\x12\x14\n" +
 	"\x05pages\x18\x03 \x01(\fR\x05pages\x12\x14\n" +
-	"\x05group\x18\x04 \x01(\rR\x05group\"\xee\x02\n" +
+	"\x05group\x18\x04 \x01(\rR\x05group\"\x9e\x03\n" +
 	"\x04Open\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x16\n" +
@@ -4319,7 +4337,10 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\rportable_hash\x18\v \x01(\fR\fportableHash\x12\x1e\n" +
 	"\n" +
 	"concurrent\x18\f \x01(\bR\n" +
-	"concurrent\"\xbd\x01\n" +
+	"concurrent\x12 \n" +
+	"\tqueued_us\x18\r \x01(\x04H\x00R\bqueuedUs\x88\x01\x01B\f\n" +
+	"\n" +
+	"_queued_us\"\xea\x01\n" +
 	"\x05Chunk\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06tokens\x18\x02 \x01(\x04R\x06tokens\x12.\n" +
@@ -4327,7 +4348,9 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x04slot\x18\x04 \x01(\rR\x04slot\x12\x16\n" +
 	"\x06layers\x18\x05 \x01(\rR\x06layers\x12\x12\n" +
 	"\x04last\x18\x06 \x01(\bR\x04last\x12\x14\n" +
-	"\x05value\x18\a \x01(\fR\x05value\"u\n" +
+	"\x05value\x18\a \x01(\fR\x05value\x12\x1e\n" +
+	"\bbegun_us\x18\b \x01(\x04H\x00R\abegunUs\x88\x01\x01B\v\n" +
+	"\t_begun_us\"u\n" +
 	"\aPrefill\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x13\n" +
@@ -4606,6 +4629,8 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToEngine_Unmap)(nil),
 		(*ToEngine_Registering)(nil),
 	}
+	file_kvferry_engine_v1_engine_proto_msgTypes[24].OneofWrappers = []any{}
+	file_kvferry_engine_v1_engine_proto_msgTypes[25].OneofWrappers = []any{}
 	file_kvferry_engine_v1_engine_proto_msgTypes[26].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -187,9 +187,11 @@ def open(
     wait: float | None = None,
     portable_hash: bytes = b"",
     concurrent: bool = False,
+    queued: float | None = None,
 ) -> Any:
     return ToNode(
         open={
+            "queued_us": _microseconds(queued),
             "lease_ms": 0 if lease is None else _milliseconds(lease, "lease"),
             "starved_lease_ms": 0 if starved_lease is None else _milliseconds(starved_lease, "starved_lease"),
             "handle": handle,
@@ -206,9 +208,12 @@ def open(
     )
 
 
-def chunk(handle: int, tokens: int, pages: Sequence[Pages], slot: int, layers: int, last: bool, value: bytes) -> Any:
+def chunk(
+    handle: int, tokens: int, pages: Sequence[Pages], slot: int, layers: int, last: bool, value: bytes, begun: float | None = None
+) -> Any:
     return ToNode(
         chunk={
+            "begun_us": _microseconds(begun),
             "handle": handle,
             "tokens": _tokens("tokens", tokens),
             "pages": _tables(pages),
@@ -295,7 +300,13 @@ def _address(field: str, got: str) -> str:
 
 
 def _label(text: object) -> bytes:
-    return b"" if text is None else str(text).encode(errors="replace")[: limits.LABEL_BYTES]
+    """Keeps the end, because routers put their addresses before a request's ID."""
+    return b"" if text is None else str(text).encode(errors="replace")[-limits.LABEL_BYTES :]
+
+
+def _microseconds(seconds: float | None) -> int | None:
+    """Encodes a time for reports. A wrong one is left out, because it must not fail a room."""
+    return round(seconds * 1e6) if seconds is not None and 0 <= seconds <= limits.ROOM_SECONDS else None
 
 
 def _whole(field: str, got: int, low: int, high: int) -> int:

@@ -165,6 +165,7 @@ class Engine:
         wait: float | None = None,
         portable_hash: bytes = b"",
         concurrent: bool = False,
+        queued: float | None = None,
     ) -> Room:
         """Opens a room for a request on this rank. (prefill)
 
@@ -180,11 +181,14 @@ class Engine:
         portable_hash: compared in place of `hash` if both sides give one. It lets an engine change its hash during a rolling update.
         concurrent: the router has sent the request to both sides at once. It matters only in `receive`: the room then fails if
             another prefill server than the named one has the request.
+        queued: for reports, if the model begins the request now: the seconds that it has waited in the engine's queue.
         """
         return self._begin(
             number,
             limit,
-            lambda handle: encoding.open(handle, number, length, hash, limit, label, lease, starved_lease, wait, portable_hash, concurrent),
+            lambda handle: encoding.open(
+                handle, number, length, hash, limit, label, lease, starved_lease, wait, portable_hash, concurrent, queued
+            ),
             lambda reason: (encoding.decline(next(self._handles), number, Prefill(), reason),),
         )
 
@@ -199,6 +203,7 @@ class Engine:
         last: bool = False,
         value: bytes = b"",
         after: Any = None,
+        begun: float | None = None,
     ) -> None:
         """Reports a computed chunk of the prompt. (prefill)
 
@@ -210,13 +215,14 @@ class Engine:
         last: marks the final chunk, without which no room completes. The final chunk need not add tokens.
         value: exactly the `value_bytes` that this engine has attached with, given with the last chunk.
         after: a CUDA event that completes when the chunk is computed, or `device.COMPUTED`. For GPU caches only: see `DeviceEngine`.
+        begun: for reports: the seconds from `open` until the model began the request. Without it, that wait counts as computing.
         """
         if room.state >= State.COMPLETE:
             return
         if last:
             start_limit(room, room.limit)
         try:
-            self._send_chunk(encoding.chunk(room.handle, tokens, pages, slot, layers, last, value), after)
+            self._send_chunk(encoding.chunk(room.handle, tokens, pages, slot, layers, last, value, begun), after)
         except Exception as e:
             cause = Cause("bad-call", f"chunk: {e}")
             room.fail(cause)

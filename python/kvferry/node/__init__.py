@@ -121,8 +121,12 @@ def _resolve(host: str) -> str:
 
 def _folder() -> Path:
     """Returns the private directory for this user's servers."""
-    folder = Path(tempfile.gettempdir(), f"kvferry-{os.getuid()}")
-    folder.mkdir(mode=0o700, exist_ok=True)
+    try:
+        folder = Path(tempfile.gettempdir(), f"kvferry-{os.getuid()}")
+        folder.mkdir(mode=0o700, exist_ok=True)
+    except OSError as e:
+        got = os.environ.get("TMPDIR") or "none"
+        raise NodeError(f"TMPDIR: got {got}, want a folder in which the node can make its socket, such as a volume: {e}") from e
     found = folder.lstat()
     if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.getuid() or found.st_mode & 0o077:
         got = f"{stat.filemode(found.st_mode)} of user {found.st_uid}"

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import argparse
+import importlib.util
+import os
 import sys
 
 from .. import limits
-from . import addresses, command, versions
+from . import addresses, command, nodes, versions
 from .engines import command as engines
 from .engines import devices
+from .report import Failure
 
 
 def main() -> None:
@@ -34,6 +37,10 @@ def main() -> None:
         parser.error(f"got flags for servers ({' '.join(arguments.flags)}), want --engine with them")
     if arguments.engine and (arguments.listen is not None or arguments.peer is not None):
         parser.error("--engine runs on one host, so it takes neither --listen nor --peer")
+    try:
+        os.environ |= nodes.configured(os.environ)
+    except Failure as failure:
+        parser.error(f"KVFERRY_CONFIG: {failure.detail or failure.text}")
     if arguments.engine:
         sys.exit(engines.main(arguments.engine, arguments.device, arguments.flags, versions.line()))
     try:
@@ -41,6 +48,8 @@ def main() -> None:
         own, peer = addresses.of(arguments.listen, arguments.peer)
     except (devices.Unusable, ValueError) as error:
         parser.error(str(error))
+    if arguments.device == "cpu" and importlib.util.find_spec("numpy") is None:
+        parser.error("--device: got cpu, which needs numpy: pip install numpy, or leave --device out")
     sys.exit(command.main(arguments.device, not arguments.no_speed, own, peer))
 
 

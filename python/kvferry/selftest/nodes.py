@@ -44,6 +44,18 @@ def isolated(user: Mapping[str, str], folder: Path, inherited: tuple[str, ...] =
     return kept | {"TMPDIR": str(folder), "KVFERRY_CLUSTER": f"selftest-{os.getpid()}"}
 
 
+def configured(user: Mapping[str, str]) -> dict[str, str]:
+    """Returns the settings that a server would take from the file of KVFERRY_CONFIG, as variables. Raises Failure."""
+    if not user.get("KVFERRY_CONFIG"):
+        return {}
+    variables = {}
+    for setting in json.loads(output(user, "config", "print", "-o", "json"))["settings"]:
+        name, value = f"KVFERRY_{setting['key'].upper().replace('-', '_')}", setting["value"]
+        if setting["source"] != "default" and not user.get(name):
+            variables[name] = ",".join(value) if isinstance(value, list) else json.dumps(value) if isinstance(value, bool) else str(value)
+    return variables
+
+
 def output(environment: Mapping[str, str], *arguments: str) -> str:
     """Returns what a command of the program prints. Raises Failure."""
     try:

@@ -41,14 +41,15 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
         self._length = 0  # tokens of the prompt
         self._row = -1  # the metadata row; set by `init`
         self._pages = 0  # pages sent so far
-        self._opened = time.monotonic()
+        self._opened = time.perf_counter()  # SGLang's clock for a request's times
+        self._times: Any = None
         self._last_sent = False
         self._span: Span | None = None  # if SGLang sums the cache
 
     @guarded
     def begin(self, prompt: Prompt, request: Any) -> None:
         """Opens the room. Called by our hook, because SGLang's queue does not pass the request."""
-        self._length = prompt.length
+        self._length, self._times = prompt.length, request.time_stats
         if sums := self.kv_mgr.sums:
             self._span = request.kvferry_span = Span(sums, prompt.length)
         self.room = self.kv_mgr.engine.open(
@@ -67,7 +68,7 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
             return FAILED
         state = room.state
         if state is _OPEN:
-            if self.kv_mgr.is_alone() and time.monotonic() > self._opened + limits.SGLANG_ALONE_SECONDS:
+            if self.kv_mgr.is_alone() and time.perf_counter() > self._opened + limits.SGLANG_ALONE_SECONDS:
                 self.give_up(_ALONE)  # the router waits for both servers, and a decode server that is dead or cannot join cannot say so
         elif state is _COMPLETE:
             return SUCCESS
@@ -137,10 +138,17 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
         engine, places, numbers = self.kv_mgr.engine, self.kv_mgr.places, numpy.asarray(indices)
         pages = places.pages(first, numbers, self._length)
         if states is None:  # the chunk ends on a page boundary
-            engine.chunk(room, first + len(numbers) * places.page_tokens, pages, after=after)
+            engine.chunk(room, first + len(numbers) * places.page_tokens, pages, after=after, begun=self._begun())
             return
         windows, slot = places.state(states, numbers, self._length)
-        engine.chunk(room, self._length, pages + windows, slot=slot, last=True, value=value, after=after)
+        engine.chunk(room, self._length, pages + windows, slot=slot, last=True, value=value, after=after, begun=self._begun())
+
+    def _begun(self) -> float | None:
+        """Returns the seconds until the request's first forward pass. They are negative before it, as for a cached prefix."""
+        try:
+            return float(self._times.forward_entry_time - self._opened)
+        except (AttributeError, TypeError):  # these are SGLang's internals, and a change in them must not fail requests
+            return None
 
     def failed_by_requested_abort(self) -> bool:
         """Reports whether a client of either server has aborted the request. SGLang then counts no failed transfer."""

@@ -72,7 +72,7 @@ class StagedEngine(Engine):
             self._look([node_room.handle])
         return sending.room
 
-    def chunk(
+    def chunk(  # type: ignore[override]
         self,
         room: Room,
         tokens: int,

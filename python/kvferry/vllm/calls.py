@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from ..room import Prefill
 from .prompt import Prompt
@@ -23,6 +23,7 @@ class Open:
     ticket: int  # names the room in later calls and reports. Unlike the room's number, no client can choose it
     room: int
     prompt: Prompt
+    queued: float | None = field(default=None, compare=False)  # seconds, if the request is computed from this step on
 
 
 @dataclass(frozen=True)
@@ -55,6 +56,7 @@ class Send:
     blocks: Blocks
     step: int = 0  # the number of the last step that has computed the request
     checksums: bytes = b""  # vLLM's own
+    queued: float | None = field(default=None, compare=False)  # seconds from the request's arrival until it was computed
 
 
 @dataclass(frozen=True)

@@ -4,19 +4,38 @@ package main
 
 import (
 	"context"
+	"flag"
 	"log"
-	"os"
 
 	"go.uber.org/zap"
 
 	"kvferry/node"
+	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/tcp"
 )
 
+// card is a provider that has the name of RDMA.
+type card struct{ rdma.Provider }
+
+func (card) Name() string { return "verbs" }
+
+func listen(address string) rdma.Provider {
+	p, err := tcp.Listen(tcp.Config{Bind: address})
+	if err != nil {
+		log.Fatal(err)
+	}
+	return p
+}
+
 func main() {
-	a := os.Args[1:]
-	n, err := node.Start(context.Background(), node.Config{
-		Name: a[0], Bind: a[1], HTTP: a[2], EngineSocket: a[3], Join: a[4:], Log: zap.Must(zap.NewProduction()),
-	})
+	cardAt := flag.String("card", "", "the address of a stand-in for RDMA")
+	flag.Parse()
+	a := flag.Args()
+	config := node.Config{Name: a[0], Bind: a[1], HTTP: a[2], EngineSocket: a[3], Join: a[4:], Log: zap.Must(zap.NewProduction())}
+	if *cardAt != "" {
+		config.Embed.Providers = []rdma.Provider{card{listen(*cardAt)}, listen("127.0.0.1:0")}
+	}
+	n, err := node.Start(context.Background(), config)
 	if err != nil {
 		log.Fatal(err)
 	}

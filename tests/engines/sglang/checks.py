@@ -119,6 +119,7 @@ CHECKS = (
     Check("hosts", lambda lab: platforms.first_contact(lab, spread=True)),
     Check("dynamo", platforms.dynamo),
     Check("llm-d", platforms.llm_d),
+    Check("times", platforms.times),
     Check("rolling", rolling.update),
     Check("pair", pair),
     Check("control", nodes.control),

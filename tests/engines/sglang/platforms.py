@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .. import pods
+from .. import pods, summaries
 from ..models import FOUR_LAYERS
 from ..pods import IP
 from . import VERSIONS
@@ -42,6 +42,18 @@ def llm_d(lab: Lab) -> str:
             flags = f"{_flags(lab, side)} --host=0.0.0.0 --port={port} --page-size={lab.usual().decode.page_tokens} {backend}"
             cluster.start(side, f"python -m sglang.launch_server {flags}")
         return pods.serve_with_llm_d(cluster, "sglang")
+
+
+def times(lab: Lab) -> str:
+    """A room's summary says what its request has waited for."""
+    lab.stop()
+    with pods.pods(lab, lab.model(FOUR_LAYERS), lab.environment() | role_environment(Role())) as cluster:
+        for side in IP:
+            flags = f"{_flags(lab, side)} --disaggregation-transfer-backend kvferry --host 0.0.0.0 --port 8100 --max-running-requests 4"
+            cluster.start(side, f"python -m sglang.launch_server {flags}")
+        servers = f"--prefill http://{IP['prefill']}:8100 8998 --decode http://{IP['decode']}:8100"
+        pods.serve_with_router(cluster, f"python -m sglang_router.launch_router --pd-disaggregation --port 8000 {servers}")
+        return "\n".join([summaries.full_decode(cluster), summaries.full_prefill(cluster, 1500), summaries.links(cluster, 1500)])
 
 
 def first_contact(lab: Lab, spread: bool = False) -> str:

@@ -104,6 +104,7 @@ CHECKS = (
     Check("kubernetes", platforms.kubernetes),
     Check("dynamo", platforms.dynamo),
     Check("llm-d", platforms.llm_d),
+    Check("times", platforms.times),
     Check("rolling", rolling.update),
     Check("rolling-0.2.0", rolling.from_oldest),
     Check("hybrids", hybrids),

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import re
 import shlex
+from pathlib import Path
 from typing import Any
 
 import yaml
 
-from .. import pods
+from .. import pods, summaries
 from ..lab import ROOT
 from ..models import WIDE_HEADS
 from ..pods import IP, Pods
 from . import OF_DYNAMO
 from .getting_started import named_vllm
 from .lab import Lab
-from .servers import ON_CPU, ROLES, STAGES_ON_CPU
+from .servers import LONGEST, ON_CPU, ROLES, STAGES_ON_CPU
 
 EXAMPLE = ROOT / "examples" / "deploy" / "kubernetes"
 
@@ -70,6 +71,22 @@ def first_contact(lab: Lab, spread: bool = False) -> str:
             cluster.start_beside(f"{serve['prefill']} --node-rank 1 --headless")
         servers = f"--prefill http://{IP['prefill']}:8100 --decode http://{IP['decode']}:8100"
         return pods.serve_with_router(cluster, f"vllm-router --port 8000 --vllm-pd-disaggregation --kv-connector nixl {servers}")
+
+
+def times(lab: Lab) -> str:
+    """A room's summary says what its request has waited for. The router's IDs begin with the long names of both servers."""
+    lab.stop()
+    model = lab.model(WIDE_HEADS)
+    names = {side: f"qwen3-32b-{side}.llm-serving.svc.cluster.local" for side in IP}
+    with pods.pods(lab, model, _variables(lab)) as cluster:
+        for side in IP:
+            cluster.hosts[side].run(f"echo {IP[side]} {names[side]} >>/etc/hosts", [])
+            cluster.start(
+                side, f"vllm serve {model} --port=8100 {_flags('gpu/vllm/base', side)} --max-num-seqs {1 if side == 'prefill' else 8}"
+            )
+        servers = " ".join(f"--{side} http://{name}:8100" for side, name in names.items())
+        pods.serve_with_router(cluster, f"vllm-router --port 8000 --vllm-pd-disaggregation --kv-connector nixl {servers}")
+        return "\n".join([summaries.full_prefill(cluster, LONGEST - 20), summaries.links(cluster, LONGEST - 20)])
 
 
 def kubernetes(lab: Lab) -> str:
@@ -136,7 +153,10 @@ class Kubelet:
             assert variables[variable].startswith(mounts[volume]), f"{variable} is outside the volume {volume}"
             variables[variable] = variables[variable].replace(mounts[volume], str(folder))
         command = command.replace(container["args"][0], str(self._cluster.model))
-        self._cluster.start(side, f"{command} --served-model-name m {shlex.join(ON_CPU)}", **variables)
+        assert container["securityContext"]["readOnlyRootFilesystem"] and mounts["tmp"] == "/tmp"
+        self._cluster.start(
+            side, f"{_read_only(self._cluster.hosts[side].home)} {command} --served-model-name m {shlex.join(ON_CPU)}", **variables
+        )
 
     def probe(self, name: str) -> None:
         """Waits until all probes of a container pass."""
@@ -145,6 +165,13 @@ class Kubelet:
 
     def _port(self, name: str, label: str) -> int:
         return next(int(port["containerPort"]) for port in self.container(name)["ports"] if port["name"] == label)
+
+
+def _read_only(volume: Path) -> str:
+    """Returns a prefix with which a command can write only to one folder and to /dev, in the mount namespace of its pod."""
+    folder = volume.resolve()
+    others = f"findmnt -rno TARGET | grep -Ev '^/(dev|proc|sys)|^{folder}$' | xargs -n1 mount -o remount,bind,ro"
+    return shlex.join(["sh", "-ec", f'mount --bind {folder} {folder}; {others}; cd {folder}; test ! -w /var/tmp; exec "$@"', "sh"])
 
 
 def _pod_of(name: str) -> str:

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -26,7 +27,9 @@ func TestNodeWorksOverTheFrameworksOwnRemoting(t *testing.T) {
 	check(t, err)
 	defer p.Node().Close(ctx)
 	config.Join = []string{p.Node().GossipAddress()}
+	var downs atomic.Int32
 	config.Embed = node.Embed{System: system, PeerDown: func(address string) {
+		downs.Add(1)
 		system.EventStream.Publish(&remote.EndpointTerminatedEvent{Address: address})
 	}}
 	d, err := node.StartDecode(ctx, config, small(false))
@@ -42,5 +45,16 @@ func TestNodeWorksOverTheFrameworksOwnRemoting(t *testing.T) {
 			check(t, err)
 			check(t, errors.Join(json.NewDecoder(response.Body).Decode(&routes), response.Body.Close(), ctx.Err()))
 		}
+	}
+
+	// The event would tell the host that its own actors in the other system have died.
+	check(t, p.Node().Close(ctx))
+	for len(d.Node().Members()) > 1 {
+		check(t, ctx.Err())
+		time.Sleep(10 * time.Millisecond)
+	}
+	time.Sleep(100 * time.Millisecond) // gossip's events follow its list
+	if n := downs.Load(); n > 0 {
+		t.Errorf("got %d calls of PeerDown for a node that has left in order", n)
 	}
 }

@@ -89,7 +89,7 @@ func TestLayerMismatchesAreReportedBeforeTheFirstRequest(t *testing.T) {
 			p := stages(t, 4, 2)
 			empty(&p.Engines[1])
 			return p, stages(t, 4, 1)
-		}, "layers", "prefill holds layers 0-1 of `v`, decode stage 0 (tp 0) needs 2-3"},
+		}, "layers", "prefill holds layers 0-1 of `k`, decode stage 0 (tp 0) needs 2-3"},
 		{"the decode engine holds no tensor", func(t *testing.T) (*kv.Instance, *kv.Instance) {
 			d := stages(t, 3, 1)
 			empty(&d.Engines[0])

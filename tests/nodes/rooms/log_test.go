@@ -65,9 +65,9 @@ func TestEachDelayShowsInItsStage(t *testing.T) {
 			seconds map[string]int64
 		}{
 			{1, "prefill", map[string]int64{"queue": 0, "compute": 2, "peer": 3, "transfer": 1, "commit": 0, "total": 6}},
-			{1, "decode", map[string]int64{"queue": 0, "peer": 0, "first_byte": 1, "transfer": 0, "commit": 0, "total": 1}},
+			{1, "decode", map[string]int64{"queue": 0, "peer": 0, "first_byte": 0, "compute": 0, "transfer": 1, "commit": 0, "total": 1}},
 			{2, "prefill", map[string]int64{"compute": 2, "peer": 0, "transfer": 1, "total": 3}},
-			{2, "decode", map[string]int64{"peer": 4, "first_byte": 1, "transfer": 2, "total": 7}},
+			{2, "decode", map[string]int64{"peer": 4, "first_byte": 1, "compute": 1, "transfer": 1, "total": 7}},
 		} {
 			line := roomLine(t, logs, c.room, c.role)
 			for stage, want := range c.seconds {

@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"regexp"
 	"strconv"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -73,6 +74,9 @@ func (g *gpus) carries(path string) {
 	}
 }
 
+// failures matches the reasons for which a path does not work, unlike one that a setting or a driver rules out.
+var failures = regexp.MustCompile(`tried again|provider tcp|not in use: (session|node \S+: )`)
+
 // shows requires that both nodes show a state, and a path with a reason.
 func (g *gpus) shows(state, path, why string) {
 	g.t.Helper()
@@ -88,6 +92,10 @@ func (g *gpus) shows(state, path, why string) {
 		}
 		if want := `kvferry_pair_path{decode="d",path="` + path; !strings.Contains(g.metrics(i), want) {
 			g.t.Errorf("%s: the metrics lack %s", n.Self(), want)
+		}
+		fell := failures.MatchString(p.Paths[0].Why + p.Paths[0].Unlinked)
+		if strings.Contains(g.metrics(i), `kvferry_pair_fell_back{decode="d",prefill="p"} 1`) != fell {
+			g.t.Errorf("%s: for %+v, want a fall-back in the metrics: %v", n.Self(), p.Paths, fell)
 		}
 	}
 }

@@ -20,6 +20,29 @@ import (
 // shell runs a script in the repository's root, and returns its output.
 type shell func(script string) (string, error)
 
+// mustIn returns a shell that ends the test if a script fails.
+func (run shell) mustIn(t *testing.T) func(script string) string {
+	return func(script string) string {
+		t.Helper()
+		out, err := run(script)
+		if err != nil {
+			t.Fatalf("%s: %v: %s", script, err, out)
+		}
+		return out
+	}
+}
+
+// commands returns the page's commands for the example, for RDMA and for the component.
+func commands(t *testing.T) (blocks []string) {
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(read(t, "docs/kubernetes.md"), -1) {
+		blocks = append(blocks, block[1])
+	}
+	if len(blocks) != 3 {
+		t.Fatalf("got %d blocks of commands, want 3", len(blocks))
+	}
+	return blocks
+}
+
 func freePort(t *testing.T) int {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -91,25 +114,14 @@ func apiServer(t *testing.T) shell {
 
 func TestAnAPIServerAcceptsTheExample(t *testing.T) {
 	run := apiServer(t)
-	succeed := func(script string) string {
-		t.Helper()
-		out, err := run(script)
-		if err != nil {
-			t.Fatalf("%s: %v: %s", script, err, out)
-		}
-		return out
-	}
-	blocks := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(read(t, "docs/kubernetes.md"), -1)
-	if len(blocks) != 2 {
-		t.Fatalf("got %d blocks of commands, want those for the example and for RDMA", len(blocks))
-	}
+	succeed, blocks := run.mustIn(t), commands(t)
 	// The server warns of unknown fields in a patch, and of pods that break the restricted Pod Security Standard.
 	succeed("kubectl label namespace default pod-security.kubernetes.io/warn=restricted")
-	if out := succeed(blocks[0][1]); strings.Contains(out, "Warning") {
+	if out := succeed(blocks[0]); strings.Contains(out, "Warning") {
 		t.Error(out)
 	}
 	succeed("kubectl label namespace default pod-security.kubernetes.io/warn-")
-	if out := succeed(blocks[1][1]); strings.Contains(out, "Warning") {
+	if out := succeed(blocks[1]); strings.Contains(out, "Warning") {
 		t.Error(out)
 	}
 

@@ -1,7 +1,7 @@
 // One room on both sides.
 import {h} from './dom.js';
 import {badge, bytes, clock, count, duration, empty, engineOf, groups, missingNotices, most, number, roomID, sum} from './parts.js';
-import {bar, explain, groupRooms, roles, stages, stateBadge} from './rooms.js';
+import {bar, explain, groupRooms, roles, stages, stateBadge, summary} from './rooms.js';
 
 const advice = {
   caller: 'An engine or its client gave up the request. Look in the engine’s log.',
@@ -18,7 +18,8 @@ export function roomDetail({entries, pools, omitted, missing}) {
   return [
     h('div', missingNotices(missing)),
     groupRooms(entries).map(room => oneRoom(room, pools)),
-    !entries.length && empty('No room matches', 'Nodes remember only their live and most recent rooms. Part of a request ID needs at least 8 characters.'),
+    !entries.length && empty('No room matches', 'Use the “id” in the body of the answer, or at least 8 characters of it: routers replace or drop the header X-Request-Id. ' +
+      'Nodes remember only their live and most recent rooms.'),
     omitted > 0 && h('p.more', `Matching rooms not shown: ${omitted}. Give more of the ID.`),
   ];
 }
@@ -32,6 +33,7 @@ function oneRoom(room, pools) {
       fact('Room', h('span.id', room.id)), fact('State', badge(room.lead.outcome ?? 'live')), fact('Time', duration(room.seconds)),
       fact('Opened', clock(room.start * 1000)), fact('Tokens', [number(most(room.all, r => r.tokens)), cached > 0 && ` (${number(cached)} cached)`]),
       fact('Request', room.requests)),
+    summary(room.all) && h('p.lead', summary(room.all)),
     failed.map(([{cause}]) => h('div.notice.bad',
       h('strong', cause.text), h('p', advice[cause.class]),
       h('p', `Class ${cause.class}, kind ${cause.kind}`, cause.origin && `, noticed by ${cause.origin}`))),

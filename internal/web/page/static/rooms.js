@@ -6,12 +6,12 @@ import {badge, byName, bytes, clock, distinct, duration, empty, engineOf, groups
 export const roles = ['prefill', 'decode'];
 
 export const stages = {
-  queue: 'until the request has pages',
-  compute: 'until prefill has computed the last chunk',
-  peer: 'until the other side has opened the room',
-  first_byte: 'until the first data arrives',
-  transfer: 'until all data has landed',
-  commit: 'until all ranks agree on the outcome',
+  queue: 'waits for pages, or for its turn at prefill',
+  compute: 'waits for prefill’s model',
+  peer: 'waits for the other server to take the request',
+  first_byte: 'waits for prefill’s first chunk',
+  transfer: 'waits for the data to land',
+  commit: 'waits for all ranks to agree on the outcome',
 };
 
 // slowest returns the rank that holds the others up: the one that is furthest behind, or that took longest.
@@ -47,20 +47,25 @@ export function bar({offset, stages}, seconds) {
 export const legend = () => Object.entries(stages).map(([name, title]) => h('li', {title}, h('span.stage', {class: name}), name));
 export const stateBadge = r => r.outcome ? badge(r.outcome) : badge(r.stage, 'busy');
 
-// explain returns what a room waits for, why it failed, or else where most of its time went.
+// explain returns what a room waits for, or why it failed.
 export function explain(r) {
   if (r.waits_for) return `waits for ${r.waits_for}`;
   if (r.cause) return `in stage ${r.stage}, class ${r.cause.class}`;
-  if (r.excused) return 'had nothing to send';
-  const [longest] = r.stages.toSorted((a, b) => b.seconds - a.seconds);
-  return r.seconds > 0 && `${Math.round(100 * longest.seconds / r.seconds)}% ${longest.name}`;
+  return r.excused && 'had nothing to send';
+}
+
+// summary returns where the time of a complete room went, if one of the ranks knows.
+export function summary(ranks) {
+  const t = ranks.find(r => r.summary)?.summary;
+  return t && `the transfer added ${duration(t.added_seconds)}; waited for prefill’s queue ${duration(t.queue_seconds)}, ` +
+    `for decode ${duration(t.decode_seconds)}, for the model ${duration(t.model_seconds)}`;
 }
 
 function waterfall(rooms) {
   const seconds = most(rooms, room => room.seconds);
-  const sideRow = ({lead, bytes: moved}) => h('div.side-row',
+  const sideRow = ({lead, ranks, bytes: moved}) => h('div.side-row',
     h('span', h('span.role', lead.role), ' ', engineOf(lead)), bar(lead, seconds),
-    h('span.figure', duration(lead.seconds)), h('span.figure.muted', bytes(moved)), h('span', stateBadge(lead), ' ', explain(lead)));
+    h('span.figure', duration(lead.seconds)), h('span.figure.muted', bytes(moved)), h('span', stateBadge(lead), ' ', summary(ranks) ?? explain(lead)));
   return h('ul.rows.waterfall', rooms.map(room =>
     h('li', {key: room.id}, h('div', roomLink(room.lead), h('small', room.requests)), h('div', room.sides.map(sideRow)))));
 }

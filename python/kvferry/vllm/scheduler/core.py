@@ -157,7 +157,7 @@ class Scheduler:
         """Records that vLLM has allocated a request's blocks."""
         self._lacks_blocks = False
         self._shortage.end()
-        self._sends.allocate(name)
+        self._sends.allocate(name, self._clock())
         self._receives.allocate(name, loaded, blocks, self._can_recompute(name))
 
     def _can_recompute(self, name: str) -> bool:

@@ -44,7 +44,7 @@ class _Room:
     since: float  # arrival time
     requests: set[str] = field(default_factory=set)  # unfinished
     opened: bool = False
-    begun: bool = False  # a request has blocks
+    queued: float | None = None  # seconds until a request had blocks
     step: int = 0  # the last one that has computed a request
     grants: int = 0  # by the number of workers
     filled: bool = False  # a request has finished, and has left its blocks
@@ -119,7 +119,7 @@ class Sends:
     def may_begin(self, name: str, now: float) -> bool:
         """Reports whether a request may be computed."""
         room = self._by_request.get(name)
-        if room is None or room.begun or not self._awaits_grant(room):
+        if room is None or room.queued is not None or not self._awaits_grant(room):
             return True
         # A prompt that exceeds the allowance by itself goes alone, when a grant would have had time to come.
         alone = not self._ahead and now >= room.since + limits.VLLM_GRANT_SECONDS * room.is_known
@@ -127,11 +127,11 @@ class Sends:
         self._is_spent = self._is_spent or not (alone or sum(blocks) <= self._allowance)
         return not self._is_spent
 
-    def allocate(self, name: str) -> None:
+    def allocate(self, name: str, now: float) -> None:
         """Records that a request is computed from this step on. Its room is thus open before its answer leaves."""
         room = self._by_request.get(name)
-        if room is not None and not room.begun:
-            room.begun = True
+        if room is not None and room.queued is None:
+            room.queued = now - room.since
             self._open(room)
             if self._awaits_grant(room):
                 self._ahead.add(room)
@@ -211,7 +211,7 @@ class Sends:
             self._abort(room, "the finished request has other blocks than its last step had")
         elif not room.aborted:
             room.filled, room.release, self._held[name] = True, self._releasing, room
-            room.unsent = Send(room.ticket, name, length, blocks, room.step)
+            room.unsent = Send(room.ticket, name, length, blocks, room.step, queued=room.queued)
             self._settle(now)
         del self._by_request[name]
         self._forget(room)
@@ -294,7 +294,7 @@ class Sends:
     def _open(self, room: _Room) -> None:
         if not room.opened:
             room.opened = True
-            self.calls.append(Open(room.ticket, params.room_of(room.transfer), room.prompt))
+            self.calls.append(Open(room.ticket, params.room_of(room.transfer), room.prompt, room.queued))
 
     def _abort(self, room: _Room, reason: str) -> None:
         if room.opened and not room.aborted:

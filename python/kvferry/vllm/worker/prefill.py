@@ -89,6 +89,7 @@ class Sender:
             lease=self._setup.lease or limits.VLLM_LEASE_SECONDS,
             starved_lease=self._setup.lease or limits.VLLM_SHORT_LEASE_SECONDS,
             portable_hash=call.prompt.portable_hash,
+            queued=call.queued,
         )
 
     def refuse(self, call: Refuse) -> None:
@@ -115,7 +116,8 @@ class Sender:
             early = self._early.pop(call.ticket, None)
             room = self._held[call.request] = early.room if early else self._rooms.get(call.ticket)
             if room is not None and not (early and early.is_whole):
-                self._name_all(room, call.length, call.blocks, call.step, checksums.pack(call.checksums) if self._setup.checksums else b"")
+                value = checksums.pack(call.checksums) if self._setup.checksums else b""
+                self._name_all(room, call.length, call.blocks, call.step, value=value, begun=call.queued)
 
     def _name_due(self) -> None:
         with self._lock:
@@ -131,12 +133,12 @@ class Sender:
                     first, early.named = early.named, end
                     self._name(early.room, first, end, fill.blocks, after=self._end_of(fill.step))
 
-    def _name_all(self, room: Room, length: int, blocks: Blocks, step: int, value: bytes = b"") -> None:
+    def _name_all(self, room: Room, length: int, blocks: Blocks, step: int, **more: Any) -> None:
         """Names the last chunk. The scheduler has the request's token, so the model has computed it, whatever the GPU works on by now.
 
         The blocks of earlier chunks are named again. The node fails the room if they differ.
         """
-        self._name(room, 0, length, blocks, last=True, value=value, after=self._end_of(step) if self._written_late else COMPUTED)
+        self._name(room, 0, length, blocks, last=True, after=self._end_of(step) if self._written_late else COMPUTED, **more)
 
     def _name(self, room: Room, first: int, end: int, blocks: Blocks, **more: Any) -> None:
         try:

@@ -7,7 +7,7 @@ from ...recipes import Recipe
 FP8 = "--kv-cache-dtype fp8"
 INT8 = "--kv-cache-dtype int8_per_token_head"
 DCP = "-tp 4 -dcp 4"
-SUMS = '--kv-transfer-config {"kv_connector":"KVFerryConnector","kv_role":"kv_both","enable_kv_checksum":true}'
+SUMS = '--kv-transfer-config {"kv_connector":"NixlConnector","kv_role":"kv_both","enable_kv_checksum":true}'
 EXPERTS = "--enable-return-routed-experts"
 B200 = ("b200", "b200")
 

@@ -151,7 +151,8 @@ def main(program: str, names: Sequence[str]) -> None:
     torch.ops._flashkda_C.get_workspace_size = lambda *args: 1024
     vars(server).update(ModelRunnerOutput=_output, get_request_block_hasher=lambda tokens, function, _: hasher(tokens, function))
     vars(deployed).update(Server=Server)
-    vars(versions).update(announces_ready_cache=lambda: True)  # `Server` calls that hook
+    has_experts = versions.returns_loaded_experts()
+    vars(versions).update(announces_ready_cache=lambda: True, returns_loaded_experts=lambda: has_experts)  # `Server` calls that hook
     models.MODELS = MODELS | models.MODELS | MODELS  # these match first
     public, own = ([one for one in some if one.id in names or not names] for some in (_public(), OF_DYNAMO))
     failed = []

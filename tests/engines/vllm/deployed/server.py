@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import functools
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -162,6 +163,7 @@ def _parser() -> Any:
 def _config(name: str, role: str, model: str, flags: str, folder: Path) -> Any:
     """Returns the VllmConfig for a server's flags. Each data-parallel rank is a server of its own, so the flags for those are dropped."""
     given, _ = _parser().parse_known_args(flags.split())
+    given.aux_output_config = copy.copy(given.aux_output_config)  # vLLM changes this default of the parser
     given.model = models.write(model, folder)
     if (given.speculative_config or {}).get("method") == "eagle3":
         given.speculative_config["model"] = models.write("eagle3", folder)

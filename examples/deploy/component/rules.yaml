@@ -1,0 +1,196 @@
+# Generated from examples/monitoring/alerts.yml by "make generate".
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: kvferry
+spec:
+  # docs/reference.md says what to do about each alert. Replace https://git.example.com/kvferry with the address of your copy.
+  groups:
+    - name: kvferry
+      rules:
+        - alert: KVFerryNodeDown
+          expr: up{job="kvferry"} == 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: "Prometheus cannot scrape {{ $labels.instance }}."
+            runbook: docs/reference.md#kvferrynodedown
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrynodedown
+
+        # The other nodes count this, so it fires although the server's own node is gone.
+        - alert: KVFerryServerLost
+          expr: max by (job) (increase(kvferry_lost_servers_total[15m])) > 0
+          labels: {severity: warning}
+          annotations:
+            summary: "A server has crashed or was cut off in the last 15 minutes."
+            runbook: docs/reference.md#kvferryserverlost
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryserverlost
+
+        # Servers may meet only at their first request, so the last lines leave out one that is alone and has had none.
+        - alert: KVFerryNoPartner
+          expr: |
+            max by (job, instance) (kvferry_engine_enrolled) == 1
+              unless max by (job, instance) (kvferry_pair_ready) == 1
+              unless (max by (job, instance) (kvferry_gossip_members) == 1
+                unless sum by (job, instance) (kvferry_rooms_total) > 0)
+          for: 5m
+          labels: {severity: critical}
+          annotations:
+            summary: "The server at {{ $labels.instance }} has no ready partner."
+            runbook: docs/reference.md#kvferrynopartner
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrynopartner
+
+        - alert: KVFerryServerSilent
+          expr: max by (job, role, engine) (kvferry_engine_silent) > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: "A process of the {{ $labels.role }} server {{ $labels.engine }} is frozen."
+            runbook: docs/reference.md#kvferryserversilent
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryserversilent
+
+        - alert: KVFerryNodeStuck
+          expr: kvferry_node_responsive == 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: "The actors of {{ $labels.instance }} do not answer."
+            runbook: docs/reference.md#kvferrynodestuck
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrynodestuck
+
+        # The second half reads vLLM's own /metrics. It also counts the requests that the connector gives up without its node.
+        - alert: KVFerryNoCachesArrive
+          expr: |
+            (sum by (job, instance) (increase(kvferry_room_failures_total{role="decode",class!="caller"}[5m])) >= 3
+              unless sum by (job, instance) (increase(kvferry_rooms_total{role="decode",outcome="complete"}[5m])) > 0)
+            or (sum by (job, instance) (increase(vllm:kvferry_failures_total{cause!~"aborted|declined"}[5m])) >= 3
+              unless sum by (job, instance) (increase(vllm:kvferry_bytes_total[5m])) > 0)
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: "No request at {{ $labels.instance }} gets its KV cache. They fail, or decode computes each prompt."
+            runbook: docs/reference.md#kvferrynocachesarrive
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrynocachesarrive
+
+        - alert: KVFerryTransfersFailing
+          expr: |
+            sum by (job, role) (rate(kvferry_room_failures_total{class=~"network|stalled|peer"}[5m]))
+              / sum by (job, role) (rate(kvferry_rooms_total[5m])) > 0.01
+          for: 10m
+          labels: {severity: critical}
+          annotations:
+            summary: "Over 1 % of rooms fail at {{ $labels.role }} because of the network or a peer."
+            runbook: docs/reference.md#kvferrytransfersfailing
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrytransfersfailing
+
+        - alert: KVFerryRequestsLate
+          expr: |
+            sum by (job, role) (rate(kvferry_room_failures_total{class="late"}[5m]))
+              / sum by (job, role) (rate(kvferry_rooms_total[5m])) > 0.05
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: "Over 5 % of rooms expire at {{ $labels.role }} before data moves."
+            runbook: docs/reference.md#kvferryrequestslate
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryrequestslate
+
+        - alert: KVFerryOutOfCapacity
+          expr: rate(kvferry_rank_failures_total{class="capacity"}[5m]) > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: "Rooms fail on {{ $labels.instance }} because a pool or queue is full."
+            runbook: docs/reference.md#kvferryoutofcapacity
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryoutofcapacity
+
+        - alert: KVFerryRequestsMismatched
+          expr: rate(kvferry_rank_failures_total{class="mismatch"}[5m]) > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: "The two sides of rooms on {{ $labels.instance }} do not match."
+            runbook: docs/reference.md#kvferryrequestsmismatched
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryrequestsmismatched
+
+        - alert: KVFerryCacheCorrupt
+          # The second line catches a difference before a node's first scrape.
+          expr: >
+            increase(kvferry_verified_rooms_total{result="different"}[15m]) > 0
+            or (kvferry_verified_rooms_total{result="different"} > 0 unless kvferry_verified_rooms_total offset 15m)
+          labels: {severity: critical}
+          annotations:
+            summary: "A cache has arrived changed on {{ $labels.instance }}, by the path {{ $labels.path }}."
+            runbook: docs/reference.md#kvferrycachecorrupt
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrycachecorrupt
+
+        - alert: KVFerryPairNotReady
+          expr: kvferry_pair_ready == 0 unless kvferry_pair_mismatched == 1
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.prefill }} and {{ $labels.decode }} are not paired."
+            runbook: docs/reference.md#kvferrypairnotready
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrypairnotready
+
+        - alert: KVFerrySlowPath
+          expr: max by (job, prefill, decode) (kvferry_pair_fell_back) == 1
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.prefill }} and {{ $labels.decode }} have fallen back from their fastest path."
+            runbook: docs/reference.md#kvferryslowpath
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryslowpath
+
+        - alert: KVFerryPagesQuarantined
+          expr: kvferry_engine_quarantined_pages > 0
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.engine }} cannot reuse the pages of failed rooms."
+            runbook: docs/reference.md#kvferrypagesquarantined
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrypagesquarantined
+
+        - alert: KVFerryLinksFlapping
+          expr: increase(kvferry_fences_total[5m]) > 3
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: "Data connections of {{ $labels.instance }} keep being replaced."
+            runbook: docs/reference.md#kvferrylinksflapping
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrylinksflapping
+
+        - alert: KVFerryGossipUnhealthy
+          expr: kvferry_gossip_health_score > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: "Gossip probes of {{ $labels.instance }} go unanswered."
+            runbook: docs/reference.md#kvferrygossipunhealthy
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrygossipunhealthy
+
+        - alert: KVFerryUnexpectedTraffic
+          expr: rate(kvferry_forged_messages_total[5m]) + rate(kvferry_refused_data_total[5m]) > 0
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.instance }} keeps refusing messages or data."
+            runbook: docs/reference.md#kvferryunexpectedtraffic
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryunexpectedtraffic
+
+        - alert: KVFerryBug
+          expr: |
+            increase(kvferry_actor_panics_total[15m]) > 0
+              or increase(kvferry_rank_failures_total{class="bug"}[15m]) > 0
+          labels: {severity: warning}
+          annotations:
+            summary: "An actor crashed or the protocol was broken on {{ $labels.instance }}."
+            runbook: docs/reference.md#kvferrybug
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrybug
+
+        - alert: KVFerryReportsLost
+          expr: increase(kvferry_lost_log_lines_total[15m]) > 0 or increase(kvferry_lost_reports_total[15m]) > 0
+          labels: {severity: warning}
+          annotations:
+            summary: "The log of {{ $labels.instance }} has blocked, and lines or reports of rooms were dropped."
+            runbook: docs/reference.md#kvferryreportslost
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryreportslost

@@ -1,0 +1,87 @@
+package engine
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"kvferry/messages"
+)
+
+// Partners lists the pairs of a node's instances. It only explains failures, and may be a second old.
+type Partners struct{ Pairs []Partner }
+
+// Partner is one pair. Why is empty if it is ready.
+type Partner struct{ Prefill, Decode, Why string }
+
+// partnersNamed limits the instances that a cause lists.
+const partnersNamed = 3
+
+// explainUnpaired adds the registry's reason to the outcome of a request that has waited in vain for a pair.
+func (m *Machine) explainUnpaired(q *request, o *messages.Outcome) *messages.Outcome {
+	peer, cause := m.peerOf(q), o.GetCause()
+	_, paused := m.paused[peer] // the room has the reason
+	if m.partners == nil || paused || m.Pairs[peer] != nil || cause.GetKind() != messages.CauseKind_CAUSE_EXPIRED || cause.GetOrigin() != m.self.String() {
+		return o
+	}
+	why := m.whyUnpaired(peer)
+	if why == "" {
+		return o
+	}
+	explained := proto.CloneOf(o)
+	explained.Cause = messages.NewCause(cause.Kind, cause.Text+": "+why, cause.Origin)
+	return explained
+}
+
+// whyUnpaired explains why this instance has no pair with a peer. If the peer is "", any instance may be meant.
+func (m *Machine) whyUnpaired(peer string) string {
+	var known, whys []string
+	for _, p := range m.partners.Pairs {
+		other, ok := m.peerIn(p.Prefill, p.Decode)
+		switch {
+		case !ok:
+			continue
+		case other == peer:
+			return p.Why
+		case p.Why != "":
+			whys = append(whys, fmt.Sprintf("the pair with %s is not ready: %s", other, p.Why))
+		}
+		known = append(known, other)
+	}
+	role := map[bool]string{true: "decode", false: "prefill"}[m.prefill]
+	switch {
+	case len(known) == 0:
+		return "this node knows no " + role + " instance"
+	case peer != "":
+		return fmt.Sprintf("this node knows no %s instance of that name, but %s", role, strings.Join(known[:min(len(known), partnersNamed)], ", "))
+	}
+	return strings.Join(whys[:min(len(whys), partnersNamed)], "; ")
+}
+
+// ReasonTexts returns each reason once, although every node of a pair finds it, and often for every component.
+func ReasonTexts(reasons []*messages.Reason) (texts []string) {
+	var shapes []string
+	var components [][]string
+	for _, r := range reasons {
+		shape := withoutComponent(r)
+		i := slices.IndexFunc(shapes, func(kept string) bool { return shape == kept || strings.HasSuffix(shape, ": "+kept) })
+		if i < 0 {
+			texts, shapes, components = append(texts, r.GetText()), append(shapes, shape), append(components, []string{r.GetComponent()})
+		} else if !slices.Contains(components[i], r.GetComponent()) {
+			components[i] = append(components[i], r.GetComponent())
+		}
+	}
+	for i, names := range components {
+		if len(names) > 1 {
+			texts[i] += " (also for " + strings.Join(names[1:], ", ") + ")"
+		}
+	}
+	return texts
+}
+
+func withoutComponent(r *messages.Reason) string {
+	isName := func(word string) bool { return strings.Trim(word, "`,:") == r.GetComponent() }
+	return strings.Join(slices.DeleteFunc(strings.Fields(r.GetText()), isName), " ")
+}

@@ -1,0 +1,60 @@
+# The shapes of llm-d's and Dynamo's servers, reduced to the fields that the component reads.
+apiVersion: disaggregatedset.x-k8s.io/v1
+kind: DisaggregatedSet
+metadata: {name: set}
+spec:
+  roles:
+    - name: prefill
+      spec:
+        leaderWorkerTemplate:
+          workerTemplate:
+            spec:
+              containers: [{name: modelserver, image: engine}]
+    - name: decode
+      spec:
+        leaderWorkerTemplate:
+          workerTemplate:
+            metadata: {labels: {llm-d.ai/role: decode}}
+            spec:
+              containers:
+                - {name: sidecar, image: other}
+                - {name: modelserver, image: engine, env: [{name: KEPT, value: a}], ports: [{name: modelserver, containerPort: 8200}]}
+              volumes: [{name: shm, emptyDir: {}}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: decode, labels: {llm-d.ai/role: decode}}
+spec:
+  selector: {matchLabels: {app: decode}}
+  template:
+    metadata: {labels: {app: decode}}
+    spec:
+      containers: [{name: modelserver, image: engine, env: [{name: KEPT, value: a}]}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: router}
+spec:
+  selector: {matchLabels: {app: router}}
+  template:
+    metadata: {labels: {app: router}}
+    spec:
+      containers: [{name: router, image: other}]
+---
+apiVersion: nvidia.com/v1alpha1
+kind: DynamoGraphDeployment
+metadata: {name: alpha}
+spec:
+  services:
+    Frontend: {componentType: frontend, extraPodSpec: {mainContainer: {image: other}}}
+    prefill: {componentType: worker, subComponentType: prefill, extraPodSpec: {mainContainer: {image: engine}}}
+    decode: {componentType: worker, subComponentType: decode, extraPodSpec: {mainContainer: {image: engine, env: [{name: KEPT, value: a}]}}}
+---
+apiVersion: nvidia.com/v1beta1
+kind: DynamoGraphDeployment
+metadata: {name: beta}
+spec:
+  components:
+    - {name: a, type: frontend, podTemplate: {spec: {containers: [{name: main, image: other}]}}}
+    - {name: b, type: prefill, podTemplate: {spec: {containers: [{name: main, image: engine}]}}}
+    - {name: c, type: decode, podTemplate: {spec: {containers: [{name: main, image: engine, env: [{name: KEPT, value: a}]}]}}}
