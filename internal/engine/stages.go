@@ -98,7 +98,7 @@ func (r *Report) Order() []Stage {
 	switch begun := cmp.Or(r.Begun, r.FirstChunk); {
 	case !r.Prefill:
 		return atDecode
-	case !begun.IsZero() && (r.Met.IsZero() || r.Met.After(begun)):
+	case r.Queued > 0, !begun.IsZero() && (r.Met.IsZero() || r.Met.After(begun)):
 		return computesAhead
 	case r.Begun.IsZero():
 		return grantToModel

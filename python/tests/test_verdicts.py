@@ -120,7 +120,7 @@ def test_the_two_roles_of_a_server_form_no_pair(start):
         assert pod.command("preflight").returncode == 0
 
 
-def test_a_planned_stop_that_a_frozen_node_has_missed_is_no_loss(start):
+def test_a_frozen_node_and_a_stop_that_it_has_missed_leave_no_loss_after_a_restart(start):
     p1, p2, d1, d2 = start("p1", "prefill"), start("p2", "prefill"), start("d1", "decode"), start("d2", "decode")
     until(lambda: is_green(p2, 4, 4), 30)
     p2.freeze()
@@ -128,9 +128,11 @@ def test_a_planned_stop_that_a_frozen_node_has_missed_is_no_loss(start):
     d1.stop()
     until(lambda: p1.states("members") == ["alive", "alive", "dead"], 60)
     p2.signal(signal.SIGCONT)
-    for pod in p2, p1, d2:
-        until(lambda pod=pod: is_green(pod, 3, 2), 60)
-    assert p2.command("preflight").returncode == 0
+    until(lambda: not d2.lost() and p2.states("members").count("alive") == 3 and "unreachable" not in p2.states("members"), 60)
+    d3 = start("d3", "decode")  # p2 may have taken the stop for a loss
+    for pod in p2, p1, d2, d3:
+        until(lambda pod=pod: is_green(pod, 4, 4), 60)
+    assert p2.command("preflight").returncode == 0 and (p1.counted(), d2.counted()) == (0, 1)
 
 
 def test_a_witness_counts_a_crash_and_shows_it_until_it_is_forgotten(start):

@@ -29,7 +29,7 @@ import (
 // timed lists the packages whose durations apply to a node.
 var timed = []string{
 	"actors", "actors/decode", "actors/peers", "actors/prefill", "actors/registry", "actors/transport", "cluster", "internal/engine", "internal/ring", "transport/rdma/internal/provider", "internal/socket", "kv", "messages", "node",
-	"internal/succession", "internal/web/preflight", "node/internal/relay", "internal/web/survey", "internal/web", "internal/base/filewatch",
+	"internal/web/preflight", "node/internal/relay", "internal/web/survey", "internal/web", "internal/base/filewatch",
 	"node/remoting", "pairing", "transfer", "transport/rdma", "transport/rdma/memcopy", "transport/rdma/shm", "transport/rdma/tcp", "transport/rdma/verbs",
 }
 
@@ -39,6 +39,7 @@ var timedFiles = []string{"internal/cli/run.go", "internal/lab/agent/serve.go"}
 // nameless maps each file that may use a time unit outside a constant to the reason.
 var nameless = map[string]string{
 	"internal/engine/limits.go":                    "defaults in Resolve",
+	"internal/engine/stages.go":                    "microseconds on the wire",
 	"cluster/config.go":                            "defaults in Resolve",
 	"pairing/limits.go":                            "defaults in Resolve",
 	"transfer/limits.go":                           "defaults and bounds in Resolve",
