@@ -85,7 +85,7 @@ func TestTheTwoFormsOfCheckDoNotMix(t *testing.T) {
 		"--engine vllm":                                                     "--model is missing",
 		"--engine vllm --model qwen3-14b":                                   "the nearest are qwen3-",
 		"--engine vllm --model Qwen/Qwen3-32C":                              "the nearest are qwen3-",
-		"--engine vllm --prefill-flags=/mnt/models":                         "--allow-unknown-model",
+		"--engine vllm --prefill-flags=--model=/mnt/m":                      "--allow-unknown-model",
 		"--engine vllm --model qwen3-8b --decode-gpu tpu":                   `--decode-gpu is "tpu", want one of a100`,
 	} {
 		if code, _, stderr := kvferry(strings.Fields("check " + args)...); code != 1 || !strings.Contains(stderr, want) {

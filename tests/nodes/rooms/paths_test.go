@@ -7,7 +7,6 @@ import (
 	"net/http/httptest"
 	"regexp"
 	"strconv"
-	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
