@@ -5,12 +5,14 @@ tests:
   - name: KVFerryNodeDown
     interval: 1m
     input_series:
-      - {series: 'up{job="kvferry"}', values: 0x40}
+      - {series: 'up{job="kvferry",instance="died"}', values: 1x30 0x10}
+      - {series: 'up{job="kvferry",instance="unreachable"}', values: 0x40}
+      - {series: 'up{job="kvferry",instance="loading"}', values: _x15 0x25}
       - {series: 'up{job="healthy"}', values: 1x40}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
-        eval_time: 30m
-        exp_samples: [{labels: '{alertname="KVFerryNodeDown",job="kvferry"}', value: 1}]
+        eval_time: 34m
+        exp_samples: [{labels: '{alertname="KVFerryNodeDown",job="kvferry"}', value: 2}]
 
   - name: KVFerryServerLost
     interval: 1m

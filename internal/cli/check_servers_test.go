@@ -78,15 +78,16 @@ func TestAProviderThatIsRequiredMustBeAllowed(t *testing.T) {
 
 func TestTheTwoFormsOfCheckDoNotMix(t *testing.T) {
 	for args, want := range map[string]string{
-		"--model qwen3-8b --prefill-flags=--tp=2":                           "--engine is missing",
-		"--model qwen3-8b --prefill tp=1 --decode tp=1 --decode-gpu mi300x": "--engine is missing",
-		"--engine vllm --model qwen3-8b --prefill tp=2":                     "--prefill conflicts with --engine",
-		"--engine trtllm --model qwen3-8b":                                  `--engine is "trtllm", want sglang or vllm`,
-		"--engine vllm":                                                     "--model is missing",
-		"--engine vllm --model qwen3-14b":                                   "the nearest are qwen3-",
-		"--engine vllm --model Qwen/Qwen3-32C":                              "the nearest are qwen3-",
-		"--engine vllm --prefill-flags=--model=/mnt/m":                      "--allow-unknown-model",
-		"--engine vllm --model qwen3-8b --decode-gpu tpu":                   `--decode-gpu is "tpu", want one of a100`,
+		"--model qwen3-8b --prefill-flags=--tp=2":                                     "--engine is missing",
+		"--model qwen3-8b --prefill tp=1 --decode tp=1 --decode-gpu mi300x":           "--engine is missing",
+		"--engine vllm --model qwen3-8b --prefill tp=2":                               "--prefill conflicts with --engine",
+		"--engine trtllm --model qwen3-8b":                                            `--engine is "trtllm", want sglang or vllm`,
+		"--engine vllm":                                                               "--model is missing",
+		"--engine vllm --model qwen3-14b":                                             "the nearest are qwen3-",
+		"--engine vllm --model Qwen/Qwen3-32C --prefill-flags=--model=Qwen/Qwen3-32B": "the nearest are qwen3-",
+		"--engine vllm --model Qwen/Qwen3-32C":                                        "the nearest are qwen3-",
+		"--engine vllm --prefill-flags=--model=/mnt/m":                                "--allow-unknown-model",
+		"--engine vllm --model qwen3-8b --decode-gpu tpu":                             `--decode-gpu is "tpu", want one of a100`,
 	} {
 		if code, _, stderr := kvferry(strings.Fields("check " + args)...); code != 1 || !strings.Contains(stderr, want) {
 			t.Errorf("%s: got exit code %d and %q, want 1 and %q", args, code, stderr, want)

@@ -27,7 +27,8 @@ type (
 		GrantedLimit time.Duration // takes the place of Limit for all but the wait for a grant; 0 means Limit
 		PortableHash string        // see transfer.Prompt
 
-		Queued *time.Duration // for reports: the model begins the request now, after so long a wait
+		Queued  *time.Duration // for reports: the model begins the request now, after so long a wait
+		Stalled time.Duration  // the part of that wait in which the engine stood idle, because it waited for decode
 	}
 
 	// Chunk reports what prefill has computed.
@@ -40,7 +41,8 @@ type (
 		Last   bool
 		Value  string // small data for decode; read from the last chunk
 
-		Begun *time.Duration // for reports: when the model began the request, counted from Open
+		Begun   *time.Duration // for reports: when the model began the request, counted from Open
+		Stalled time.Duration  // as in Open
 	}
 
 	// Receive asks for the cache of a request at decode.

@@ -19,7 +19,7 @@ func (m *Machine) onNamingCall(call Call) {
 			prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, PortableHash: c.PortableHash, Limit: cmp.Or(c.GrantedLimit, c.Limit)},
 		}
 		if c.Queued != nil {
-			q.times.Queued, q.times.Begun = *c.Queued, m.now
+			q.times.Queued, q.times.Stalled, q.times.Begun = *c.Queued, c.Stalled, m.now
 		}
 		if c.Lease > 0 {
 			q.lease = max(c.Lease, leaseLeast)
@@ -51,7 +51,7 @@ func (m *Machine) onNamingCall(call Call) {
 	case Chunk:
 		if q := m.handles[c.Handle]; q != nil && !q.ended && m.prefill {
 			if c.Begun != nil && q.times.Begun.IsZero() {
-				q.times.Begun = earliest(q.since.Add(*c.Begun), m.now)
+				q.times.Stalled, q.times.Begun = c.Stalled, earliest(q.since.Add(*c.Begun), m.now)
 			}
 			if err := m.onNamedChunk(q, c); err != nil {
 				m.abort(q, m.cause(messages.CauseKind_CAUSE_BAD_CHUNK, "chunk up to token %d: %v", c.Tokens, err))

@@ -17,7 +17,7 @@ func at(ms int) time.Time { return time.Unix(1000, 0).Add(time.Duration(ms) * ti
 func TestStagesAddUpToTheWhole(t *testing.T) {
 	chance := rand.New(rand.NewPCG(1, 2))
 	for range 20_000 {
-		r := Report{Prefill: chance.IntN(2) == 0, Times: Times{Called: at(10)}}
+		r := Report{Prefill: chance.IntN(2) == 0, Times: Times{Called: at(10), Stalled: time.Duration(chance.IntN(50)) * time.Millisecond}}
 		for _, step := range []*time.Time{&r.Placed, &r.Begun, &r.FirstChunk, &r.Computed, &r.LastChunk, &r.Met, &r.Moving, &r.Landed} {
 			if chance.IntN(4) > 0 {
 				*step = at(chance.IntN(100))

@@ -13,6 +13,7 @@ import (
 type Times struct {
 	Called     time.Time     // or earlier by Queued
 	Queued     time.Duration // prefill only: in the engine, before its call
+	Stalled    time.Duration // prefill only: of the wait for the model, how long the engine stood idle for decode
 	Placed     time.Time     // the request has its pages
 	Begun      time.Time     // prefill only: the model has begun; zero if the engine does not tell
 	FirstChunk time.Time     // prefill only
@@ -71,7 +72,7 @@ type Stage uint8
 const (
 	StageQueue     Stage = iota // for pages, or at prefill for the model to begin
 	StageCompute                // for prefill's last chunk
-	StagePeer                   // for the other side to open the room
+	StagePeer                   // for the other side to open the room, or for decode to fetch earlier caches
 	StageFirstByte              // decode only: for prefill's first write, unless it has computed all
 	StageTransfer               // for all data of this engine to land
 	StageCommit                 // for the outcome
@@ -133,6 +134,12 @@ func (r *Report) Split(now time.Time) (took [Stages]time.Duration, last Stage) {
 		}
 	}
 	took[StageCommit] = whole - sum
+	stalled := r.Stalled
+	if r.Order()[0] == StagePeer { // the wait for the grant has covered that much
+		stalled -= took[StagePeer]
+	}
+	stalled = min(max(stalled, 0), took[StageQueue])
+	took[StageQueue], took[StagePeer] = took[StageQueue]-stalled, took[StagePeer]+stalled
 	return took, StageCommit
 }
 

@@ -82,7 +82,7 @@ func (r *callReader) open(m *api.Open) (engine.Call, error) {
 		Lease: time.Duration(m.GetLeaseMs()) * time.Millisecond, StarvedLease: time.Duration(m.GetStarvedLeaseMs()) * time.Millisecond,
 		Label:        engine.NewLabel(string(m.GetRequestId()), string(m.GetTraceparent())),
 		GrantedLimit: min(time.Duration(m.GetGrantedLimitMs())*time.Millisecond, limitMax),
-		PortableHash: string(m.GetPortableHash()), Queued: engine.Reported(m.QueuedUs),
+		PortableHash: string(m.GetPortableHash()), Queued: engine.Reported(m.QueuedUs), Stalled: *engine.Reported(&m.StalledUs),
 	}
 	return c, checkRoom(c.Room, c.Hash, c.PortableHash, c.Limit)
 }
@@ -90,7 +90,8 @@ func (r *callReader) open(m *api.Open) (engine.Call, error) {
 func (r *callReader) chunk(m *api.Chunk) (engine.Call, error) {
 	c := engine.Chunk{
 		Handle: engine.Handle(m.GetHandle()), Tokens: m.GetTokens(), Slot: m.GetSlot(),
-		Layers: int(m.GetLayers()), Last: m.GetLast(), Value: string(m.GetValue()), Begun: engine.Reported(m.BegunUs),
+		Layers: int(m.GetLayers()), Last: m.GetLast(), Value: string(m.GetValue()),
+		Begun: engine.Reported(m.BegunUs), Stalled: *engine.Reported(&m.StalledUs),
 	}
 	var err error
 	if c.Pages, err = r.tables(m.GetPages()); err == nil && len(c.Value) > valueBytesMax {

@@ -246,6 +246,20 @@ def test_prefill_is_starved_only_while_it_keeps_blocks_and_admits_no_request():
     assert not server.starved
 
 
+@pytest.mark.parametrize("is_full", [False, True])
+def test_a_wait_is_decodes_while_prefill_stands_idle_with_its_caches(is_full):
+    server = Server()
+    first, second = server.new("a", 11, TO_PREFILL), server.new("b", 11, TO_PREFILL)
+    compute(server, first)
+    if is_full:
+        server.scheduler.match("b", 0)
+    server.step()
+    server.now += 7
+    server.schedule(second)
+    (wait,) = (call.wait for call in server.step(b=0) if isinstance(call, Open))
+    assert (wait.queued, wait.stalled) == (7, 7 * is_full)
+
+
 @pytest.mark.parametrize("granted", [False, True])
 def test_a_kept_cache_is_dropped_only_for_a_request_that_decode_waits_for(granted):
     server = Server()

@@ -45,9 +45,9 @@ def _ask(cluster: Pods, requests: int, length: int, tokens: int = 1) -> _Room:
     return max(rooms, key=lambda room: sum(room.seconds.values()))
 
 
-def full_decode(cluster: Pods) -> str:
-    """Short prompts with long answers."""
-    room = _ask(cluster, 24, 20, tokens=100)
+def full_decode(cluster: Pods, requests: int, length: int, tokens: int) -> str:
+    """Prompts with long answers."""
+    room = _ask(cluster, requests, length, tokens)
     room.blames("decode")
     return f"decode is full: {room.line}"
 

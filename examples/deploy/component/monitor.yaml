@@ -10,6 +10,4 @@ spec:
     - port: kvferry-http
       interval: 15s
       relabelings:
-        # KVFerryNodeDown watches only the first job. A pod that loads its model has no node yet.
-        - {action: replace, targetLabel: job, replacement: kvferry}
-        - {action: replace, targetLabel: job, replacement: kvferry-unready, sourceLabels: [__meta_kubernetes_pod_ready], regex: "false|unknown"}
+        - {action: replace, targetLabel: job, replacement: kvferry} # KVFerryNodeDown names this job

@@ -1,6 +1,6 @@
 # Copies each part of pod.yaml into the pods of llm-d's DisaggregatedSet and Deployments, and of both versions of Dynamo's graph.
 
-# The first two entries change nothing. They fail if the servers are not where the others look, which would add new ones.
+# The first four entries change nothing. They fail if the servers are not where the others look, which would add new ones.
 - sourceValue: worker
   targets:
     - select: {kind: DynamoGraphDeployment, version: v1alpha1}
@@ -9,6 +9,16 @@
   targets:
     - select: {kind: DynamoGraphDeployment, version: v1beta1}
       fieldPaths: ["spec.components.[type=prefill].type"]
+- sourceValue: decode
+  targets:
+    - select: {kind: DynamoGraphDeployment, version: v1beta1}
+      fieldPaths: ["spec.components.[type=decode].type"]
+- sourceValue: modelserver
+  targets:
+    - select: {kind: DisaggregatedSet}
+      fieldPaths: ["spec.roles.*.spec.leaderWorkerTemplate.workerTemplate.spec.containers.[name=^modelserver$].name"]
+    - select: {kind: Deployment, labelSelector: llm-d.ai/role}
+      fieldPaths: ["spec.template.spec.containers.[name=^modelserver$].name"]
 
 - source: {kind: PodParts, fieldPath: label}
   targets:

@@ -8,8 +8,9 @@ spec:
   groups:
     - name: kvferry
       rules:
+        # A new server has no node until it has loaded its model, so one that has never answered gets 30 minutes.
         - alert: KVFerryNodeDown
-          expr: up{job="kvferry"} == 0
+          expr: up{job="kvferry"} == 0 and (max_over_time(up{job="kvferry"}[30m]) == 1 or up{job="kvferry"} offset 30m)
           for: 2m
           labels: {severity: critical}
           annotations:

@@ -23,6 +23,9 @@ var (
 	launcher = regexp.MustCompile(`^(serve|sglang\.launch_server|(kvferry\.)?dynamo\.(vllm|sglang)|vllm\.entrypoints\.[a-z_.]+)$`).MatchString
 )
 
+// These keys of values are on if a script or an expansion may stand for more than a flag's value.
+const moreFlags, moreVariables = "more flags", "more variables"
+
 // parse reads a command, or only its flags. It reports all bad values. skipped lists the variables and scripts, which it cannot read.
 func (e *engine) parse(text string) (v values, skipped []string, err error) {
 	for _, key := range yamlKey.FindAllStringSubmatch(pasted.Replace(text), -1) {
@@ -36,10 +39,15 @@ func (e *engine) parse(text string) (v values, skipped []string, err error) {
 	}
 	v, at := values{}, launcherIn(words)
 	for i, w := range words {
-		if name := assignment.FindString(w); name != "" {
+		w = strings.TrimPrefix(w, "--env=")
+		switch name := assignment.FindString(w); {
+		case name != "":
 			v["$"+name[:len(name)-1]] = w[len(name):]
-		} else if isScript(w) && (i == 0 || !strings.HasPrefix(words[i-1], "--")) && (at < 0 || i < at) {
+		case isScript(w) && (i == 0 || !strings.HasPrefix(words[i-1], "--")) && (at < 0 || i < at):
 			skipped = append(skipped, w)
+			v[moreFlags], v[moreVariables] = "true", "true"
+		case i > at+1 && expansion.FindString(w) == w && w != "" && (!isFlag(words[i-1]) || strings.Contains(words[i-1], "=")):
+			v[moreFlags] = "true"
 		}
 		skipped = append(skipped, expansion.FindAllString(w, -1)...)
 	}

@@ -47,7 +47,11 @@ func lookUp(name, revision string) (c checkpoint, err error) {
 	if c.builtIn && (whyMore != nil || sameCache(c.model, read)) {
 		return c, nil
 	}
-	c.model, c.builtIn = read, false
+	c.model, c.builtIn = builtInOf(c.config, components)
+	if c.builtIn {
+		return c, nil
+	}
+	c.model = read
 	if whyMore != nil {
 		c.unknown = fmt.Sprintf("%s was read, but %v", file, whyMore)
 	}
@@ -115,6 +119,12 @@ func (v *Verdict) findModels(name string, p, d *server) error {
 		if s.checkpoint, err = lookUp(s.values["model"], s.values["revision"]); err != nil {
 			return fmt.Errorf("--%v-flags: %w", s.side, err)
 		}
+		if name != "" && s.isOnlyNamed() {
+			s.checkpoint = checkpoint{name: s.name, model: kv.Model{ID: baseName(s.name)}, unknown: notFound}
+		}
+		if name != "" && s.onHub && s.unknown == notFound && s.name != name && given.unknown != notFound {
+			v.Unchecked = append(v.Unchecked, fmt.Sprintf("whether %v's %s exists, and is %s", s.side, s.name, name))
+		}
 		if name != "" && s.checkpoint.differs(given) {
 			return fmt.Errorf("--%v-flags start %s, but --model is %s", s.side, s.name, name)
 		}
@@ -138,13 +148,24 @@ func (v *Verdict) findModels(name string, p, d *server) error {
 	}
 	switch {
 	case len(v.Reasons) > 0:
+	case given.unknown == notFound:
+		v.Unfound = given.whyUnfound()
 	case best.unknown == notFound:
-		_, err := kvfile.Model(baseName(best.name))
-		v.Unfound = fmt.Errorf("the model %s has no config.json in such a folder or in the hub's cache, and is not built in: %w", best.name, err)
-	case best.config == nil && name == "" && !best.onHub && strings.Contains(best.name, "/") && !strings.Contains(best.name, "models--"):
+		v.Unfound = best.whyUnfound()
+	case name == "" && best.isOnlyNamed():
 		v.Unchecked = append(v.Unchecked, fmt.Sprintf("whether %s, which is not here, holds %s; --model can say so", best.name, best.model.ID))
 	}
 	return nil
+}
+
+// isOnlyNamed reports whether a checkpoint is a folder that is not here, and has the name of a built-in model.
+func (c checkpoint) isOnlyNamed() bool {
+	return c.builtIn && c.config == nil && !c.onHub && strings.Contains(c.name, "/") && !strings.Contains(c.name, "models--")
+}
+
+func (c checkpoint) whyUnfound() error {
+	_, err := kvfile.Model(baseName(c.name))
+	return fmt.Errorf("the model %s has no config.json in such a folder or in the hub's cache, and is not built in: %w", c.name, err)
 }
 
 // lookUpGiven looks up the value of --model. A bare word that is not found is probably a misspelled built-in model.
@@ -167,7 +188,7 @@ func lookUpGiven(name string) (checkpoint, error) {
 func (v *Verdict) compareModels(p, d checkpoint, vouched bool) error {
 	alike := strings.EqualFold(baseName(p.name), baseName(d.name))
 	switch {
-	case p.differs(d), !alike && p.onHub && d.onHub:
+	case p.differs(d), !alike && !vouched && p.onHub && d.onHub:
 		v.Reasons = append(v.Reasons, kv.Reason{Field: "the model", Prefill: p.name, Decode: d.name,
 			Text: fmt.Sprintf("both sides must have the same model: prefill has %s, decode %s", p.name, d.name)})
 	case alike:
@@ -182,7 +203,8 @@ func (v *Verdict) compareModels(p, d checkpoint, vouched bool) error {
 // judgeFlags judges two servers whose cache is not wholly known. It tries their flags with every built-in model that is like
 // theirs: what only some of those refuse is left open.
 func (v *Verdict) judgeFlags(e *engine, p, d *server) {
-	models, refused := likeModels(p.config), map[string]int{}
+	models, _ := likeModels(p.config)
+	refused := map[string]int{}
 	var first []kv.Reason
 	for i, m := range models {
 		p, d := *p, *d

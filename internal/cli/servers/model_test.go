@@ -89,7 +89,8 @@ func TestEachSideHasItsOwnModel(t *testing.T) {
 		{"", "Qwen/Qwen3-32B", "Qwen/Qwen3-8B", "reason: the model"},
 		{"", "deepseek-ai/DeepSeek-V3", "/m/Qwen3-8B", "reason: the model"},
 		{"", "Qwen/Qwen3-32B", "Qwen/Qwen3-4B", "reason: the model"},
-		{"qwen3-32b-fp8", "Qwen/Qwen3-32B", "Qwen/Qwen3-4B", "reason: the model"},
+		{"qwen3-32b-fp8", "Qwen/Qwen3-32B", "org/mirror", "unchecked: org/mirror exists, and is"},
+		{"a", "/m/Qwen3-32B", "/m/Qwen3-32B -tp 2", "works"},
 		{"", "Qwen/Qwen3-32B", "/m/other", "error: name it with --model"},
 		{"Qwen/Qwen3-32B", "Qwen/Qwen3-32B", "/m/other", "unchecked: have the same weights"},
 		{"Qwen/Qwen3-32B", "a", "a", "error: but --model is"},
@@ -141,10 +142,11 @@ func TestAFoldersNameChangesNoVerdict(t *testing.T) {
 		{`"layer_types": ["full_attention", "linear_attention"], `, "--mamba-ssm-cache-dtype float16", "", "--mamba-ssm-cache-dtype"},
 		{latents + `"index_topk": 2048, `, "--block-size 128", "", "--block-size, for a cache that moves in whole blocks"},
 		{`"ut_steps": 4, `, "--block-size 16", "--block-size 64", ""},
+		{`"model_type": "gpt_oss", "sliding_window": 128, `, "--disable-hybrid-kv-cache-manager", "", "--disable-hybrid-kv-cache-manager"},
 		{latents, "--kv-cache-dtype fp8", "", "the cache's type (--kv-cache-dtype)"},
 	} {
 		for _, folder := range []string{"model", "gpt-oss-120b", "DeepSeek-V4.1", "GLM-5-NVFP4", "Llama-4-Maverick"} {
-			withModels(t, map[string]string{folder + "/config.json": "{" + c.keys + qwen + "}"})
+			withModels(t, map[string]string{folder + "/config.json": "{" + qwen + ", " + c.keys + `"a": 1}`})
 			v, err := Judge("vllm", "./"+folder, Command{Flags: c.prefill, GPU: "b200"}, Command{Flags: c.decode})
 			if err != nil {
 				t.Fatal(err)

@@ -38,7 +38,7 @@ func hasAny(variables ...string) func(*server) string {
 	}
 }
 
-// nodeOf returns nil if the node's settings lie in a file, in another process, or in variables of the shell.
+// nodeOf returns nil if the node's settings lie in a file, a script, another process or variables of the shell.
 func nodeOf(v values) (*node, error) {
 	var given []string
 	list := func(name string) []string {
@@ -49,7 +49,7 @@ func nodeOf(v values) (*node, error) {
 	}
 	allowed, ways, required, verify := list("KVFERRY_PROVIDERS"), list("KVFERRY_PATHS"), list("KVFERRY_REQUIRE"), list("KVFERRY_VERIFY")
 	n := &node{allowed: allowed, text: cmp.Or(strings.Join(given, " "), "the defaults")}
-	if v["$KVFERRY_CONFIG"] != "" || v["$KVFERRY_ENGINE_SOCKET"] != "" || expansion.MatchString(n.text) {
+	if v["$KVFERRY_CONFIG"] != "" || v["$KVFERRY_ENGINE_SOCKET"] != "" || v.on(moreVariables) || expansion.MatchString(n.text) {
 		return nil, nil
 	}
 	if len(allowed) == 0 {

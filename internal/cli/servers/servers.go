@@ -205,7 +205,7 @@ func (e *engine) judge(p, d *server) (reasons []kv.Reason, open []string) {
 func (e *engine) switched(p, d *server) func(*server) string {
 	return func(s *server) string {
 		unnamed := "none"
-		if len(s.skipped) > 0 {
+		if s.on(moreFlags) {
 			unnamed = guess(own, "another")
 		}
 		return only(e.backend(p) == own || e.backend(d) == own, cmp.Or(e.backend(s), unnamed))
@@ -249,7 +249,9 @@ var ofCache = regexp.MustCompile(`rope|layer|head|window|lora-rank|chunk-size`)
 // identity holds the facts of both engines; see python/kvferry/plugin/identity.py.
 var identity = []fact{
 	{"the model's name (--served-model-name)", (*server).servedName},
-	{"KVFERRY_WEIGHTS", func(s *server) string { return cmp.Or(strings.TrimSpace(s.values["$KVFERRY_WEIGHTS"]), "none") }},
+	{"KVFERRY_WEIGHTS", func(s *server) string {
+		return cmp.Or(strings.TrimSpace(s.values["$KVFERRY_WEIGHTS"]), only(!s.on(moreVariables), "none"))
+	}},
 	{"--revision", func(s *server) string { return cmp.Or(s.values["revision"], "none") }},
 	{"the override of the model's configuration", func(s *server) string { return cmp.Or(s.under("overrides", ofCache), "none") }},
 	{"the cache's type (--kv-cache-dtype)", func(s *server) string { return s.format }},

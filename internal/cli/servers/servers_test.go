@@ -36,6 +36,9 @@ var pairs = map[*engine][]pair{
 		{"qwen3-32b", backend + "kvferry", "", "--disaggregation-transfer-backend"},
 		{"qwen3-32b", backend + "mooncake", backend + "kvferry", "--disaggregation-transfer-backend"},
 		{"qwen3-32b", backend + "kvferry", "--tp 2 $MORE", ""},
+		{"qwen3-32b", backend + "kvferry", "--port $PORT --host=$HOST", "--disaggregation-transfer-backend"},
+		{"qwen3-32b", "KVFERRY_WEIGHTS=a KVFERRY_GOSSIP_KEY_FILE=/a", "source env.sh; sglang serve --tp 2", ""},
+		{"qwen3-32b", "KVFERRY_WEIGHTS=a", "docker run --env=KVFERRY_WEIGHTS=a image sglang serve --tp 2", ""},
 		{"qwen3-32b", "python -m dynamo.sglang " + backend + "kvferry", backend + "kvferry", "--disaggregation-transfer-backend"},
 		{"qwen3-32b", "python -m kvferry.dynamo.sglang " + backend + "kvferry", backend + "kvferry", ""},
 
@@ -137,6 +140,7 @@ var pairs = map[*engine][]pair{
 		{"qwen3-32b", "", multi, "kv_connector of --kv-transfer-config"},
 		{"qwen3-32b", dynamo + ours + module, dynamo + ours + module, "kv_connector of --kv-transfer-config"},
 		{"qwen3-32b", module, module, "kv_connector of --kv-transfer-config"},
+		{"qwen3-32b", ours + strings.Replace(module, "vllm", "vllm2", 1), ours, "kv_connector_module_path of --kv-transfer-config"},
 		{"qwen3-32b", ours, ours, "kv_connector_module_path of --kv-transfer-config"},
 		{"gpt-oss-120b", "--kv-cache-dtype nvfp4_swa_fp8", "--kv-cache-dtype nvfp4_swa_fp8", ""},
 		{"qwen3.5-397b", "--mamba-ssm-cache-dtype int8", "--mamba-ssm-cache-dtype int8", ""},

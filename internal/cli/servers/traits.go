@@ -2,6 +2,7 @@ package servers
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 
 	"kvferry/kv"
@@ -76,15 +77,41 @@ func (c config) kinds() kinds {
 }
 
 // likeModels returns the built-in models that have the same kinds of cache as a configuration, or all if that tells nothing.
-func likeModels(c config) (like []kv.Model) {
+// If some of those have its model_type, it returns only them, and reports so.
+func likeModels(c config) (like []kv.Model, related bool) {
 	k := c.kinds()
-	for _, m := range kv.Models() {
-		if traitsOf(m, true).kinds == k {
-			like = append(like, m)
+	like = slices.DeleteFunc(kv.Models(), func(m kv.Model) bool { return traitsOf(m, true).kinds != k })
+	if len(like) == 0 || k == (kinds{latent: k.latent}) {
+		return kv.Models(), false
+	}
+	name, _ := c["model_type"].(string)
+	name = besideType.ReplaceAllString(name, "")
+	ofType := slices.DeleteFunc(slices.Clone(like), func(m kv.Model) bool { return !strings.HasPrefix(besideType.ReplaceAllString(m.ID, ""), name) })
+	if name == "" || len(ofType) == 0 {
+		return like, false
+	}
+	return ofType, true
+}
+
+// besideType matches what differs between a model_type and the start of a model's ID, as in qwen3_5_moe_text and qwen3.5-397b.
+var besideType = regexp.MustCompile(`_text$|_moe|[-_.]`)
+
+// builtInOf returns the built-in model with a configuration's type, kinds of cache, layers and heads.
+func builtInOf(c config, attention []kv.Component) (kv.Model, bool) {
+	like, related := likeModels(c)
+	if !related || len(attention) == 0 {
+		return kv.Model{}, false
+	}
+	for _, m := range like {
+		layers := 0
+		for _, part := range m.Components {
+			if !part.Optional {
+				layers = max(layers, slices.Max(part.Layers)+1)
+			}
+		}
+		if layers == len(attention[0].Layers) && traitsOf(m, true).heads == attention[0].Heads {
+			return m, true
 		}
 	}
-	if len(like) == 0 || k == (kinds{latent: k.latent}) {
-		return kv.Models()
-	}
-	return like
+	return kv.Model{}, false
 }

@@ -125,7 +125,8 @@ const ownConnector, ownModule = "KVFerryConnector", "kvferry.vllm"
 
 // transferMentions also finds a word in the list of a MultiConnector.
 func transferMentions(s *server, word string) bool {
-	return strings.Contains(s.under("kv-transfer-config", anyKey), word)
+	apart := func(r rune) bool { return strings.ContainsRune(" :=[]", r) }
+	return slices.Contains(strings.FieldsFunc(s.under("kv-transfer-config", anyKey), apart), word)
 }
 
 // vllmConnector goes by the module, which vLLM prefers to its own connector of the same name.

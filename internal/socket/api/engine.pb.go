@@ -2494,6 +2494,7 @@ type Open struct {
 	Concurrent   bool   `protobuf:"varint,12,opt,name=concurrent,proto3" json:"concurrent,omitempty"` // only nodes of release 0.3.0 read it
 	// For reports: the model begins the request now, which has waited this long in the engine's queue.
 	QueuedUs      *uint64 `protobuf:"varint,13,opt,name=queued_us,json=queuedUs,proto3,oneof" json:"queued_us,omitempty"`
+	StalledUs     uint64  `protobuf:"varint,14,opt,name=stalled_us,json=stalledUs,proto3" json:"stalled_us,omitempty"` // the part of queued_us in which the engine stood idle, because it waited for decode
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2619,6 +2620,13 @@ func (x *Open) GetQueuedUs() uint64 {
 	return 0
 }
 
+func (x *Open) GetStalledUs() uint64 {
+	if x != nil {
+		return x.StalledUs
+	}
+	return 0
+}
+
 // Chunk reports computed tokens. (prefill)
 type Chunk struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -2635,6 +2643,7 @@ type Chunk struct {
 	Value  []byte `protobuf:"bytes,7,opt,name=value,proto3" json:"value,omitempty"` // the inline value, Attach.value_bytes long; set in the last chunk
 	// For reports: how long after Open the model began the request. Otherwise the wait in the queue counts as computing.
 	BegunUs       *uint64 `protobuf:"varint,8,opt,name=begun_us,json=begunUs,proto3,oneof" json:"begun_us,omitempty"`
+	StalledUs     uint64  `protobuf:"varint,9,opt,name=stalled_us,json=stalledUs,proto3" json:"stalled_us,omitempty"` // as in Open, of begun_us
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2721,6 +2730,13 @@ func (x *Chunk) GetValue() []byte {
 func (x *Chunk) GetBegunUs() uint64 {
 	if x != nil && x.BegunUs != nil {
 		return *x.BegunUs
+	}
+	return 0
+}
+
+func (x *Chunk) GetStalledUs() uint64 {
+	if x != nil {
+		return x.StalledUs
 	}
 	return 0
 }
@@ -4320,7 +4336,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\vfirst_token\x18\x02 \x01(\x04R\n" +
 	"firstToken\x12\x14\n" +
 	"\x05pages\x18\x03 \x01(\fR\x05pages\x12\x14\n" +
-	"\x05group\x18\x04 \x01(\rR\x05group\"\x9e\x03\n" +
+	"\x05group\x18\x04 \x01(\rR\x05group\"\xbd\x03\n" +
 	"\x04Open\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x16\n" +
@@ -4338,9 +4354,11 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
 	"concurrent\x18\f \x01(\bR\n" +
 	"concurrent\x12 \n" +
-	"\tqueued_us\x18\r \x01(\x04H\x00R\bqueuedUs\x88\x01\x01B\f\n" +
+	"\tqueued_us\x18\r \x01(\x04H\x00R\bqueuedUs\x88\x01\x01\x12\x1d\n" +
 	"\n" +
-	"_queued_us\"\xea\x01\n" +
+	"stalled_us\x18\x0e \x01(\x04R\tstalledUsB\f\n" +
+	"\n" +
+	"_queued_us\"\x89\x02\n" +
 	"\x05Chunk\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06tokens\x18\x02 \x01(\x04R\x06tokens\x12.\n" +
@@ -4349,7 +4367,9 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x06layers\x18\x05 \x01(\rR\x06layers\x12\x12\n" +
 	"\x04last\x18\x06 \x01(\bR\x04last\x12\x14\n" +
 	"\x05value\x18\a \x01(\fR\x05value\x12\x1e\n" +
-	"\bbegun_us\x18\b \x01(\x04H\x00R\abegunUs\x88\x01\x01B\v\n" +
+	"\bbegun_us\x18\b \x01(\x04H\x00R\abegunUs\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"stalled_us\x18\t \x01(\x04R\tstalledUsB\v\n" +
 	"\t_begun_us\"u\n" +
 	"\aPrefill\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +

@@ -23,12 +23,13 @@ func message(c engine.Call) *api.ToNode {
 			Handle: uint64(c.Handle), Room: c.Room, Length: c.Length, Hash: []byte(c.Hash), LimitMs: milliseconds(c.Limit),
 			RequestId: []byte(c.Label.RequestID), Traceparent: []byte(c.Label.Traceparent),
 			LeaseMs: milliseconds(c.Lease), StarvedLeaseMs: milliseconds(c.StarvedLease), GrantedLimitMs: milliseconds(c.GrantedLimit),
-			PortableHash: []byte(c.PortableHash), QueuedUs: engine.Microseconds(c.Queued),
+			PortableHash: []byte(c.PortableHash), QueuedUs: engine.Microseconds(c.Queued), StalledUs: *engine.Microseconds(&c.Stalled),
 		}}}
 	case engine.Chunk:
 		return &api.ToNode{Body: &api.ToNode_Chunk{Chunk: &api.Chunk{
 			Handle: uint64(c.Handle), Tokens: c.Tokens, Pages: pages(c.Pages), Slot: c.Slot,
-			Layers: uint32(c.Layers), Last: c.Last, Value: []byte(c.Value), BegunUs: engine.Microseconds(c.Begun),
+			Layers: uint32(c.Layers), Last: c.Last, Value: []byte(c.Value),
+			BegunUs: engine.Microseconds(c.Begun), StalledUs: *engine.Microseconds(&c.Stalled),
 		}}}
 	case engine.Receive:
 		return &api.ToNode{Body: &api.ToNode_Receive{Receive: &api.Receive{

@@ -188,10 +188,12 @@ def open(
     portable_hash: bytes = b"",
     concurrent: bool = False,
     queued: float | None = None,
+    stalled: float = 0.0,
 ) -> Any:
     return ToNode(
         open={
             "queued_us": _microseconds(queued),
+            "stalled_us": _microseconds(stalled),
             "lease_ms": 0 if lease is None else _milliseconds(lease, "lease"),
             "starved_lease_ms": 0 if starved_lease is None else _milliseconds(starved_lease, "starved_lease"),
             "handle": handle,
@@ -209,11 +211,20 @@ def open(
 
 
 def chunk(
-    handle: int, tokens: int, pages: Sequence[Pages], slot: int, layers: int, last: bool, value: bytes, begun: float | None = None
+    handle: int,
+    tokens: int,
+    pages: Sequence[Pages],
+    slot: int,
+    layers: int,
+    last: bool,
+    value: bytes,
+    begun: float | None = None,
+    stalled: float = 0.0,
 ) -> Any:
     return ToNode(
         chunk={
             "begun_us": _microseconds(begun),
+            "stalled_us": _microseconds(stalled),
             "handle": handle,
             "tokens": _tokens("tokens", tokens),
             "pages": _tables(pages),

@@ -166,6 +166,7 @@ class Engine:
         portable_hash: bytes = b"",
         concurrent: bool = False,
         queued: float | None = None,
+        stalled: float = 0.0,
     ) -> Room:
         """Opens a room for a request on this rank. (prefill)
 
@@ -182,12 +183,13 @@ class Engine:
         concurrent: the router has sent the request to both sides at once. It matters only in `receive`: the room then fails if
             another prefill server than the named one has the request.
         queued: for reports, if the model begins the request now: the seconds that it has waited in the engine's queue.
+        stalled: those of them in which the engine stood idle because it waited for decode.
         """
         return self._begin(
             number,
             limit,
             lambda handle: encoding.open(
-                handle, number, length, hash, limit, label, lease, starved_lease, wait, portable_hash, concurrent, queued
+                handle, number, length, hash, limit, label, lease, starved_lease, wait, portable_hash, concurrent, queued, stalled
             ),
             lambda reason: (encoding.decline(next(self._handles), number, Prefill(), reason),),
         )
@@ -204,6 +206,7 @@ class Engine:
         value: bytes = b"",
         after: Any = None,
         begun: float | None = None,
+        stalled: float = 0.0,
     ) -> None:
         """Reports a computed chunk of the prompt. (prefill)
 
@@ -216,13 +219,14 @@ class Engine:
         value: exactly the `value_bytes` that this engine has attached with, given with the last chunk.
         after: a CUDA event that completes when the chunk is computed, or `device.COMPUTED`. For GPU caches only: see `DeviceEngine`.
         begun: for reports: the seconds from `open` until the model began the request. Without it, that wait counts as computing.
+        stalled: as in `open`.
         """
         if room.state >= State.COMPLETE:
             return
         if last:
             start_limit(room, room.limit)
         try:
-            self._send_chunk(encoding.chunk(room.handle, tokens, pages, slot, layers, last, value, begun), after)
+            self._send_chunk(encoding.chunk(room.handle, tokens, pages, slot, layers, last, value, begun, stalled), after)
         except Exception as e:
             cause = Cause("bad-call", f"chunk: {e}")
             room.fail(cause)

@@ -17,13 +17,21 @@ FAILED_ELSEWHERE = "the room has failed at another rank"
 
 
 @dataclass(frozen=True)
+class Wait:
+    """The seconds from a request's arrival until it was computed. They are only reported."""
+
+    queued: float
+    stalled: float  # those in which prefill stood idle because it waited for decode
+
+
+@dataclass(frozen=True)
 class Open:
     """Prefill has a prompt for another server."""
 
     ticket: int  # names the room in later calls and reports. Unlike the room's number, no client can choose it
     room: int
     prompt: Prompt
-    queued: float | None = field(default=None, compare=False)  # seconds, if the request is computed from this step on
+    wait: Wait | None = field(default=None, compare=False)  # if the request is computed from this step on
 
 
 @dataclass(frozen=True)
@@ -56,7 +64,7 @@ class Send:
     blocks: Blocks
     step: int = 0  # the number of the last step that has computed the request
     checksums: bytes = b""  # vLLM's own
-    queued: float | None = field(default=None, compare=False)  # seconds from the request's arrival until it was computed
+    wait: Wait | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True)

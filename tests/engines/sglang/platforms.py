@@ -53,7 +53,9 @@ def times(lab: Lab) -> str:
             cluster.start(side, f"python -m sglang.launch_server {flags}")
         servers = f"--prefill http://{IP['prefill']}:8100 8998 --decode http://{IP['decode']}:8100"
         pods.serve_with_router(cluster, f"python -m sglang_router.launch_router --pd-disaggregation --port 8000 {servers}")
-        return "\n".join([summaries.full_decode(cluster), summaries.full_prefill(cluster, 1500), summaries.links(cluster, 1500)])
+        return "\n".join(
+            [summaries.full_decode(cluster, 24, 20, 100), summaries.full_prefill(cluster, 1500), summaries.links(cluster, 1500)]
+        )
 
 
 def first_contact(lab: Lab, spread: bool = False) -> str:

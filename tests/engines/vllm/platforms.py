@@ -81,12 +81,12 @@ def times(lab: Lab) -> str:
     with pods.pods(lab, model, _variables(lab)) as cluster:
         for side in IP:
             cluster.hosts[side].run(f"echo {IP[side]} {names[side]} >>/etc/hosts", [])
-            cluster.start(
-                side, f"vllm serve {model} --port=8100 {_flags('gpu/vllm/base', side)} --max-num-seqs {1 if side == 'prefill' else 8}"
-            )
+            small = f"--max-num-seqs {1 if side == 'prefill' else 8} --kv-cache-memory-bytes {3 << 20}"  # for 1,536 tokens
+            cluster.start(side, f"vllm serve {model} --port=8100 {_flags('gpu/vllm/base', side)} {small}")
         servers = " ".join(f"--{side} http://{name}:8100" for side, name in names.items())
         pods.serve_with_router(cluster, f"vllm-router --port 8000 --vllm-pd-disaggregation --kv-connector nixl {servers}")
-        return "\n".join([summaries.full_prefill(cluster, LONGEST - 20), summaries.links(cluster, LONGEST - 20)])
+        full = summaries.full_decode(cluster, 12, 500, 150)  # the caches that wait for it fill prefill too
+        return "\n".join([full, summaries.full_prefill(cluster, LONGEST - 20), summaries.links(cluster, LONGEST - 20)])
 
 
 def kubernetes(lab: Lab) -> str:

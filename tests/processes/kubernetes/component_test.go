@@ -93,7 +93,7 @@ func TestAnAPIServerAcceptsTheComponent(t *testing.T) {
 		t.Errorf("got %v, want %v", count, want)
 	}
 
-	for _, renaming := range []string{"s/    prefill:/    Prefill:/", "s/type: prefill/type: worker/"} {
+	for _, renaming := range []string{"s/    prefill:/    Prefill:/", "s/type: prefill/type: worker/", "s/type: decode/type: worker/", "s/modelserver/vllm/"} {
 		script := "cd " + dir + "/mine; cp servers.yaml ../kept; sed -i '" + renaming + "' servers.yaml; trap 'cp ../kept servers.yaml' EXIT; kubectl kustomize ."
 		if out, err := run(script); err == nil || !strings.Contains(out, "unable to find field") {
 			t.Errorf("%s: got %v, want an error for servers that the component cannot find:\n%.300s", renaming, err, out)

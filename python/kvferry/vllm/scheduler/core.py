@@ -184,7 +184,7 @@ class Scheduler:
         self._sends.compute(first, self.steps)
         if plan is not None:
             self._sends.fill(first, plan, self.steps)
-        self._sends.step(starved and not self._owner.runs(), starved and self._receives.waits, self._clock())
+        self._sends.step(starved and not self._owner.runs(), not first, starved and self._receives.waits, self._clock())
         return self.take_calls(), starved
 
     def add_checksums(self, checksums: Mapping[str, bytes]) -> None:

@@ -8,6 +8,7 @@ blocks they fill, and worker/prefill.py decides when those may be named.
 from __future__ import annotations
 
 import itertools
+import math
 import secrets
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping
@@ -16,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from ... import limits
 from .. import params
 from ..cache.tables import Tables
-from ..calls import FAILED_ELSEWHERE, Abort, Blocks, Call, Fill, News, Open, Refuse, Send, Withdraw
+from ..calls import FAILED_ELSEWHERE, Abort, Blocks, Call, Fill, News, Open, Refuse, Send, Wait, Withdraw
 from ..prompt import Prompt
 from ..setup import Setup
 from .names import Place
@@ -42,9 +43,10 @@ class _Room:
     prompt: Prompt
     batch: str  # see Place
     since: float  # arrival time
+    stalled: float  # `Sends._stalled` at that time
     requests: set[str] = field(default_factory=set)  # unfinished
     opened: bool = False
-    queued: float | None = None  # seconds until a request had blocks
+    wait: Wait | None = None  # once a request has blocks
     step: int = 0  # the last one that has computed a request
     grants: int = 0  # by the number of workers
     filled: bool = False  # a request has finished, and has left its blocks
@@ -77,6 +79,7 @@ class Sends:
         self._ahead: set[_Room] = set()  # within the allowance
         self._is_spent = False  # a request has waited for the allowance in this step, and later ones may not pass it
         self._moved = 0.0  # when the server was last not stuck, or a grant came
+        self._stalled_for, self._stalled_since = 0.0, math.inf  # see `_stalled`
 
     @property
     def held(self) -> int:
@@ -91,7 +94,9 @@ class Sends:
             return False
         key, is_known = wish.transfer_id or (place.prompt, place.is_sample, prompt), wish.transfer_id is not None
         if (room := self._by_key.get(key)) is None:
-            room = _Room(next(self._tickets), key, wish.transfer_id or self._secret(), is_known, prompt, place.batch, now)
+            room = _Room(
+                next(self._tickets), key, wish.transfer_id or self._secret(), is_known, prompt, place.batch, now, self._stalled(now)
+            )
             # vLLM keeps the blocks of only the last sample, and each sample's answer reveals the room.
             if is_early and not place.is_sample and (self._setup.streams or not is_known):
                 room.filler = name
@@ -119,7 +124,7 @@ class Sends:
     def may_begin(self, name: str, now: float) -> bool:
         """Reports whether a request may be computed."""
         room = self._by_request.get(name)
-        if room is None or room.queued is not None or not self._awaits_grant(room):
+        if room is None or room.wait or not self._awaits_grant(room):
             return True
         # A prompt that exceeds the allowance by itself goes alone, when a grant would have had time to come.
         alone = not self._ahead and now >= room.since + limits.VLLM_GRANT_SECONDS * room.is_known
@@ -130,8 +135,8 @@ class Sends:
     def allocate(self, name: str, now: float) -> None:
         """Records that a request is computed from this step on. Its room is thus open before its answer leaves."""
         room = self._by_request.get(name)
-        if room is not None and room.queued is None:
-            room.queued = now - room.since
+        if room is not None and room.wait is None:
+            room.wait = Wait(now - room.since, self._stalled(now) - room.stalled)
             self._open(room)
             if self._awaits_grant(room):
                 self._ahead.add(room)
@@ -163,18 +168,24 @@ class Sends:
             room.fill = None
             self.calls.append(Withdraw(room.ticket, reason))
 
-    def step(self, is_stuck: bool, has_loads: bool, now: float) -> None:
+    def step(self, is_stuck: bool, is_idle: bool, has_loads: bool, now: float) -> None:
         """Ends the planning of a step.
 
         is_stuck: vLLM has no blocks for the next request, and runs none that could free some.
+        is_idle: the step computes nothing.
         has_loads: requests in this server's queue need blocks for the caches of other servers.
         """
+        self._stalled_for, self._stalled_since = self._stalled(now), now if is_stuck or (is_idle and self._is_spent) else math.inf
         self._is_spent = False
         if not is_stuck:
             self._moved = now
         elif found := self._in_the_way(has_loads, now):
             self._abort(*found)
         self._settle(now)
+
+    def _stalled(self, now: float) -> float:
+        """Returns all seconds in which requests have waited, and none could begin before decode had fetched or granted a cache."""
+        return self._stalled_for + max(0.0, now - self._stalled_since)
 
     def _in_the_way(self, has_loads: bool, now: float) -> tuple[_Room, str] | None:
         """Returns a room whose blocks must go to end a deadlock, and why."""
@@ -211,7 +222,7 @@ class Sends:
             self._abort(room, "the finished request has other blocks than its last step had")
         elif not room.aborted:
             room.filled, room.release, self._held[name] = True, self._releasing, room
-            room.unsent = Send(room.ticket, name, length, blocks, room.step, queued=room.queued)
+            room.unsent = Send(room.ticket, name, length, blocks, room.step, wait=room.wait)
             self._settle(now)
         del self._by_request[name]
         self._forget(room)
@@ -294,7 +305,7 @@ class Sends:
     def _open(self, room: _Room) -> None:
         if not room.opened:
             room.opened = True
-            self.calls.append(Open(room.ticket, params.room_of(room.transfer), room.prompt, room.queued))
+            self.calls.append(Open(room.ticket, params.room_of(room.transfer), room.prompt, room.wait))
 
     def _abort(self, room: _Room, reason: str) -> None:
         if room.opened and not room.aborted:

@@ -89,7 +89,8 @@ class Sender:
             lease=self._setup.lease or limits.VLLM_LEASE_SECONDS,
             starved_lease=self._setup.lease or limits.VLLM_SHORT_LEASE_SECONDS,
             portable_hash=call.prompt.portable_hash,
-            queued=call.queued,
+            queued=call.wait.queued if call.wait else None,
+            stalled=call.wait.stalled if call.wait else 0.0,
         )
 
     def refuse(self, call: Refuse) -> None:
@@ -117,7 +118,8 @@ class Sender:
             room = self._held[call.request] = early.room if early else self._rooms.get(call.ticket)
             if room is not None and not (early and early.is_whole):
                 value = checksums.pack(call.checksums) if self._setup.checksums else b""
-                self._name_all(room, call.length, call.blocks, call.step, value=value, begun=call.queued)
+                times = {"begun": call.wait.queued, "stalled": call.wait.stalled} if call.wait else {}
+                self._name_all(room, call.length, call.blocks, call.step, value=value, **times)
 
     def _name_due(self) -> None:
         with self._lock:
