@@ -30,7 +30,8 @@ type RoomBase struct {
 
 // Finish sets the outcome, replacing any earlier one. Only the first call of Finish calls Ended.
 func (r *RoomBase) Finish(o *messages.Outcome, bytes, copies uint64) {
-	if r.Outcome = o; r.Ended != nil {
+	r.Outcome = o
+	if r.Ended != nil {
 		r.Ended(&Ended{Outcome: o, Excused: r.Excused, Bytes: bytes, Copies: copies})
 		r.Ended = nil
 	}
@@ -97,7 +98,8 @@ func (e *Engine) OnTerminated(c actor.Context, m *actor.Terminated) {
 // ByActor returns the room of an actor that has exited, or nil, and clears the room's PID.
 func (e *Engine) ByActor(pid *actor.PID) *RoomBase {
 	r := e.byActor[pid.Id]
-	if delete(e.byActor, pid.Id); r != nil {
+	delete(e.byActor, pid.Id)
+	if r != nil {
 		r.PID = nil
 	}
 	return r

@@ -43,7 +43,8 @@ func (r *Room) Receive(c actor.Context) {
 	case *actor.Started:
 		r.timer = NewTimer(r.env, c)
 		machine, effects, err := r.begin(r.env.Clock.Now())
-		if r.machine = machine; err != nil {
+		r.machine = machine
+		if err != nil {
 			panic(err)
 		}
 		r.carry(c, effects)

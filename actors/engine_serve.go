@@ -87,7 +87,8 @@ func (e *Engine) step(c actor.Context, ev engine.Event) {
 	for _, effect := range e.machine.Step(e.Env.Clock.Now(), ev) {
 		e.carry(c, effect)
 	}
-	if e.timer.At(e.machine.Deadline()); e.machine.Idle() {
+	e.timer.At(e.machine.Deadline())
+	if e.machine.Idle() {
 		e.Drained(0)
 	}
 }

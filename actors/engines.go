@@ -183,7 +183,8 @@ func (e *Engines) onStopEngine(c actor.Context, m *StopEngine) {
 		m.Done(0)
 		return
 	}
-	if entry.done = append(entry.done, m.Done); !entry.ended {
+	entry.done = append(entry.done, m.Done)
+	if !entry.ended {
 		c.Stop(entry.pid)
 	}
 }
@@ -269,7 +270,8 @@ func (e *Engines) onTerminated(c actor.Context, m *actor.Terminated) {
 		self, root := c.Self(), e.env.System.Root
 		done := func(open int) { root.Send(self, &engineEnded{entry: entry, open: open}) }
 		c.Send(e.transport, &EndOwner{Owner: entry.pid, Done: done, Quiet: func() {
-			if root.Send(self, &engineQuiet{entry.engine}); entry.quiet != nil {
+			root.Send(self, &engineQuiet{entry.engine})
+			if entry.quiet != nil {
 				entry.quiet()
 			}
 		}})

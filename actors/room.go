@@ -75,7 +75,8 @@ func (r *roomActor) carry(c actor.Context, s side, effects []engine.Effect) {
 			next = answer
 		}
 	}
-	if r.timer.At(r.room.Deadline()); r.room.Closed() {
+	r.timer.At(r.room.Deadline())
+	if r.room.Closed() {
 		r.unlist()
 	}
 	if next != nil {

@@ -131,7 +131,8 @@ func (l *Lanes) work() {
 		run := l.queue[l.head].run
 		l.queue[l.head] = mailboxRun{}
 		l.taken++
-		if l.head++; l.head == len(l.queue) {
+		l.head++
+		if l.head == len(l.queue) {
 			l.queue, l.head = l.queue[:0], 0
 		}
 		l.run(run)

@@ -134,7 +134,8 @@ func (g *Gossip) applyAnnouncementLocked(meta []byte) []Event {
 		return nil
 	}
 	m, up := g.mu.view.member(sender.Name, sender.Incarnation)
-	if sender.Gossip = m.Gossip; !up || sender != m {
+	sender.Gossip = m.Gossip
+	if !up || sender != m {
 		return nil
 	}
 	return g.recordAnnouncementLocked(gossipName(m), m, meta)

@@ -49,7 +49,8 @@ func (s *liveSet) remove(name string) {
 	if name == s.self {
 		return
 	}
-	if s.others[n.address]--; s.others[n.address] == 0 {
+	s.others[n.address]--
+	if s.others[n.address] == 0 {
 		delete(s.others, n.address)
 	}
 }

@@ -34,7 +34,8 @@ const (
 func printable(name string) bool {
 	n := 0
 	for _, r := range name {
-		if n++; n > maxName || r == unicode.ReplacementChar || !unicode.IsPrint(r) {
+		n++
+		if n > maxName || r == unicode.ReplacementChar || !unicode.IsPrint(r) {
 			return false
 		}
 	}

@@ -85,7 +85,8 @@ func (c *Config) resolveAddresses() error {
 		if err != nil {
 			return fmt.Errorf("data address: got %q, want an IP address of this machine", c.DataAddress)
 		}
-		if c.dataHost = ip.String(); !ip.IsUnspecified() {
+		c.dataHost = ip.String()
+		if !ip.IsUnspecified() {
 			dataHost = c.dataHost
 		}
 	}

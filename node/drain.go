@@ -80,12 +80,14 @@ func (n *Node) draining() bool { return n.departure.announced.Load() != nil }
 func (n *Node) beginDrain(timeout time.Duration, leave bool) {
 	d := n.departure
 	timeout = cmp.Or(timeout, n.limits.Load().drainTimeout, drainTimeoutDefault)
-	if n.announceDrain(); !d.begun.Swap(true) {
+	n.announceDrain()
+	if !d.begun.Swap(true) {
 		go n.runDrain(timeout)
 	}
 	go func() {
 		defer time.AfterFunc(timeout, d.expire).Stop()
-		if <-d.drained; leave {
+		<-d.drained
+		if leave {
 			d.leave()
 		}
 	}()

@@ -55,7 +55,8 @@ func (e *endings) tell(id messages.Engine, lost bool) {
 // gone notes that an engine has left the registry, and reports whether its end was told.
 func (e *endings) gone(now time.Time, id messages.Engine) bool {
 	end, told := e.told[id]
-	if delete(e.told, id); told {
+	delete(e.told, id)
+	if told {
 		if now.Sub(e.lastAt) >= pairing.EndSpan {
 			e.last = end
 		}

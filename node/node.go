@@ -269,7 +269,8 @@ func (n *Node) onConnectFailed(node messages.Node, endpoint *messages.Endpoint, 
 func (n *Node) setEngine(id messages.Engine, e *engine) {
 	n.serving.Lock()
 	defer n.serving.Unlock()
-	if n.serving.engines[id] = e; e == nil {
+	n.serving.engines[id] = e
+	if e == nil {
 		delete(n.serving.engines, id)
 	}
 }
@@ -279,7 +280,8 @@ func (n *Node) setEngine(id messages.Engine, e *engine) {
 func (n *Node) setRole(id messages.Engine, role messages.Role) {
 	n.serving.Lock()
 	defer n.serving.Unlock()
-	if n.serving.roles[id] = role; role == 0 {
+	n.serving.roles[id] = role
+	if role == 0 {
 		delete(n.serving.roles, id)
 		if n.serving.endings.gone(time.Now(), id) {
 			time.AfterFunc(pairing.EndSpan, func() { n.setRole(messages.Engine{}, 0) }) // the node has outlived that engine

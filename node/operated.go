@@ -74,7 +74,8 @@ func (o operated) Status(ctx context.Context) (status.Node, error) {
 }
 
 func (o operated) Drain(timeout time.Duration, leave bool) <-chan struct{} {
-	if o.n.beginDrain(timeout, leave); !leave {
+	o.n.beginDrain(timeout, leave)
+	if !leave {
 		o.n.retire()
 	}
 	return o.n.departure.drained

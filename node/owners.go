@@ -48,7 +48,8 @@ func (n *Node) claim(m *decide.Memory, regions []*rdma.Memory) (err error) {
 			f.file, _ = os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", regions[s.Region].File().Fd()), os.O_RDWR, 0)
 			claims.files[s.File] = f
 		}
-		if f.spans++; err == nil && errors.Is(f.set(unix.F_WRLCK, s), unix.EAGAIN) {
+		f.spans++
+		if err == nil && errors.Is(f.set(unix.F_WRLCK, s), unix.EAGAIN) {
 			err = fmt.Errorf("memory[%d]: got bytes that belong to an engine in another process, want memory that nothing else uses", s.Region)
 		}
 	}
@@ -78,7 +79,8 @@ func unclaimLocked(m *decide.Memory) {
 	}
 	for _, s := range m.Without() {
 		f := claims.files[s.File]
-		if f.spans--; f.spans == 0 {
+		f.spans--
+		if f.spans == 0 {
 			_ = f.file.Close()
 			delete(claims.files, s.File)
 		}

@@ -76,7 +76,8 @@ func (n *Node) askForCheck(ctx context.Context, to messages.Node, r preflight.Re
 
 // askNode sends a query to a member, which may be this node.
 func askNode[T any](ctx context.Context, n *Node, m cluster.Member, q query) (answer T, err error) {
-	if q.To = nodeOf(m); q.To == n.self {
+	q.To = nodeOf(m)
+	if q.To == n.self {
 		local, err := n.answer(ctx, q)
 		answer, _ = local.(T)
 		return answer, err

@@ -214,7 +214,8 @@ func (d *Directory) assemble(n *remoteNode, c *messages.Catalog) {
 	}
 	a.parts[c.GetPart()] = c
 	a.missing--
-	if a.engines += len(c.GetEngines()); a.engines > d.c.Limits.Engines {
+	a.engines += len(c.GetEngines())
+	if a.engines > d.c.Limits.Engines {
 		d.refuseCatalog(n, a.version, "catalog engines", fmt.Sprint(a.engines), fmt.Sprintf("at most %d", d.c.Limits.Engines))
 		return
 	}

@@ -129,7 +129,8 @@ func (n *remoteNode) outdated() bool {
 // checkCatalog wakes the link to a peer whose catalog is still outdated. The peer may have forgotten this
 // node. If the peer has no engines left, it has no reason to make contact again.
 func (d *Directory) checkCatalog(n *remoteNode) {
-	if n.checkAt = (time.Time{}); n.outdated() {
+	n.checkAt = time.Time{}
+	if n.outdated() {
 		n.checkAt = d.now.Add(d.c.Limits.ReprobeEvery)
 		d.emit(OpenLink{Node: n.node})
 	}

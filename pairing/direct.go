@@ -48,7 +48,8 @@ func (d *Directory) chooseDirect(n *remoteNode) {
 		return
 	}
 	if direct != n.direct {
-		if d.emit(PreferProvider{Node: n.node, Provider: direct}); direct != "" {
+		d.emit(PreferProvider{Node: n.node, Provider: direct})
+		if direct != "" {
 			d.changeBy = d.now.Add(d.c.Limits.ConnectTimeout)
 		}
 	}
@@ -69,7 +70,8 @@ func (d *Directory) explainSameHost(w *way) {
 		return
 	}
 	why := cmp.Or(n.whyNot, n.whyMissed, fmt.Sprintf("node %s keeps %s because of its settings, its other engines or its release", n.node.Name, paths.SameHost))
-	if w.changing = n.direct != "" && !d.changeBy.IsZero(); w.changing && n.whyMissed == "" {
+	w.changing = n.direct != "" && !d.changeBy.IsZero()
+	if w.changing && n.whyMissed == "" {
 		why = "the nodes are changing to it"
 	}
 	w.FellBack = n.whyNot == "" && n.whyMissed != ""

@@ -187,7 +187,8 @@ func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
 	d.admitArriving()
 	d.emitSilent()
 	d.rebuild()
-	if d.review(); d.rechosen { // the choice also concerns pairs that the step has not touched
+	d.review()
+	if d.rechosen { // the choice also concerns pairs that the step has not touched
 		d.rechosen = false
 		d.reviewSameHost()
 		d.review()

@@ -45,7 +45,8 @@ type unknownSender struct {
 // transmit sends body to the peer or to an unknown sender, and returns the envelope
 // number.
 func (l *Link) transmit(to messages.Node, body any) uint64 {
-	if l.sent++; l.sent == 0 {
+	l.sent++
+	if l.sent == 0 {
 		l.sent++
 	}
 	e := &messages.Envelope{From: l.self, To: l.peer, Version: l.version, Number: l.sent}

@@ -42,7 +42,8 @@ func (l *Link) use() {
 }
 
 func (l *Link) onHold(held bool) {
-	if l.held = held; held {
+	l.held = held
+	if held {
 		l.wake()
 	} else if l.mayIdle() {
 		l.ping() // offers to go idle

@@ -42,7 +42,8 @@ func (l *Link) onPingDue() {
 	switch {
 	case l.heard:
 		l.missed = 0
-		if l.good++; l.suspect && l.good >= l.c.Limits.TrustAfter {
+		l.good++
+		if l.suspect && l.good >= l.c.Limits.TrustAfter {
 			l.setSuspect(false)
 		}
 	case l.asked:
@@ -68,7 +69,8 @@ func (l *Link) unanswered(deadline time.Time) {
 	if l.now.Sub(deadline) > l.c.Limits.PingEvery/2 {
 		return
 	}
-	if l.missed++; l.missed >= l.c.Limits.SuspectAfter && l.greeted {
+	l.missed++
+	if l.missed >= l.c.Limits.SuspectAfter && l.greeted {
 		l.setSuspect(true)
 	}
 }
@@ -131,7 +133,8 @@ func (l *Link) onProbe() {
 	}
 	l.probeAt = l.now.Add(l.c.Limits.ProbeTimeout)
 	l.probePing = l.pings + 1
-	if l.wake(); l.greeted {
+	l.wake()
+	if l.greeted {
 		l.ping()
 	}
 }

@@ -160,7 +160,8 @@ func (d *Directory) consider(p *pair, prefill, decode *roster) {
 // retraction.
 func (d *Directory) emitUnfit(p *pair, unfit bool, outside []*messages.Reason) {
 	e := PairUnfit{Prefill: p.name.prefill, Decode: p.name.decode}
-	if p.unfit = unfit; unfit {
+	p.unfit = unfit
+	if unfit {
 		e.Reasons = append(fitReasons(p.fit), outside...)
 	}
 	d.emit(e)
@@ -169,7 +170,8 @@ func (d *Directory) emitUnfit(p *pair, unfit bool, outside []*messages.Reason) {
 func (d *Directory) up(p *pair, prefill, decode *roster) {
 	e := PairUp{SameHost: &paths.Nodes{}, Verified: true}
 	for _, w := range p.ways {
-		if e.Verified = e.Verified && w.Unchecked == ""; w.Provider == paths.SameHost && !e.SameHost.Has(w.node) {
+		e.Verified = e.Verified && w.Unchecked == ""
+		if w.Provider == paths.SameHost && !e.SameHost.Has(w.node) {
 			*e.SameHost = append(*e.SameHost, w.node)
 		}
 	}

@@ -94,7 +94,8 @@ func (d *Directory) ways(p *pair, prefill, decode *roster) (all []way) {
 			}
 			if n := d.remotes[w.node]; n != nil && n.provider != "" {
 				w.choose(from, to, n.provider, failed)
-				if w.Unchecked = cmp.Or(w.Unchecked, unchecked); !slices.Contains(all, w) {
+				w.Unchecked = cmp.Or(w.Unchecked, unchecked)
+				if !slices.Contains(all, w) {
 					all = append(all, w)
 				}
 			}

@@ -307,8 +307,10 @@ func (d *Directory) vacate(s *position, cause *messages.Cause) {
 
 // leave removes a holder or a contender from a position. The caller must then call settle.
 func (d *Directory) leave(s *position, c *claim, cause *messages.Cause) {
-	if d.unsettle(s); s.holder == c {
-		if d.vacate(s, cause); len(s.contenders) == 0 {
+	d.unsettle(s)
+	if s.holder == c {
+		d.vacate(s, cause)
+		if len(s.contenders) == 0 {
 			d.depart(c)
 		}
 		return

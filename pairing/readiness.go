@@ -28,7 +28,8 @@ func (d *Directory) updateReport(p *pair, prefill, decode *roster) {
 	if of := [2]*roster{prefill, decode}; p.rosters != of {
 		p.rosters, p.nodes, changed = of, d.counterparts(prefill, decode), true
 	}
-	if d.reaches = d.appendReaches(d.reaches[:0], p.nodes); changed || !slices.Equal(d.reaches, p.reaches) {
+	d.reaches = d.appendReaches(d.reaches[:0], p.nodes)
+	if changed || !slices.Equal(d.reaches, p.reaches) {
 		p.reaches, changed = slices.Clone(d.reaches), true
 	}
 	rejected := d.rejected(p.name)

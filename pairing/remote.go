@@ -85,7 +85,8 @@ func (d *Directory) onLinkUp(ev LinkUp) {
 		d.emit(PreferProvider{Node: n.node, Provider: n.direct})
 	}
 	n.sameHost = n.sameHost || ev.Provider == paths.SameHost
-	if n.provider, n.retryAt = ev.Provider, (time.Time{}); d.needsOtherProvider(n) {
+	n.provider, n.retryAt = ev.Provider, time.Time{}
+	if d.needsOtherProvider(n) {
 		n.retryAt = d.now.Add(d.c.Limits.ProviderRetry)
 	}
 	d.attend(n)
@@ -135,7 +136,8 @@ func (d *Directory) onLinkSuspect(ev LinkSuspect) {
 	if n == nil {
 		return
 	}
-	if n.suspect = ev.Suspect; !n.suspect {
+	n.suspect = ev.Suspect
+	if !n.suspect {
 		n.resume()
 	}
 	d.touchNode(n)

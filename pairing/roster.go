@@ -125,7 +125,8 @@ func gather(instance string, positions []*position) *roster {
 	var outside []gap
 	for _, s := range positions {
 		differs := roster{instance: instance}
-		if differs.agree(positions[0].holder, s.holder); len(differs.gaps) == 0 {
+		differs.agree(positions[0].holder, s.holder)
+		if len(differs.gaps) == 0 {
 			like = append(like, s)
 		} else if s.holder.local {
 			outside = append(outside, differs.gaps...)

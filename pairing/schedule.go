@@ -46,7 +46,8 @@ func (d *Directory) visitRemotes() {
 	slices.SortFunc(d.attending, func(a, b *remoteNode) int { return a.node.Compare(b.node) })
 	queued := len(d.outbound.queue)
 	for _, n := range d.attending {
-		if n.attended = false; d.remotes[n.node] == n {
+		n.attended = false
+		if d.remotes[n.node] == n {
 			d.visit(n)
 		}
 	}
@@ -104,7 +105,8 @@ func (d *Directory) issue(p *permits) {
 		}
 		needed := !n.opened
 		if p == &d.outbound {
-			if n.queued = false; !d.wants(n) {
+			n.queued = false
+			if !d.wants(n) {
 				n.openAt = time.Time{}
 			}
 			needed = d.needsPermit(n)
@@ -155,7 +157,8 @@ func (h *deadlines) set(n *remoteNode, at time.Time) {
 	if !n.deadline.IsZero() {
 		heap.Remove(h, n.index)
 	}
-	if n.deadline = at; !at.IsZero() {
+	n.deadline = at
+	if !at.IsZero() {
 		heap.Push(h, n)
 	}
 }

@@ -40,7 +40,8 @@ func (d *Described) markVersion(w *messages.EngineDescription) {
 // readVersion is the reverse of markVersion. d.Model must be set.
 func (d *Described) readVersion(w *messages.EngineDescription) {
 	d.OldNode = w.GetProtocol() < cachesVersion
-	if d.Model.Facts = slices.DeleteFunc(d.Model.Facts, func(f kv.Fact) bool { return f == versionFact }); len(d.Model.Facts) == 0 {
+	d.Model.Facts = slices.DeleteFunc(d.Model.Facts, func(f kv.Fact) bool { return f == versionFact })
+	if len(d.Model.Facts) == 0 {
 		d.Model.Facts = nil
 	}
 }

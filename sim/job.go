@@ -54,7 +54,8 @@ func (j *job) trace(format string, args ...any) {
 // connect binds the job to the engine that is attached at its place, and reports whether it can go on.
 func (j *job) connect() bool {
 	if !j.ended && j.engine == nil {
-		if j.engine = j.host.process.engineAt(j.place); j.engine == nil {
+		j.engine = j.host.process.engineAt(j.place)
+		if j.engine == nil {
 			j.end(false)
 			return false
 		}
@@ -290,7 +291,8 @@ func (j *job) onGranted() {
 	if j.granted || j.answered || !j.prefill() {
 		j.sim.fail("told-twice", "%s gets an unexpected Granted for room %s", j.place, j.request.room)
 	}
-	if j.granted = true; j.request.abortOnGrant {
+	j.granted = true
+	if j.request.abortOnGrant {
 		j.abort()
 	}
 	j.request.advance()

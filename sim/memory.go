@@ -88,7 +88,8 @@ func (j *job) fits() bool {
 	needed := make([]int, len(s.pools))
 	for i, space := range s.spaces {
 		_, n := j.need(&s.pools[i])
-		if needed[space] += n; needed[space] > len(s.free[space]) {
+		needed[space] += n
+		if needed[space] > len(s.free[space]) {
 			return false
 		}
 	}

@@ -126,7 +126,7 @@ var linkMutations = []mutation{
 	{
 		name: "suspect-for-ever", rule: "pairing: a link that answers again stays suspect",
 		edits: []edit{
-			{"pairing/link_live.go", "if l.good++; l.suspect && l.good >= l.c.Limits.TrustAfter {", "if l.good++; l.suspect && l.closed {"},
+			{"pairing/link_live.go", "if l.suspect && l.good >= l.c.Limits.TrustAfter {", "if l.suspect && l.closed {"},
 			{"pairing/link_session.go", "\tl.setSuspect(false)\n\tl.emit(Up", "\tl.emit(Up"},
 		},
 	},

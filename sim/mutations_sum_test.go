@@ -8,7 +8,7 @@ var sumMutations = []mutation{
 	},
 	{
 		name: "first-writer-decides", rule: "sums: the receiver votes once one writer's sums are equal",
-		edits: []edit{{"transfer/verify.go", "if w.rows = nil; !r.summing() {", "for _, w := range r.writers {\nw.rows = nil\n}\nif true {"}},
+		edits: []edit{{"transfer/verify.go", "w.rows = nil\n\tif !r.summing() {", "for _, w := range r.writers {\nw.rows = nil\n}\nif true {"}},
 	},
 	{
 		name: "done-before-sums", rule: "sums: Done does not wait for the sums",
@@ -20,7 +20,7 @@ var sumMutations = []mutation{
 	},
 	{
 		name: "sums-not-asked-for", rule: "sums: the receiver verifies no writer",
-		edits: []edit{{"transfer/verify.go", "r.sameHost.Has(from.Node)) == \"\"; w.verified {", "true) == \"no\"; w.verified {"}},
+		edits: []edit{{"transfer/verify.go", "r.sameHost.Has(from.Node)) == \"\"", "true) == \"no\""}},
 	},
 	{
 		name: "bytes-read-not-counted", rule: "sums: the zeros of a kernel that has not run are taken for a sum",

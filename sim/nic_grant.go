@@ -131,7 +131,8 @@ func (s *session) settle() {
 	lost := map[*stripe]bool{}
 	for _, o := range slices.Clone(s.unreported) {
 		stripe := o.piece.stripe
-		if lost[stripe] = lost[stripe] || sim.plan.nic == remote && sim.chance(2) == 0; lost[stripe] {
+		lost[stripe] = lost[stripe] || sim.plan.nic == remote && sim.chance(2) == 0
+		if lost[stripe] {
 			sim.covered.add(coverLostArrival)
 			sim.vanish(o)
 			continue
@@ -233,7 +234,8 @@ func (s bitset) overlaps(other bitset) bool {
 func (c *nic) install(r *room, f engine.Install) {
 	g := &grant{id: f.Grant, room: r, writer: f.Node, target: r.engine.area(r.engine.regions, 0)}
 	g.cover(f.Ranges)
-	if c.checkGrant(g); r.engine.ring != nil || f.Probed {
+	c.checkGrant(g)
+	if r.engine.ring != nil || f.Probed {
 		c.installInRing(g, f)
 	}
 	if r.engine.ring == nil || f.Probed {
@@ -298,14 +300,16 @@ func (c *nic) revoke(e *attachment, f engine.Revoke) {
 		c.close(g)
 		return
 	}
-	if g.revoked = true; !g.slot {
+	g.revoked = true
+	if !g.slot {
 		e.answer(f.Room, answer)
 	}
 }
 
 // close closes a grant and reports that to its room, once.
 func (c *nic) close(g *grant) {
-	switch remove(&c.grants, g); {
+	remove(&c.grants, g)
+	switch {
 	case g.closed:
 	case g.slot:
 		g.closed = true

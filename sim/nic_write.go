@@ -88,7 +88,8 @@ func (c *nic) post(r *room, f engine.Post) {
 
 // start starts a write, or queues it if the window is full.
 func (c *nic) start(s *session, x *write, id rdma.Tag, copies []kv.Copy) {
-	if x.session, x.tag = s, c.tag(id); x.tag == nil {
+	x.session, x.tag = s, c.tag(id)
+	if x.tag == nil {
 		x.tag = &tag{id: id, room: x.room}
 		c.tags = append(c.tags, x.tag)
 	}
@@ -245,7 +246,8 @@ func (s *session) answered(q *piece, o rdma.Outcome) {
 	}
 	q.landed = o == rdma.Landed
 	x.refused = x.refused || o == rdma.Refused
-	if x.left--; x.left > 0 {
+	x.left--
+	if x.left > 0 {
 		return
 	}
 	if x.refused || x.unreached {
@@ -302,7 +304,8 @@ func (s *session) complete(x *write, o rdma.Outcome) {
 // ended removes a write from the count of its tag.
 func (c *nic) ended(x *write, o rdma.Outcome) {
 	t := x.tag
-	if t.flying--; x.probe { // its room knows nothing of it
+	t.flying--
+	if x.probe { // its room knows nothing of it
 		o = rdma.NotPosted
 	}
 	if g := x.session.gen; o == rdma.Unknown && !x.session.over && !slices.Contains(t.unknown, g) {
@@ -354,7 +357,8 @@ func (c *nic) quiesce(e *attachment, f engine.Quiesce) {
 
 // forget removes a tag, and answers the Quiesce that waits for it.
 func (c *nic) forget(t *tag) {
-	if remove(&c.tags, t); t.asked {
+	remove(&c.tags, t)
+	if t.asked {
 		t.asked = false
 		t.room.engine.send(&engine.RoomQuiesced{Room: t.room.id, Tag: t.id, Unknown: t.unknown})
 	}

@@ -128,7 +128,8 @@ func drawLimits(rng *rand.Rand, second time.Duration) transfer.Limits {
 		l = transfer.Limits{}
 	}
 	l.Window = 1 + rng.IntN(4)
-	if l.WriteBytes = 1 + rng.Uint64N(60); l.WriteBytes < 12 { // tiny writes make a run slow, so they are rarer
+	l.WriteBytes = 1 + rng.Uint64N(60)
+	if l.WriteBytes < 12 { // tiny writes make a run slow, so they are rarer
 		l.WriteBytes = 1 + rng.Uint64N(60)
 	}
 	l.GrantRuns = 1 + rng.IntN(3)

@@ -226,7 +226,8 @@ func (p *process) carryDirectory(effect pairing.DirectoryEffect) {
 }
 
 func (p *process) onPair(pair instancePair, ready bool, ev engine.Event) {
-	if p.paired[pair] = ready; !ready {
+	p.paired[pair] = ready
+	if !ready {
 		p.checkOutage(ev)
 	}
 	p.sim.trace(p.id.Name, "", "", "%T for instances %s and %s", ev, pair.prefill, pair.decode)

@@ -57,7 +57,8 @@ func (q *queue) next() (at time.Duration, t task) {
 	if q.head < len(q.soon) && (len(q.heap) == 0 || q.heap[0].at > q.now) {
 		t = q.soon[q.head]
 		q.soon[q.head] = task{}
-		if q.head++; q.head == len(q.soon) {
+		q.head++
+		if q.head == len(q.soon) {
 			q.soon, q.head = q.soon[:0], 0
 		}
 		return q.now, t

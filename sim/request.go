@@ -125,7 +125,8 @@ func (r *request) delayHalf(most time.Duration) {
 // begin creates the jobs and calls the side that comes first.
 func (r *request) begin() {
 	sim := r.sim
-	if r.room = r.id; sim.plan.naming { // naming engines use a new room number for each attempt
+	r.room = r.id
+	if sim.plan.naming { // naming engines use a new room number for each attempt
 		r.room = messages.RoomID{Room: r.id.Room*10 + uint64(r.id.Attempt)}
 	}
 	if sim.plan.hashes {

@@ -94,7 +94,8 @@ func (e *attachment) register() {
 	keys, size := simKeys, e.sim.plan.rings.of(e.server.place)
 	cache := &messages.Region{Bytes: uint64(len(e.server.memory)), Keys: keys}
 	e.p.nic.rings.engines[e.id] = e
-	if e.regions = []*messages.Region{cache}; size.slots > 0 {
+	e.regions = []*messages.Region{cache}
+	if size.slots > 0 {
 		e.ring, cache.Keys = make([]byte, size.slots*size.slotBytes), nil
 		if e.sim.plan.rings.direct.exported {
 			e.probe, cache.Keys, cache.Device = make([]byte, size.slots*ring.ProbeBytes), keys, true
@@ -105,7 +106,8 @@ func (e *attachment) register() {
 		e.mapper = mapper{queue: mailbox{p: e.p}, mapped: map[uint64]*outbox{}}
 	}
 	last, outbox := e.regions[len(e.regions)-1], &e.sim.plan.rings.outbox
-	if last.Links, last.NoRing = outbox.links(e.server.prefill()), outbox.barred; e.sim.plan.verifies {
+	last.Links, last.NoRing = outbox.links(e.server.prefill()), outbox.barred
+	if e.sim.plan.verifies {
 		last.Verify = messages.Verify_VERIFY_ALL
 	}
 	if e.ring != nil {
@@ -151,7 +153,8 @@ func (c *nic) stepRings(ev ring.Event) {
 	if d, ok := ev.(ring.Detach); ok {
 		r.grants = filter(r.grants, func(g *grant) bool { return g.room.engine.id != d.Engine })
 	}
-	if r.events = append(r.events, ev); len(r.events) > 1 {
+	r.events = append(r.events, ev)
+	if len(r.events) > 1 {
 		return
 	}
 	for i := 0; i < len(r.events); i++ {
@@ -202,7 +205,8 @@ func (c *nic) carryRing(effect ring.Effect) {
 		c.start(c.session(f.Node), &write{room: r, id: f.Write, grant: f.Grant, source: r.engine.area(f.Source, 0), direct: (*ring.Post)(&f)}, f.Tag, f.Copies)
 	case ring.Move:
 		x := &write{room: rooms[ringRoom{f.Engine, f.Room}], id: rdma.WriteID(f.Part), grant: f.Grant, part: f.Part, probe: f.Probe}
-		if x.source = x.room.engine.area(f.Source, f.Copies[0].Source.Region); !c.refusesProbe(f) {
+		x.source = x.room.engine.area(f.Source, f.Copies[0].Source.Region)
+		if !c.refusesProbe(f) {
 			c.start(c.session(f.Node), x, f.Tag, f.Copies)
 		}
 	case ring.OpenSlot:
@@ -243,7 +247,8 @@ func (e *attachment) order(o ring.Order) {
 	if slices.Contains(k.slots, [2]uint64{o.Outbox, o.Offset}) {
 		sim.fail("shared-slot", "%s gets an order of room %s for a slot whose last order is open", e.server.name, o.Room)
 	}
-	if k.slots = append(k.slots, [2]uint64{o.Outbox, o.Offset}); o.Outbox != 0 {
+	k.slots = append(k.slots, [2]uint64{o.Outbox, o.Offset})
+	if o.Outbox != 0 {
 		e.orderTwin(o)
 		return
 	}
@@ -279,7 +284,8 @@ func (e *attachment) enqueueLate(room messages.RoomID, carryOut func()) {
 
 func (e *attachment) carryOut(o ring.Order, slots []byte) {
 	sim, k, done := e.sim, &e.copier, ring.Done{Engine: e.id, Orders: []uint64{o.ID}}
-	if e.checkOrder(o); sim.plan.rings.fails && !sim.healed && sim.chance(30) == 0 {
+	e.checkOrder(o)
+	if sim.plan.rings.fails && !sim.healed && sim.chance(30) == 0 {
 		done.Error = "injected fault"
 		sim.noteFact(o.Room)
 		sim.noteTrouble(delayed, e.p.host, e.p.host)

@@ -155,7 +155,8 @@ func (sim *simulation) runFor(d time.Duration) {
 	for sim.failed == nil && sim.queue.due(end) {
 		var t task
 		sim.now, t = sim.queue.next()
-		switch sim.result.Events++; {
+		sim.result.Events++
+		switch {
 		case sim.result.Events > eventsMost:
 			sim.fail("endless", "the run is not over after %d events", eventsMost)
 		case t.p != nil:

@@ -142,7 +142,8 @@ func stalledReplica(sim *simulation) {
 	for range sim.plan.prefill.pages*prefillPageTokens/int(length) + sim.chance(3) {
 		r := sim.script(length, false)
 		r.eager, r.decode.queued = true, longLimit
-		if r.call(&r.prefill); asks || expects {
+		r.call(&r.prefill)
+		if asks || expects {
 			r.call(&r.decode)
 		}
 		defer each(r.jobs(), (*job).abort)
@@ -184,7 +185,8 @@ func oppositeQueues(sim *simulation) {
 	for i := range time.Duration(requests) {
 		r := sim.script(tokensMost, true)
 		for _, j := range r.decode.jobs {
-			if j.delay = i * gap; j.rank != (kv.Rank{DP: j.rank.DP}) {
+			j.delay = i * gap
+			if j.rank != (kv.Rank{DP: j.rank.DP}) {
 				j.delay = (requests - i) * gap
 			}
 		}

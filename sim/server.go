@@ -59,7 +59,8 @@ func (s *server) pool(t kv.PoolTable) int {
 func (s *server) disconnect() {
 	s.engine, s.earlier = nil, append(s.earlier, s.engine)
 	for _, j := range slices.Clone(s.jobs) {
-		if j.end(false); !s.sim.plan.naming {
+		j.end(false)
+		if !s.sim.plan.naming {
 			j.release()
 		}
 	}
@@ -81,7 +82,8 @@ func (s *server) reconnect() (held []engine.Held) {
 
 // onQuiet frees the requests of an earlier attachment.
 func (s *server) onQuiet(e *attachment) {
-	if remove(&s.earlier, e); s.engine != nil {
+	remove(&s.earlier, e)
+	if s.engine != nil {
 		for _, h := range e.open {
 			s.engine.send(engine.Freed{Handle: h.Handle})
 		}

@@ -29,7 +29,8 @@ func (sim *simulation) finish() {
 // await runs until done returns true, and reports whether that happened within the limit.
 func (sim *simulation) await(limit time.Duration, done func() bool) bool {
 	for until := sim.now + limit; sim.now < until; {
-		if sim.runFor(100 * time.Millisecond); done() {
+		sim.runFor(100 * time.Millisecond)
+		if done() {
 			return true
 		}
 	}

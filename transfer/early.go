@@ -90,7 +90,8 @@ func (v *EarlyVotes) remove(gone func(earlyVote) bool) {
 		if !gone(e) {
 			return false
 		}
-		if v.shares[e.from.Instance]--; v.shares[e.from.Instance] == 0 {
+		v.shares[e.from.Instance]--
+		if v.shares[e.from.Instance] == 0 {
 			delete(v.shares, e.from.Instance)
 		}
 		return true

@@ -265,7 +265,8 @@ func (r *Receiver) land() {
 
 // checkMeta reads the metadata row, if there is one, and otherwise goes on to the vote.
 func (r *Receiver) checkMeta() {
-	if r.noteChecked(); !r.hasMeta {
+	r.noteChecked()
+	if !r.hasMeta {
 		r.revokeAll()
 		return
 	}

@@ -79,7 +79,8 @@ func (s *Sender) onOpen(ev Open) {
 		return
 	}
 	s.announced = true
-	if s.prompt = ev.Prompt; s.own {
+	s.prompt = ev.Prompt
+	if s.own {
 		s.limits = s.limits.of(ev.Prompt.Limit)
 	}
 	s.awaitAnswers(ev.Wait)

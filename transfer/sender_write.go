@@ -58,7 +58,8 @@ func (s *Sender) plan() {
 				s.plannedAt.set(s.now)
 			}
 			s.sum(t, chunk)
-			if t.next++; s.merges(t) {
+			t.next++
+			if s.merges(t) {
 				copies = paths.MergeCopies(copies)
 			}
 			for _, piece := range split(copies, s.limits.WriteBytes) {
@@ -84,7 +85,8 @@ func (s *Sender) layersOf(n int) kv.LayerRange {
 	if n > 0 {
 		r.Low = s.chunks[n-1].Layers // 0 if the previous chunk finished all its layers
 	}
-	if r.High = s.chunks[n].Layers; r.Low > 0 && r.High == 0 {
+	r.High = s.chunks[n].Layers
+	if r.Low > 0 && r.High == 0 {
 		r.High = math.MaxInt
 	}
 	return r

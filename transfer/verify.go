@@ -114,14 +114,16 @@ func wireSums(sums map[string]uint64) (out []*messages.Sum) {
 // planCheck decides whether a writer's bytes are verified.
 func (r *Receiver) planCheck(w *writer, pair *kv.Pair, from messages.Member) {
 	own, _ := r.pairing.Member(false, r.self.Rank)
-	if w.verified = paths.Unchecked(from.Regions, own.Regions, r.sameHost.Has(from.Node)) == ""; w.verified {
+	w.verified = paths.Unchecked(from.Regions, own.Regions, r.sameHost.Has(from.Node)) == ""
+	if w.verified {
 		w.rows = r.cover(pair, false, kv.Chunk{To: r.config.Length, Last: true, Source: r.config.At})
 	}
 }
 
 // readSums takes the sums of a Done. It returns a cause unless they are those of the components that w was asked for.
 func (r *Receiver) readSums(w *writer, d *messages.Done) *messages.Cause {
-	if w.way = readWay(d); !w.verified {
+	w.way = readWay(d)
+	if !w.verified {
 		return nil
 	}
 	w.sums = map[string]uint64{}
@@ -174,7 +176,8 @@ func (r *Receiver) onSummed(ev Summed) {
 			return
 		}
 	}
-	if w.rows = nil; !r.summing() {
+	w.rows = nil
+	if !r.summing() {
 		r.checkMeta()
 	}
 }
@@ -185,7 +188,8 @@ func (r *Receiver) differs(w *writer, component string) {
 	if component != "" {
 		what = "component " + component
 	}
-	if r.result, r.way = checkDifferent, w.way; w.way.path == string(paths.Direct) || w.way.byOutbox() {
+	r.result, r.way = checkDifferent, w.way
+	if w.way.path == string(paths.Direct) || w.way.byOutbox() {
 		r.emit(Damaged{Writer: w.engine, Grant: w.grant, Since: r.now.Sub(r.firstByteAt), Outbox: w.way.byOutbox()})
 	}
 	r.fail(r.causeOf(messages.CauseKind_CAUSE_CORRUPT, "%s from %s arrived changed at %s, by %s", what, w.engine.Short(), r.self.Short(), &w.way))
@@ -197,7 +201,8 @@ func (r *Receiver) noteChecked() {
 		if w.bytes == 0 {
 			continue
 		}
-		if r.way.add(w.way.path, w.way.provider); !w.verified {
+		r.way.add(w.way.path, w.way.provider)
+		if !w.verified {
 			r.result = checkUnchecked
 		}
 		r.result = cmp.Or(r.result, checkEqual)

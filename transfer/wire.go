@@ -67,13 +67,16 @@ type grantPart struct {
 }
 
 func readGrant(g *messages.Grant, l *Limits) (p grantPart, bad *mismatch) {
-	if p.id, bad = grantID("id", g.GetId()); bad != nil {
+	p.id, bad = grantID("id", g.GetId())
+	if bad != nil {
 		return p, bad
 	}
-	if p.rosters, bad = readRosters(g.GetPrefillRoster(), g.GetDecodeRoster()); bad != nil {
+	p.rosters, bad = readRosters(g.GetPrefillRoster(), g.GetDecodeRoster())
+	if bad != nil {
 		return p, bad
 	}
-	if p.digest, bad = hash("digest", g.GetDigest()); bad != nil {
+	p.digest, bad = hash("digest", g.GetDigest())
+	if bad != nil {
 		return p, bad
 	}
 	p.prefix, p.length, p.slot, p.metaRow = g.GetPrefix(), g.GetLength(), g.GetSlot(), g.GetMetaRow()

@@ -185,7 +185,8 @@ func (p *peer) carry(c actor.Context, effects []pairing.LinkEffect) {
 			p.deliver(c, e.Body)
 		case pairing.Connect:
 			p.try(e.Provider)
-			if p.dials = nil; e.Dial {
+			p.dials = nil
+			if e.Dial {
 				p.dials = &messages.Endpoint{Provider: e.Provider, Endpoint: e.Endpoint}
 			}
 			c.Send(c.Parent(), &connected{node: p.node, generation: e.Generation})
@@ -230,7 +231,8 @@ func (p *peer) countHandshake(e *messages.Envelope) {
 	if e.GetHello() == nil && e.GetHelloAck() == nil {
 		return
 	}
-	if p.unanswered++; p.unanswered%unansweredMost == 0 && p.config.Unreached != nil {
+	p.unanswered++
+	if p.unanswered%unansweredMost == 0 && p.config.Unreached != nil {
 		p.config.Unreached(p.node, nil, "")
 	}
 }
@@ -240,7 +242,8 @@ func (p *peer) try(provider string) {
 	if len(p.tried) == triesLogged {
 		return
 	}
-	if p.tried = append(p.tried, provider); len(p.tried) < triesLogged {
+	p.tried = append(p.tried, provider)
+	if len(p.tried) < triesLogged {
 		return
 	}
 	slices.Sort(p.tried)
@@ -269,7 +272,8 @@ func (p *peer) deliver(c actor.Context, body any) {
 // and a node that leaves is no outage.
 func (p *peer) level(failing bool) zapcore.Level {
 	first := failing && p.wasUp && !p.warned && !p.parting // if the link never comes up, p.countHandshake and p.try report it
-	if p.warned = failing; first {
+	p.warned = failing
+	if first {
 		return zap.WarnLevel
 	}
 	return zap.InfoLevel

@@ -157,7 +157,8 @@ func (s *Supervisor) onNodeUp(c actor.Context, m *actors.NodeUp) {
 // onNodeListed passes a node's engines to the registry, once the node has an actor that can open a link.
 func (s *Supervisor) onNodeListed(c actor.Context, m *pairing.NodeListed) {
 	if e := s.peers[m.Node]; e != nil && s.config.OnDemand {
-		if e.listed = m; !e.gone {
+		e.listed = m
+		if !e.gone {
 			c.Send(s.config.Registry, m)
 		}
 	}
@@ -165,7 +166,8 @@ func (s *Supervisor) onNodeListed(c actor.Context, m *pairing.NodeListed) {
 
 func (s *Supervisor) onFenced(m *fenced) {
 	left := slices.DeleteFunc(s.unfenced[m.node], func(g rdma.Generation) bool { return g == m.generation })
-	if s.unfenced[m.node] = left; len(left) == 0 {
+	s.unfenced[m.node] = left
+	if len(left) == 0 {
 		delete(s.unfenced, m.node)
 	}
 }

@@ -378,7 +378,8 @@ func (a *Actor) answerPaired() {
 // rejection for each field name.
 func (a *Actor) ignore(e pairing.Ignored) {
 	a.config.Env.Recorder.Count(observe.IgnoredMessages)
-	if a.ignored[e.Field]++; a.ignored[e.Field] == 1 {
+	a.ignored[e.Field]++
+	if a.ignored[e.Field] == 1 {
 		a.config.Env.Log.Warn("ignored a peer's message with an invalid field; this warning appears once per field", zap.Stringer("peer", e.From),
 			zap.String("field", e.Field), zap.String("got", e.Got), zap.String("want", e.Want))
 	}

@@ -51,7 +51,8 @@ func unreachablePairs(engines []pairing.EngineStatus, nodes map[messages.Node]*U
 }
 
 func (a *Actor) onUnreached(c actor.Context, m *Unreached) {
-	if a.unreached[m.Node] = m; m.Over {
+	a.unreached[m.Node] = m
+	if m.Over {
 		delete(a.unreached, m.Node)
 	}
 	a.withdrawUnreachable(c)

@@ -272,7 +272,8 @@ func (a *Actor) inFlight() actors.InFlight {
 // log.
 func (a *Actor) refused(ev rdma.Stale) {
 	a.env.Recorder.Count(observe.RefusedData)
-	if a.stale[ev.Reason]++; a.stale[ev.Reason] == 1 {
+	a.stale[ev.Reason]++
+	if a.stale[ev.Reason] == 1 {
 		a.env.Log.Warn("refused data from a peer; this reason is logged only once",
 			zap.String("peer", ev.Peer), zap.String("reason", ev.Reason))
 	}

@@ -101,7 +101,8 @@ func (a *Actor) registerEngine(m *actors.RegisterMemory) ([]*messages.Region, er
 	last := regions[len(regions)-1]
 	last.Flush = messages.Flush_FLUSH_AS_NEEDED
 	a.describeSums(last, m)
-	if last.NoRing = a.env.Paths.NoRing; a.env.Paths.NoDirect {
+	last.NoRing = a.env.Paths.NoRing
+	if a.env.Paths.NoDirect {
 		last.Indirect = "the setting paths does not allow the direct path"
 	}
 	if m.Ring == nil {

@@ -73,7 +73,8 @@ func (a *Actor) onMapped(c actor.Context, m engine.Mapped) {
 // until the remaining effects are carried out.
 func (a *Actor) stepRings(c actor.Context, ev ring.Event) {
 	r := &a.rings
-	if r.events = append(r.events, ev); len(r.events) > 1 {
+	r.events = append(r.events, ev)
+	if len(r.events) > 1 {
 		return
 	}
 	for i := 0; i < len(r.events); i++ {

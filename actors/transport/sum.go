@@ -51,7 +51,8 @@ func (a *Actor) orderSum(o ring.SumOrder) {
 
 func (a *Actor) onSummed(c actor.Context, m *summed) {
 	r := m.registration
-	if r.summing--; r.ending != nil {
+	r.summing--
+	if r.ending != nil {
 		a.endIfDone(r.ending)
 		return
 	}

@@ -196,7 +196,8 @@ func (a *Actor) onQuiesceRoom(c actor.Context, m *actors.QuiesceRoom) {
 		c.Send(m.Owner, &actors.RoomQuiesced{Room: m.Room, Tag: m.Tag})
 		return
 	}
-	if t.owner = m.Owner; t.asked > 0 {
+	t.owner = m.Owner
+	if t.asked > 0 {
 		return // the quiesce in progress will answer
 	}
 	for _, p := range a.providers {
@@ -215,7 +216,8 @@ func (a *Actor) quiesced(c actor.Context, p *provider, ev rdma.Quiesced) {
 	for _, session := range ev.Unknown {
 		t.unknown = append(t.unknown, session.Generation)
 	}
-	if t.asked--; t.asked == 0 {
+	t.asked--
+	if t.asked == 0 {
 		delete(a.tags, ev.Tag)
 		if t.ending != nil {
 			t.ending.tags--

@@ -111,7 +111,8 @@ func (f *benchClusterFlags) measure(ctx context.Context, result *clusterbench.Re
 	for _, kind := range kinds {
 		for _, n := range f.nodes {
 			config := f.Config
-			if config.Nodes, config.Engines = n, kind == "with"; f.Logs != "" {
+			config.Nodes, config.Engines = n, kind == "with"
+			if f.Logs != "" {
 				config.Logs = filepath.Join(f.Logs, fmt.Sprintf("%d-%s-engines", n, kind))
 				if err := os.MkdirAll(config.Logs, 0o755); err != nil {
 					return fmt.Errorf("--logs: %w", err)

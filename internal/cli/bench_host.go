@@ -90,7 +90,8 @@ func (f *benchHostFlags) measure(ctx context.Context, c *cobra.Command, result *
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		if result.Cases = append(result.Cases, row); f.profile != "" {
+		result.Cases = append(result.Cases, row)
+		if f.profile != "" {
 			if err := os.WriteFile(filepath.Join(f.profile, name+".pprof"), profile, 0o666); err != nil {
 				return fmt.Errorf("--profile: %w", err)
 			}

@@ -47,7 +47,8 @@ Exit codes: 0 on success; 1 on an error or a failed room.`,
 				return err
 			}
 			result, err := b.Monitoring(ctx, rate, func(round int) { fmt.Fprintf(c.ErrOrStderr(), "\rround %d of %d", round, f.rounds) })
-			if fmt.Fprintln(c.ErrOrStderr()); err != nil {
+			fmt.Fprintln(c.ErrOrStderr())
+			if err != nil {
 				return err
 			}
 			return f.output.print(c.OutOrStdout(), jsonIndented(result), result.WriteText)

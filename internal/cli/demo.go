@@ -101,10 +101,12 @@ func (f *demoFlags) run(ctx context.Context, c *cobra.Command) error {
 	if err := cmp.Or(err, requireCompatible(c, prefill, decode)); err != nil {
 		return err
 	}
-	if f.Notes = c.OutOrStdout(); f.output == "json" {
+	f.Notes = c.OutOrStdout()
+	if f.output == "json" {
 		f.Notes = c.ErrOrStderr()
 	}
-	if f.Progress = io.Discard; term.IsTerminal(int(os.Stderr.Fd())) {
+	f.Progress = io.Discard
+	if term.IsTerminal(int(os.Stderr.Fd())) {
 		f.Progress = c.ErrOrStderr()
 	}
 	plan, err := demo.NewPlan(f.Config, prefill, decode, memory)

@@ -164,7 +164,8 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 		return nil, err
 	}
 	lib, err := open()
-	if r.Loaded = err == nil; err != nil {
+	r.Loaded = err == nil
+	if err != nil {
 		r.LoadError = err.Error()
 		chosen, passed = nil, append(passed, passAll(chosen, "it would be used, but libibverbs cannot be loaded")...)
 	} else {

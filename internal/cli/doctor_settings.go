@@ -28,7 +28,8 @@ func (r *doctorResult) readSettings(f *doctorFlags) (c verbs.Config, err error) 
 	if err != nil {
 		r.Warnings = append(r.Warnings, "a node would not start: "+err.Error())
 	}
-	if c.Sysfs = f.sysfs; len(f.devices) == 0 {
+	c.Sysfs = f.sysfs
+	if len(f.devices) == 0 {
 		return c, nil
 	}
 	if c.Devices, err = parsePicks(f.devices); err != nil {

@@ -69,7 +69,8 @@ Without --node and --client, keygen makes one of each, named node and client.`,
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error {
-			if k.dir = args[0]; len(k.nodes)+len(k.clients) == 0 {
+			k.dir = args[0]
+			if len(k.nodes)+len(k.clients) == 0 {
 				k.nodes, k.clients = []string{"node"}, []string{"client"}
 			}
 			return k.run(c.OutOrStdout())

@@ -283,7 +283,8 @@ func writeOne(w io.Writer, m *kv.Model, examples []kv.Example, tokens uint64) {
 	t := newColumns(w, "COMPONENT\tKEEPS\tHEADS\tHEAD_BYTES\tDTYPE\tBYTES/REQUEST\tLAYERS")
 	for _, c := range m.Components {
 		name, alone := c.Name, c
-		if alone.Optional = false; c.Optional {
+		alone.Optional = false
+		if c.Optional {
 			name = "[" + name + "]"
 		}
 		bytes := (&kv.Model{Components: []kv.Component{alone}}).RequestBytes(tokens)

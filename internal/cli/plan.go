@@ -250,7 +250,8 @@ func writePlanText(w *bufio.Writer, r *request, expand bool) error {
 	var layers []int
 	flush := func() {
 		for c := range expanded(last.records, expand) {
-			if lines++; lines%alignedLines == 0 {
+			lines++
+			if lines%alignedLines == 0 {
 				t.Flush()
 			}
 			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\n", rankOf(last.writer), rankOf(last.receiver), last.component, kv.FormatLayers(layers),
@@ -266,7 +267,8 @@ func writePlanText(w *bufio.Writer, r *request, expand bool) error {
 		layers = append(layers, s.layer)
 		for _, c := range s.records {
 			bytes += c.Rows * c.RowBytes
-			if copies++; expand {
+			copies++
+			if expand {
 				copies += c.Rows - 1
 			}
 		}

@@ -17,7 +17,8 @@ func (m *Machine) sendChunk(q *request, c transfer.Chunk) {
 		q.tokens = c.To
 	}
 	if c.Last && c.Layers == 0 {
-		if q.computed = m.now; m.unasked(q) {
+		q.computed = m.now
+		if m.unasked(q) {
 			m.wakeBy(m.now.Add(m.config.Limits.StallAfter))
 		}
 		m.wakeBy(m.leaseEnd(q))

@@ -14,7 +14,8 @@ import (
 type instances map[string]*pairing.Seen
 
 func (all instances) update(s *pairing.Seen) {
-	if all[s.Instance] = s; len(s.Members) == 0 {
+	all[s.Instance] = s
+	if len(s.Members) == 0 {
 		delete(all, s.Instance)
 	}
 }

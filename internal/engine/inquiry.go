@@ -133,7 +133,8 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 		if (answer.GetKnown() || answer.GetWaiting()) && !slices.Contains(q.contacts, a.From) {
 			q.contacts = append(q.contacts, a.From)
 		}
-		if q.crowded = answer.GetCrowded(); isFirst(a.From.Rank) && isFirst(m.self.Rank) {
+		q.crowded = answer.GetCrowded()
+		if isFirst(a.From.Rank) && isFirst(m.self.Rank) {
 			q.absent = !slices.Contains(q.contacts, a.From)
 		}
 		q.announced = q.announced || answer.GetKnown() && isFirst(a.From.Rank) && isFirst(m.self.Rank)
@@ -164,7 +165,8 @@ func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 		maps.DeleteFunc(m.asked, func(id messages.RoomID, _ []*inquiry) bool { return m.requests[id] == nil })
 	}
 	m.forgetInquiry(a)
-	if m.asked[a.ID] = append(m.asked[a.ID], i); i.expected {
+	m.asked[a.ID] = append(m.asked[a.ID], i)
+	if i.expected {
 		m.wakeBy(m.now.Add(leaseLeast))
 	}
 	if i.queue != messages.Inquire_MOVING {

@@ -55,13 +55,15 @@ type Limits struct {
 // Resolve returns l with defaults in the zero fields, or an error for fields that are out of range.
 func (l Limits) Resolve() (Limits, error) {
 	count := func(name string, n *int, byDefault, most int) error {
-		if *n = cmp.Or(*n, byDefault); *n < 1 || *n > most {
+		*n = cmp.Or(*n, byDefault)
+		if *n < 1 || *n > most {
 			return fmt.Errorf("engine limits: %s is %d, want 1 to %d", name, *n, most)
 		}
 		return nil
 	}
 	duration := func(name string, d *time.Duration, byDefault time.Duration) error {
-		if *d = cmp.Or(*d, byDefault); *d < 0 {
+		*d = cmp.Or(*d, byDefault)
+		if *d < 0 {
 			return fmt.Errorf("engine limits: %s is %v, want more than 0", name, *d)
 		}
 		return nil

@@ -70,7 +70,8 @@ func (m *Machine) onNamingCall(call Call) {
 	case Expect:
 		m.onExpect(c)
 	case Starved:
-		if m.starved = bool(c); m.starved {
+		m.starved = bool(c)
+		if m.starved {
 			m.wakeFrom(m.now)
 		}
 	case Freed:

@@ -25,7 +25,8 @@ func (m *Machine) enqueue(q *request) {
 	if !m.prefill {
 		m.find(q)
 	}
-	if m.serve(); q.room != nil || q.ended {
+	m.serve()
+	if q.room != nil || q.ended {
 		return
 	}
 	m.wakeBy(deadline)
@@ -180,7 +181,8 @@ func (m *Machine) enterShare(q *request) {
 		m.inquire(q, askPrefill, messages.Inquire_MOVING) // prefill must stop treating the request as stalled
 	}
 	// A follower does not know which requests the decider counts, so the follower counts every request.
-	if q.inShare = m.follower() || !q.announced && !m.granted(q); q.inShare {
+	q.inShare = m.follower() || !q.announced && !m.granted(q)
+	if q.inShare {
 		m.unannounced = m.unannounced.Add(q.claim)
 	}
 }

@@ -125,7 +125,8 @@ func (q *request) noteTimes(r *Room) {
 
 // report notes the result of a request and emits its Report.
 func (m *Machine) report(q *request, o *messages.Outcome, excused bool) {
-	if q.outcome, q.times.Ended = o, m.now; m.config.Reports {
+	q.outcome, q.times.Ended = o, m.now
+	if m.config.Reports {
 		r := m.reportOf(q)
 		r.Excused = excused
 		m.emit(r)

@@ -60,7 +60,8 @@ func (m *Machine) open(q *request) {
 	m.dequeue(q)
 	q.queued = m.now.Sub(q.since)
 	wait := cmp.Or(q.wait, q.prompt.Limit)
-	switch q.room = m.Rooms[q.id]; {
+	q.room = m.Rooms[q.id]
+	switch {
 	case !m.prefill:
 		q.room = m.addRoom(q.id, q)
 		m.startReceiver(q.room, q.since, transfer.ReceiverConfig{

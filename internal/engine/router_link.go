@@ -33,7 +33,8 @@ func (t *Router[R]) OnLink(ev Event) bool {
 			return transfer.NewGeneration{Engines: at, Number: ev.Generation.Number}
 		})
 	case *pairing.LinkSuspect:
-		if t.suspects[ev.Node] = ev.Suspect; !ev.Suspect {
+		t.suspects[ev.Node] = ev.Suspect
+		if !ev.Suspect {
 			delete(t.suspects, ev.Node)
 		}
 		t.deliverAt(ev.Node, func(at []messages.Engine) transfer.Event { return transfer.Suspect{Engines: at, Suspect: ev.Suspect} })
@@ -169,7 +170,8 @@ func (t *Router[R]) onPairUnfit(ev *PairUnfit) {
 	if !ok {
 		return
 	}
-	if t.Unfit[peer] = ev.Cause; ev.Cause == nil {
+	t.Unfit[peer] = ev.Cause
+	if ev.Cause == nil {
 		delete(t.Unfit, peer)
 		return
 	}

@@ -57,7 +57,8 @@ type verdict struct {
 
 // judge decides whether a request still waits, and which engines to ask about it. It changes nothing.
 func (m *Machine) judge(q *request, queue messages.Inquire_Queue) (v verdict) {
-	if v.fail, v.astray = m.refuted(q); v.fail != nil {
+	v.fail, v.astray = m.refuted(q)
+	if v.fail != nil {
 		return v
 	}
 	wakeAt := func(at time.Time) {

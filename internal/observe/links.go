@@ -49,7 +49,8 @@ func (r *Recorder) UpdateRails(current func(peer messages.Node) *status.Rails) {
 	r.links.mu.Lock()
 	defer r.links.mu.Unlock()
 	for peer, link := range r.links.to {
-		if link.Rails = current(peer); link.Rails != nil {
+		link.Rails = current(peer)
+		if link.Rails != nil {
 			r.links.to[peer] = link
 		}
 	}

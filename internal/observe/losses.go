@@ -20,7 +20,8 @@ func (r *Recorder) AddLosses(now time.Time, node *status.Node, losses []pairing.
 			Node: l.Node.Name, Role: Role(l.Role == messages.Role_ROLE_PREFILL), Instance: l.Engine.Instance, Rank: l.Engine.ShortRank(),
 			Model: l.Model, ModelRevision: l.Revision, State: status.Lost, Why: l.Why, LostAt: l.At,
 		}
-		if node.Lost = append(node.Lost, lost); seen[lost.Instance] {
+		node.Lost = append(node.Lost, lost)
+		if seen[lost.Instance] {
 			continue
 		}
 		seen[lost.Instance] = true
@@ -48,7 +49,8 @@ func (r *Recorder) ensurePair(now time.Time, node *status.Node, local, lost stat
 			own.Have, own.Want = own.Have+1, own.Want+1
 		}
 	}
-	if p.PrefillEngines, p.DecodeEngines = own, (status.Count{Want: ranks}); lost.Role == status.Prefill {
+	p.PrefillEngines, p.DecodeEngines = own, status.Count{Want: ranks}
+	if lost.Role == status.Prefill {
 		p.PrefillEngines, p.DecodeEngines = p.DecodeEngines, p.PrefillEngines
 	}
 	p.Traffic = r.Traffic(now, p.Prefill, p.Decode)

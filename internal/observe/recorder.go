@@ -114,7 +114,8 @@ func (r *Recorder) RoomEnded(report *engine.Report) {
 		r.Count(lostReports)
 		return
 	}
-	if r.pending = append(r.pending, report); len(r.pending) == 1 {
+	r.pending = append(r.pending, report)
+	if len(r.pending) == 1 {
 		r.timer = time.AfterFunc(batchEvery, r.Flush)
 	}
 }

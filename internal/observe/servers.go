@@ -67,7 +67,8 @@ func JoinRoles(node *status.Node, engines []messages.Engine) {
 func markPairs(node *status.Node, instance, state, why string) {
 	for i := range node.Pairs {
 		if p := &node.Pairs[i]; p.Prefill == instance || p.Decode == instance {
-			if p.Ready, p.Why = false, append(p.Why, why); state == status.Lost || p.State != pairing.Mismatched.String() {
+			p.Ready, p.Why = false, append(p.Why, why)
+			if state == status.Lost || p.State != pairing.Mismatched.String() {
 				p.State = state
 			}
 		}

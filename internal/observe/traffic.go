@@ -48,7 +48,8 @@ func (r *Recorder) addTraffic(report *engine.Report) {
 
 func (t *traffic) add(report *engine.Report) {
 	var rooms uint64
-	if t.used = report.Ended; report.First() {
+	t.used = report.Ended
+	if report.First() {
 		rooms = 1
 	}
 	if !report.Outcome.GetComplete() {

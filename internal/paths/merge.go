@@ -119,7 +119,8 @@ func (b *box) join(next *box) bool {
 		return false
 	}
 	for i, follows := range b.sides {
-		if follows.Offset += b.bytes; follows != next.sides[i] {
+		follows.Offset += b.bytes
+		if follows != next.sides[i] {
 			return false
 		}
 	}

@@ -34,7 +34,8 @@ var verifyNames = map[string]messages.Verify{"": 0, "auto": 0, "all": messages.V
 // Parse reads the settings paths, require and verify. providers lists all providers, fastest first.
 func Parse(allowed, required []string, verify string, providers []string) (p Policy, err error) {
 	var known bool
-	if p.Verify, known = verifyNames[verify]; !known {
+	p.Verify, known = verifyNames[verify]
+	if !known {
 		return p, fmt.Errorf("verify: got %q, want auto, all or off", verify)
 	}
 	for _, name := range allowed {

@@ -113,7 +113,8 @@ func (c *cursor) cutRows(k *packing, x *kv.Copy) bool {
 	switch {
 	case c.b > 0 || space < x.Bytes:
 		some.Count, some.Bytes = [2]uint32{1, 1}, min(space, x.Bytes-c.b)
-		if c.b += some.Bytes; c.b == x.Bytes {
+		c.b += some.Bytes
+		if c.b == x.Bytes {
 			c.b, c.j = 0, c.j+1
 		}
 	case c.j > 0 || space < line:
@@ -142,7 +143,8 @@ func (c *cursor) next(x *kv.Copy, n uint32) kv.PairRun {
 }
 
 func (c *cursor) skip(x *kv.Copy, n uint32) {
-	if c.unit += n; c.unit == x.Runs[c.run].Count {
+	c.unit += n
+	if c.unit == x.Runs[c.run].Count {
 		c.run, c.unit = c.run+1, 0
 	}
 }

@@ -113,7 +113,8 @@ func (m *Machine) noteSound(of route) {
 	if !f.usedAt.IsZero() {
 		f.sound += min(m.now.Sub(f.usedAt), soundGapMost)
 	}
-	if f.usedAt = m.now; f.sound >= soundFor || !f.damaged {
+	f.usedAt = m.now
+	if f.sound >= soundFor || !f.damaged {
 		remove(&m.failures, f)
 	}
 }
@@ -155,7 +156,8 @@ func (m *Machine) blame(of route, why string, forGood bool) {
 		f.retryAt, e.Pause = m.now.Add(f.pause), f.pause
 		m.wakeBy(f.retryAt)
 	}
-	if m.failures = append(m.failures, f); len(m.failures) > failuresMost {
+	m.failures = append(m.failures, f)
+	if len(m.failures) > failuresMost {
 		m.emit(Reprobe{m.failures[0].from, m.failures[0].to, m.failures[0].outbox})
 		m.failures = slices.Delete(m.failures, 0, 1)
 	}
@@ -187,7 +189,8 @@ func (m *Machine) tickFailures() {
 		if f.over || f.retryAt.IsZero() {
 			continue
 		}
-		if f.over = !m.now.Before(f.retryAt); f.over {
+		f.over = !m.now.Before(f.retryAt)
+		if f.over {
 			m.emit(Reprobe{f.from, f.to, f.outbox})
 		} else {
 			m.wakeBy(f.retryAt)

@@ -167,7 +167,8 @@ func (w *write) fail(o rdma.Outcome, err error) {
 
 // release drops one hold on a write, and reports its outcome after the last.
 func (m *Machine) release(f *flow, w *write) {
-	if w.holds--; w.holds > 0 {
+	w.holds--
+	if w.holds > 0 {
 		return
 	}
 	e := Written{
@@ -225,12 +226,14 @@ func (m *Machine) sweep(f *flow) {
 		return
 	}
 	flows, l := m.flows[f.Tag], f.lane
-	if remove(&flows, f); len(flows) == 0 {
+	remove(&flows, f)
+	if len(flows) == 0 {
 		delete(m.flows, f.Tag)
 	} else {
 		m.flows[f.Tag] = flows
 	}
-	if remove(&l.flows, f); len(l.flows) == 0 {
+	remove(&l.flows, f)
+	if len(l.flows) == 0 {
 		remove(&l.link.lanes, l)
 	}
 }

@@ -99,7 +99,8 @@ func (m *Machine) onMapped(ev Mapped) {
 	if x == nil {
 		return
 	}
-	if x.dueAt = (time.Time{}); ev.Error != "" {
+	x.dueAt = time.Time{}
+	if ev.Error != "" {
 		m.failMapping(x, errors.New(messages.CutText(ev.Error, errorBytesMost)))
 		return
 	}
@@ -113,7 +114,8 @@ func (m *Machine) onMapped(ev Mapped) {
 
 // failMapping tells the sender, and ends the parts that have waited for the mapping. Their slots may be needed for a probe.
 func (m *Machine) failMapping(x *mapping, err error) {
-	if x.err, x.until = err, m.now.Add(m.limits.Reprobe/2); !x.retired {
+	x.err, x.until = err, m.now.Add(m.limits.Reprobe/2)
+	if !x.retired {
 		m.tellUnmapped(x, err)
 	}
 	for _, in := range slices.Clone(m.inlets) {

@@ -89,7 +89,8 @@ func (o *outbox) isUnmade() bool { return o == nil || o.made == nil || o.err != 
 // makeOutbox gives an engine a new outbox, in place of any that it has.
 func (m *Machine) makeOutbox(e messages.Engine) {
 	old, o := m.outboxOf(e), &outbox{engine: e, id: m.newID(), dueAt: m.now.Add(m.limits.mapPatience(false))}
-	if m.outboxes = append(m.outboxes, o); old != nil {
+	m.outboxes = append(m.outboxes, o)
+	if old != nil {
 		old.retired, old.twins = true, nil
 		m.askAgain(old, func(*part) bool { return true })
 		m.unmapOutboxes() // first, in case nobody else maps it
@@ -114,7 +115,8 @@ func (m *Machine) onMade(ev Mapped) {
 		return
 	}
 	err, slotBytes := errors.New(messages.CutText(ev.Error, errorBytesMost)), m.ringOf(o.engine).bytes
-	if o.dueAt = (time.Time{}); ev.Error == "" {
+	o.dueAt = time.Time{}
+	if ev.Error == "" {
 		o.made, err = cmp.Or(ev.Outbox, &messages.Outbox{}), checkOutbox(ev.Outbox)
 	}
 	if least := uint64(o.made.GetSlots())*slotBytes + ProbeBytes; err == nil && o.made.GetBytes() < least {
@@ -298,7 +300,8 @@ func (m *Machine) forfeitTwins(lost messages.Engine) {
 		m.askAgain(o, func(p *part) bool { return p.flow.To == lost })
 		before := len(o.twins)
 		o.twins = slices.DeleteFunc(o.twins, func(t *twin) bool { return t.to == lost })
-		switch o.count -= before - len(o.twins); {
+		o.count -= before - len(o.twins)
+		switch {
 		case len(o.twins) == before || o.err != nil:
 		case !o.made.GetKept():
 			m.makeOutbox(o.engine)

@@ -97,7 +97,8 @@ func (p *permit) list(t Table, piece *Piece) *list {
 	p.last = l
 	for i := range piece.Units {
 		u, last := t.Unit(piece.FirstUnit+i), len(l.runs)-1
-		if l.top = max(l.top, u); last >= 0 && u > 0 && u == l.runs[last].First+l.runs[last].Count {
+		l.top = max(l.top, u)
+		if last >= 0 && u > 0 && u == l.runs[last].First+l.runs[last].Count {
 			l.runs[last].Count++
 		} else {
 			l.runs = append(l.runs, rdma.Run{First: u, Count: 1, Step: 1})

@@ -129,7 +129,8 @@ func (m *Machine) onProbeMoved(p *part, ev Moved) {
 // tellProbe says what the receiver's cell must hold, or that nothing will come.
 func (m *Machine) tellProbe(p *part, arrivals []rdma.Arrival, failed error) {
 	filled := &messages.RingFilled{}
-	if p.probe.failed = failed; failed == nil {
+	p.probe.failed = failed
+	if failed == nil {
 		filled.Probe = p.probe.pattern
 	}
 	m.tell(p, filled, arrivals)
@@ -179,7 +180,8 @@ func (m *Machine) fetch(in *inlet) {
 			m.emit(read)
 			return
 		}
-		if in.ordered = false; !in.ended {
+		in.ordered = false
+		if !in.ended {
 			m.judge(in, &messages.RingProbed{Error: err.Error()})
 		}
 		m.endInlet(in)
@@ -188,7 +190,8 @@ func (m *Machine) fetch(in *inlet) {
 
 func (m *Machine) onSlotRead(ev SlotRead) {
 	in := m.inlets[slices.IndexFunc(m.inlets, func(in *inlet) bool { return in.id == ev.Grant })]
-	if in.ordered = false; !in.ended {
+	in.ordered = false
+	if !in.ended {
 		intact := bytes.Equal(ev.Bytes, in.filled.GetProbe())
 		m.judge(in, &messages.RingProbed{Intact: intact, Wrong: !intact})
 	}

@@ -194,7 +194,8 @@ func (m *Machine) scatter(in *inlet) {
 		return
 	}
 	g := in.grant
-	if in.ordered = true; in.probe {
+	in.ordered = true
+	if in.probe {
 		m.fetch(in)
 		return
 	}
@@ -203,13 +204,15 @@ func (m *Machine) scatter(in *inlet) {
 		order.Outbox, order.Offset = in.mapping.id, in.filled.GetTwin()
 	}
 	m.give(order, func(err error) {
-		if in.ordered = false; in.recalled {
+		in.ordered = false
+		if in.recalled {
 			m.answerRecall(in.link.node, g.To, g.Grant, in.part)
 		}
 		switch {
 		case in.ended:
 		case err != nil:
-			if m.failGrant(g, err); inTwin(in.filled) { // or a driver that refuses such copies would fail every room
+			m.failGrant(g, err)
+			if inTwin(in.filled) { // or a driver that refuses such copies would fail every room
 				m.tellUnmapped(in.mapping, err)
 			}
 		default:
@@ -241,7 +244,8 @@ func (m *Machine) onRevoke(id rdma.GrantID) {
 func (m *Machine) endInlet(in *inlet) {
 	in.ended = true
 	remove(&in.grant.inlets, in)
-	if m.closeSlot(in); !in.open && !in.ordered {
+	m.closeSlot(in)
+	if !in.open && !in.ordered {
 		in.ring.release(&in.slot)
 		remove(&m.inlets, in)
 	}
@@ -261,7 +265,8 @@ func (m *Machine) onSlotClosed(ev SlotClosed) {
 		return
 	}
 	delete(m.bySlot, ev.Grant)
-	if in.open = false; in.ended {
+	in.open = false
+	if in.ended {
 		m.endInlet(in)
 	} else if ev.Err != nil {
 		m.failGrant(in.grant, ev.Err)

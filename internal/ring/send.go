@@ -182,7 +182,8 @@ func (m *Machine) gather(p *part) {
 			m.releaseOurs(p)
 		case err != nil:
 			m.enter(p, queued, nil)
-			if m.endFlow(f, rdma.Refused, err); p.twin != nil { // as after a failed scatter
+			m.endFlow(f, rdma.Refused, err)
+			if p.twin != nil { // as after a failed scatter
 				m.leaveOutbox(f.lane.link, f.lane.pair, err.Error())
 			}
 		case p.twin != nil:
@@ -196,7 +197,8 @@ func (m *Machine) gather(p *part) {
 
 // releaseOurs frees the slot or the twin of a part, or withdraws its claim.
 func (m *Machine) releaseOurs(p *part) {
-	if p.ring.release(&p.ours); p.twin != nil {
+	p.ring.release(&p.ours)
+	if p.twin != nil {
 		p.twin.release()
 	}
 	if p.state == twinning {
@@ -281,7 +283,8 @@ func (m *Machine) tell(p *part, filled *messages.RingFilled, arrivals []rdma.Arr
 }
 
 func (m *Machine) land(p *part, arrivals []rdma.Arrival) {
-	if p.flow.lane.landedAt = m.now; p.twin != nil {
+	p.flow.lane.landedAt = m.now
+	if p.twin != nil {
 		m.noteSound(route{p.flow.lane.pair, true})
 	}
 	m.endPart(p, rdma.Landed, nil, arrivals)

@@ -102,11 +102,13 @@ func (s *slots) release(c *claim) {
 		return
 	}
 	c.holds, s.free = false, append(s.free, c.offset)
-	if s.held[c.peer]--; s.held[c.peer] == 0 {
+	s.held[c.peer]--
+	if s.held[c.peer] == 0 {
 		delete(s.held, c.peer)
 	}
 	server := serverOf(c.peer)
-	if s.servers[server]--; s.servers[server] == 0 {
+	s.servers[server]--
+	if s.servers[server] == 0 {
 		delete(s.servers, server)
 	}
 }

@@ -80,14 +80,16 @@ func (m *Machine) onSumsDone(ev Done) {
 	s.answeredAt = m.now
 	for _, a := range ev.Sums {
 		o, open := s.open[a.Order]
-		if delete(s.open, a.Order); !open || !slices.Contains(s.jobs, o.job) {
+		delete(s.open, a.Order)
+		if !open || !slices.Contains(s.jobs, o.job) {
 			continue
 		}
 		err := errors.New(messages.CutText(a.Error, errorBytesMost))
 		if a.Error == "" {
 			err = o.table.addTo(o.job.sums, a.Results)
 		}
-		if o.job.answered++; err != nil {
+		o.job.answered++
+		if err != nil {
 			m.endSum(s, o.job, fmt.Errorf("engine %s could not sum its cache: %w", s.engine, err))
 		} else if o.job.answered == len(o.job.Plan.tables) {
 			m.endSum(s, o.job, nil)

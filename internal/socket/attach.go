@@ -26,7 +26,8 @@ func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 		r.add("version", a.GetVersion(), Version, "the engine speaks another version of this protocol")
 		return nil, r.err()
 	}
-	if r.features(a.GetFeatures()); r.err() != nil { // likewise
+	r.features(a.GetFeatures())
+	if r.err() != nil { // likewise
 		return nil, r.err()
 	}
 	out := &Attachment{

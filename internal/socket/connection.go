@@ -232,7 +232,8 @@ func (c *connection) read(r *FrameReader) error {
 		m := &api.ToNode{}
 		files, err := r.Read(m, 1)
 		if err == nil {
-			if <-c.ready; c.engine != nil {
+			<-c.ready
+			if c.engine != nil {
 				err = c.take(m, files)
 			}
 			closeFiles(files)
@@ -256,7 +257,8 @@ func (c *connection) read(r *FrameReader) error {
 // detach ends the engine's rooms. The channel is closed when no transfer can access its memory.
 func (c *connection) detach(why error) <-chan struct{} {
 	detached := make(chan struct{})
-	if <-c.ready; c.engine == nil {
+	<-c.ready
+	if c.engine == nil {
 		close(detached)
 		return detached
 	}

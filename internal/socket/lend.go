@@ -40,7 +40,8 @@ func (c *connection) mapped(m *api.Mapped, files []*os.File) engine.Mapped {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	answer, o, asked := engine.Mapped{ID: m.GetId(), Error: m.GetError()}, m.GetOutbox(), c.making[m.GetId()]
-	if delete(c.making, answer.ID); !asked || answer.Error != "" {
+	delete(c.making, answer.ID)
+	if !asked || answer.Error != "" {
 		return answer
 	}
 	answer.Outbox = &messages.Outbox{Name: o.GetName(), Bytes: o.GetBytes(), Slots: o.GetSlots(), Handle: o.GetHandle(), Fabric: o.GetFabric(), Kept: o.GetKept()}
@@ -78,7 +79,8 @@ func (c *connection) mapByDescriptor(m engine.Map) {
 	if err == nil {
 		_, err = c.outbox.PutFile(write(m), file)
 	}
-	if <-c.ready; err != nil && c.engine != nil {
+	<-c.ready
+	if err != nil && c.engine != nil {
 		c.engine.Send(engine.Mapped{ID: m.ID, Error: fmt.Sprintf("its node got no descriptor from prefill's, with which it must share a network namespace and a user: %v", err)})
 	}
 }

@@ -38,7 +38,8 @@ func countParts(b []byte, d protoreflect.MessageDescriptor, parts *int) error {
 			return protowire.ParseError(n)
 		}
 		b = b[n:]
-		if *parts++; *parts > partsMax {
+		*parts++
+		if *parts > partsMax {
 			return fmt.Errorf("a message of more than %d parts", partsMax)
 		}
 		if f := d.Fields().ByNumber(number); f != nil && f.Message() != nil {

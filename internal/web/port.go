@@ -97,7 +97,8 @@ func (s *Server) yield(host string) {
 func (s *Server) move(why string) {
 	host, _, _ := net.SplitHostPort(s.config.Address)
 	l, err := net.Listen("tcp", net.JoinHostPort(host, "0")) // first, so that it is not the same port again
-	if s.closeListener(); err != nil {
+	s.closeListener()
+	if err != nil {
 		s.config.Log.Warn("serving no HTTP; set --http to an address of this host", zap.Error(err))
 		return
 	}

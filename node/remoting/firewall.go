@@ -69,7 +69,8 @@ func (g *guarded) RecvMsg(m any) error {
 		}
 		g.peer = server.GetAddress()
 	case *remote.RemoteMessage_MessageBatch:
-		if g.filter(t.MessageBatch); g.refused > refusedMost {
+		g.filter(t.MessageBatch)
+		if g.refused > refusedMost {
 			g.firewall.log.Warn("closed the connection of a peer that sends invalid messages", zap.String("peer", g.peer), zap.Int("refused", g.refused))
 			return status.Errorf(codes.InvalidArgument, "got %d invalid messages", g.refused)
 		}

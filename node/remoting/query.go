@@ -121,7 +121,8 @@ func (p *pool) give(address string, c *pooled) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if c.users--; c.users == 0 && p.conns[address] == c {
+	c.users--
+	if c.users == 0 && p.conns[address] == c {
 		c.idle.Reset(queryIdle)
 	} else if c.users == 0 {
 		c.idle.Reset(0) // closing can block, so the timer does it

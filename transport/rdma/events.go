@@ -106,7 +106,8 @@ func (q *Events) take(evs []Event) (int, error) {
 		q.waiting[i] = nil
 	}
 	q.taken += uint64(n)
-	if q.waiting = q.waiting[n:]; len(q.waiting) == 0 {
+	q.waiting = q.waiting[n:]
+	if len(q.waiting) == 0 {
 		q.waiting = nil
 		if q.closed && n == 0 {
 			return 0, ErrClosed

@@ -141,7 +141,8 @@ func (f *family) index() {
 	interleaved := *f
 	interleaved.residue = true
 	interleaved.sortBy(func(p *part) (uint64, uint64) { return p.offset % f.unit, p.offset%f.unit + p.extent })
-	if *f = absolute; interleaved.cost() < absolute.cost() {
+	*f = absolute
+	if interleaved.cost() < absolute.cost() {
 		*f = interleaved
 	}
 }

@@ -49,7 +49,8 @@ func (r *Regions) Length(id RegionID) (uint64, bool) {
 // Use adds users, which may be negative, to a region's reference count.
 func (r *Regions) Use(id RegionID, users int) {
 	x := r.byID[id]
-	if x.users += users; x.users < 0 {
+	x.users += users
+	if x.users < 0 {
 		panic(fmt.Sprintf("rdma: region %d has %d users", id, x.users))
 	}
 }

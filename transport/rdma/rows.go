@@ -63,11 +63,13 @@ func (r *Rows) read() {
 	if r.count != [2]uint32{1, 1} {
 		a.source += uint64(r.i)*c.Source.Stride[0] + uint64(r.j)*c.Source.Stride[1]
 		a.target += uint64(r.i)*c.Target.Stride[0] + uint64(r.j)*c.Target.Stride[1]
-		if r.j++; r.j < r.count[1] {
+		r.j++
+		if r.j < r.count[1] {
 			return
 		}
 		r.j = 0
-		if r.i++; r.i < r.count[0] {
+		r.i++
+		if r.i < r.count[0] {
 			return
 		}
 		r.i = 0
@@ -76,7 +78,8 @@ func (r *Rows) read() {
 		r.run++
 		return
 	}
-	if r.unit++; r.unit >= run.Count {
+	r.unit++
+	if r.unit >= run.Count {
 		r.unit = 0
 		r.run++
 	}

@@ -133,7 +133,8 @@ func (s *unitSet) follow(u uint64, n, step uint64) uint64 {
 	if s.bits != nil {
 		m := uint64(0)
 		for ; m < n && s.hasBit(u); u += step {
-			if m++; step == 0 {
+			m++
+			if step == 0 {
 				return n
 			}
 		}

@@ -70,7 +70,8 @@ func (r *reader) endLines(p []byte) int {
 			r.cr = false
 			continue
 		}
-		if r.cr = b == '\r'; r.cr {
+		r.cr = b == '\r'
+		if r.cr {
 			b = '\n'
 		}
 		if b == '\n' {

@@ -80,7 +80,8 @@ func (c *client) readToken(setting, file string) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", setting, err)
 	}
-	if c.token = strings.TrimSpace(string(text)); c.token == "" || printable.Text(c.token) != c.token {
+	c.token = strings.TrimSpace(string(text))
+	if c.token == "" || printable.Text(c.token) != c.token {
 		return fmt.Errorf("%s: %s has no token, want one line of text", setting, file)
 	}
 	return nil
@@ -88,7 +89,8 @@ func (c *client) readToken(setting, file string) error {
 
 func (c *client) url(path string, query url.Values) string {
 	all, u := url.Values{}, c.base.JoinPath("v1", path)
-	if maps.Copy(all, query); c.node != "" {
+	maps.Copy(all, query)
+	if c.node != "" {
 		all.Set("node", c.node)
 	}
 	u.RawQuery = all.Encode()

@@ -36,7 +36,8 @@ func (o *options) completeRooms(_ *cobra.Command, args []string, prefix string) 
 		for _, state := range []string{"all", "failed"} {
 			list, _ := c.rooms(ctx, state, "", entriesDefault)
 			for _, r := range list.Rooms {
-				if offer(idOf(r)); prefix != "" {
+				offer(idOf(r))
+				if prefix != "" {
 					offer(r.RequestID)
 				}
 			}

@@ -190,7 +190,8 @@ func drawSide(s *screen, side side, axis axis, pools []status.Pool) {
 	if len(side) > 1 {
 		ranks.draw(s, "ranks")
 	}
-	if pages.draw(s, "pages"); len(pages) == 0 {
+	pages.draw(s, "pages")
+	if len(pages) == 0 {
 		s.field("pages", "none held")
 	}
 }

@@ -156,7 +156,8 @@ func (e *engine) read(side kv.Side, c Command, otherGPU string) (*server, error)
 		where := "--" + side.String() + "-flags: "
 		errFlags = errors.New(where + strings.ReplaceAll(errFlags.Error(), "\n", "\n"+where))
 	}
-	if s.gpu, errGPU = familyOf(cmp.Or(c.GPU, otherGPU, DefaultGPU)); errGPU != nil && c.GPU != "" {
+	s.gpu, errGPU = familyOf(cmp.Or(c.GPU, otherGPU, DefaultGPU))
+	if errGPU != nil && c.GPU != "" {
 		return nil, errors.Join(errFlags, fmt.Errorf("--%v-gpu %w", side, errGPU))
 	}
 	return s, errFlags

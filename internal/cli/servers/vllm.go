@@ -147,7 +147,8 @@ func settleVLLM(s *server) {
 	if s.gpu == blackwell && strings.HasPrefix(s.lineage, "glm-5") && s.given("kv-cache-dtype", "") == "" {
 		s.format = s.gpu.fp8()
 	}
-	switch s.draft = cmp.Or(s.values["spec-method"], only(s.values["spec-model"] != "", "draft_model")); {
+	s.draft = cmp.Or(s.values["spec-method"], only(s.values["spec-model"] != "", "draft_model"))
+	switch {
 	case withoutDraft.MatchString(s.draft), s.values["spec-model"] == "ngram":
 		s.draft = ""
 	case strings.HasSuffix(s.draft, "mtp"):

@@ -76,7 +76,8 @@ func substitution(text string) int {
 		case text[0] == '$' && c == '(':
 			depth++
 		case text[0] == '$' && c == ')':
-			if depth--; depth == 0 {
+			depth--
+			if depth == 0 {
 				return i + 1
 			}
 		}

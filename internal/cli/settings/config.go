@@ -54,7 +54,8 @@ func (s *Settings) checkNode() {
 		}
 		s.problems, replaced[p.key] = append(s.problems, p), true
 		k, _ := trial.key(p.key)
-		if k.reset(); trial.devices == nil {
+		k.reset()
+		if trial.devices == nil {
 			trial.node.Verbs.Devices = nil
 		}
 	}

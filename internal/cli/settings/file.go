@@ -64,7 +64,8 @@ func (s *Settings) readFile() map[string]any {
 		case lines[name] != 0:
 			err = fmt.Errorf("got the key again, want it once: it is also in line %d", lines[name])
 		}
-		if lines[name] = from.Line; err != nil {
+		lines[name] = from.Line
+		if err != nil {
 			s.problems = append(s.problems, problem{from, name, err.Error()})
 		} else if value.ShortTag() != "!!null" {
 			entries[name] = entry{text, from}

@@ -38,7 +38,8 @@ func (k partitionKey) String() string {
 // deriveRDMA fills in the fields of the provider's configuration whose zero value differs from the key's.
 func (s *Settings) deriveRDMA() {
 	v := &s.node.Verbs
-	if v.TrafficClass = 0; s.trafficClass.given {
+	v.TrafficClass = 0
+	if s.trafficClass.given {
 		v.TrafficClass = cmp.Or(s.trafficClass.value, verbs.TrafficClassZero)
 	}
 	v.StrictOrdering = !s.relaxedOrdering
@@ -48,7 +49,8 @@ func (s *Settings) parseDevices() {
 	s.node.Verbs.Devices = nil
 	for _, text := range s.devices {
 		pick, err := verbs.ParsePick(text)
-		if s.reject("rdma-device", err); err == nil {
+		s.reject("rdma-device", err)
+		if err == nil {
 			s.node.Verbs.Devices = append(s.node.Verbs.Devices, pick)
 		}
 	}

@@ -14,7 +14,8 @@ import (
 
 // set parses text into the key's field. Empty text gives the zero value. Commas separate the items of a list.
 func (k key) set(text string) (err error) {
-	if reflect.ValueOf(k.field).Elem().SetZero(); text == "" {
+	reflect.ValueOf(k.field).Elem().SetZero()
+	if text == "" {
 		return nil
 	}
 	switch p := k.field.(type) {

@@ -115,7 +115,8 @@ func (c *Child[C, R]) read(replies chan<- R) {
 		failure = cmp.Or(r.Failure(), failure)
 		replies <- r
 	}
-	if c.exit = c.process.Wait(); c.exit != nil && failure != "" {
+	c.exit = c.process.Wait()
+	if c.exit != nil && failure != "" {
 		c.exit = fmt.Errorf("%s: %w", failure, c.exit)
 	}
 }

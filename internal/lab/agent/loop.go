@@ -86,7 +86,8 @@ func (l *Loop) receiveRoom(ctx context.Context, id uint64) (sample, error) {
 	end := time.Now()
 	if err == nil && l.Check {
 		var d pattern.Damage
-		if l.Cache.Check(&d, id, new(r.Place()), 0, l.Tokens); d.Bytes > 0 {
+		l.Cache.Check(&d, id, new(r.Place()), 0, l.Tokens)
+		if d.Bytes > 0 {
 			err = fmt.Errorf("%d wrong bytes, the first at %s", d.Bytes, d.First)
 		}
 	}

@@ -116,7 +116,8 @@ func (a *asker) onAnswer(c actor.Context, m *messages.Envelope) {
 		a.ask(c, m.Number, now)
 		return
 	}
-	if a.open--; a.open == 0 {
+	a.open--
+	if a.open == 0 {
 		a.done <- a.samples
 	}
 }

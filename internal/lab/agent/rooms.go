@@ -122,7 +122,8 @@ func (s *server) open(r *room) error {
 	}
 	s.roomsMu.Lock()
 	defer s.roomsMu.Unlock()
-	if r.opened = opened; r.opening.Err() != nil {
+	r.opened = opened
+	if r.opening.Err() != nil {
 		opened.Abort(context.Cause(r.opening).Error())
 	}
 	return nil
@@ -150,7 +151,8 @@ func (s *server) send(ctx context.Context, r *room, at *kv.Placement) Event {
 	var firstSend time.Duration
 	from := uint64(0)
 	for _, to := range chunkEnds(r.Room, r.Tokens, cmp.Or(r.Chunk, ChunkTokens)) {
-		if s.fillChunk(r, at, from, to, ended); ended() {
+		s.fillChunk(r, at, from, to, ended)
+		if ended() {
 			break
 		}
 		firstSend, from = cmp.Or(firstSend, Monotonic()), to

@@ -197,7 +197,8 @@ func (s *server) attach(ctx context.Context, spec EngineSpec) (err error) {
 	if s.cache, err = pattern.NewCache(spec.Instance, layout, spec.Rank); err != nil {
 		return err
 	}
-	if s.spec = spec; spec.Role == Decode && spec.LoopRooms == 0 {
+	s.spec = spec
+	if spec.Role == Decode && spec.LoopRooms == 0 {
 		s.guard = pattern.NewGuard(s.cache)
 	}
 	config := node.EngineConfig{

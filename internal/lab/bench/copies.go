@@ -68,7 +68,8 @@ func (c *copier) write(w int) {
 	n := 0
 	for source, target := range c.layout.rows(w) {
 		c.rows[n] = memcopy.Row{Target: unsafe.Pointer(&c.target[target]), Source: unsafe.Pointer(&c.source[source]), Bytes: c.layout.Block}
-		if n++; n == len(c.rows) {
+		n++
+		if n == len(c.rows) {
 			c.copy(c.rows[:])
 			n = 0
 		}

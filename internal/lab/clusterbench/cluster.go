@@ -105,7 +105,8 @@ func (c *cluster) join(ctx context.Context, m *member) error {
 // await waits until a node knows all members and the node's pairs are ready.
 func (c *cluster) await(ctx context.Context, m *member) error {
 	_, err := m.Ask(ctx, agent.Command{Op: agent.Meet, Members: c.Nodes, Wait: c.Timeout})
-	if m.met = time.Now(); err != nil || !c.Engines {
+	m.met = time.Now()
+	if err != nil || !c.Engines {
 		return err
 	}
 	peers := c.instances[agent.Prefill]

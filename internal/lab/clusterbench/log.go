@@ -40,11 +40,13 @@ func (r *logReader) Write(b []byte) (int, error) {
 	r.partial = append(r.partial, b...)
 	whole := bytes.LastIndexByte(r.partial, '\n') + 1
 	for line := range bytes.Lines(r.partial[:whole]) {
-		if r.counts.add(line); line[0] != '{' && r.plain == "" {
+		r.counts.add(line)
+		if line[0] != '{' && r.plain == "" {
 			r.plain = string(bytes.TrimSpace(line))
 		}
 	}
-	if r.partial = r.partial[whole:]; r.path == "" {
+	r.partial = r.partial[whole:]
+	if r.path == "" {
 		return len(b), nil
 	}
 	f, err := os.OpenFile(r.path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o666)

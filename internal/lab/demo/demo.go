@@ -150,7 +150,8 @@ func (p *runner) onEvent(e event) {
 	case e.Op == agent.Open && p.open[e.Room] != nil: // otherwise the room was given up
 		p.onRoom(p.open[e.Room], n, &e.Event)
 	case e.Op == agent.Stop:
-		if n.stopped = true; e.Wrong.Bytes > 0 {
+		n.stopped = true
+		if e.Wrong.Bytes > 0 {
 			p.result.WrongBytes += e.Wrong.Bytes
 			p.result.fail(0, fmt.Sprintf("%s: %d bytes were written outside of all rooms, the first: %s", n.Name, e.Wrong.Bytes, e.Wrong.First))
 		}

@@ -210,7 +210,8 @@ func (p *runner) flip(r *room) (kv.Rank, *pattern.Byte) {
 
 // answered removes n from the nodes that the room waits for, and closes the room if none is left.
 func (p *runner) answered(r *room, n *member) {
-	if r.waiting = slices.DeleteFunc(r.waiting, func(w *member) bool { return w == n }); len(r.waiting) == 0 {
+	r.waiting = slices.DeleteFunc(r.waiting, func(w *member) bool { return w == n })
+	if len(r.waiting) == 0 {
 		p.close(r)
 	}
 }

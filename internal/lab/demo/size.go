@@ -122,7 +122,8 @@ func (s *Plan) settle(prefill, decode *kv.Deployment, memory uint64) error {
 			why = fmt.Sprintf("the rooms would move %s", report.Bytes(total))
 		}
 		for ; layers > least; layers-- {
-			if s.cut(prefill, decode, layers); s.need() <= budget {
+			s.cut(prefill, decode, layers)
+			if s.need() <= budget {
 				break
 			}
 			why = fmt.Sprintf("the pools are limited to %s of memory", report.Bytes(budget))
@@ -262,7 +263,8 @@ func cutLayers(d *kv.Deployment, n int) *kv.Deployment {
 	out.Model.Components = nil
 	for _, c := range d.Model.Components {
 		kept, _ := slices.BinarySearch(c.Layers, all[n])
-		if c.Layers = c.Layers[:kept]; kept > 0 {
+		c.Layers = c.Layers[:kept]
+		if kept > 0 {
 			out.Model.Components = append(out.Model.Components, c)
 		}
 	}

@@ -100,7 +100,8 @@ func (c *copier) startLocked() {
 func (c *copier) next() (work func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.running = len(c.queue) > 0 && !c.stopped; c.running {
+	c.running = len(c.queue) > 0 && !c.stopped
+	if c.running {
 		work, c.queue = c.queue[0], c.queue[1:]
 	}
 	return work

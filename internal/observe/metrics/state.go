@@ -100,7 +100,8 @@ func (s series) links(links []status.Link) {
 	states := map[string]float64{"connecting": 0, "up": 0, "idle": 0, "suspect": 0, "down": 0}
 	providers := map[string]float64{}
 	for _, l := range links {
-		if states[l.State]++; l.Healthy() {
+		states[l.State]++
+		if l.Healthy() {
 			providers[l.Provider]++
 		}
 	}

@@ -50,7 +50,8 @@ func (c *Checker) Answer(ctx context.Context, r Request) (Moved, error) {
 		return c.write(ctx, r)
 	}
 	moved, err := c.receive(ctx, r)
-	if moved.Provider = provider; err != nil {
+	moved.Provider = provider
+	if err != nil {
 		return moved, fmt.Errorf("over %s: %w", provider, err)
 	}
 	return moved, nil

@@ -66,7 +66,8 @@ func fitChecks(routes status.Routes) (checks []status.Check, paths map[path]bool
 		return modelname.Same(p.Model, d.Model) && p.ModelRevision == d.ModelRevision
 	}
 	for _, r := range routes.Pairs {
-		if paired[r.Prefill], paired[r.Decode] = true, true; sameModel(r) {
+		paired[r.Prefill], paired[r.Decode] = true, true
+		if sameModel(r) {
 			matched[r.Prefill], matched[r.Decode] = true, true
 		}
 	}

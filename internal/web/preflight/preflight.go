@@ -68,7 +68,8 @@ func (c *Checker) Run(caller context.Context, plan []status.Check, nodes map[str
 		}
 		checks.Go(func() error {
 			moved, err := c.move(limit, nodes[check.From], nodes[check.To], bytes)
-			if check.OK = err == nil; check.OK {
+			check.OK = err == nil
+			if check.OK {
 				check.Provider, check.Bytes, check.Seconds = moved.Provider, moved.Bytes, moved.Seconds
 			} else {
 				check.Why = err.Error()

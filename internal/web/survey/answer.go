@@ -143,7 +143,8 @@ func readiness(n status.Node, knownDigest string) Answer {
 	for i := range engines {
 		engines[i].Load = status.Load{}
 	}
-	if a.Digest = digest(n.Draining, engines, a.Routes); a.Digest == knownDigest {
+	a.Digest = digest(n.Draining, engines, a.Routes)
+	if a.Digest == knownDigest {
 		a.Routes = nil
 	}
 	return a

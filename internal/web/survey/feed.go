@@ -53,7 +53,8 @@ func (f *feed[T]) watch(ctx context.Context, send func(T) error) error {
 func (f *feed[T]) subscribe() *atomic.Pointer[version[T]] {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.watchers++; f.watchers == 1 {
+	f.watchers++
+	if f.watchers == 1 {
 		ctx, stop := context.WithCancel(context.Background())
 		f.latest, f.stop = new(atomic.Pointer[version[T]]), stop
 		f.latest.Store(&version[T]{replaced: make(chan struct{})})
@@ -65,7 +66,8 @@ func (f *feed[T]) subscribe() *atomic.Pointer[version[T]] {
 func (f *feed[T]) unsubscribe() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.watchers--; f.watchers == 0 {
+	f.watchers--
+	if f.watchers == 0 {
 		f.stop()
 		f.latest = nil
 	}
@@ -106,7 +108,8 @@ func (f *feed[T]) run(ctx context.Context, latest *atomic.Pointer[version[T]]) {
 func (f *feed[T]) collect(ctx context.Context, followers map[cluster.Member]*follower, wake chan<- struct{}) (all []result, urgent bool) {
 	members, current := f.node.Members(), map[cluster.Member]bool{}
 	for _, m := range members {
-		if current[m] = true; followers[m] == nil {
+		current[m] = true
+		if followers[m] == nil {
 			followers[m] = f.follow(ctx, m, len(members), wake)
 		}
 		urgent = followers[m].urgent.Swap(false) || urgent

@@ -77,7 +77,8 @@ func memberOf(now time.Time, r result) status.Member {
 	if r.err == nil {
 		m.State, m.Engines, m.UptimeSeconds = "alive", len(r.Node.Engines), max(0, now.Sub(r.Node.Started).Seconds())
 	}
-	if m.Build = r.Node.Build; errors.Is(r.err, ErrTooOld) {
+	m.Build = r.Node.Build
+	if errors.Is(r.err, ErrTooOld) {
 		m.State = "old"
 	}
 	if r.Node.Draining {

@@ -149,8 +149,11 @@ func judge(name pairName, prefill, decode status.Instance, views []view, drainin
 		r.PrefillEngines, r.DecodeEngines = higher(r.PrefillEngines, v.PrefillEngines), higher(r.DecodeEngines, v.DecodeEngines)
 		if !v.Ready {
 			markNotReady(&r, v.State, v.Why...)
-		} else if r.Rosters = cmp.Or(r.Rosters, v.Rosters); r.Rosters != v.Rosters {
-			markNotReady(&r, "waiting", "the nodes do not agree on the engines of the two instances yet")
+		} else {
+			r.Rosters = cmp.Or(r.Rosters, v.Rosters)
+			if r.Rosters != v.Rosters {
+				markNotReady(&r, "waiting", "the nodes do not agree on the engines of the two instances yet")
+			}
 		}
 	}
 	count := func(c *status.Count, instance string, answering int) {

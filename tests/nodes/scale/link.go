@@ -134,7 +134,8 @@ func (l *link) onClosed() {
 	}
 	l.onLost(peerLost)
 	if l.member {
-		if p.onUp(l.peer); l.listed != nil {
+		p.onUp(l.peer)
+		if l.listed != nil {
 			p.onListed(l.listed)
 		}
 	}

@@ -66,7 +66,8 @@ func (s *simulation) openRoom() {
 func (p *process) expect(id messages.RoomID) func(*engine.Ended) {
 	p.sim.callers++
 	return func(e *engine.Ended) {
-		if p.sim.callers--; !e.Outcome.GetComplete() {
+		p.sim.callers--
+		if !e.Outcome.GetComplete() {
 			p.sim.fail(fmt.Errorf("room %s at %s: %s", id, p.id, e.Outcome.GetCause().GetText()))
 		}
 		p.toEngine(&engine.FreePages{Room: id})

@@ -133,7 +133,8 @@ func (p *process) onUp(peer messages.Node) {
 
 func (p *process) onListed(ev *pairing.NodeListed) {
 	l := p.links[ev.Node]
-	if l.listed = ev; !l.ending {
+	l.listed = ev
+	if !l.ending {
 		p.toDirectory(*ev)
 	}
 }

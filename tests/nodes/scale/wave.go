@@ -71,7 +71,8 @@ func (s *simulation) partition() time.Time {
 func (s *simulation) rollingRestart() time.Time {
 	began := s.now
 	for batch := range slices.Chunk(s.hosts, max(1, s.shape.Instances/rollingBatches)*s.shape.ranks()) {
-		if s.awaitWhole(); s.err != nil {
+		s.awaitWhole()
+		if s.err != nil {
 			break
 		}
 		for _, h := range batch {

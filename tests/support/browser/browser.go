@@ -102,7 +102,8 @@ func (p *Page) start(command []string) {
 func (p *Page) Visit(url string) {
 	p.t.Helper()
 	var result struct{ ErrorText string }
-	if p.Call("Page.navigate", Args{"url": url}, &result); result.ErrorText != "" {
+	p.Call("Page.navigate", Args{"url": url}, &result)
+	if result.ErrorText != "" {
 		p.t.Fatalf("%s: %s", url, result.ErrorText)
 	}
 	p.Wait(`document.readyState == "complete"`)

@@ -30,7 +30,8 @@ func Test(t *testing.T, f func(*testing.T)) {
 		defer func() {
 			one.Lock()
 			defer one.Unlock()
-			if one.bubbles--; one.bubbles == 0 {
+			one.bubbles--
+			if one.bubbles == 0 {
 				runtime.GOMAXPROCS(one.before)
 			}
 		}()

@@ -144,7 +144,8 @@ func (s *session) cancelLocked(dequeued []*write, match func(*write) bool, why e
 		if !match(w) {
 			continue
 		}
-		if w.canceled = why; w.stopTimer != nil {
+		w.canceled = why
+		if w.stopTimer != nil {
 			w.stopTimer()
 			s.completeLocked(w, rdma.NotPosted, why)
 		}

@@ -29,7 +29,8 @@ func (a *arena) take(n uint64) (span, bool) {
 		}
 		s := span{f.offset, n}
 		f.offset += n
-		if f.bytes -= n; f.bytes == 0 {
+		f.bytes -= n
+		if f.bytes == 0 {
 			a.free = slices.Delete(a.free, i, i+1)
 		}
 		return s, true

@@ -51,7 +51,8 @@ func (p *Provider) collapseLocked(id rdma.RegionID) {
 	if p.core.Closed || !c.shared[id] || slices.Contains(c.queue, id) || p.core.Regions.Memory(id).Len() < memfd.HugeBytes {
 		return
 	}
-	if c.queue = append(c.queue, id); !c.running {
+	c.queue = append(c.queue, id)
+	if !c.running {
 		c.running = true
 		p.core.Running.Go(p.collapseQueued)
 	}

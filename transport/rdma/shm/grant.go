@@ -105,7 +105,8 @@ func (p *Provider) closeLocked(g *grant) bool {
 	delete(p.grants, g.ID)
 	p.core.Regions.UseTargets(&g.Grant, -1)
 	sum := p.granted[g.Peer]
-	if sum.grants--; sum.grants == 0 {
+	sum.grants--
+	if sum.grants == 0 {
 		delete(p.granted, g.Peer)
 		return true
 	}

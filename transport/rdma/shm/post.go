@@ -20,7 +20,8 @@ func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 	}
 	for _, w := range ws {
 		x := &write{Write: w, bytes: w.Bytes(), sources: p.core.SourcesLocked(w)}
-		if x.slot = assign(w, s.live, s.out.slots()); x.slot == len(s.copiers) {
+		x.slot = assign(w, s.live, s.out.slots())
+		if x.slot == len(s.copiers) {
 			s.startCopierLocked()
 		}
 		s.live = append(s.live, x)

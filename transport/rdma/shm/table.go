@@ -99,7 +99,8 @@ func (t *table) install(g *grant) (token, error) {
 	t.memory.at(at + entryHigh).Store(high)
 	t.memory.at(at + entryOffset).Store(s.offset)
 	t.memory.at(at + entryLength).Store(g.lists.bytes)
-	if t.serial++; t.serial > serialMax {
+	t.serial++
+	if t.serial > serialMax {
 		panic(fmt.Sprintf("shm: table entry has serial %d, want at most %d", t.serial, uint64(serialMax)))
 	}
 	w := newToken(entry, t.serial)

@@ -37,7 +37,8 @@ func (w *write) start(k *known) {
 
 func (w *write) next() {
 	for w.at < 0 || !w.rows.Next() {
-		if w.at++; w.at == len(w.Copies) {
+		w.at++
+		if w.at == len(w.Copies) {
 			w.left = 0
 			return
 		}
@@ -69,7 +70,8 @@ func (w *write) gather(rows *[chunkRows]memcopy.Row) (n int, bytes uint64) {
 		bytes += take
 		w.source += take
 		w.target += take
-		if w.left -= take; w.left == 0 {
+		w.left -= take
+		if w.left == 0 {
 			w.next()
 		}
 	}

@@ -70,7 +70,8 @@ func (c *cutter) step() bool {
 	default:
 		n := min(c.left, cp.Bytes-c.at.byte)
 		c.part(cp, run, [2]uint32{1, 1}, n)
-		if c.at.byte += n; c.at.byte == cp.Bytes {
+		c.at.byte += n
+		if c.at.byte == cp.Bytes {
 			c.at.byte = 0
 			c.at.j++
 		}

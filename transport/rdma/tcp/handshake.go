@@ -113,7 +113,8 @@ func (s *session) attachLocked(stripe uint32, st stream) error {
 		return err
 	}
 	s.conns[stripe] = c
-	if s.attached++; s.attached < len(s.conns) {
+	s.attached++
+	if s.attached < len(s.conns) {
 		return nil
 	}
 	if !s.Dial {

@@ -54,7 +54,8 @@ func (c *conn) readMessages() error {
 // takeFrame receives one frame. It checks the grant before it reads any payload.
 func (c *conn) takeFrame(h *head) error {
 	in := &c.in
-	if c.received++; h.number != c.received {
+	c.received++
+	if h.number != c.received {
 		return &malformed{fmt.Errorf("frame %d, want %d", h.number, c.received)}
 	}
 	if cap(in.raw) < int(h.body) {

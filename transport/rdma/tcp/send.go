@@ -36,7 +36,8 @@ func (c *conn) writeSome() (sent bool, err error) {
 		if err := c.writeAll(); err != nil { // starts with acks that the reader left unfinished
 			return false, err
 		}
-		if c.takeAcks(); c.out.left == 0 {
+		c.takeAcks()
+		if c.out.left == 0 {
 			break
 		}
 	}
@@ -112,7 +113,8 @@ func (c *conn) encodeFrame(w *write) {
 	o.head = append(o.head[:0], make([]byte, headBytes)...)
 	o.head = o.body.encode(o.head)
 	h := head{kind: kindFrame, body: uint32(len(o.head) - headBytes), number: c.number, payload: o.body.bytes, write: w.id}
-	if o.summed = c.provider.config.sums(c.number); o.summed {
+	o.summed = c.provider.config.sums(c.number)
+	if o.summed {
 		h.status = statusSummed
 	}
 	h.encode(o.head)

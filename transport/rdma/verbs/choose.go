@@ -26,7 +26,8 @@ func ParsePick(s string) (Pick, error) {
 		return Pick{}, fmt.Errorf("device is %q: %s; want DEVICE, DEVICE:PORT or DEVICE:PORT/GID, such as mlx5_0:1/3", s, what)
 	}
 	name, port, hasPort := strings.Cut(s, ":")
-	if p.Device = name; name == "" || strings.ContainsAny(name, "/ ") {
+	p.Device = name
+	if name == "" || strings.ContainsAny(name, "/ ") {
 		return wrong("the device name is empty, or contains a slash or a space")
 	}
 	if !hasPort {

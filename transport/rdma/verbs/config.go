@@ -151,7 +151,8 @@ func (c *Config) resolve() error {
 	s.Int("service level", &c.ServiceLevel, 0, 0, 15)
 	s.Int("timeout", &c.Timeout, timeoutDefault, 1, timeoutMax)
 	s.Int("retries", &c.Retries, retriesDefault, 1, retriesMost)
-	if c.RegionBytes = cmp.Or(c.RegionBytes, regionBytesDefault); c.RegionBytes < regionBytesMin {
+	c.RegionBytes = cmp.Or(c.RegionBytes, regionBytesDefault)
+	if c.RegionBytes < regionBytesMin {
 		s.Check(fmt.Errorf("region bytes: got %d, want at least %d", c.RegionBytes, regionBytesMin))
 	}
 	if s.Err != nil {

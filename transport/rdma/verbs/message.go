@@ -128,7 +128,8 @@ func (s *session) onHailLocked(h *control.Hail) error {
 			s.retryLocked(func(x pair) bool { return x.to == i })
 		}
 	}
-	if s.rails, s.hailed = n, true; len(h.GetPorts()) > 0 {
+	s.rails, s.hailed = n, true
+	if len(h.GetPorts()) > 0 {
 		s.ports, s.current = h.GetPorts(), true
 	}
 	if s.Dial {

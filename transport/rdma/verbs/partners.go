@@ -126,7 +126,8 @@ func toOffer(ranked []pair, trials map[pair]*trial, queuePairs, room int, now ti
 
 // backOff notes a failure, and schedules the next offer. chance lies between 0 and 1.
 func (t *trial) backOff(now time.Time, chance float64) {
-	if t.doubtful = true; now.Before(t.due) {
+	t.doubtful = true
+	if now.Before(t.due) {
 		return // the pair's stripes often fail together
 	}
 	if t.pause == 0 || !t.settled.IsZero() && now.Sub(t.settled) > restoreMost {

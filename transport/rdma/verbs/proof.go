@@ -57,7 +57,8 @@ func (st *stripe) prove() {
 	defer st.provider.mu.Unlock()
 	st.unproven, st.proving = true, false
 	st.used--
-	if st.full = errors.Is(err, syscall.ENOMEM) && len(st.chunks) > 0; !st.full {
+	st.full = errors.Is(err, syscall.ENOMEM) && len(st.chunks) > 0
+	if !st.full {
 		st.abortLocked(err)
 	}
 }

@@ -154,7 +154,8 @@ func (c *card) moveReadBack(device deviceKey, r *region) (err error) {
 	if f.backs == nil {
 		f.backs = map[deviceKey]*readBack{}
 	}
-	if f.backs[device] = b; r == nil {
+	f.backs[device] = b
+	if r == nil {
 		delete(f.backs, device)
 	}
 	f.mu.Unlock()

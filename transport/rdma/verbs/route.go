@@ -116,7 +116,8 @@ func (s *session) rerouteLocked(now time.Time) {
 		var distance int
 		r.carriers, distance = r.places.carriers(s.stripes)
 		ideal := r.ideal(cards, rails)
-		if r.waits = r.waits && len(ideal) > 0 && distance > r.distance(ideal[0].from, ideal[0].to); r.waits {
+		r.waits = r.waits && len(ideal) > 0 && distance > r.distance(ideal[0].from, ideal[0].to)
+		if r.waits {
 			r.carriers = nil
 		}
 		for _, x := range ideal {
@@ -200,7 +201,8 @@ func (r *route) pushLocked(w *write) {
 func (r *route) takeLocked() *backlog {
 	for len(r.turns) > 0 {
 		b := r.turns[0]
-		if r.turns = r.turns[1:]; r.trimLocked(b) {
+		r.turns = r.turns[1:]
+		if r.trimLocked(b) {
 			return b
 		}
 	}

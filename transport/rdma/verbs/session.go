@@ -245,7 +245,8 @@ func (s *session) wait(gone <-chan struct{}) {
 	p := s.provider
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.hung[s.ID.Peer]--; p.hung[s.ID.Peer] == 0 {
+	p.hung[s.ID.Peer]--
+	if p.hung[s.ID.Peer] == 0 {
 		delete(p.hung, s.ID.Peer)
 	}
 	s.completeRestLocked()

@@ -45,7 +45,8 @@ func (st *stripe) lostLocked() {
 	s := st.session
 	if s.Dial {
 		t := st.trial()
-		if t.backOff(st.lost, rand.Float64()); st.ready {
+		t.backOff(st.lost, rand.Float64())
+		if st.ready {
 			t.ready, t.lost = t.ready-1, true
 		} else {
 			t.trying--

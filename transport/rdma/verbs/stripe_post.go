@@ -122,7 +122,8 @@ func (st *stripe) cutLocked(w *write) *chunk {
 		part.bytes = st.chain.cut(w.Copies, w.sources, w.targets, &rest.at, b)
 	}
 	p.mu.Lock()
-	if st.cutting = nil; outside != nil {
+	st.cutting = nil
+	if outside != nil {
 		st.refuseLocked(w, refusedOutside, outside)
 	}
 	if w.stop != nil || !st.live {
@@ -130,7 +131,8 @@ func (st *stripe) cutLocked(w *write) *chunk {
 		st.settleLocked(w)
 		return nil
 	}
-	if rest.bytes -= part.bytes; rest.bytes > 0 {
+	rest.bytes -= part.bytes
+	if rest.bytes > 0 {
 		w.spans[i] = rest
 	} else {
 		w.spans = slices.Delete(w.spans, i, i+1)

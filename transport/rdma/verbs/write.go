@@ -119,7 +119,8 @@ func (s *session) targetLocked(w *write, t *target) {
 	w.targets = make([]*remoteRegion, len(w.Copies))
 	e := places{source: w.place}
 	for i := range w.Copies {
-		if w.targets[i] = s.memory[w.Copies[i].Target.Region]; w.targets[i] == nil { // a grant's regions are announced before it
+		w.targets[i] = s.memory[w.Copies[i].Target.Region]
+		if w.targets[i] == nil { // a grant's regions are announced before it
 			s.refuseLocked(w, refusedOutside, t.permit.Covers("target", &w.Copies[i]))
 			return
 		}

@@ -24,14 +24,16 @@ func (s *Settings) Check(err error) {
 
 // Int replaces 0 by fallback and requires a value from low to high.
 func (s *Settings) Int(name string, v *int, fallback, low, high int) {
-	if *v = cmp.Or(*v, fallback); *v < low || *v > high {
+	*v = cmp.Or(*v, fallback)
+	if *v < low || *v > high {
 		s.Check(fmt.Errorf("%s: got %d, want %d to %d", name, *v, low, high))
 	}
 }
 
 // Duration replaces 0 by fallback and requires a value from 1 ms to high.
 func (s *Settings) Duration(name string, v *time.Duration, fallback, high time.Duration) {
-	if *v = cmp.Or(*v, fallback); *v < time.Millisecond || *v > high {
+	*v = cmp.Or(*v, fallback)
+	if *v < time.Millisecond || *v > high {
 		s.Check(fmt.Errorf("%s: got %s, want 1ms to %s", name, *v, strings.Replace(high.String(), "h0m0s", "h", 1)))
 	}
 }
