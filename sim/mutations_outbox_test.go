@@ -4,61 +4,61 @@ package sim
 var outboxMutations = []mutation{
 	{
 		name: "part-waits-for-mapping", rule: "outbox: a part that could go through the host waits for a mapping",
-		edits: []edit{{"internal/ring/send.go", "case p.flow.barred && p.probe == nil:", "case o != nil || p.flow.barred && p.probe == nil:"}},
+		edits: []edit{{"internal/ring/sender_part.go", "case p.flow.barred && p.probe == nil:", "case o != nil || p.flow.barred && p.probe == nil:"}},
 	},
 	{
 		name: "twin-without-mapping", rule: "outbox: a part takes a twin before the receiver has mapped the outbox",
-		edits: []edit{{"internal/ring/send.go", "o != nil && bytes.Equal(mapped, o.made.GetName()):", "o != nil:"}},
+		edits: []edit{{"internal/ring/sender_part.go", "o != nil && bytes.Equal(mapped, o.made.GetName()):", "o != nil:"}},
 	},
 	{
 		name: "twin-offset-unchecked", rule: "outbox: a twin's offset is not checked against the mapped size",
-		edits: []edit{{"internal/ring/mapping.go", "f.GetTwin() > size || end > size-f.GetTwin() {", "size == 0 {"}},
+		edits: []edit{{"internal/ring/outboxes_mapped.go", "f.GetTwin() > size || end > size-f.GetTwin() {", "size == 0 {"}},
 	},
 	{
 		name: "twin-free-when-told", rule: "outbox: a twin is freed when it is told, as a slot of the host is",
-		edits: []edit{{"internal/ring/send.go", "\tif p.ring != nil {\n\t\tp.ring.release(&p.ours)\n", "if p.ring != nil {\nm.releaseOurs(p)\n"}},
+		edits: []edit{{"internal/ring/sender_part.go", "\tif p.ring != nil {\n\t\tp.ring.release(&p.ours)\n", "if p.ring != nil {\ntx.releaseOurs(p)\n"}},
 	},
 	{
 		name: "twin-free-after-error", rule: "outbox: a twin is freed when its part has failed",
-		edits: []edit{{"internal/ring/send.go", "m.recall(p.twin)", "p.twin.release()"}},
+		edits: []edit{{"internal/ring/sender_part.go", "tx.outboxes.recall(p.twin)", "p.twin.release()"}},
 	},
 	{
 		name: "twin-never-recalled", rule: "outbox: the twin of a failed part stays taken",
-		edits: []edit{{"internal/ring/send.go", "m.recall(p.twin)", "_ = p"}},
+		edits: []edit{{"internal/ring/sender_part.go", "tx.outboxes.recall(p.twin)", "_ = p"}},
 	},
 	{
 		name: "recall-before-scatter", rule: "outbox: a recall is answered while the part's scatter is open",
-		edits: []edit{{"internal/ring/mapping.go", "\t\tin.recalled = true\n\t\treturn\n", ""}, {"internal/ring/mapping.go", "&& in.ordered }); in != nil {", "&& in.ordered }); in == nil {"}},
+		edits: []edit{{"internal/ring/outboxes_mapped.go", "\t\tin.recalled = true\n\t\treturn\n", ""}, {"internal/ring/outboxes_mapped.go", "&& in.ordered }); in != nil {", "&& in.ordered }); in == nil {"}},
 	},
 	{
 		name: "recall-for-detached-engine", rule: "outbox: a recall is answered for an engine that is detached, and may still scatter",
-		edits: []edit{{"internal/ring/mapping.go", "k != nil && m.ringOf(e) != nil {", "k != nil {"}},
+		edits: []edit{{"internal/ring/outboxes_mapped.go", "k != nil && ms.ringOf(e) != nil {", "k != nil {"}},
 	},
 	{
 		name: "lost-twins-reused", rule: "outbox: the twins of a lost engine are reused",
-		edits: []edit{{"internal/ring/outbox.go", "before := len(o.twins)\n", "for _, t := range slices.Clone(o.twins) {\nif t.to == lost && !t.recallAt.IsZero() {\nt.release()\n}\n}\nbefore := len(o.twins)\n"}},
+		edits: []edit{{"internal/ring/outboxes.go", "before := len(o.twins)\n", "for _, t := range slices.Clone(o.twins) {\nif t.to == lost && !t.recallAt.IsZero() {\nt.release()\n}\n}\nbefore := len(o.twins)\n"}},
 	},
 	{
 		name: "kept-outbox-replaced", rule: "outbox: an outbox that the driver cannot free is replaced",
-		edits: []edit{{"internal/ring/outbox.go", "case !o.made.GetKept():", "case true:"}},
+		edits: []edit{{"internal/ring/outboxes.go", "case !o.made.GetKept():", "case true:"}},
 	},
 	{
 		name: "twin-without-ask", rule: "outbox: RingFilled alone begins a part, so that a repeated one is scattered again",
-		edits: []edit{{"internal/ring/receive.go", "\tcase g.failed != nil, in == nil && r.GetFilled() != nil:\n", `case g.failed == nil && in == nil && inTwin(r.GetFilled()):
+		edits: []edit{{"internal/ring/receiver.go", "\tcase g.failed != nil, in == nil && r.GetFilled() != nil:\n", `case g.failed == nil && in == nil && inTwin(r.GetFilled()):
 			in = &inlet{grant: g, link: k, part: r.GetPart(), ring: g.ring}
-			in.mapping = find(m.mappings, func(x *mapping) bool { return x.pair == pair{g.From, g.To} && !x.retired })
-			g.inlets, m.inlets = append(g.inlets, in), append(m.inlets, in)
-			m.onFilled(in, r.GetFilled())
+			in.mapping = find(rx.mappings.all, func(x *mapping) bool { return x.pair == pair{g.From, g.To} && !x.retired })
+			g.inlets, rx.inlets = append(g.inlets, in), append(rx.inlets, in)
+			rx.onFilled(in, r.GetFilled())
 		case g.failed != nil, in == nil && r.GetFilled() != nil:
 		`}},
 	},
 	{
 		name: "unmap-before-scatter", rule: "outbox: decode unmaps an outbox while a scatter from it is open",
-		edits: []edit{{"internal/ring/mapping.go", "(!in.ended || in.ordered)", "!in.ended"}},
+		edits: []edit{{"internal/ring/outboxes_mapped.go", "(!in.ended || in.ordered)", "!in.ended"}},
 	},
 	{
 		name: "unmap-before-gather", rule: "outbox: prefill lets go of an outbox while a gather into it is open",
-		edits: []edit{{"internal/ring/outbox.go", "!o.retired || m.hasOrders(o.id) {", "!o.retired {"}},
+		edits: []edit{{"internal/ring/outboxes.go", "!o.retired || ob.hasOrders(o.id) {", "!o.retired {"}},
 	},
 	{
 		name: "lost-outbox-kept", rule: "outbox: decode keeps the outbox of a lost engine",
@@ -74,6 +74,6 @@ var outboxMutations = []mutation{
 	},
 	{
 		name: "refused-mapping-fails-room", rule: "outbox: a write that has waited for a refused mapping does not go direct",
-		edits: []edit{{"internal/ring/outbox.go", "if f.uncut != bytesIn(f.queue) ||", "if true ||"}},
+		edits: []edit{{"internal/ring/outboxes.go", "if f.uncut != bytesIn(f.queue) ||", "if true ||"}},
 	},
 }

@@ -12,7 +12,7 @@
 //  6. transfer/receiver_open.go elects the senders that hold this rank's slices, and grants them its pages.
 //  7. actors/transport/grant.go puts each grant in force. If the provider can reach the pages, the chunk
 //     lands there without passing through any actor, and the provider reports its arrival. Otherwise, as
-//     on most GPUs, it lands in a slot of the engine's ring. internal/ring/receive.go then orders the engine
+//     on most GPUs, it lands in a slot of the engine's ring. internal/ring/receiver.go then orders the engine
 //     to scatter it, and reports the arrival. python/kvferry/device/__init__.py follows that way.
 //  8. transfer/receiver_land.go compares the arrivals with what each sender wrote, and closes the grants.
 //  9. transfer/receiver_decide.go collects the votes of all ranks, and sets the outcome.

@@ -18,7 +18,7 @@
 //
 // If decode's GPU can read prefill's, the sender's engine has an outbox: a second ring, on its GPU. Its slots are called
 // twins. Once the receiver's engine has mapped it, a part is gathered into a twin and scattered from there, and the
-// provider moves nothing. The other steps stay. A pair prefers that to the direct path. outbox.go and mapping.go have the rules.
+// provider moves nothing. The other steps stay. A pair prefers that to the direct path. outboxes.go has the rules.
 //
 // The Machine also orders the sums by which rooms are verified, for engines with and without a ring.
 //
@@ -44,6 +44,8 @@
 //     host memory.
 //   - On the direct path, rows of different components and layers that are adjacent on both sides are merged, in
 //     copies and in grants, before the copies are cut into writes.
+//
+// Each job has its own type and files: sender, receiver, outboxes and sums. They share the rings, links and orders in core.go.
 //
 // The Machine is pure. The transport actor drives it, and so does the simulator.
 package ring

@@ -252,7 +252,7 @@ func TestTheMachineDoesNotWaitForAStoppedEngine(t *testing.T) {
 		w.step(w.receiver, Revoke{r.post.Grant})
 		w.run()
 		m := map[string]*Machine{"p": w.sender, "d": w.receiver}[stopped]
-		if free := len(m.rings[0].free); r.err == nil || len(w.sender.parts) > 0 || len(m.orders) != 4 || free != ringSlots-4 {
+		if free := len(m.rings[0].free); r.err == nil || len(w.sender.sender.parts) > 0 || len(m.orders) != 4 || free != ringSlots-4 {
 			t.Errorf("%s has %d orders and %d free slots, and the writes have ended with %v", stopped, len(m.orders), free, r.err)
 		}
 		w.step(m, Detach{messages.Engine{Instance: stopped}})

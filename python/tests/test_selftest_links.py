@@ -59,7 +59,7 @@ def test_only_a_refusal_is_no_failure(detail, level, text):
 @pytest.mark.parametrize("words", link_verdicts._FAULTS | link_verdicts._REFUSALS)
 def test_the_node_or_the_client_still_gives_each_reason(words):
     root = Path(__file__).parents[2]
-    files = "internal/ring/outbox.go", "internal/ring/mapping.go", "python/kvferry/device/outboxes.py"
+    files = "internal/ring/outboxes.go", "internal/ring/outboxes_mapped.go", "python/kvferry/device/outboxes.py"
     sources = "".join((root / file).read_text() for file in files)
     assert all(part in sources for part in words.split(": "))
 

@@ -30,6 +30,7 @@ var mayImport = map[string]string{
 	"kv/kvfile":               "kv internal/base",
 	"transport/rdma":          "internal/base transport/rdma/internal/memfd",
 
+	"internal/checksum":             "",
 	"internal/base/modelname":       "",
 	"transport/rdma/internal/memfd": "internal/base",
 
@@ -38,7 +39,7 @@ var mayImport = map[string]string{
 	"internal/paths":  "messages",
 	"pairing":         "internal/paths",
 	"transfer":        "internal/paths",
-	"internal/ring":   "internal/paths",
+	"internal/ring":   "internal/paths internal/checksum",
 	"internal/engine": "pairing transfer internal/ring",
 
 	// Acting. No provider imports another, and only the assembly imports any.

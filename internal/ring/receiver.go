@@ -3,6 +3,7 @@ package ring
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -11,6 +12,25 @@ import (
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
+
+// receiver lends slots to senders, checks what they have put there against the grants, and has it scattered.
+type receiver struct {
+	*core
+	mappings *mappings
+
+	grants map[rdma.GrantID]*grant
+	inlets []*inlet // oldest first
+	bySlot map[rdma.GrantID]*inlet
+}
+
+// tellDamaged tells the writer's node itself, because a room's outcome has only the first cause of any rank.
+func (rx *receiver) tellDamaged(ev Damaged) {
+	if k := rx.linkOf(ev.Node); k != nil && (ev.Outbox || !rx.limits.NeedsDirect) {
+		r := k.message(ev.Grant, 0)
+		r.Body = &messages.Ring_Damaged{Damaged: &messages.RingDamaged{From: ev.From.Ref(), To: ev.To.Ref(), SinceMs: uint64(ev.Since.Milliseconds()), Outbox: ev.Outbox}}
+		rx.emit(Send{ev.Node, r})
+	}
+}
 
 // grant is a room's grant at an engine that has a ring, or may get a probe.
 type grant struct {
@@ -55,70 +75,70 @@ var errClosed = errors.New("the grant is closed")
 
 // onSender handles a sender's message about a part. The link keeps messages in order, and the sender asks
 // only until it has the slot. So RingAsk for an unknown part is new, and RingFilled for one is a repeat.
-func (m *Machine) onSender(k *link, r *messages.Ring) {
+func (rx *receiver) onSender(k *link, r *messages.Ring) {
 	id := rdma.GrantID(r.GetGrant())
-	g := m.grants[id]
+	g := rx.grants[id]
 	if g == nil || g.Node != k.node {
-		m.answer(k, id, r.GetPart(), errClosed)
+		rx.answer(k, id, r.GetPart(), errClosed)
 		return
 	}
 	in := find(g.inlets, func(in *inlet) bool { return in.part == r.GetPart() })
-	x, only := m.mappingFor(k, g, r.GetAsk()), r.GetAsk().GetOnly()
+	x, only := rx.mappings.mappingFor(k, g, r.GetAsk()), r.GetAsk().GetOnly()
 	if in != nil && x != nil && in.filled == nil {
 		in.mapping, in.only = x, only
 	}
 	switch {
 	case only && x != nil && x.err != nil && (in == nil || !in.promised):
 		if in != nil {
-			m.endInlet(in)
+			rx.endInlet(in)
 		}
 	case g.failed == nil && g.verdict != nil && g.verdict.GetPart() == r.GetPart():
-		m.emit(Send{k.node, g.verdict})
+		rx.emit(Send{k.node, g.verdict})
 	case g.failed != nil, in == nil && r.GetFilled() != nil:
-		m.answer(k, id, r.GetPart(), g.failed)
+		rx.answer(k, id, r.GetPart(), g.failed)
 	case in == nil:
-		m.beginInlet(&inlet{grant: g, link: k, part: r.GetPart(), probe: r.GetAsk().GetProbe(), ring: g.ring, mapping: x, only: only})
+		rx.beginInlet(&inlet{grant: g, link: k, part: r.GetPart(), probe: r.GetAsk().GetProbe(), ring: g.ring, mapping: x, only: only})
 	case !in.slot.holds:
-		m.explainWait(in)
+		rx.explainWait(in)
 	case in.filled != nil:
 	case r.GetAsk() != nil:
-		m.offer(in)
+		rx.offer(in)
 	case in.probe:
-		m.onProbeFilled(in, r.GetFilled())
+		rx.onProbeFilled(in, r.GetFilled())
 	default:
-		m.onFilled(in, r.GetFilled())
+		rx.onFilled(in, r.GetFilled())
 	}
 }
 
-func (m *Machine) answer(k *link, grant rdma.GrantID, part uint64, err error) {
+func (rx *receiver) answer(k *link, grant rdma.GrantID, part uint64, err error) {
 	r, scattered := k.message(grant, part), &messages.RingScattered{}
 	if err != nil {
 		scattered.Error = messages.CutText(err.Error(), errorBytesMost)
 	}
 	r.Body = &messages.Ring_Scattered{Scattered: scattered}
-	m.emit(Send{k.node, r})
+	rx.emit(Send{k.node, r})
 }
 
-func (m *Machine) beginInlet(in *inlet) {
+func (rx *receiver) beginInlet(in *inlet) {
 	g, k := in.grant, in.link
 	if in.probe {
-		in.ring = m.slotsFor(g.To)
+		in.ring = rx.slotsFor(g.To)
 	}
 	if in.ring == nil || in.probe && !in.ring.scratch && !paths.Memory(in.ring.regions).ReachedBy(k.provider) {
-		m.answer(k, g.Grant, in.part, fmt.Errorf("engine %s has no memory for such a part", g.To))
+		rx.answer(k, g.Grant, in.part, fmt.Errorf("engine %s has no memory for such a part", g.To))
 		return
 	}
-	in.slot = claim{peer: g.From, got: func() { m.openSlot(in) }}
-	g.inlets, m.inlets, in.ring.waiting = append(g.inlets, in), append(m.inlets, in), append(in.ring.waiting, &in.slot)
+	in.slot = claim{peer: g.From, got: func() { rx.openSlot(in) }}
+	g.inlets, rx.inlets, in.ring.waiting = append(g.inlets, in), append(rx.inlets, in), append(in.ring.waiting, &in.slot)
 	if len(g.inlets) > grantParts {
-		m.failGrant(g, fmt.Errorf("parts under way: got %d, want at most %d", len(g.inlets), grantParts))
+		rx.failGrant(g, fmt.Errorf("parts under way: got %d, want at most %d", len(g.inlets), grantParts))
 	}
 }
 
-func (m *Machine) openSlot(in *inlet) {
+func (rx *receiver) openSlot(in *inlet) {
 	g := in.grant
 	if in.ring.err != nil {
-		m.judge(in, &messages.RingProbed{Error: in.ring.err.Error()})
+		rx.judge(in, &messages.RingProbed{Error: in.ring.err.Error()})
 		return
 	}
 	at, bytes := kv.Place{Region: in.ring.region, Offset: in.slot.offset}, in.ring.bytes
@@ -126,15 +146,15 @@ func (m *Machine) openSlot(in *inlet) {
 		at, _ = in.ring.cell(&in.slot)
 		bytes = ProbeBytes
 	}
-	in.id, in.open = m.newGrantID(), true
-	m.bySlot[in.id] = in
-	m.emit(OpenSlot{Engine: g.To, Writer: g.Node, Room: g.Room, Grant: in.id, Regions: in.ring.regions, Range: kv.Range{
+	in.id, in.open = rx.newGrantID(), true
+	rx.bySlot[in.id] = in
+	rx.emit(OpenSlot{Engine: g.To, Writer: g.Node, Room: g.Room, Grant: in.id, Regions: in.ring.regions, Range: kv.Range{
 		Region: at.Region, Offset: at.Offset, Bytes: bytes, Count: [2]uint32{1, 1}, Runs: []kv.Run{{Count: 1}},
 	}})
-	m.offer(in)
+	rx.offer(in)
 }
 
-func (m *Machine) offer(in *inlet) {
+func (rx *receiver) offer(in *inlet) {
 	r, slot := in.link.message(in.grant.Grant, in.part), &messages.RingSlot{Grant: in.id[:], Offset: in.slot.offset}
 	if in.probe {
 		at, region := in.ring.cell(&in.slot)
@@ -144,14 +164,14 @@ func (m *Machine) offer(in *inlet) {
 		slot.Mapped, in.promised = in.mapping.outbox.GetName(), true
 	}
 	r.Body = &messages.Ring_Slot{Slot: slot}
-	m.emit(Send{in.link.node, r})
+	rx.emit(Send{in.link.node, r})
 }
 
 func tableOf(f *messages.RingFilled) Table { return Table{f.GetPieces(), f.GetUnits()} }
 
 func inTwin(f *messages.RingFilled) bool { return len(f.GetOutbox()) > 0 }
 
-func (m *Machine) onFilled(in *inlet, filled *messages.RingFilled) {
+func (rx *receiver) onFilled(in *inlet, filled *messages.RingFilled) {
 	g := in.grant
 	var err error
 	if in.end, in.payload, err = tableOf(filled).measure(g.ring.bytes); err == nil && g.permit == nil {
@@ -164,17 +184,17 @@ func (m *Machine) onFilled(in *inlet, filled *messages.RingFilled) {
 		err = in.mapping.covers(filled, in.end)
 	}
 	if err != nil {
-		m.failGrant(g, err)
+		rx.failGrant(g, err)
 		return
 	}
 	in.filled = filled
-	m.scatter(in)
+	rx.scatter(in)
 }
 
-func (m *Machine) onSlotArrived(ev SlotArrived) {
-	if in := m.bySlot[ev.Grant]; in != nil {
+func (rx *receiver) onSlotArrived(ev SlotArrived) {
+	if in := rx.bySlot[ev.Grant]; in != nil {
 		in.counted, in.bytes = addArrival(in.counted, ev.Arrival), in.bytes+ev.Bytes
-		m.scatter(in)
+		rx.scatter(in)
 	}
 }
 
@@ -189,102 +209,129 @@ func (in *inlet) arrived() bool {
 }
 
 // scatter gives the order for a part, once it is both described and in its slot.
-func (m *Machine) scatter(in *inlet) {
+func (rx *receiver) scatter(in *inlet) {
 	if in.ended || in.ordered || in.filled == nil || !in.arrived() {
 		return
 	}
 	g := in.grant
 	in.ordered = true
 	if in.probe {
-		m.fetch(in)
+		rx.fetch(in)
 		return
 	}
 	order := Order{Engine: g.To, Room: g.Room, Scatter: true, Offset: in.slot.offset, Bytes: in.end, Table: tableOf(in.filled)}
 	if inTwin(in.filled) {
 		order.Outbox, order.Offset = in.mapping.id, in.filled.GetTwin()
 	}
-	m.give(order, func(err error) {
+	rx.give(order, func(err error) {
 		in.ordered = false
 		if in.recalled {
-			m.answerRecall(in.link.node, g.To, g.Grant, in.part)
+			rx.mappings.answerRecall(in.link.node, g.To, g.Grant, in.part)
 		}
 		switch {
 		case in.ended:
 		case err != nil:
-			m.failGrant(g, err)
+			rx.failGrant(g, err)
 			if inTwin(in.filled) { // or a driver that refuses such copies would fail every room
-				m.tellUnmapped(in.mapping, err)
+				rx.mappings.tellUnmapped(in.mapping, err)
 			}
 		default:
-			m.emit(Arrived{Engine: g.To, Room: g.Room, Grant: g.Grant, Generation: in.link.generation, Stripe: stripeOf(inTwin(in.filled)), Bytes: in.payload})
-			m.answer(in.link, g.Grant, in.part, nil)
+			rx.emit(Arrived{Engine: g.To, Room: g.Room, Grant: g.Grant, Generation: in.link.generation, Stripe: stripeOf(inTwin(in.filled)), Bytes: in.payload})
+			rx.answer(in.link, g.Grant, in.part, nil)
 		}
-		m.endInlet(in)
+		rx.endInlet(in)
 	})
-	m.closeSlot(in)
+	rx.closeSlot(in)
 }
 
 // failGrant refuses all parts under a grant. Their sender then fails the room.
-func (m *Machine) failGrant(g *grant, err error) {
+func (rx *receiver) failGrant(g *grant, err error) {
 	g.failed = err
 	for _, in := range slices.Clone(g.inlets) {
-		m.answer(in.link, g.Grant, in.part, err)
-		m.endInlet(in)
+		rx.answer(in.link, g.Grant, in.part, err)
+		rx.endInlet(in)
 	}
 }
 
-func (m *Machine) onRevoke(id rdma.GrantID) {
-	if g := m.grants[id]; g != nil {
-		delete(m.grants, id)
-		m.failGrant(g, errClosed)
+func (rx *receiver) onRevoke(id rdma.GrantID) {
+	if g := rx.grants[id]; g != nil {
+		delete(rx.grants, id)
+		rx.failGrant(g, errClosed)
+	}
+}
+
+func (rx *receiver) onDetach(e messages.Engine) {
+	for _, in := range slices.Clone(rx.inlets) {
+		if in.grant.To == e {
+			rx.endInlet(in)
+		}
+	}
+	maps.DeleteFunc(rx.grants, func(_ rdma.GrantID, g *grant) bool { return g.To == e })
+}
+
+func (rx *receiver) onFenced(k *link) {
+	for _, in := range slices.Clone(rx.inlets) {
+		if in.link == k {
+			rx.endInlet(in)
+		}
 	}
 }
 
 // endInlet ends a part, and frees its slot if neither the engine nor a peer can touch it. It may be repeated.
-func (m *Machine) endInlet(in *inlet) {
+func (rx *receiver) endInlet(in *inlet) {
 	in.ended = true
 	remove(&in.grant.inlets, in)
-	m.closeSlot(in)
+	rx.closeSlot(in)
 	if !in.open && !in.ordered {
 		in.ring.release(&in.slot)
-		remove(&m.inlets, in)
+		remove(&rx.inlets, in)
 	}
 }
 
-func (m *Machine) closeSlot(in *inlet) {
+func (rx *receiver) closeSlot(in *inlet) {
 	if in.open && in.fenceAt.IsZero() {
-		in.fenceAt = m.now.Add(m.limits.Drain)
-		m.wakeBy(in.fenceAt)
-		m.emit(CloseSlot{in.id})
+		in.fenceAt = rx.now.Add(rx.limits.Drain)
+		rx.wakeBy(in.fenceAt)
+		rx.emit(CloseSlot{in.id})
 	}
 }
 
-func (m *Machine) onSlotClosed(ev SlotClosed) {
-	in := m.bySlot[ev.Grant]
+func (rx *receiver) onSlotClosed(ev SlotClosed) {
+	in := rx.bySlot[ev.Grant]
 	if in == nil {
 		return
 	}
-	delete(m.bySlot, ev.Grant)
+	delete(rx.bySlot, ev.Grant)
 	in.open = false
 	if in.ended {
-		m.endInlet(in)
+		rx.endInlet(in)
 	} else if ev.Err != nil {
-		m.failGrant(in.grant, ev.Err)
+		rx.failGrant(in.grant, ev.Err)
 	}
 }
 
-// tickInlets fences the writers that keep a slot open. Their rooms may have ended, and so cannot.
-func (m *Machine) tickInlets() {
-	for _, in := range m.inlets {
+// tick fences the writers that keep a slot open. Their rooms may have ended, and so cannot.
+func (rx *receiver) tick() {
+	for _, in := range rx.inlets {
 		if !in.open || in.fenceAt.IsZero() {
 			continue
 		}
-		if !m.now.Before(in.fenceAt) {
-			in.fenceAt = m.now.Add(m.limits.Drain)
-			if k := m.linkOf(in.link.node); k == in.link {
-				m.emit(Fence{Node: k.node, Generation: k.generation, Reason: "a revoke left a slot of a ring open", Cleanup: true})
+		if !rx.now.Before(in.fenceAt) {
+			in.fenceAt = rx.now.Add(rx.limits.Drain)
+			if k := rx.linkOf(in.link.node); k == in.link {
+				rx.emit(Fence{Node: k.node, Generation: k.generation, Reason: "a revoke left a slot of a ring open", Cleanup: true})
 			}
 		}
-		m.wakeBy(in.fenceAt)
+		rx.wakeBy(in.fenceAt)
 	}
+}
+
+// explainWait tells a sender why its part has no slot.
+func (rx *receiver) explainWait(in *inlet) {
+	r := in.link.message(in.grant.Grant, in.part)
+	filling := slices.ContainsFunc(rx.inlets, func(other *inlet) bool {
+		return other.ring == in.ring && other.slot.holds && !other.ordered && !other.ended
+	})
+	r.Body = &messages.Ring_Wait{Wait: &messages.RingWait{Text: rx.slotWait(in.ring), Filling: filling}}
+	rx.emit(Send{in.link.node, r})
 }

@@ -61,80 +61,80 @@ type write struct {
 }
 
 // queue sends a write through the ring. earlier lists the arrivals that it has already caused on the direct path.
-func (m *Machine) queue(p Post, earlier ...rdma.Arrival) {
-	f, w := m.flowOf(p), &write{id: p.Write, bytes: bytesOf(p.Copies), copies: p.Copies, rest: cursor{copies: p.Copies}, holds: 1}
+func (tx *sender) queue(p Post, earlier ...rdma.Arrival) {
+	f, w := tx.flowOf(p), &write{id: p.Write, bytes: bytesOf(p.Copies), copies: p.Copies, rest: cursor{copies: p.Copies}, holds: 1}
 	w.landed, w.arrivals = len(earlier) > 0, slices.Clone(earlier)
 	switch {
 	case f.slotBytes == 0 || f.slotBytes%Align != 0 || f.slotBytes > SlotBytesMost:
 		f.queue = append(f.queue, w)
-		m.endFlow(f, rdma.Refused, fmt.Errorf("slots of engine %s: got %d bytes, want a multiple of %d up to %d", p.To, f.slotBytes, Align, SlotBytesMost))
+		tx.endFlow(f, rdma.Refused, fmt.Errorf("slots of engine %s: got %d bytes, want a multiple of %d up to %d", p.To, f.slotBytes, Align, SlotBytesMost))
 	case w.bytes == 0:
-		m.release(f, w)
-		m.sweep(f)
+		tx.release(f, w)
+		tx.sweep(f)
 	default:
 		f.queue, f.uncut, f.ripe = append(f.queue, w), f.uncut+w.bytes, false
-		m.dirty = append(m.dirty, f.lane)
+		tx.dirty = append(tx.dirty, f.lane)
 	}
 }
 
 // flowOf returns the running flow of a write, or a new one.
-func (m *Machine) flowOf(p Post) *flow {
-	if f := find(m.flows[p.Tag], func(f *flow) bool { return f.Grant == p.Grant && f.outcome == 0 }); f != nil {
+func (tx *sender) flowOf(p Post) *flow {
+	if f := find(tx.flows[p.Tag], func(f *flow) bool { return f.Grant == p.Grant && f.outcome == 0 }); f != nil {
 		return f
 	}
-	k := m.linkOf(p.Node)
+	k := tx.linkOf(p.Node)
 	l := find(k.lanes, func(l *lane) bool { return l.from == p.From && l.to == p.To })
 	if l == nil {
-		l = &lane{link: k, pair: pair{p.From, p.To}, landedAt: m.now, lookAt: m.now.Add(m.limits.ResendMost)}
-		m.wakeBy(l.lookAt)
+		l = &lane{link: k, pair: pair{p.From, p.To}, landedAt: tx.now, lookAt: tx.now.Add(tx.limits.ResendMost)}
+		tx.wakeBy(l.lookAt)
 		k.lanes = append(k.lanes, l)
 	}
 	_, ours := Of(p.Source)
 	_, theirs := Of(p.Target)
-	f := &flow{Post: p, lane: l, ring: m.ringOf(p.From), toRing: theirs > 0, slotBytes: min(cmp.Or(ours, theirs), cmp.Or(theirs, ours))}
+	f := &flow{Post: p, lane: l, ring: tx.ringOf(p.From), toRing: theirs > 0, slotBytes: min(cmp.Or(ours, theirs), cmp.Or(theirs, ours))}
 	f.linked, f.barred = linkedPath(p), paths.RingBarred(p.Source, p.Target)
-	l.flows, m.flows[p.Tag] = append(l.flows, f), append(m.flows[p.Tag], f)
+	l.flows, tx.flows[p.Tag] = append(l.flows, f), append(tx.flows[p.Tag], f)
 	return f
 }
 
 // fill begins parts for the flows of a lane, in turn.
-func (m *Machine) fill(l *lane) {
+func (tx *sender) fill(l *lane) {
 	if f := find(l.flows, func(f *flow) bool { return len(f.held) > 0 }); f != nil && l.probe == nil {
-		m.beginProbe(f)
+		tx.beginProbe(f)
 	}
 	for l.parts < laneParts {
-		f := find(l.flows, m.wantsPart)
+		f := find(l.flows, tx.wantsPart)
 		if f == nil {
 			return
 		}
 		remove(&l.flows, f)
 		l.flows = append(l.flows, f)
-		m.beginPart(f)
+		tx.beginPart(f)
 	}
 }
 
 // wantsPart reports whether a flow has bytes that its uncut parts cannot take. A room posts its writes one by
 // one, and the first of them should not get a part for itself. Asking for a slot takes long enough for the
 // others to come. Without that, a part that would not be full waits for a tick.
-func (m *Machine) wantsPart(f *flow) bool {
+func (tx *sender) wantsPart(f *flow) bool {
 	promised := uint64(0)
 	for _, p := range f.parts {
 		if p.packing == nil && p.probe == nil {
 			promised += f.slotBytes
 		}
 	}
-	if f.uncut <= promised || f.barred && m.outboxOf(f.From).isUnmade() {
+	if f.uncut <= promised || f.barred && tx.outboxes.outboxOf(f.From).isUnmade() {
 		return false
 	}
 	if f.toRing || f.ripe || f.uncut-promised >= f.slotBytes {
 		return true
 	}
-	m.wakeBy(m.now)
+	tx.wakeBy(tx.now)
 	return false
 }
 
 // cut fills a part from the queue. The queue is never empty here: wantsPart promises no byte twice.
-func (m *Machine) cut(p *part) {
+func (tx *sender) cut(p *part) {
 	f := p.flow
 	p.packing = &packing{size: f.slotBytes, listed: map[runsID]bool{}, encoded: &f.encoded}
 	for len(f.queue) > 0 {
@@ -150,10 +150,10 @@ func (m *Machine) cut(p *part) {
 			break
 		}
 		f.queue = f.queue[1:]
-		m.release(f, w)
+		tx.release(f, w)
 	}
 	f.uncut -= p.packing.payload
-	m.dirty = append(m.dirty, f.lane) // gaps, or a full table, may have left bytes over
+	tx.dirty = append(tx.dirty, f.lane) // gaps, or a full table, may have left bytes over
 }
 
 // severity orders the outcomes of parts that have not landed.
@@ -166,7 +166,7 @@ func (w *write) fail(o rdma.Outcome, err error) {
 }
 
 // release drops one hold on a write, and reports its outcome after the last.
-func (m *Machine) release(f *flow, w *write) {
+func (tx *sender) release(f *flow, w *write) {
 	w.holds--
 	if w.holds > 0 {
 		return
@@ -185,52 +185,52 @@ func (m *Machine) release(f *flow, w *write) {
 	if e.Outcome == rdma.Refused {
 		e.Arrivals = nil
 	}
-	m.emit(e)
+	tx.emit(e)
 }
 
 // endFlow gives up the writes of a flow. Parts that the provider has, end when it gives them back.
-func (m *Machine) endFlow(f *flow, o rdma.Outcome, err error) {
-	defer m.sweep(f)
+func (tx *sender) endFlow(f *flow, o rdma.Outcome, err error) {
+	defer tx.sweep(f)
 	if f.outcome != 0 {
 		return
 	}
 	f.outcome, f.err = o, err
 	for _, w := range f.queue {
 		w.fail(o, err)
-		m.release(f, w)
+		tx.release(f, w)
 	}
 	for _, p := range f.held {
-		m.release(f, &write{id: p.Write, holds: 1, outcome: o, err: err})
+		tx.release(f, &write{id: p.Write, holds: 1, outcome: o, err: err})
 	}
 	f.queue, f.uncut, f.held = nil, 0, nil
 	for _, p := range slices.Clone(f.parts) {
 		if p.state != moving {
-			m.abandon(p)
+			tx.abandon(p)
 		}
 	}
 }
 
-func (m *Machine) endLanes(k *link, which func(*lane) bool, o rdma.Outcome, err error) {
+func (tx *sender) endLanes(k *link, which func(*lane) bool, o rdma.Outcome, err error) {
 	for _, l := range slices.Clone(k.lanes) {
 		if which(l) {
 			for _, f := range slices.Clone(l.flows) {
-				m.endFlow(f, o, err)
+				tx.endFlow(f, o, err)
 			}
 		}
 	}
 }
 
 // sweep forgets a flow that has nothing under way, and its lane if that was the last.
-func (m *Machine) sweep(f *flow) {
+func (tx *sender) sweep(f *flow) {
 	if len(f.queue)+len(f.parts)+len(f.held) > 0 {
 		return
 	}
-	flows, l := m.flows[f.Tag], f.lane
+	flows, l := tx.flows[f.Tag], f.lane
 	remove(&flows, f)
 	if len(flows) == 0 {
-		delete(m.flows, f.Tag)
+		delete(tx.flows, f.Tag)
 	} else {
-		m.flows[f.Tag] = flows
+		tx.flows[f.Tag] = flows
 	}
 	remove(&l.flows, f)
 	if len(l.flows) == 0 {
@@ -238,17 +238,17 @@ func (m *Machine) sweep(f *flow) {
 	}
 }
 
-func (m *Machine) tickLanes() {
-	for _, k := range m.links {
+func (tx *sender) tick() {
+	for _, k := range tx.links {
 		for _, l := range slices.Clone(k.lanes) {
-			m.watch(l)
+			tx.watch(l)
 			for _, f := range l.flows {
 				f.ripe = true
 				for _, p := range f.parts {
-					m.tickPart(p)
+					tx.tickPart(p)
 				}
 			}
-			m.dirty = append(m.dirty, l)
+			tx.dirty = append(tx.dirty, l)
 		}
 	}
 }
@@ -257,36 +257,36 @@ func (m *Machine) tickLanes() {
 //
 // Time that a lane waits for a link does not count, whether the provider has its own part or one that holds a slot that it
 // needs. The room of that part fails if its bytes stand still, which frees the slot.
-func (m *Machine) watch(l *lane) {
-	if m.now.Before(l.lookAt) {
-		m.wakeBy(l.lookAt)
+func (tx *sender) watch(l *lane) {
+	if tx.now.Before(l.lookAt) {
+		tx.wakeBy(l.lookAt)
 		return
 	}
-	l.lookAt = m.now.Add(m.limits.ResendMost)
-	m.wakeBy(l.lookAt)
-	if m.waitsForLink(slowest(l.flows...)) {
-		l.landedAt = m.now
+	l.lookAt = tx.now.Add(tx.limits.ResendMost)
+	tx.wakeBy(l.lookAt)
+	if tx.waitsForLink(slowest(l.flows...)) {
+		l.landedAt = tx.now
 	}
 	writes := func(other *lane) bool { return other.from == l.from && slowest(other.flows...).atProvider() }
 	switch {
-	case m.now.Sub(l.landedAt) >= m.limits.Patience:
-		err := m.stall(l)
-		m.blameUnanswered(l)
-		m.endLanes(l.link, func(other *lane) bool { return other == l }, rdma.Refused, err)
+	case tx.now.Sub(l.landedAt) >= tx.limits.Patience:
+		err := tx.stall(l)
+		tx.ways.blameUnanswered(l)
+		tx.endLanes(l.link, func(other *lane) bool { return other == l }, rdma.Refused, err)
 	case !slices.ContainsFunc(l.link.lanes, writes): // Waiting reaches the rooms of all these lanes, and would hide a stalled link
-		m.emit(Waiting{l.from, l.link.node})
+		tx.emit(Waiting{l.from, l.link.node})
 	}
 }
 
 // waitsForLink reports whether a part is at the provider, or waits for a slot of a ring that still moves bytes over a link.
-func (m *Machine) waitsForLink(p *part) bool {
+func (tx *sender) waitsForLink(p *part) bool {
 	switch {
 	case p == nil:
 		return false
 	case p.state == asking:
-		return m.now.Before(p.fillingUntil)
+		return tx.now.Before(p.fillingUntil)
 	case p.state == queued:
-		for _, other := range m.parts { // their order does not matter
+		for _, other := range tx.parts { // their order does not matter
 			if other.ring == p.ring && other.atProvider() {
 				return true
 			}

@@ -47,29 +47,29 @@ type part struct {
 	dueAt   time.Time // of the next repeat; zero if there is none
 }
 
-func (m *Machine) newPart(f *flow) *part {
-	p := &part{id: m.newID(), flow: f, ring: f.ring, grant: f.Grant}
-	m.parts[p.id], f.parts = p, append(f.parts, p)
+func (tx *sender) newPart(f *flow) *part {
+	p := &part{id: tx.newID(), flow: f, ring: f.ring, grant: f.Grant}
+	tx.parts[p.id], f.parts = p, append(f.parts, p)
 	f.lane.parts++
 	return p
 }
 
-func (m *Machine) beginPart(f *flow) {
-	if p := m.newPart(f); f.toRing {
-		m.ask(p)
+func (tx *sender) beginPart(f *flow) {
+	if p := tx.newPart(f); f.toRing {
+		tx.ask(p)
 	} else {
-		m.claimSlot(p)
+		tx.claimSlot(p)
 	}
 }
 
-func (m *Machine) ask(p *part) {
-	m.enter(p, asking, nil)
-	m.repeat(p)
+func (tx *sender) ask(p *part) {
+	tx.enter(p, asking, nil)
+	tx.repeat(p)
 }
 
-func (m *Machine) askFor(p *part) *messages.Ring {
+func (tx *sender) askFor(p *part) *messages.Ring {
 	r, ask := p.flow.lane.link.message(p.flow.Grant, p.id), &messages.RingAsk{Probe: p.probe != nil}
-	if o := m.outboxFor(p); o != nil {
+	if o := tx.outboxes.outboxFor(p); o != nil {
 		ask.Outbox, ask.Only = o.made, p.flow.barred
 	}
 	r.Body = &messages.Ring_Ask{Ask: ask}
@@ -77,35 +77,35 @@ func (m *Machine) askFor(p *part) *messages.Ring {
 }
 
 // enter moves a part to a state. It sends the message that the state repeats, if there is one.
-func (m *Machine) enter(p *part, s partState, repeats *messages.Ring) {
-	p.state, p.repeats, p.pause, p.dueAt = s, repeats, m.limits.ResendFirst, time.Time{}
+func (tx *sender) enter(p *part, s partState, repeats *messages.Ring) {
+	p.state, p.repeats, p.pause, p.dueAt = s, repeats, tx.limits.ResendFirst, time.Time{}
 	if repeats != nil {
-		m.repeat(p)
+		tx.repeat(p)
 	}
 }
 
-func (m *Machine) repeat(p *part) {
+func (tx *sender) repeat(p *part) {
 	if p.state == asking { // the receiver takes the outbox of the last RingAsk for the newest
-		p.repeats = m.askFor(p)
+		p.repeats = tx.askFor(p)
 	}
-	m.emit(Send{p.flow.Node, p.repeats})
-	p.dueAt, p.pause = m.now.Add(p.pause), min(2*p.pause, m.limits.ResendMost)
-	m.wakeBy(p.dueAt)
+	tx.emit(Send{p.flow.Node, p.repeats})
+	p.dueAt, p.pause = tx.now.Add(p.pause), min(2*p.pause, tx.limits.ResendMost)
+	tx.wakeBy(p.dueAt)
 }
 
-func (m *Machine) tickPart(p *part) {
+func (tx *sender) tickPart(p *part) {
 	switch {
-	case p.dueAt.IsZero() || m.now.Before(p.dueAt):
-		m.wakeBy(p.dueAt)
+	case p.dueAt.IsZero() || tx.now.Before(p.dueAt):
+		tx.wakeBy(p.dueAt)
 	case p.state == pausing:
-		m.move(p)
+		tx.move(p)
 	default:
-		m.repeat(p)
+		tx.repeat(p)
 	}
 }
 
 // onReceiver handles the receiver's answer about a part.
-func (m *Machine) onReceiver(p *part, r *messages.Ring) {
+func (tx *sender) onReceiver(p *part, r *messages.Ring) {
 	switch slot, why := r.GetSlot(), r.GetScattered().GetError(); {
 	case slot != nil:
 		if p.state == asking && len(slot.GetGrant()) == len(p.grant) {
@@ -113,21 +113,21 @@ func (m *Machine) onReceiver(p *part, r *messages.Ring) {
 			if p.probe != nil {
 				p.probe.target = slot.GetProbe()
 			}
-			m.onSlot(p, slot.GetMapped())
+			tx.onSlot(p, slot.GetMapped())
 		}
 	case r.GetWait() != nil:
 		p.wait = messages.CutText(r.GetWait().GetText(), errorBytesMost)
 		if r.GetWait().GetFilling() {
-			p.fillingUntil = m.now.Add(2 * m.limits.ResendMost) // the next answer is due by then
+			p.fillingUntil = tx.now.Add(2 * tx.limits.ResendMost) // the next answer is due by then
 		}
 	case why != "":
-		m.endFlow(p.flow, rdma.Refused, errors.New(messages.CutText(why, errorBytesMost)))
+		tx.endFlow(p.flow, rdma.Refused, errors.New(messages.CutText(why, errorBytesMost)))
 	case p.probe != nil:
 		if v := r.GetProbed(); v != nil && (p.state == telling || p.state == asking && !v.GetIntact()) {
-			m.onVerdict(p, v)
+			tx.onVerdict(p, v)
 		}
 	case p.state == telling && r.GetScattered() != nil:
-		m.land(p, []rdma.Arrival{{Stripe: stripeOf(p.twin != nil), Count: 1}})
+		tx.land(p, []rdma.Arrival{{Stripe: stripeOf(p.twin != nil), Count: 1}})
 	}
 }
 
@@ -139,74 +139,74 @@ func stripeOf(twin bool) uint32 {
 }
 
 // onSlot chooses the way of a part that has a slot at the receiver. It waits for a mapping only if it has no other way.
-func (m *Machine) onSlot(p *part, mapped []byte) {
-	switch o := m.outboxFor(p); {
+func (tx *sender) onSlot(p *part, mapped []byte) {
+	switch o := tx.outboxes.outboxFor(p); {
 	case o != nil && bytes.Equal(mapped, o.made.GetName()):
-		m.enter(p, twinning, nil)
+		tx.enter(p, twinning, nil)
 		o.waiting = append(o.waiting, p)
 	case p.flow.barred && p.probe == nil:
 		p.wait = p.flow.To.Short() + " to map the outbox of " + p.flow.From.Short()
 	default:
-		m.claimSlot(p)
+		tx.claimSlot(p)
 	}
 }
 
 // claimSlot goes on with a part that has a place at the receiver. Because the sender's slot is taken last, a
 // receiver that has stopped holds few of them, and two rings cannot wait for each other.
-func (m *Machine) claimSlot(p *part) {
+func (tx *sender) claimSlot(p *part) {
 	f := p.flow
 	if p.ring == nil {
-		m.cut(p)
-		m.move(p)
+		tx.cut(p)
+		tx.move(p)
 		return
 	}
-	m.enter(p, queued, nil)
-	p.ours = claim{peer: f.To, got: func() { m.gather(p) }}
+	tx.enter(p, queued, nil)
+	p.ours = claim{peer: f.To, got: func() { tx.gather(p) }}
 	if p.probe != nil {
-		p.ours.got = func() { m.stamp(p) }
+		p.ours.got = func() { tx.stamp(p) }
 	}
 	p.ring.waiting = append(p.ring.waiting, &p.ours)
 }
 
-func (m *Machine) gather(p *part) {
+func (tx *sender) gather(p *part) {
 	f := p.flow
-	m.cut(p)
-	m.enter(p, gathering, nil)
+	tx.cut(p)
+	tx.enter(p, gathering, nil)
 	order := Order{Engine: f.From, Room: f.Room, Offset: p.ours.offset, Bytes: p.packing.end, Table: p.packing.table(source)}
 	if p.twin != nil {
 		order.Outbox, order.Offset = p.twin.outbox.id, p.twin.offset
 	}
-	m.give(order, func(err error) {
+	tx.give(order, func(err error) {
 		switch {
 		case p.state == ended:
-			m.releaseOurs(p)
+			tx.releaseOurs(p)
 		case err != nil:
-			m.enter(p, queued, nil)
-			m.endFlow(f, rdma.Refused, err)
+			tx.enter(p, queued, nil)
+			tx.endFlow(f, rdma.Refused, err)
 			if p.twin != nil { // as after a failed scatter
-				m.leaveOutbox(f.lane.link, f.lane.pair, err.Error())
+				tx.outboxes.leaveOutbox(f.lane.link, f.lane.pair, err.Error())
 			}
 		case p.twin != nil:
 			t := p.packing.table(target)
-			m.tell(p, &messages.RingFilled{Pieces: t.Pieces, Units: t.Units, Outbox: p.twin.outbox.made.GetName(), Twin: p.twin.offset}, nil)
+			tx.tell(p, &messages.RingFilled{Pieces: t.Pieces, Units: t.Units, Outbox: p.twin.outbox.made.GetName(), Twin: p.twin.offset}, nil)
 		default:
-			m.move(p)
+			tx.move(p)
 		}
 	})
 }
 
 // releaseOurs frees the slot or the twin of a part, or withdraws its claim.
-func (m *Machine) releaseOurs(p *part) {
+func (tx *sender) releaseOurs(p *part) {
 	p.ring.release(&p.ours)
 	if p.twin != nil {
 		p.twin.release()
 	}
 	if p.state == twinning {
-		remove(&m.outboxOf(p.flow.From).waiting, p)
+		remove(&tx.outboxes.outboxOf(p.flow.From).waiting, p)
 	}
 }
 
-func (m *Machine) move(p *part) {
+func (tx *sender) move(p *part) {
 	f := p.flow
 	e := Move{Part: p.id, Engine: f.From, Node: f.Node, Room: f.Room, Tag: f.Tag, Grant: p.grant, Source: f.Source, Target: f.Target}
 	from, to := kv.Place{Offset: p.ours.offset}, kv.Place{Offset: p.theirs}
@@ -222,17 +222,17 @@ func (m *Machine) move(p *part) {
 	default:
 		e.Copies = p.packing.through(source, from)
 	}
-	m.enter(p, moving, nil)
-	m.emit(e)
+	tx.enter(p, moving, nil)
+	tx.emit(e)
 }
 
-func (m *Machine) onMoved(ev Moved) {
-	p := m.parts[ev.Part]
+func (tx *sender) onMoved(ev Moved) {
+	p := tx.parts[ev.Part]
 	f, k := p.flow, p.flow.lane.link
 	var invalid *rdma.RangeError
 	switch {
 	case p.probe != nil:
-		m.onProbeMoved(p, ev)
+		tx.onProbeMoved(p, ev)
 	case ev.Outcome == rdma.Unknown:
 		if f.toRing { // arrivals in a slot do not reach the room
 			ev.Arrivals = nil
@@ -240,37 +240,37 @@ func (m *Machine) onMoved(ev Moved) {
 		// Bytes may still land, and the room posts its writes again only in the next generation. A quiesced room posts
 		// nothing, and its fence would use up the posts of other rooms' writes, which a slow link keeps in flight.
 		if f.err != errQuiesced {
-			m.emit(Fence{Node: k.node, Generation: k.generation, Reason: "a write of a ring has an unknown outcome"})
+			tx.emit(Fence{Node: k.node, Generation: k.generation, Reason: "a write of a ring has an unknown outcome"})
 		}
-		m.endPart(p, rdma.Unknown, ev.Err, ev.Arrivals)
-		m.endFlow(f, rdma.NotPosted, ev.Err)
+		tx.endPart(p, rdma.Unknown, ev.Err, ev.Arrivals)
+		tx.endFlow(f, rdma.NotPosted, ev.Err)
 	case ev.Outcome == rdma.Refused, errors.As(ev.Err, &invalid):
-		m.endPart(p, rdma.Refused, ev.Err, nil)
-		m.endFlow(f, rdma.Refused, ev.Err)
+		tx.endPart(p, rdma.Refused, ev.Err, nil)
+		tx.endFlow(f, rdma.Refused, ev.Err)
 	case ev.Outcome == rdma.Landed && !f.toRing:
-		m.land(p, ev.Arrivals)
+		tx.land(p, ev.Arrivals)
 	case f.outcome != 0:
-		m.abandon(p)
-		m.sweep(f)
+		tx.abandon(p)
+		tx.sweep(f)
 	case ev.Outcome == rdma.NotPosted:
-		m.pauseMove(p)
+		tx.pauseMove(p)
 	default:
 		t := p.packing.table(target)
-		m.tell(p, &messages.RingFilled{Pieces: t.Pieces, Units: t.Units}, ev.Arrivals)
+		tx.tell(p, &messages.RingFilled{Pieces: t.Pieces, Units: t.Units}, ev.Arrivals)
 	}
 }
 
 // pauseMove moves a part again later. Usually Down comes first.
-func (m *Machine) pauseMove(p *part) {
-	m.enter(p, pausing, nil)
-	p.dueAt = m.now.Add(p.pause)
-	m.wakeBy(p.dueAt)
+func (tx *sender) pauseMove(p *part) {
+	tx.enter(p, pausing, nil)
+	p.dueAt = tx.now.Add(p.pause)
+	tx.wakeBy(p.dueAt)
 }
 
 // tell says where the bytes in the receiver's slot, or in the twin, belong.
-func (m *Machine) tell(p *part, filled *messages.RingFilled, arrivals []rdma.Arrival) {
+func (tx *sender) tell(p *part, filled *messages.RingFilled, arrivals []rdma.Arrival) {
 	f := p.flow
-	f.lane.landedAt = m.now
+	f.lane.landedAt = tx.now
 	if p.ring != nil {
 		p.ring.release(&p.ours)
 	}
@@ -279,44 +279,44 @@ func (m *Machine) tell(p *part, filled *messages.RingFilled, arrivals []rdma.Arr
 	}
 	r := f.lane.link.message(f.Grant, p.id)
 	r.Body = &messages.Ring_Filled{Filled: filled}
-	m.enter(p, telling, r)
+	tx.enter(p, telling, r)
 }
 
-func (m *Machine) land(p *part, arrivals []rdma.Arrival) {
-	p.flow.lane.landedAt = m.now
+func (tx *sender) land(p *part, arrivals []rdma.Arrival) {
+	p.flow.lane.landedAt = tx.now
 	if p.twin != nil {
-		m.noteSound(route{p.flow.lane.pair, true})
+		tx.ways.noteSound(way{p.flow.lane.pair, true})
 	}
-	m.endPart(p, rdma.Landed, nil, arrivals)
-	m.sweep(p.flow)
+	tx.endPart(p, rdma.Landed, nil, arrivals)
+	tx.sweep(p.flow)
 }
 
 // abandon ends a part of a flow that has ended.
-func (m *Machine) abandon(p *part) {
+func (tx *sender) abandon(p *part) {
 	o := p.flow.outcome
 	if o == rdma.NotPosted && p.state == telling { // the receiver may still scatter it
 		o = rdma.Unknown
 	}
-	m.endPart(p, o, p.flow.err, nil)
+	tx.endPart(p, o, p.flow.err, nil)
 }
 
 // endPart passes the outcome of a part to its writes. A room waits for the sum of the arrivals on each stripe
 // that a landed write lists. So the first write gets the counts, and all get the stripes.
-func (m *Machine) endPart(p *part, o rdma.Outcome, err error, arrivals []rdma.Arrival) {
+func (tx *sender) endPart(p *part, o rdma.Outcome, err error, arrivals []rdma.Arrival) {
 	f := p.flow
 	if p.twin != nil && p.state == telling && o != rdma.Landed { // the receiver's order may be open, even after an error
-		m.recall(p.twin)
+		tx.outboxes.recall(p.twin)
 	} else if p.ring != nil && p.state != gathering { // an open order keeps its slot
-		m.releaseOurs(p)
+		tx.releaseOurs(p)
 	}
 	if p.probe != nil {
 		f.lane.probe = nil
 	}
-	m.enter(p, ended, nil)
-	delete(m.parts, p.id)
+	tx.enter(p, ended, nil)
+	delete(tx.parts, p.id)
 	remove(&f.parts, p)
 	f.lane.parts--
-	m.dirty = append(m.dirty, f.lane)
+	tx.dirty = append(tx.dirty, f.lane)
 	for i, w := range p.writes {
 		for _, a := range arrivals {
 			if i > 0 {
@@ -326,6 +326,6 @@ func (m *Machine) endPart(p *part, o rdma.Outcome, err error, arrivals []rdma.Ar
 		}
 		w.landed = w.landed || o == rdma.Landed
 		w.fail(o, err)
-		m.release(f, w)
+		tx.release(f, w)
 	}
 }

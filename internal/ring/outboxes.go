@@ -14,7 +14,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// This file has the sender's side of outboxes, and mapping.go the receiver's.
+// This file has the sender's side of outboxes, and outboxes_mapped.go the receiver's.
 //
 // A receiver's engine reads a twin when its order runs, which may be long after the part has ended. If the twin held another
 // part by then, those bytes would land in the pages of a failed room. The next request would find them in the rest of its
@@ -25,6 +25,14 @@ import (
 //   - An engine that is lost may still run, so its twins are never reused. The sender makes a new outbox instead. The old
 //     memory lives on, unchanged, while somebody maps it.
 //   - A part that takes a twin still asks for a slot. That is how the receiver tells a new RingFilled from a repeated one.
+
+// outboxes makes the outboxes of the node's engines, and hands out their twins.
+type outboxes struct {
+	*core
+	sender *sender
+	ways   *ways
+	all    []*outbox
+}
 
 // outbox is a ring on the GPU of a sending engine.
 type outbox struct {
@@ -79,42 +87,42 @@ func linkedPath(p Post) paths.Path {
 	return path
 }
 
-func (m *Machine) outboxOf(e messages.Engine) *outbox {
-	return find(m.outboxes, func(o *outbox) bool { return o.engine == e && !o.retired })
+func (ob *outboxes) outboxOf(e messages.Engine) *outbox {
+	return find(ob.all, func(o *outbox) bool { return o.engine == e && !o.retired })
 }
 
 // isUnmade reports whether no part can describe the outbox. o may be nil.
 func (o *outbox) isUnmade() bool { return o == nil || o.made == nil || o.err != nil }
 
 // makeOutbox gives an engine a new outbox, in place of any that it has.
-func (m *Machine) makeOutbox(e messages.Engine) {
-	old, o := m.outboxOf(e), &outbox{engine: e, id: m.newID(), dueAt: m.now.Add(m.limits.mapPatience(false))}
-	m.outboxes = append(m.outboxes, o)
+func (ob *outboxes) makeOutbox(e messages.Engine) {
+	old, o := ob.outboxOf(e), &outbox{engine: e, id: ob.newID(), dueAt: ob.now.Add(ob.limits.mapPatience(false))}
+	ob.all = append(ob.all, o)
 	if old != nil {
 		old.retired, old.twins = true, nil
-		m.askAgain(old, func(*part) bool { return true })
-		m.unmapOutboxes() // first, in case nobody else maps it
+		ob.askAgain(old, func(*part) bool { return true })
+		ob.unmapRetired() // first, in case nobody else maps it
 	}
-	m.wakeBy(o.dueAt)
-	m.emit(Map{Engine: e, ID: o.id, Fabric: paths.Memory(m.ringOf(e).regions).Outbox() == paths.Fabric})
+	ob.wakeBy(o.dueAt)
+	ob.emit(Map{Engine: e, ID: o.id, Fabric: paths.Memory(ob.ringOf(e).regions).Outbox() == paths.Fabric})
 }
 
 // askAgain takes some parts out of the queue for twins. They must learn anew what their receivers have mapped.
-func (m *Machine) askAgain(o *outbox, which func(*part) bool) {
+func (ob *outboxes) askAgain(o *outbox, which func(*part) bool) {
 	for _, p := range slices.Clone(o.waiting) {
 		if which(p) {
 			remove(&o.waiting, p)
-			m.ask(p)
+			ob.sender.ask(p)
 		}
 	}
 }
 
-func (m *Machine) onMade(ev Mapped) {
-	o := find(m.outboxes, func(o *outbox) bool { return o.engine == ev.Engine && o.id == ev.ID && !o.dueAt.IsZero() })
+func (ob *outboxes) onMade(ev Mapped) {
+	o := find(ob.all, func(o *outbox) bool { return o.engine == ev.Engine && o.id == ev.ID && !o.dueAt.IsZero() })
 	if o == nil {
 		return
 	}
-	err, slotBytes := errors.New(messages.CutText(ev.Error, errorBytesMost)), m.ringOf(o.engine).bytes
+	err, slotBytes := errors.New(messages.CutText(ev.Error, errorBytesMost)), ob.ringOf(o.engine).bytes
 	o.dueAt = time.Time{}
 	if ev.Error == "" {
 		o.made, err = cmp.Or(ev.Outbox, &messages.Outbox{}), checkOutbox(ev.Outbox)
@@ -123,22 +131,22 @@ func (m *Machine) onMade(ev Mapped) {
 		err = fmt.Errorf("outbox: got %d bytes, want at least %d", o.made.GetBytes(), least)
 	}
 	if err != nil {
-		m.failOutbox(o, fmt.Errorf("prefill's engine could not make an outbox: %w", err))
+		ob.failOutbox(o, fmt.Errorf("prefill's engine could not make an outbox: %w", err))
 		return
 	}
-	if f := m.failureOf(o.route()); f != nil {
-		remove(&m.failures, f)
-		m.emit(Reprobe{From: o.engine, Outbox: true})
+	if f := ob.ways.failureOf(o.way()); f != nil {
+		remove(&ob.ways.failures, f)
+		ob.emit(Reprobe{From: o.engine, Outbox: true})
 	}
 	o.err, o.count = nil, int(o.made.GetSlots())
 	for i := range uint64(o.count) {
 		o.free = append(o.free, i*slotBytes)
 	}
-	m.eachLaneOf(o.engine, func(l *lane) { m.dirty = append(m.dirty, l) })
+	ob.sender.eachLaneOf(o.engine, func(l *lane) { ob.sender.dirty = append(ob.sender.dirty, l) })
 }
 
-func (m *Machine) eachLaneOf(from messages.Engine, do func(*lane)) {
-	for _, k := range m.links {
+func (tx *sender) eachLaneOf(from messages.Engine, do func(*lane)) {
+	for _, k := range tx.links {
 		for _, l := range slices.Clone(k.lanes) {
 			if l.from == from {
 				do(l)
@@ -147,67 +155,67 @@ func (m *Machine) eachLaneOf(from messages.Engine, do func(*lane)) {
 	}
 }
 
-// route stands for the ways of all pairs through the outbox.
-func (o *outbox) route() route { return route{pair{from: o.engine}, true} }
+// way stands for the ways of all pairs through the outbox.
+func (o *outbox) way() way { return way{pair{from: o.engine}, true} }
 
 // failOutbox turns all pairs of an engine to their other paths. After a pause it gets a new outbox, if its driver can make one.
-func (m *Machine) failOutbox(o *outbox, err error) {
+func (ob *outboxes) failOutbox(o *outbox, err error) {
 	o.err = err
-	m.blame(o.route(), err.Error(), o.made.GetKept())
-	m.askAgain(o, func(*part) bool { return true })
-	m.eachLaneOf(o.engine, func(l *lane) { m.turnAway(l, err.Error()) })
+	ob.ways.blame(o.way(), err.Error(), o.made.GetKept())
+	ob.askAgain(o, func(*part) bool { return true })
+	ob.sender.eachLaneOf(o.engine, func(l *lane) { ob.sender.turnAway(l, err.Error()) })
 }
 
 // prefersOutbox reports whether a write goes into parts for the sake of twins.
-func (m *Machine) prefersOutbox(p Post, barred bool) bool {
-	o := m.outboxOf(p.From)
-	if o == nil || o.err != nil || linkedPath(p) == "" || m.failureOf(route{pair{p.From, p.To}, true}).holds() {
+func (ob *outboxes) prefersOutbox(p Post, barred bool) bool {
+	o := ob.outboxOf(p.From)
+	if o == nil || o.err != nil || linkedPath(p) == "" || ob.ways.failureOf(way{pair{p.From, p.To}, true}).holds() {
 		return false
 	}
 	return barred || !o.isUnmade()
 }
 
 // outboxFor returns the outbox that a part may use, or nil. A part that has no other way ignores a pause.
-func (m *Machine) outboxFor(p *part) *outbox {
+func (ob *outboxes) outboxFor(p *part) *outbox {
 	f := p.flow
-	if f.linked == "" || p.probe != nil || m.isLost(f.To) || !f.barred && m.failureOf(route{f.lane.pair, true}).holds() {
+	if f.linked == "" || p.probe != nil || ob.isLost(f.To) || !f.barred && ob.ways.failureOf(way{f.lane.pair, true}).holds() {
 		return nil
 	}
-	if o := m.outboxOf(f.From); !o.isUnmade() {
+	if o := ob.outboxOf(f.From); !o.isUnmade() {
 		return o
 	}
 	return nil
 }
 
-func (m *Machine) onUnmapped(k *link, u *messages.RingUnmapped) {
+func (ob *outboxes) onUnmapped(k *link, u *messages.RingUnmapped) {
 	of := pair{u.GetFrom().Engine(), u.GetTo().Engine()}
-	if o := m.outboxOf(of.from); !o.isUnmade() && bytes.Equal(u.GetName(), o.made.GetName()) {
-		m.leaveOutbox(k, of, "decode's engine could not use the outbox: "+u.GetError())
+	if o := ob.outboxOf(of.from); !o.isUnmade() && bytes.Equal(u.GetName(), o.made.GetName()) {
+		ob.leaveOutbox(k, of, "decode's engine could not use the outbox: "+u.GetError())
 	}
 }
 
 // leaveOutbox closes a pair's way through the outbox for a pause.
-func (m *Machine) leaveOutbox(k *link, of pair, why string) {
-	if !m.failureOf(route{of, true}).holds() {
-		m.blame(route{of, true}, why, false)
+func (ob *outboxes) leaveOutbox(k *link, of pair, why string) {
+	if !ob.ways.failureOf(way{of, true}).holds() {
+		ob.ways.blame(way{of, true}, why, false)
 	}
 	if l := find(k.lanes, func(l *lane) bool { return l.pair == of }); l != nil {
-		m.turnAway(l, why)
+		ob.sender.turnAway(l, why)
 	}
 }
 
 // turnAway lets the writes that may not go through the host choose their path again, unless some of their bytes have gone.
-func (m *Machine) turnAway(l *lane, why string) {
+func (tx *sender) turnAway(l *lane, why string) {
 	for _, f := range slices.Clone(l.flows) {
 		if !f.barred || len(f.queue) == 0 {
 			continue
 		}
 		if f.uncut != bytesIn(f.queue) || slices.ContainsFunc(f.parts, func(p *part) bool { return p.state != asking }) {
-			m.endFlow(f, rdma.Refused, errors.New(messages.CutText(why, errorBytesMost)))
+			tx.endFlow(f, rdma.Refused, errors.New(messages.CutText(why, errorBytesMost)))
 			continue
 		}
 		for _, p := range slices.Clone(f.parts) {
-			m.endPart(p, rdma.NotPosted, nil, nil)
+			tx.endPart(p, rdma.NotPosted, nil, nil)
 		}
 		for _, w := range f.queue {
 			post := f.Post
@@ -216,7 +224,7 @@ func (m *Machine) turnAway(l *lane, why string) {
 		}
 		f.queue, f.uncut = nil, 0
 	}
-	m.reroute(l)
+	tx.reroute(l)
 }
 
 func bytesIn(writes []*write) (n uint64) {
@@ -249,24 +257,24 @@ func (o *outbox) next() (best *part) {
 
 // handOutTwins gives twins to the parts that wait. The others go through the host, unless their server is about to free one.
 // It reports whether any part has gone on.
-func (m *Machine) handOutTwins(o *outbox) bool {
+func (ob *outboxes) handOutTwins(o *outbox) bool {
 	before := len(o.waiting)
 	for p := o.next(); p != nil && len(o.free) > 0; p = o.next() {
 		f, last := p.flow, len(o.free)-1
-		p.twin = &twin{outbox: o, offset: o.free[last], takenAt: m.now, part: p.id, grant: f.Grant, to: f.To, node: f.Node}
+		p.twin = &twin{outbox: o, offset: o.free[last], takenAt: ob.now, part: p.id, grant: f.Grant, to: f.To, node: f.Node}
 		o.free, o.twins = o.free[:last], append(o.twins, p.twin)
 		remove(&o.waiting, p)
-		m.gather(p)
+		ob.sender.gather(p)
 	}
 	for _, p := range slices.Clone(o.waiting) {
 		_, last := o.heldBy(serverOf(p.flow.To))
-		switch until := last.Add(m.limits.twinPatience()); {
+		switch until := last.Add(ob.limits.twinPatience()); {
 		case p.flow.barred:
-		case m.now.Before(until):
-			m.wakeBy(until)
+		case ob.now.Before(until):
+			ob.wakeBy(until)
 		default:
 			remove(&o.waiting, p)
-			m.claimSlot(p)
+			ob.sender.claimSlot(p)
 		}
 	}
 	return len(o.waiting) < before
@@ -281,13 +289,13 @@ func (t *twin) release() {
 }
 
 // recall asks the receiver whether its engine may still read a twin.
-func (m *Machine) recall(t *twin) {
-	t.recallAt = m.now
-	m.wakeBy(m.now)
+func (ob *outboxes) recall(t *twin) {
+	t.recallAt = ob.now
+	ob.wakeBy(ob.now)
 }
 
-func (m *Machine) onRecalled(k *link, part uint64) {
-	for _, o := range m.outboxes {
+func (ob *outboxes) onRecalled(k *link, part uint64) {
+	for _, o := range ob.all {
 		if t := find(o.twins, func(t *twin) bool { return t.part == part && t.node == k.node && !t.recallAt.IsZero() }); t != nil {
 			t.release()
 		}
@@ -295,67 +303,58 @@ func (m *Machine) onRecalled(k *link, part uint64) {
 }
 
 // forfeitTwins gives up the twins of a lost engine. With less than one server's share left, twins are slower than the ring.
-func (m *Machine) forfeitTwins(lost messages.Engine) {
-	for _, o := range slices.Clone(m.outboxes) {
-		m.askAgain(o, func(p *part) bool { return p.flow.To == lost })
+func (ob *outboxes) forfeitTwins(lost messages.Engine) {
+	for _, o := range slices.Clone(ob.all) {
+		ob.askAgain(o, func(p *part) bool { return p.flow.To == lost })
 		before := len(o.twins)
 		o.twins = slices.DeleteFunc(o.twins, func(t *twin) bool { return t.to == lost })
 		o.count -= before - len(o.twins)
 		switch {
 		case len(o.twins) == before || o.err != nil:
 		case !o.made.GetKept():
-			m.makeOutbox(o.engine)
-		case o.count == 0, o.count < twinsMost(int(o.made.GetSlots())) && !paths.RingBarred(m.ringOf(o.engine).regions, nil):
-			m.failOutbox(o, errors.New("lost decode engines keep too much of the outbox, and the driver cannot replace it: restart prefill's server"))
+			ob.makeOutbox(o.engine)
+		case o.count == 0, o.count < twinsMost(int(o.made.GetSlots())) && !paths.RingBarred(ob.ringOf(o.engine).regions, nil):
+			ob.failOutbox(o, errors.New("lost decode engines keep too much of the outbox, and the driver cannot replace it: restart prefill's server"))
 		}
 	}
 }
 
-// unmapOutboxes lets go of the retired outboxes in which no gather is open.
-func (m *Machine) unmapOutboxes() {
-	m.outboxes = slices.DeleteFunc(m.outboxes, func(o *outbox) bool {
-		if !o.retired || m.hasOrders(o.id) {
+// unmapRetired lets go of the retired outboxes in which no gather is open.
+func (ob *outboxes) unmapRetired() {
+	ob.all = slices.DeleteFunc(ob.all, func(o *outbox) bool {
+		if !o.retired || ob.hasOrders(o.id) {
 			return false
 		}
 		if o.made != nil {
-			m.emit(Unmap{o.engine, o.id})
+			ob.emit(Unmap{o.engine, o.id})
 		}
 		return true
 	})
 }
 
-func (m *Machine) hasOrders(outbox uint64) bool {
-	for _, o := range m.orders {
-		if o.outbox == outbox {
-			return true
-		}
-	}
-	return false
-}
-
-// tickOutboxes fails the outboxes that are overdue, replaces those that have failed, and repeats recalls.
-func (m *Machine) tickOutboxes() {
-	for _, o := range slices.Clone(m.outboxes) {
+// tick fails the outboxes that are overdue, replaces those that have failed, and repeats recalls.
+func (ob *outboxes) tick() {
+	for _, o := range slices.Clone(ob.all) {
 		switch {
-		case o.retired, o.err == nil && o.dueAt.IsZero(), o.err != nil && m.failureOf(o.route()).holds():
+		case o.retired, o.err == nil && o.dueAt.IsZero(), o.err != nil && ob.ways.failureOf(o.way()).holds():
 		case o.dueAt.IsZero():
-			m.makeOutbox(o.engine)
-		case m.now.Before(o.dueAt):
-			m.wakeBy(o.dueAt)
+			ob.makeOutbox(o.engine)
+		case ob.now.Before(o.dueAt):
+			ob.wakeBy(o.dueAt)
 		default:
-			m.failOutbox(o, fmt.Errorf("prefill's engine has not made an outbox within %v", m.limits.mapPatience(false)))
+			ob.failOutbox(o, fmt.Errorf("prefill's engine has not made an outbox within %v", ob.limits.mapPatience(false)))
 		}
 		for _, t := range o.twins {
-			k := m.linkOf(t.node)
+			k := ob.linkOf(t.node)
 			if t.recallAt.IsZero() || k == nil {
 				continue
 			}
-			if !m.now.Before(t.recallAt) {
+			if !ob.now.Before(t.recallAt) {
 				r := k.message(t.grant, t.part)
-				r.Body, t.recallAt = &messages.Ring_Recall{Recall: &messages.RingRecall{To: t.to.Ref()}}, m.now.Add(m.limits.ResendMost)
-				m.emit(Send{t.node, r})
+				r.Body, t.recallAt = &messages.Ring_Recall{Recall: &messages.RingRecall{To: t.to.Ref()}}, ob.now.Add(ob.limits.ResendMost)
+				ob.emit(Send{t.node, r})
 			}
-			m.wakeBy(t.recallAt)
+			ob.wakeBy(t.recallAt)
 		}
 	}
 }

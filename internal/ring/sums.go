@@ -10,6 +10,12 @@ import (
 	"kvferry/messages"
 )
 
+// sums orders the sums by which rooms are verified, for engines with and without a ring.
+type sums struct {
+	*core
+	summers []*summer
+}
+
 // summer holds the sums of one engine, while it has any.
 type summer struct {
 	engine     messages.Engine
@@ -32,32 +38,32 @@ type openSum struct {
 	table *sumTable
 }
 
-func (m *Machine) summerOf(e messages.Engine) *summer {
-	return find(m.summers, func(s *summer) bool { return s.engine == e })
+func (su *sums) summerOf(e messages.Engine) *summer {
+	return find(su.summers, func(s *summer) bool { return s.engine == e })
 }
 
-func (m *Machine) onSum(ev Sum) {
-	s := m.summerOf(ev.Engine)
+func (su *sums) onSum(ev Sum) {
+	s := su.summerOf(ev.Engine)
 	if s == nil {
 		s = &summer{engine: ev.Engine, open: map[uint64]openSum{}}
-		m.summers = append(m.summers, s)
+		su.summers = append(su.summers, s)
 	}
-	s.jobs = append(s.jobs, &sumJob{Sum: ev, since: m.now, sums: map[string]uint64{}})
-	m.wakeBy(m.now.Add(m.limits.Patience))
-	m.giveSums(s)
+	s.jobs = append(s.jobs, &sumJob{Sum: ev, since: su.now, sums: map[string]uint64{}})
+	su.wakeBy(su.now.Add(su.limits.Patience))
+	su.giveSums(s)
 }
 
 // giveSums gives orders to an engine, by rooms in turn. It forgets a summer that has nothing left.
-func (m *Machine) giveSums(s *summer) {
+func (su *sums) giveSums(s *summer) {
 	for len(s.open) < sumsOpenMost {
 		j := find(s.jobs, func(j *sumJob) bool { return j.given < len(j.Plan.tables) })
 		if j == nil {
 			break
 		}
-		id, table := m.newID(), j.Plan.tables[j.given]
+		id, table := su.newID(), j.Plan.tables[j.given]
 		s.open[id] = openSum{j, table}
 		j.given++
-		m.emit(SumOrder{Engine: s.engine, ID: id, Room: j.Room, Columns: j.Plan.columns, Table: table.Table})
+		su.emit(SumOrder{Engine: s.engine, ID: id, Room: j.Room, Columns: j.Plan.columns, Table: table.Table})
 		var behind []*sumJob
 		s.jobs = slices.DeleteFunc(s.jobs, func(other *sumJob) bool {
 			if other.Room == j.Room {
@@ -68,16 +74,16 @@ func (m *Machine) giveSums(s *summer) {
 		s.jobs = append(s.jobs, behind...)
 	}
 	if len(s.jobs)+len(s.open) == 0 {
-		remove(&m.summers, s)
+		remove(&su.summers, s)
 	}
 }
 
-func (m *Machine) onSumsDone(ev Done) {
-	s := m.summerOf(ev.Engine)
+func (su *sums) onSumsDone(ev Done) {
+	s := su.summerOf(ev.Engine)
 	if s == nil {
 		return
 	}
-	s.answeredAt = m.now
+	s.answeredAt = su.now
 	for _, a := range ev.Sums {
 		o, open := s.open[a.Order]
 		delete(s.open, a.Order)
@@ -90,40 +96,40 @@ func (m *Machine) onSumsDone(ev Done) {
 		}
 		o.job.answered++
 		if err != nil {
-			m.endSum(s, o.job, fmt.Errorf("engine %s could not sum its cache: %w", s.engine, err))
+			su.endSum(s, o.job, fmt.Errorf("engine %s could not sum its cache: %w", s.engine, err))
 		} else if o.job.answered == len(o.job.Plan.tables) {
-			m.endSum(s, o.job, nil)
+			su.endSum(s, o.job, nil)
 		}
 	}
-	m.giveSums(s)
+	su.giveSums(s)
 }
 
-func (m *Machine) endSum(s *summer, j *sumJob, err error) {
+func (su *sums) endSum(s *summer, j *sumJob, err error) {
 	remove(&s.jobs, j)
-	m.emit(Summed{Engine: s.engine, Room: j.Room, Grant: j.Grant, Sums: j.sums, Err: err})
+	su.emit(Summed{Engine: s.engine, Room: j.Room, Grant: j.Grant, Sums: j.sums, Err: err})
 }
 
-// withdrawSums forgets some sums, so that no order for them follows the end of their room.
-func (m *Machine) withdrawSums(which func(*sumJob) bool) {
-	for _, s := range slices.Clone(m.summers) {
+// withdraw forgets some sums, so that no order for them follows the end of their room.
+func (su *sums) withdraw(which func(*sumJob) bool) {
+	for _, s := range slices.Clone(su.summers) {
 		s.jobs = slices.DeleteFunc(s.jobs, which)
-		m.giveSums(s)
+		su.giveSums(s)
 	}
 }
 
-// tickSums fails the sums that have waited for the time Patience since their engine last answered anything.
-func (m *Machine) tickSums() {
-	for _, s := range slices.Clone(m.summers) {
+// tick fails the sums that have waited for the time Patience since their engine last answered anything.
+func (su *sums) tick() {
+	for _, s := range slices.Clone(su.summers) {
 		for _, j := range slices.Clone(s.jobs) {
-			due := j.since.Add(m.limits.Patience)
+			due := j.since.Add(su.limits.Patience)
 			if s.answeredAt.After(j.since) {
-				due = s.answeredAt.Add(m.limits.Patience)
+				due = s.answeredAt.Add(su.limits.Patience)
 			}
-			if m.now.Before(due) {
-				m.wakeBy(due)
+			if su.now.Before(due) {
+				su.wakeBy(due)
 				continue
 			}
-			m.endSum(s, j, paths.Stall(fmt.Sprintf("engine %s has summed nothing of its cache for %v: its process may be stopped or busy", s.engine, m.limits.Patience)))
+			su.endSum(s, j, paths.Stall(fmt.Sprintf("engine %s has summed nothing of its cache for %v: its process may be stopped or busy", s.engine, su.limits.Patience)))
 		}
 	}
 }

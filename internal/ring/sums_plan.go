@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
+	"kvferry/internal/checksum"
 	"kvferry/kv"
 	"kvferry/transport/rdma"
 )
@@ -23,7 +24,7 @@ type sumTable struct {
 
 // PlanSum cuts rows into orders. An order has all tensors of some pages, so that they share its list of units.
 func PlanSum(grant rdma.GrantID, rows []kv.Covered) SumPlan {
-	plan := SumPlan{columns: columnsOf(grant)}
+	plan := SumPlan{columns: checksum.Columns(grant)}
 	for _, c := range rows {
 		for tensors := c.Tensors; len(tensors) > 0; {
 			n, perUnit := 1, unitBytesOf(&tensors[0])
@@ -43,7 +44,7 @@ func unitBytesOf(t *kv.CoveredTensor) uint64 { return t.Rows * t.Heads * t.Bytes
 func (p *SumPlan) add(grant rdma.GrantID, tensors []kv.CoveredTensor, units []kv.CoveredUnit, perUnit uint64) {
 	keys := make([]uint64, len(tensors))
 	for i := range tensors {
-		keys[i] = keyOf(grant, tensors[i].Box, tensors[i].Layer)
+		keys[i] = checksum.Key(grant, tensors[i].Box, tensors[i].Layer)
 	}
 	for len(units) > 0 {
 		if n := len(p.tables); n == 0 || p.tables[n-1].space(len(tensors), perUnit) == 0 {

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/internal/checksum"
 	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -59,15 +60,15 @@ func TestASumFollowsItsDefinitionHoweverItIsCut(t *testing.T) {
 	}{{3, 2, 4, 1}, {3, 2, 4, 6}, {2, 1, 3, 132}, {2, 3, 1, 256}, {2, 1, 2, 1155}, {2*sumUnitsMost + 1, 2, 1, 4}, {2, piecesMost + 1, 1, 8}} {
 		grant, order := rdma.GrantID{byte(r.Uint32())}, r.Perm(c.pages)
 		page := int(2 * c.rows * c.rowBytes)
-		memory, columns, want := noise(r, c.layers*c.pages*page), columnsOf(grant), uint64(0)
+		memory, columns, want := noise(r, c.layers*c.pages*page), checksum.Columns(grant), uint64(0)
 		for l := range c.layers {
-			line := keyOf(grant, 0, l)
+			line := checksum.Key(grant, 0, l)
 			for _, p := range order {
 				for row := range slices.Chunk(memory[(l*c.pages+p)*page:][:page], int(c.rowBytes)) {
 					for bytes := range slices.Chunk(row, 256) {
 						padded := append(slices.Clone(bytes), make([]byte, 3)...)
 						for at := 0; at < len(bytes); at += 4 {
-							want += (mix(line) | 1) * uint64(binary.LittleEndian.Uint32(columns[at:])) * uint64(binary.LittleEndian.Uint32(padded[at:]))
+							want += (checksum.Mix(line) | 1) * uint64(binary.LittleEndian.Uint32(columns[at:])) * uint64(binary.LittleEndian.Uint32(padded[at:]))
 						}
 						line++
 					}

@@ -12,6 +12,13 @@ import (
 	"kvferry/transport/rdma"
 )
 
+// mappings has the node's engines map the outboxes of senders, and lets go of them.
+type mappings struct {
+	*core
+	receiver *receiver
+	all      []*mapping
+}
+
 // mapping is a sender's outbox, as one receiving engine has it. It stays until the sender is lost or describes a newer one,
 // and then until its parts have ended.
 type mapping struct {
@@ -44,41 +51,41 @@ func (x *mapping) covers(f *messages.RingFilled, end uint64) error {
 
 // mappingFor returns the mapping of an outbox that a sender describes, or nil if it describes none. It orders a new one, and
 // reminds the sender of one that has failed.
-func (m *Machine) mappingFor(k *link, g *grant, ask *messages.RingAsk) *mapping {
+func (ms *mappings) mappingFor(k *link, g *grant, ask *messages.RingAsk) *mapping {
 	o := ask.GetOutbox()
-	if o == nil || g.ring == nil || m.isLost(g.From) {
+	if o == nil || g.ring == nil || ms.isLost(g.From) {
 		return nil
 	}
 	of := pair{g.From, g.To}
-	m.retireMappings(func(x *mapping) bool {
-		return x.pair == of && (!bytes.Equal(x.outbox.GetName(), o.GetName()) || x.err != nil && !m.now.Before(x.until))
+	ms.retire(func(x *mapping) bool {
+		return x.pair == of && (!bytes.Equal(x.outbox.GetName(), o.GetName()) || x.err != nil && !ms.now.Before(x.until))
 	})
-	if x := find(m.mappings, func(x *mapping) bool { return x.pair == of && !x.retired }); x != nil {
+	if x := find(ms.all, func(x *mapping) bool { return x.pair == of && !x.retired }); x != nil {
 		if x.err != nil {
-			m.tellUnmapped(x, x.err)
+			ms.tellUnmapped(x, x.err)
 		}
 		return x
 	}
 	x := &mapping{pair: of, node: k.node, outbox: o}
-	if err := m.whyNotMap(g, o); err != nil {
-		m.failMapping(x, err)
+	if err := ms.whyNotMap(g, o); err != nil {
+		ms.failMapping(x, err)
 	} else {
-		x.patience = m.limits.mapPatience(ask.GetOnly() && !paths.Memory(g.ring.regions).ReachedBy(k.provider))
-		x.id, x.dueAt = m.newID(), m.now.Add(x.patience)
-		m.wakeBy(x.dueAt)
-		m.emit(Map{Engine: g.To, ID: x.id, Outbox: o})
+		x.patience = ms.limits.mapPatience(ask.GetOnly() && !paths.Memory(g.ring.regions).ReachedBy(k.provider))
+		x.id, x.dueAt = ms.newID(), ms.now.Add(x.patience)
+		ms.wakeBy(x.dueAt)
+		ms.emit(Map{Engine: g.To, ID: x.id, Outbox: o})
 	}
-	m.mappings = append(m.mappings, x)
+	ms.all = append(ms.all, x)
 	return x
 }
 
 // whyNotMap returns why an engine gets no order to map an outbox, or nil.
-func (m *Machine) whyNotMap(g *grant, o *messages.Outbox) error {
+func (ms *mappings) whyNotMap(g *grant, o *messages.Outbox) error {
 	if path := map[bool]paths.Path{false: paths.Peer, true: paths.Fabric}[o.GetFabric()]; !paths.Memory(g.ring.regions).Allows(path) {
 		return fmt.Errorf("%s is not in the setting paths of its node", path)
 	}
 	// Each order that waits behind one that hangs would keep another outbox alive.
-	if x := find(m.mappings, func(x *mapping) bool { return x.to == g.To && !x.dueAt.IsZero() && x.err != nil }); x != nil {
+	if x := find(ms.all, func(x *mapping) bool { return x.to == g.To && !x.dueAt.IsZero() && x.err != nil }); x != nil {
 		return x.errOverdue()
 	}
 	return checkOutbox(o)
@@ -88,93 +95,93 @@ func (x *mapping) errOverdue() error {
 	return fmt.Errorf("its driver has not answered within %v", x.patience)
 }
 
-func (m *Machine) retireMappings(which func(*mapping) bool) {
-	for _, x := range m.mappings {
+func (ms *mappings) retire(which func(*mapping) bool) {
+	for _, x := range ms.all {
 		x.retired = x.retired || which(x)
 	}
 }
 
-func (m *Machine) onMapped(ev Mapped) {
-	x := find(m.mappings, func(x *mapping) bool { return x.to == ev.Engine && x.id == ev.ID && !x.dueAt.IsZero() })
+func (ms *mappings) onMapped(ev Mapped) {
+	x := find(ms.all, func(x *mapping) bool { return x.to == ev.Engine && x.id == ev.ID && !x.dueAt.IsZero() })
 	if x == nil {
 		return
 	}
 	x.dueAt = time.Time{}
 	if ev.Error != "" {
-		m.failMapping(x, errors.New(messages.CutText(ev.Error, errorBytesMost)))
+		ms.failMapping(x, errors.New(messages.CutText(ev.Error, errorBytesMost)))
 		return
 	}
 	x.mapped, x.err = true, nil
-	for _, in := range m.inlets {
+	for _, in := range ms.receiver.inlets {
 		if in.mapping == x && in.only && in.slot.holds && !in.ended {
-			m.offer(in)
+			ms.receiver.offer(in)
 		}
 	}
 }
 
 // failMapping tells the sender, and ends the parts that have waited for the mapping. Their slots may be needed for a probe.
-func (m *Machine) failMapping(x *mapping, err error) {
-	x.err, x.until = err, m.now.Add(m.limits.Reprobe/2)
+func (ms *mappings) failMapping(x *mapping, err error) {
+	x.err, x.until = err, ms.now.Add(ms.limits.Reprobe/2)
 	if !x.retired {
-		m.tellUnmapped(x, err)
+		ms.tellUnmapped(x, err)
 	}
-	for _, in := range slices.Clone(m.inlets) {
+	for _, in := range slices.Clone(ms.receiver.inlets) {
 		if in.mapping == x && in.only && !in.promised {
-			m.endInlet(in)
+			ms.receiver.endInlet(in)
 		}
 	}
 }
 
-func (m *Machine) tellUnmapped(x *mapping, err error) {
-	if k := m.linkOf(x.node); k != nil {
+func (ms *mappings) tellUnmapped(x *mapping, err error) {
+	if k := ms.linkOf(x.node); k != nil {
 		r := k.message(rdma.GrantID{}, 0)
 		r.Body = &messages.Ring_Unmapped{Unmapped: &messages.RingUnmapped{
 			From: x.from.Ref(), To: x.to.Ref(), Name: x.outbox.GetName(), Error: messages.CutText(err.Error(), errorBytesMost),
 		}}
-		m.emit(Send{x.node, r})
+		ms.emit(Send{x.node, r})
 	}
 }
 
-func (m *Machine) tickMappings() {
-	for _, x := range m.mappings {
+func (ms *mappings) tick() {
+	for _, x := range ms.all {
 		switch {
 		case x.dueAt.IsZero() || x.err != nil:
-		case m.now.Before(x.dueAt):
-			m.wakeBy(x.dueAt)
+		case ms.now.Before(x.dueAt):
+			ms.wakeBy(x.dueAt)
 		default:
-			m.failMapping(x, x.errOverdue())
+			ms.failMapping(x, x.errOverdue())
 		}
 	}
 }
 
-// unmapMappings lets go of the retired mappings from which no part is or will be scattered.
-func (m *Machine) unmapMappings() {
-	m.mappings = slices.DeleteFunc(m.mappings, func(x *mapping) bool {
+// unmapRetired lets go of the retired mappings from which no part is or will be scattered.
+func (ms *mappings) unmapRetired() {
+	ms.all = slices.DeleteFunc(ms.all, func(x *mapping) bool {
 		needs := func(in *inlet) bool { return in.mapping == x && (!in.ended || in.ordered) }
-		if !x.retired || !x.dueAt.IsZero() || slices.ContainsFunc(m.inlets, needs) {
+		if !x.retired || !x.dueAt.IsZero() || slices.ContainsFunc(ms.receiver.inlets, needs) {
 			return false
 		}
 		if x.mapped {
-			m.emit(Unmap{x.to, x.id})
+			ms.emit(Unmap{x.to, x.id})
 		}
 		return true
 	})
 }
 
 // onRecall answers a recall when the part has no open order. It gets none later, because messages keep their order.
-func (m *Machine) onRecall(k *link, r *messages.Ring) {
-	if in := find(m.inlets, func(in *inlet) bool { return in.link.node == k.node && in.part == r.GetPart() && in.ordered }); in != nil {
+func (ms *mappings) onRecall(k *link, r *messages.Ring) {
+	if in := find(ms.receiver.inlets, func(in *inlet) bool { return in.link.node == k.node && in.part == r.GetPart() && in.ordered }); in != nil {
 		in.recalled = true
 		return
 	}
-	m.answerRecall(k.node, r.GetRecall().GetTo().Engine(), rdma.GrantID(r.GetGrant()), r.GetPart())
+	ms.answerRecall(k.node, r.GetRecall().GetTo().Engine(), rdma.GrantID(r.GetGrant()), r.GetPart())
 }
 
 // answerRecall frees a sender's twin, unless the engine is detached: such an engine may still carry out its orders.
-func (m *Machine) answerRecall(sender messages.Node, e messages.Engine, grant rdma.GrantID, part uint64) {
-	if k := m.linkOf(sender); k != nil && m.ringOf(e) != nil {
+func (ms *mappings) answerRecall(sender messages.Node, e messages.Engine, grant rdma.GrantID, part uint64) {
+	if k := ms.linkOf(sender); k != nil && ms.ringOf(e) != nil {
 		r := k.message(grant, part)
 		r.Body = &messages.Ring_Recalled{Recalled: &messages.RingRecalled{}}
-		m.emit(Send{sender, r})
+		ms.emit(Send{sender, r})
 	}
 }

@@ -1,0 +1,128 @@
+package ring
+
+import (
+	"slices"
+	"time"
+
+	"kvferry/internal/paths"
+	"kvferry/messages"
+)
+
+// ways remembers which of the fast ways have failed, and when they may be tried again.
+type ways struct {
+	*core
+	failures []*failure // oldest first
+}
+
+// pair is an engine of this node and one that it writes to.
+type pair struct{ from, to messages.Engine }
+
+// way is the direct path of a pair, or its way through the outbox.
+type way struct {
+	pair
+	outbox bool
+}
+
+func direct(p pair) way { return way{pair: p} }
+
+// failure is the last use of a way, which has failed. It outlives the generation.
+type failure struct {
+	way
+	why     string
+	pause   time.Duration
+	retryAt time.Time // zero if the way is never tried again
+	over    bool      // retryAt has passed
+	at      time.Time
+
+	// After a damaged room, the failure also outlives a probe that passes: a card may damage only some writes.
+	damaged bool
+	sound   time.Duration // how long the way has been used since
+	usedAt  time.Time     // of its last write
+}
+
+func (ws *ways) failureOf(of way) *failure {
+	return find(ws.failures, func(f *failure) bool { return f.way == of })
+}
+
+// holds reports whether the way is closed. f may be nil.
+func (f *failure) holds() bool { return f != nil && !f.over }
+
+// pass opens the direct path of a lane until its generation ends.
+func (ws *ways) pass(l *lane) {
+	l.link.passed[l.pair] = true
+	ws.failures = slices.DeleteFunc(ws.failures, func(f *failure) bool { return f.way == direct(l.pair) && !f.damaged })
+	ws.emit(Probed{From: l.from, To: l.to, Intact: true})
+}
+
+// noteSound counts a write towards the end of a way's record of failure.
+func (ws *ways) noteSound(of way) {
+	f := ws.failureOf(of)
+	if f == nil || f.holds() {
+		return
+	}
+	if !f.usedAt.IsZero() {
+		f.sound += min(ws.now.Sub(f.usedAt), soundGapMost)
+	}
+	f.usedAt = ws.now
+	if f.sound >= soundFor || !f.damaged {
+		remove(&ws.failures, f)
+	}
+}
+
+// onDamaged closes a way for a pause. A room that began before the last pause does not lengthen it.
+func (ws *ways) onDamaged(from messages.Node, d *messages.RingDamaged) {
+	of := way{pair{d.GetFrom().Engine(), d.GetTo().Engine()}, d.GetOutbox()}
+	if ws.limits.NeedsDirect && !of.outbox || ws.slotsOf(of.from) == nil { // an engine without slots is gone, or has never sent a probe
+		return
+	}
+	if f := ws.failureOf(of); f == nil || f.over && d.GetSinceMs() <= uint64(ws.now.Sub(f.at).Milliseconds()) {
+		if k := ws.linkOf(from); k != nil && !of.outbox {
+			delete(k.passed, of.pair)
+		}
+		ws.blame(of, "a cache arrived changed", false)
+	}
+	ws.failureOf(of).damaged = true
+}
+
+// blame closes a way: for good if bytes were wrong, and otherwise for a pause that grows.
+// A probe also fails if the link breaks for another reason.
+func (ws *ways) blame(of way, why string, forGood bool) {
+	f := &failure{way: of, why: messages.CutText(why, paths.WhyBytesMost), pause: ws.limits.Reprobe, at: ws.now}
+	if before := ws.failureOf(of); before != nil {
+		f.pause, f.damaged = min(reprobeGrowth*before.pause, reprobeMost), before.damaged
+		remove(&ws.failures, before)
+	}
+	e := Probed{From: of.from, To: of.to, Outbox: of.outbox, Why: f.why}
+	if !forGood {
+		f.retryAt, e.Pause = ws.now.Add(f.pause), f.pause
+		ws.wakeBy(f.retryAt)
+	}
+	ws.failures = append(ws.failures, f)
+	if len(ws.failures) > failuresMost {
+		ws.emit(Reprobe{ws.failures[0].from, ws.failures[0].to, ws.failures[0].outbox})
+		ws.failures = slices.Delete(ws.failures, 0, 1)
+	}
+	ws.emit(e)
+}
+
+// blameUnanswered blames the probe of a lane that is about to end, if it has landed. Its arrival may be what broke
+// the link, or may never come.
+func (ws *ways) blameUnanswered(l *lane) {
+	if l.probe != nil && l.probe.state == telling {
+		ws.blame(direct(l.pair), "the receiver did not confirm the probe", false)
+	}
+}
+
+func (ws *ways) tick() {
+	for _, f := range ws.failures {
+		if f.over || f.retryAt.IsZero() {
+			continue
+		}
+		f.over = !ws.now.Before(f.retryAt)
+		if f.over {
+			ws.emit(Reprobe{f.from, f.to, f.outbox})
+		} else {
+			ws.wakeBy(f.retryAt)
+		}
+	}
+}
