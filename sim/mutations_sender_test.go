@@ -205,17 +205,17 @@ var senderMutations = []mutation{
 	{
 		name: "lost-peer-resent", rule: "messages: messages to a peer that is lost are repeated",
 		why:   "an ended room stops repeating after a while",
-		edits: []edit{{"transfer/outbox.go", "\to.drop(func(k outKey) bool { return k.to != peer })\n", ""}},
+		edits: []edit{{"transfer/resend.go", "\to.drop(func(k outKey) bool { return k.to != peer })\n", ""}},
 	},
 	{
 		name: "suspect-resent", rule: "messages: resends to a suspect peer do not stop",
 		why:   "it costs messages",
-		edits: []edit{{"transfer/outbox.go", "\to.suspect[peer] = true\n", ""}},
+		edits: []edit{{"transfer/resend.go", "\to.suspect[peer] = true\n", ""}},
 	},
 	{
 		name: "suspect-silent-after", rule: "messages: resends do not resume when a suspect peer recovers",
 		why:   "the next generation resends everything",
-		edits: []edit{{"transfer/outbox.go", "\t\tdelete(o.suspect, peer)\n", ""}},
+		edits: []edit{{"transfer/resend.go", "\t\tdelete(o.suspect, peer)\n", ""}},
 	},
 
 	// These mutations remove a deadline.

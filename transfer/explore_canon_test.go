@@ -33,8 +33,8 @@ var canonSkips = map[string]bool{
 	"party.limits":      true, // constant
 	"party.now":         true, // set at the start of each step
 	"party.watch":       true, // used only by tests
-	"outbox.first":      true, // constant
-	"outbox.most":       true,
+	"resender.first":    true, // constant
+	"resender.most":     true,
 	"Receiver.config":   true, // constant
 	"Receiver.runs":     true, // derived from the config
 	"target.at":         true, // derived from the target's only grant

@@ -54,7 +54,7 @@ func TestEqualStatesHaveEqualFutures(t *testing.T) {
 func TestCanonSkipsNamesExistingFields(t *testing.T) {
 	exists := map[string]bool{}
 	for _, v := range []any{
-		&party{}, &outbox{}, &Receiver{}, &target{}, &write{}, &writer{}, &Chunk{}, &EarlyVotes{}, &grantPart{}, &messages.Answer{}, &messages.Grant{},
+		&party{}, &resender{}, &Receiver{}, &target{}, &write{}, &writer{}, &Chunk{}, &EarlyVotes{}, &grantPart{}, &messages.Answer{}, &messages.Grant{},
 	} {
 		typ := reflect.TypeOf(v).Elem()
 		for field := range typ.Fields() {

@@ -46,7 +46,7 @@ func TestAnUnansweredGrantIsResentAtABoundedRate(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, parts := range []int{1, partsPerPause, 324, limits.GrantParts} {
-		box, start := newOutbox(&limits), time.Unix(0, 0)
+		box, start := newResender(&limits), time.Unix(0, 0)
 		box.put(start, outKey{topic: topicGrant}, func(time.Time) []any { return make([]any, parts) })
 		resent := 0
 		for box.next().Sub(start) <= time.Minute {

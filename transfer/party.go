@@ -27,7 +27,7 @@ type party struct {
 
 	now time.Time // time of the current step
 	out []Effect  // effects of the current step
-	box outbox
+	box resender
 
 	watch func(from, to fmt.Stringer) // lets tests observe transitions
 
@@ -45,7 +45,7 @@ type party struct {
 
 func newParty(self messages.Engine, id messages.RoomID, l Limits, now time.Time) party {
 	return party{
-		self: self, id: id, limits: l, now: now, box: newOutbox(&l),
+		self: self, id: id, limits: l, now: now, box: newResender(&l),
 		fencedBelow: map[messages.Engine]uint64{},
 	}
 }

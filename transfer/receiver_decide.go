@@ -67,7 +67,7 @@ func (r *Receiver) sendOutcome() {
 	}
 }
 
-// resendOutcome sends the outcome to one engine, unless the outbox is already doing so.
+// resendOutcome sends the outcome to one engine, unless the resender is already doing so.
 func (r *Receiver) resendOutcome(to messages.Engine) {
 	if !r.box.waits(outKey{to: to, topic: topicOutcome}) {
 		r.send(to, r.outcome)

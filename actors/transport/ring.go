@@ -133,14 +133,14 @@ func (a *Actor) carryRing(c actor.Context, effect ring.Effect) {
 	case ring.Pass:
 		err := a.begin(c, a.sessions[e.Node.String()], &actors.PostWrite{
 			Owner: a.rings.owners[e.From].owner, Room: e.Room, Tag: e.Tag, Write: e.Write, Grant: e.Grant, Source: e.Source, Target: e.Target, Copies: e.Copies,
-		}, route{direct: (*ring.Post)(&e)})
+		}, origin{direct: (*ring.Post)(&e)})
 		if err != nil {
 			a.toRoom(c, e.From, e.Room, &actors.WriteNotTaken{Room: e.Room, Write: e.Write, Err: err})
 		}
 	case ring.Move:
 		err := a.begin(c, a.sessions[e.Node.String()], &actors.PostWrite{
 			Owner: a.rings.owners[e.Engine].owner, Room: e.Room, Tag: e.Tag, Grant: e.Grant, Source: e.Source, Target: e.Target, Copies: e.Copies,
-		}, route{part: e.Part, probe: e.Probe})
+		}, origin{part: e.Part, probe: e.Probe})
 		if err != nil {
 			a.stepRings(c, ring.Moved{Part: e.Part, Outcome: rdma.Refused, Err: err})
 		}

@@ -30,11 +30,11 @@ type write struct {
 	room  messages.RoomID
 	name  rdma.WriteID // the ID that the room uses
 	path  paths.Path   // unless it is a part
-	route
+	origin
 }
 
-// route says what a ring.Machine has made of a write. It is zero if neither engine has a ring.
-type route struct {
+// origin says what a ring.Machine has made of a write. It is zero if neither engine has a ring.
+type origin struct {
 	part   uint64     // not 0 if the write is a ring's; its outcome then goes to the ring
 	probe  bool       // the part is a probe
 	direct *ring.Post // set if the write passes the rings by
@@ -67,7 +67,7 @@ func (a *Actor) onPostWrite(c actor.Context, m *actors.PostWrite) {
 	case hasRing(m.Source) || hasRing(m.Target):
 		err = a.postToRing(c, m)
 	default:
-		err = a.begin(c, s, m, route{})
+		err = a.begin(c, s, m, origin{})
 	}
 	if err != nil {
 		c.Send(a.env.RoomOr(m.Owner, m.Room), &actors.WriteNotTaken{Room: m.Room, Write: m.Write, Err: err})
@@ -75,7 +75,7 @@ func (a *Actor) onPostWrite(c actor.Context, m *actors.PostWrite) {
 }
 
 // begin posts or queues a write of a room, or a part of a ring.
-func (a *Actor) begin(c actor.Context, s *session, m *actors.PostWrite, r route) error {
+func (a *Actor) begin(c actor.Context, s *session, m *actors.PostWrite, r origin) error {
 	copies, err := wireCopies(m, s.provider.Name())
 	if err != nil {
 		return err
@@ -84,7 +84,7 @@ func (a *Actor) begin(c actor.Context, s *session, m *actors.PostWrite, r route)
 	p.nextWrite++
 	w := &write{
 		Write: rdma.Write{ID: p.nextWrite, Tag: m.Tag, Grant: m.Grant, Copies: copies},
-		owner: m.Owner, room: m.Room, name: m.Write, path: paths.Mapped, route: r,
+		owner: m.Owner, room: m.Room, name: m.Write, path: paths.Mapped, origin: r,
 	}
 	if r.direct != nil || paths.Memory(m.Source).OnDevice() || paths.Memory(m.Target).OnDevice() {
 		w.path = paths.Direct

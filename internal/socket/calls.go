@@ -26,8 +26,8 @@ func newCallReader(a *Attachment) *callReader {
 	return &callReader{pools: a.Layout.Pools(a.Rank), slots: slots}
 }
 
-// hint decodes a call that has no handle and gets no reply. It returns nil for any other.
-func hint(m *api.ToNode) engine.Call {
+// readUnanswered decodes a call that has no handle and gets no reply. It returns nil for any other.
+func readUnanswered(m *api.ToNode) engine.Call {
 	switch b := m.GetBody().(type) {
 	case *api.ToNode_Expect:
 		limit := time.Duration(b.Expect.GetLimitMs()) * time.Millisecond

@@ -24,7 +24,7 @@ func (c *connection) take(m *api.ToNode, files []*os.File) error {
 	if len(files) > 0 {
 		return errors.New("malformed call: got descriptors, want them only with attach and mapped")
 	}
-	if call := hint(m); call != nil {
+	if call := readUnanswered(m); call != nil {
 		c.engine.Send(call)
 		return nil
 	}

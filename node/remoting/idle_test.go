@@ -16,13 +16,13 @@ import (
 )
 
 // SetIdleAfter replaces actorIdle. Call it before the first message.
-func (r *Remote) SetIdleAfter(d time.Duration) { r.outbox.idleAfter = d }
+func (r *Remote) SetIdleAfter(d time.Duration) { r.outgoing.idleAfter = d }
 
 // Connections returns the number of outgoing connections for actor messages.
 func (r *Remote) Connections() int {
-	r.outbox.mu.Lock()
-	defer r.outbox.mu.Unlock()
-	return len(r.outbox.queues)
+	r.outgoing.mu.Lock()
+	defer r.outgoing.mu.Unlock()
+	return len(r.outgoing.queues)
 }
 
 // Eventually waits until a condition holds.
@@ -71,7 +71,7 @@ func (c *counter) await(t *testing.T, number uint64) {
 func TestUnusedConnectionsCloseSilentlyAndLoseNoMessage(t *testing.T) {
 	r, _ := started(t)
 	core, logs := observer.New(zap.InfoLevel)
-	r.outbox.log = zap.New(core)
+	r.outgoing.log = zap.New(core)
 	r.SetIdleAfter(time.Microsecond)
 	var opened atomic.Int64
 	r.system.EventStream.Subscribe(func(e any) {
@@ -89,7 +89,7 @@ func TestUnusedConnectionsCloseSilentlyAndLoseNoMessage(t *testing.T) {
 	})
 	peer.await(t, sent)
 	Eventually(t, "the connection is closed", func() bool { return r.Connections() == 0 })
-	if r.outbox.writers.Wait(); logs.Len() > 0 {
+	if r.outgoing.writers.Wait(); logs.Len() > 0 {
 		t.Errorf("got log entries %v", logs.All())
 	}
 }
@@ -122,7 +122,7 @@ func TestAMessageWaitsUntilThePeerHasEndedTheClosingStream(t *testing.T) {
 	r, _ := started(t)
 	r.SetIdleAfter(time.Millisecond)
 	peer, l, server := startCounter(t, "127.0.0.1:0"), listen(t), grpc.NewServer()
-	slow := &lingering{inbox: &inbox{system: peer.system, outbox: peer.outbox}, release: make(chan struct{})}
+	slow := &lingering{inbox: &inbox{system: peer.system, outgoing: peer.outgoing}, release: make(chan struct{})}
 	remote.RegisterRemotingServer(server, slow)
 	go server.Serve(l)
 	defer server.Stop()
@@ -141,13 +141,13 @@ func TestAWatchKeepsItsConnectionOpen(t *testing.T) {
 	r, _ := started(t)
 	r.SetIdleAfter(time.Millisecond)
 	peer, watcher := startCounter(t, "127.0.0.1:0"), r.system.NewLocalPID("kvferry/peers/w")
-	r.outbox.SendSystemMessage(peer.pid, &actor.Watch{Watcher: watcher})
+	r.outgoing.SendSystemMessage(peer.pid, &actor.Watch{Watcher: watcher})
 	r.system.Root.Send(peer.pid, &messages.Envelope{Number: 1})
 	peer.await(t, 1)
 	if time.Sleep(100 * time.Millisecond); r.Connections() != 1 {
 		t.Error("the connection was closed")
 	}
-	r.outbox.SendSystemMessage(peer.pid, &actor.Unwatch{Watcher: watcher})
+	r.outgoing.SendSystemMessage(peer.pid, &actor.Unwatch{Watcher: watcher})
 	Eventually(t, "the connection is closed", func() bool { return r.Connections() == 0 })
 }
 
@@ -170,9 +170,9 @@ func TestAPeerThatConnectsEndsThePauseOfItsAddress(t *testing.T) {
 	old.Close()
 	a.system.Root.Send(old.pid, &messages.Envelope{})
 	Eventually(t, "the attempt has failed", func() bool {
-		a.outbox.mu.Lock()
-		defer a.outbox.mu.Unlock()
-		q := a.outbox.queues[old.Address()]
+		a.outgoing.mu.Lock()
+		defer a.outgoing.mu.Unlock()
+		q := a.outgoing.queues[old.Address()]
 		return q == nil || q.paused.Load()
 	})
 	b := startCounter(t, old.Address())

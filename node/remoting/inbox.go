@@ -11,8 +11,8 @@ import (
 // and the type of each envelope. The service's diagnostic methods stay unimplemented.
 type inbox struct {
 	remote.UnimplementedRemotingServer
-	system *actor.ActorSystem
-	outbox *outbox // holds the watches
+	system   *actor.ActorSystem
+	outgoing *outgoing // holds the watches
 }
 
 // Receive handles the frames of one peer, in order.
@@ -26,7 +26,7 @@ func (in *inbox) Receive(s remote.Remoting_ReceiveServer) error {
 			return err
 		}
 		if request := frame.GetConnectRequest(); request != nil {
-			in.outbox.onConnected(request.GetServerConnection().GetAddress())
+			in.outgoing.onConnected(request.GetServerConnection().GetAddress())
 			answer := &remote.RemoteMessage_ConnectResponse{ConnectResponse: &remote.ConnectResponse{MemberId: in.system.ID}}
 			if err := s.Send(&remote.RemoteMessage{MessageType: answer}); err != nil {
 				return err
@@ -50,7 +50,7 @@ func (in *inbox) deliver(b *remote.MessageBatch, e *remote.MessageEnvelope) erro
 	to := &actor.PID{Address: in.system.Address(), Id: b.Targets[e.Target].Id, RequestId: e.TargetRequestId}
 	switch m := message.(type) {
 	case *actor.Terminated:
-		in.outbox.onStopped(watch{to.Id, m.Who.Id}, m.Who.Address)
+		in.outgoing.onStopped(watch{to.Id, m.Who.Id}, m.Who.Address)
 	case *actor.Watch, *actor.Unwatch:
 		p, _ := in.system.ProcessRegistry.GetLocal(to.Id) // for a missing actor, a process that answers Terminated
 		p.SendSystemMessage(to, m)

@@ -24,7 +24,7 @@ type Remote struct {
 	server   *grpc.Server
 	serving  sync.WaitGroup
 	log      *zap.Logger
-	outbox   *outbox
+	outgoing *outgoing
 	events   *eventstream.Subscription
 	firewall *firewall
 	self     string // answers Who
@@ -102,16 +102,16 @@ func (r *Remote) options(c Config) ([]grpc.ServerOption, error) {
 	return append(server, grpc.Creds(r.credentials)), nil
 }
 
-// attach gives the system its address, and routes messages for other addresses to the outbox.
+// attach gives the system its address, and routes messages for other addresses to outgoing.
 func (r *Remote) attach(c Config) {
-	r.outbox = &outbox{
+	r.outgoing = &outgoing{
 		system: r.system, log: r.log, queues: map[string]*queue{},
 		messageMax: c.MessageMax, queueMax: max(queuedMost, c.frameMax()), idleAfter: actorIdle,
 		dial: func(address string) (*grpc.ClientConn, error) { return r.dial(address, actorOptions(c)...) },
 	}
-	r.events = r.system.EventStream.Subscribe(r.outbox.onEvent)
+	r.events = r.system.EventStream.Subscribe(r.outgoing.onEvent)
 	r.system.ProcessRegistry.Address = r.address
-	r.system.ProcessRegistry.RegisterAddressResolver(func(*actor.PID) (actor.Process, bool) { return r.outbox, true })
+	r.system.ProcessRegistry.RegisterAddressResolver(func(*actor.PID) (actor.Process, bool) { return r.outgoing, true })
 }
 
 // actorOptions returns the options of an outgoing connection for actor messages.
@@ -127,7 +127,7 @@ func actorOptions(c Config) []grpc.DialOption {
 // serve accepts connections in the background until Close.
 func (r *Remote) serve(listener net.Listener, options []grpc.ServerOption) {
 	r.server = grpc.NewServer(options...)
-	remote.RegisterRemotingServer(r.server, &inbox{system: r.system, outbox: r.outbox})
+	remote.RegisterRemotingServer(r.server, &inbox{system: r.system, outgoing: r.outgoing})
 	r.serving.Go(func() {
 		if err := r.server.Serve(listener); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
 			r.log.Error("the actor port accepts no more connections", zap.Error(err))
@@ -143,7 +143,7 @@ func (r *Remote) Dropped() int64 { return r.firewall.dropped.Load() }
 
 // PeerDown closes the connection to a node that is gone or replaced. Watchers of its actors get Terminated
 // at once, and the next message reconnects. Earlier messages may still arrive.
-func (r *Remote) PeerDown(address string) { r.outbox.disconnect(address) }
+func (r *Remote) PeerDown(address string) { r.outgoing.disconnect(address) }
 
 // Close stops listening and ends all connections. Unsent messages are lost, so say goodbye to peers first
 // and wait for their answers. Watchers of remote actors get Terminated, and later messages to other nodes
@@ -151,7 +151,7 @@ func (r *Remote) PeerDown(address string) { r.outbox.disconnect(address) }
 func (r *Remote) Close() error {
 	r.close.Do(func() {
 		r.firewall.closed.Store(true)
-		r.outbox.close()
+		r.outgoing.close()
 		r.system.EventStream.Unsubscribe(r.events)
 		r.queries.close()
 		r.server.Stop()

@@ -48,7 +48,7 @@ func TestAPeerReachesOnlyPeerActorsWithOurTypes(t *testing.T) {
 	a.quit()
 }
 
-// attacker sends raw frames of the framework's protocol, without the outbox's checks.
+// attacker sends raw frames of the framework's protocol, without the checks of outgoing.
 type attacker struct {
 	t       *testing.T
 	conn    *grpc.ClientConn

@@ -25,14 +25,14 @@ var (
 // write sends the letters of a queue until the queue is removed, which ends ctx. It connects again only
 // for letters that arrive while an unused connection closes. After a failure, the next message opens
 // another queue.
-func (o *outbox) write(ctx context.Context, q *queue) {
+func (o *outgoing) write(ctx context.Context, q *queue) {
 	for again := true; again; {
 		again = o.connect(ctx, q)
 	}
 }
 
 // connect runs one connection of a queue, and reports whether the queue needs another.
-func (o *outbox) connect(ctx context.Context, q *queue) (again bool) {
+func (o *outgoing) connect(ctx context.Context, q *queue) (again bool) {
 	opened := false
 	conn, err := o.dial(q.address)
 	if err == nil {
@@ -71,7 +71,7 @@ func peerIsGone(err error) bool {
 }
 
 // stream runs one stream. It returns whether the handshake succeeded, and why the stream ended.
-func (o *outbox) stream(ctx context.Context, conn *grpc.ClientConn, q *queue) (opened bool, err error) {
+func (o *outgoing) stream(ctx context.Context, conn *grpc.ClientConn, q *queue) (opened bool, err error) {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	late := time.AfterFunc(handshakeTimeout, func() { end(errNoAnswer) })
@@ -107,7 +107,7 @@ func (o *outbox) stream(ctx context.Context, conn *grpc.ClientConn, q *queue) (o
 }
 
 // handshake opens a stream, declares this node's address and waits for the answer.
-func (o *outbox) handshake(ctx context.Context, conn *grpc.ClientConn) (remote.Remoting_ReceiveClient, error) {
+func (o *outgoing) handshake(ctx context.Context, conn *grpc.ClientConn) (remote.Remoting_ReceiveClient, error) {
 	s, err := remote.NewRemotingClient(conn).Receive(ctx)
 	if err != nil {
 		return nil, err
@@ -123,7 +123,7 @@ func (o *outbox) handshake(ctx context.Context, conn *grpc.ClientConn) (remote.R
 }
 
 // flush sends frames until the queue is empty. letters is its buffer.
-func (o *outbox) flush(s remote.Remoting_ReceiveClient, q *queue, letters []letter) error {
+func (o *outgoing) flush(s remote.Remoting_ReceiveClient, q *queue, letters []letter) error {
 	for n := o.pop(q, letters); n > 0; n = o.pop(q, letters) {
 		err := s.Send(pack(letters[:n]))
 		clear(letters[:n])

@@ -31,7 +31,7 @@ type sender struct {
 	local  *receiver // the peer, if it runs in this process
 
 	open             func(request) (rdma.Provider, error)
-	plain, encrypted route
+	plain, encrypted connection
 	session          rdma.SessionID
 	landed           uint64 // total bytes written over both routes
 
@@ -39,9 +39,9 @@ type sender struct {
 	own   *pool // target of the copy baseline if the peer is another process
 }
 
-// route is a provider that connects the source pool to the target pool.
-type route struct {
-	provider rdma.Provider // nil if the route is not measured
+// connection is a provider that connects the source pool to the target pool.
+type connection struct {
+	provider rdma.Provider // nil if the connection is not measured
 	region   rdma.RegionID
 	target   rdma.RegionID
 	grant    rdma.GrantID
@@ -101,7 +101,7 @@ func openSender(ctx context.Context, c Config, provider string) (s *sender, err 
 	return s, s.connect(ctx, &s.plain, provider, nil)
 }
 
-// connectTLS opens the encrypted route, unless it is open.
+// connectTLS opens the encrypted connection, unless it is open.
 func (s *sender) connectTLS(ctx context.Context) error {
 	if s.encrypted.provider != nil {
 		return nil
@@ -114,7 +114,7 @@ func (s *sender) connectTLS(ctx context.Context) error {
 }
 
 // connect opens a provider on each side, and a session between them. c is nil for plaintext.
-func (s *sender) connect(ctx context.Context, r *route, provider string, c *credentials) error {
+func (s *sender) connect(ctx context.Context, r *connection, provider string, c *credentials) error {
 	o := request{Do: doListen, Provider: provider, Connections: s.config.Connections, TLS: c}
 	a, err := s.peer.ask(o)
 	if err != nil {
@@ -179,7 +179,7 @@ func (s *sender) close() error {
 		p.close()
 	}
 	var errs []error
-	for _, r := range []route{s.plain, s.encrypted} {
+	for _, r := range []connection{s.plain, s.encrypted} {
 		if r.provider != nil {
 			errs = append(errs, r.provider.Close())
 		}

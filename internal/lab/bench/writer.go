@@ -12,7 +12,7 @@ import (
 // writer cycles through the writes of a layout and keeps the provider's queue full.
 type writer struct {
 	*sender
-	route
+	connection
 	layout  *layout
 	writes  []*rdma.Write
 	waiting []bool // whether each write is in flight
@@ -21,9 +21,9 @@ type writer struct {
 	evs     [64]rdma.Event
 }
 
-func (s *sender) writer(r route, l *layout) *writer {
+func (s *sender) writer(r connection, l *layout) *writer {
 	w := &writer{
-		layout: l, sender: s, route: r,
+		layout: l, sender: s, connection: r,
 		waiting: make([]bool, l.writes), window: int(min(windowWrites, max(writesMin, windowBytes/l.writeBytes()))),
 	}
 	for i := range l.writes {

@@ -43,16 +43,16 @@ type Net struct {
 	mu         sync.Mutex
 	rng        *rand.Rand
 	faults     Faults
-	cut        map[route]bool
+	cut        map[direction]bool
 	prefix     string                // see Firewall
 	transports map[string]*Transport // by address
 	nodes      map[string]*Node      // by address
-	links      map[route]*link       // by addresses
+	links      map[direction]*link   // by addresses
 	streams    map[*stream]struct{}
 }
 
-// route is one direction, between hosts or between addresses.
-type route struct{ from, to string }
+// direction leads from one host or address to another.
+type direction struct{ from, to string }
 
 // New returns a network with DefaultFaults. The seed drives loss, duplication and jitter, but not
 // goroutine scheduling.
@@ -65,10 +65,10 @@ func NewAt(clock actors.Clock, seed uint64) *Net {
 		clock:      clock,
 		rng:        rand.New(rand.NewPCG(seed, 0)),
 		faults:     DefaultFaults,
-		cut:        map[route]bool{},
+		cut:        map[direction]bool{},
 		transports: map[string]*Transport{},
 		nodes:      map[string]*Node{},
-		links:      map[route]*link{},
+		links:      map[direction]*link{},
 		streams:    map[*stream]struct{}{},
 	}
 }
@@ -91,33 +91,33 @@ func (n *Net) Firewall(prefix string) {
 
 // Cut blocks all traffic between two hosts in both directions, and breaks their streams.
 func (n *Net) Cut(a, b string) {
-	n.setCut(true, route{a, b}, route{b, a})
+	n.setCut(true, direction{a, b}, direction{b, a})
 }
 
 // CutOneWay blocks packets and actor messages in one direction only. Streams need both directions,
 // so they break.
 func (n *Net) CutOneWay(from, to string) {
-	n.setCut(true, route{from, to})
+	n.setCut(true, direction{from, to})
 }
 
 // CutGossip blocks gossip between two hosts in both directions. Actor messages still pass.
 func (n *Net) CutGossip(a, b string) {
-	n.setCut(true, route{gossipOnly + a, b}, route{gossipOnly + b, a})
+	n.setCut(true, direction{gossipOnly + a, b}, direction{gossipOnly + b, a})
 }
 
 // CutPackets blocks gossip packets in one direction, like a UDP filter.
 func (n *Net) CutPackets(from, to string) {
-	n.setCut(true, route{packetsOnly + from, to})
+	n.setCut(true, direction{packetsOnly + from, to})
 }
 
 // CutStreams blocks gossip streams between two hosts in both directions, like a TCP filter.
 func (n *Net) CutStreams(a, b string) {
-	n.setCut(true, route{streamsOnly + a, b}, route{streamsOnly + b, a})
+	n.setCut(true, direction{streamsOnly + a, b}, direction{streamsOnly + b, a})
 }
 
 // CutMessages blocks actor messages between two hosts in both directions.
 func (n *Net) CutMessages(a, b string) {
-	n.setCut(true, route{messagesOnly + a, b}, route{messagesOnly + b, a})
+	n.setCut(true, direction{messagesOnly + a, b}, direction{messagesOnly + b, a})
 }
 
 // Split cuts every host in left off from every host in right.
@@ -132,7 +132,7 @@ func (n *Net) Split(left, right []string) {
 // Heal undoes all cuts between two hosts.
 func (n *Net) Heal(a, b string) {
 	for _, what := range []string{"", gossipOnly, packetsOnly, streamsOnly, messagesOnly} {
-		n.setCut(false, route{what + a, b}, route{what + b, a})
+		n.setCut(false, direction{what + a, b}, direction{what + b, a})
 	}
 }
 
@@ -144,9 +144,9 @@ func (n *Net) HealAll() {
 	n.pumpAll()
 }
 
-func (n *Net) setCut(cut bool, routes ...route) {
+func (n *Net) setCut(cut bool, directions ...direction) {
 	n.mu.Lock()
-	for _, r := range routes {
+	for _, r := range directions {
 		if !cut {
 			delete(n.cut, r)
 			continue
@@ -154,7 +154,7 @@ func (n *Net) setCut(cut bool, routes ...route) {
 		n.cut[r] = true
 		for s := range n.streams {
 			from := strings.TrimPrefix(strings.TrimPrefix(r.from, gossipOnly), streamsOnly)
-			if s.between == (route{from, r.to}) || s.between == (route{r.to, from}) {
+			if s.between == (direction{from, r.to}) || s.between == (direction{r.to, from}) {
 				n.breakLocked(s)
 			}
 		}
@@ -201,7 +201,7 @@ func (n *Net) removeHost(host string, notify bool) {
 	}
 }
 
-// Prefixes for route.from that restrict a cut to one kind of traffic.
+// Prefixes for direction.from that restrict a cut to one kind of traffic.
 const (
 	gossipOnly   = "gossip of "
 	packetsOnly  = "packets of "
@@ -211,7 +211,7 @@ const (
 
 // passesLocked reports whether one kind of traffic can pass from one host to another.
 func (n *Net) passesLocked(what, from, to string) bool {
-	return !n.cut[route{from, to}] && !n.cut[route{what + from, to}]
+	return !n.cut[direction{from, to}] && !n.cut[direction{what + from, to}]
 }
 
 // delayLocked returns the latency plus random jitter.

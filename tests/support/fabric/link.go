@@ -25,7 +25,7 @@ type parcel struct {
 
 // send puts a message on the link from one node to an address.
 func (n *Net) send(from *Node, to string, deliver func(*Node)) {
-	r := route{from.address, to}
+	r := direction{from.address, to}
 	n.mu.Lock()
 	if n.nodes[from.address] != from {
 		n.mu.Unlock()
@@ -56,7 +56,7 @@ func (n *Net) send(from *Node, to string, deliver func(*Node)) {
 }
 
 // pump delivers a link's due messages in order.
-func (n *Net) pump(r route) {
+func (n *Net) pump(r direction) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	l := n.links[r]
@@ -85,7 +85,7 @@ func (n *Net) pump(r route) {
 
 // lostLocked handles an undeliverable message. If the host is reachable but has no listener, the
 // sender is notified after refusedAfter. A cut causes no notification.
-func (n *Net) lostLocked(r route, l *link, passes bool) {
+func (n *Net) lostLocked(r direction, l *link, passes bool) {
 	from := n.nodes[r.from]
 	if !passes || l.refused || from == nil {
 		return
@@ -97,23 +97,23 @@ func (n *Net) lostLocked(r route, l *link, passes bool) {
 // pumpAll delivers the due messages of all links, including those held during a cut.
 func (n *Net) pumpAll() {
 	n.mu.Lock()
-	routes := make([]route, 0, len(n.links))
+	directions := make([]direction, 0, len(n.links))
 	for r := range n.links {
-		routes = append(routes, r)
+		directions = append(directions, r)
 	}
 	n.mu.Unlock()
-	slices.SortFunc(routes, compareRoutes)
-	for _, r := range routes {
+	slices.SortFunc(directions, compareDirections)
+	for _, r := range directions {
 		n.pump(r)
 	}
 }
 
-func compareRoutes(x, y route) int {
+func compareDirections(x, y direction) int {
 	return cmp.Or(cmp.Compare(x.from, y.from), cmp.Compare(x.to, y.to))
 }
 
 // drop removes a link and its queued messages.
-func (n *Net) drop(r route) {
+func (n *Net) drop(r direction) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	delete(n.links, r)

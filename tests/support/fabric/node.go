@@ -29,7 +29,7 @@ type Node struct {
 	watched map[string]map[string]*actor.PID // local watchers, keyed by the watched actor's "address/id", then by their own ID
 }
 
-// Attach gives system the address (host:port) and routes messages for remote PIDs over the
+// Attach gives system the address (host:port) and directions messages for remote PIDs over the
 // network. Call it before spawning any actor. If another node has the address, that node is
 // detached and its peers are notified.
 func (n *Net) Attach(system *actor.ActorSystem, address string) *Node {
@@ -88,7 +88,7 @@ func (d *Node) PeerDown(address string) {
 		delete(d.watched, key)
 	}
 	d.mu.Unlock()
-	d.net.drop(route{d.address, address})
+	d.net.drop(direction{d.address, address})
 	d.system.EventStream.Publish(&remote.EndpointTerminatedEvent{Address: address})
 	for _, p := range all {
 		d.local(p.watcher, &actor.Terminated{Who: p.watchee, Why: actor.TerminatedReason_AddressTerminated})
@@ -113,7 +113,7 @@ func (d *Node) detach(notify bool) {
 		delete(n.nodes, d.address)
 	}
 	var lost []*Node
-	for _, r := range slices.SortedFunc(maps.Keys(n.links), compareRoutes) {
+	for _, r := range slices.SortedFunc(maps.Keys(n.links), compareDirections) {
 		if r.to == d.address {
 			if peer := n.nodes[r.from]; peer != nil {
 				lost = append(lost, peer)

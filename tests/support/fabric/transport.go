@@ -68,7 +68,7 @@ func (t *Transport) WriteTo(b []byte, to string) (time.Time, error) {
 	n := t.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.transports[t.Address()] != t || !n.passesLocked(gossipOnly, t.host, hostOf(to)) || n.cut[route{packetsOnly + t.host, hostOf(to)}] || n.chanceLocked(n.faults.PacketLoss) {
+	if n.transports[t.Address()] != t || !n.passesLocked(gossipOnly, t.host, hostOf(to)) || n.cut[direction{packetsOnly + t.host, hostOf(to)}] || n.chanceLocked(n.faults.PacketLoss) {
 		return now, nil
 	}
 	p := &memberlist.Packet{Buf: append([]byte(nil), b...), From: address(t.Address())}
@@ -102,11 +102,11 @@ func (t *Transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
 // StreamCh returns the channel of incoming connections.
 func (t *Transport) StreamCh() <-chan net.Conn { return t.streams }
 
-// DialTimeout opens a stream. If the route is cut, it fails after the timeout.
+// DialTimeout opens a stream. If the direction is cut, it fails after the timeout.
 func (t *Transport) DialTimeout(to string, timeout time.Duration) (net.Conn, error) {
 	n := t.net
 	n.mu.Lock()
-	reach := n.passesLocked(gossipOnly, t.host, hostOf(to)) && n.passesLocked(gossipOnly, hostOf(to), t.host) && !n.cut[route{streamsOnly + t.host, hostOf(to)}]
+	reach := n.passesLocked(gossipOnly, t.host, hostOf(to)) && n.passesLocked(gossipOnly, hostOf(to), t.host) && !n.cut[direction{streamsOnly + t.host, hostOf(to)}]
 	delay := n.delayLocked()
 	n.mu.Unlock()
 	if !reach {
@@ -121,7 +121,7 @@ func (t *Transport) DialTimeout(to string, timeout time.Duration) (net.Conn, err
 		return nil, fmt.Errorf("fabric: dial %s: connection refused", to)
 	}
 	near, far := net.Pipe()
-	s := &stream{Conn: near, other: far, net: n, between: route{t.host, d.host}}
+	s := &stream{Conn: near, other: far, net: n, between: direction{t.host, d.host}}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.down {
@@ -161,7 +161,7 @@ type stream struct {
 	net.Conn
 	other   net.Conn
 	net     *Net
-	between route
+	between direction
 }
 
 // Close ends the stream.

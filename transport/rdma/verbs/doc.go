@@ -10,22 +10,22 @@
 //     nonces.
 //   - A stripe is a queue pair between a local card and one of the peer's rails.
 //   - A proof is a write of at most one packet, to unused records. A stripe carries data only after its proof has completed.
-//   - A place says which cards are near to some memory, and which have no key for it. A route holds
+//   - A place says which cards are near to some memory, and which have no key for it. A track holds
 //     the queued writes between a local place and one of the peer's.
 //   - A chunk is a part of a write that is posted as one chain of work requests.
 //   - A record ends each chunk, and holds its size and sequence number. It is sent by
 //     WRITE_WITH_IMM, and the immediate identifies the grant.
 //   - An arrival is the completion that a record causes at the receiver.
 //
-// The writes of one room share a tag (rdma.Tag). A route queues its writes by tag, and an idle
+// The writes of one room share a tag (rdma.Tag). A track queues its writes by tag, and an idle
 // stripe takes one chunk from each tag in turn. Each record consumes a receive at the peer, which
 // announces its posted receives as credits on the channel.
 //
 // # Choosing stripes
 //
 // The dialer offers stripes until every rail of both sides has a partner (partners.go). The session
-// is up with the first proven one. A route uses the proven stripes that are nearest to its places
-// (route.go). If none joins the nearest cards of both, either side can ask for one.
+// is up with the first proven one. A track uses the proven stripes that are nearest to its places
+// (track.go). If none joins the nearest cards of both, either side can ask for one.
 //
 // When a stripe fails, both sides destroy their ends and confirm it, and all other stripes prove
 // themselves again. Only then are its unfinished chunks sent on another stripe. The session ends

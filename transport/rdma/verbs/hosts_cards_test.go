@@ -212,8 +212,8 @@ func TestProbesThatFindNoCardsDoNotStarveTheRing(t *testing.T) {
 				s.Crossing, s.Prefill.GPUs, s.Decode.GPUs = crossing, gpus[0], gpus[1]
 				onHosts(t, s, func(h *hosts) {
 					h.waitPaired()
-					if took := h.move(2); took >= 2*verbs.RouteTimeout {
-						h.t.Errorf("the request took %v, want it to wait only once for %v", took, verbs.RouteTimeout)
+					if took := h.move(2); took >= 2*verbs.TrackTimeout {
+						h.t.Errorf("the request took %v, want it to wait only once for %v", took, verbs.TrackTimeout)
 					}
 				})
 			})

@@ -25,13 +25,13 @@ const (
 	// for a card to give up.
 	stallPatience = 10
 
-	// routeTimeout is how long writes wait if no stripe has keys for their memory, before they take the ring. It outlasts
+	// trackTimeout is how long writes wait if no stripe has keys for their memory, before they take the ring. It outlasts
 	// address resolution, and leaves a room time for a stalled chunk before it and another after it.
-	routeTimeout = 1500 * time.Millisecond
+	trackTimeout = 1500 * time.Millisecond
 
-	// After such a wait in vain, writes that may take the ring wait only routePatience times the patience, for the time
+	// After such a wait in vain, writes that may take the ring wait only trackPatience times the patience, for the time
 	// impatientFor. A probe holds a slot of both rings meanwhile, so the probes of many pairs would starve the rings.
-	routePatience = 2
+	trackPatience = 2
 
 	// The sizes of subnets, if no interface states them.
 	subnetBitsIPv4 = 24

@@ -37,7 +37,7 @@ type Provider struct {
 	farBytes uint64
 	// When writes last waited in vain for a stripe between their nearest cards.
 	waitedInVain time.Time
-	foundNoRoute time.Time // when writes last waited routeTimeout for a stripe that has their keys
+	foundNoTrack time.Time // when writes last waited trackTimeout for a stripe that has their keys
 	unused       sync.Map  // the names of cards that memory has asked for in vain
 	closeOnce    sync.Once
 	closeErr     error

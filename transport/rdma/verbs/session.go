@@ -46,7 +46,7 @@ type session struct {
 	far       map[farKey]*Far
 
 	// Outgoing writes, and the peer's regions and grants.
-	routes map[places]*route
+	tracks map[places]*track
 	live   map[uint64]*write // accepted and not completed, by sequence
 	newest uint64            // the last sequence number issued
 	memory map[rdma.RegionID]*remoteRegion
@@ -65,7 +65,7 @@ func newSession(p *Provider) *session {
 		provider: p, live: map[uint64]*write{},
 		memory: map[rdma.RegionID]*remoteRegion{}, grants: map[rdma.GrantID]*target{},
 		asked: map[rdma.GrantID][]*write{}, announced: map[rdma.RegionID]bool{}, unconfirmed: map[uint32]*unconfirmed{}, closing: map[*grant]time.Time{},
-		offers: map[uint32]*stripe{}, trials: map[pair]*trial{}, routes: map[places]*route{}, whyNot: map[sidePort]string{}, far: map[farKey]*Far{},
+		offers: map[uint32]*stripe{}, trials: map[pair]*trial{}, tracks: map[places]*track{}, whyNot: map[sidePort]string{}, far: map[farKey]*Far{},
 	}
 }
 
@@ -226,7 +226,7 @@ func (s *session) reap() {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	clear(s.routes)
+	clear(s.tracks)
 	clear(s.asked)
 	s.completeRestLocked()
 	if hangs {

@@ -19,8 +19,8 @@ const (
 	// RetryTime is how long a ConnectX card repeats a packet with the default settings.
 	RetryTime = 3700 * time.Millisecond
 
-	// RouteTimeout is the provider's.
-	RouteTimeout = routeTimeout
+	// TrackTimeout is the provider's.
+	TrackTimeout = trackTimeout
 
 	resolveTime = time.Second           // until the kernel gives up on an Ethernet address
 	createTime  = 3 * time.Millisecond  // for a queue pair with its completion queue

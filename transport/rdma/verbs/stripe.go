@@ -64,7 +64,7 @@ type stripe struct {
 	live          bool // it may carry data
 	idle          bool // the poster sleeps
 	cutting       *write
-	routes        []*route // those that it carries
+	tracks        []*track // those that it carries
 	turn          int      // rotates among them
 	ending        bool
 	peerGone      bool   // the peer's end is destroyed

@@ -61,7 +61,7 @@ func (st *stripe) lostLocked() {
 	} else {
 		s.unreachableLocked(st.card.index, st.rail, st.why)
 	}
-	s.rerouteLocked(st.lost)
+	s.assignTracksLocked(st.lost)
 }
 
 // retryChunksLocked requeues a lost stripe's chunks once both its ends are destroyed. If the
@@ -94,7 +94,7 @@ func (s *session) requeueLocked(c *chunk) {
 	}
 	w.spans = append(w.spans, c.span)
 	if w.stop == nil {
-		w.route.pushLocked(w)
+		w.track.pushLocked(w)
 	}
 	s.settleLocked(w)
 }

@@ -80,7 +80,7 @@ func (s *session) reviewLocked() {
 		return
 	}
 	now := time.Now()
-	s.rerouteLocked(now)
+	s.assignTracksLocked(now)
 	if !s.Dial || s.State == provider.Up && !hope {
 		return
 	}

@@ -49,7 +49,7 @@ func (st *stripe) post() {
 		}
 		c, more := st.nextLocked()
 		st.idle = !more
-		for _, r := range st.routes {
+		for _, r := range st.tracks {
 			r.wakeLocked()
 		}
 		p.mu.Unlock()
@@ -78,14 +78,14 @@ func (st *stripe) post() {
 	}
 }
 
-// nextLocked cuts the next chunk of the stripe's routes into st.chain. more is false if there is no work or the stripe is full.
+// nextLocked cuts the next chunk of the stripe's tracks into st.chain. more is false if there is no work or the stripe is full.
 func (st *stripe) nextLocked() (c *chunk, more bool) {
 	if !st.hasRoom() {
 		return nil, false
 	}
-	for range st.routes {
+	for range st.tracks {
 		st.turn++
-		r := st.routes[st.turn%len(st.routes)]
+		r := st.tracks[st.turn%len(st.tracks)]
 		if b := r.takeLocked(); b != nil {
 			r.wakeLocked() // another tag can be cut meanwhile
 			c = st.cutLocked(b.writes[0])

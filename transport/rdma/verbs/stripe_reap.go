@@ -201,8 +201,8 @@ func (st *stripe) completedLocked(id uint64) error {
 	st.inFlightBytes -= c.span.bytes
 	st.full, st.latest = false, c.span.bytes
 	st.landed++
-	st.countFarLocked(sidePort{localSide, st.card.index}, c.write.route.source.far, c.write.device, c.span.bytes)
-	st.countFarLocked(sidePort{remoteSide, st.rail}, c.write.route.target.far, "", c.span.bytes)
+	st.countFarLocked(sidePort{localSide, st.card.index}, c.write.track.source.far, c.write.device, c.span.bytes)
+	st.countFarLocked(sidePort{remoteSide, st.rail}, c.write.track.target.far, "", c.span.bytes)
 	st.endChunkLocked(c, st.number)
 	return nil
 }

@@ -20,7 +20,7 @@ type write struct {
 	targets  []*remoteRegion // the target region of each element of Copies
 	place    place           // of its sources
 	device   string          // the PCI address of their GPU, if they have one
-	route    *route          // nil until the grant is known
+	track    *track          // nil until the grant is known
 
 	spans    []span // the parts not yet cut into chunks
 	queued   bool   // it is in a backlog
@@ -126,8 +126,8 @@ func (s *session) targetLocked(w *write, t *target) {
 		}
 		e.target = e.target.and(w.targets[i].place)
 	}
-	w.route = s.routeLocked(e)
-	w.route.pushLocked(w)
+	w.track = s.trackLocked(e)
+	w.track.pushLocked(w)
 }
 
 // refuseLocked refuses a write that has not begun, and notifies the peer.

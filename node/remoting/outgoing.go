@@ -14,9 +14,9 @@ import (
 	"google.golang.org/grpc"
 )
 
-// outbox is the actor.Process behind all PIDs of other nodes. It queues messages by address, and never
+// outgoing is the actor.Process behind all PIDs of other nodes. It queues messages by address, and never
 // blocks a sender. Each queue has a goroutine that writes it to a connection; see writer.go.
-type outbox struct {
+type outgoing struct {
 	system     *actor.ActorSystem
 	log        *zap.Logger
 	dial       func(address string) (*grpc.ClientConn, error)
@@ -37,7 +37,7 @@ type queue struct {
 	wake    chan struct{} // signals that letters were added
 	paused  atomic.Bool   // the attempt to connect has failed; see redialPause
 
-	// Guarded by outbox.mu until the queue is removed.
+	// Guarded by outgoing.mu until the queue is removed.
 	letters []letter
 	bytes   int
 	watches map[watch]bool
@@ -47,7 +47,7 @@ type queue struct {
 type watch struct{ watcher, watched string }
 
 // SendUserMessage sends a protobuf message within the size limit. Any other becomes a dead letter.
-func (o *outbox) SendUserMessage(to *actor.PID, message any) {
+func (o *outgoing) SendUserMessage(to *actor.PID, message any) {
 	header, content, sender := actor.UnwrapEnvelope(message)
 	l := letter{to: to, sender: sender, message: content}
 	if header != nil && header.Length() > 0 {
@@ -67,7 +67,7 @@ func (o *outbox) SendUserMessage(to *actor.PID, message any) {
 }
 
 // SendSystemMessage sends the messages of the watch protocol and refuses all others.
-func (o *outbox) SendSystemMessage(to *actor.PID, message any) {
+func (o *outgoing) SendSystemMessage(to *actor.PID, message any) {
 	switch message.(type) {
 	case *actor.Watch, *actor.Unwatch, *actor.Terminated:
 		o.SendUserMessage(to, message)
@@ -77,10 +77,10 @@ func (o *outbox) SendSystemMessage(to *actor.PID, message any) {
 }
 
 // Stop refuses to stop a remote actor.
-func (o *outbox) Stop(to *actor.PID) { o.SendSystemMessage(to, &actor.Stop{}) }
+func (o *outgoing) Stop(to *actor.PID) { o.SendSystemMessage(to, &actor.Stop{}) }
 
 // push queues a letter, and returns the size of its queue in bytes. It returns false after close.
-func (o *outbox) push(l letter) (queued int, open bool) {
+func (o *outgoing) push(l letter) (queued int, open bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.queues == nil {
@@ -106,7 +106,7 @@ func (o *outbox) push(l letter) (queued int, open bool) {
 }
 
 // open adds a queue and starts its writer. The caller holds mu.
-func (o *outbox) open(address string) *queue {
+func (o *outgoing) open(address string) *queue {
 	ctx, cancel := context.WithCancel(context.Background())
 	q := &queue{address: address, cancel: cancel, wake: make(chan struct{}, 1), watches: map[watch]bool{}}
 	o.queues[address] = q
@@ -115,7 +115,7 @@ func (o *outbox) open(address string) *queue {
 }
 
 // pop moves the oldest letters of a queue to the given buffer, and returns their number.
-func (o *outbox) pop(q *queue, into []letter) int {
+func (o *outgoing) pop(q *queue, into []letter) int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	n := copy(into, q.letters)
@@ -128,7 +128,7 @@ func (o *outbox) pop(q *queue, into []letter) int {
 }
 
 // isUnused reports whether a queue has neither letters nor watches.
-func (o *outbox) isUnused(q *queue) bool {
+func (o *outgoing) isUnused(q *queue) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return q.unused()
@@ -137,7 +137,7 @@ func (o *outbox) isUnused(q *queue) bool {
 func (q *queue) unused() bool { return len(q.letters) == 0 && len(q.watches) == 0 }
 
 // removeIfUnused removes an unused queue without reporting its address as down. It returns whether it did.
-func (o *outbox) removeIfUnused(q *queue) bool {
+func (o *outgoing) removeIfUnused(q *queue) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.queues[q.address] != q || !q.unused() {
@@ -150,7 +150,7 @@ func (o *outbox) removeIfUnused(q *queue) bool {
 
 // onConnected runs when a peer connects to this node. It ends any redialPause for the peer's address, so
 // that a restarted peer gets its answers at once.
-func (o *outbox) onConnected(address string) {
+func (o *outgoing) onConnected(address string) {
 	o.mu.Lock()
 	q := o.queues[address]
 	o.mu.Unlock()
@@ -159,17 +159,17 @@ func (o *outbox) onConnected(address string) {
 	}
 }
 
-func (o *outbox) warn(address string, err error) {
+func (o *outgoing) warn(address string, err error) {
 	o.log.Warn("actor connection to a peer failed", zap.String("address", address), zap.Error(plainError(err)))
 }
 
 // disconnect reports an address as down. The event comes back to onEvent, which removes the queue.
-func (o *outbox) disconnect(address string) {
+func (o *outgoing) disconnect(address string) {
 	o.system.EventStream.Publish(&remote.EndpointTerminatedEvent{Address: address})
 }
 
 // onEvent removes the queue of an address that is reported down, and stops its writer.
-func (o *outbox) onEvent(event any) {
+func (o *outgoing) onEvent(event any) {
 	down, ok := event.(*remote.EndpointTerminatedEvent)
 	if !ok {
 		return
@@ -183,7 +183,7 @@ func (o *outbox) onEvent(event any) {
 }
 
 // abandon discards the letters of a removed queue and ends its watches.
-func (o *outbox) abandon(q *queue) {
+func (o *outgoing) abandon(q *queue) {
 	for w := range q.watches {
 		o.notify(w, q.address, actor.TerminatedReason_AddressTerminated)
 	}
@@ -195,7 +195,7 @@ func (o *outbox) abandon(q *queue) {
 }
 
 // onStopped ends a watch of a remote actor that has stopped, if that watch exists.
-func (o *outbox) onStopped(w watch, address string) {
+func (o *outgoing) onStopped(w watch, address string) {
 	o.mu.Lock()
 	q := o.queues[address]
 	exists := q != nil && q.watches[w]
@@ -209,26 +209,26 @@ func (o *outbox) onStopped(w watch, address string) {
 }
 
 // notify sends Terminated to a watcher.
-func (o *outbox) notify(w watch, address string, why actor.TerminatedReason) {
+func (o *outgoing) notify(w watch, address string, why actor.TerminatedReason) {
 	if p, ok := o.system.ProcessRegistry.GetLocal(w.watcher); ok {
 		p.SendSystemMessage(o.system.NewLocalPID(w.watcher), &actor.Terminated{Who: actor.NewPID(address, w.watched), Why: why})
 	}
 }
 
 // refuse logs and discards a message that only a bug can have sent.
-func (o *outbox) refuse(l letter, why error) {
+func (o *outgoing) refuse(l letter, why error) {
 	o.log.Error("message cannot leave the node", zap.String("type", fmt.Sprintf("%T", l.message)),
 		zap.String("to", l.to.GetAddress()+"/"+l.to.GetId()), zap.String("why", why.Error()))
 	o.discard(l)
 }
 
 // discard publishes a dead letter. The caller must not hold mu, because subscribers send messages.
-func (o *outbox) discard(l letter) {
+func (o *outgoing) discard(l letter) {
 	o.system.EventStream.Publish(&actor.DeadLetterEvent{PID: l.to, Message: l.message, Sender: l.sender})
 }
 
 // close removes all queues, refuses further letters and waits for the writers.
-func (o *outbox) close() {
+func (o *outgoing) close() {
 	o.mu.Lock()
 	for _, q := range o.queues {
 		q.cancel()

@@ -8,7 +8,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// topic is the type of a message in the outbox.
+// topic is the type of a message in the resender.
 type topic uint8
 
 const (
@@ -24,7 +24,7 @@ const (
 	topicQuiet
 )
 
-// outKey identifies a message in the outbox.
+// outKey identifies a message in the resender.
 type outKey struct {
 	to    messages.Engine
 	topic topic
@@ -39,21 +39,21 @@ type pending struct {
 	pause  time.Duration // the delay between the next resend and the one after it
 }
 
-// outbox resends messages until they are acknowledged.
+// resender resends messages until they are acknowledged.
 //
 // Invariants:
 //
 //  1. Keys are unique.
 //  2. Nothing is resent to a peer that is suspect or gone.
-type outbox struct {
+type resender struct {
 	first, most time.Duration
 	entries     []*pending
 	suspect     map[messages.Engine]bool
 	gone        map[messages.Engine]bool
 }
 
-func newOutbox(l *Limits) outbox {
-	return outbox{
+func newResender(l *Limits) resender {
+	return resender{
 		first: l.ResendFirst, most: l.ResendMost,
 		suspect: map[messages.Engine]bool{}, gone: map[messages.Engine]bool{},
 	}
@@ -61,7 +61,7 @@ func newOutbox(l *Limits) outbox {
 
 // put sends a message and schedules its resends. It replaces any message with the same
 // key.
-func (o *outbox) put(now time.Time, k outKey, bodies func(now time.Time) []any) []Effect {
+func (o *resender) put(now time.Time, k outKey, bodies func(now time.Time) []any) []Effect {
 	if o.gone[k.to] {
 		return nil
 	}
@@ -71,7 +71,7 @@ func (o *outbox) put(now time.Time, k outKey, bodies func(now time.Time) []any) 
 	return o.send(now, p, o.first)
 }
 
-func (o *outbox) send(now time.Time, p *pending, pause time.Duration) []Effect {
+func (o *resender) send(now time.Time, p *pending, pause time.Duration) []Effect {
 	var out []Effect
 	for _, body := range p.bodies(now) {
 		out = append(out, Send{To: p.to, Body: body})
@@ -81,23 +81,23 @@ func (o *outbox) send(now time.Time, p *pending, pause time.Duration) []Effect {
 }
 
 // done removes a message that has been acknowledged.
-func (o *outbox) done(k outKey) {
+func (o *resender) done(k outKey) {
 	o.entries = slices.DeleteFunc(o.entries, func(p *pending) bool { return p.outKey == k })
 }
 
 // drop removes the messages for which keep returns false.
-func (o *outbox) drop(keep func(outKey) bool) {
+func (o *resender) drop(keep func(outKey) bool) {
 	o.entries = slices.DeleteFunc(o.entries, func(p *pending) bool { return !keep(p.outKey) })
 }
 
 // lost discards all current and future messages to a peer.
-func (o *outbox) lost(peer messages.Engine) {
+func (o *resender) lost(peer messages.Engine) {
 	o.gone[peer] = true
 	o.drop(func(k outKey) bool { return k.to != peer })
 }
 
 // setSuspect pauses resends to a peer, or resumes them immediately.
-func (o *outbox) setSuspect(now time.Time, peer messages.Engine, suspect bool) {
+func (o *resender) setSuspect(now time.Time, peer messages.Engine, suspect bool) {
 	if !suspect {
 		delete(o.suspect, peer)
 		o.again(now, peer)
@@ -108,7 +108,7 @@ func (o *outbox) setSuspect(now time.Time, peer messages.Engine, suspect bool) {
 
 // again makes all messages to a peer due immediately. It is called when the link has
 // recovered or has a new generation.
-func (o *outbox) again(now time.Time, peer messages.Engine) {
+func (o *resender) again(now time.Time, peer messages.Engine) {
 	for _, p := range o.entries {
 		if p.to == peer {
 			p.due, p.pause = now, o.first
@@ -117,7 +117,7 @@ func (o *outbox) again(now time.Time, peer messages.Engine) {
 }
 
 // resend sends the messages that are due.
-func (o *outbox) resend(now time.Time) []Effect {
+func (o *resender) resend(now time.Time) []Effect {
 	var out []Effect
 	for _, p := range o.entries {
 		if !o.suspect[p.to] && !now.Before(p.due) {
@@ -128,7 +128,7 @@ func (o *outbox) resend(now time.Time) []Effect {
 }
 
 // next returns when the next resend is due, or the zero time if none is.
-func (o *outbox) next() time.Time {
+func (o *resender) next() time.Time {
 	var at time.Time
 	for _, p := range o.entries {
 		if !o.suspect[p.to] {
@@ -139,12 +139,12 @@ func (o *outbox) next() time.Time {
 }
 
 // waits reports whether a message is still unacknowledged.
-func (o *outbox) waits(k outKey) bool {
+func (o *resender) waits(k outKey) bool {
 	return slices.ContainsFunc(o.entries, func(p *pending) bool { return p.outKey == k })
 }
 
 // has reports whether any message of a topic is unacknowledged.
-func (o *outbox) has(t topic) bool {
+func (o *resender) has(t topic) bool {
 	return slices.ContainsFunc(o.entries, func(p *pending) bool { return p.topic == t })
 }
 

@@ -63,8 +63,8 @@ func (e places) carriers(stripes []*stripe) (nearest []*stripe, distance int) {
 	return nearest, distance
 }
 
-// route holds a session's queued writes between two places. Provider.mu guards it.
-type route struct {
+// track holds a session's queued writes between two places. Provider.mu guards it.
+type track struct {
 	places
 	backlogs map[rdma.Tag]*backlog
 	turns    []*backlog // those that no poster is cutting, in the order of their turns
@@ -81,14 +81,14 @@ type backlog struct {
 	writes []*write
 }
 
-// routeLocked returns the route between two places. A new one asks for its ideal stripes, and waits for them briefly.
-func (s *session) routeLocked(e places) *route {
-	if r := s.routes[e]; r != nil {
+// trackLocked returns the track between two places. A new one asks for its ideal stripes, and waits for them briefly.
+func (s *session) trackLocked(e places) *track {
+	if r := s.tracks[e]; r != nil {
 		return r
 	}
 	p := s.provider
-	r := &route{places: e, backlogs: map[rdma.Tag]*backlog{}, waits: s.current && time.Since(p.waitedInVain) > impatientFor}
-	s.routes[e] = r
+	r := &track{places: e, backlogs: map[rdma.Tag]*backlog{}, waits: s.current && time.Since(p.waitedInVain) > impatientFor}
+	s.tracks[e] = r
 	s.reviewLocked()
 	if r.waits {
 		p.core.After(p.config.patience, func() {
@@ -101,8 +101,8 @@ func (s *session) routeLocked(e places) *route {
 	return r
 }
 
-// rerouteLocked gives each route its carriers, and asks for the stripes that it lacks.
-func (s *session) rerouteLocked(now time.Time) {
+// assignTracksLocked gives each track its carriers, and asks for the stripes that it lacks.
+func (s *session) assignTracksLocked(now time.Time) {
 	cards, rails := s.provider.cardsLocked(func(c *card) bool { return c.down == "" }), uint64(0)
 	for i := range s.rails {
 		if s.ports == nil || s.ports[i].GetDown() == "" {
@@ -110,9 +110,9 @@ func (s *session) rerouteLocked(now time.Time) {
 		}
 	}
 	for _, st := range s.stripes {
-		st.routes = st.routes[:0]
+		st.tracks = st.tracks[:0]
 	}
-	for _, r := range s.routes {
+	for _, r := range s.tracks {
 		var distance int
 		r.carriers, distance = r.places.carriers(s.stripes)
 		ideal := r.ideal(cards, rails)
@@ -131,35 +131,35 @@ func (s *session) rerouteLocked(now time.Time) {
 		}
 		s.checkKeysLocked(r, distance, now)
 		for _, st := range r.carriers {
-			st.routes = append(st.routes, r)
+			st.tracks = append(st.tracks, r)
 		}
 		r.wakeLocked()
 	}
 }
 
-// checkKeysLocked handles a route on which cards have refused the memory. If no stripe has both keys, it asks for all
+// checkKeysLocked handles a track on which cards have refused the memory. If no stripe has both keys, it asks for all
 // that would. If none of them comes, it refuses the writes.
-func (s *session) checkKeysLocked(r *route, distance int, now time.Time) {
+func (s *session) checkKeysLocked(r *track, distance int, now time.Time) {
 	p := s.provider
 	switch {
 	case distance != noWay || r.source.refused|r.target.refused == 0:
 		r.cutOff = time.Time{}
 	case r.cutOff.IsZero():
-		wait := routeTimeout
-		if r.source.nearOnly && r.target.nearOnly && now.Sub(p.foundNoRoute) < impatientFor { // both nodes accept the ring
-			wait = routePatience * p.config.patience
+		wait := trackTimeout
+		if r.source.nearOnly && r.target.nearOnly && now.Sub(p.foundNoTrack) < impatientFor { // both nodes accept the ring
+			wait = trackPatience * p.config.patience
 		}
 		r.cutOff, r.refuseAt = now, now.Add(wait)
 		p.core.After(wait, s.reviewLocked)
 	case !now.Before(r.refuseAt):
-		if len(r.backlogs) > 0 && r.refuseAt.Sub(r.cutOff) >= routeTimeout { // a short wait may miss a route that works
-			p.foundNoRoute = now
+		if len(r.backlogs) > 0 && r.refuseAt.Sub(r.cutOff) >= trackTimeout { // a short wait may miss a track that works
+			p.foundNoTrack = now
 		}
 		why := errNoRoute
 		if r.source.nearOnly || r.target.nearOnly {
 			why = fmt.Errorf("%w; %s", why, allCardsAdvice)
 		}
-		s.stopLocked(why, func(w *write) bool { return w.route == r })
+		s.stopLocked(why, func(w *write) bool { return w.track == r })
 		r.turns = slices.DeleteFunc(r.turns, func(b *backlog) bool { return !r.trimLocked(b) })
 	case now.Sub(r.cutOff) > p.config.patience:
 		for card := range p.cards {
@@ -183,7 +183,7 @@ func (s *session) wishLocked(card, rail int) {
 }
 
 // pushLocked queues a write that has bytes to send.
-func (r *route) pushLocked(w *write) {
+func (r *track) pushLocked(w *write) {
 	if w.queued {
 		return
 	}
@@ -198,7 +198,7 @@ func (r *route) pushLocked(w *write) {
 
 // takeLocked returns the backlog whose turn it is, or nil. Its first write has bytes to send. It stays out of the turns
 // until returnLocked.
-func (r *route) takeLocked() *backlog {
+func (r *track) takeLocked() *backlog {
 	for len(r.turns) > 0 {
 		b := r.turns[0]
 		r.turns = r.turns[1:]
@@ -210,14 +210,14 @@ func (r *route) takeLocked() *backlog {
 }
 
 // returnLocked puts a backlog at the end of the turns.
-func (r *route) returnLocked(b *backlog) {
+func (r *track) returnLocked(b *backlog) {
 	if r.trimLocked(b) {
 		r.turns = append(r.turns, b)
 	}
 }
 
 // trimLocked drops the first writes of a backlog while they have nothing to send. It reports whether any write is left.
-func (r *route) trimLocked(b *backlog) bool {
+func (r *track) trimLocked(b *backlog) bool {
 	for len(b.writes) > 0 && (b.writes[0].stop != nil || len(b.writes[0].spans) == 0) {
 		b.writes[0].queued, b.writes[0] = false, nil
 		b.writes = b.writes[1:]
@@ -229,7 +229,7 @@ func (r *route) trimLocked(b *backlog) bool {
 }
 
 // wakeLocked wakes one idle carrier if a backlog waits. That one wakes the next when it has taken its chunk.
-func (r *route) wakeLocked() {
+func (r *track) wakeLocked() {
 	for i := 0; i < len(r.carriers) && len(r.turns) > 0; i++ {
 		r.woken++
 		if st := r.carriers[r.woken%len(r.carriers)]; st.idle && st.hasRoom() {

@@ -70,13 +70,13 @@ func TestNoCardCarriesMoreStripesOfARouteThanOthers(t *testing.T) {
 	}
 }
 
-// A short wait may miss a route that works. If it made the next one short too, that route might never be found.
+// A short wait may miss a track that works. If it made the next one short too, that track might never be found.
 func TestOnlyAFullWaitInVainShortensLaterWaits(t *testing.T) {
-	for wait, shortens := range map[time.Duration]bool{routeTimeout: true, routeTimeout / 2: false} {
+	for wait, shortens := range map[time.Duration]bool{trackTimeout: true, trackTimeout / 2: false} {
 		s, now := &session{provider: &Provider{}}, time.Unix(1000, 0)
-		r := &route{places: places{source: place{refused: 1}}, backlogs: map[rdma.Tag]*backlog{1: {}}, cutOff: now.Add(-wait), refuseAt: now}
+		r := &track{places: places{source: place{refused: 1}}, backlogs: map[rdma.Tag]*backlog{1: {}}, cutOff: now.Add(-wait), refuseAt: now}
 		s.checkKeysLocked(r, noWay, now)
-		if got := s.provider.foundNoRoute.Equal(now); got != shortens {
+		if got := s.provider.foundNoTrack.Equal(now); got != shortens {
 			t.Errorf("after a wait of %v, later ones are short: got %v, want %v", wait, got, shortens)
 		}
 	}

@@ -62,7 +62,7 @@ func (p *stuck) start(t *testing.T) *actor.PID {
 
 func TestMemoryForAPeerThatDoesNotReadIsBounded(t *testing.T) {
 	r, dead := started(t)
-	r.outbox.queueMax = 1 << 20
+	r.outgoing.queueMax = 1 << 20
 	to := (&stuck{greets: true}).start(t)
 	large := &messages.NotFit{Field: strings.Repeat("x", 64<<10)}
 	for sent := 0; dead.Load() == 0; sent++ {
