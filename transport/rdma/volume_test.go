@@ -4,7 +4,6 @@ import (
 	"errors"
 	"math"
 	"testing"
-	"time"
 )
 
 // With a stride of 0, any count stays inside the region. Copies and ranges whose size overflows
@@ -41,31 +40,21 @@ func TestPatternsWhoseSizeOverflowsAreRefused(t *testing.T) {
 // Shared runs are checked once, so the time to check a peer's grant does not grow with the
 // number of ranges multiplied by the number of runs.
 func TestRunsThatAreSharedAreCheckedOnce(t *testing.T) {
-	grant := func(ranges, runs int) *Grant {
-		g := &Grant{}
-		shared := make([]Run, runs)
-		for i := range shared {
-			shared[i] = Run{First: uint32(2 * i), Count: 1, Step: 1}
-		}
-		for i := range ranges {
-			g.Ranges = append(g.Ranges, Range{Region: 1, Offset: uint64(i), UnitStride: 1 << 20, Bytes: 1, Count: [2]uint32{1, 1}, Runs: shared})
-		}
-		return g
+	g, lists := &Grant{}, [][]Run{{{First: 0, Count: 1}, {First: 2, Count: 1}}, {{First: 1, Count: 1}, {First: 5, Count: 1}}}
+	for i := range 100 {
+		g.Ranges = append(g.Ranges, Range{Region: 1, Offset: uint64(i), UnitStride: 1 << 20, Bytes: 1, Count: [2]uint32{1, 1}, Runs: lists[i%2]})
 	}
-	cost := func(g *Grant) time.Duration {
-		best := time.Duration(math.MaxInt64)
-		for range 3 {
-			start := time.Now()
-			if _, err := Compile(g, func(RegionID) (uint64, bool) { return 1 << 40, true }); err != nil {
-				t.Fatal(err)
-			}
-			best = min(best, time.Since(start))
-		}
-		return best
+	p, err := Compile(g, func(RegionID) (uint64, bool) { return 1 << 40, true })
+	if err != nil {
+		t.Fatal(err)
 	}
-	// Compile must process the 8,000 runs once, not once for each range.
-	few, many := cost(grant(4000, 16)), cost(grant(4000, 8000))
-	if many > 50*few {
-		t.Errorf("4,000 ranges take %v with 16 runs, %v with 8,000", few, many)
+	checks := map[*unitSet]bool{} // each check of a list makes one set
+	for _, f := range p.families {
+		for _, part := range f.parts {
+			checks[part.units] = true
+		}
+	}
+	if len(checks) != len(lists) {
+		t.Errorf("%d checks for %d ranges with %d lists of runs, want one for each list", len(checks), len(g.Ranges), len(lists))
 	}
 }
