@@ -108,7 +108,7 @@ func (d *Directory) ways(p *pair, prefill, decode *roster) (all []way) {
 // parts of the same caches.
 func (r *roster) unchecked(side string) string {
 	for _, c := range r.claims {
-		if why := paths.Memory(c.Regions).WhyUnchecked(); why != "" {
+		if why := paths.Read(c.Regions).WhyUnchecked(); why != "" {
 			return side + ": " + why
 		}
 	}
@@ -125,22 +125,23 @@ func (d *Directory) reportedProbe(p *pair, node messages.Node, prefill, decode *
 }
 
 func (w *way) choose(from, to *claim, provider string, failed failures) {
-	path, why := paths.Between(from.Regions, to.Regions, provider)
-	w.direct = paths.DirectProvider(from.Regions, to.Regions)
+	source, target := paths.Read(from.Regions), paths.Read(to.Regions)
+	path, why := paths.Between(source, target, provider)
+	w.direct = paths.DirectProvider(source, target)
 	w.failed = failed.direct != ""
-	fell := paths.MissesCards(from.Regions, to.Regions, provider)
+	fell := paths.MissesCards(source, target, provider)
 	if w.failed && (path == paths.Direct || provider == paths.SameHost && w.direct != "") {
 		path, why, fell = paths.Ring, failed.direct, true
 	}
-	linked, unlinked := paths.Linked(from.Regions, to.Regions)
+	linked, unlinked := paths.Linked(source, target)
 	if linked != "" && failed.outbox != "" {
 		unlinked, fell = failed.outbox, true
 	} else if linked != "" {
 		path, why, fell = linked, "", false
 	}
-	w.PathStatus = PathStatus{Provider: provider, Path: string(path), Why: why, Unchecked: paths.Unchecked(from.Regions, to.Regions, provider == paths.SameHost), Unlinked: unlinked}
+	w.PathStatus = PathStatus{Provider: provider, Path: string(path), Why: why, Unchecked: paths.Unchecked(source, target, provider == paths.SameHost), Unlinked: unlinked}
 	w.FellBack = fell
-	w.barred = path == paths.Ring && paths.RingBarred(from.Regions, to.Regions)
+	w.barred = path == paths.Ring && paths.RingBarred(source, target)
 }
 
 // statuses returns the distinct paths of some ways, in a fixed order.

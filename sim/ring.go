@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
+	"kvferry/internal/paths"
 	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -105,13 +106,14 @@ func (e *attachment) register() {
 		e.copier = copier{queue: mailbox{p: e.p}, open: map[messages.RoomID]int{}, granted: map[messages.RoomID][]*grant{}}
 		e.mapper = mapper{queue: mailbox{p: e.p}, mapped: map[uint64]*outbox{}}
 	}
-	last, outbox := e.regions[len(e.regions)-1], &e.sim.plan.rings.outbox
-	last.Links, last.NoRing = outbox.links(e.server.prefill()), outbox.barred
+	own, outbox := paths.Memory{Regions: e.regions}, &e.sim.plan.rings.outbox
+	own.Links, own.NoRing = outbox.links(e.server.prefill()), outbox.barred
 	if e.sim.plan.verifies {
-		last.Verify = messages.Verify_VERIFY_ALL
+		own.Verify = messages.Verify_VERIFY_ALL
 	}
+	e.regions = own.Describe()
 	if e.ring != nil {
-		e.p.nic.stepRings(ring.Attach{Engine: e.id, Regions: e.regions, Prefill: e.server.prefill()})
+		e.p.nic.stepRings(ring.Attach{Engine: e.id, Memory: own, Prefill: e.server.prefill()})
 	}
 }
 
@@ -120,7 +122,7 @@ func (c *nic) postToRing(r *room, f engine.Post) {
 	c.rings.rooms[ringRoom{e.id, r.id}] = r
 	c.stepRings(ring.Post{
 		From: e.id, To: f.To, Node: f.Receiver.Node, Room: r.id, Tag: f.Tag, Write: f.Write, Grant: f.Grant,
-		Source: e.regions, Target: f.Receiver.Regions, Copies: f.Copies,
+		Source: paths.Read(e.regions), Target: paths.Read(f.Receiver.Regions), Copies: f.Copies,
 	})
 }
 
@@ -202,7 +204,7 @@ func (c *nic) carryRing(effect ring.Effect) {
 	case ring.Pass:
 		c.sim.covered.add(coverDirect)
 		r := rooms[ringRoom{f.From, f.Room}]
-		c.start(c.session(f.Node), &write{room: r, id: f.Write, grant: f.Grant, source: r.engine.area(f.Source, 0), direct: (*ring.Post)(&f)}, f.Tag, f.Copies)
+		c.start(c.session(f.Node), &write{room: r, id: f.Write, grant: f.Grant, source: r.engine.area(f.Source.Regions, 0), direct: (*ring.Post)(&f)}, f.Tag, f.Copies)
 	case ring.Move:
 		x := &write{room: rooms[ringRoom{f.Engine, f.Room}], id: rdma.WriteID(f.Part), grant: f.Grant, part: f.Part, probe: f.Probe}
 		x.source = x.room.engine.area(f.Source, f.Copies[0].Source.Region)

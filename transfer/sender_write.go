@@ -76,7 +76,7 @@ func (s *Sender) plan() {
 func (s *Sender) merges(t *target) bool {
 	own, _ := s.pairing.Member(true, s.self.Rank)
 	other, _ := s.pairing.Member(false, t.receiver.Rank)
-	return paths.Chooses(own.Regions, other.Regions)
+	return paths.Chooses(paths.Read(own.Regions), paths.Read(other.Regions))
 }
 
 // layersOf returns the layers that chunk n adds. The zero range means all layers.

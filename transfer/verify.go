@@ -114,7 +114,7 @@ func wireSums(sums map[string]uint64) (out []*messages.Sum) {
 // planCheck decides whether a writer's bytes are verified.
 func (r *Receiver) planCheck(w *writer, pair *kv.Pair, from messages.Member) {
 	own, _ := r.pairing.Member(false, r.self.Rank)
-	w.verified = paths.Unchecked(from.Regions, own.Regions, r.sameHost.Has(from.Node)) == ""
+	w.verified = paths.Unchecked(paths.Read(from.Regions), paths.Read(own.Regions), r.sameHost.Has(from.Node)) == ""
 	if w.verified {
 		w.rows = r.cover(pair, false, kv.Chunk{To: r.config.Length, Last: true, Source: r.config.At})
 	}

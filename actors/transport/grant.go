@@ -47,7 +47,7 @@ func (a *Actor) install(c actor.Context, m *actors.InstallGrant, slot bool) erro
 	if hasRing(m.Regions) {
 		providers = slices.DeleteFunc(slices.Clone(providers), func(p *provider) bool {
 			if !slot {
-				return !m.Probed || !paths.Memory(m.Regions).ReachedBy(p.Name())
+				return !m.Probed || !paths.Read(m.Regions).ReachedBy(p.Name())
 			}
 			_, err := regionID(m.Regions, m.Ranges[0].Region, p.Name()) // a probe's cell lies in device memory
 			return err != nil

@@ -98,30 +98,30 @@ func (a *Actor) registerEngine(m *actors.RegisterMemory) ([]*messages.Region, er
 	if err != nil || len(regions) == 0 {
 		return nil, err
 	}
-	last := regions[len(regions)-1]
-	last.Flush = messages.Flush_FLUSH_AS_NEEDED
-	a.describeSums(last, m)
-	last.NoRing = a.env.Paths.NoRing
+	own := paths.Memory{Regions: regions}
+	own.Flush, own.NoRing = messages.Flush_FLUSH_AS_NEEDED, a.env.Paths.NoRing
+	own.Verify, own.Unsummed = a.sumsOf(m)
 	if a.env.Paths.NoDirect {
-		last.Indirect = "the setting paths does not allow the direct path"
+		own.Indirect = "the setting paths does not allow the direct path"
 	}
 	if m.Ring == nil {
-		return regions, nil
+		return own.Describe(), nil
 	}
 	if m.Ring.Links != nil {
-		last.Links = proto.CloneOf(m.Ring.Links)
-		last.Links.Peer, last.Links.Fabric = a.env.Paths.Peer, a.env.Paths.Fabric
+		own.Links = proto.CloneOf(m.Ring.Links)
+		own.Links.Peer, own.Links.Fabric = a.env.Paths.Peer, a.env.Paths.Fabric
 	}
 	cache := make([]*messages.Region, len(m.Ring.Cache))
 	for i, bytes := range m.Ring.Cache {
 		cache[i] = &messages.Region{Bytes: bytes}
 	}
-	last.SlotBytes = m.Ring.SlotBytes
-	if last.Indirect == "" {
+	regions[0].SlotBytes = m.Ring.SlotBytes
+	own.Regions = append(cache, regions[0])
+	if own.Indirect == "" {
 		why, flush := a.tryExport(cache, m.Memory[:len(m.Memory)-1], m.Ring)
-		last.Indirect, last.Flush = messages.CutText(why, paths.WhyBytesMost), flush
+		own.Indirect, own.Flush = messages.CutText(why, paths.WhyBytesMost), flush
 	}
-	return append(cache, last), nil
+	return own.Describe(), nil
 }
 
 // unflushed is why a pair takes the ring if messages.Flush_FLUSH_MISSING applies.

@@ -27,11 +27,11 @@ type rings struct {
 	events  []ring.Event // the first is being handled; its effects have caused the others
 }
 
-func hasRing(regions []*messages.Region) bool { return paths.Memory(regions).HasRing() }
+func hasRing(regions []*messages.Region) bool { return paths.Read(regions).HasRing() }
 
 func (a *Actor) attachRing(c actor.Context, r *registration) {
 	r.engine, a.rings.owners[r.ring.Engine] = r.ring.Engine, r
-	a.stepRings(c, ring.Attach{Engine: r.engine, Regions: r.regions, Prefill: r.ring.Prefill})
+	a.stepRings(c, ring.Attach{Engine: r.engine, Memory: paths.Read(r.regions), Prefill: r.ring.Prefill})
 }
 
 func (a *Actor) detachRing(c actor.Context, r *registration) {
@@ -57,7 +57,7 @@ func (a *Actor) postToRing(c actor.Context, m *actors.PostWrite) error {
 	}
 	a.stepRings(c, ring.Post{
 		From: m.From, To: m.To, Node: m.Node, Room: m.Room, Tag: m.Tag, Write: m.Write, Grant: m.Grant,
-		Source: m.Source, Target: m.Target, Copies: m.Copies,
+		Source: paths.Read(m.Source), Target: paths.Read(m.Target), Copies: m.Copies,
 	})
 	return nil
 }
@@ -132,7 +132,8 @@ func (a *Actor) carryRing(c actor.Context, effect ring.Effect) {
 		}
 	case ring.Pass:
 		err := a.begin(c, a.sessions[e.Node.String()], &actors.PostWrite{
-			Owner: a.rings.owners[e.From].owner, Room: e.Room, Tag: e.Tag, Write: e.Write, Grant: e.Grant, Source: e.Source, Target: e.Target, Copies: e.Copies,
+			Owner: a.rings.owners[e.From].owner, Room: e.Room, Tag: e.Tag, Write: e.Write, Grant: e.Grant,
+			Source: e.Source.Regions, Target: e.Target.Regions, Copies: e.Copies,
 		}, origin{direct: (*ring.Post)(&e)})
 		if err != nil {
 			a.toRoom(c, e.From, e.Room, &actors.WriteNotTaken{Room: e.Room, Write: e.Write, Err: err})

@@ -18,18 +18,18 @@ type summed struct {
 	answer       ring.SumAnswer
 }
 
-// describeSums says in an engine's last region which of its rooms are to be verified, and whether they can be.
-func (a *Actor) describeSums(last *messages.Region, m *actors.RegisterMemory) {
+// sumsOf returns which rooms of an engine are to be verified, and why they cannot be.
+func (a *Actor) sumsOf(m *actors.RegisterMemory) (_ messages.Verify, unsummed string) {
 	onGPU := slices.ContainsFunc(m.Memory, func(m *rdma.Memory) bool { return m.Device() != nil })
 	switch {
 	case !m.Sums:
-		last.Unsummed = "the engine has actors of its own, which do not sum"
+		unsummed = "the engine has actors of its own, which do not sum"
 	case m.Ring != nil:
-		last.Unsummed, onGPU = m.Ring.Unsummed, onGPU || !m.Ring.HostMemory
+		unsummed, onGPU = m.Ring.Unsummed, onGPU || !m.Ring.HostMemory
 	case onGPU:
-		last.Unsummed = "the cache is in device memory, and its engine has no ring"
+		unsummed = "the cache is in device memory, and its engine has no ring"
 	}
-	last.Verify = a.env.Paths.Verifies(onGPU)
+	return a.env.Paths.Verifies(onGPU), unsummed
 }
 
 func (a *Actor) onSum(c actor.Context, m *engine.SumFor) {

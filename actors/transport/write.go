@@ -86,7 +86,7 @@ func (a *Actor) begin(c actor.Context, s *session, m *actors.PostWrite, r origin
 		Write: rdma.Write{ID: p.nextWrite, Tag: m.Tag, Grant: m.Grant, Copies: copies},
 		owner: m.Owner, room: m.Room, name: m.Write, path: paths.Mapped, origin: r,
 	}
-	if r.direct != nil || paths.Memory(m.Source).OnDevice() || paths.Memory(m.Target).OnDevice() {
+	if r.direct != nil || paths.Read(m.Source).OnDevice() || paths.Read(m.Target).OnDevice() {
 		w.path = paths.Direct
 	}
 	t := a.tags[m.Tag]

@@ -217,7 +217,7 @@ func (r *Room) revoked(ev *GrantRevoked) *grant {
 // install returns the effect for a grant. Its ranges are merged if the writer's copies are.
 func (r *Room) install(e transfer.InstallGrant, writer messages.Member) Install {
 	own, _ := r.pairing.Member(false, r.self.Rank)
-	probed := paths.Chooses(writer.Regions, own.Regions)
+	probed := paths.Chooses(paths.Read(writer.Regions), paths.Read(own.Regions))
 	if probed {
 		e.Ranges = paths.MergeRanges(e.Ranges)
 	}
@@ -227,7 +227,8 @@ func (r *Room) install(e transfer.InstallGrant, writer messages.Member) Install 
 // damaged makes a pair leave the direct path or its outbox, if it has another path to take instead.
 func (r *Room) damaged(e transfer.Damaged) {
 	writer, own := mustMember(r.ID, r.pairing, e.Writer), mustMember(r.ID, r.pairing, r.self)
-	direct, host := paths.Chooses(writer.Regions, own.Regions), !paths.RingBarred(writer.Regions, own.Regions)
+	source, target := paths.Read(writer.Regions), paths.Read(own.Regions)
+	direct, host := paths.Chooses(source, target), !paths.RingBarred(source, target)
 	if direct && host || e.Outbox && (direct || host) {
 		r.out = append(r.out, ring.Damaged{From: e.Writer, To: r.self, Node: writer.Node, Grant: e.Grant, Since: e.Since, Outbox: e.Outbox})
 	}

@@ -21,7 +21,7 @@ const Selftest = "python -m kvferry.selftest --device cuda"
 // Outbox returns the path for which a prefill engine exports its outbox, or "" if it has none. An outbox has one kind of
 // handle, and a fabric handle reaches more GPUs.
 func (m Memory) Outbox() Path {
-	switch own := m.last().GetLinks(); {
+	switch own := m.Links; {
 	case m.WhyUnchecked() != "":
 	case own.GetFabric() && len(own.GetDomain()) > 0:
 		return Fabric
@@ -36,7 +36,7 @@ func (m Memory) Outbox() Path {
 //
 // PCIe does not count as a link: drivers allow copies over it that damage bytes or hang.
 func Linked(source, target Memory) (_ Path, why string) {
-	from, to := source.last().GetLinks(), target.last().GetLinks()
+	from, to := source.Links, target.Links
 	reaches := map[Path]bool{
 		Peer:   slices.ContainsFunc(from.GetLinked(), func(id []byte) bool { return bytes.Equal(id, to.GetId()) }),
 		Fabric: len(from.GetDomain()) > 0 && bytes.Equal(from.GetDomain(), to.GetDomain()),
@@ -69,7 +69,7 @@ func Linked(source, target Memory) (_ Path, why string) {
 
 // Allows reports whether the engine's node allows Peer or Fabric.
 func (m Memory) Allows(p Path) bool {
-	own := m.last().GetLinks()
+	own := m.Links
 	return p == Peer && own.GetPeer() || p == Fabric && own.GetFabric()
 }
 

@@ -13,15 +13,15 @@ func gpu(id, linked, domain, allowed string) Memory {
 	for _, other := range linked {
 		l.Linked = append(l.Linked, []byte{byte(other)})
 	}
-	return Memory{{}, {SlotBytes: 16, Verify: messages.Verify_VERIFY_ALL, Links: l}}
+	return Read([]*messages.Region{{}, {SlotBytes: 16, Verify: messages.Verify_VERIFY_ALL, Links: l}})
 }
 
 func TestOnlyLinkedAndVerifiedGPUsThatBothNodesAllowReadEachOther(t *testing.T) {
 	const both = "peer,fabric"
 	unsummed, noChannel := gpu("b", "ab", "", "peer"), gpu("b", "ab", "", both)
-	unsummed[1].Unsummed, noChannel[1].Links.Unknown = "no Triton", "no IMEX"
+	unsummed.Unsummed, noChannel.Links.Unknown = "no Triton", "no IMEX"
 	onlyFabric := gpu("a", "ab", "", "fabric")
-	onlyFabric[1].Links.Unknown = "no IMEX"
+	onlyFabric.Links.Unknown = "no IMEX"
 	for _, c := range []struct {
 		from, to Memory
 		path     Path
@@ -35,7 +35,7 @@ func TestOnlyLinkedAndVerifiedGPUsThatBothNodesAllowReadEachOther(t *testing.T) 
 		{gpu("a", "", "x", "fabric"), gpu("c", "", "x", "fabric"), Fabric, ""},
 		{gpu("a", "", "", ""), gpu("b", "", "", ""), "", ""},
 		{gpu("a", "ab", "x", ""), gpu("c", "cd", "y", ""), "", ""},
-		{Memory{{}}, Memory{{}}, "", ""},
+		{Read([]*messages.Region{{}}), Read([]*messages.Region{{}}), "", ""},
 		{gpu("a", "ab", "x", ""), gpu("b", "ab", "x", ""), "", `peer is not in the setting paths of both nodes; try it first with "python -m kvferry.selftest`},
 		{gpu("a", "ab", "", "peer"), gpu("b", "ab", "", ""), "", "peer is not in the setting paths of decode's node"},
 		{gpu("a", "ab", "", ""), gpu("b", "ab", "", "peer"), "", "peer is not in the setting paths of prefill's node"},
@@ -45,7 +45,7 @@ func TestOnlyLinkedAndVerifiedGPUsThatBothNodesAllowReadEachOther(t *testing.T) 
 		{gpu("a", "ab", "x", both), noChannel, "", "prefill exports for the path fabric, and at decode, no IMEX"},
 		{gpu("a", "ab", "x", both), gpu("c", "cd", "y", both), "", "no NVLink or xGMI between them"},
 		{gpu("a", "ab", "", "peer"), unsummed, "", "only verified caches"},
-		{gpu("a", "ab", "", "peer"), Memory{{}}, "", "decode has no GPU, or is of a release without this path"},
+		{gpu("a", "ab", "", "peer"), Read([]*messages.Region{{}}), "", "decode has no GPU, or is of a release without this path"},
 	} {
 		if path, why := Linked(c.from, c.to); path != c.path || !strings.Contains(why, c.why) || (why == "") != (c.why == "") {
 			t.Errorf("%v to %v: got %q, %q; want %q, %q", c.from, c.to, path, why, c.path, c.why)

@@ -6,7 +6,6 @@ package paths
 
 import (
 	"fmt"
-	"slices"
 
 	"kvferry/messages"
 )
@@ -34,40 +33,12 @@ type Stall string
 
 func (s Stall) Error() string { return string(s) }
 
-// Memory is the regions of one engine, as its description lists them.
-type Memory []*messages.Region
-
-func (m Memory) first() *messages.Region {
-	if len(m) == 0 {
-		return nil
-	}
-	return m[0]
-}
-
-func (m Memory) last() *messages.Region {
-	if len(m) == 0 {
-		return nil
-	}
-	return m[len(m)-1]
-}
-
-// HasRing reports whether the engine can copy its cache itself.
-func (m Memory) HasRing() bool { return m.last().GetSlotBytes() > 0 }
-
-// OnDevice reports whether a provider has registered the cache as device memory.
-func (m Memory) OnDevice() bool { return m.first().GetDevice() }
-
-// ReachedBy reports whether a provider has registered the cache. A provider has all its regions or none.
-func (m Memory) ReachedBy(provider string) bool {
-	return slices.ContainsFunc(m.first().GetKeys(), func(k *messages.RegionKey) bool { return k.GetProvider() == provider })
-}
-
 // whyIndirect returns why no provider may write between the cache and another, if either has a ring, or "".
 func (m Memory) whyIndirect(other Memory) string {
-	if m.last().GetFlush() == messages.Flush_FLUSH_MISSING && other.last().GetFlush() != messages.Flush_FLUSH_UNSPECIFIED && Unchecked(m, other, true) == "" {
+	if m.Flush == messages.Flush_FLUSH_MISSING && other.Flush != messages.Flush_FLUSH_UNSPECIFIED && Unchecked(m, other, true) == "" {
 		return "" // the sums show a write that the GPU does not see in time
 	}
-	if why := m.last().GetIndirect(); why != "" || len(m.first().GetKeys()) > 0 {
+	if why := m.Indirect; why != "" || len(m.first().GetKeys()) > 0 {
 		return messages.CutText(why, WhyBytesMost)
 	}
 	return "the engine has not exported its cache"
@@ -119,5 +90,5 @@ func Chooses(source, target Memory) bool {
 
 // RingBarred reports whether the node of either engine forbids the ring.
 func RingBarred(source, target Memory) bool {
-	return source.last().GetNoRing() || target.last().GetNoRing()
+	return source.NoRing || target.NoRing
 }

@@ -10,9 +10,9 @@ import (
 func TestThePathIsTheFastestThatBothEnginesAllow(t *testing.T) {
 	verbs := []*messages.RegionKey{{Provider: "verbs"}}
 	all := []*messages.RegionKey{{Provider: "verbs"}, {Provider: "tcp"}}
-	mapped, ringless := Memory{{Keys: all}}, Memory{{Keys: verbs, Device: true}}
-	exported := Memory{{Keys: verbs, Device: true}, {Keys: all, SlotBytes: 16}}
-	refused := Memory{{}, {Keys: all, SlotBytes: 16, Indirect: "no"}}
+	mapped, ringless := Read([]*messages.Region{{Keys: all}}), Read([]*messages.Region{{Keys: verbs, Device: true}})
+	exported := Read([]*messages.Region{{Keys: verbs, Device: true}, {Keys: all, SlotBytes: 16}})
+	refused := Read([]*messages.Region{{}, {Keys: all, SlotBytes: 16, Indirect: "no"}})
 	for _, c := range []struct {
 		source, target Memory
 		provider, want string
@@ -26,7 +26,7 @@ func TestThePathIsTheFastestThatBothEnginesAllow(t *testing.T) {
 		{refused, exported, "verbs", "ring prefill: no"},
 		{mapped, refused, "verbs", "ring decode: no"},
 		{refused, refused, "verbs", "ring no"},
-		{exported, Memory{{Keys: all, Indirect: "a setting"}}, "verbs", "ring decode: a setting"},
+		{exported, Read([]*messages.Region{{Keys: all, Indirect: "a setting"}}), "verbs", "ring decode: a setting"},
 	} {
 		if path, why := Between(c.source, c.target, c.provider); string(path)+" "+why != c.want {
 			t.Errorf("%v to %v over %s: got %s %q, want %q", c.source, c.target, c.provider, path, why, c.want)
@@ -39,7 +39,7 @@ func TestACacheThatIsNotFlushedGoesDirectOnlyIfVerified(t *testing.T) {
 	keys := []*messages.RegionKey{{Provider: Card}}
 	engine := func(flush messages.Flush, verify messages.Verify, unsummed string) Memory {
 		indirect := map[messages.Flush]string{messages.Flush_FLUSH_MISSING: "no loopback"}[flush]
-		return Memory{{Keys: keys, Device: true}, {Keys: keys, SlotBytes: 16, Flush: flush, Indirect: indirect, Verify: verify, Unsummed: unsummed}}
+		return Read([]*messages.Region{{Keys: keys, Device: true}, {Keys: keys, SlotBytes: 16, Flush: flush, Indirect: indirect, Verify: verify, Unsummed: unsummed}})
 	}
 	const missing, flushed, all = messages.Flush_FLUSH_MISSING, messages.Flush_FLUSH_AS_NEEDED, messages.Verify_VERIFY_ALL
 	for name, c := range map[string]struct {

@@ -35,7 +35,7 @@ func Unchecked(source, target Memory, sameHost bool) string {
 		return "prefill: " + prefill
 	case decode != "":
 		return "decode: " + decode
-	case source.last().GetVerify() == messages.Verify_VERIFY_ALL, target.last().GetVerify() == messages.Verify_VERIFY_ALL:
+	case source.Verify == messages.Verify_VERIFY_ALL, target.Verify == messages.Verify_VERIFY_ALL:
 		return ""
 	case !sameHost && source.hasCard() && target.hasCard():
 		return ""
@@ -45,15 +45,15 @@ func Unchecked(source, target Memory, sameHost bool) string {
 
 // WhyUnchecked returns why no room of the engine is verified, whatever the other side is, or "".
 func (m Memory) WhyUnchecked() string {
-	switch last := m.last(); {
-	case last == nil: // the rank has nothing to sum
+	switch {
+	case len(m.Regions) == 0: // the rank has nothing to sum
 		return ""
-	case last.GetVerify() == messages.Verify_VERIFY_UNSPECIFIED:
+	case m.Verify == messages.Verify_VERIFY_UNSPECIFIED:
 		return OldNode
-	case last.GetVerify() == messages.Verify_VERIFY_OFF:
+	case m.Verify == messages.Verify_VERIFY_OFF:
 		return "the setting verify is off"
 	default:
-		return messages.CutText(last.GetUnsummed(), WhyBytesMost)
+		return messages.CutText(m.Unsummed, WhyBytesMost)
 	}
 }
 

@@ -13,7 +13,7 @@ func TestWhichPairsAreVerified(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return Memory{{}, {Verify: p.Verifies(onGPU), Keys: []*messages.RegionKey{{Provider: provider}}}}
+		return Read([]*messages.Region{{}, {Verify: p.Verifies(onGPU), Keys: []*messages.RegionKey{{Provider: provider}}}})
 	}
 	host, card, gpu := engine("", false, "tcp"), engine("auto", false, Card), engine("", true, "tcp")
 	for n, c := range []struct {
@@ -29,10 +29,10 @@ func TestWhichPairsAreVerified(t *testing.T) {
 		{host, gpu, false, ""},
 		{host, engine("all", false, "tcp"), true, ""},
 		{engine("auto", false, "tcp", "verified"), host, true, ""},
-		{nil, gpu, false, ""},
+		{Memory{}, gpu, false, ""},
 		{engine("off", true, Card), engine("all", true, Card), false, "prefill: the setting verify is off"},
-		{gpu, Memory{{}}, false, "decode: the node is of a release that verifies nothing"},
-		{gpu, Memory{{Verify: messages.Verify_VERIFY_ALL, Unsummed: "no Triton"}}, false, "decode: no Triton"},
+		{gpu, Read([]*messages.Region{{}}), false, "decode: the node is of a release that verifies nothing"},
+		{gpu, Read([]*messages.Region{{Verify: messages.Verify_VERIFY_ALL, Unsummed: "no Triton"}}), false, "decode: no Triton"},
 	} {
 		if got := Unchecked(c.source, c.target, c.sameHost); got != c.want {
 			t.Errorf("case %d: got %q, want %q", n, got, c.want)

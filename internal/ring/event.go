@@ -3,6 +3,7 @@ package ring
 import (
 	"time"
 
+	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -16,7 +17,7 @@ type (
 	// Attach introduces an engine that has a ring. Engines without one need no introduction.
 	Attach struct {
 		Engine  messages.Engine
-		Regions []*messages.Region
+		Memory  paths.Memory
 		Prefill bool
 	}
 	// Lost reports that an engine of any node is gone or unreachable. It may still run, and may return.
@@ -68,7 +69,7 @@ type (
 		Tag            rdma.Tag
 		Write          rdma.WriteID
 		Grant          rdma.GrantID
-		Source, Target []*messages.Region
+		Source, Target paths.Memory
 		Copies         []kv.Copy
 	}
 	// Quiesce ends the writes of a room. Those with a part at the provider end when that part does, and the

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -37,8 +36,8 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 	m.now = now
 	switch ev := ev.(type) {
 	case Attach:
-		m.rings = append(m.rings, newSlots(ev.Engine, ev.Regions))
-		if ev.Prefill && paths.Memory(ev.Regions).Outbox() != "" {
+		m.rings = append(m.rings, newSlots(ev.Engine, ev.Memory))
+		if ev.Prefill && ev.Memory.Outbox() != "" {
 			m.outboxes.makeOutbox(ev.Engine)
 		}
 	case Lost:

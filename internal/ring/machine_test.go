@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -152,16 +153,16 @@ func (w *world) carry(m *Machine, effect Effect) {
 }
 
 // engine attaches an engine, unless it is attached. It has a ring unless its name begins with "mapped".
-func (w *world) engine(m *Machine, name string) (messages.Engine, []*messages.Region) {
+func (w *world) engine(m *Machine, name string) (messages.Engine, paths.Memory) {
 	e, regions := engineNamed(name), []*messages.Region{{Bytes: 1 << 40}}
 	if strings.HasPrefix(name, "mapped") {
-		return e, regions
+		return e, paths.Read(regions)
 	}
 	regions = append(regions, &messages.Region{Bytes: w.slots * slotBytes, SlotBytes: slotBytes})
 	if w.describe(regions[1]); m.ringOf(e) == nil {
-		w.step(m, Attach{e, regions, m == w.sender})
+		w.step(m, Attach{e, paths.Read(regions), m == w.sender})
 	}
-	return e, regions
+	return e, paths.Read(regions)
 }
 
 // Each write has four layers of 4,096 shuffled pages of 512 bytes.
@@ -184,7 +185,7 @@ func (w *world) room(from, to string, bytes int) *testRoom {
 	for n := range 4 * r.writes {
 		install.Ranges = append(install.Ranges, kv.Range{Offset: layer(n).Offset, UnitStride: 512, Bytes: 512, Count: [2]uint32{1, 1}, Runs: grantedPages})
 	}
-	if w.rooms = append(w.rooms, r); len(p.Target) > 1 {
+	if w.rooms = append(w.rooms, r); len(p.Target.Regions) > 1 {
 		w.step(w.receiver, install)
 	}
 	for range window {
@@ -216,7 +217,7 @@ func TestARoomTakesAsLongAsItsSlowestStage(t *testing.T) {
 			w.run()
 			ratio := float64(r.endedAt) / (bytes / slices.Min(rates[:]))
 			t.Logf("%v at %v GB/s: %v, %.2f times the slowest stage, %d orders", sides, rates, r.endedAt.Round(100*time.Microsecond), ratio, w.orders)
-			if rings := len(r.post.Source) + len(r.post.Target) - 2; r.landed != r.writes || ratio > 1.25 || w.orders != rings*bytes/slotBytes {
+			if rings := len(r.post.Source.Regions) + len(r.post.Target.Regions) - 2; r.landed != r.writes || ratio > 1.25 || w.orders != rings*bytes/slotBytes {
 				t.Errorf("%d of %d writes have landed", r.landed, r.writes)
 			}
 		}

@@ -80,7 +80,7 @@ func checkOutbox(o *messages.Outbox) error {
 
 // linkedPath returns the path by which the descriptions let a write take twins, or "".
 func linkedPath(p Post) paths.Path {
-	if paths.Memory(p.Source).Outbox() == "" { // as for nearly all engines
+	if p.Source.Outbox() == "" { // as for nearly all engines
 		return ""
 	}
 	path, _ := paths.Linked(p.Source, p.Target)
@@ -104,7 +104,7 @@ func (ob *outboxes) makeOutbox(e messages.Engine) {
 		ob.unmapRetired() // first, in case nobody else maps it
 	}
 	ob.wakeBy(o.dueAt)
-	ob.emit(Map{Engine: e, ID: o.id, Fabric: paths.Memory(ob.ringOf(e).regions).Outbox() == paths.Fabric})
+	ob.emit(Map{Engine: e, ID: o.id, Fabric: ob.ringOf(e).memory.Outbox() == paths.Fabric})
 }
 
 // askAgain takes some parts out of the queue for twins. They must learn anew what their receivers have mapped.
@@ -313,7 +313,7 @@ func (ob *outboxes) forfeitTwins(lost messages.Engine) {
 		case len(o.twins) == before || o.err != nil:
 		case !o.made.GetKept():
 			ob.makeOutbox(o.engine)
-		case o.count == 0, o.count < twinsMost(int(o.made.GetSlots())) && !paths.RingBarred(ob.ringOf(o.engine).regions, nil):
+		case o.count == 0, o.count < twinsMost(int(o.made.GetSlots())) && !ob.ringOf(o.engine).memory.NoRing:
 			ob.failOutbox(o, errors.New("lost decode engines keep too much of the outbox, and the driver cannot replace it: restart prefill's server"))
 		}
 	}

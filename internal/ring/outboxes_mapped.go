@@ -70,7 +70,7 @@ func (ms *mappings) mappingFor(k *link, g *grant, ask *messages.RingAsk) *mappin
 	if err := ms.whyNotMap(g, o); err != nil {
 		ms.failMapping(x, err)
 	} else {
-		x.patience = ms.limits.mapPatience(ask.GetOnly() && !paths.Memory(g.ring.regions).ReachedBy(k.provider))
+		x.patience = ms.limits.mapPatience(ask.GetOnly() && !g.ring.memory.ReachedBy(k.provider))
 		x.id, x.dueAt = ms.newID(), ms.now.Add(x.patience)
 		ms.wakeBy(x.dueAt)
 		ms.emit(Map{Engine: g.To, ID: x.id, Outbox: o})
@@ -81,7 +81,7 @@ func (ms *mappings) mappingFor(k *link, g *grant, ask *messages.RingAsk) *mappin
 
 // whyNotMap returns why an engine gets no order to map an outbox, or nil.
 func (ms *mappings) whyNotMap(g *grant, o *messages.Outbox) error {
-	if path := map[bool]paths.Path{false: paths.Peer, true: paths.Fabric}[o.GetFabric()]; !paths.Memory(g.ring.regions).Allows(path) {
+	if path := map[bool]paths.Path{false: paths.Peer, true: paths.Fabric}[o.GetFabric()]; !g.ring.memory.Allows(path) {
 		return fmt.Errorf("%s is not in the setting paths of its node", path)
 	}
 	// Each order that waits behind one that hangs would keep another outbox alive.

@@ -17,9 +17,9 @@ import (
 // cell returns where the probe of a slot lies, and its region.
 func (s *slots) cell(c *claim) (kv.Place, *messages.Region) {
 	if s.scratch {
-		return kv.Place{Offset: c.offset}, s.regions[0]
+		return kv.Place{Offset: c.offset}, s.memory.Regions[0]
 	}
-	return kv.Place{Region: s.region - 1, Offset: c.offset / s.bytes * ProbeBytes}, s.regions[s.region-1]
+	return kv.Place{Region: s.region - 1, Offset: c.offset / s.bytes * ProbeBytes}, s.memory.Regions[s.region-1]
 }
 
 // orderCell orders a copy between a slot and its cell.
@@ -44,7 +44,7 @@ func (c *core) slotsFor(e messages.Engine) *slots {
 // onScratch hands out scratch memory. If there is none, its slots are handed out too, and their probes fail.
 func (c *core) onScratch(ev Scratch) {
 	if s := c.slotsOf(ev.Engine); s != nil {
-		s.regions, s.err = []*messages.Region{ev.Region}, ev.Err
+		s.memory.Regions, s.err = []*messages.Region{ev.Region}, ev.Err
 		s.divide(ScratchBytes, ProbeBytes)
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -124,7 +123,7 @@ func (rx *receiver) beginInlet(in *inlet) {
 	if in.probe {
 		in.ring = rx.slotsFor(g.To)
 	}
-	if in.ring == nil || in.probe && !in.ring.scratch && !paths.Memory(in.ring.regions).ReachedBy(k.provider) {
+	if in.ring == nil || in.probe && !in.ring.scratch && !in.ring.memory.ReachedBy(k.provider) {
 		rx.answer(k, g.Grant, in.part, fmt.Errorf("engine %s has no memory for such a part", g.To))
 		return
 	}
@@ -148,7 +147,7 @@ func (rx *receiver) openSlot(in *inlet) {
 	}
 	in.id, in.open = rx.newGrantID(), true
 	rx.bySlot[in.id] = in
-	rx.emit(OpenSlot{Engine: g.To, Writer: g.Node, Room: g.Room, Grant: in.id, Regions: in.ring.regions, Range: kv.Range{
+	rx.emit(OpenSlot{Engine: g.To, Writer: g.Node, Room: g.Room, Grant: in.id, Regions: in.ring.memory.Regions, Range: kv.Range{
 		Region: at.Region, Offset: at.Offset, Bytes: bytes, Count: [2]uint32{1, 1}, Runs: []kv.Run{{Count: 1}},
 	}})
 	rx.offer(in)

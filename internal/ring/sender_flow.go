@@ -89,8 +89,8 @@ func (tx *sender) flowOf(p Post) *flow {
 		tx.wakeBy(l.lookAt)
 		k.lanes = append(k.lanes, l)
 	}
-	_, ours := Of(p.Source)
-	_, theirs := Of(p.Target)
+	_, ours := Of(p.Source.Regions)
+	_, theirs := Of(p.Target.Regions)
 	f := &flow{Post: p, lane: l, ring: tx.ringOf(p.From), toRing: theirs > 0, slotBytes: min(cmp.Or(ours, theirs), cmp.Or(theirs, ours))}
 	f.linked, f.barred = linkedPath(p), paths.RingBarred(p.Source, p.Target)
 	l.flows, tx.flows[p.Tag] = append(l.flows, f), append(tx.flows[p.Tag], f)

@@ -208,10 +208,10 @@ func (tx *sender) releaseOurs(p *part) {
 
 func (tx *sender) move(p *part) {
 	f := p.flow
-	e := Move{Part: p.id, Engine: f.From, Node: f.Node, Room: f.Room, Tag: f.Tag, Grant: p.grant, Source: f.Source, Target: f.Target}
+	e := Move{Part: p.id, Engine: f.From, Node: f.Node, Room: f.Room, Tag: f.Tag, Grant: p.grant, Source: f.Source.Regions, Target: f.Target.Regions}
 	from, to := kv.Place{Offset: p.ours.offset}, kv.Place{Offset: p.theirs}
-	from.Region, _ = Of(f.Source)
-	to.Region, _ = Of(f.Target)
+	from.Region, _ = Of(f.Source.Regions)
+	to.Region, _ = Of(f.Target.Regions)
 	switch {
 	case p.probe != nil:
 		p.aim(&e)

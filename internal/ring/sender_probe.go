@@ -56,7 +56,7 @@ func (tx *sender) stamp(p *part) {
 // aim sets where the provider reads and writes a probe.
 func (p *part) aim(e *Move) {
 	from, _ := p.ring.cell(&p.ours)
-	e.Source, e.Target, e.Probe = p.ring.regions, []*messages.Region{p.probe.target}, true
+	e.Source, e.Target, e.Probe = p.ring.memory.Regions, []*messages.Region{p.probe.target}, true
 	e.Copies = []kv.Copy{oneRow(from, kv.Place{Offset: p.theirs}, uint64(len(p.probe.pattern)))}
 }
 

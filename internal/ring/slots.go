@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"kvferry/internal/paths"
 	"kvferry/messages"
 )
 
@@ -20,7 +21,7 @@ func Of(regions []*messages.Region) (region uint32, slotBytes uint64) {
 // shares are counted by server; see furtherMost.
 type slots struct {
 	engine  messages.Engine
-	regions []*messages.Region
+	memory  paths.Memory
 	scratch bool  // the engine has no ring, and the slots are only for probes
 	err     error // why there is no scratch memory
 	region  uint32
@@ -52,10 +53,10 @@ func serverOf(e messages.Engine) string {
 	return e.Instance
 }
 
-func newSlots(engine messages.Engine, regions []*messages.Region) *slots {
-	s := &slots{engine: engine, regions: regions, held: map[messages.Engine]int{}, servers: map[string]int{}}
-	s.region, s.bytes = Of(regions)
-	s.divide(regions[s.region].GetBytes(), s.bytes)
+func newSlots(engine messages.Engine, memory paths.Memory) *slots {
+	s := &slots{engine: engine, memory: memory, held: map[messages.Engine]int{}, servers: map[string]int{}}
+	s.region, s.bytes = Of(memory.Regions)
+	s.divide(memory.Regions[s.region].GetBytes(), s.bytes)
 	return s
 }
 

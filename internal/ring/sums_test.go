@@ -277,7 +277,7 @@ func BenchmarkSum(b *testing.B) {
 
 func TestRoomsThatBeganBeforeAPauseDoNotLengthenIt(t *testing.T) {
 	m, to := New(Limits{}, nil), messages.Engine{Instance: "d"}
-	m.Step(time.Unix(0, 0), Attach{Engine: summingEngine, Regions: []*messages.Region{{Bytes: 32, SlotBytes: 16}}})
+	m.Step(time.Unix(0, 0), Attach{Engine: summingEngine, Memory: paths.Read([]*messages.Region{{Bytes: 32, SlotBytes: 16}})})
 	for _, c := range []struct {
 		from      messages.Engine
 		at, since int64 // seconds
