@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import contextlib
 from dataclasses import dataclass
+from pathlib import Path
 from statistics import median
 
-from . import command, libraries, network
+from . import chart, command, libraries, network
 from .pair import Pair, Timing, new_seed
 from .shapes import Shape
 
@@ -91,9 +92,21 @@ def print_ratios(found: dict[tuple[str, str], dict[str, Costs]]) -> None:
         print(f"| {place} | {title} |", " | ".join(f"{rounded(mapped)} / {rounded(ring)}" for mapped, ring in ratios), "|")
 
 
+def draw_ratios(found: dict[tuple[str, str], dict[str, Costs]]) -> str:
+    def panel(cost: str) -> chart.Panel:
+        return {
+            f"{place}: {title}": [min(getattr(row[peer], cost) for peer in PEERS[place]) / getattr(row[ours], cost) for ours in OURS]
+            for (place, title), row in found.items()
+        }
+
+    title = "How many times as fast KVFerry is as the faster of NIXL and Mooncake, on 2 CPU cores. Left of 1, it loses."
+    return chart.draw(title, ("mapped memory", "by the ring"), {"short requests": panel("latency"), "long requests": panel("rate")})
+
+
 def main() -> None:
     parser = command.parser("peers", __doc__)
     parser.add_argument("--cases", nargs="+", choices=CASES, default=list(CASES), help="(default: all)")
+    parser.add_argument("--chart", type=Path, help="also draw the ratios into this SVG file")
     given, found = parser.parse_args(), {}
     for place, peers in PEERS.items():
         with network.two_hosts() as (first, second), contextlib.ExitStack() as stack:
@@ -105,6 +118,8 @@ def main() -> None:
                     figures = f"{1e3 * costs.latency:8.2f} ms {1 / costs.rate:7.3f} GB/s {costs.cpu:8.3f} CPU s/GB"
                     print(f"{place:8} {case.title:40} {name:8} {figures}", flush=True)
     print_ratios(found)
+    if given.chart:
+        given.chart.write_text(draw_ratios(found), encoding="utf-8")
 
 
 if __name__ == "__main__":
