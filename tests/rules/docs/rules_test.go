@@ -3,7 +3,7 @@ package docs
 // pageNames lists the pages under docs. A new topic belongs in one of them.
 var pageNames = []string{
 	"getting-started", "first-day", "sglang", "vllm", "engines", "nvlink", "glossary", "kubernetes", "kv", "operating", "security", "rdma", "failures", "performance", "reference",
-	"other-engines", "go", "protocol", "testing",
+	"switch", "troubleshooting", "upgrading", "paths", "compatibility", "other-engines", "go", "protocol", "testing",
 }
 
 // rule states how the matching commands are tested. It sets exactly one of run, test and ci.
@@ -71,6 +71,7 @@ var commandRules = []rule{
 	{match: `python -m kvferry.selftest --device cuda$`, ci: "scripts/engines sglang --device simulated selftest"},
 	{match: `python -m kvferry.selftest --device cuda --(listen|peer) \S+$`, ci: "scripts/engines sglang --device simulated selftest-hosts"},
 	{page: "docs/first-day.md", match: `kvferry (preflight|pairs)$`, ci: "scripts/engines vllm getting-started"},
+	{page: "docs/switch.md", match: `kvferry (pairs|rooms --ended)$|\(umask 077|head -c 32`, ci: "scripts/engines vllm getting-started"},
 	{page: "docs/sglang.md", match: `python -m sglang`, ci: "scripts/engines sglang quick-start"},
 	{page: "docs/vllm.md", match: `(\w+=\S+ )?vllm`, ci: "scripts/engines vllm quick-start"},
 }
