@@ -208,6 +208,9 @@ func (s *session) send(q *piece) {
 		sim.after(nicRetry, func() { s.giveUp(x) })
 	default:
 		d := sim.latency() + sim.writeDelay
+		if sim.writeDelay > 0 { // its bytes stand still
+			sim.noteTrouble(delayed, s.nic.p.host, other.host)
+		}
 		if sim.slowReceiver == other.host && sim.strikes(slowHost, 1) {
 			d += sim.between(0, 100*time.Millisecond)
 		}
