@@ -24,12 +24,12 @@ lint:
 verify:
 	go mod tidy -diff
 	scripts/protoc.sh --check
-	scripts/rules.sh | diff - examples/deploy/component/rules.yaml
+	scripts/rules.sh --check
 
 # Regenerates the code of proto/, and the alert rules for Kubernetes.
 generate:
 	scripts/protoc.sh
-	scripts/rules.sh >examples/deploy/component/rules.yaml
+	scripts/rules.sh
 
 # Writes the manylinux wheels for x86-64 and arm64, and the sdist, to dist/.
 wheels:

@@ -17,7 +17,7 @@ func fakeCI(t *testing.T) func() project {
 	}
 	return func() project {
 		p := newProject(t, ".ci/run", ".ci/raced", "Makefile", "scripts/results.sh", "scripts/goflags.sh", "scripts/test")
-		p.fake("", "apt-get", "cc", "gofmt", "npm", "python3", "scripts/protoc.sh", "scripts/engines", "scripts/compare-libraries", "scripts/fuzz.sh", "scripts/c-checks", "scripts/time-rooms", "tests/native/fuzz", "scripts/vulncheck", "tests/processes/softroce/run", "tests/wheels/run", "tests/alerts/run")
+		p.fake("", "apt-get", "cc", "gofmt", "npm", "python3", "scripts/protoc.sh", "scripts/rules.sh", "scripts/engines", "scripts/compare-libraries", "scripts/fuzz.sh", "scripts/c-checks", "scripts/time-rooms", "tests/native/fuzz", "scripts/vulncheck", "tests/processes/softroce/run", "tests/wheels/run", "tests/alerts/run")
 		p.fake("exit 1", "dpkg")
 		p.fake("echo 0", "id")
 		p.fake(`if [ "$1" = --tests ]; then echo '<testsuites/>' >"${2#*=}"; fi`, "scripts/python-checks")
@@ -229,11 +229,11 @@ func TestTheTargetsOfTheMakefileRunTheirChecks(t *testing.T) {
 	for target, checks := range map[string][]string{
 		"test":   {"scripts/test"},
 		"lint":   {".ci/run lint"},
-		"verify": {"go mod tidy -diff", "scripts/protoc.sh --check"},
+		"verify": {"go mod tidy -diff", "scripts/protoc.sh --check", "scripts/rules.sh --check"},
 	} {
 		create := func() project {
 			p := newProject(t, "Makefile")
-			p.fake("", "go", ".ci/run", "scripts/test", "scripts/protoc.sh")
+			p.fake("", "go", ".ci/run", "scripts/test", "scripts/protoc.sh", "scripts/rules.sh")
 			return p
 		}
 		p := create()

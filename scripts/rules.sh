@@ -1,6 +1,12 @@
 #!/bin/sh
-# Prints the alert rules as a PrometheusRule. kustomize cannot include a plain file, so the component has this copy.
-cat <<END
+# Writes the alert rules as a PrometheusRule. kustomize cannot include a plain file, so the component has this copy.
+# With --check, it only compares.
+set -eu
+cd "$(dirname "$0")/.."
+copy=examples/deploy/component/rules.yaml
+
+rules() {
+	cat <<END
 # Generated from examples/monitoring/alerts.yml by "make generate".
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -8,4 +14,11 @@ metadata:
   name: kvferry
 spec:
 END
-sed 's/^./  &/' "$(dirname "$0")/../examples/monitoring/alerts.yml"
+	sed 's/^./  &/' examples/monitoring/alerts.yml
+}
+
+if [ "${1:-}" = --check ]; then
+	rules | diff - $copy
+else
+	rules >$copy
+fi
