@@ -28,7 +28,7 @@ var shared = []part{
 	{name: "channel reader", in: []string{verbs + `\(\*session\)\.read`}},
 	{name: "channel writer", in: []string{verbs + `\(\*channel\)\.run`}},
 	{name: "remoting reader", in: []string{`kvferry/node/remoting\.\(\*inbox\)\.Receive`}},
-	{name: "remoting writer", in: []string{`kvferry/node/remoting\.\(\*outbox\)\.connect`}},
+	{name: "remoting writer", in: []string{`kvferry/node/remoting\.\(\*outgoing\)\.connect`}},
 	{name: "gRPC reader", in: []string{`.*/transport\.\(\*http2Server\)\.HandleStreams`}},
 	{name: "gRPC writer", in: []string{`.*/transport\.\(\*loopyWriter\)\.run`}},
 }
