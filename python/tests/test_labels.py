@@ -22,7 +22,7 @@ def wait_for_id(node: Node, request_id: str) -> None:
 
 @pytest.mark.parametrize(
     ("given", "logged"),
-    [("chat-1", "chat-1"), ("x" * (10 << 20), "x" * 128), ("a\n\x1b\ud800", "a???"), ("y" * 127 + "é", "y" * 127 + "?"), (4711, "4711")],
+    [("chat-1", "chat-1"), ("x" * (10 << 20), "x" * 128), ("a\n\x1b\ud800", "a???"), ("é" + "y" * 127, "?" + "y" * 127), (4711, "4711")],
     ids=["plain", "longer than a frame", "unprintable", "cut inside a character", "a number"],
 )
 def test_a_room_completes_with_any_label(pair: Pair, given: Any, logged: str) -> None:

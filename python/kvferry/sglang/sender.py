@@ -49,7 +49,7 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
     @guarded
     def begin(self, prompt: Prompt, request: Any) -> None:
         """Opens the room. Called by our hook, because SGLang's queue does not pass the request."""
-        self._length, self._times = prompt.length, request.time_stats
+        self._length, self._times = prompt.length, getattr(request, "time_stats", None)
         if sums := self.kv_mgr.sums:
             self._span = request.kvferry_span = Span(sums, prompt.length)
         self.room = self.kv_mgr.engine.open(
