@@ -180,6 +180,20 @@ def test_a_room_that_ends_before_its_send_is_forgotten(shared):
     assert not shared.sender._early
 
 
+@pytest.mark.parametrize("stage", ["waiting", "granted", "named"])
+def test_an_abort_forgets_the_blocks_without_a_further_step(shared, stage):
+    """An idle vLLM asks for no news after the step that has brought the abort."""
+    shared.renew()
+    if stage != "waiting":
+        grant(shared, recomputes=True)
+    step(shared, 1, Fill(7, 8, SOURCE, 1))
+    if stage == "named":
+        step(shared, 2)
+    shared.sender.abort(Abort(7, "the client left"))
+    assert not shared.sender._early
+    until(lambda: shared.sender.news().failed)
+
+
 @pytest.mark.parametrize("work", ["none", "step", "clone", "draft"])
 def test_a_load_waits_for_work_on_its_blocks_and_for_no_other(shared, work):
     gpu = Gpu()

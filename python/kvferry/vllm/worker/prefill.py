@@ -156,6 +156,13 @@ class Sender:
         """Aborts a room, unless it has ended."""
         if room := self._rooms.get(call.ticket):
             self.engine.abort(room, call.reason)
+        self._forget_early(call.ticket)
+
+    def _forget_early(self, ticket: int) -> None:
+        """Forgets the blocks of a room that ends. If all are named, a Send follows, which must wait until the room is quiet."""
+        with self._lock:
+            if (early := self._early.get(ticket)) and not early.is_whole:
+                del self._early[ticket]
 
     def finished(self) -> set[str]:
         """Returns the requests whose blocks have become free since the last call."""
@@ -172,9 +179,7 @@ class Sender:
                 self._numbers.count(self._rooms.pop(ticket))
                 self._granted.discard(ticket)
                 news.failed += [ticket] * (room.state is State.FAILED)
-                with self._lock:
-                    if (early := self._early.get(ticket)) and not early.is_whole:  # otherwise a Send follows, and waits until it is quiet
-                        del self._early[ticket]
+                self._forget_early(ticket)
             elif room.state is State.GRANTED and ticket not in self._granted:
                 self._granted.add(ticket)
                 news.granted.append(ticket)
