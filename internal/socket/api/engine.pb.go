@@ -3867,7 +3867,7 @@ func (x *Complete) GetValue() []byte {
 type Failed struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Handle        uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
-	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`     // for programs: aborted, expired, peer-lost, ...; docs/failures.md lists them
+	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`     // for programs: aborted, expired, peer-lost, ...; docs/troubleshooting.md lists them
 	Text          string                 `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`     // for people
 	Origin        string                 `protobuf:"bytes,4,opt,name=origin,proto3" json:"origin,omitempty"` // the engine or node that observed the failure
 	unknownFields protoimpl.UnknownFields
