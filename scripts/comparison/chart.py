@@ -23,7 +23,7 @@ def text(x: float, y: float, words: str, anchor: str = "start", colour: str = "#
 
 def offset(ratio: float) -> float:
     """Returns how far a ratio lies from 1."""
-    return max(-1, min(1, math.log(ratio, MOST))) * (PANEL / 2 - 20)
+    return max(-1.0, min(1.0, math.log(ratio, MOST))) * (PANEL / 2 - 20)
 
 
 def panel(centre: float, title: str, rows: Panel) -> list[str]:

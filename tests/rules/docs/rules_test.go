@@ -55,6 +55,7 @@ var commandRules = []rule{
 	{match: `KVFERRY_SEEDS=\d+ go test`, run: true},
 	{match: `go test ./sim -run TestMutationsBreakTheirRules$`, test: "TestMutationsBreakTheirRules"},
 	{match: `scripts/time-rooms`, ci: "scripts/time-rooms"},
+	{match: `scripts/compare-libraries peers --chart`, ci: "scripts/compare-libraries peers"},
 	{match: `go test ./internal/ring -run SlowestStage`, test: "TestARoomTakesAsLongAsItsSlowestStage"},
 	{match: `go test ./transport/rdma/verbs -run 'TestNamedCards`, test: "TestNamedCardsCarryEveryByte"},
 	{match: `scripts/python-checks --tests -s -k memcpy`, ci: "scripts/python-checks"},
