@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import contextlib
 import logging
 import time
 from collections.abc import Sequence
@@ -49,7 +50,9 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
     @guarded
     def begin(self, prompt: Prompt, request: Any) -> None:
         """Opens the room. Called by our hook, because SGLang's queue does not pass the request."""
-        self._length, self._times = prompt.length, getattr(request, "time_stats", None)
+        self._length = prompt.length
+        with contextlib.suppress(AttributeError):  # see `_begun`
+            self._times = request.time_stats
         if sums := self.kv_mgr.sums:
             self._span = request.kvferry_span = Span(sums, prompt.length)
         self.room = self.kv_mgr.engine.open(
