@@ -1929,9 +1929,10 @@ type Region struct {
 	NoRing   bool   `protobuf:"varint,6,opt,name=no_ring,json=noRing,proto3" json:"no_ring,omitempty"` // the engine's node does not allow the ring
 	// Set only in an engine's last region. Neither is part of a roster's hash, so nodes that differ in them still pair.
 	Verify        Verify    `protobuf:"varint,7,opt,name=verify,proto3,enum=kvferry.v1.Verify" json:"verify,omitempty"`
-	Unsummed      string    `protobuf:"bytes,8,opt,name=unsummed,proto3" json:"unsummed,omitempty"`                   // why the cache cannot be summed
-	Links         *GpuLinks `protobuf:"bytes,9,opt,name=links,proto3" json:"links,omitempty"`                         // set only in a ring, and only if its engine can have outboxes
-	Flush         Flush     `protobuf:"varint,10,opt,name=flush,proto3,enum=kvferry.v1.Flush" json:"flush,omitempty"` // set only in an engine's last region
+	Unsummed      string    `protobuf:"bytes,8,opt,name=unsummed,proto3" json:"unsummed,omitempty"`                              // why the cache cannot be summed
+	Links         *GpuLinks `protobuf:"bytes,9,opt,name=links,proto3" json:"links,omitempty"`                                    // set only in a ring, and only if its engine can have outboxes
+	Flush         Flush     `protobuf:"varint,10,opt,name=flush,proto3,enum=kvferry.v1.Flush" json:"flush,omitempty"`            // set only in an engine's last region
+	IndirectCode  string    `protobuf:"bytes,11,opt,name=indirect_code,json=indirectCode,proto3" json:"indirect_code,omitempty"` // for programs, if indirect has a code
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2034,6 +2035,13 @@ func (x *Region) GetFlush() Flush {
 		return x.Flush
 	}
 	return Flush_FLUSH_UNSPECIFIED
+}
+
+func (x *Region) GetIndirectCode() string {
+	if x != nil {
+		return x.IndirectCode
+	}
+	return ""
 }
 
 // GpuLinks says which GPUs can read the memory of an engine's GPU. Its first four fields are as in engine.proto.
@@ -2762,6 +2770,7 @@ type Readiness struct {
 	Reasons       []*Reason              `protobuf:"bytes,7,rep,name=reasons,proto3" json:"reasons,omitempty"`                               // why the sender is not ready
 	FailedProbe   string                 `protobuf:"bytes,8,opt,name=failed_probe,json=failedProbe,proto3" json:"failed_probe,omitempty"`    // why a prefill engine of the sender cannot take the direct path that the descriptions allow
 	FailedOutbox  string                 `protobuf:"bytes,9,opt,name=failed_outbox,json=failedOutbox,proto3" json:"failed_outbox,omitempty"` // the same for the paths peer and fabric
+	OutboxCode    string                 `protobuf:"bytes,10,opt,name=outbox_code,json=outboxCode,proto3" json:"outbox_code,omitempty"`      // for programs, if failed_outbox has a code
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2855,6 +2864,13 @@ func (x *Readiness) GetFailedProbe() string {
 func (x *Readiness) GetFailedOutbox() string {
 	if x != nil {
 		return x.FailedOutbox
+	}
+	return ""
+}
+
+func (x *Readiness) GetOutboxCode() string {
+	if x != nil {
+		return x.OutboxCode
 	}
 	return ""
 }
@@ -5185,6 +5201,7 @@ type Cause struct {
 	Kind          CauseKind              `protobuf:"varint,1,opt,name=kind,proto3,enum=kvferry.v1.CauseKind" json:"kind,omitempty"`
 	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
 	Origin        string                 `protobuf:"bytes,3,opt,name=origin,proto3" json:"origin,omitempty"` // the engine or node that observed the failure
+	Code          string                 `protobuf:"bytes,4,opt,name=code,proto3" json:"code,omitempty"`     // for programs that tell causes of one kind apart; most causes have none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5236,6 +5253,13 @@ func (x *Cause) GetText() string {
 func (x *Cause) GetOrigin() string {
 	if x != nil {
 		return x.Origin
+	}
+	return ""
+}
+
+func (x *Cause) GetCode() string {
+	if x != nil {
+		return x.Code
 	}
 	return ""
 }
@@ -5899,6 +5923,7 @@ type RingUnmapped struct {
 	To            *EngineRef             `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
 	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	Error         string                 `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
+	Code          string                 `protobuf:"bytes,5,opt,name=code,proto3" json:"code,omitempty"` // for programs, if the error has a code
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5957,6 +5982,13 @@ func (x *RingUnmapped) GetName() []byte {
 func (x *RingUnmapped) GetError() string {
 	if x != nil {
 		return x.Error
+	}
+	return ""
+}
+
+func (x *RingUnmapped) GetCode() string {
+	if x != nil {
+		return x.Code
 	}
 	return ""
 }
@@ -6353,7 +6385,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	" \x03(\v2\x12.kvferry.v1.RegionR\aregions\x12\x19\n" +
 	"\bcp_split\x18\v \x01(\rR\acpSplit\x12\x1c\n" +
 	"\taddresses\x18\f \x03(\tR\taddresses\x12\x1a\n" +
-	"\bprotocol\x18\r \x01(\rR\bprotocol\"\xd2\x02\n" +
+	"\bprotocol\x18\r \x01(\rR\bprotocol\"\xf7\x02\n" +
 	"\x06Region\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12)\n" +
 	"\x04keys\x18\x02 \x03(\v2\x15.kvferry.v1.RegionKeyR\x04keys\x12\x1d\n" +
@@ -6366,7 +6398,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\bunsummed\x18\b \x01(\tR\bunsummed\x12*\n" +
 	"\x05links\x18\t \x01(\v2\x14.kvferry.v1.GpuLinksR\x05links\x12'\n" +
 	"\x05flush\x18\n" +
-	" \x01(\x0e2\x11.kvferry.v1.FlushR\x05flush\"\x90\x01\n" +
+	" \x01(\x0e2\x11.kvferry.v1.FlushR\x05flush\x12#\n" +
+	"\rindirect_code\x18\v \x01(\tR\findirectCode\"\x90\x01\n" +
 	"\bGpuLinks\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x16\n" +
 	"\x06linked\x18\x02 \x03(\fR\x06linked\x12\x16\n" +
@@ -6433,7 +6466,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x06region\x18\x01 \x01(\rR\x06region\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x1b\n" +
 	"\trow_bytes\x18\x03 \x01(\x04R\browBytes\x12\x12\n" +
-	"\x04rows\x18\x04 \x01(\rR\x04rows\"\xb1\x02\n" +
+	"\x04rows\x18\x04 \x01(\rR\x04rows\"\xd2\x02\n" +
 	"\tReadiness\x12\x18\n" +
 	"\aprefill\x18\x01 \x01(\tR\aprefill\x12\x16\n" +
 	"\x06decode\x18\x02 \x01(\tR\x06decode\x12\x1a\n" +
@@ -6443,7 +6476,10 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05ready\x18\x06 \x01(\bR\x05ready\x12,\n" +
 	"\areasons\x18\a \x03(\v2\x12.kvferry.v1.ReasonR\areasons\x12!\n" +
 	"\ffailed_probe\x18\b \x01(\tR\vfailedProbe\x12#\n" +
-	"\rfailed_outbox\x18\t \x01(\tR\ffailedOutbox\"\\\n" +
+	"\rfailed_outbox\x18\t \x01(\tR\ffailedOutbox\x12\x1f\n" +
+	"\voutbox_code\x18\n" +
+	" \x01(\tR\n" +
+	"outboxCode\"\\\n" +
 	"\fReadinessAck\x12\x18\n" +
 	"\aprefill\x18\x01 \x01(\tR\aprefill\x12\x16\n" +
 	"\x06decode\x18\x02 \x01(\tR\x06decode\x12\x1a\n" +
@@ -6634,11 +6670,12 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x10\n" +
 	"\x03got\x18\x02 \x01(\tR\x03got\x12\x12\n" +
 	"\x04want\x18\x03 \x01(\tR\x04want\x12-\n" +
-	"\aoutcome\x18\x04 \x01(\v2\x13.kvferry.v1.OutcomeR\aoutcome\"^\n" +
+	"\aoutcome\x18\x04 \x01(\v2\x13.kvferry.v1.OutcomeR\aoutcome\"r\n" +
 	"\x05Cause\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.kvferry.v1.CauseKindR\x04kind\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
-	"\x06origin\x18\x03 \x01(\tR\x06origin\"\x9e\x05\n" +
+	"\x06origin\x18\x03 \x01(\tR\x06origin\x12\x12\n" +
+	"\x04code\x18\x04 \x01(\tR\x04code\"\x9e\x05\n" +
 	"\x04Ring\x126\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\v2\x16.kvferry.v1.GenerationR\n" +
@@ -6686,12 +6723,13 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\barrivals\x18\x03 \x03(\v2\x14.kvferry.v1.ArrivalsR\barrivals\x12\x14\n" +
 	"\x05probe\x18\x04 \x01(\fR\x05probe\x12\x16\n" +
 	"\x06outbox\x18\x05 \x01(\fR\x06outbox\x12\x12\n" +
-	"\x04twin\x18\x06 \x01(\x04R\x04twin\"\x8a\x01\n" +
+	"\x04twin\x18\x06 \x01(\x04R\x04twin\"\x9e\x01\n" +
 	"\fRingUnmapped\x12)\n" +
 	"\x04from\x18\x01 \x01(\v2\x15.kvferry.v1.EngineRefR\x04from\x12%\n" +
 	"\x02to\x18\x02 \x01(\v2\x15.kvferry.v1.EngineRefR\x02to\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\fR\x04name\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"3\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\x12\x12\n" +
+	"\x04code\x18\x05 \x01(\tR\x04code\"3\n" +
 	"\n" +
 	"RingRecall\x12%\n" +
 	"\x02to\x18\x01 \x01(\v2\x15.kvferry.v1.EngineRefR\x02to\"\x0e\n" +

@@ -33,6 +33,8 @@ type Result struct {
 	Copies uint64
 	// Took is the time from when the room got its pages until Wait observed its end.
 	Took time.Duration
+
+	usedBefore bool // the room's number
 }
 
 // SendRequest describes the prefill side of a room.

@@ -3,7 +3,6 @@ package node
 import (
 	"cmp"
 	"fmt"
-	"strings"
 
 	decide "kvferry/internal/engine"
 	"kvferry/messages"
@@ -53,19 +52,19 @@ func (r Result) Err() error {
 	if r.Complete {
 		return nil
 	}
-	return &roomError{r.Kind, cmp.Or(r.Cause, "it has no result")}
+	return &roomError{r.Kind, cmp.Or(r.Cause, "it has no result"), r.usedBefore}
 }
 
 type roomError struct {
-	kind messages.CauseKind
-	text string
+	kind       messages.CauseKind
+	text       string
+	usedBefore bool
 }
 
 func (e *roomError) Error() string { return "room failed: " + e.text }
 
 func (e *roomError) Is(target error) bool {
-	repeated := e.kind == messages.CauseKind_CAUSE_SUPERSEDED && strings.Contains(e.text, decide.UsedBefore)
-	return decide.IsFailure(e.kind, target) || repeated && target == ErrInvalid
+	return decide.IsFailure(e.kind, target) || e.usedBefore && target == ErrInvalid
 }
 
 func invalid(format string, a ...any) error {

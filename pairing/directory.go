@@ -41,9 +41,9 @@ type Directory struct {
 	// forgotten holds, by name, the incarnation of each lost node that may still have the local catalog.
 	forgotten map[string]uint64
 
-	failedProbes map[enginePair]string // see PathProbed
-	changeBy     time.Time             // until then a link may still be changing to the provider of a PreferProvider; zero afterwards
-	rechosen     bool                  // the current step has changed a directChoice
+	failedProbes map[enginePair]failure // see PathProbed
+	changeBy     time.Time              // until then a link may still be changing to the provider of a PreferProvider; zero afterwards
+	rechosen     bool                   // the current step has changed a directChoice
 
 	attending         []*remoteNode // the nodes that the current step must visit
 	deadlines         deadlines
@@ -121,7 +121,7 @@ func NewDirectory(c DirectoryConfig) *Directory {
 		parts:        [][]*claim{nil},
 		owners:       map[string]*remoteNode{},
 		stale:        map[string]bool{},
-		failedProbes: map[enginePair]string{},
+		failedProbes: map[enginePair]failure{},
 		causes:       map[string]*messages.Cause{},
 	}
 }

@@ -106,7 +106,8 @@ type (
 	PathProbed struct {
 		From, To messages.Engine
 		Failure  string
-		Outbox   bool // it is about the path peer or fabric instead; without To, for all pairs of From
+		Code     string // of the failure, if it has one
+		Outbox   bool   // it is about the path peer or fabric instead; without To, for all pairs of From
 	}
 
 	// CatalogReceived, CatalogAcked, ReadinessReceived and ReadinessAcked carry the

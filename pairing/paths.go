@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"kvferry/internal/codes"
 	"kvferry/internal/paths"
 	"kvferry/messages"
 )
@@ -22,10 +23,19 @@ type enginePair struct {
 }
 
 // failures says why the paths that the descriptions allow do not work.
-type failures struct{ direct, outbox string }
+type failures struct {
+	direct string
+	outbox failure
+}
+
+type failure struct{ why, code string }
+
+func newFailure(why, code string) failure {
+	return failure{messages.CutText(why, paths.WhyBytesMost), messages.CutText(code, codes.BytesMost)}
+}
 
 func failuresIn(w *messages.Readiness) failures {
-	return failures{messages.CutText(w.GetFailedProbe(), paths.WhyBytesMost), messages.CutText(w.GetFailedOutbox(), paths.WhyBytesMost)}
+	return failures{messages.CutText(w.GetFailedProbe(), paths.WhyBytesMost), newFailure(w.GetFailedOutbox(), w.GetOutboxCode())}
 }
 
 // way is a path that some engines of a pair take, over the link to one node.
@@ -46,7 +56,7 @@ func (d *Directory) onPathProbed(ev PathProbed) {
 	if key := (enginePair{ev.From, ev.To, ev.Outbox}); ev.Failure == "" {
 		delete(d.failedProbes, key)
 	} else {
-		d.failedProbes[key] = messages.CutText(ev.Failure, paths.WhyBytesMost)
+		d.failedProbes[key] = newFailure(ev.Failure, ev.Code)
 	}
 	for _, p := range d.byName {
 		if p.name.prefill == ev.From.Instance && (p.name.decode == ev.To.Instance || ev.To == messages.Engine{}) {
@@ -56,7 +66,7 @@ func (d *Directory) onPathProbed(ev PathProbed) {
 }
 
 func (d *Directory) forgetProbes(of messages.Engine) {
-	maps.DeleteFunc(d.failedProbes, func(p enginePair, _ string) bool { return p.from == of })
+	maps.DeleteFunc(d.failedProbes, func(p enginePair, _ failure) bool { return p.from == of })
 }
 
 // failedProbe returns the first failure of each path from a local engine.
@@ -67,7 +77,7 @@ func (d *Directory) failedProbe(prefill, decode *roster) (f failures) {
 		}
 		f.outbox = cmp.Or(f.outbox, d.failedProbes[enginePair{from: from.Engine, outbox: true}])
 		for _, to := range decode.claims {
-			f.direct = cmp.Or(f.direct, d.failedProbes[enginePair{from.Engine, to.Engine, false}])
+			f.direct = cmp.Or(f.direct, d.failedProbes[enginePair{from.Engine, to.Engine, false}].why)
 			f.outbox = cmp.Or(f.outbox, d.failedProbes[enginePair{from.Engine, to.Engine, true}])
 		}
 	}
@@ -127,20 +137,24 @@ func (d *Directory) reportedProbe(p *pair, node messages.Node, prefill, decode *
 func (w *way) choose(from, to *claim, provider string, failed failures) {
 	source, target := paths.Read(from.Regions), paths.Read(to.Regions)
 	path, why := paths.Between(source, target, provider)
+	var whyCode, unlinkedCode string
+	if path == paths.Ring {
+		whyCode = paths.RingCode(source, target)
+	}
 	w.direct = paths.DirectProvider(source, target)
 	w.failed = failed.direct != ""
 	fell := paths.MissesCards(source, target, provider)
 	if w.failed && (path == paths.Direct || provider == paths.SameHost && w.direct != "") {
-		path, why, fell = paths.Ring, failed.direct, true
+		path, why, whyCode, fell = paths.Ring, failed.direct, "", true
 	}
 	linked, unlinked := paths.Linked(source, target)
-	if linked != "" && failed.outbox != "" {
-		unlinked, fell = failed.outbox, true
+	if linked != "" && failed.outbox.why != "" {
+		unlinked, unlinkedCode, fell = failed.outbox.why, failed.outbox.code, true
 	} else if linked != "" {
-		path, why, fell = linked, "", false
+		path, why, whyCode, fell = linked, "", "", false
 	}
 	w.PathStatus = PathStatus{Provider: provider, Path: string(path), Why: why, Unchecked: paths.Unchecked(source, target, provider == paths.SameHost), Unlinked: unlinked}
-	w.FellBack = fell
+	w.WhyCode, w.UnlinkedCode, w.FellBack = whyCode, unlinkedCode, fell
 	w.barred = path == paths.Ring && paths.RingBarred(source, target)
 }
 

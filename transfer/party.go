@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/codes"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -165,10 +166,11 @@ func cleanCause(c *messages.Cause, from messages.Engine) *messages.Cause {
 	if c == nil {
 		return &messages.Cause{Kind: messages.CauseKind_CAUSE_PROTOCOL, Text: "the peer gave no cause", Origin: from.String()}
 	}
-	if c.GetOrigin() != "" && len(c.GetText()) <= causeTextMost && len(c.GetOrigin()) <= causeTextMost {
+	if c.GetOrigin() != "" && len(c.GetText()) <= causeTextMost && len(c.GetOrigin()) <= causeTextMost && len(c.GetCode()) <= codes.BytesMost {
 		return c
 	}
 	clean := &messages.Cause{Kind: c.GetKind(), Text: messages.CutText(c.GetText(), causeTextMost), Origin: messages.CutText(c.GetOrigin(), causeTextMost)}
+	clean.Code = messages.CutText(c.GetCode(), codes.BytesMost)
 	if clean.Origin == "" {
 		clean.Origin = from.String()
 	}

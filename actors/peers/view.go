@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"kvferry/internal/codes"
 	"kvferry/internal/observe/status"
 	"kvferry/internal/paths"
 	"kvferry/messages"
@@ -42,9 +43,10 @@ func (v *view) note(effect pairing.LinkEffect, own []*messages.Endpoint) bool {
 	case pairing.Idle:
 		v.State = "idle"
 	case pairing.Up:
-		v.State, v.Provider, v.Why = "up", e.Provider, v.whyChosen(e.Provider, own)
+		v.State, v.Provider = "up", e.Provider
+		v.Why, v.WhyCode = v.whyChosen(e.Provider, own)
 		if e.Preferred {
-			v.Why = "not " + paths.SameHost + ": it does not reach the caches on the GPUs"
+			v.Why, v.WhyCode = "not "+paths.SameHost+": it does not reach the caches on the GPUs", codes.PassedOver
 		}
 	case pairing.Down:
 		v.State, v.LastError = "down", e.Cause.GetText()
@@ -67,7 +69,7 @@ func (v *view) note(effect pairing.LinkEffect, own []*messages.Endpoint) bool {
 			v.failed = map[string]string{}
 		}
 		v.failed[e.Provider] = e.Reason
-		v.Why = v.whyChosen("", own)
+		v.Why, v.WhyCode = v.whyChosen("", own)
 	default:
 		return false
 	}
@@ -76,7 +78,7 @@ func (v *view) note(effect pairing.LinkEffect, own []*messages.Endpoint) bool {
 
 // whyChosen explains why the link uses the chosen provider. It gives a reason for each provider that was
 // skipped. own lists this node's providers in order of preference.
-func (v *view) whyChosen(chosen string, own []*messages.Endpoint) string {
+func (v *view) whyChosen(chosen string, own []*messages.Endpoint) (why, code string) {
 	var reasons []string
 	for _, e := range own {
 		name := e.GetProvider()
@@ -91,7 +93,11 @@ func (v *view) whyChosen(chosen string, own []*messages.Endpoint) string {
 			reasons = append(reasons, "not "+name+": "+wrapped[len(wrapped)-1])
 		case chosen != "":
 			reasons = append(reasons, "not "+name+": the peer prefers "+chosen)
+			code = codes.PeerPrefers
 		}
 	}
-	return cmp.Or(strings.Join(reasons, "; "), "first choice of this node")
+	if len(reasons) == 0 {
+		return "first choice of this node", codes.FirstChoice
+	}
+	return strings.Join(reasons, "; "), cmp.Or(code, codes.PassedOver)
 }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"kvferry/actors"
+	"kvferry/internal/codes"
 	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -118,8 +119,8 @@ func (a *Actor) registerEngine(m *actors.RegisterMemory) ([]*messages.Region, er
 	regions[0].SlotBytes = m.Ring.SlotBytes
 	own.Regions = append(cache, regions[0])
 	if own.Indirect == "" {
-		why, flush := a.tryExport(cache, m.Memory[:len(m.Memory)-1], m.Ring)
-		own.Indirect, own.Flush = messages.CutText(why, paths.WhyBytesMost), flush
+		why, code, flush := a.tryExport(cache, m.Memory[:len(m.Memory)-1], m.Ring)
+		own.Indirect, own.IndirectCode, own.Flush = messages.CutText(why, paths.WhyBytesMost), code, flush
 	}
 	return own.Describe(), nil
 }
@@ -127,11 +128,11 @@ func (a *Actor) registerEngine(m *actors.RegisterMemory) ([]*messages.Region, er
 // unflushed is why a pair takes the ring if messages.Flush_FLUSH_MISSING applies.
 const unflushed = "a card has no loopback to flush its writes, so the direct path needs verified rooms, and nodes newer than 0.3.0"
 
-// tryExport adds to a cache the keys of each provider that accepts all of its export. It returns Region.indirect and Region.flush.
-func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, ring *actors.Ring) (why string, flush messages.Flush) {
+// tryExport adds to a cache the keys of each provider that accepts all of its export. It returns Region.indirect, its code and Region.flush.
+func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, ring *actors.Ring) (why, code string, flush messages.Flush) {
 	flush = messages.Flush_FLUSH_AS_NEEDED
 	if len(export) == 0 {
-		return "the engine has not exported its cache" + strings.TrimSuffix(": "+ring.Unexported, ": "), flush
+		return "the engine has not exported its cache" + strings.TrimSuffix(": "+ring.Unexported, ": "), "", flush
 	}
 	for _, m := range export {
 		near := m.Near()
@@ -141,7 +142,7 @@ func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, ring 
 	register := func(p *provider) ([]*messages.Region, error) { return a.register(export, p) }
 	if gpu := a.gpuOf(export[0]); gpu.movable {
 		if !a.env.Paths.NamesDirect {
-			return notNamed, flush
+			return notNamed, "", flush
 		}
 		register = func(p *provider) ([]*messages.Region, error) { return a.registerInPlace(gpu, export, p) }
 	}
@@ -150,6 +151,9 @@ func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, ring 
 		regions, err := register(p)
 		if err != nil && !errors.Is(err, rdma.ErrDeviceMemory) {
 			why, _, _ = strings.Cut(err.Error(), "\n") // further lines repeat it for other cards
+		}
+		if errors.Is(err, errRegister) && !errors.Is(err, rdma.ErrDeviceMemory) {
+			code = codes.Unregistered
 		}
 		if errors.As(err, new(moved)) && ring.Moved != nil {
 			ring.Moved(why)
@@ -161,12 +165,15 @@ func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, ring 
 	}
 	switch {
 	case flush == messages.Flush_FLUSH_MISSING:
-		return unflushed, flush
+		return unflushed, "", flush
 	case len(cache[0].Keys) > 0:
-		return "", flush
+		return "", "", flush
 	}
-	return why, flush
+	return why, code, flush
 }
+
+// errRegister begins the error of a provider that refuses memory.
+var errRegister = errors.New("register memory")
 
 // register registers all memory with each of the providers, or nothing. It runs in a background goroutine.
 func (a *Actor) register(all []*rdma.Memory, with ...*provider) ([]*messages.Region, error) {
@@ -183,7 +190,7 @@ func (a *Actor) register(all []*rdma.Memory, with ...*provider) ([]*messages.Reg
 			}
 			if err != nil {
 				a.deregister(regions)
-				return nil, fmt.Errorf("register memory %d (%q, %d bytes) with %s: %w", i, memory.Name(), memory.Len(), p.Name(), err)
+				return nil, fmt.Errorf("%w %d (%q, %d bytes) with %s: %w", errRegister, i, memory.Name(), memory.Len(), p.Name(), err)
 			}
 			region.Keys = append(region.Keys, &messages.RegionKey{Provider: p.Name(), Region: uint64(d.Region), Opaque: d.Opaque})
 			if d.Unflushed {

@@ -51,7 +51,7 @@ func (a *Actor) carryProbe(c actor.Context, effect ring.Effect) {
 		} else {
 			a.env.Log.Warn("the direct path has failed", append(pair, zap.String("why", why))...)
 		}
-		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To, Failure: why, Outbox: e.Outbox})
+		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To, Failure: why, Code: e.Code, Outbox: e.Outbox})
 	case ring.Reprobe:
 		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To, Outbox: e.Outbox})
 	default:

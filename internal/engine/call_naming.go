@@ -70,6 +70,7 @@ type (
 	Abort struct {
 		Handle  Handle
 		Reason  string
+		Code    string // see messages.Cause
 		Room    uint64
 		Prefill Prefill
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"kvferry/internal/codes"
 	"kvferry/messages"
 	"kvferry/transfer"
 )
@@ -144,5 +145,7 @@ func failure(c *messages.Cause) *messages.Cause {
 		kind = messages.CauseKind_CAUSE_DECLINED
 	}
 	text := cmp.Or(c.GetText(), "the other side gave up the request")
-	return messages.NewCause(kind, text, messages.CutText(c.GetOrigin(), messages.CauseTextMost))
+	local := messages.NewCause(kind, text, messages.CutText(c.GetOrigin(), messages.CauseTextMost))
+	local.Code = messages.CutText(c.GetCode(), codes.BytesMost)
+	return local
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"kvferry/internal/codes"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transfer"
@@ -59,6 +60,7 @@ func (m *Machine) onNamingCall(call Call) {
 		}
 	case Abort:
 		cause := m.cause(messages.CauseKind_CAUSE_ABORTED, "%s", c.Reason)
+		cause.Code = c.Code
 		m.endExpectation(messages.RoomID{Room: c.Room})
 		if q := m.handles[c.Handle]; q != nil {
 			m.abort(q, cause)
@@ -94,9 +96,6 @@ func (m *Machine) inherit(rooms []Held) {
 
 func (m *Machine) inherited(q *request) bool { return m.requests[q.id] != q }
 
-// UsedBefore is part of the cause of a request that repeats a room number.
-const UsedBefore = "was used before: a room number is used once"
-
 // admitNaming checks the handle, role, room number and prompt of a request, and reports whether the
 // request is admitted.
 func (m *Machine) admitNaming(send bool, q *request) bool {
@@ -111,7 +110,10 @@ func (m *Machine) admitNaming(send bool, q *request) bool {
 		return false
 	case m.used(q.id.Room, q.remembered()):
 		// A router's retry looks like this, so it is no fault of the engine.
-		m.refuse(q, m.cause(messages.CauseKind_CAUSE_SUPERSEDED, "room %d %s", q.id.Room, UsedBefore))
+		// Plug-ins of release 0.3.0 look for the last words.
+		refusal = m.cause(messages.CauseKind_CAUSE_SUPERSEDED, "room %d was used before: a room number is used once", q.id.Room)
+		refusal.Code = codes.UsedBefore
+		m.refuse(q, refusal)
 		return false
 	case len(m.handles) >= RoomsMost:
 		refusal = m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "%d rooms are open, the limit is %d", len(m.handles), RoomsMost)

@@ -31,7 +31,7 @@ func (m *Machine) explainUnpaired(q *request, o *messages.Outcome) *messages.Out
 		return o
 	}
 	explained := proto.CloneOf(o)
-	explained.Cause = messages.NewCause(cause.Kind, cause.Text+": "+why, cause.Origin)
+	explained.Cause.Text = messages.CutText(cause.Text+": "+why, messages.CauseTextMost)
 	return explained
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/codes"
 	"kvferry/messages"
 )
 
@@ -128,7 +129,9 @@ func (m *Machine) refuted(q *request) (cause *messages.Cause, astray bool) {
 		switch a := q.answers[from]; {
 		case a.unclaimed:
 			if q.searches() && a.at.Sub(a.since) >= strayFor && !slices.Contains(m.candidates(q.from), from.Instance) {
-				return m.misrouted(q, "is at instance "+from.Instance+"; the router has sent the request to another prefill server than it names"), true
+				cause = m.misrouted(q, "is at instance "+from.Instance+"; the router has sent the request to another prefill server than it names")
+				cause.Code = codes.Misrouted
+				return cause, true
 			}
 		case a.has || q.room == nil:
 		case from.Instance == m.self.Instance:

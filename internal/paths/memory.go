@@ -14,26 +14,28 @@ type Memory struct {
 
 // Settings is what an engine and its node say about paths and verification. Region in kvferry.proto describes each field.
 type Settings struct {
-	Indirect string
-	NoRing   bool
-	Flush    messages.Flush
-	Verify   messages.Verify
-	Unsummed string
-	Links    *messages.GpuLinks
+	Indirect     string
+	IndirectCode string
+	NoRing       bool
+	Flush        messages.Flush
+	Verify       messages.Verify
+	Unsummed     string
+	Links        *messages.GpuLinks
 }
 
 // Read returns the Memory that a description lists. The released messages carry the settings in the last region.
 func Read(regions []*messages.Region) Memory {
 	m := Memory{Regions: regions}
 	r := m.last()
-	m.Settings = Settings{r.GetIndirect(), r.GetNoRing(), r.GetFlush(), r.GetVerify(), r.GetUnsummed(), r.GetLinks()}
+	m.Settings = Settings{r.GetIndirect(), r.GetIndirectCode(), r.GetNoRing(), r.GetFlush(), r.GetVerify(), r.GetUnsummed(), r.GetLinks()}
 	return m
 }
 
 // Describe is the reverse of Read. It changes the last region, which must exist.
 func (m Memory) Describe() []*messages.Region {
 	r := m.last()
-	r.Indirect, r.NoRing, r.Flush, r.Verify, r.Unsummed, r.Links = m.Indirect, m.NoRing, m.Flush, m.Verify, m.Unsummed, m.Links
+	r.Indirect, r.IndirectCode = m.Indirect, m.IndirectCode
+	r.NoRing, r.Flush, r.Verify, r.Unsummed, r.Links = m.NoRing, m.Flush, m.Verify, m.Unsummed, m.Links
 	return m.Regions
 }
 

@@ -7,6 +7,7 @@ package paths
 import (
 	"fmt"
 
+	"kvferry/internal/codes"
 	"kvferry/messages"
 )
 
@@ -64,6 +65,17 @@ func Between(source, target Memory, provider string) (_ Path, why string) {
 		return Ring, fmt.Sprintf("the provider %s does not reach device memory", provider)
 	}
 	return Direct, ""
+}
+
+// RingCode returns the code of the reason for which Between has chosen Ring, or "" if that has none.
+func RingCode(source, target Memory) string {
+	switch {
+	case source.whyIndirect(target) != "":
+		return messages.CutText(source.IndirectCode, codes.BytesMost)
+	case target.whyIndirect(source) != "":
+		return messages.CutText(target.IndirectCode, codes.BytesMost)
+	}
+	return codes.NoDeviceMemory
 }
 
 // SameHost is the provider for two nodes of one host. It cannot reach device memory.

@@ -154,6 +154,7 @@ type (
 		Outbox   bool // it is not the direct path that has failed, but the outbox; without To, for all pairs
 		Intact   bool
 		Why      string        // not
+		Code     string        // of Why, if it has one
 		Pause    time.Duration // until Reprobe; 0 if that never follows
 	}
 	// Reprobe reports that a failed probe no longer counts, so that the next write sends another.

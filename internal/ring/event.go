@@ -28,6 +28,7 @@ type (
 		ID     uint64
 		Outbox *messages.Outbox // the one that the engine has made
 		Error  string
+		Code   string // of the error, if it has one
 	}
 	// Scratch answers NeedScratch.
 	Scratch struct {

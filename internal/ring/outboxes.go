@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/codes"
 	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -131,7 +132,7 @@ func (ob *outboxes) onMade(ev Mapped) {
 		err = fmt.Errorf("outbox: got %d bytes, want at least %d", o.made.GetBytes(), least)
 	}
 	if err != nil {
-		ob.failOutbox(o, fmt.Errorf("prefill's engine could not make an outbox: %w", err))
+		ob.failOutbox(o, coded{fmt.Errorf("prefill's engine could not make an outbox: %w", err), cmp.Or(ev.Code, codes.ExportRefused)})
 		return
 	}
 	if f := ob.ways.failureOf(o.way()); f != nil {
@@ -161,7 +162,7 @@ func (o *outbox) way() way { return way{pair{from: o.engine}, true} }
 // failOutbox turns all pairs of an engine to their other paths. After a pause it gets a new outbox, if its driver can make one.
 func (ob *outboxes) failOutbox(o *outbox, err error) {
 	o.err = err
-	ob.ways.blame(o.way(), err.Error(), o.made.GetKept())
+	ob.ways.blame(o.way(), err, o.made.GetKept())
 	ob.askAgain(o, func(*part) bool { return true })
 	ob.sender.eachLaneOf(o.engine, func(l *lane) { ob.sender.turnAway(l, err.Error()) })
 }
@@ -190,17 +191,17 @@ func (ob *outboxes) outboxFor(p *part) *outbox {
 func (ob *outboxes) onUnmapped(k *link, u *messages.RingUnmapped) {
 	of := pair{u.GetFrom().Engine(), u.GetTo().Engine()}
 	if o := ob.outboxOf(of.from); !o.isUnmade() && bytes.Equal(u.GetName(), o.made.GetName()) {
-		ob.leaveOutbox(k, of, "decode's engine could not use the outbox: "+u.GetError())
+		ob.leaveOutbox(k, of, coded{errors.New("decode's engine could not use the outbox: " + u.GetError()), u.GetCode()})
 	}
 }
 
 // leaveOutbox closes a pair's way through the outbox for a pause.
-func (ob *outboxes) leaveOutbox(k *link, of pair, why string) {
+func (ob *outboxes) leaveOutbox(k *link, of pair, why error) {
 	if !ob.ways.failureOf(way{of, true}).holds() {
 		ob.ways.blame(way{of, true}, why, false)
 	}
 	if l := find(k.lanes, func(l *lane) bool { return l.pair == of }); l != nil {
-		ob.sender.turnAway(l, why)
+		ob.sender.turnAway(l, why.Error())
 	}
 }
 
@@ -342,7 +343,7 @@ func (ob *outboxes) tick() {
 		case ob.now.Before(o.dueAt):
 			ob.wakeBy(o.dueAt)
 		default:
-			ob.failOutbox(o, fmt.Errorf("prefill's engine has not made an outbox within %v", ob.limits.mapPatience(false)))
+			ob.failOutbox(o, coded{fmt.Errorf("prefill's engine has not made an outbox within %v", ob.limits.mapPatience(false)), codes.ExportHangs})
 		}
 		for _, t := range o.twins {
 			k := ob.linkOf(t.node)

@@ -2,11 +2,13 @@ package ring
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
 
+	"kvferry/internal/codes"
 	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -92,7 +94,7 @@ func (ms *mappings) whyNotMap(g *grant, o *messages.Outbox) error {
 }
 
 func (x *mapping) errOverdue() error {
-	return fmt.Errorf("its driver has not answered within %v", x.patience)
+	return coded{fmt.Errorf("its driver has not answered within %v", x.patience), codes.MapHangs}
 }
 
 func (ms *mappings) retire(which func(*mapping) bool) {
@@ -108,7 +110,7 @@ func (ms *mappings) onMapped(ev Mapped) {
 	}
 	x.dueAt = time.Time{}
 	if ev.Error != "" {
-		ms.failMapping(x, errors.New(messages.CutText(ev.Error, errorBytesMost)))
+		ms.failMapping(x, coded{errors.New(messages.CutText(ev.Error, errorBytesMost)), ev.Code})
 		return
 	}
 	x.mapped, x.err = true, nil
@@ -137,6 +139,7 @@ func (ms *mappings) tellUnmapped(x *mapping, err error) {
 		r := k.message(rdma.GrantID{}, 0)
 		r.Body = &messages.Ring_Unmapped{Unmapped: &messages.RingUnmapped{
 			From: x.from.Ref(), To: x.to.Ref(), Name: x.outbox.GetName(), Error: messages.CutText(err.Error(), errorBytesMost),
+			Code: cmp.Or(codeOf(err), codes.MapRefused),
 		}}
 		ms.emit(Send{x.node, r})
 	}

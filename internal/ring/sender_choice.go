@@ -1,6 +1,7 @@
 package ring
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 
@@ -50,7 +51,7 @@ func (tx *sender) onUnreached(ev Unreached) {
 	k, of := tx.linkOf(p.Node), pair{p.From, p.To}
 	if k.passed[of] { // the pair's other writes in flight do not lengthen the pause
 		delete(k.passed, of)
-		tx.ways.blame(direct(of), why, false)
+		tx.ways.blame(direct(of), errors.New(why), false)
 	}
 	switch {
 	case paths.RingBarred(p.Source, p.Target):

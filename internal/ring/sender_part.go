@@ -184,7 +184,7 @@ func (tx *sender) gather(p *part) {
 			tx.enter(p, queued, nil)
 			tx.endFlow(f, rdma.Refused, err)
 			if p.twin != nil { // as after a failed scatter
-				tx.outboxes.leaveOutbox(f.lane.link, f.lane.pair, err.Error())
+				tx.outboxes.leaveOutbox(f.lane.link, f.lane.pair, err)
 			}
 		case p.twin != nil:
 			t := p.packing.table(target)

@@ -66,7 +66,7 @@ func (tx *sender) onProbeMoved(p *part, ev Moved) {
 	switch {
 	case ev.Outcome == rdma.Unknown:
 		tx.emit(Fence{Node: f.Node, Generation: f.lane.link.generation, Reason: "a probe has an unknown outcome"})
-		tx.ways.blame(direct(f.lane.pair), fmt.Sprintf("the link broke under the probe: %v", ev.Err), false)
+		tx.ways.blame(direct(f.lane.pair), fmt.Errorf("the link broke under the probe: %v", ev.Err), false)
 		tx.endProbe(p)
 	case f.outcome != 0:
 		tx.abandon(p)
@@ -94,13 +94,13 @@ func (tx *sender) tellProbe(p *part, arrivals []rdma.Arrival, failed error) {
 func (tx *sender) onVerdict(p *part, v *messages.RingProbed) {
 	switch l := p.flow.lane; {
 	case p.probe.failed != nil:
-		tx.ways.blame(direct(l.pair), fmt.Sprintf("the probe could not be sent: %v", p.probe.failed), false)
+		tx.ways.blame(direct(l.pair), fmt.Errorf("the probe could not be sent: %v", p.probe.failed), false)
 	case v.GetIntact():
 		tx.ways.pass(l)
 	case v.GetWrong():
-		tx.ways.blame(direct(l.pair), "the probe arrived with wrong bytes", true)
+		tx.ways.blame(direct(l.pair), errors.New("the probe arrived with wrong bytes"), true)
 	default:
-		tx.ways.blame(direct(l.pair), "the probe could not be checked: "+v.GetError(), false)
+		tx.ways.blame(direct(l.pair), errors.New("the probe could not be checked: "+v.GetError()), false)
 	}
 	tx.endProbe(p)
 }

@@ -1,9 +1,11 @@
 package ring
 
 import (
+	"errors"
 	"slices"
 	"time"
 
+	"kvferry/internal/codes"
 	"kvferry/internal/paths"
 	"kvferry/messages"
 )
@@ -38,6 +40,18 @@ type failure struct {
 	damaged bool
 	sound   time.Duration // how long the way has been used since
 	usedAt  time.Time     // of its last write
+}
+
+// coded is an error that has a code; see package codes.
+type coded struct {
+	error
+	code string
+}
+
+// codeOf returns the code of an error, or "".
+func codeOf(err error) string {
+	c, _ := errors.AsType[coded](err)
+	return messages.CutText(c.code, codes.BytesMost)
 }
 
 func (ws *ways) failureOf(of way) *failure {
@@ -79,20 +93,20 @@ func (ws *ways) onDamaged(from messages.Node, d *messages.RingDamaged) {
 		if k := ws.linkOf(from); k != nil && !of.outbox {
 			delete(k.passed, of.pair)
 		}
-		ws.blame(of, "a cache arrived changed", false)
+		ws.blame(of, errors.New("a cache arrived changed"), false)
 	}
 	ws.failureOf(of).damaged = true
 }
 
 // blame closes a way: for good if bytes were wrong, and otherwise for a pause that grows.
 // A probe also fails if the link breaks for another reason.
-func (ws *ways) blame(of way, why string, forGood bool) {
-	f := &failure{way: of, why: messages.CutText(why, paths.WhyBytesMost), pause: ws.limits.Reprobe, at: ws.now}
+func (ws *ways) blame(of way, why error, forGood bool) {
+	f := &failure{way: of, why: messages.CutText(why.Error(), paths.WhyBytesMost), pause: ws.limits.Reprobe, at: ws.now}
 	if before := ws.failureOf(of); before != nil {
 		f.pause, f.damaged = min(reprobeGrowth*before.pause, reprobeMost), before.damaged
 		remove(&ws.failures, before)
 	}
-	e := Probed{From: of.from, To: of.to, Outbox: of.outbox, Why: f.why}
+	e := Probed{From: of.from, To: of.to, Outbox: of.outbox, Why: f.why, Code: codeOf(why)}
 	if !forGood {
 		f.retryAt, e.Pause = ws.now.Add(f.pause), f.pause
 		ws.wakeBy(f.retryAt)
@@ -109,7 +123,7 @@ func (ws *ways) blame(of way, why string, forGood bool) {
 // the link, or may never come.
 func (ws *ways) blameUnanswered(l *lane) {
 	if l.probe != nil && l.probe.state == telling {
-		ws.blame(direct(l.pair), "the receiver did not confirm the probe", false)
+		ws.blame(direct(l.pair), errors.New("the receiver did not confirm the probe"), false)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/codes"
 	"kvferry/internal/engine"
 	"kvferry/internal/ring"
 	"kvferry/internal/socket/api"
@@ -117,7 +118,7 @@ func (r *callReader) receive(m *api.Receive) (engine.Call, error) {
 func abort(m *api.Abort) engine.Call {
 	return engine.Abort{
 		Handle: engine.Handle(m.GetHandle()), Reason: messages.CutText(m.GetReason(), reasonBytesMax),
-		Room: m.GetRoom(), Prefill: prefill(m.GetPrefill()),
+		Code: messages.CutText(m.GetCode(), codes.BytesMost), Room: m.GetRoom(), Prefill: prefill(m.GetPrefill()),
 	}
 }
 

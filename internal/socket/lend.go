@@ -39,7 +39,7 @@ func (r *refusal) links(l *api.GpuLinks) *messages.GpuLinks {
 func (c *connection) mapped(m *api.Mapped, files []*os.File) engine.Mapped {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	answer, o, asked := engine.Mapped{ID: m.GetId(), Error: m.GetError()}, m.GetOutbox(), c.making[m.GetId()]
+	answer, o, asked := engine.Mapped{ID: m.GetId(), Error: m.GetError(), Code: m.GetCode()}, m.GetOutbox(), c.making[m.GetId()]
 	delete(c.making, answer.ID)
 	if !asked || answer.Error != "" {
 		return answer

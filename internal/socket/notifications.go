@@ -18,7 +18,7 @@ func write(w engine.Notice) *api.ToEngine {
 		}}}
 	case engine.Failed:
 		return &api.ToEngine{Body: &api.ToEngine_Failed{Failed: &api.Failed{
-			Handle: uint64(w.Handle), Kind: w.Cause.GetKind().Name(), Text: w.Cause.GetText(), Origin: w.Cause.GetOrigin(),
+			Handle: uint64(w.Handle), Kind: w.Cause.GetKind().Name(), Text: w.Cause.GetText(), Origin: w.Cause.GetOrigin(), Code: w.Cause.GetCode(),
 		}}}
 	case engine.Quiet:
 		return &api.ToEngine{Body: &api.ToEngine_Quiet{Quiet: &api.Quiet{Handle: uint64(w.Handle)}}}

@@ -7,7 +7,7 @@ import math
 import numbers
 import time
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from .printable import printable
@@ -29,6 +29,7 @@ class Cause:
     kind: str  # for programs: aborted, expired, peer-lost, corrupt, ...
     text: str  # for people; it may come from a peer, and only str(cause) escapes it
     origin: str = ""  # the engine or node that saw it
+    code: str = field(default="", compare=False)  # for programs that tell causes of one kind apart; most have none
 
     def __str__(self) -> str:
         return printable(f"{self.text} [{self.kind}{', seen by ' * bool(self.origin)}{self.origin}]")

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
-from kvferry.selftest import link_verdicts
+from kvferry.selftest import link_verdicts, verdicts
 from kvferry.selftest.report import Finding
 
 NO_CHANNEL = "the process has no IMEX channel in /dev/nvidia-caps-imex-channels"
@@ -52,16 +50,9 @@ def test_a_path_without_a_link_is_not_tried_and_is_no_failure(path, hosts, why):
     ],
 )
 def test_only_a_refusal_is_no_failure(detail, level, text):
-    found = link_verdicts.of_failure("peer", "rooms fail", detail)
+    """The sentences are those of release 0.3.0, which gives no codes."""
+    found = link_verdicts.of_failure("peer", "rooms fail", detail, verdicts.code({"unlinked": detail}, "unlinked"))
     assert (found.level, found.detail) == (level, detail) and text in found.text
-
-
-@pytest.mark.parametrize("words", link_verdicts._FAULTS | link_verdicts._REFUSALS)
-def test_the_node_or_the_client_still_gives_each_reason(words):
-    root = Path(__file__).parents[2]
-    files = "internal/ring/outboxes.go", "internal/ring/outboxes_mapped.go", "python/kvferry/device/outboxes.py"
-    sources = "".join((root / file).read_text() for file in files)
-    assert all(part in sources for part in words.split(": "))
 
 
 def test_a_refusal_that_leaves_a_gpu_broken_is_a_failure():

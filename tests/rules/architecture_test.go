@@ -31,11 +31,12 @@ var mayImport = map[string]string{
 	"transport/rdma":          "internal/base transport/rdma/internal/memfd",
 
 	"internal/checksum":             "",
+	"internal/codes":                "",
 	"internal/base/modelname":       "",
 	"transport/rdma/internal/memfd": "internal/base",
 
 	// Deciding.
-	"messages":        "kv transport/rdma",
+	"messages":        "kv transport/rdma internal/codes",
 	"internal/paths":  "messages",
 	"pairing":         "internal/paths",
 	"transfer":        "internal/paths",

@@ -95,6 +95,10 @@ type Path struct {
 	Unchecked string `json:"unchecked,omitempty"` // why its caches are not verified
 	Unlinked  string `json:"unlinked,omitempty"`  // why not "peer" or "fabric", if the GPUs have a link or a setting asks for one
 
+	// For programs. Most reasons have no code.
+	WhyCode      string `json:"why_code,omitempty"`
+	UnlinkedCode string `json:"unlinked_code,omitempty"`
+
 	FellBack bool `json:"fell_back,omitempty"` // a faster path or RDMA is allowed and present, but does not work
 }
 
@@ -127,7 +131,8 @@ type Link struct {
 	Peer      string `json:"peer"`
 	State     string `json:"state"` // "connecting", "up", "idle", "suspect" or "down"
 	Provider  string `json:"provider,omitempty"`
-	Why       string `json:"why,omitempty"` // why this provider carries the data
+	Why       string `json:"why,omitempty"`      // why this provider carries the data
+	WhyCode   string `json:"why_code,omitempty"` // the same for programs
 	LastError string `json:"last_error,omitempty"`
 	Rails     *Rails `json:"rails,omitempty"` // only with RDMA
 }

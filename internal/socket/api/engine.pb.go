@@ -1443,6 +1443,7 @@ type Mapped struct {
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Outbox        *Outbox                `protobuf:"bytes,2,opt,name=outbox,proto3" json:"outbox,omitempty"` // the one that the engine has made
 	Error         string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`   // if set, nothing is mapped
+	Code          string                 `protobuf:"bytes,4,opt,name=code,proto3" json:"code,omitempty"`     // optional, at most 32 bytes: names the error for programs, in the status of a pair
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1494,6 +1495,13 @@ func (x *Mapped) GetOutbox() *Outbox {
 func (x *Mapped) GetError() string {
 	if x != nil {
 		return x.Error
+	}
+	return ""
+}
+
+func (x *Mapped) GetCode() string {
+	if x != nil {
+		return x.Code
 	}
 	return ""
 }
@@ -3201,6 +3209,7 @@ type Abort struct {
 	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	Room          uint64                 `protobuf:"varint,3,opt,name=room,proto3" json:"room,omitempty"`
 	Prefill       *Prefill               `protobuf:"bytes,4,opt,name=prefill,proto3" json:"prefill,omitempty"`
+	Code          string                 `protobuf:"bytes,5,opt,name=code,proto3" json:"code,omitempty"` // optional, at most 32 bytes: names the reason for programs. The room's engines get it in Failed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3261,6 +3270,13 @@ func (x *Abort) GetPrefill() *Prefill {
 		return x.Prefill
 	}
 	return nil
+}
+
+func (x *Abort) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
 }
 
 // Attached confirms that the node has the memory and is announcing the engine to the cluster.
@@ -3870,6 +3886,7 @@ type Failed struct {
 	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`     // for programs: aborted, expired, peer-lost, ...; docs/troubleshooting.md lists them
 	Text          string                 `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`     // for people
 	Origin        string                 `protobuf:"bytes,4,opt,name=origin,proto3" json:"origin,omitempty"` // the engine or node that observed the failure
+	Code          string                 `protobuf:"bytes,5,opt,name=code,proto3" json:"code,omitempty"`     // for programs, within a kind: used-before, misrouted, that of an Abort, or none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3928,6 +3945,13 @@ func (x *Failed) GetText() string {
 func (x *Failed) GetOrigin() string {
 	if x != nil {
 		return x.Origin
+	}
+	return ""
+}
+
+func (x *Failed) GetCode() string {
+	if x != nil {
+		return x.Code
 	}
 	return ""
 }
@@ -4247,11 +4271,12 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x03Map\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x06outbox\x18\x02 \x01(\v2\x19.kvferry.engine.v1.OutboxR\x06outbox\x12\x16\n" +
-	"\x06fabric\x18\x03 \x01(\bR\x06fabric\"a\n" +
+	"\x06fabric\x18\x03 \x01(\bR\x06fabric\"u\n" +
 	"\x06Mapped\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x06outbox\x18\x02 \x01(\v2\x19.kvferry.engine.v1.OutboxR\x06outbox\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"\x17\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\x12\x12\n" +
+	"\x04code\x18\x04 \x01(\tR\x04code\"\x17\n" +
 	"\x05Unmap\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\"\xb9\x01\n" +
 	"\x05Order\x12\x0e\n" +
@@ -4410,12 +4435,13 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\aprefill\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\x12\x19\n" +
 	"\blimit_ms\x18\x03 \x01(\rR\alimitMs\"#\n" +
 	"\aStarved\x12\x18\n" +
-	"\astarved\x18\x01 \x01(\bR\astarved\"\x81\x01\n" +
+	"\astarved\x18\x01 \x01(\bR\astarved\"\x95\x01\n" +
 	"\x05Abort\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x12\n" +
 	"\x04room\x18\x03 \x01(\x04R\x04room\x124\n" +
-	"\aprefill\x18\x04 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\"\xc7\x01\n" +
+	"\aprefill\x18\x04 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\x12\x12\n" +
+	"\x04code\x18\x05 \x01(\tR\x04code\"\xc7\x01\n" +
 	"\bAttached\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x16\n" +
 	"\x06engine\x18\x02 \x01(\tR\x06engine\x12\x12\n" +
@@ -4460,12 +4486,13 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\bComplete\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\fR\x05value\"`\n" +
+	"\x05value\x18\x03 \x01(\fR\x05value\"t\n" +
 	"\x06Failed\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\tR\x04text\x12\x16\n" +
-	"\x06origin\x18\x04 \x01(\tR\x06origin\"\x1f\n" +
+	"\x06origin\x18\x04 \x01(\tR\x06origin\x12\x12\n" +
+	"\x04code\x18\x05 \x01(\tR\x04code\"\x1f\n" +
 	"\x05Quiet\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\"\n" +
 	"\n" +

@@ -50,7 +50,7 @@ func message(c engine.Call) *api.ToNode {
 		}
 		return &api.ToNode{Body: &api.ToNode_Done{Done: done}}
 	case engine.Mapped:
-		m := &api.Mapped{Id: c.ID, Error: c.Error}
+		m := &api.Mapped{Id: c.ID, Error: c.Error, Code: c.Code}
 		if o := c.Outbox; o != nil {
 			m.Outbox = &api.Outbox{Name: o.GetName(), Bytes: o.GetBytes(), Slots: o.GetSlots(), Handle: o.GetHandle(), Fabric: o.GetFabric(), Kept: o.GetKept()}
 		}
@@ -59,7 +59,7 @@ func message(c engine.Call) *api.ToNode {
 		return &api.ToNode{Body: &api.ToNode_Reach{Reach: &api.Reach{Join: c.Join, Listen: c.Listen}}}
 	case engine.Abort:
 		return &api.ToNode{Body: &api.ToNode_Abort{Abort: &api.Abort{
-			Handle: uint64(c.Handle), Reason: c.Reason, Room: c.Room, Prefill: prefill(c.Prefill),
+			Handle: uint64(c.Handle), Reason: c.Reason, Code: c.Code, Room: c.Room, Prefill: prefill(c.Prefill),
 		}}}
 	}
 	panic(fmt.Sprintf("client: unknown call %T", c))
@@ -105,7 +105,7 @@ func notification(m *api.ToEngine) engine.Notice {
 		return engine.Complete{Handle: engine.Handle(b.Complete.GetHandle()), Bytes: b.Complete.GetBytes(), Value: string(b.Complete.GetValue())}
 	case *api.ToEngine_Failed:
 		return engine.Failed{Handle: engine.Handle(b.Failed.GetHandle()), Cause: &messages.Cause{
-			Kind: kind(b.Failed.GetKind()), Text: b.Failed.GetText(), Origin: b.Failed.GetOrigin(),
+			Kind: kind(b.Failed.GetKind()), Text: b.Failed.GetText(), Origin: b.Failed.GetOrigin(), Code: b.Failed.GetCode(),
 		}}
 	case *api.ToEngine_Offered:
 		by := messages.Engine{Instance: b.Offered.GetPrefill().GetInstance(), Rank: kv.Rank{DP: int(b.Offered.GetPrefill().GetDp())}}

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"slices"
 	"sort"
-	"strings"
 	"time"
 
 	"kvferry/cluster"
+	"kvferry/internal/codes"
 	"kvferry/internal/observe/status"
 	"kvferry/internal/paths"
 )
@@ -166,7 +166,7 @@ func mergeLinks(views []status.Link) []status.Link {
 			continue
 		}
 		kept, other := links[i], l
-		if insight(other.Why) > insight(kept.Why) {
+		if insight(other) > insight(kept) {
 			kept, other = other, kept
 		}
 		if kept.Healthy() {
@@ -205,16 +205,9 @@ func mergeRails(own, peer *status.Rails) *status.Rails {
 	return &merged
 }
 
-// insight scores how well a link's Why explains the choice of provider. Package peers writes that text. Only
-// the side that dials learns why a provider failed. The other side sees only that its peer prefers another one.
-func insight(why string) int {
-	switch {
-	case !strings.Contains(why, ": "): // no provider was passed over
-		return 0
-	case strings.Contains(why, ": the peer prefers "):
-		return 1
-	}
-	return 2
+// insight scores how well a node's view of a link explains the choice of provider.
+func insight(l status.Link) int {
+	return slices.Index([]string{codes.FirstChoice, codes.PeerPrefers, codes.PassedOver}, cmp.Or(l.WhyCode, olderLinkCode(l.Why)))
 }
 
 // mergeRooms lists the live rooms, oldest first, and then the ended ones, newest first.

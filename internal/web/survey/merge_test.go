@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvferry/cluster"
+	"kvferry/internal/codes"
 	"kvferry/internal/observe/status"
 )
 
@@ -101,6 +102,18 @@ func TestAMergedLinkKeepsTheMoreInformativeReason(t *testing.T) {
 		other := status.Link{Node: "b", Peer: "a", State: "down", Why: why, LastError: "reset"}
 		for _, views := range [][]status.Link{{dialer, other}, {other, dialer}} {
 			if got := mergeLinks(views); len(got) != 1 || got[0].Why != dialer.Why || got[0].State != "down" || got[0].LastError != "reset" {
+				t.Errorf("got %+v from %+v", got, views)
+			}
+		}
+	}
+}
+
+func TestAMergedLinkGoesByCodesAndNotByWords(t *testing.T) {
+	for _, code := range []string{codes.FirstChoice, codes.PeerPrefers} {
+		dialer := status.Link{Node: "a", Peer: "b", Why: "reworded", WhyCode: codes.PassedOver}
+		other := status.Link{Node: "b", Peer: "a", Why: "also: reworded", WhyCode: code}
+		for _, views := range [][]status.Link{{dialer, other}, {other, dialer}} {
+			if got := mergeLinks(views); got[0].Why != dialer.Why {
 				t.Errorf("got %+v from %+v", got, views)
 			}
 		}

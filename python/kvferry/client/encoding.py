@@ -7,7 +7,7 @@ import struct
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from .. import limits
+from .. import codes, limits
 from ..description import Model, Rank, Size, Tensor
 from ..memory import DmaBuf, Exported, Private, Region
 from ..room import Label, Pages, Prefill, seconds
@@ -168,7 +168,7 @@ def _device(region: Region | Exported | Private) -> dict[str, Any]:
 
 def mapped(number: int, outbox: dict[str, Any] | None, error: str = "") -> Any:
     """Returns the answer to a Map. outbox: the fields of one that was made."""
-    return ToNode(mapped={"id": number, "outbox": outbox, "error": _error(error)})
+    return ToNode(mapped={"id": number, "outbox": outbox, "error": _error(error), "code": codes.of(error)})
 
 
 def _error(text: str) -> str:
@@ -291,11 +291,13 @@ def reach(join: str, listen: str) -> Any:
 
 
 def abort(handle: int, reason: str) -> Any:
-    return ToNode(abort={"handle": handle, "reason": _text(reason)})
+    return ToNode(abort={"handle": handle, "reason": _text(reason), "code": codes.of(reason)})
 
 
 def decline(handle: int, room: int, prefill: Prefill, reason: str) -> Any:
-    return ToNode(abort={"handle": handle, "reason": _text(reason), "room": _room(room), "prefill": _prefill(prefill)})
+    message = abort(handle, reason)
+    message.MergeFrom(ToNode(abort={"room": _room(room), "prefill": _prefill(prefill)}))
+    return message
 
 
 def _text(reason: object) -> str:

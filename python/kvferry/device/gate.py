@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from .. import codes
 from ..client import Engine, encoding
 from ..room import Cause, Room
 from .copier import Copy, Waiter
@@ -43,7 +44,7 @@ class GatedEngine(Engine):
             super().abort(room, reason)
             return
         room.quiet = True
-        room.fail(Cause("aborted", reason))
+        room.fail(Cause("aborted", reason, code=codes.of(reason)))
         for message in room.missed(reason):
             self._link.send(message, also_later=True)
 

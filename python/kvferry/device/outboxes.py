@@ -8,7 +8,7 @@ import logging
 import os
 from typing import Any
 
-from .. import limits
+from .. import codes, limits
 from ..client import encoding
 from ..client.connection import Connection
 from . import gpu, sharing
@@ -50,7 +50,7 @@ class Outboxes:
         def end(error: Exception | None) -> None:
             name, error = hashlib.sha256(probe.raw).digest(), error or next(iter(refusals), None)
             if error is None and not makes and name != order.outbox.name:
-                error = OSError("the driver has mapped other bytes than prefill's")
+                error = OSError(codes.Coded("the driver has mapped other bytes than prefill's", codes.OTHER_BYTES))
             try:
                 if error is None:
                     mapped[order.id] = found[0]
@@ -58,7 +58,8 @@ class Outboxes:
                     made = self._describe(found[0], name, order.fabric) if makes else None
                     connection.send_with(encoding.mapped(order.id, made), found[0].descriptor)
                 else:
-                    connection.send(encoding.mapped(order.id, None, str(error) or repr(error)))
+                    reason = codes.Coded(str(error) or repr(error), codes.of(next(iter(error.args), None)))
+                    connection.send(encoding.mapped(order.id, None, reason))
                     _unmap(*found)
             finally:
                 if found and found[0].descriptor is not None:
@@ -92,7 +93,8 @@ class Outboxes:
         spare = limits.OUTBOX_SPARE_AGAIN_BYTES if self._has_made else limits.OUTBOX_SPARE_BYTES
         if (free := gpu.free_bytes()) < length + spare:
             wanted = (length + spare) >> 20
-            raise OSError(f"free memory of the GPU: got {free >> 20} MiB, want {wanted}: give the cache less, or lower KVFERRY_RING_MIB")
+            text = f"free memory of the GPU: got {free >> 20} MiB, want {wanted}: give the cache less, or lower KVFERRY_RING_MIB"
+            raise OSError(codes.Coded(text, codes.NO_GPU_MEMORY))
         mapping, self._has_made = self._driver.make(length, fabric), True
         return mapping
 

@@ -5,21 +5,21 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from .. import limits
+from .. import codes, limits
 from .report import Finding
 from .verdicts import ROLES, Host, Json, rank_name
 
-# A node's reasons for leaving an outbox, and what they mean. The first that matches counts.
+# What the codes mean for which a node leaves an outbox.
 _FAULTS = {
-    "has not made an outbox within": "prefill's driver hangs when it exports memory",
-    "its driver has not answered within": "decode's driver hangs when it maps prefill's memory",
-    "the driver has mapped other bytes": "decode's driver maps other bytes than prefill's",
+    codes.EXPORT_HANGS: "prefill's driver hangs when it exports memory",
+    codes.MAP_HANGS: "decode's driver hangs when it maps prefill's memory",
+    codes.OTHER_BYTES: "decode's driver maps other bytes than prefill's",
 }
 # After these a server takes its other paths at once, as it does if the direct path is refused.
 _REFUSALS = {
-    "could not make an outbox: free memory": "prefill's GPU has too little free memory",
-    "could not make an outbox": "prefill's driver refuses to export memory",
-    "could not use the outbox": "decode's driver refuses to map or read prefill's memory",
+    codes.NO_GPU_MEMORY: "prefill's GPU has too little free memory",
+    codes.EXPORT_REFUSED: "prefill's driver refuses to export memory",
+    codes.MAP_REFUSED: "decode's driver refuses to map or read prefill's memory",
 }
 
 
@@ -47,13 +47,12 @@ def untried(path: str, hosts: Sequence[Host]) -> Finding | None:
     return because(why, "" if prefill["linked"] else prefill["unknown"])
 
 
-def of_failure(path: str, text: str, detail: str) -> Finding:
-    """Returns the finding for a failure on GPUs that have a link. A refusal is only a warning."""
-    for words, meaning in (_FAULTS | _REFUSALS).items():
-        if words in detail and words in _FAULTS:
-            return Finding(f"{path}: {meaning}", detail, "failure")
-        if words in detail:
-            return Finding(f"{path}: not available although the GPUs have a link, because {meaning}", detail, "warning")
+def of_failure(path: str, text: str, detail: str, code: str) -> Finding:
+    """Returns the finding for a failure on GPUs that have a link. A refusal is only a warning. code: why the nodes left the outbox."""
+    if code in _FAULTS:
+        return Finding(f"{path}: {_FAULTS[code]}", detail, "failure")
+    if code in _REFUSALS:
+        return Finding(f"{path}: not available although the GPUs have a link, because {_REFUSALS[code]}", detail, "warning")
     return Finding(f"{path}: {text}", detail, "failure")
 
 

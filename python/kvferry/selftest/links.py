@@ -32,7 +32,7 @@ def attempt(report: Report, sides: Sides, timed: bool, one_host: bool) -> None:
                 link.time()
             link.kill()
         except Failure as failure:
-            found = link_verdicts.of_failure(path, failure.text, failure.detail)
+            found = link_verdicts.of_failure(path, failure.text, failure.detail, sides.unlinked)
             report.add(link_verdicts.of_refusal(path, found, _faults(sides)) if found.level == "warning" else found)
             spoiled = True
 

@@ -30,6 +30,7 @@ class Sides:
         self._report, self._sides, self._numbers = report, (prefill, decode), itertools.count(_NUMBERS, _NUMBERS)
         self._described = False
         self.verified = False  # the rooms of the current trial
+        self.unlinked = ""  # the code for which its nodes had left an outbox when it failed
         self.means: list[list[Any]] = []  # its ranks' answers to `attach`, by side
         report.progress("starting the ranks")
         self.hosts: list[Host] = self.both("describe")
@@ -57,6 +58,7 @@ class Sides:
 
         load: "" if the ranks have their caches already.
         """
+        self.unlinked = ""
         try:
             self.one(1, "start", way=way)
             self.one(0, "start", way=way, join=self._sides[1].gossip)
@@ -68,14 +70,23 @@ class Sides:
             self._judge(means)
             peers = {at: {"peers": len(self.hosts[1 - at]["ranks"])} for at in (0, 1)}
             pairs = [pair for some in self._ask("pair", peers) for pair in some]
-            if why := next((pair["why"] for pair in pairs if pair["why"]), ""):
-                raise Unavailable("the engines do not pair", why)
-            self.verified = all(pair["verified"] for pair in pairs)
-            yield
+            with self._noting_unlinked():
+                if why := next((pair["why"] for pair in pairs if pair["why"]), ""):
+                    raise Unavailable("the engines do not pair", why)
+                self.verified = all(pair["verified"] for pair in pairs)
+                yield
         except (Unavailable, Wrong):
             self._end()
             raise
         self._end()
+
+    @contextlib.contextmanager
+    def _noting_unlinked(self) -> Iterator[None]:
+        try:
+            yield
+        except (Unavailable, Wrong):
+            self.unlinked = next(filter(None, (verdicts.code(path, "unlinked") for path in verdicts.paths(self.both("status")))), "")
+            raise
 
     def move(self, ranks: tuple[int, int] = (0, 0), timed: bool = False, beside: bool = False) -> Measured:
         """Moves the load from a prefill rank to a decode rank, and compares every byte. Raises Wrong.

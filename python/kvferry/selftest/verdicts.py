@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from .. import limits
+from .. import codes, limits
 from .report import Finding
 
 ROLES = "prefill", "decode"
@@ -86,6 +86,11 @@ def fallbacks(name: str, rank: Json, found: Json) -> Iterator[Finding]:
             yield Finding(f"{name}: {text}", why, "failure")
 
 
+def code(path: Json, reason: str) -> str:
+    """Returns the code of one of the reasons in a path's status, or ""."""
+    return codes.received(path.get(f"{reason}_code", ""), path.get(reason, ""))
+
+
 def paths(statuses: Sequence[Json]) -> list[Json]:
     """Returns the paths of the nodes' pairs."""
     return [path for status in statuses for pair in status["pairs"] for path in pair.get("paths", ())]
@@ -156,8 +161,9 @@ def registration(sizes: Sequence[Sequence[int]], means: Sequence[Sequence[Json]]
         gpus = f"each of {len(own)} GPUs" if len(own) > 1 else "its GPU"
         yield Finding(f"{role} attaches {min(own) / 2**30:.1f} GiB of {gpus} in {max(rank['seconds'] for rank in found):.1f} s")
     # A link's provider says nothing about the registration.
-    if whys := sorted({why for path in paths(statuses) if (why := path.get("why", "")) and "does not reach device memory" not in why}):
-        if any("register memory" in why for why in whys):
+    by_why = {path["why"]: code(path, "why") for path in paths(statuses) if path.get("why")}
+    if whys := sorted(why for why in by_why if by_why[why] != codes.NO_DEVICE_MEMORY):
+        if codes.UNREGISTERED in by_why.values():
             yield Finding("the cards refuse a cache of that size, so it would take the ring", whys[0], "warning")
         else:
             yield Finding("that time leaves out the cards, because the cache would take the ring", whys[0])

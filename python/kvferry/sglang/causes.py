@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Container
+from dataclasses import dataclass
 
+from .. import codes
 from ..printable import printable
 from ..room import Cause
 
-# By role, the reason that the nodes pass on when a client aborts a request. Servers of earlier releases look for these words too.
-ABORTS = {role: f"{role} gave the request up" for role in ("prefill", "decode")}
+# By role, the reason that the nodes pass on when a client aborts a request. Servers of earlier releases look for these words.
+ABORTS = {role: codes.Coded(f"{role} gave the request up", code) for role, code in codes.ABORTED.items()}
 
 # The kinds whose texts say what is wrong with the request or the deployment. Other texts tell only where and when.
 _TELLING = "aborted", "declined", "superseded", "prompt-differs", "not-paired", "protocol", "bad-call"
@@ -23,6 +26,7 @@ _SUMMARIES = {
     **dict.fromkeys(("no-node", "node-lost", "node-silent"), "this server has lost its KVFerry node"),
 }
 _ANY_SUMMARY = "the cache was not transferred"
+_MISROUTED = "the router has sent the request to another prefill server than it names: check the address and bootstrap port that it has"
 
 # How nodes write names in a cause. A name that a server has made has a digit, unlike the word in "the node has".
 _NAME = r"[\w.-]*\d[\w.-]*"
@@ -37,19 +41,32 @@ _REPLACEMENTS = [
 ]
 
 
+@dataclass
+class Blame:
+    """Whose fault a failure is. A side shares it with SGLang's request, which alone reaches the hook that sets the status."""
+
+    client: bool = False
+
+
 def for_client(cause: Cause, instance: str, role: str) -> str:
     """Returns the cause with its kind. instance, role: of this server."""
     if cause.kind in _TELLING:
         text = without_names(cause.text, instance, role)
     else:
-        remedies = [clause for clause in cause.text.split("; ") if "KVFERRY_" in clause or "the router" in clause]
+        remedies = [clause for clause in cause.text.split("; ") if "KVFERRY_" in clause]  # those that name a setting
+        remedies += [_MISROUTED] * (cause.code == codes.MISROUTED)
         text = "; ".join([_SUMMARIES.get(cause.kind, _ANY_SUMMARY), *(without_names(one, instance, role) for one in remedies)])
     return f"{text} [{cause.kind}]"
 
 
-def for_abort(reasons: str, role: str) -> str:
-    """Returns the words with which SGLang's own backends answer an abort, or "" if the reasons name none. role: of this server."""
-    aborted = [one for one, reason in ABORTS.items() if reason in reasons]
+def is_client_error(cause: Cause, number: object) -> bool:
+    """Reports whether the other server has refused a request as its client's fault, or the request should not have had its number."""
+    return cause.code in (codes.CLIENT_ERROR, codes.USED_BEFORE) or (isinstance(number, int) and not 0 < number < 1 << 64)
+
+
+def for_abort(given: Container[str], role: str) -> str:
+    """Returns the words with which SGLang's own backends answer an abort, or "" if the codes name none. role: of this server."""
+    aborted = [one for one, code in codes.ABORTED.items() if code in given]
     if role == "prefill" and aborted == ["decode"]:
         return "Aborted by decode-side abort notification."
     return "Aborted by AbortReq." if aborted else ""

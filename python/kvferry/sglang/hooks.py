@@ -155,6 +155,7 @@ def _bind(queue: Any, request: Any, side: Any) -> None:
         elif side.retracted and (obstacle := recompute.obstacle(request)):
             side.give_up(obstacle)
         else:
+            request.kvferry_blame = side.blame
             received = media.take(request)
             side.begin(describe(request, adapters.loaded, queue.kv_manager.weights, side.retracted, received), request)
             if isinstance(side, Receiver):

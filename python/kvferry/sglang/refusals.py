@@ -13,7 +13,6 @@ import dataclasses
 import functools
 import json
 import logging
-import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
@@ -22,7 +21,7 @@ from typing import Any
 
 from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 
-from .. import limits
+from .. import codes, limits
 from ..plugin.retries import Retries, is_final
 from . import causes, features
 
@@ -31,8 +30,6 @@ log = logging.getLogger("kvferry")
 _NO_REQUEST = "kvferry-refusal"
 _GREETING = "kvferry-greeting"
 _heard: set[str] = set()  # those of the two that have reached this scheduler
-# The other side's refusal, and the causes of a room whose number the request should not have had.
-_CLIENT_ERROR = re.compile(r"refused by (?:prefill|decode) with status 4\d\d: |a room number is used once|number: got -?\d+, want 1 to")
 
 
 @dataclass(frozen=True)
@@ -46,10 +43,11 @@ class Refusal:
     message: str
 
     def text(self, role: str) -> str:
-        """Returns the reason that the other side gets."""
+        """Returns the reason that the other side gets. Servers of earlier releases look for its first words."""
         if self.status is None:
-            return f"{causes.ABORTS[role]}: {self.message}"
-        return f"refused by {role} with status {self.status}: {self.message}"
+            return codes.Coded(f"{causes.ABORTS[role]}: {self.message}", codes.ABORTED[role])
+        code = codes.CLIENT_ERROR if HTTPStatus.BAD_REQUEST <= self.status < HTTPStatus.INTERNAL_SERVER_ERROR else codes.REFUSED
+        return codes.Coded(f"refused by {role} with status {self.status}: {self.message}", code)
 
 
 def of_request(request: Any) -> Refusal:
@@ -189,6 +187,6 @@ def abort_request(original: Callable[..., Any], scheduler: Any, recv_req: Any, *
 
 def prepare_abort(original: Callable[..., Any], req: Any, error_message: str, status_code: Any = None, **options: Any) -> Any:
     """Answers with a client error if the other side did, or the room number is bad. Routers treat a 500 as a fault of the server."""
-    if status_code == HTTPStatus.INTERNAL_SERVER_ERROR and _CLIENT_ERROR.search(error_message):
+    if status_code == HTTPStatus.INTERNAL_SERVER_ERROR and vars(req).get("kvferry_blame", causes.Blame()).client:
         status_code = HTTPStatus.BAD_REQUEST  # the only 4xx that SGLang passes on from its scheduler
     return original(req, error_message, status_code=status_code, **options)

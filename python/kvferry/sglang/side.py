@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
-from .. import limits
+from .. import codes, limits
 from ..room import Room, State
 from . import causes
 from .interface import KVPoll
@@ -47,6 +47,7 @@ class Side:
         self.number = self.bootstrap_room = bootstrap_room
         self.address = bootstrap_addr
         self.room: Room | None = None  # set when the request is submitted to the node
+        self.blame = causes.Blame()
         self.given_up = ""  # the abort reason, if this side aborted
         mgr.sides.add(self)
 
@@ -72,7 +73,7 @@ class Side:
     def abort_words(self) -> str:
         """Returns SGLang's own words if a client of either server has aborted the request, and otherwise nothing."""
         cause = self.room.cause if self.room is not None else None
-        return causes.for_abort(f"{self.given_up} {cause.text if cause else ''}", self.kv_mgr.role)
+        return causes.for_abort((codes.of(self.given_up), cause.code if cause else ""), self.kv_mgr.role)
 
     def clear(self) -> None:
         """Forgets the request."""
@@ -95,6 +96,7 @@ class Side:
             text = causes.for_client(cause, manager.instance, manager.role)
             if not text.startswith(cause.text):  # SGLang logs that text, and no more is known if a client has left
                 log.warning("room %s has failed: %s", self.number, cause)
+        self.blame.client = cause is not None and causes.is_client_error(cause, self.number)
         # If another rank failed, SGLang removes the request from all ranks.
         self.give_up("another rank failed")
         raise TransferError(text or "it failed on another rank", is_from_another_rank=not text)

@@ -108,12 +108,12 @@ func (d faultyDriver) call(engine.Map) error {
 func TestADriverThatRefusesOrHangsLeavesThePairOnItsOtherPathForAPause(t *testing.T) {
 	for _, c := range []struct {
 		prefill, hangs bool
-		why            string
+		why, code      string
 	}{
-		{true, false, "prefill's engine could not make an outbox: error 801"},
-		{true, true, "prefill's engine has not made an outbox within 10s"},
-		{false, false, "decode's engine could not use the outbox: error 801"},
-		{false, true, "decode's engine could not use the outbox: its driver has not answered within 10s"},
+		{true, false, "prefill's engine could not make an outbox: error 801", "export-refused"},
+		{true, true, "prefill's engine has not made an outbox within 10s", "export-hangs"},
+		{false, false, "decode's engine could not use the outbox: error 801", "map-refused"},
+		{false, true, "decode's engine could not use the outbox: its driver has not answered within 10s", "map-hangs"},
 	} {
 		for _, other := range []string{"ring", "direct"} {
 			t.Run(fmt.Sprintf("%s, prefill %v, hangs %v", other, c.prefill, c.hangs), func(t *testing.T) {
@@ -127,6 +127,12 @@ func TestADriverThatRefusesOrHangsLeavesThePairOnItsOtherPathForAPause(t *testin
 						l.carries(other)
 					}
 					l.unlinked("ready", other, c.why+"; it is tried again after 10s")
+					for _, n := range l.Nodes {
+						s, _ := n.Status(l.Cluster.Ctx(time.Second))
+						if got := s.Pairs[0].Paths[0].UnlinkedCode; got != c.code {
+							t.Errorf("%s: got the code %q, want %q", n.Self(), got, c.code)
+						}
+					}
 					l.carries(other)
 					close(driver.mended)
 					time.Sleep(10 * time.Second)

@@ -89,6 +89,11 @@ func (g *gpus) shows(state, path, why string) {
 		if p.State.String() != state || len(p.Paths) != 1 || p.Paths[0].Path != path || !strings.Contains(p.Paths[0].Why, why) {
 			g.t.Fatalf("%s: got %s and %+v, want %s and %s with %q", n.Self(), p.State, p.Paths, state, path, why)
 		}
+		for words, code := range map[string]string{"does not reach device memory": "no-device-memory", "register memory": "unregistered"} {
+			if got := p.Paths[0]; strings.Contains(got.Why, words) != (got.WhyCode == code) {
+				g.t.Errorf("%s: got %+v, want the code %s exactly with %q", n.Self(), got, code, words)
+			}
+		}
 		if want := `kvferry_pair_path{decode="d",path="` + path; !strings.Contains(g.metrics(i), want) {
 			g.t.Errorf("%s: the metrics lack %s", n.Self(), want)
 		}

@@ -1,0 +1,35 @@
+// Package codes names the reasons that programs tell apart. A code travels beside the sentence for people, so that the
+// sentence may change. Other reasons have no code, and neither have those of release 0.3.0 or older.
+//
+// Engines add codes of their own, which a node only passes on. python/kvferry/codes.py has those.
+package codes
+
+// BytesMost limits a code from an engine or a peer.
+const BytesMost = 32
+
+// Why a room has failed.
+const (
+	UsedBefore = "used-before" // its number
+	Misrouted  = "misrouted"   // the request is at another prefill server than it names
+)
+
+// Why a pair takes the ring.
+const (
+	NoDeviceMemory = "no-device-memory" // the link's provider does not reach it
+	Unregistered   = "unregistered"     // a provider has refused the cache
+)
+
+// Why a pair does not use prefill's outbox.
+const (
+	ExportRefused = "export-refused"
+	ExportHangs   = "export-hangs"
+	MapRefused    = "map-refused"
+	MapHangs      = "map-hangs"
+)
+
+// Why a link has its provider.
+const (
+	FirstChoice = "first-choice"
+	PeerPrefers = "peer-prefers" // only the side that dials learns why a provider has failed, and the other side sees this
+	PassedOver  = "passed-over"  // this node knows why it has no better one
+)
