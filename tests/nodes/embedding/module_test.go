@@ -106,3 +106,41 @@ func TestAnotherModuleCanImportThisOneAsDocumented(t *testing.T) {
 		}
 	}
 }
+
+func TestGoDocShowsACompleteProgram(t *testing.T) {
+	command := regexp.MustCompile("`(go doc [^`]+)`").FindStringSubmatch(read(t, "docs/go.md"))[1]
+	out, err := exec.CommandContext(t.Context(), "sh", "-c", command).CombinedOutput()
+	if err != nil || !strings.Contains(string(out), "node.StartPrefill(") {
+		t.Errorf("%s: %v\n%s", command, err, out)
+	}
+}
+
+// Git takes the documented address for a folder, and the other modules come from this machine's cache.
+func TestTheReplaceDirectiveCanNameARepository(t *testing.T) {
+	if testing.Short() {
+		t.Skip("-short: fills a cache of modules")
+	}
+	root, err := filepath.Abs("../../..")
+	check(t, err)
+	directive := regexp.MustCompile(`replace kvferry => (\S+)\.git COMMIT`).FindStringSubmatch(read(t, "docs/go.md"))
+	cmd := exec.CommandContext(t.Context(), "sh", "-ec", `
+		export GOPROXY=file://$(go env GOMODCACHE)/cache/download GOMODCACHE=$PWD/modules
+		export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=url.$PWD/repository.insteadOf GIT_CONFIG_VALUE_0=https://$ADDRESS
+		git init --quiet --bare repository
+		in_repository() { git --git-dir="$PWD/repository" --work-tree="$CHECKOUT" -c user.name=test -c user.email=test@example.com "$@"; }
+		in_repository add --all
+		in_repository commit --quiet --message all
+		commit=$(in_repository rev-parse HEAD)
+		mkdir host && cd host && go mod init host
+		echo 'package main; import _ "kvferry/node"' >main.go
+		echo "$DIRECTIVE" | sed "s/COMMIT/$commit/" >>go.mod
+		go mod tidy -e
+		go list -deps -f '{{.Dir}}' .`)
+	cmd.Dir = t.TempDir()
+	cmd.Env = append(os.Environ(), "CHECKOUT="+root, "DIRECTIVE="+directive[0], "ADDRESS="+directive[1],
+		"GONOPROXY="+directive[1]+".git", "GOSUMDB=off", "GOFLAGS=-modcacherw", "GOWORK=off", "GIT_ALLOW_PROTOCOL=file:https")
+	out, err := cmd.CombinedOutput()
+	if err != nil || !strings.Contains(string(out), directive[1]+".git@v") {
+		t.Errorf("%v\n%s", err, out)
+	}
+}
