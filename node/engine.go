@@ -33,8 +33,8 @@ type Result struct {
 	Copies uint64
 	// Took is the time from when the room got its pages until Wait observed its end.
 	Took time.Duration
-
-	usedBefore bool // the room's number
+	// Code tells causes of one Kind apart, such as "used-before" for a room's number. Most causes have none.
+	Code string
 }
 
 // SendRequest describes the prefill side of a room.

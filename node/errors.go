@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
+	"kvferry/internal/codes"
 	decide "kvferry/internal/engine"
 	"kvferry/messages"
 )
@@ -52,19 +53,20 @@ func (r Result) Err() error {
 	if r.Complete {
 		return nil
 	}
-	return &roomError{r.Kind, cmp.Or(r.Cause, "it has no result"), r.usedBefore}
+	return &roomError{r.Kind, cmp.Or(r.Cause, "it has no result"), r.Code}
 }
 
 type roomError struct {
-	kind       messages.CauseKind
-	text       string
-	usedBefore bool
+	kind messages.CauseKind
+	text string
+	code string
 }
 
 func (e *roomError) Error() string { return "room failed: " + e.text }
 
 func (e *roomError) Is(target error) bool {
-	return decide.IsFailure(e.kind, target) || e.usedBefore && target == ErrInvalid
+	repeated := e.kind == messages.CauseKind_CAUSE_SUPERSEDED && e.code == codes.UsedBefore
+	return decide.IsFailure(e.kind, target) || repeated && target == ErrInvalid
 }
 
 func invalid(format string, a ...any) error {

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"kvferry/actors"
-	"kvferry/internal/codes"
 	decide "kvferry/internal/engine"
 	"kvferry/internal/observe/tracing"
 	"kvferry/messages"
@@ -102,9 +101,8 @@ func (r *room) resultOf(e *actors.Ended) Result {
 	r.once.Do(func() {
 		cause := e.Outcome.GetCause()
 		r.result = Result{
-			Complete: e.Outcome.GetComplete(), Excused: e.Excused, Kind: cause.GetKind(), Cause: causeText(cause),
+			Complete: e.Outcome.GetComplete(), Excused: e.Excused, Kind: cause.GetKind(), Code: cause.GetCode(), Cause: causeText(cause),
 			Bytes: e.Bytes, Copies: e.Copies, Took: r.engine.node.env.Clock.Now().Sub(r.since),
-			usedBefore: cause.GetKind() == messages.CauseKind_CAUSE_SUPERSEDED && cause.GetCode() == codes.UsedBefore,
 		}
 	})
 	return r.result

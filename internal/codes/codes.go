@@ -10,7 +10,7 @@ const BytesMost = 32
 // Why a room has failed.
 const (
 	UsedBefore = "used-before" // its number
-	Misrouted  = "misrouted"   // the request is at another prefill server than it names
+	Misrouted  = "misrouted"   // the request is not at the prefill server that it names
 )
 
 // Why a pair takes the ring.

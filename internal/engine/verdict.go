@@ -129,9 +129,7 @@ func (m *Machine) refuted(q *request) (cause *messages.Cause, astray bool) {
 		switch a := q.answers[from]; {
 		case a.unclaimed:
 			if q.searches() && a.at.Sub(a.since) >= strayFor && !slices.Contains(m.candidates(q.from), from.Instance) {
-				cause = m.misrouted(q, "is at instance "+from.Instance+"; the router has sent the request to another prefill server than it names")
-				cause.Code = codes.Misrouted
-				return cause, true
+				return m.misrouted(q, "is at instance "+from.Instance+"; the router has sent the request to another prefill server than it names"), true
 			}
 		case a.has || q.room == nil:
 		case from.Instance == m.self.Instance:
@@ -164,8 +162,10 @@ func (m *Machine) unservable(q *request) *messages.Cause {
 
 // misrouted returns the cause for a request that is not at its prefill server. evidence continues "the request names X, and".
 func (m *Machine) misrouted(q *request, evidence string) *messages.Cause {
-	return m.cause(messages.CauseKind_CAUSE_EXPIRED, "the request names %s, and %s, so check the address and bootstrap port that it has for each",
+	cause := m.cause(messages.CauseKind_CAUSE_EXPIRED, "the request names %s, and %s, so check the address and bootstrap port that it has for each",
 		m.describe(q.from), evidence)
+	cause.Code = codes.Misrouted
+	return cause
 }
 
 // reviewDue reviews the requests whose time has come, the most overdue first, until it has sent inquiriesMost messages.

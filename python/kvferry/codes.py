@@ -22,11 +22,14 @@ NO_GPU_MEMORY = "no-gpu-memory"  # for an outbox
 OTHER_BYTES = "other-bytes"  # the driver has mapped those instead of prefill's outbox
 
 # Release 0.3.0 and older ones give no codes. The first of their sentences that matches counts.
-_OLDER = {
+_OLDER_CAUSES = {
     r"refused by (prefill|decode) with status 4\d\d: ": CLIENT_ERROR,
     "prefill gave the request up": ABORTED["prefill"],
     "decode gave the request up": ABORTED["decode"],
     "a room number is used once": USED_BEFORE,
+    "the router has sent the request to another prefill server": MISROUTED,
+}
+_OLDER_PATHS = {
     "does not reach device memory": NO_DEVICE_MEMORY,
     "register memory": UNREGISTERED,
     "has not made an outbox within": EXPORT_HANGS,
@@ -54,6 +57,15 @@ def of(reason: object) -> str:
     return reason.code if isinstance(reason, Coded) else ""
 
 
-def received(code: str, text: str) -> str:
-    """Returns the code of a reason that a node has sent, or "". Only a reason without one is read, as it may be of an older release."""
-    return code or next((code for words, code in _OLDER.items() if re.search(words, text)), "")
+def of_cause(code: str, text: str) -> str:
+    """Returns the code of a cause that a node has sent, or "". Only a cause without one is read, as it may be of an older release."""
+    return code or _read(text, _OLDER_CAUSES)
+
+
+def of_path(code: str, text: str) -> str:
+    """Does the same for a reason in the status of a path."""
+    return code or _read(text, _OLDER_PATHS)
+
+
+def _read(text: str, sentences: dict[str, str]) -> str:
+    return next((code for words, code in sentences.items() if re.search(words, text)), "")

@@ -50,7 +50,7 @@ def test_the_other_side_gets_the_code_of_a_reason(pair, role, when):
 
 
 def test_a_number_that_was_used_has_its_code(pair, monkeypatch):
-    monkeypatch.setattr(codes, "_OLDER", {})
+    monkeypatch.setattr(codes, "_OLDER_CAUSES", {})
     engine, number = pair.prefill.engine, next(pair.numbers)
     first, second = (engine.open(number, length=TOKENS, hash=b"h") for _ in range(2))
     engine.abort(first, "the test has ended")
@@ -66,10 +66,12 @@ def test_a_number_that_was_used_has_its_code(pair, monkeypatch):
         ("prefill gave the request up: its client has left", codes.ABORTED["prefill"]),
         ("decode gave the request up", codes.ABORTED["decode"]),
         ("room 7 was used before: a room number is used once", codes.USED_BEFORE),
+        ("it is at instance b; the router has sent the request to another prefill server than it names", codes.MISROUTED),
+        ("my engine cannot register memory", ""),
     ],
 )
 def test_only_a_sentence_without_a_code_is_read(text, code):
-    assert (codes.received("", text), codes.received("another", text)) == (code, "another")
+    assert (codes.of_cause("", text), codes.of_cause("another", text)) == (code, "another")
 
 
 def test_the_selftest_goes_by_the_code_of_a_path():

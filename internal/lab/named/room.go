@@ -76,7 +76,7 @@ func (r *Room) hasEnded() bool {
 }
 
 func (r *Room) fail(c *messages.Cause) {
-	r.end(node.Result{Kind: c.GetKind(), Cause: fmt.Sprintf("%s (%s)", c.GetText(), c.GetOrigin())})
+	r.end(node.Result{Kind: c.GetKind(), Code: c.GetCode(), Cause: fmt.Sprintf("%s (%s)", c.GetText(), c.GetOrigin())})
 }
 
 func (r *Room) end(result node.Result) {

@@ -70,7 +70,7 @@ class Tenure:
         elif kind == "sources":
             room.sources = body.tokens
         elif kind == "failed":
-            room.fail(Cause(body.kind, body.text, body.origin, codes.received(body.code, body.text)))
+            room.fail(Cause(body.kind, body.text, body.origin, codes.of_cause(body.code, body.text)))
         elif kind in ("complete", "quiet"):
             return self.rooms.pop(body.handle)
         return None

@@ -88,7 +88,7 @@ def fallbacks(name: str, rank: Json, found: Json) -> Iterator[Finding]:
 
 def code(path: Json, reason: str) -> str:
     """Returns the code of one of the reasons in a path's status, or ""."""
-    return codes.received(path.get(f"{reason}_code", ""), path.get(reason, ""))
+    return codes.of_path(path.get(f"{reason}_code", ""), path.get(reason, ""))
 
 
 def paths(statuses: Sequence[Json]) -> list[Json]:
