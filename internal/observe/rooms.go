@@ -73,7 +73,7 @@ func roomOf(node string, now time.Time, r *engine.Report) status.Room {
 	room := status.Room{
 		Room: r.Room.Room, Attempt: r.Room.Attempt, RequestID: r.RequestID,
 		Node: node, Role: Role(r.Prefill), Instance: r.Engine.Instance, Rank: r.Engine.ShortRank(), Peer: r.Peer,
-		Tokens: r.Tokens, Prefix: r.Prefix, Pages: r.Pages, Bytes: r.Bytes,
+		Tokens: r.Tokens, Prefix: r.Prefix, Pages: r.Pages, Bytes: r.Bytes, Checksums: r.Check,
 		Started: r.Called, Stage: last.String(), WaitsFor: r.WaitsFor, Excused: r.Excused, Cause: causeOf(r),
 	}
 	if r.Outcome.GetComplete() {

@@ -110,11 +110,12 @@ func drawRoom(s *screen, sides []side, pools []status.Pool) {
 	all := slices.Concat(sides...)
 	var axis axis
 	axis.start = slices.MinFunc(all, func(a, b status.Room) int { return a.Started.Compare(b.Started) }).Started
-	var requests, causes []string
+	var requests, causes, checksums []string
 	var tokens, prefix uint64
 	for _, r := range all {
 		axis.seconds = max(axis.seconds, endOf(r).Sub(axis.start).Seconds())
 		requests, tokens, prefix = append(requests, r.RequestID), max(tokens, r.Tokens), max(prefix, r.Prefix)
+		checksums = append(checksums, r.Checksums)
 	}
 	for _, side := range sides {
 		if c := side.slowest().Cause; c != nil {
@@ -130,6 +131,7 @@ func drawRoom(s *screen, sides []side, pools []status.Pool) {
 	s.field("request", joinDistinct(", ", requests...))
 	s.field("opened", axis.start.Local().Format(time.DateTime+".000 MST"))
 	s.field("tokens", fmt.Sprintf("%s (%s cached at decode)", report.Grouped(tokens), report.Grouped(prefix)))
+	s.field("checksums", joinDistinct(", ", checksums...))
 	s.field("time", all.summary())
 	s.field("cause", joinDistinct("; ", causes...))
 	for _, side := range sides {

@@ -45,6 +45,8 @@ type Room struct {
 	Outcome string `json:"outcome,omitempty"` // empty until the room has one
 	Excused bool   `json:"excused,omitempty"` // no receiver needed data from this prefill engine
 	Cause   *Cause `json:"cause,omitempty"`
+
+	Checksums string `json:"checksums,omitempty"` // at decode, once all bytes have arrived: "equal", "different" or "unchecked"
 }
 
 // Summary says what a request waited for. The parts add up to Room.Seconds.
