@@ -17,6 +17,7 @@ from pathlib import Path
 from ...lab import TESTS, request_ids
 from ...servers import START_S
 from .. import llava, multi, routers
+from ..lab import OBSERVED
 from ..servers import Role
 from ..tiny_pairs import check, fresh, wait
 from .answers import OFFLOADING
@@ -34,7 +35,8 @@ def plain(lab: Lab) -> str:
     summaries = []
     for which in ("refusing", "comforts"):
         variables, changed = _copy(lab, which)
-        role = lab.tiny_role("llama", environment=variables)
+        connector = {key: value for key, value in OBSERVED.items() if key != "kv_load_failure_policy"}  # a comfort has that name
+        role = lab.tiny_role("llama", environment=variables, connector=connector)
         servers, asked = lab.pair(role, role), fresh(*LENGTHS)
         check(lab.tiny("llama"), asked, [routers.nixl(servers, prompt) for prompt in asked])
         wait(lambda log=servers.decode.log: len(request_ids(log(), "decode")) == len(LENGTHS), "decode's node to log each cache")
