@@ -70,7 +70,8 @@ type Machine struct {
 	wake   time.Time // when the next Tick is due
 
 	attached, draining bool
-	partners           *Partners // nil until the registry has told them
+	partners           *Partners       // nil until the registry has told them
+	displaced          *messages.Cause // why the engine has lost its place to another one, if it has
 
 	requests    map[messages.RoomID]*request
 	queue       Waiting[*request] // requests without a room: they wait for pages, or look for their prefill
@@ -237,6 +238,9 @@ func (m *Machine) onPeers(ev Event) {
 	case *pairing.Seen:
 		m.onSeen(ev)
 	case *pairing.EngineLost:
+		if ev.Engine == m.self {
+			m.displaced = ev.Cause
+		}
 		m.onContactLost(ev)
 	}
 }
@@ -279,6 +283,9 @@ func (m *Machine) onAbortAll(ev *AbortAll) {
 func (m *Machine) onStopped() {
 	m.draining = true
 	cause := m.cause(messages.CauseKind_CAUSE_DETACHED, "engine %s was detached", m.self)
+	if m.displaced != nil {
+		cause = m.cause(cause.Kind, "%s: %s", cause.Text, m.displaced.Text)
+	}
 	for _, q := range m.queue.Remove(func(*request) bool { return true }) {
 		m.abort(q, cause)
 	}
