@@ -354,11 +354,7 @@ func TestAStaleKeyEndsOnlyItsSession(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "the other session is up", func() bool {
-		other.mu.Lock()
-		defer other.mu.Unlock()
-		return other.core.Sessions["a"].State == provider.Up
-	})
+	eventually(t, "the other session has both stripes", func() bool { return live(w.a, "c") == 2 && live(other, "a") == 2 })
 
 	w.A.MustLand(w.number, w.all(8)...)
 	w.b.mu.Lock()
