@@ -30,6 +30,9 @@ type LinkConfig struct {
 	// finish fencing. The new Link fences them first.
 	Unfenced []rdma.Generation
 
+	// Home is what Link.Home returned at the end of an earlier Link to this peer, or "".
+	Home string
+
 	// Nonce returns an unpredictable number that does not repeat. It also supplies
 	// jitter.
 	Nonce func() uint64

@@ -19,7 +19,7 @@ type directChoice struct {
 // chooseDirect decides whether the link to a node of this host should use cards. A link has one provider, so all
 // its engines must gain from that. While it has no pairs, the choice stays, because their engines usually return.
 func (d *Directory) chooseDirect(n *remoteNode) {
-	if n == nil || !n.sameHost {
+	if !n.sameHost {
 		return
 	}
 	var direct, whyNot string
@@ -54,13 +54,6 @@ func (d *Directory) chooseDirect(n *remoteNode) {
 		}
 	}
 	n.direct, n.whyNot, d.rechosen = direct, whyNot, true
-}
-
-// chooseDirectFor calls chooseDirect for the nodes of some ways.
-func (d *Directory) chooseDirectFor(ways []way) {
-	for _, w := range ways {
-		d.chooseDirect(d.remotes[w.node])
-	}
 }
 
 // explainSameHost adds to a way over paths.SameHost why it does not use the cards that reach both caches.

@@ -102,6 +102,12 @@ type (
 		Provider string
 	}
 
+	// KeepProvider passes Keep to a node's Link.
+	KeepProvider struct {
+		Node     messages.Node
+		Provider string
+	}
+
 	// ProbeNode checks whether a node responds. NodeProbed answers it.
 	ProbeNode struct{ Node messages.Node }
 
@@ -140,3 +146,4 @@ func (Ignored) directoryEffect()        {}
 func (OpenLink) directoryEffect()       {}
 func (InstanceLost) directoryEffect()   {}
 func (PreferProvider) directoryEffect() {}
+func (KeepProvider) directoryEffect()   {}

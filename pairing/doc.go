@@ -76,6 +76,12 @@
 //     can go direct over it and no probe has failed. Each Directory decides that for itself (Prefer), and the
 //     provider is chosen only if both nodes wish it (Hello.direct). A changed wish renews the generation, as in G9.
 //     If the provider does not connect, the next generation uses shm again.
+//   - G11. A Link that has fallen from a provider that has worked, to one that both nodes like less, tries to return.
+//     It renews the generation as in G9, or wakes if it is idle. Its Hello then lists only that provider, and as the
+//     answerer it chooses it. The session has as long to connect as in G10. A try that fails reports no Down, and
+//     doubles the pause before the next one on both nodes.
+//   - G12. If the setting require or paths would refuse a pair over the next provider, its Directory says so (Keep).
+//     The Link then demands its provider as in G11, until it has been down for 30 s. The pair waits meanwhile.
 //
 // # Liveness
 //

@@ -66,7 +66,7 @@ func (n *node) connect(peer messages.Node, c Connect) {
 	if s := n.sessions[peer]; s != nil {
 		n.w.violate("%s: connects generation %s with %s before %s is fenced", n.id, c.Generation, peer, s.gen)
 	}
-	if c.Provider == "stalls" {
+	if c.Provider == "stalls" && !n.w.mended {
 		c.Dial = false // neither side dials
 	}
 	n.opened[peer] = append(n.opened[peer], c.Generation)

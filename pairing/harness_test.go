@@ -3,6 +3,7 @@ package pairing
 import (
 	"container/heap"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -37,7 +38,7 @@ type harness struct {
 	trace    map[string]bool // "link", "wire", "directory"
 	log      strings.Builder
 	bad      string
-	mended   bool              // the provider "broken" works
+	mended   bool              // the providers "broken" and "stalls" work
 	mute     bool              // a node is not notified when its peer ends a session
 	noProbes bool              // ProbeNode gets no answer
 	liar     string            // the node whose messages are not checked
@@ -76,6 +77,7 @@ type node struct {
 	address  string
 	dead     bool
 	onDemand bool
+	released bool                          // its Links know neither G11 nor G12, as in release 0.4.0
 	engines  []*messages.EngineDescription // as announced by gossip
 	dir      *Directory
 	links    map[messages.Node]*Link
@@ -254,7 +256,13 @@ func (n *node) step(peer messages.Node, ev LinkEvent) {
 		return
 	}
 	before := stateOf(l)
+	failed := maps.Clone(l.failed)
 	effects := l.Step(n.w.now, ev)
+	if n.released {
+		l.homing = homing{}
+		maps.Copy(failed, l.failed) // a provider that comes up still counts as failed
+		l.failed = failed
+	}
 	n.w.observed(before, nameOf(ev), stateOf(l))
 	for _, e := range effects {
 		n.carryOut(peer, e)

@@ -171,13 +171,23 @@ func (l Limits) Resolve() Limits {
 	return l
 }
 
-// These limits apply to a provider that is tried instead of one that works; see rule G10.
+// These limits apply to a provider that is tried instead of one that works; see rules G10 and G11.
 const (
-	// directConnectPercent is its share of ConnectTimeout. A room fails after 5 s without progress, so the
-	// link must be back on the other provider well before that.
+	// directConnectPercent is its share of ConnectTimeout. Rooms wait meanwhile, and those of release 0.4.0 fail
+	// after 5 s without progress.
 	directConnectPercent = 40
 
 	// directWakeRetries is how many times ProviderRetry must pass after a failure, before a waiting room is
 	// delayed by another attempt.
 	directWakeRetries = 15
+
+	// The pause before a try of a provider that has worked is at first 1/firstTryPart of ProviderRetry, and doubles up to
+	// tryRetriesMost times ProviderRetry. So a link returns within two minutes after an outage of up to three, and a card
+	// that stays broken costs 2 s in 16 minutes.
+	firstTryPart   = 4
+	tryRetriesMost = 16
 )
+
+// keepFor is how long a Link redials the provider of Keep. It is as long as the bytes of a room may stand still. The Link
+// then falls back, so that new rooms are refused with the reason.
+const keepFor = 30 * time.Second

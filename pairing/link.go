@@ -42,6 +42,7 @@ type Link struct {
 	liveness
 	demand
 	directWish
+	homing
 
 	// Proposing and redialling.
 	top        uint64          // the highest generation that this side answered or agreed to
@@ -97,6 +98,7 @@ func NewLink(now time.Time, c LinkConfig) *Link {
 	l := &Link{
 		c: c, self: c.Self.Ref(), peer: c.Peer.Ref(), low: c.Self.Compare(c.Peer) < 0, phase: waiting, redialAt: now,
 		numbers: numbers{sent: c.FirstNumber}, top: c.FirstGeneration,
+		homing: homing{home: c.Home}, failed: map[string]time.Time{}, blamed: map[string]string{},
 	}
 	if c.OnDemand {
 		l.phase = idle
@@ -139,7 +141,9 @@ func (l *Link) Step(now time.Time, ev LinkEvent) []LinkEffect {
 		}
 		l.wake()
 	case Prefer:
-		l.direct = ev.Provider
+		l.onPrefer(ev.Provider)
+	case Keep:
+		l.kept = ev.Provider
 	case Use:
 		l.use()
 	case Hold:
@@ -154,6 +158,7 @@ func (l *Link) Step(now time.Time, ev LinkEvent) []LinkEffect {
 		panic(fmt.Sprintf("pairing: link event %T", ev))
 	}
 	l.followWish()
+	l.tryHome()
 	l.proceed()
 	return l.out
 }
@@ -263,6 +268,9 @@ func (l *Link) Deadline() time.Time {
 		d = earlier(earlier(d, l.pingAt), l.wakeBy)
 	}
 	d = earlier(earlier(d, l.probeAt), l.renewBy)
+	if l.tryAt.After(l.now) { // a try that is due waits for the Link to work
+		d = earlier(d, l.tryAt)
+	}
 	if !l.leaveAt.IsZero() {
 		d = earlier(earlier(d, l.leaveAt), l.resend.at)
 	}

@@ -13,6 +13,14 @@ type directWish struct {
 	whyMissed string // why the last generation with that provider did not come up
 }
 
+// onPrefer changes the wish. A Link that uses the wished provider has nothing to return to.
+func (l *Link) onPrefer(provider string) {
+	l.direct = provider
+	if provider != "" && provider == l.provider {
+		l.setHome(provider)
+	}
+}
+
 // offerDirect returns the provider for Hello.direct, or "". A room is waiting while the Link wakes, so a provider
 // that has failed is then left out for longer.
 func (l *Link) offerDirect() string {
@@ -20,7 +28,7 @@ func (l *Link) offerDirect() string {
 	if l.waking() && l.proven != "" {
 		pause *= directWakeRetries
 	}
-	if at, failed := l.failed[l.offered]; failed && l.now.Sub(at) < pause {
+	if at, failed := l.failed[l.offered]; failed && l.now.Sub(at) < pause && l.offered != l.demanded() {
 		return ""
 	}
 	return l.offered
@@ -28,7 +36,7 @@ func (l *Link) offerDirect() string {
 
 // chooseDirect returns the peer's endpoint for the provider that both nodes wish, or nil.
 func (l *Link) chooseDirect(h *messages.Hello) *messages.Endpoint {
-	if l.direct == "" || h.GetDirect() != l.direct || !l.works(l.direct) {
+	if l.direct == "" || h.GetDirect() != l.direct || !l.works(l.direct) && len(h.GetEndpoints()) > 1 {
 		return nil
 	}
 	return find(h.GetEndpoints(), l.direct)
@@ -50,7 +58,7 @@ func (l *Link) followWish() {
 
 // connectTimeout returns how long the session of the current generation may take to connect.
 func (l *Link) connectTimeout() time.Duration {
-	if l.wished {
+	if l.wished || l.trying() {
 		return l.c.Limits.ConnectTimeout * directConnectPercent / 100
 	}
 	return l.c.Limits.ConnectTimeout

@@ -65,6 +65,10 @@ type (
 	// that provider if the peer prefers it too.
 	Prefer struct{ Provider string }
 
+	// Keep names the provider without which the pairs of the two nodes would be refused, or withdraws it with "". After a
+	// failure, the Link redials that provider for some time before it falls back.
+	Keep struct{ Provider string }
+
 	// Use reports that a room depends on the peer. The Link comes up, and stays up until it
 	// has emitted Unused. A room's message has the same effect.
 	Use struct{}
@@ -101,3 +105,4 @@ func (Open) linkEvent()             {}
 func (Use) linkEvent()              {}
 func (Hold) linkEvent()             {}
 func (Prefer) linkEvent()           {}
+func (Keep) linkEvent()             {}

@@ -94,8 +94,11 @@ func providers(es []*messages.Endpoint) string {
 // answer accepts a Hello. All lower generations must already be fenced here. If the peer
 // is the dialer, this node starts listening before it sends HelloAck.
 func (l *Link) answer(h *messages.Hello) {
+	if !l.greeted { // later Hellos list failed providers last
+		l.peerOrder = h.GetEndpoints()
+	}
 	wished := l.chooseDirect(h)
-	e := cmp.Or(wished, l.choose(h.GetEndpoints()))
+	e := cmp.Or(wished, l.demandedOf(h.GetEndpoints()), l.choose(h.GetEndpoints()))
 	number := max(h.GetGeneration(), l.top+1)
 	l.top = number
 	l.generation = generation{gen: l.join(number, l.c.Nonce(), h.GetNonce()), provider: e.GetProvider(), endpoint: e.GetEndpoint()}
@@ -173,6 +176,7 @@ func (l *Link) agree(number uint64, g rdma.Generation, a *messages.HelloAck) {
 	}
 	l.top = g.Number
 	l.version = a.GetVersion()
+	l.peerOrder = a.GetEndpoints()
 	l.generation = generation{gen: g, proposer: true, provider: e.GetProvider(), endpoint: e.GetEndpoint()}
 	l.wished = l.provider == l.offerDirect()
 	l.open()
@@ -214,8 +218,11 @@ func (l *Link) finishHandshake() {
 
 // endpoints returns the local endpoints by preference, with recently failed providers
 // last. A Link that wakes from idle puts the provider that it used before first, because a room is
-// waiting.
+// waiting. A demanded provider is listed alone, so that a peer of any release chooses it.
 func (l *Link) endpoints() []*messages.Endpoint {
+	if e := l.demandedOf(l.c.Endpoints); e != nil {
+		return []*messages.Endpoint{e}
+	}
 	var good, bad []*messages.Endpoint
 	for _, e := range l.c.Endpoints {
 		switch {

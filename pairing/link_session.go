@@ -35,8 +35,9 @@ func (l *Link) goUp() {
 	l.rejections = [2]Misfit{}
 	if l.wished {
 		l.whyMissed = ""
-		delete(l.failed, l.provider)
 	}
+	delete(l.failed, l.provider)
+	l.noteProvider()
 	l.setSuspect(false)
 	l.emit(Up{Generation: l.gen, Provider: l.provider, Preferred: l.wished, WhyIndirect: l.whyMissed})
 	if l.mayIdle() {
@@ -71,9 +72,6 @@ func (l *Link) blame(reason string) {
 	if !l.opened || l.connected {
 		return
 	}
-	if l.failed == nil {
-		l.failed, l.blamed = map[string]time.Time{}, map[string]string{}
-	}
 	l.failed[l.provider] = l.now
 	if l.blamed[l.provider] != reason {
 		l.blamed[l.provider] = reason
@@ -106,7 +104,10 @@ func (l *Link) fail(cause *messages.Cause) {
 	if l.wished && l.phase != up {
 		l.whyMissed = cmp.Or(l.blamed[l.provider], cause.GetText())
 	}
-	if l.waking() && l.pending == nil { // yielding to the peer's Hello is no failure
+	l.downSince = earlier(l.downSince, l.now)
+	if l.trying() {
+		l.failTry()
+	} else if l.waking() && l.pending == nil { // yielding to the peer's Hello is no failure
 		l.failWake(cause)
 	}
 	if l.phase == up {

@@ -104,7 +104,7 @@ func (d *Directory) removePair(p *pair) {
 	delete(d.pairs, p.name)
 	ways := p.ways
 	p.ways = nil
-	d.chooseDirectFor(ways)
+	d.chooseProviders(ways)
 	d.address(p, nil)
 }
 

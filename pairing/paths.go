@@ -44,6 +44,9 @@ type way struct {
 	node   messages.Node
 	barred bool // the path is the ring, and a node forbids that
 
+	reached bool // the provider reaches the caches, and no outbox replaces it
+	noRing  bool // a node forbids the ring
+
 	direct     string // a provider over which both GPUs could go direct, or ""
 	failed     bool   // a probe has failed
 	failedHere bool   // at this node. Only prefill's node acts on it, so that the link changes once
@@ -137,6 +140,7 @@ func (d *Directory) reportedProbe(p *pair, node messages.Node, prefill, decode *
 func (w *way) choose(from, to *claim, provider string, failed failures) {
 	source, target := paths.Read(from.Regions), paths.Read(to.Regions)
 	path, why := paths.Between(source, target, provider)
+	w.reached = path == paths.Direct
 	var whyCode, unlinkedCode string
 	if path == paths.Ring {
 		whyCode = paths.RingCode(source, target)
@@ -152,10 +156,12 @@ func (w *way) choose(from, to *claim, provider string, failed failures) {
 		unlinked, unlinkedCode, fell = failed.outbox.why, failed.outbox.code, true
 	} else if linked != "" {
 		path, why, whyCode, fell = linked, "", "", false
+		w.reached = false
 	}
 	w.PathStatus = PathStatus{Provider: provider, Path: string(path), Why: why, Unchecked: paths.Unchecked(source, target, provider == paths.SameHost), Unlinked: unlinked}
 	w.WhyCode, w.UnlinkedCode, w.FellBack = whyCode, unlinkedCode, fell
-	w.barred = path == paths.Ring && paths.RingBarred(source, target)
+	w.noRing = paths.RingBarred(source, target)
+	w.barred = path == paths.Ring && w.noRing
 }
 
 // statuses returns the distinct paths of some ways, in a fixed order.
@@ -175,7 +181,7 @@ func statuses(ways []way) []PathStatus {
 func (d *Directory) updateWays(p *pair, prefill, decode *roster) {
 	old := p.ways
 	p.ways = d.ways(p, prefill, decode)
-	d.chooseDirectFor(slices.Concat(old, p.ways))
+	d.chooseProviders(slices.Concat(old, p.ways))
 	for i := range p.ways {
 		d.explainSameHost(&p.ways[i])
 	}
@@ -186,6 +192,37 @@ func (d *Directory) updateWays(p *pair, prefill, decode *roster) {
 
 func (d *Directory) accepts(provider string) bool {
 	return len(d.c.Paths.Providers) == 0 || slices.Contains(d.c.Paths.Providers, provider)
+}
+
+// chooseProviders reconsiders the providers of the links that some ways use.
+func (d *Directory) chooseProviders(ways []way) {
+	for _, w := range ways {
+		if n := d.remotes[w.node]; n != nil {
+			d.chooseKept(n)
+			d.chooseDirect(n)
+		}
+	}
+}
+
+// chooseKept decides whether the link to a node must keep its provider; see rule G12.
+func (d *Directory) chooseKept(n *remoteNode) {
+	needs := func(w way) bool { return w.node == n.node && w.Provider == n.provider && d.forbidsFallback(n, w) }
+	kept := ""
+	if slices.ContainsFunc(d.byName, func(p *pair) bool { return slices.ContainsFunc(p.ways, needs) }) {
+		kept = n.provider
+	}
+	if kept != n.kept {
+		n.kept = kept
+		d.emit(KeepProvider{Node: n.node, Provider: kept})
+	}
+}
+
+// forbidsFallback reports whether a way is accepted over its provider, and would not be over the next one. Nodes of one
+// host fall back to paths.SameHost.
+func (d *Directory) forbidsFallback(n *remoteNode, w way) bool {
+	accepted := d.c.Paths.Providers
+	slowest := len(accepted) > 0 && w.Provider == accepted[len(accepted)-1] && !n.sameHost
+	return slowest || w.reached && (w.noRing || d.c.Paths.RequireDirect) && d.accepts(w.Provider)
 }
 
 // fallbacks returns a reason for each way that this node does not accept.

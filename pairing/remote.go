@@ -16,6 +16,7 @@ type remoteNode struct {
 	node     messages.Node
 	address  string    // empty until the link first comes up
 	provider string    // of the last generation that was up
+	kept     string    // see KeepProvider
 	retryAt  time.Time // see retryProvider; zero if the provider is accepted
 	up       bool
 	idle     bool // the link is idle; up stays true

@@ -27,6 +27,7 @@ type peer struct {
 	address  string            // of the remote node's actors
 	highest  uint64            // the highest generation that any earlier peer actor connected
 	unfenced []rdma.Generation // generations that a crashed predecessor left
+	home     string            // see pairing.LinkConfig.Home
 
 	link       *pairing.Link
 	timer      *actors.Timer
@@ -56,9 +57,9 @@ const triesLogged = 4
 // first call comes after about a second, and later calls are at most 12 s apart.
 const unansweredMost = 3
 
-func newPeer(c *Config, node messages.Node, address string, highest uint64, unfenced []rdma.Generation) *actor.Props {
+func newPeer(c *Config, node messages.Node, address string, highest uint64, unfenced []rdma.Generation, home string) *actor.Props {
 	return c.Env.Props(func() actor.Actor {
-		return &peer{config: c, node: node, address: address, highest: highest, unfenced: unfenced}
+		return &peer{config: c, node: node, address: address, highest: highest, unfenced: unfenced, home: home}
 	})
 }
 
@@ -100,6 +101,8 @@ func (p *peer) Receive(c actor.Context) {
 		p.step(c, pairing.Open{Afresh: m.Afresh})
 	case *pairing.PreferProvider:
 		p.step(c, pairing.Prefer{Provider: m.Provider})
+	case *pairing.KeepProvider:
+		p.step(c, pairing.Keep{Provider: m.Provider})
 	case *actors.UseLink:
 		p.step(c, pairing.Use{})
 	case *observe.HoldLink:
@@ -161,7 +164,7 @@ func (p *peer) onStarted(c actor.Context) {
 	now := p.config.Env.Clock.Now()
 	p.link = pairing.NewLink(now, pairing.LinkConfig{
 		Self: p.config.Self, Peer: p.node, Cluster: p.config.Cluster, Endpoints: p.config.Endpoints,
-		FirstNumber: uint64(now.Sub(p.config.Started)), FirstGeneration: p.highest, Unfenced: p.unfenced,
+		FirstNumber: uint64(now.Sub(p.config.Started)), FirstGeneration: p.highest, Unfenced: p.unfenced, Home: p.home,
 		Nonce: p.config.nonce, Limits: p.config.Limits, OnDemand: p.config.OnDemand,
 	})
 	p.carry(c, p.link.Step(now, pairing.Tick{}))
@@ -218,6 +221,9 @@ func (p *peer) carry(c actor.Context, effects []pairing.LinkEffect) {
 				p.config.Unreached(p.node, p.dials, e.Reason)
 			}
 		case pairing.Closed:
+			if !p.parting {
+				c.Send(c.Parent(), &parted{node: p.node, home: p.link.Home()})
+			}
 			c.Stop(c.Self())
 		default:
 			p.announce(c, effect)

@@ -54,7 +54,8 @@ type Supervisor struct {
 
 	peers    map[messages.Node]*entry
 	unfenced map[messages.Node][]rdma.Generation
-	highest  uint64 // the highest generation that any peer actor has connected
+	homes    map[messages.Node]string // of lost links, whose nodes may return
+	highest  uint64                   // the highest generation that any peer actor has connected
 	leaving  bool
 	left     []func()
 }
@@ -80,6 +81,15 @@ type (
 	}
 )
 
+// parted reports the best provider of a link that was lost, for the next link with the same node.
+type parted struct {
+	node messages.Node
+	home string
+}
+
+// homesMost bounds Supervisor.homes, since most lost nodes never return. It is far above the size of a cluster.
+const homesMost = 1 << 14
+
 // peerGone reports that a peer actor has exited. The supervisor sends it to itself, because Terminated can
 // overtake the actor's last messages and peerGone cannot.
 type peerGone struct{ pid *actor.PID }
@@ -91,7 +101,7 @@ func New(c Config) (*actor.Props, error) {
 	}
 	c.Limits = c.Limits.Resolve()
 	return c.Env.Props(func() actor.Actor {
-		return &Supervisor{config: c, peers: map[messages.Node]*entry{}, unfenced: map[messages.Node][]rdma.Generation{}}
+		return &Supervisor{config: c, peers: map[messages.Node]*entry{}, unfenced: map[messages.Node][]rdma.Generation{}, homes: map[messages.Node]string{}}
 	}), nil
 }
 
@@ -112,6 +122,11 @@ func (s *Supervisor) Receive(c actor.Context) {
 	case *connected:
 		s.unfenced[m.node] = append(s.unfenced[m.node], m.generation)
 		s.highest = max(s.highest, m.generation.Number)
+	case *parted:
+		if len(s.homes) >= homesMost {
+			clear(s.homes)
+		}
+		s.homes[m.node] = m.home
 	case *fenced:
 		s.onFenced(m)
 	case *actors.SessionFenced:
@@ -142,7 +157,7 @@ func (s *Supervisor) onNodeUp(c actor.Context, m *actors.NodeUp) {
 		}
 		return
 	}
-	props := newPeer(&s.config, m.Node, m.Address, s.highest, slices.Clone(s.unfenced[m.Node]))
+	props := newPeer(&s.config, m.Node, m.Address, s.highest, slices.Clone(s.unfenced[m.Node]), s.homes[m.Node])
 	pid, err := c.SpawnNamed(props, Name(m.Node))
 	if err != nil {
 		s.config.Env.Log.Error("starting a peer actor failed", zap.Stringer("peer", m.Node), zap.Error(err))

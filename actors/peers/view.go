@@ -20,9 +20,9 @@ type view struct {
 	failed  map[string]string    // why each provider last failed to connect
 }
 
-// noteOffer remembers the providers in a handshake message.
+// noteOffer remembers the providers in a handshake message. A Hello that demands one provider leaves out the others.
 func (v *view) noteOffer(e *messages.Envelope) {
-	if hello := e.GetHello(); hello != nil {
+	if hello := e.GetHello(); hello != nil && len(hello.GetEndpoints()) >= len(v.offered) {
 		v.offered = hello.GetEndpoints()
 	} else if ack := e.GetHelloAck(); ack != nil {
 		v.offered = ack.GetEndpoints()

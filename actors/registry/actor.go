@@ -255,6 +255,8 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 			c.Send(a.config.Peer(e.Node), &e)
 		case pairing.PreferProvider:
 			c.Send(a.config.Peer(e.Node), &e)
+		case pairing.KeepProvider:
+			c.Send(a.config.Peer(e.Node), &e)
 		case pairing.FenceNode:
 			c.Send(a.config.Peer(e.Node), &actors.FenceLink{Node: e.Node, Generation: e.Generation, Reason: e.Reason, Kind: e.Kind})
 		case pairing.Ignored:

@@ -1,0 +1,96 @@
+package pairing
+
+import (
+	"slices"
+	"time"
+
+	"kvferry/messages"
+)
+
+// homing brings a Link back to the best provider that has worked between its two nodes; see rules G11 and G12.
+type homing struct {
+	home      string               // see Home
+	peerOrder []*messages.Endpoint // the peer's providers, in its order of preference
+
+	tryPause time.Duration // before the next try of home; zero unless the Link has fallen from it
+	tryAt    time.Time     // of that try; zero from its failure until the Link is up again
+
+	kept      string    // from Keep
+	downSince time.Time // of the first failure since a generation was up; zero if there is none
+}
+
+// Home returns the best provider that has worked between the two nodes, or "".
+func (l *Link) Home() string { return l.home }
+
+// demanded returns the only provider that the next generation may use, or "" if any will do.
+func (l *Link) demanded() string {
+	switch {
+	case l.kept != "" && (l.downSince.IsZero() || l.now.Sub(l.downSince) < keepFor):
+		return l.kept
+	case reached(l.now, l.tryAt):
+		return l.home
+	}
+	return ""
+}
+
+// demandedOf returns the endpoint of the demanded provider, or nil.
+func (l *Link) demandedOf(es []*messages.Endpoint) *messages.Endpoint {
+	if provider := l.demanded(); provider != "" {
+		return find(es, provider)
+	}
+	return nil
+}
+
+// trying reports whether the current generation is an attempt to return that has not succeeded yet.
+func (l *Link) trying() bool { return l.tryPause != 0 && l.provider == l.home && l.phase != up }
+
+// tryHome begins a new generation if a try is due.
+func (l *Link) tryHome() {
+	switch {
+	case !reached(l.now, l.tryAt):
+	case l.phase == idle:
+		l.wake()
+	case l.working():
+		l.endGeneration(FenceWanted{Reason: "a better provider may work again", Kind: FenceRenewal})
+	}
+}
+
+// failTry ends a try, whichever node has begun it. Rooms wait meanwhile, so the redial is not delayed.
+func (l *Link) failTry() {
+	l.failed[l.home] = l.now
+	l.tryAt = time.Time{}
+	if l.waking() {
+		l.attempts = 0
+	}
+}
+
+// noteProvider plans the next try when a generation comes up, or makes its provider the home.
+func (l *Link) noteProvider() {
+	l.downSince = time.Time{}
+	switch {
+	case !l.fallen():
+		l.setHome(l.provider)
+	case l.tryAt.IsZero() || reached(l.now, l.tryAt):
+		retry := l.c.Limits.ProviderRetry
+		l.tryPause = min(max(2*l.tryPause, retry/firstTryPart), retry*tryRetriesMost)
+		l.tryAt = l.now.Add(l.tryPause)
+	}
+}
+
+func (l *Link) setHome(provider string) {
+	l.home = provider
+	l.tryPause = 0
+	l.tryAt = time.Time{}
+}
+
+// fallen reports whether both nodes prefer the home to the current provider. If they differed, each would keep undoing the
+// other's return.
+func (l *Link) fallen() bool {
+	return l.provider != l.direct && precedes(l.c.Endpoints, l.home, l.provider) && !precedes(l.peerOrder, l.provider, l.home)
+}
+
+// precedes reports whether both providers are listed, and a comes first.
+func precedes(es []*messages.Endpoint, a, b string) bool {
+	i := slices.Index(es, find(es, a))
+	return i >= 0 && i < slices.Index(es, find(es, b))
+}

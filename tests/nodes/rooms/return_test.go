@@ -1,0 +1,89 @@
+package rooms
+
+import (
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"kvferry/node"
+	"kvferry/tests/support/device"
+	"kvferry/tests/support/harness"
+	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/mem"
+)
+
+// twoHosts is a pair of GPUs whose nodes have verbs and tcp.
+type twoHosts struct {
+	*gpus
+	cards  *mem.Network
+	silent atomic.Bool // verbs neither connects nor reports an error
+}
+
+// newTwoHosts returns a pair that has gone direct. config applies to the node of the host configured.
+func newTwoHosts(w *harness.Cluster, configured string, config func(*node.Config)) *twoHosts {
+	h := &twoHosts{}
+	var err error
+	if h.cards, err = mem.NewNetwork(mem.Config{}); err != nil {
+		w.T.Fatal(err)
+	}
+	w.Config = func(host string, c *node.Config) {
+		card := silentCard{device.Reach(h.cards.Provider(host)), &h.silent}
+		c.Embed.Providers = []rdma.Provider{renamed{card, "verbs"}, renamed{w.Data.Provider(host + "-tcp"), "tcp"}}
+		c.Paths = nil
+		if host == configured {
+			config(c)
+		}
+	}
+	h.gpus = newGPUs(w, harness.Direct, harness.Direct, interleaved)
+	h.carries("direct")
+	return h
+}
+
+// loseCards ends the session of verbs, and lets no other connect for some time.
+func (h *twoHosts) loseCards(d time.Duration) {
+	h.silent.Store(true)
+	h.cards.Cut(prefillHost, decodeHost)
+	h.cards.Heal(prefillHost, decodeHost)
+	time.AfterFunc(d, func() { h.silent.Store(false) })
+}
+
+func TestAPairReturnsFromTCPAndItsTriesFailNoRoom(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		w.Fate = func(_, _ string, _ *rdma.Write) mem.Fate { return mem.Fate{Delay: time.Second} } // so that each try interrupts a write
+		h := newTwoHosts(w, "", nil)
+		const outage = 90 * time.Second
+		h.loseCards(outage)
+		h.carries("ring")
+		for began := time.Now(); time.Since(began) < outage+time.Minute; {
+			h.Complete(h.Carry(h.ask(), true))
+		}
+		h.carries("direct")
+		h.uses("verbs", "ready", "direct", "")
+		h.AtRest()
+	})
+}
+
+func TestAnIdlePairReturnsFromTCP(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		h := newTwoHosts(w, "", nil)
+		h.loseCards(time.Minute)
+		h.carries("ring")
+		time.Sleep(3 * time.Minute)
+		h.uses("verbs", "ready", "direct", "")
+		h.carries("direct")
+	})
+}
+
+func TestAPairReturnsFromTCPAfterItsNodesHaveLostEachOther(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		h := newTwoHosts(w, "", nil)
+		h.loseCards(3 * time.Minute)
+		w.Net.Cut(prefillHost, decodeHost)
+		time.Sleep(time.Minute)
+		w.Net.HealAll()
+		time.Sleep(time.Minute)
+		h.carries("ring")
+		time.Sleep(3 * time.Minute)
+		h.uses("verbs", "ready", "direct", "")
+	})
+}
