@@ -88,6 +88,10 @@ const (
 	endingsMost = 256
 )
 
+// usedHelloPings limits the delay between the Hellos of a link that rooms use, in units of PingEvery. Those rooms go on
+// that soon after a pause of the network.
+const usedHelloPings = 2
+
 // firstResendMost limits how much a slow handshake delays the first resend of a catalog. A slow
 // handshake need not mean a slow peer: the peer may have been waiting to learn of this node from gossip,
 // or waiting for a permit to answer (see schedule.go).

@@ -37,6 +37,8 @@ type Link struct {
 	phase   phase
 	suspect bool
 
+	blameless bool // for the next Up
+
 	numbers
 	generation
 	liveness

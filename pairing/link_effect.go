@@ -39,6 +39,7 @@ type (
 		Provider    string
 		Preferred   bool   // the provider was chosen because of Prefer
 		WhyIndirect string // why the provider of Prefer did not connect, if it was tried
+		Blameless   bool   // the generation that was up before has ended for silence, or on purpose by both nodes
 	}
 
 	// Down reports that the generation accepts no more writes. FencedHere follows, and

@@ -29,7 +29,11 @@ func (l *Link) sendHello() {
 		Generation: l.top + 1, Nonce: l.nonce,
 		Endpoints: l.endpoints(), Direct: l.offerDirect(),
 	})
-	l.resend.next(l.now, l.c.Limits.ResendMin, l.c.Limits.ResendMax, l.c.Nonce())
+	most := l.c.Limits.ResendMax
+	if l.greeted && !l.usedAt.IsZero() {
+		most = min(most, usedHelloPings*l.c.Limits.PingEvery)
+	}
+	l.resend.next(l.now, l.c.Limits.ResendMin, most, l.c.Nonce())
 }
 
 // onHello handles the peer's proposal. A repeated proposal is answered immediately. A new

@@ -96,6 +96,7 @@ func (l *Link) expireUse() bool {
 
 // goIdle ends the generation without counting that as a failure.
 func (l *Link) goIdle() {
+	l.absolve()
 	l.emit(Idle{Generation: l.gen})
 	if l.opened {
 		l.fence(l.gen)

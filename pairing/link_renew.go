@@ -16,6 +16,8 @@ const (
 	FenceCleanup
 	// FenceRenewal replaces a working generation as soon as the peer has agreed. Neither node reports Down.
 	FenceRenewal
+	// FenceSilence ends a generation whose bytes stand still. It is a failure of the network, and not of a write.
+	FenceSilence
 )
 
 // renewal is a request to the peer to replace the current generation. It is zero if there is none.
@@ -44,11 +46,17 @@ func (l *Link) endGeneration(ev FenceWanted) {
 		return
 	}
 	failures := l.failures()
+	if ev.Kind == FenceSilence || ev.Kind == FenceRenewal {
+		l.absolve()
+	}
 	l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "fenced: "+ev.Reason))
 	if working && ev.Kind == FenceCleanup && l.phase == waiting {
 		l.attempts, l.redialAt = failures, earlier(l.redialAt, l.now.Add(l.c.Limits.RedialMin))
 	}
 }
+
+// absolve notes that the generation, if it is up, ends without a fault of its writes; see Up.Blameless.
+func (l *Link) absolve() { l.blameless = l.blameless || l.phase == up }
 
 // renew replaces the generation, as if the Link went idle and woke at once. Earlier failures still count.
 func (l *Link) renew() {

@@ -2,6 +2,7 @@ package pairing
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 	"time"
 
@@ -39,7 +40,8 @@ func (l *Link) goUp() {
 	delete(l.failed, l.provider)
 	l.noteProvider()
 	l.setSuspect(false)
-	l.emit(Up{Generation: l.gen, Provider: l.provider, Preferred: l.wished, WhyIndirect: l.whyMissed})
+	l.emit(Up{Generation: l.gen, Provider: l.provider, Preferred: l.wished, WhyIndirect: l.whyMissed, Blameless: l.blameless})
+	l.blameless = false
 	if l.mayIdle() {
 		l.ping()
 	}
@@ -52,6 +54,9 @@ func (l *Link) onDisconnected(ev Disconnected) {
 	text := "session lost"
 	if ev.Err != nil {
 		text += ": " + ev.Err.Error()
+	}
+	if errors.Is(ev.Err, rdma.ErrSilent) {
+		l.absolve()
 	}
 	l.blame(text)
 	l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, text))
@@ -82,6 +87,9 @@ func (l *Link) blame(reason string) {
 // drop ends the current generation or proposal, if any, and fences an opened session. No
 // new handshake starts until that fence has finished.
 func (l *Link) drop(cause *messages.Cause) {
+	if l.suspect || l.renewing() {
+		l.absolve()
+	}
 	if l.offer != 0 && !l.suspect { // this node has offered to go idle, and the peer accepts by ending the generation
 		l.goIdle()
 		return

@@ -222,20 +222,20 @@ var senderMutations = []mutation{
 	{
 		name: "no-answer-limit", rule: "deadlines: a writer waits for grants without a limit",
 		edits: []edit{
-			{"transfer/sender.go", "at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.progressBy.at)", "s.answerBy.clear()\n\tat := earliest(s.deadlines(), s.absoluteBy.at, s.chunkBy.at, s.progressBy.at)"},
+			{"transfer/sender.go", "at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.standstillBy.at)", "s.answerBy.clear()\n\tat := earliest(s.deadlines(), s.absoluteBy.at, s.chunkBy.at, s.standstillBy.at)"},
 		},
 	},
 	{
 		name: "no-chunk-limit", rule: "deadlines: a writer that was granted waits for its caller without a limit",
 		edits: []edit{
-			{"transfer/sender.go", "at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.progressBy.at)", "s.chunkBy.clear()\n\tat := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.progressBy.at)"},
+			{"transfer/sender.go", "at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.standstillBy.at)", "s.chunkBy.clear()\n\tat := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.standstillBy.at)"},
 		},
 	},
 	{
 		name: "no-progress-limit", rule: "deadlines: writes stand still without a limit",
 		why: "the limit for the whole room ends it, later",
 		edits: []edit{
-			{"transfer/sender.go", "at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.progressBy.at)", "s.progressBy.clear()\n\tat := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at)"},
+			{"transfer/sender.go", "at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.standstillBy.at)", "s.standstillBy.clear()\n\tat := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at)"},
 		},
 	},
 	{

@@ -120,7 +120,7 @@ func (l *link) carry(effect pairing.LinkEffect) {
 		p.sim.trace(p.id.Name, peer.Name, "", "link up, generation %d", e.Generation.Number)
 		p.sim.note('u', uint64(p.host.index), e.Generation.Number)
 		p.toDirectory(pairing.LinkUp{Node: peer, Address: l.host.address, Generation: e.Generation})
-		p.toEngines(&engine.LinkUp{Node: peer, Generation: e.Generation})
+		p.toEngines(&engine.LinkUp{Node: peer, Generation: e.Generation, Blameless: e.Blameless})
 	case pairing.Down:
 		l.up = false
 		p.checkOutage(effect)

@@ -121,7 +121,7 @@ func drawLinkLimits(rng *rand.Rand) pairing.Limits {
 func drawLimits(rng *rand.Rand, second time.Duration) transfer.Limits {
 	l := transfer.Limits{
 		Wait: 5 * second, WaitMax: longLimit, ResendFirst: second / 10, ResendMost: second / 2,
-		Progress: 4 * second, Stall: 9 * second, Grace: 12 * second, Word: 2 * second, Decide: 3 * second,
+		Progress: 4 * second, Standstill: 9 * second, Stall: 9 * second, Grace: 12 * second, Word: 2 * second, Decide: 3 * second,
 		Vote: 10 * second, Drain: second, Refence: 3 * second / 2, Local: 3 * second, Linger: 6 * second, EarlyKeep: 15 * second,
 	}
 	if rng.IntN(16) == 0 {

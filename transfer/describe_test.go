@@ -28,6 +28,9 @@ func (w *harness) describe(effect Effect) string {
 		if f.Generation.Number != 0 {
 			s += fmt.Sprintf(" generation %d", f.Generation.Number)
 		}
+		if f.Silent {
+			s += " for silence"
+		}
 		return s
 	case ReadMeta:
 		return fmt.Sprintf("read metadata row %d", f.Row)

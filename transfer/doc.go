@@ -58,7 +58,7 @@
 //   - A prefill engine sees the room's state become GRANTED once every expected grant or excuse has arrived. This
 //     also holds for an excused engine, which completes only after its own last chunk (scenario 113).
 //   - The engine's time limit for a room replaces Wait, Stall and Grace, so their defaults do not end a room that
-//     waits in prefill's queue. Progress still applies. Prefill's limit restarts at its last chunk, because some
+//     waits in prefill's queue. Standstill still applies. Prefill's limit restarts at its last chunk, because some
 //     routers do not contact decode before then (scenarios 116 to 118).
 //   - Sliding windows are written with the last chunk, which names their pages (scenario 119).
 //
@@ -141,8 +141,9 @@
 //
 //   - A waiting sender expires after its caller's wait for grants and excuses, less the time spent waiting for
 //     pages (Open.Waited; scenario 133). It waits for the first chunk as long as the grant's remaining time.
-//   - A writing sender fails after Progress in which no byte reaches its receivers' nodes, or at the writing limit.
-//     While its writes are slow, it repeats Known, which counts as a byte at the receiver.
+//   - A writing sender requests a fence after Progress in which no byte reaches the node of a receiver. It fails after
+//     Standstill in which no byte reaches any of them, or at the writing limit. After each Progress in which no write
+//     to a receiver lands, it repeats Known, which counts as a byte there.
 //   - A draining sender waits for Local. It then asks the transport again to quiesce the room, and requests a fence
 //     for each receiver to which a write is in flight.
 //   - A waiting or granting receiver expires after its caller's wait. A writing one fails after Stall without a

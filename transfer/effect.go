@@ -48,6 +48,7 @@ type (
 	Fence struct {
 		Peer       messages.Engine
 		Generation rdma.Generation // zero means the current generation
+		Silent     bool            // the room goes on, but its writes have stood still for Limits.Progress
 	}
 
 	// ReadMeta reads the room's metadata row. MetaRead answers it.

@@ -70,6 +70,9 @@ type (
 	NewGeneration struct {
 		Engines []messages.Engine
 		Number  uint64
+		// Blameless is true if the generation that was up before has ended for silence or by a renewal. The
+		// writes that it has interrupted then use up none of Limits.Posts.
+		Blameless bool
 	}
 
 	// Landing reports that bytes of any room are arriving at the node of Engines. This

@@ -90,7 +90,7 @@ func (t *table[T]) id(v T) uint16 {
 // clock states small. Dependent timeouts keep their default order.
 var exploredLimits = Limits{
 	ResendFirst: time.Second, ResendMost: time.Second, Word: 2 * time.Second, Linger: 4 * time.Second,
-	Progress: 3 * time.Second, Local: 2 * time.Second, Drain: 2 * time.Second, Refence: 2 * time.Second,
+	Progress: 3 * time.Second, Standstill: 6 * time.Second, Local: 2 * time.Second, Drain: 2 * time.Second, Refence: 2 * time.Second,
 	Stall: 6 * time.Second, Wait: 4 * time.Second, Decide: 2 * time.Second,
 	Grace: 7 * time.Second, Vote: 8 * time.Second, EarlyKeep: 8 * time.Second,
 }

@@ -15,6 +15,7 @@ type link struct {
 	generation      uint64
 	up              bool
 	suspect         bool
+	silent          bool // a sender has ended the generation for silence
 }
 
 func (l *link) of(number uint64) rdma.Generation {
@@ -286,7 +287,8 @@ func (w *harness) fence(l *link, lost, renew bool) {
 func (w *harness) renew(l *link) {
 	l.generation++
 	l.up = true
-	w.later(l.prefill, NewGeneration{Engines: []messages.Engine{l.decode.id}, Number: l.generation})
+	w.later(l.prefill, NewGeneration{Engines: []messages.Engine{l.decode.id}, Number: l.generation, Blameless: l.silent})
+	l.silent = false
 	w.later(l.decode, NewGeneration{Engines: []messages.Engine{l.prefill.id}, Number: l.generation})
 }
 
@@ -295,6 +297,7 @@ func (w *harness) fenceOf(e *engine, f Fence) {
 	if f.Generation.Number != 0 && f.Generation.Number < l.generation {
 		return // the fence has already been reported
 	}
+	l.silent = l.silent || f.Silent
 	w.fence(l, false, !l.prefill.dead && !l.decode.dead)
 }
 

@@ -20,15 +20,20 @@ type Limits struct {
 	// The same delays apply before a write that found no connection is posted again.
 	ResendFirst, ResendMost time.Duration
 
-	// Progress is how long a sender with pending writes waits for any byte, of any room,
-	// to reach the receiver's node. It exceeds the time needed to suspect a peer (3
-	// pings of 500 ms), fence it and redial.
+	// Progress is how long a sender with writes in flight waits for any byte, of any room,
+	// to reach the receiver's node. It then ends the connection, and repeats the writes on
+	// the next one. A shorter time would end connections that only retransmit.
 	Progress time.Duration
+
+	// Standstill is how long a sender's pending writes may land no byte, over all connections,
+	// before the room fails. The default is 30 s, or Progress if that is longer. It exceeds
+	// the time after which a silent peer counts as dead, so it ends only rooms whose peer lives.
+	Standstill time.Duration
 
 	// Stall is how long a receiver waits for more bytes once writing has begun. It is
 	// much longer than Progress, because prefill may still be computing the next chunk.
-	// If writes are really stuck, the sender notices and fails first. If they are only
-	// slow, it restarts this wait after each Progress.
+	// While writes are pending, the sender restarts this wait after each Progress. So if
+	// they are stuck, the sender fails first.
 	Stall time.Duration
 
 	// Grace and FloorTokens limit the total writing time of a room to Grace plus one
@@ -75,7 +80,7 @@ type Limits struct {
 	Window int
 
 	// Posts is how many times a write may be posted before the room fails. A post that
-	// sent no bytes does not count.
+	// sent no bytes does not count, nor does one whose connection was ended for silence or renewed.
 	Posts int
 
 	// Chunks is the maximum number of Chunk events in a room. A prompt of a million
@@ -143,6 +148,7 @@ func (l *Limits) durations() []durationLimit {
 		{"ResendFirst", &l.ResendFirst, 200 * time.Millisecond},
 		{"ResendMost", &l.ResendMost, time.Second},
 		{"Progress", &l.Progress, 5 * time.Second},
+		{"Standstill", &l.Standstill, max(30*time.Second, l.Progress)},
 		{"Stall", &l.Stall, 30 * time.Second},
 		{"Grace", &l.Grace, time.Minute},
 		{"Word", &l.Word, 5 * time.Second},

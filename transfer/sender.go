@@ -20,7 +20,7 @@ import (
 //     Limits.Window of them.
 //  3. A write is reposted only if none of its bytes were sent, or if every generation
 //     that carried it is fenced on both sides. It is posted at most Limits.Posts times,
-//     not counting posts that sent no bytes.
+//     not counting posts that sent no bytes or whose generation ended blamelessly.
 //  4. A target is done only if the last chunk is planned, all its writes have landed, and all its sums are answered.
 //     In the state voted, every target is done or excused, and no write is in flight.
 //  5. After voting, the sender ends with the decider's outcome. If the decider is lost or
@@ -51,11 +51,11 @@ type Sender struct {
 	prompt  Prompt // set once the room is announced
 	granted bool   // Granted has been emitted
 
-	answerBy   deadline      // for the receivers' grants and excuses
-	answerIn   time.Duration // the timeout from which answerBy was set, for error texts
-	chunkBy    deadline      // for the first chunk; starts with the first grant
-	progressBy deadline      // for the next byte to arrive, while writes are pending
-	plannedAt  deadline      // due at once after a long plan, whose time must not count against progressBy
+	answerBy     deadline      // for the receivers' grants and excuses
+	answerIn     time.Duration // the timeout from which answerBy was set, for error texts
+	chunkBy      deadline      // for the first chunk; starts with the first grant
+	standstillBy deadline      // for the next byte to arrive, while writes are pending
+	plannedAt    deadline      // due at once after a long plan, whose time must not count as silence
 }
 
 var _ Machine = (*Sender)(nil)
@@ -88,10 +88,10 @@ func (s *Sender) State() string { return s.state.String() }
 
 // Deadline implements Machine.
 func (s *Sender) Deadline() time.Time {
-	at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.progressBy.at)
+	at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.standstillBy.at)
 	at = earliest(at, s.plannedAt.at)
 	for _, t := range s.targets {
-		at = earliest(at, t.retryAt.at)
+		at = earliest(at, t.retryAt.at, t.silentBy.at, t.remindAt.at)
 	}
 	return at
 }
@@ -104,7 +104,7 @@ func (s *Sender) Step(now time.Time, ev Event) []Effect {
 	s.now = now
 	if s.plannedAt.isSet() {
 		s.plannedAt.clear()
-		s.progressBy.clear() // watchProgress starts it again
+		s.unwatch() // watchWrites starts the deadlines again
 	}
 	switch ev := ev.(type) {
 	case Received:
@@ -189,7 +189,7 @@ func (s *Sender) advance() {
 	if s.state == SenderWriting {
 		s.sendDone()
 	}
-	s.watchProgress()
+	s.watchWrites()
 }
 
 // expire handles the deadlines that have passed.
@@ -197,6 +197,7 @@ func (s *Sender) expire() {
 	switch s.state {
 	case SenderWaiting, SenderWriting:
 		s.expireOpen()
+		s.expireWrites()
 	case SenderVoted:
 		if s.voteBy.passed(s.now) {
 			s.acked(s.decider(), topicFailed) // stop resending a forwarded failure
@@ -229,8 +230,8 @@ func (s *Sender) expireOpen() {
 		s.fail(s.causeOf(messages.CauseKind_CAUSE_EXPIRED, "receiver %s neither granted nor excused this engine within %v", unanswered[0], s.answerIn))
 	case s.chunkBy.passed(s.now):
 		s.fail(s.causeOf(messages.CauseKind_CAUSE_EXPIRED, "prefill finished no chunk within the limit"))
-	case s.progressBy.passed(s.now):
-		s.fail(s.causeOf(messages.CauseKind_CAUSE_NO_PROGRESS, "no byte landed for %v, with %d writes in flight", s.limits.Progress, len(s.flying)))
+	case s.standstillBy.passed(s.now):
+		s.fail(s.causeOf(messages.CauseKind_CAUSE_NO_PROGRESS, "no byte landed for %v, with %d writes in flight", s.limits.Standstill, len(s.flying)))
 	case s.absoluteBy.passed(s.now):
 		s.fail(s.causeOf(messages.CauseKind_CAUSE_EXPIRED, "writing exceeded the time limit for this prompt length"))
 	}

@@ -60,9 +60,10 @@ func (s *Sender) stop() {
 		t.retryAt.clear()
 	}
 	s.box.drop(func(k outKey) bool { return k.topic == topicFailed })
-	for _, d := range []*deadline{&s.answerBy, &s.chunkBy, &s.progressBy, &s.absoluteBy, &s.voteBy} {
+	for _, d := range []*deadline{&s.answerBy, &s.chunkBy, &s.absoluteBy, &s.voteBy} {
 		d.clear()
 	}
+	s.unwatch()
 }
 
 // drain stops the writes and sums that are in flight.
@@ -82,7 +83,7 @@ func (s *Sender) quiesceAgain() {
 	s.localBy.set(s.now.Add(s.limits.Local))
 	s.emit(Quiesce{})
 	for _, t := range s.targets {
-		if slices.ContainsFunc(t.writes, func(w *write) bool { return w.state == writeFlying }) {
+		if t.flying > 0 {
 			s.emit(Fence{Peer: t.receiver})
 		}
 	}

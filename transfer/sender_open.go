@@ -42,11 +42,12 @@ type target struct {
 	at             kv.Placement // the receiver's pages
 	knownSent      bool         // the room's announcement has been sent to the receiver
 
-	remindAt deadline // see onLanding; it needs no tick
+	silentBy, remindAt deadline // see sender_watch.go
 
 	next    int      // index of the first unplanned chunk
 	writes  []*write // all planned writes, in order
 	todo    []*write // writes waiting to be posted, in order
+	flying  int      // number of writes in flight; stale once the sender is quiet
 	landed  int      // number of writes that have landed
 	done    bool
 	unknown []rdma.Generation // generations that carried a write with an unknown result

@@ -28,7 +28,7 @@ type write struct {
 	copies     []kv.Copy
 	bytes      uint64
 	state      writeState
-	posts      int             // number of posts that may have moved bytes
+	posts      int             // number of posts that count against Limits.Posts
 	generation rdma.Generation // the generation of the last post
 	arrivals   []rdma.Arrival  // arrivals that the landed write caused at the receiver
 }
@@ -113,6 +113,7 @@ func (s *Sender) post() {
 		t.todo = t.todo[1:]
 		s.lastWrite++
 		s.flying[s.lastWrite] = w
+		t.flying++
 		s.posted = true
 		w.state = writeFlying
 		w.posts++
@@ -131,6 +132,7 @@ func (s *Sender) takeFlying(id rdma.WriteID) *write {
 		panic(fmt.Sprintf("transfer: sender %s: completion of write %d, which is not in flight", s.id, id))
 	}
 	delete(s.flying, id)
+	w.target.flying--
 	return w
 }
 
@@ -183,8 +185,8 @@ func (s *Sender) onWritten(ev Written) {
 		t.remindAt.clear()
 		t.pause = 0
 		t.way.add(ev.Path, ev.Provider)
-		if w.bytes > 0 && s.open() {
-			s.progressBy.set(s.now.Add(s.limits.Progress))
+		if w.bytes > 0 {
+			s.moved(t)
 		}
 	case rdma.NotPosted:
 		s.again(w)
@@ -208,19 +210,17 @@ func (s *Sender) onWritten(ev Written) {
 	}
 }
 
-// repost requeues a possibly lost write if its generation is fenced. It fails the room if
-// the write has used up Limits.Posts.
+// repost requeues a possibly lost write once its generation is fenced. It then fails the room if
+// the write has used up Limits.Posts. Only the next generation tells whether the last post counts.
 func (s *Sender) repost(w *write) {
-	if !s.open() {
+	if !s.open() || s.fencedBelow[w.target.receiver] <= w.generation.Number {
 		return
 	}
 	if w.posts >= s.limits.Posts {
 		s.fail(s.causeOf(messages.CauseKind_CAUSE_TRANSPORT, "a write to %s was posted %d times and did not land", w.target.receiver, w.posts))
 		return
 	}
-	if s.fencedBelow[w.target.receiver] > w.generation.Number {
-		s.queue(w)
-	}
+	s.queue(w)
 }
 
 func (s *Sender) onNewGeneration(ev NewGeneration) {
@@ -229,11 +229,16 @@ func (s *Sender) onNewGeneration(ev NewGeneration) {
 			continue
 		}
 		t.retryAt.clear()
+		t.silentBy.clear()
 		t.pause = 0
 		for _, w := range t.writes {
-			if w.state == writeUnknown {
-				s.repost(w)
+			if w.state != writeUnknown || w.generation.Number >= ev.Number {
+				continue
 			}
+			if ev.Blameless {
+				w.posts--
+			}
+			s.repost(w)
 		}
 	}
 }
@@ -260,9 +265,10 @@ func (s *Sender) sendDone() {
 	}
 	if all {
 		s.voteBy.set(s.absoluteBy.at.Add(s.limits.Vote))
-		for _, d := range []*deadline{&s.absoluteBy, &s.answerBy, &s.chunkBy, &s.progressBy} {
+		for _, d := range []*deadline{&s.absoluteBy, &s.answerBy, &s.chunkBy} {
 			d.clear()
 		}
+		s.unwatch()
 		s.move(SenderVoted)
 	}
 }
@@ -339,44 +345,5 @@ func (s *Sender) onMissing(from messages.Engine, m *messages.Missing) {
 	}
 	if s.forwarded != nil {
 		s.fail(s.forwarded)
-	}
-}
-
-// onLanding extends the progress deadline while bytes arrive at a receiver's node. On a slow
-// link a write may take longer than any limit. Its receiver sees only arrivals, so after each
-// Limits.Progress without a landed write it gets a message that the writes are under way.
-func (s *Sender) onLanding(ev Landing) {
-	if !s.open() {
-		return
-	}
-	for _, t := range s.targets {
-		if t.landed == len(t.writes) || !slices.Contains(ev.Engines, t.receiver) {
-			continue
-		}
-		s.progressBy.set(s.now.Add(s.limits.Progress))
-		if t.remindAt.passed(s.now) {
-			t.remindAt.clear()
-			s.send(t.receiver, &messages.Known{Writing: true})
-		}
-		if !t.remindAt.isSet() {
-			t.remindAt.set(s.now.Add(s.limits.Progress))
-		}
-	}
-}
-
-// watchProgress keeps the progress deadline set exactly while writes are pending.
-func (s *Sender) watchProgress() {
-	if !s.open() {
-		return
-	}
-	busy := len(s.flying) > 0
-	for _, t := range s.targets {
-		busy = busy || t.landed < len(t.writes)
-	}
-	switch {
-	case !busy:
-		s.progressBy.clear()
-	case !s.progressBy.isSet():
-		s.progressBy.set(s.now.Add(s.limits.Progress))
 	}
 }

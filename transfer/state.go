@@ -85,6 +85,16 @@ func (d *deadline) clear()                  { d.at = time.Time{} }
 func (d *deadline) isSet() bool             { return !d.at.IsZero() }
 func (d *deadline) passed(n time.Time) bool { return d.isSet() && !n.Before(d.at) }
 
+// runWhile clears the deadline unless it applies. If it applies and is not set, runWhile sets it to at.
+func (d *deadline) runWhile(applies bool, at time.Time) {
+	switch {
+	case !applies:
+		d.clear()
+	case !d.isSet():
+		d.set(at)
+	}
+}
+
 // earliest returns the earliest nonzero time, or the zero time if there is none.
 func earliest(times ...time.Time) time.Time {
 	var first time.Time

@@ -46,7 +46,7 @@ type peer struct {
 }
 
 // landEvery is how often moving bytes are reported: to the local engines that write them (WritesLand), or to the node that
-// they come from (Receiving). It is a tenth of the time after which a room without progress fails.
+// they come from (Receiving). It is a tenth of the time after which a connection without progress is ended.
 const landEvery = 500 * time.Millisecond
 
 // triesLogged is the number of connection attempts after which a warning is logged. The dialing side logs
@@ -297,7 +297,7 @@ func (p *peer) announce(c actor.Context, effect pairing.LinkEffect) {
 		}
 		p.tried, p.wasUp, p.warned, p.idle = nil, true, false, false
 		log.Log(level, "link up", peer, zap.String("provider", e.Provider), zap.Stringer("generation", e.Generation))
-		m = &actors.LinkUp{Node: p.node, Address: p.address, Provider: e.Provider, Generation: e.Generation, WhyIndirect: e.WhyIndirect}
+		m = &actors.LinkUp{Node: p.node, Address: p.address, Provider: e.Provider, Generation: e.Generation, WhyIndirect: e.WhyIndirect, Blameless: e.Blameless}
 	case pairing.Down:
 		p.idle = false
 		log.Log(p.level(true), "link down", peer, zap.Stringer("generation", e.Generation), zap.String("cause", e.Cause.GetText()))

@@ -30,6 +30,7 @@ type (
 		Provider    string
 		Generation  rdma.Generation
 		WhyIndirect string // for the registry; see pairing.Up
+		Blameless   bool   // see pairing.Up
 	}
 	// LinkDown reports that a generation has ended. Another generation may follow.
 	LinkDown struct {

@@ -302,7 +302,15 @@ func (r *Room) withLastChunk(e Effect) Effect {
 
 // FenceFor converts a room's Fence effect into a FenceLink. The FenceLink names the node of the engine f.Peer.
 func FenceFor(id messages.RoomID, p *messages.Pairing, f transfer.Fence) *FenceLink {
-	return &FenceLink{Node: mustMember(id, p, f.Peer).Node, Generation: f.Generation, Reason: fmt.Sprintf("room %s cannot end without a fence", id), Kind: pairing.FenceCleanup}
+	fence := &FenceLink{Node: mustMember(id, p, f.Peer).Node, Generation: f.Generation}
+	if f.Silent {
+		fence.Kind = pairing.FenceSilence
+		fence.Reason = fmt.Sprintf("the bytes of room %s stand still", id)
+		return fence
+	}
+	fence.Kind = pairing.FenceCleanup
+	fence.Reason = fmt.Sprintf("room %s cannot end without a fence", id)
+	return fence
 }
 
 func mustMember(id messages.RoomID, p *messages.Pairing, e messages.Engine) messages.Member {

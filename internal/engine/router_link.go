@@ -30,7 +30,7 @@ func (t *Router[R]) OnLink(ev Event) bool {
 	case *LinkUp:
 		delete(t.used, ev.Node) // the last UseLink may have gone to an earlier link
 		t.deliverAt(ev.Node, func(at []messages.Engine) transfer.Event {
-			return transfer.NewGeneration{Engines: at, Number: ev.Generation.Number}
+			return transfer.NewGeneration{Engines: at, Number: ev.Generation.Number, Blameless: ev.Blameless}
 		})
 	case *pairing.LinkSuspect:
 		t.suspects[ev.Node] = ev.Suspect

@@ -393,6 +393,8 @@ var (
 	ErrFenced       = errors.New("rdma: session was fenced")
 	ErrBusy         = errors.New("rdma: region is in use")
 	ErrClosed       = errors.New("rdma: provider is closed")
+	// ErrSilent matches the error of a session that its provider has ended because the peer did not answer.
+	ErrSilent = errors.New("rdma: the peer does not answer")
 	// ErrDeviceMemory means that the provider reaches only host memory.
 	ErrDeviceMemory = errors.New("rdma: device memory is not supported")
 )

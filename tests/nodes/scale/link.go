@@ -72,7 +72,7 @@ func (l *link) carry(effect pairing.LinkEffect) {
 	case pairing.Up:
 		l.setHandshaking(false)
 		p.toDirectory(pairing.LinkUp{Node: peer, Address: l.host.address, Generation: e.Generation})
-		p.toEngine(&engine.LinkUp{Node: peer, Generation: e.Generation})
+		p.toEngine(&engine.LinkUp{Node: peer, Generation: e.Generation, Blameless: e.Blameless})
 	case pairing.Unused:
 		p.toEngine(&engine.LinkUnused{Node: peer})
 	case pairing.Idle:

@@ -21,6 +21,8 @@ type conn struct {
 	raw    syscall.RawConn
 	wake   chan struct{} // wakes the writer
 
+	silence silence // owned by session.watch
+
 	// Owned by the reader.
 	received  uint64 // number of the newest frame
 	in        incoming

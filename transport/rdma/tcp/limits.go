@@ -76,6 +76,11 @@ const (
 	// acksMax bounds the queued acks for a peer that sends frames but does not read.
 	acksMax = 4 * windowFrames
 
+	// silenceMost is how long the peer's kernel may leave a connection's frames unanswered before the session
+	// ends. It allows for four retransmissions. A connection is examined every silenceEvery.
+	silenceMost  = 5 * time.Second
+	silenceEvery = 250 * time.Millisecond
+
 	// The user timeout limits how long sent data may stay unacknowledged. It also limits how long
 	// the peer may keep its TCP receive window at 0.
 	userTimeoutDefault = 20 * time.Second

@@ -93,9 +93,9 @@ func (s *session) interruptLocked() {
 	}
 }
 
-// reap waits until the session has ended, then completes its remaining writes.
+// reap watches the session until it has ended, then completes its remaining writes.
 func (s *session) reap() {
-	<-s.Context.Done()
+	s.watch()
 	s.Running.Wait()
 	for _, c := range s.conns { // constant once the session has ended
 		if c != nil {

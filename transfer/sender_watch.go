@@ -1,0 +1,65 @@
+package transfer
+
+import (
+	"slices"
+
+	"kvferry/messages"
+)
+
+// A sender watches its pending writes with three deadlines:
+//
+//   - target.silentBy ends a generation on which no byte has landed for Limits.Progress. The writes are then repeated.
+//   - target.remindAt tells a receiver that writes are pending. It sees only arrivals, and would give up after Limits.Stall.
+//   - Sender.standstillBy fails the room after Limits.Standstill without a byte, over any number of generations.
+
+// pending reports whether a write to the target has not landed yet.
+func (t *target) pending() bool { return t.landed < len(t.writes) }
+
+// onLanding handles bytes that arrive at a receiver's node. On a slow link a write may take longer than any limit.
+func (s *Sender) onLanding(ev Landing) {
+	for _, t := range s.targets {
+		if t.pending() && slices.Contains(ev.Engines, t.receiver) {
+			s.moved(t)
+		}
+	}
+}
+
+// moved notes that bytes have reached a target's node. watchWrites starts the deadlines again.
+func (s *Sender) moved(t *target) {
+	s.standstillBy.clear()
+	t.silentBy.clear()
+}
+
+// unwatch clears all three deadlines.
+func (s *Sender) unwatch() {
+	for _, t := range s.targets {
+		s.moved(t)
+		t.remindAt.clear()
+	}
+}
+
+// watchWrites keeps each deadline set exactly while it has writes to watch.
+func (s *Sender) watchWrites() {
+	if !s.open() {
+		return
+	}
+	for _, t := range s.targets {
+		t.silentBy.runWhile(t.flying > 0, s.now.Add(s.limits.Progress))
+		t.remindAt.runWhile(t.pending(), s.now.Add(s.limits.Progress))
+	}
+	s.standstillBy.runWhile(slices.ContainsFunc(s.targets, (*target).pending), s.now.Add(s.limits.Standstill))
+}
+
+// expireWrites handles the deadlines that do not end the room.
+func (s *Sender) expireWrites() {
+	for _, t := range s.targets {
+		if t.remindAt.passed(s.now) {
+			t.remindAt.set(s.now.Add(s.limits.Progress))
+			s.send(t.receiver, &messages.Known{Writing: true})
+		}
+		if t.silentBy.passed(s.now) {
+			t.silentBy.set(s.now.Add(s.limits.Progress))
+			s.emit(Fence{Peer: t.receiver, Silent: true})
+		}
+	}
+}
