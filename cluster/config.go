@@ -75,9 +75,9 @@ type Config struct {
 	Transport memberlist.Transport
 }
 
-// Timing sets the intervals and timeouts of gossip. Zero fields select defaults, with which a crash is
-// detected after about 3 s: one or two probes, plus a suspicion period of SuspicionMult * max(1, log10 n) *
-// ProbeInterval.
+// Timing sets the intervals and timeouts of gossip. Zero fields select defaults, with which gossip reports
+// a crash after about 3 s: one or two probes, plus a suspicion period of SuspicionMult * max(1, log10 n) *
+// ProbeInterval. Each node then checks the report for itself; see PeerTimeout.
 type Timing struct {
 	// ProbeInterval is how often one other node is probed. A shorter interval detects crashes sooner, and a
 	// longer one tolerates starved processes. 0 means 500ms.
@@ -101,6 +101,9 @@ type Timing struct {
 	// DeadMemory is how long dead nodes still receive gossip. A node that was cut off for longer returns
 	// through Rejoin. 0 means 30s.
 	DeadMemory time.Duration
+	// PeerTimeout is how long a member may be silent before this node counts it as dead. A member that says goodbye,
+	// or whose port refuses connections, gets no such time. 0 means 15s, which outlasts a pause of the network of 10 s.
+	PeerTimeout time.Duration
 }
 
 // Resolve validates t and fills in the defaults.
@@ -117,6 +120,7 @@ func (t Timing) Resolve() (Timing, error) {
 		{&t.Rejoin, "rejoin", 5 * time.Second},
 		{&t.Forget, "forget", time.Hour},
 		{&t.DeadMemory, "dead memory", 30 * time.Second},
+		{&t.PeerTimeout, "peer timeout", 15 * time.Second},
 	} {
 		if *f.value == 0 {
 			*f.value = f.zero

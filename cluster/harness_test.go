@@ -20,6 +20,7 @@ import (
 type harness struct {
 	*testing.T
 	net       *fabric.Net
+	timing    Timing
 	nodes     []*testNode
 	askActors func(context.Context, string) (string, error)
 
@@ -40,10 +41,15 @@ type testNode struct {
 
 func testHost(i int) string { return fmt.Sprintf("10.0.%d.%d", i/250, i%250+1) }
 
-// withCluster starts nodes all at once, and calls test when they know each other.
+// withCluster is withTiming for nodes that give silence no time, so that a test sees each verdict of a probe.
 func withCluster(t *testing.T, nodes int, test func(*harness)) {
+	withTiming(t, nodes, Timing{PeerTimeout: noticedAfter}, test)
+}
+
+// withTiming starts nodes all at once, and calls test when they know each other.
+func withTiming(t *testing.T, nodes int, timing Timing, test func(*harness)) {
 	virtual.Test(t, func(t *testing.T) {
-		h := &harness{T: t, net: fabric.New(1)}
+		h := &harness{T: t, net: fabric.New(1), timing: timing}
 		defer func() {
 			var closing sync.WaitGroup
 			for _, n := range h.nodes {
@@ -65,7 +71,7 @@ func (h *harness) add() *testNode {
 	n := &testNode{h: h, Transport: h.net.Transport(testHost(i), DefaultPort)}
 	var err error
 	n.Gossip, err = Start(context.Background(), Config{
-		Name: fmt.Sprint("n", i), Incarnation: 1, Address: testHost(i) + ":1", Seeds: []string{testHost(0)}, Transport: n,
+		Name: fmt.Sprint("n", i), Incarnation: 1, Address: testHost(i) + ":1", Seeds: []string{testHost(0)}, Transport: n, Timing: h.timing,
 		AskActors: func(ctx context.Context, address string) (string, error) { return h.askActors(ctx, address) },
 	}, n.record)
 	if err != nil {

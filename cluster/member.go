@@ -58,7 +58,7 @@ func (Down) event() {}
 type Reason uint8
 
 const (
-	// Dead means that the member answers neither this node nor the nodes that this node reaches.
+	// Dead means that the member's port refuses connections, or that it has been silent for Timing.PeerTimeout.
 	Dead Reason = iota + 1
 	// Left means that the member announced its departure. If that message is lost, the reason is Dead.
 	Left

@@ -1,9 +1,13 @@
 package cluster
 
 import (
+	"errors"
 	"net"
 	"runtime"
+	"syscall"
 	"time"
+
+	"github.com/hashicorp/memberlist"
 )
 
 // pingsPerProbe is how many pings must fail for a direct probe to fail. It allows for one lost packet.
@@ -11,9 +15,18 @@ const pingsPerProbe = 2
 
 // The share of loadMeter.patience that a probe waits.
 const (
-	noPatience    = 0
 	askPatience   = 0.25 // rooms wait for the result
 	deathPatience = 1
+)
+
+const (
+	// noticedAfter is the part of Timing.PeerTimeout that has passed when a probe begins. A link becomes suspect that
+	// long after its last sign of life, and gossip takes longer to report a death.
+	noticedAfter = 2 * time.Second
+
+	// silentPause limits the pause between the pings of a silent member, unless this node is overloaded. It is how late a
+	// refusal or the end of the timeout may be noticed.
+	silentPause = 500 * time.Millisecond
 )
 
 // A node that was declared dead but answers is probed again, with back-off.
@@ -37,9 +50,9 @@ const (
 	probeCanceled // this node stopped before the probe ended
 )
 
-// Ask probes a member in the background, and calls silent if it does not answer within two ProbeTimeouts,
-// which allows for one lost packet. Under overload it waits longer. It ignores nodes that are not members,
-// and does not change the view.
+// Ask probes a member in the background, and calls silent if its port refuses connections, or if it stays silent
+// for Timing.PeerTimeout. Under overload it may wait longer. It ignores nodes that are not members, and does not
+// change the view.
 func (g *Gossip) Ask(name string, incarnation uint64, silent func(Member)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -54,42 +67,72 @@ func (g *Gossip) Ask(name string, incarnation uint64, silent func(Member)) {
 	})
 }
 
-// answers reports whether a node answers a direct probe.
-func (g *Gossip) answers(m Member) bool { return g.probe(m, noPatience) == probeAnswered }
+// answers reports whether a node answers one of two pings.
+func (g *Gossip) answers(m Member) bool { return g.ping(m, time.Now()) }
 
-// probe pings a node until it answers or the probe fails. Failing takes at least pingsPerProbe failed pings,
-// and at least share * loadMeter.patience of time. A failed ping does not count if this process was starved
-// during that ping. Once the probe has run for patienceMax, every failed ping counts.
+// probe pings a node until it answers or counts as dead. It is dead if its port refuses connections. Silence counts only
+// after Timing.PeerTimeout, and after share * loadMeter.patience.
 func (g *Gossip) probe(m Member, share float64) probeResult {
-	at, err := net.ResolveUDPAddr("udp", m.Gossip) // it is ip:port, so there is no lookup
-	if err != nil {
-		return probeFailed
-	}
-	name, start := gossipName(m), time.Now()
-	for pings, failures := 1, 0; ; pings++ {
-		sent := time.Now()
-		if took, err := g.list.Ping(name, at); err == nil {
-			g.load.recordRoundTrip(time.Now(), took)
+	for start := time.Now(); ; {
+		if g.ping(m, start) {
 			return probeAnswered
 		}
-		if !g.starvedDuringPing(sent) || sent.Sub(start) >= patienceMax {
-			failures++
-		}
-		if g.echoedSince(name, start) {
-			return probeAnswered
+		if g.isStopped() {
+			return probeCanceled
 		}
 		waited, patience := time.Since(start), time.Duration(share*float64(g.load.patience(time.Now())))
-		if failures >= pingsPerProbe && waited >= patience {
+		if waited >= max(patience, g.config.Timing.PeerTimeout-noticedAfter) || g.refuses(m) {
 			return probeFailed
 		}
-		if pings < pingsPerProbe {
-			continue
-		}
-		g.requestEcho(name, m.Gossip) // under overload, every ack may be too late for Ping
-		if !g.sleep(jitter(max(waited/4, patience/4, g.config.Timing.ProbeTimeout))) {
+		g.requestEcho(gossipName(m), m.Gossip) // under overload, every ack may be too late for Ping
+		if !g.sleep(jitter(max(min(waited/4, silentPause), patience/4, g.config.Timing.ProbeTimeout))) {
 			return probeCanceled
 		}
 	}
+}
+
+// ping reports whether a node answers before pingsPerProbe pings have failed, or has answered an echo that was
+// requested after since. A failed ping does not count if this process was starved during it. After patienceMax, every
+// failed ping counts.
+func (g *Gossip) ping(m Member, since time.Time) bool {
+	at, err := net.ResolveUDPAddr("udp", m.Gossip) // it is ip:port, so there is no lookup
+	if err != nil {
+		return false
+	}
+	name, start := gossipName(m), time.Now()
+	for failures := 0; failures < pingsPerProbe; {
+		sent := time.Now()
+		if took, err := g.list.Ping(name, at); err == nil {
+			g.load.recordRoundTrip(time.Now(), took)
+			return true
+		}
+		starved := g.starvedDuringPing(sent)
+		if g.echoedSince(name, since) {
+			return true
+		}
+		if !starved || sent.Sub(start) >= patienceMax {
+			failures++
+			continue
+		}
+		g.requestEcho(name, m.Gossip)
+		if !g.sleep(jitter(max(time.Since(start)/4, g.config.Timing.ProbeTimeout))) {
+			break
+		}
+	}
+	return false
+}
+
+// refuses reports whether a member's host says that nothing listens at its gossip port. The kernel of a frozen or
+// overloaded process still accepts the connection.
+func (g *Gossip) refuses(m Member) bool {
+	conn, err := g.intake.DialTimeout(m.Gossip, g.config.Timing.ProbeTimeout)
+	if err != nil {
+		return errors.Is(err, syscall.ECONNREFUSED)
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(g.config.Timing.ProbeTimeout))
+	_ = memberlist.AddLabelHeaderToStream(conn, g.config.Label) // without it, the member would log a node of another cluster
+	return false
 }
 
 // starvedDuringPing reports whether this process may have missed the ack of a ping that has just failed.

@@ -86,7 +86,8 @@ type Config struct {
 	// Cluster names the cluster. It keeps two clusters apart even if they reuse addresses.
 	Cluster string
 
-	// Timing sets the intervals and timeouts of gossip.
+	// Timing sets the intervals and timeouts of gossip. Its PeerTimeout is 2 s to an hour, and twice that time is the
+	// default of Rooms.Standstill.
 	Timing GossipTiming
 
 	// Providers lists the data transports in order of preference. Two nodes use the first shared
@@ -297,7 +298,7 @@ func (c Config) resolve() (Config, error) {
 	if len(c.Verbs.Devices) > 0 && !slices.Contains(c.Providers, "verbs") {
 		return c, fmt.Errorf("verbs: devices: got %d while the providers are %s, want providers to include verbs", len(c.Verbs.Devices), strings.Join(c.Providers, ", "))
 	}
-	if c.Rooms, err = c.Rooms.Resolve(); err != nil {
+	if err := c.resolveRooms(); err != nil {
 		return c, err
 	}
 	if err := checkLinks(c.Links); err != nil {
@@ -305,6 +306,29 @@ func (c Config) resolve() (Config, error) {
 	}
 	c.Links = c.Links.Resolve()
 	return c, c.resolveAddresses()
+}
+
+const (
+	// peerTimeoutLeast is about what pings and gossip take to notice a silence. peerTimeoutMost keeps Rooms.Standstill valid.
+	peerTimeoutLeast = 2 * time.Second
+	peerTimeoutMost  = time.Hour
+
+	// standstillPerTimeout lets a silent peer be lost well before its rooms' bytes have stood still for too long.
+	standstillPerTimeout = 2
+)
+
+// resolveRooms resolves the limits of rooms. Unless Rooms.Standstill is given, it follows Timing.PeerTimeout.
+func (c *Config) resolveRooms() error {
+	timeout := c.Timing.PeerTimeout
+	if timeout != 0 && (timeout < peerTimeoutLeast || timeout > peerTimeoutMost) {
+		return fmt.Errorf("timing: peer timeout: got %v, want %v to %v", timeout, peerTimeoutLeast, peerTimeoutMost)
+	}
+	rooms, err := c.Rooms.Resolve()
+	if timeout != 0 && c.Rooms.Standstill == 0 {
+		rooms.Standstill = max(standstillPerTimeout*timeout, rooms.Progress)
+	}
+	c.Rooms = rooms
+	return err
 }
 
 // checkLinks rejects negative limits for on-demand links.

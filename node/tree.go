@@ -45,7 +45,7 @@ type TreeConfig struct {
 	PeerDown func(address string)
 
 	// Doubt, if set, is called when the link to a node becomes suspect. It must not block. It should
-	// start a probe of the node, and call Tree.Silent if the probe fails.
+	// start a probe of the node, and call Tree.Silent once the node counts as dead.
 	Doubt func(messages.Node)
 
 	// Unreached, if set, is called when this node cannot connect to a remote node. endpoint is the data

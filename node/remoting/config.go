@@ -87,6 +87,7 @@ const (
 
 	// redialPause is how long an address is not dialled after a failed attempt. Otherwise each message for a
 	// dead peer would cost an attempt and a log line. A connection from that address ends the pause.
+	// An attempt that has timed out gets none, so that messages go on soon after a pause of the network.
 	redialPause = 2 * time.Second
 
 	// actorIdle is how long an unused connection for actor messages stays open. A link that is in use

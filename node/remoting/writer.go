@@ -34,6 +34,7 @@ func (o *outgoing) write(ctx context.Context, q *queue) {
 // connect runs one connection of a queue, and reports whether the queue needs another.
 func (o *outgoing) connect(ctx context.Context, q *queue) (again bool) {
 	opened := false
+	began := time.Now()
 	conn, err := o.dial(q.address)
 	if err == nil {
 		defer conn.Close() // last, because it can block while the peer hangs
@@ -45,7 +46,7 @@ func (o *outgoing) connect(ctx context.Context, q *queue) (again bool) {
 	if ctx.Err() == nil && !peerIsGone(err) {
 		o.warn(q.address, err)
 	}
-	if !opened {
+	if !opened && time.Since(began) < dialLeast {
 		q.paused.Store(true)
 		select {
 		case <-time.After(redialPause):

@@ -31,6 +31,13 @@ func drive(t *testing.T, namespace, name string, prefill bool, d kv.Deployment, 
 	if err != nil {
 		t.Fatal(err)
 	}
+	return driveProgram(t, path, namespace, name, prefill, d, pages, args...)
+}
+
+// driveProgram is drive for the program at a path.
+func driveProgram(t *testing.T, path, namespace, name string, prefill bool, d kv.Deployment, pages uint32, args ...string) *driven {
+	t.Helper()
+	var err error
 	n := &driven{name: name, log: &logged{}, ended: make(chan struct{}), rooms: map[uint64]chan agent.Event{}}
 	n.Node, err = agent.Start(func(_ string, args []string) (agent.Process, error) {
 		command := exec.Command(path, args...)

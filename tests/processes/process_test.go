@@ -267,7 +267,7 @@ func TestAFrozenProcessLosesItsLinkAndReconnects(t *testing.T) {
 	for _, flag := range []string{"--link-keep-open=true", "--link-keep-open=false"} {
 		t.Run(flag, func(t *testing.T) {
 			t.Parallel()
-			a := serve(t, nil, agent.Prefill, "a", "--bind", "127.0.0.1:0", flag)
+			a := serve(t, nil, agent.Prefill, "a", "--bind", "127.0.0.1:0", "--peer-timeout", "2s", flag)
 			b := serve(t, nil, agent.Decode, "b", "--bind", "127.0.0.1:0", "--join", a.address)
 			awaitLog(t, a.logged, "link up")
 			freeze.Process(t, b.cmd.Process.Pid)

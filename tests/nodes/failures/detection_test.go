@@ -39,8 +39,8 @@ var deaths = map[string]func(f *five, name string){
 }
 
 // A node dies in each of three ways. On every surviving node, its rooms fail within
-// harness.NoticedWithin with its name in the cause, and other rooms continue. Settings are the defaults
-// and time is virtual, so the bound is exact.
+// harness.NoticedWithin with its name in the cause, and other rooms continue. Time
+// is virtual, so the bound is exact.
 func TestADeadNodeIsNoticedAndOthersAreNotDisturbed(t *testing.T) {
 	phases := 9 // offsets within gossip's probe interval
 	if virtual.RaceDetector {

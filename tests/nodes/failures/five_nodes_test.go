@@ -17,18 +17,28 @@ import (
 // five has five nodes: the prefill instances p (two ranks, a node each) and q, and the decode instances
 // d and e.
 type five struct {
-	w       *harness.Cluster
-	nodes   map[string]*harness.Member // by name: p0, p1, q, d, e
-	engines map[string]*harness.Engine
-	stalled sync.Map // maps a host to the time until which its writes stall
+	w        *harness.Cluster
+	nodes    map[string]*harness.Member // by name: p0, p1, q, d, e
+	engines  map[string]*harness.Engine
+	stalled  sync.Map // maps a host to the time until which its writes stall
+	dropping sync.Map // maps a host to the time until which its new writes never arrive
 }
 
 func newFive(w *harness.Cluster) *five { return newFiveWith(w, func(string, *node.Config) {}) }
 
-// newStoppable prepares a cluster whose hosts can be stopped. It starts no node.
+// newPatientFive is like newFive, with the default of peer-timeout.
+func newPatientFive(w *harness.Cluster) *five {
+	return newFiveWith(w, func(_ string, c *node.Config) { c.Timing.PeerTimeout = 0 })
+}
+
+// newStoppable prepares a cluster whose hosts can be stopped, with the shortest peer-timeout. It starts no node.
 func newStoppable(w *harness.Cluster, config func(host string, c *node.Config)) *five {
+	w.PeerTimeout = harness.ShortPeerTimeout
 	f := &five{w: w, nodes: map[string]*harness.Member{}, engines: map[string]*harness.Engine{}}
 	w.Fate = func(from, to string, _ *rdma.Write) mem.Fate {
+		if until, ok := f.dropping.Load(from); ok && time.Now().Before(until.(time.Time)) {
+			return mem.Fate{Delay: time.Hour}
+		}
 		for _, host := range []string{from, to} {
 			if at, ok := f.stalled.Load(host); ok {
 				return mem.Fate{Delay: time.Until(at.(time.Time))}

@@ -21,7 +21,7 @@ import (
 // rooms to another instance keep their rate.
 func TestStalledTransfersFailWithoutDelayingOthers(t *testing.T) {
 	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
-		f := newFiveWith(w, func(_ string, c *node.Config) { c.Rooms.Progress = time.Second })
+		f := newFiveWith(w, func(_ string, c *node.Config) { c.Rooms.Standstill = time.Second })
 		q, d, e := f.engines["q"], f.engines["d"], f.engines["e"]
 		free := &harness.Pair{Cluster: w, Prefill: []*harness.Engine{q}, Decode: e}
 		rate := func(first, rooms int) time.Duration {

@@ -32,9 +32,9 @@ func resume(c *cluster, victim int)                   { c.nodes[victim].signal(c
 func connect(c *cluster, _ int)                       { c.net.dropNothing() }
 func losing(rule string) func(c *cluster, _ int)      { return func(c *cluster, _ int) { c.net.drop(rule) } }
 
-// longerThanMemory is the duration of a partition. Nodes are declared dead after about 5 s, and
-// forgotten deadMemory later.
-const longerThanMemory = 12 * time.Second
+// longerThanMemory is the duration of a partition. Nodes are declared dead after at most 22 s. Gossip
+// has forgotten them by then.
+const longerThanMemory = 24 * time.Second
 
 // faults lists the faults in the order of injection.
 var faults = []fault{
@@ -42,7 +42,9 @@ var faults = []fault{
 	{name: "kill -9 of prefill, back after 4 s", lasts: 4 * time.Second, victim: "prefill", begin: kill, end: restart, spares: pairsWithoutVictim},
 	{name: "kill -9, back at once", begin: kill, end: restart, spares: pairsWithoutVictim},
 	{name: "SIGSTOP for 1 s", lasts: time.Second, begin: stop, end: resume, spares: allPairs},
-	{name: "SIGSTOP for 10 s", lasts: 10 * time.Second, begin: stop, end: resume, spares: pairsWithoutVictim},
+	{name: "SIGSTOP for 10 s", lasts: 10 * time.Second, begin: stop, end: resume, spares: allPairs},
+	{name: "SIGSTOP for 20 s", lasts: 20 * time.Second, begin: stop, end: resume, spares: pairsWithoutVictim},
+	{name: "all packets lost", lasts: 10 * time.Second, end: connect, begin: losing("meta protocol ip"), spares: allPairs},
 	{
 		name: "partition 2|2", lasts: longerThanMemory, end: connect, spares: pairsInOnePartition,
 		begin: func(c *cluster, _ int) { c.net.cut([]int{0, 2}, []int{1, 3}) },
@@ -52,11 +54,11 @@ var faults = []fault{
 		begin: func(c *cluster, victim int) { c.net.cut([]int{victim}, allBut(victim)) },
 	},
 	{
-		name: "UDP lost one way", lasts: 10 * time.Second, end: connect, spares: pairsWithoutVictim,
+		name: "UDP lost one way", lasts: 10 * time.Second, end: connect, spares: allPairs,
 		begin: func(c *cluster, victim int) { c.net.drop("iifname " + port(victim) + " ip protocol udp") },
 	},
-	{name: "TCP lost, UDP fine", lasts: 10 * time.Second, end: connect, begin: losing("ip protocol tcp"), spares: noPairs},
-	{name: "5 % of packets lost", lasts: 10 * time.Second, end: connect, begin: losing("numgen random mod 100 < 5"), spares: noPairs},
+	{name: "TCP lost, UDP fine", lasts: 10 * time.Second, end: connect, begin: losing("ip protocol tcp"), spares: allPairs},
+	{name: "5 % of packets lost", lasts: 10 * time.Second, end: connect, begin: losing("numgen random mod 100 < 5"), spares: allPairs},
 	{
 		name: "rate limited to a tenth", lasts: 10 * time.Second, victim: "decode", spares: pairsWithoutVictim,
 		begin: func(c *cluster, victim int) { c.net.limit(victim, megabits/10) },

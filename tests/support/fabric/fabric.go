@@ -44,6 +44,7 @@ type Net struct {
 	rng        *rand.Rand
 	faults     Faults
 	cut        map[direction]bool
+	crashed    map[string]bool       // hosts that refuse no dial
 	prefix     string                // see Firewall
 	transports map[string]*Transport // by address
 	nodes      map[string]*Node      // by address
@@ -66,6 +67,7 @@ func NewAt(clock actors.Clock, seed uint64) *Net {
 		rng:        rand.New(rand.NewPCG(seed, 0)),
 		faults:     DefaultFaults,
 		cut:        map[direction]bool{},
+		crashed:    map[string]bool{},
 		transports: map[string]*Transport{},
 		nodes:      map[string]*Node{},
 		links:      map[direction]*link{},
@@ -170,11 +172,12 @@ func (n *Net) setCut(cut bool, directions ...direction) {
 func (n *Net) Crash(host string) { n.removeHost(host, false) }
 
 // Kill simulates the death of a host's processes. Unlike Crash, it notifies the nodes that were
-// connected to the host's actors, after the network latency.
+// connected to the host's actors, after the network latency. The host then refuses gossip's dials.
 func (n *Net) Kill(host string) { n.removeHost(host, true) }
 
 func (n *Net) removeHost(host string, notify bool) {
 	n.mu.Lock()
+	n.crashed[host] = !notify
 	var transports []*Transport
 	for _, t := range n.transports {
 		if t.host == host {

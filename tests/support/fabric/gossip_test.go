@@ -220,7 +220,7 @@ func TestPartitionHealsAfterDeadNodesAreForgotten(t *testing.T) {
 
 // Ask reports an unreachable node within two probe timeouts, long before gossip declares it dead.
 // It does not report a node that answers or has already been removed.
-func TestAskDetectsACrashBeforeGossip(t *testing.T) {
+func TestAskDetectsAKillBeforeGossip(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(4)
 		all := startFive(t, net)
@@ -240,9 +240,9 @@ func TestAskDetectsACrashBeforeGossip(t *testing.T) {
 		if n := len(unreachable); n != 0 {
 			t.Errorf("%d live or unknown nodes were reported unreachable", n)
 		}
-		net.Crash(host(2))
+		net.Kill(host(2))
 		ask(2, 1)
-		if took := <-unreachable; took != 400*time.Millisecond {
+		if took := <-unreachable; took.Round(10*time.Millisecond) != 400*time.Millisecond {
 			t.Errorf("the node was reported unreachable after %v, want two probe timeouts of 200ms", took)
 		}
 		if got := all[0].show(); !strings.Contains(got, "n2#1") {

@@ -6,6 +6,7 @@ import (
 	"net"
 	"strconv"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -43,6 +44,7 @@ func (n *Net) Transport(ip string, port int) *Transport {
 		panic("fabric: address " + t.Address() + " is already in use")
 	}
 	n.transports[t.Address()] = t
+	delete(n.crashed, ip)
 	return t
 }
 
@@ -102,11 +104,12 @@ func (t *Transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
 // StreamCh returns the channel of incoming connections.
 func (t *Transport) StreamCh() <-chan net.Conn { return t.streams }
 
-// DialTimeout opens a stream. If the direction is cut, it fails after the timeout.
+// DialTimeout opens a stream. If the direction is cut or the host has crashed, it fails after the timeout.
 func (t *Transport) DialTimeout(to string, timeout time.Duration) (net.Conn, error) {
 	n := t.net
 	n.mu.Lock()
 	reach := n.passesLocked(gossipOnly, t.host, hostOf(to)) && n.passesLocked(gossipOnly, hostOf(to), t.host) && !n.cut[direction{streamsOnly + t.host, hostOf(to)}]
+	reach = reach && !n.crashed[hostOf(to)]
 	delay := n.delayLocked()
 	n.mu.Unlock()
 	if !reach {
@@ -117,15 +120,18 @@ func (t *Transport) DialTimeout(to string, timeout time.Duration) (net.Conn, err
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	d := n.transports[to]
-	if d == nil || n.transports[t.Address()] != t {
-		return nil, fmt.Errorf("fabric: dial %s: connection refused", to)
+	if n.transports[t.Address()] != t {
+		return nil, fmt.Errorf("fabric: dial %s: %w", to, net.ErrClosed)
+	}
+	if d == nil {
+		return nil, fmt.Errorf("fabric: dial %s: %w", to, syscall.ECONNREFUSED)
 	}
 	near, far := net.Pipe()
 	s := &stream{Conn: near, other: far, net: n, between: direction{t.host, d.host}}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.down {
-		return nil, fmt.Errorf("fabric: dial %s: connection refused", to)
+		return nil, fmt.Errorf("fabric: dial %s: %w", to, syscall.ECONNREFUSED)
 	}
 	select {
 	case d.streams <- far:

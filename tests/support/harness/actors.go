@@ -50,8 +50,11 @@ func EngineActor(place string) func(id string) bool {
 	}
 }
 
-// NoticedWithin is the promised detection time: with default settings, callers on all other nodes see a
-// dead node's rooms fail within it.
+// ShortPeerTimeout is the lowest value of the setting peer-timeout. It gives a silence no more time than it takes to notice it.
+const ShortPeerTimeout = 2 * time.Second
+
+// NoticedWithin is the promised detection time: callers on all other nodes see a killed node's rooms fail within it. With
+// ShortPeerTimeout, it also holds for a silent node.
 const NoticedWithin = 3 * time.Second
 
 // Sessions returns the number of data sessions that a node has open.

@@ -56,6 +56,8 @@ type Cluster struct {
 	Mode   Mode                // of each engine that is attached; Pooled by default
 	Limits actors.EngineLimits // applied to each engine that is attached
 
+	PeerTimeout time.Duration // of each node that is started; 0 means the default
+
 	SlotBytes uint64 // of each ring that is attached; 0 means small slots
 
 	// GPU, unless nil, returns the GPU of each engine with a ring that is attached.
@@ -102,7 +104,7 @@ func (w *Cluster) Start(name, host string) *Member {
 	system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
 	attached := w.Net.Attach(system, host+":7947")
 	c := node.Config{
-		Name: name, Bind: host + ":7946", Join: w.seeds(), Log: w.Log,
+		Name: name, Bind: host + ":7946", Join: w.seeds(), Log: w.Log, Timing: node.GossipTiming{PeerTimeout: w.PeerTimeout},
 		Embed: node.Embed{
 			System: system, PeerDown: attached.PeerDown,
 			Providers: []rdma.Provider{device.Reach(w.Data.Provider(host))},
