@@ -85,6 +85,8 @@
 //   - early-complete: a prefill engine that allocates its own pages gets Complete before its last chunk.
 //   - not-complete: a request fails without a fault.
 //   - no-fact: a request fails before its time limit, although none of the facts below holds.
+//   - fact-ignored: a naming engine knows that an engine which a request still needs is lost, and the request does not fail soon,
+//     paired or not. A room whose bytes have landed may still complete. A later request waits for the pair as for a first contact.
 //   - starved: a stalled decode replica blocks a request for another replica.
 //   - dead-end: the two sides wait for each other's pages.
 //   - waited-out: a caller keeps waiting for a request that has ended elsewhere, or that a fact has doomed.

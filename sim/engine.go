@@ -38,6 +38,7 @@ type attachment struct {
 	// For the oracle.
 	aliveAt time.Time // when the machine last got Alive, by its clock
 	callers map[messages.RoomID]*job
+	parted  map[string]bool          // the prefill instances whose pair has ended, and has not formed again
 	ended   map[messages.RoomID]bool // rooms whose outcome the machine has seen
 }
 
@@ -48,6 +49,7 @@ func (e *attachment) step(ev engine.Event) {
 		return
 	}
 	effects := e.stepWithBug(ev)
+	e.noteDoomed(ev)
 	e.noteEnded(ev, effects)
 	for _, effect := range effects {
 		e.carry(effect)

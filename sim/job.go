@@ -36,6 +36,8 @@ type job struct {
 	mustFail            bool // its call names invalid pages, or the callers disagree about the request
 	namesAnothersPages  bool
 	shiftedPages        bool // a mistaken chunk has named its pages as if they held later tokens
+	admitted            bool // its engine has handled its call
+	doom                doom
 }
 
 func (j *job) hasEnded() bool { return j.ended }

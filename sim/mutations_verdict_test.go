@@ -53,6 +53,22 @@ var verdictMutations = []mutation{
 		edits: []edit{{"internal/engine/contact.go", " || late && errors.Is(q.unmet, ErrNoAnswer) && m.Pairs[last] == nil", ""}},
 	},
 	{
+		name: "loss-misses-unpaired-room", rule: "waiting: the loss of prefill does not reach a room that waits for its pair",
+		edits: []edit{{"internal/engine/loss.go", "m.naming() && q.unpaired() &&", "m.naming() && q.room == nil &&"}},
+	},
+	{
+		name: "loss-needs-all-ranks", rule: "waiting: a request without a pairing waits until all ranks of its prefill are gone",
+		edits: []edit{{"internal/engine/loss.go", "\tm.onPrefillLost(ev.Prefill, ev.Cause)\n", ""}},
+	},
+	{
+		name: "own-rank-loss-ignored", rule: "waiting: a request without a pairing waits although a rank of its own server is lost",
+		edits: []edit{{"internal/engine/machine.go", "\t\tm.onRankLost(ev)\n", ""}},
+	},
+	{
+		name: "loss-forgotten", rule: "waiting: a request without a contact address waits for a prefill instance that was lost before",
+		edits: []edit{{"internal/engine/contact.go", ` || m.parted[m.meant(q.from)] != nil)`, ")"}},
+	},
+	{
 		name: "refused-dial-waited-for", rule: "waiting: a request waits although its prefill server is gone and refuses the dial",
 		edits: []edit{{"internal/engine/contact.go", "(hopeless || refused)", "(hopeless || refused && false)"}},
 	},

@@ -17,12 +17,13 @@ import (
 
 // outcomes collects the outcomes of one room from all engines.
 type outcomes struct {
-	complete, failed string        // an engine with that outcome
-	writers          []*attachment // prefill engines that have acknowledged a grant, even with a refusal
-	shared           bool          // two requests use the room's number, so the outcomes may differ
-	damaged          bool          // a bit was flipped
-	fact             bool          // see noteFact
-	grantedAt        time.Duration // when the first grant was acknowledged
+	complete, failed string            // an engine with that outcome
+	writers          []*attachment     // prefill engines that have acknowledged a grant, even with a refusal
+	done             []messages.Engine // prefill engines that have sent Done
+	shared           bool              // two requests use the room's number, so the outcomes may differ
+	damaged          bool              // a bit was flipped
+	fact             bool              // see noteFact
+	grantedAt        time.Duration     // when the first grant was acknowledged
 }
 
 func (sim *simulation) outcomesOf(id messages.RoomID) *outcomes {
@@ -161,6 +162,7 @@ func (j *job) checkResult(cause *messages.Cause, value string) {
 	case cause != nil:
 		j.checkNotified()
 		j.checkFact(cause)
+		j.checkDoom()
 	case j.prefill():
 		if sim.plan.naming && !j.computed {
 			sim.fail("early-complete", "room %s completes at %s before its last chunk", id, j.place)

@@ -19,9 +19,10 @@ type room struct {
 	state   string // the state that was last traced
 
 	startedAt time.Duration
-	receivers replica // a sender learns it from its first grant
-	garbled   bool    // see garbleChunk
-	released  bool    // it has reported that it no longer touches its pages
+	receivers replica           // a sender learns it from its first grant
+	writers   []messages.Engine // the engines that a receiver has granted
+	garbled   bool              // see garbleChunk
+	released  bool              // it has reported that it no longer touches its pages
 }
 
 func (e *attachment) startRoom(machine *engine.Room) {
@@ -77,6 +78,7 @@ func (r *room) carry(effect engine.Effect) {
 		r.checkRead()
 		n.inbox.put(func() { n.post(r, f) })
 	case engine.Install:
+		r.writers = append(r.writers, f.Writer)
 		if sim.chance(8) == 0 { // the transport is busy, for example with registering memory
 			n.inbox.stall(sim.between(0, 2*time.Millisecond))
 		}
@@ -93,6 +95,7 @@ func (r *room) carry(effect engine.Effect) {
 		e.send(f)
 	case *engine.ToPeer:
 		r.noteGranted(f)
+		r.noteDone(f)
 		e.carry(f)
 	default:
 		e.carry(f)

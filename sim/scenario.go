@@ -44,7 +44,8 @@ func (sim *simulation) drawScenario() scenario {
 	}
 	if sim.plan.naming {
 		all = append(all, scenario{"slow callers", slowCallers}, scenario{"prefill gives up", abortOnGrant}, scenario{"the decider never asks", absentDecider},
-			scenario{"prefill forgets a request that it has answered", forgetfulPrefill}, scenario{"the prefill server is missing", missingPrefill})
+			scenario{"prefill forgets a request that it has answered", forgetfulPrefill}, scenario{"the prefill server is missing", missingPrefill},
+			scenario{"a server is killed as requests come", killedAmidRequests})
 	} else {
 		all = append(all, scenario{"decode first", decodeBatch}, scenario{"burst", burst}, scenario{"ranks queue in opposite orders", oppositeQueues})
 	}

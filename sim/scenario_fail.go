@@ -61,6 +61,30 @@ func missingPrefill(sim *simulation) {
 	sim.expect("waited-out", within, r.decode.jobs[:1], "result", (*job).hasEnded) // the other ranks may wait for the cause
 }
 
+// killedAmidRequests kills one node of a server, or all, for good. Requests come until the other nodes know of it, and a little longer.
+// The rule fact-ignored judges them.
+func killedAmidRequests(sim *simulation) {
+	sim.loss = 0
+	instance := pick(sim.rng, prefillName, prefillName, decodeName)
+	victims := filter(sim.hosts, func(h *host) bool { return h.has(instance) })
+	if sim.chance(2) == 0 {
+		victims = []*host{pick(sim.rng, victims...)}
+	}
+	const span = deadAfterHigh + atOnce
+	for range 4 {
+		r := sim.newRequest()
+		r.order, r.length, r.prefix, r.limit = together, 1, 0, promptly
+		r.mustComplete, r.connected = false, false
+		sim.later(sim.between(0, span), r.begin)
+	}
+	sim.runFor(sim.between(0, atOnce))
+	for _, h := range victims {
+		h.process.crash()
+		defer sim.start(h)
+	}
+	sim.runFor(span + meetWait + 2*atOnce)
+}
+
 // refusal makes one decode rank end a request without opening a room. Prefill may be replaced
 // before it gets the request.
 func refusal(sim *simulation) {

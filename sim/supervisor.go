@@ -34,7 +34,7 @@ func (p *process) attach(s *server) {
 	}
 	e := &attachment{
 		sim: sim, p: p, server: s, id: id, machine: engine.New(c), inbox: mailbox{p: p}, calls: mailbox{p: p}, notices: mailbox{p: p},
-		rooms: map[messages.RoomID]*room{}, callers: map[messages.RoomID]*job{}, ended: map[messages.RoomID]bool{},
+		rooms: map[messages.RoomID]*room{}, callers: map[messages.RoomID]*job{}, ended: map[messages.RoomID]bool{}, parted: map[string]bool{},
 	}
 	e.alarm = alarm{p: p, due: e.machine.Deadline, tick: func() { e.step(engine.Tick{}) }}
 	s.engine = e

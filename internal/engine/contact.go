@@ -50,15 +50,16 @@ func (m *Machine) meeting(q *request) bool {
 	return m.now.Before(q.meetBy) && q.unmet == nil && m.prefills.unknown(q.from)
 }
 
-// beginMeeting starts the wait of a new request, unless the instance that it names is paired.
+// beginMeeting starts the wait of a request, unless the instance that it names is paired. Without a contact address, a
+// request waits for its whole limit, unless that instance has been lost.
 func (m *Machine) beginMeeting(q *request) {
-	if q.from.Contact != "" && m.Pairs[m.prefills.named(q.from)] == nil {
+	if (q.from.Contact != "" || m.parted[m.meant(q.from)] != nil) && m.Pairs[m.prefills.named(q.from)] == nil {
 		q.meetBy, q.unmet = m.now.Add(meetWait), m.contact(q.from)
 	}
 }
 
 // meets reports whether a request waits for a pair to form.
-func (q *request) meets() bool { return !q.meetBy.IsZero() && (q.room == nil || q.room.Pairing == nil) }
+func (q *request) meets() bool { return !q.meetBy.IsZero() && q.unpaired() }
 
 // pollContact updates why the node has not joined a request's server. A failure counts while the next dial runs.
 func (m *Machine) pollContact(q *request) {
@@ -95,10 +96,14 @@ func (m *Machine) notMet(q *request) *messages.Cause {
 	// The paired instances get a moment to say that they have the request all the same.
 	refused := errors.Is(q.unmet, ErrRefused) && (alone || m.now.Sub(q.since) >= routerSkew)
 	switch {
-	case last != "" && m.prefills[last] == nil && (hopeless || refused):
+	case last != "" && m.prefills[last] == nil && q.from.Contact != "" && (hopeless || refused):
 		return m.cause(messages.CauseKind_CAUSE_PEER_LOST, "prefill instance %s is gone, and is not back at %s", last, q.from.Contact)
 	case !hopeless:
 		return nil
+	}
+	if name := m.meant(q.from); m.parted[name] != nil {
+		ended := m.parted[name]
+		return cmp.Or(m.allUnfit(candidates), m.cause(ended.Kind, "the pair with prefill instance %s has ended, and has not formed again: %s", name, ended.Text))
 	}
 	why := fmt.Sprintf("no pair has formed within %v", meetWait)
 	if q.unmet != nil {

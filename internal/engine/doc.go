@@ -83,6 +83,8 @@
 //     may be lost.
 //   - Either half of a request may come late by any time below its limit. verdict.go has the facts on which decode ends
 //     a request sooner, such as another prefill instance that has it (scenario 15).
+//   - A loss reaches every request that needs the lost engine, paired or not (scenario 17). A later request waits for
+//     meetWait at most.
 //   - An engine that stops giving signs of life becomes silent, and the rooms that still need it fail (scenario 16).
 //   - Decode may open a room before its router asks. Some routers contact decode only after prefill has answered.
 //     If only one decode instance is paired, prefill offers it each request as the request begins. Decode compares

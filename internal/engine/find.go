@@ -106,16 +106,10 @@ func (m *Machine) findAll() {
 	m.reviewDue()
 }
 
-// onSeen updates a prefill instance. If the instance is gone, a naming engine fails the requests that
-// name the instance. An alias may stem from a misrouted request, so it does not count while a contact may reveal another instance.
+// onSeen updates a prefill instance, which may be gone.
 func (m *Machine) onSeen(s *pairing.Seen) {
-	if len(s.Members) == 0 && m.naming() {
-		for _, q := range m.queue.Remove(func(q *request) bool {
-			return m.prefills.named(q.from) == s.Instance || m.aliased(q.from) == s.Instance && !q.meets()
-		}) {
-			q.from.Instance = s.Instance
-			m.abort(q, m.cause(messages.CauseKind_CAUSE_PEER_LOST, "prefill instance %s is gone", s.Instance))
-		}
+	if len(s.Members) == 0 && !m.prefill {
+		m.onPrefillLost(s.Instance, m.cause(messages.CauseKind_CAUSE_PEER_LOST, "prefill instance %s is gone", s.Instance))
 	}
 	for _, key := range append([]string{s.Instance}, s.Addresses...) {
 		m.noteServed(key, s.Instance)

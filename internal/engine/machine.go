@@ -94,9 +94,10 @@ type Machine struct {
 	votes    *transfer.EarlyVotes
 	prefills instances
 	agenda   agenda
-	served   map[string]string // the prefill instance behind each name and address, even if it has gone; see noteAlias
-	foundAt  map[string]string // by prefill instance: the contact address of the last request that it had
-	turns    uint64            // how many requests have received pages
+	served   map[string]string          // the prefill instance behind each name and address, even if it has gone; see noteAlias
+	foundAt  map[string]string          // by prefill instance: the contact address of the last request that it had
+	parted   map[string]*messages.Cause // by prefill instance: why its pair has ended, until it forms again
+	turns    uint64                     // how many requests have received pages
 
 	// Prefill only.
 	unopened   int                   // rooms without a caller
@@ -111,7 +112,7 @@ func New(c Config) *Machine {
 		requests: map[messages.RoomID]*request{}, pools: NewPools(c.Layout, c.Self.Rank, c.MetaRows),
 		handles: map[Handle]*request{}, pages: pagesOf(c.Layout, c.Self.Rank),
 		votes: transfer.NewEarlyVotes(c.Rooms), prefills: instances{}, served: map[string]string{}, foundAt: map[string]string{}, ready: map[string]Pair{},
-		asked: map[messages.RoomID][]*inquiry{}, backlogged: map[replica]time.Time{},
+		asked: map[messages.RoomID][]*inquiry{}, backlogged: map[replica]time.Time{}, parted: map[string]*messages.Cause{},
 	}
 	if c.Naming != nil {
 		m.inherit(c.Naming.Held)
@@ -223,6 +224,7 @@ func (m *Machine) onPeers(ev Event) {
 	case *PairWaiting:
 		m.onPair(Pair{Prefill: ev.Prefill, Decode: ev.Decode, Reasons: []*messages.Reason{{Field: "link", Text: ev.Why}}})
 	case *pairing.PairDown:
+		m.onParted(ev)
 		m.onPair(Pair{Prefill: ev.Prefill, Decode: ev.Decode, Reasons: []*messages.Reason{{Field: "roster", Text: ev.Cause.GetText()}}})
 	case *PairUnfit:
 		pair := Pair{Prefill: ev.Prefill, Decode: ev.Decode}
@@ -242,6 +244,7 @@ func (m *Machine) onPeers(ev Event) {
 			m.displaced = ev.Cause
 		}
 		m.onContactLost(ev)
+		m.onRankLost(ev)
 	}
 }
 
@@ -249,6 +252,9 @@ func (m *Machine) onPair(p Pair) {
 	peer, ours := m.peerIn(p.Prefill, p.Decode)
 	if !ours {
 		return
+	}
+	if p.Ready {
+		delete(m.parted, peer)
 	}
 	if m.naming() {
 		delete(m.ready, peer)

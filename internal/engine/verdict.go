@@ -198,11 +198,10 @@ func (m *Machine) review(q *request, queue messages.Inquire_Queue, mayAsk bool) 
 	m.pollContact(q)
 	v := m.judge(q, queue)
 	if v.fail != nil {
-		q.judged = true
 		if v.astray {
 			m.drop(q.id, Prefill{DP: -1}, v.fail, nil)
 		}
-		m.abort(q, v.fail)
+		m.condemn(q, v.fail)
 		return
 	}
 	m.endMeeting(q)
