@@ -17,6 +17,8 @@ type Report struct {
 	Peer    string // the instance on the other side; empty while unknown
 	Paired  bool   // Peer is a real instance, and not just a name from a request
 
+	Unreachable bool // a link to the other side is suspect or down
+
 	PeerTraceparent string // the Traceparent of the other side's Label, if the two sides have met
 
 	Tokens, Prefix uint64
@@ -51,7 +53,7 @@ const ClassCaller = "caller"
 //	late      one side did not open or compute the request in time
 //	capacity  a pool or a queue was full
 //	stalled   both sides had the request, but its data or votes stopped coming
-//	network   a write failed
+//	network   a write failed, or the request expired while a link to the other side did not work
 //	peer      a node or an engine died or left
 //	mismatch  the deployments or the requests of the two sides differ
 //	corrupt   the bytes at decode were not those at prefill
@@ -64,6 +66,9 @@ func (r *Report) Class() string {
 	case messages.CauseKind_CAUSE_ABORTED, messages.CauseKind_CAUSE_SUPERSEDED, messages.CauseKind_CAUSE_DECLINED:
 		return ClassCaller
 	case messages.CauseKind_CAUSE_EXPIRED:
+		if r.Unreachable {
+			return "network"
+		}
 		if _, last := r.Split(r.Ended); last < StageTransfer {
 			return "late"
 		}
@@ -99,7 +104,29 @@ func (m *Machine) reportOf(q *request) *Report {
 		r.PeerTraceparent = q.room.peerTraceparent
 	}
 	r.Paired = m.Pairs[r.Peer] != nil || m.Unfit[r.Peer] != nil || q.room != nil && q.room.Pairing != nil
+	r.Unreachable = m.unreachable(r.Peer)
 	return r
+}
+
+// unreachable reports whether the pair with an instance lacks a link. If the instance is "", that must hold for every pair.
+func (m *Machine) unreachable(instance string) bool {
+	if len(m.paused)+len(m.suspects) == 0 {
+		return false
+	}
+	lacksLink := false
+	for peer, p := range m.Pairs {
+		if instance != "" && peer != instance {
+			continue
+		}
+		_, lacksLink = m.paused[peer]
+		for node := range m.suspects {
+			lacksLink = lacksLink || len(m.enginesAt(p, node)) > 0
+		}
+		if !lacksLink {
+			return false
+		}
+	}
+	return lacksLink
 }
 
 // peerOf returns the instance on the other side of a request, or "" if the instance is unknown.

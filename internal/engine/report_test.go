@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvferry/messages"
+	"kvferry/pairing"
 )
 
 func at(ms int) time.Time { return time.Unix(1000, 0).Add(time.Duration(ms) * time.Millisecond) }
@@ -131,6 +132,41 @@ func TestAGrantWithoutARequestIsInStageQueue(t *testing.T) {
 		}
 		if rooms := p.m.Inspect(Selection{}).Rooms; rooms != 1 {
 			t.Errorf("%s: got %d rooms, want 1", engine, rooms)
+		}
+	}
+}
+
+func TestAWaitThatExpiresWithoutALinkHasTheClassNetwork(t *testing.T) {
+	suspect := func(node string, is bool) Event {
+		return &pairing.LinkSuspect{Node: messages.Node{Name: node}, Suspect: is}
+	}
+	waits := &PairWaiting{Prefill: "p", Decode: "d"}
+	for name, c := range map[string]struct {
+		engine, call string
+		events       []Event
+		want         string
+	}{
+		"links work":                {"engine", "receive from=p pages=0:0,1,2,3", nil, "late"},
+		"its link is suspect":       {"engine", "receive from=p pages=0:0,1,2,3", []Event{suspect("p", true)}, "network"},
+		"its link has recovered":    {"engine", "receive from=p pages=0:0,1,2,3", []Event{suspect("p", true), suspect("p", false)}, "late"},
+		"its pair waits":            {"engine", "receive from=p pages=0:0,1,2,3", []Event{waits}, "network"},
+		"another link is suspect":   {"engine", "receive from=p pages=0:0,1,2,3", []Event{suspect("q", true)}, "late"},
+		"one candidate is suspect":  {"engine", "receive pages=0:0,1,2,3", []Event{suspect("q", true)}, "late"},
+		"all candidates are":        {"engine", "receive pages=0:0,1,2,3", []Event{suspect("p", true), suspect("q", true)}, "network"},
+		"prefill has had no grant":  {"engine prefill", "open", []Event{suspect("d", true)}, "network"},
+		"a pooled engine's request": {"engine pooled", "receive", []Event{suspect("p", true)}, "network"},
+	} {
+		p := &player{t: t, now: at(0)}
+		for _, command := range []string{c.engine, "fits p=p", "fits p=q", c.call + " handle=1 room=1"} {
+			p.play(strings.Fields(command))
+		}
+		for _, ev := range c.events {
+			p.step(ev)
+		}
+		r := p.m.reportOf(p.m.requests[messages.RoomID{Room: 1}])
+		r.Ended, r.Outcome = at(1), &messages.Outcome{Cause: p.m.cause(messages.CauseKind_CAUSE_EXPIRED, "too late")}
+		if got := r.Class(); got != c.want {
+			t.Errorf("%s: got the class %s, want %s", name, got, c.want)
 		}
 	}
 }
