@@ -225,7 +225,10 @@ func (a *Actor) onPumped(c actor.Context, m *pumped) {
 		case rdma.Fenced:
 			a.fenced(c, ev)
 		case rdma.NotWidened:
-			a.env.Log.Warn("a link has fewer connections than its ranks need; still trying", zap.String("peer", ev.Session.Peer), zap.Error(ev.Err))
+			a.env.Log.Warn("a link has fewer connections than its ranks need; if a firewall or the limit of open files allows no more, set --tcp-connections 4 on all nodes",
+				zap.String("peer", ev.Session.Peer), zap.Error(ev.Err))
+		case rdma.TooWide:
+			a.narrow(c, ev.Session)
 		case rdma.Stale:
 			a.refused(ev)
 		default:

@@ -3,7 +3,11 @@ package transport
 import (
 	"slices"
 
+	"github.com/asynkron/protoactor-go/actor"
+
+	"kvferry/actors"
 	"kvferry/messages"
+	"kvferry/pairing"
 	"kvferry/transport/rdma"
 )
 
@@ -50,5 +54,12 @@ func (a *Actor) beginCounting(s *session) {
 		if g.writer == s.node && !g.slot {
 			s.use(g.to, g.from)
 		}
+	}
+}
+
+// narrow asks for a new generation in place of a session, which begins with few stripes.
+func (a *Actor) narrow(c actor.Context, id rdma.SessionID) {
+	if s := a.sessionOf(id); s != nil {
+		c.Send(s.reply, &actors.FenceLink{Node: s.node, Generation: s.generation, Reason: "another link needs its connections", Kind: pairing.FenceRenewal})
 	}
 }

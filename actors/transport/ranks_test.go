@@ -8,6 +8,7 @@ import (
 	"kvferry/actors"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/pairing"
 	"kvferry/transport/rdma"
 )
 
@@ -63,4 +64,9 @@ func TestTheProviderLearnsTheRanksOfTheSideThatHasMore(t *testing.T) {
 	g.tcp.events <- rdma.NotWidened{Session: session, Err: errors.New("refused")}
 	g.tcp.events <- rdma.Completed{Session: session, ID: 1, Outcome: rdma.Landed}
 	expect[*actors.WriteDone](g) // the session goes on
+
+	g.tcp.events <- rdma.TooWide{Session: session}
+	if got := expect[*actors.FenceLink](g); got.Kind != pairing.FenceRenewal || got.Generation != session.Generation {
+		t.Errorf("got %+v, want a renewal of generation 1", got)
+	}
 }

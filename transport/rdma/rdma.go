@@ -274,11 +274,15 @@ type (
 	}
 
 	// NotWidened reports that a stripe for Widen has failed to connect. The session works without it,
-	// and the provider keeps trying.
+	// and gets no further one.
 	NotWidened struct {
 		Session SessionID
 		Err     error
 	}
+
+	// TooWide reports that a session has stripes from Widen that it hardly uses, and that are needed elsewhere.
+	// The session works on. A fence frees them.
+	TooWide struct{ Session SessionID }
 
 	// Stale reports refused input from a peer, such as a malformed frame or a write outside a
 	// grant. Reason is one of a few constant texts, so it can label a metric.
@@ -310,6 +314,7 @@ func (Revoked) event()      {}
 func (Quiesced) event()     {}
 func (Fenced) event()       {}
 func (NotWidened) event()   {}
+func (TooWide) event()      {}
 func (Stale) event()        {}
 
 // Connection is the argument of Connect. Both sides pass the same generation, and exactly one

@@ -14,6 +14,15 @@ const (
 	// connectionsMax bounds the setting. Released listeners refuse a hello with more.
 	connectionsMax = 64
 
+	// extrasMost lets four sessions have their full width. More gain nothing, because all share the host's network.
+	// filesPerExtra leaves three quarters of a low limit of open files to everything else.
+	extrasMost    = 4 * (connectionsWidest - connectionsPerRank)
+	filesPerExtra = 4
+
+	// restAfter is how long a session may carry less than widenBytes, and still keep extras that another one needs.
+	// Moving them costs a new generation and some handshakes, so it should not happen for every request.
+	restAfter = 5 * time.Second
+
 	// frameBytesDefault makes the cost of headers, acks and wake-ups negligible (1 MiB is 15 %
 	// slower), yet lets tags take turns and keeps the padding after a Quiesce short. Incoming
 	// frames may always be as large as frameBytesMax.

@@ -11,7 +11,8 @@
 // Unknown.
 //
 // A session comes up with a few stripes, so that a waiting write needs few handshakes. After Widen,
-// and once the session is busy, the dialer adds more while the writes go on. It never removes one.
+// and once the session is busy, the dialer adds more while the writes go on, within a budget for all
+// sessions. It never removes one.
 //
 // # Stopping writes
 //
@@ -56,9 +57,10 @@ type Provider struct {
 	endpoint  []byte
 	closeOnce sync.Once
 
-	mu     sync.Mutex
-	core   provider.Table[*session]
-	grants map[rdma.GrantID]*grant
+	mu             sync.Mutex
+	core           provider.Table[*session]
+	grants         map[rdma.GrantID]*grant
+	extras, budget int // see budget.go
 }
 
 var _ rdma.Provider = (*Provider)(nil)
@@ -81,7 +83,7 @@ func Listen(c Config) (*Provider, error) {
 	if err != nil {
 		return nil, fmt.Errorf("tcp: %w", err)
 	}
-	p := &Provider{config: c, width: w, endpoint: []byte(address), grants: map[rdma.GrantID]*grant{}}
+	p := &Provider{config: c, width: w, endpoint: []byte(address), grants: map[rdma.GrantID]*grant{}, budget: budgetFor(openFilesLimit())}
 	p.core.Init(&p.mu, provider.Options{Name: "tcp", Window: c.WindowWrites, HandshakeTimeout: c.HandshakeTimeout})
 	p.core.Serve(l, provider.HandshakesMax, p.greet)
 	return p, nil

@@ -28,11 +28,12 @@ type session struct {
 	attached int
 	theirs   width // from the welcome, if this side dials
 	wanted   int   // the number of stripes that Widen has asked for
-	widening bool  // widen is running
+	widening bool  // widen or welcome is running, or an extra has failed
+	share
 
 	started atomic.Int32  // len(conns) once the session is up, for the writers
 	carried atomic.Uint64 // payload of the frames that have begun, in both directions
-	busy    chan struct{} // closed when carried reaches widenBytes
+	retry   chan struct{} // wakes await
 
 	// mu guards the send state that the connections share. Never take provider.mu while holding
 	// it.
@@ -69,7 +70,7 @@ func (p *Provider) Connect(c rdma.Connection) error {
 	if err := p.core.CheckConnectLocked(c); err != nil {
 		return err
 	}
-	s := &session{provider: p, busy: make(chan struct{}), live: map[uint64]*write{}}
+	s := &session{provider: p, retry: make(chan struct{}, 1), live: map[uint64]*write{}}
 	p.core.AddLocked(s, c, s.interruptLocked)
 	p.core.Running.Go(s.reap)
 	if c.Dial {
@@ -86,6 +87,7 @@ func (p *Provider) Connect(c rdma.Connection) error {
 // interruptLocked wakes the goroutines of a session that has ended. It sets deadlines, because
 // closing a socket would block until its system calls return.
 func (s *session) interruptLocked() {
+	s.leaving = true
 	for _, c := range s.conns {
 		if c != nil {
 			_ = c.sock.SetDeadline(time.Unix(1, 0))
@@ -112,6 +114,7 @@ func (s *session) reap() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s.completeAllLocked(rest, s.Why)
+	s.freeExtrasLocked(s.extras)
 	s.FinishLocked()
 }
 

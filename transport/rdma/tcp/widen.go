@@ -49,43 +49,41 @@ func (p *Provider) Widen(id rdma.SessionID, ranks int) (grows bool) {
 	return grows
 }
 
-// carry counts the payload of a frame that begins.
-func (s *session) carry(bytes uint64) {
-	total := s.carried.Add(bytes)
-	if total >= widenBytes && total-bytes < widenBytes {
-		close(s.busy)
-	}
-}
-
 // widen opens the missing stripes once the session is busy. It opens one at a time, so that handshakes
 // take little from the writes, and many peers that wake together do not flood a listener.
-//
-// The session works without them, so a failure only delays the next attempt.
 func (s *session) widen() {
-	select {
-	case <-s.busy:
-	case <-s.Context.Done():
-		return
-	}
-	warned := false
+	mayOpenLocked := func() bool { return !s.busyAt.IsZero() && s.takeExtraLocked() }
 	for {
 		stripe, ok := s.missingStripe()
-		if !ok {
+		if !ok || !s.await(mayOpenLocked) {
 			return
 		}
 		err := s.open(stripe, stripe+1, true, s.appendLocked)
-		if err == nil || s.Context.Err() != nil {
-			continue
-		}
-		// A peer that ends the session refuses stripes too, so the report waits for the pause.
-		select {
-		case <-s.Context.Done():
+		if err != nil {
+			s.stayNarrow(err)
 			return
-		case <-time.After(s.provider.config.DialTimeout):
 		}
-		if !warned {
-			warned = true
-			s.provider.core.Emit(rdma.NotWidened{Session: s.ID, Err: err})
+	}
+}
+
+// stayNarrow handles an extra that has failed to connect. The session works without it. Connections may be scarce, so the
+// session tries no other (widening stays set), and the other sessions give up the extras that they do not use.
+func (s *session) stayNarrow(err error) {
+	p := s.provider
+	p.mu.Lock()
+	s.freeExtrasLocked(1)
+	p.mu.Unlock()
+	select { // a peer that ends the session refuses stripes too
+	case <-s.Context.Done():
+		return
+	case <-time.After(p.config.DialTimeout):
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.core.Emit(rdma.NotWidened{Session: s.ID, Err: err})
+	for _, other := range p.holdersLocked() {
+		if other != s && other.rests(time.Now()) {
+			other.renewLocked()
 		}
 	}
 }
@@ -98,17 +96,34 @@ func (s *session) missingStripe() (stripe int, ok bool) {
 	return len(s.conns), s.widening
 }
 
-// joinLocked welcomes a stripe that the peer adds to a session that is up.
+// joinLocked accepts a stripe that the peer adds to a session that is up.
 func (s *session) joinLocked(h hello, st stream) error {
-	w := s.provider.width
-	if int(h.stripe) != len(s.conns) || h.stripes != h.stripe+1 || h.stripes > uint16(w.most) {
+	if s.widening || int(h.stripe) != len(s.conns) || h.stripes != h.stripe+1 || h.stripes > uint16(s.provider.width.most) {
 		return provider.ErrUnexpected
 	}
-	err := writeWelcome(st.plaintext(), w) // cannot block: the send buffer is empty
-	if err != nil {
-		return err
+	s.widening = true
+	s.Running.Go(func() { s.welcome(st) })
+	return nil
+}
+
+// welcome answers a stripe's hello once the budget has a place for it. The dialer waits meanwhile, and opens no other.
+func (s *session) welcome(st stream) {
+	placed := s.await(s.takeExtraLocked)
+	s.provider.mu.Lock()
+	defer s.provider.mu.Unlock()
+	s.widening = false
+	if !placed || s.State != provider.Up {
+		_ = st.sock.Close()
+		return
 	}
-	return s.appendLocked(st)
+	err := writeWelcome(st.plaintext(), s.provider.width) // cannot block: the send buffer is empty
+	if err == nil {
+		err = s.appendLocked(st)
+	}
+	if err != nil {
+		_ = st.sock.Close()
+		s.freeExtrasLocked(1)
+	}
 }
 
 // appendLocked adds a stripe to a session that is up. It begins at once to send queued writes.

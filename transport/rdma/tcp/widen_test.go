@@ -69,8 +69,9 @@ func TestAWriteSpreadsOverAWideSession(t *testing.T) {
 func widenNow(p *Provider, id rdma.SessionID, ranks int) {
 	p.Widen(id, ranks)
 	p.mu.Lock()
-	defer p.mu.Unlock()
-	if s := p.core.Sessions[id.Peer]; s != nil {
+	s := p.core.Sessions[id.Peer]
+	p.mu.Unlock()
+	if s != nil {
 		s.carry(widenBytes)
 	}
 }
@@ -198,7 +199,7 @@ func TestAWriteThatIsUnderWayUsesANewStripeAndCountsItsArrivals(t *testing.T) {
 	}
 }
 
-func TestAStripeThatCannotConnectFailsNothingAndIsTriedAgain(t *testing.T) {
+func TestAStripeThatCannotConnectFailsNothingAndIsNotTriedAgainInItsSession(t *testing.T) {
 	var current atomic.Pointer[tls.Config]
 	current.Store(member())
 	a := listen(t, Config{TLS: &TLS{Server: current.Load, Client: current.Load}, DialTimeout: time.Second})
@@ -211,8 +212,11 @@ func TestAStripeThatCannotConnectFailsNothingAndIsTriedAgain(t *testing.T) {
 		t.Errorf("got %q, want an error about stripe 4", err)
 	}
 	current.Store(member())
-	awaitStripes(t, a, "b", 8)
+	widenNow(a, w.A.Session(number), 8)
 	moveExactly(t, w, number, w.B, w.A)
+	time.Sleep(200 * time.Millisecond)
+	awaitStripes(t, a, "b", 4)
+	awaitExtras(t, a, 0)
 }
 
 // The listener may send on a stripe as soon as it has written the welcome, so the dialer must not give that stripe up.
