@@ -158,13 +158,16 @@ func (r *Receiver) fail(c *messages.Cause) {
 
 // dropEarly fails a room that is not paired yet and so has granted nothing. The machine
 // stays until its wait expires, to send Declined if the pairing arrives. A superseded
-// attempt closes at once, because the new attempt notifies the writers.
+// attempt closes at once, because the new attempt notifies the writers. So does a naming engine's
+// room whose peer has gone: it would keep its node from closing, and its engine notifies a successor.
 func (r *Receiver) dropEarly(c *messages.Cause) {
 	r.cause = c
 	r.conclude(&messages.Outcome{Cause: c}, false)
 	r.free()
 	r.move(ReceiverTelling)
-	if c.GetKind() == messages.CauseKind_CAUSE_SUPERSEDED {
+	kind := c.GetKind()
+	gone := kind == messages.CauseKind_CAUSE_PEER_LOST || kind == messages.CauseKind_CAUSE_DETACHED
+	if kind == messages.CauseKind_CAUSE_SUPERSEDED || gone && r.config.Own {
 		r.waitBy.clear()
 	}
 }
