@@ -94,9 +94,10 @@
 //   - V3. The Directory can ask a Link to probe its peer, to learn whether it is alive (P2). A probe succeeds with
 //     a pong to a ping sent since the probe began, or with a completed handshake. Otherwise it fails after
 //     ProbeTimeout.
-//   - V4. When a link becomes suspect, gossip pings the peer directly, twice. If the peer does not answer and the
-//     link is still suspect, the Link ends (Silent). The time to detect a dead peer therefore does not depend on
-//     the cluster's size. If the peer is alive after all, a new Link comes up.
+//   - V4. When a link becomes suspect, gossip probes the peer directly. If the peer's port refuses connections, or the
+//     peer stays silent for cluster.Timing.PeerTimeout, and the link is still suspect, the Link ends (Silent). The time
+//     to detect a dead peer therefore does not depend on the cluster's size. If the peer is alive after all, a new Link
+//     comes up.
 //   - V5. A Link ends immediately and reports Lost when gossip declares the peer dead or the peer sends Bye. It
 //     reports Closed only once all its generations are fenced. Every copy of a Bye is acknowledged.
 //

@@ -145,7 +145,7 @@ func (l Limits) Resolve() Limits {
 	// Unknown senders are earlier incarnations of the two nodes, so there are few.
 	l.Strangers = cmp.Or(l.Strangers, 16)
 
-	// The default exceeds the 3 to 7 s that gossip needs to declare the holder's node dead.
+	// The default exceeds the 3 to 7 s that gossip needs to declare a killed holder's node dead.
 	l.ReprobeEvery = cmp.Or(l.ReprobeEvery, 15*time.Second)
 	// Nodes that start together meet within seconds and then discover duplicate ranks. An
 	// engine that has served for longer is never stopped in favor of a remote one.

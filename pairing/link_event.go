@@ -50,7 +50,7 @@ type (
 	// Its writes may still land, so the Link fences before it closes.
 	GossipDown struct{ Cause *messages.Cause }
 
-	// Silent reports that a suspect peer has also failed to answer a direct gossip ping.
+	// Silent reports that a suspect peer counts as dead after gossip's direct probe.
 	// If the link is still suspect, the Link treats this like GossipDown. That saves the
 	// rounds that gossip needs to declare a node dead. A larger cluster needs more rounds.
 	Silent struct{ Cause *messages.Cause }
