@@ -81,9 +81,12 @@ func (s *segment) filter(rule string) (heal func()) {
 	nft := func(script string) ([]byte, error) {
 		return exec.Command("ip", "netns", "exec", s.hub(), "nft", script).CombinedOutput()
 	}
-	out, err := nft(fmt.Sprintf("table bridge pause { chain all { type filter hook forward priority 0; %s drop; }; }", rule))
+	if _, err := nft("table bridge pause"); err != nil {
+		s.t.Skipf("nft cannot filter a bridge: %v", err)
+	}
+	out, err := nft(fmt.Sprintf("table bridge pause { chain pass { type filter hook forward priority 0; %s drop; }; }", rule))
 	if err != nil {
-		s.t.Skipf("nft: %v: %s", err, out)
+		s.t.Fatalf("nft: %v: %s", err, out)
 	}
 	return func() {
 		if out, err := nft("delete table bridge pause"); err != nil {
