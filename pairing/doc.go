@@ -68,7 +68,9 @@
 //   - G8. The redial delay grows from RedialMin to RedialMax, with jitter, and is reset once a generation has been
 //     up for RedialReset. A provider that fails to connect has the lowest priority until ProviderRetry has passed.
 //     Each reason for such a failure is reported once. A mismatch of cluster label, version or providers is
-//     reported once on both sides and retried at the longest delay.
+//     reported once on both sides and retried at the longest delay. For 30 s after a link that rooms use has failed, a
+//     failed attempt is repeated within two PingEvery. If the best provider that has worked fails in that time,
+//     better ones are left out.
 //   - G9. Ending a working generation on purpose does not lengthen the delay. To stop a failed room's writes, a node
 //     fences at once and redials within RedialMin. For a replaced engine, it asks the peer with Ping.renew, and both
 //     go idle and wake at once. Without the peer's consent it does so alone, after PingEvery at most.

@@ -81,7 +81,7 @@ func (n *node) connect(peer messages.Node, c Connect) {
 			return
 		}
 		theirs := p.sessions[n.id]
-		if c.Provider == "broken" && !n.w.mended || p.id != peer || p.dead || theirs == nil || theirs.gen != c.Generation || theirs.fencing || n.w.cut[[2]string{n.id.Name, peer.Name}] {
+		if c.Provider == "unreachable" || c.Provider == "broken" && !n.w.mended || p.id != peer || p.dead || theirs == nil || theirs.gen != c.Generation || theirs.fencing || n.w.cut[[2]string{n.id.Name, peer.Name}] {
 			n.step(peer, Disconnected{Generation: c.Generation, Err: errors.New("refused")})
 			return
 		}

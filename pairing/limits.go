@@ -88,9 +88,9 @@ const (
 	endingsMost = 256
 )
 
-// usedHelloPings limits the delay between the Hellos of a link that rooms use, in units of PingEvery. Those rooms go on
-// that soon after a pause of the network.
-const usedHelloPings = 2
+// urgentPings limits the delay between the Hellos and the redials of a link that rooms use, in units of PingEvery. Those
+// rooms go on that soon after a pause of the network.
+const urgentPings = 2
 
 // firstResendMost limits how much a slow handshake delays the first resend of a catalog. A slow
 // handshake need not mean a slow peer: the peer may have been waiting to learn of this node from gossip,
@@ -145,7 +145,7 @@ func (l Limits) Resolve() Limits {
 	// Unknown senders are earlier incarnations of the two nodes, so there are few.
 	l.Strangers = cmp.Or(l.Strangers, 16)
 
-	// The default exceeds the 3 to 7 s that gossip needs to declare a killed holder's node dead.
+	// The default exceeds the 3 to 7 s that gossip needs to declare the holder's node dead.
 	l.ReprobeEvery = cmp.Or(l.ReprobeEvery, 15*time.Second)
 	// Nodes that start together meet within seconds and then discover duplicate ranks. An
 	// engine that has served for longer is never stopped in favor of a remote one.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -29,11 +30,15 @@ func (l *Link) sendHello() {
 		Generation: l.top + 1, Nonce: l.nonce,
 		Endpoints: l.endpoints(), Direct: l.offerDirect(),
 	})
-	most := l.c.Limits.ResendMax
-	if l.greeted && !l.usedAt.IsZero() {
-		most = min(most, usedHelloPings*l.c.Limits.PingEvery)
+	l.resend.next(l.now, l.c.Limits.ResendMin, l.longestDelay(l.c.Limits.ResendMax), l.c.Nonce())
+}
+
+// longestDelay shortens a delay while rooms wait for the Link.
+func (l *Link) longestDelay(usual time.Duration) time.Duration {
+	if l.urgent() {
+		return min(usual, urgentPings*l.c.Limits.PingEvery)
 	}
-	l.resend.next(l.now, l.c.Limits.ResendMin, most, l.c.Nonce())
+	return usual
 }
 
 // onHello handles the peer's proposal. A repeated proposal is answered immediately. A new
@@ -228,7 +233,7 @@ func (l *Link) endpoints() []*messages.Endpoint {
 		return []*messages.Endpoint{e}
 	}
 	var good, bad []*messages.Endpoint
-	for _, e := range l.c.Endpoints {
+	for _, e := range l.worthTrying(l.c.Endpoints) {
 		switch {
 		case l.waking() && e.GetProvider() == l.proven:
 			good = slices.Insert(good, 0, e)
@@ -252,7 +257,7 @@ func (l *Link) works(provider string) bool {
 // returns nil if there is no common provider.
 func (l *Link) choose(theirs []*messages.Endpoint) *messages.Endpoint {
 	var last *messages.Endpoint
-	for _, e := range theirs {
+	for _, e := range l.worthTrying(theirs) {
 		if find(l.c.Endpoints, e.GetProvider()) == nil {
 			continue
 		}

@@ -25,7 +25,7 @@ func (l *Link) Home() string { return l.home }
 // demanded returns the only provider that the next generation may use, or "" if any will do.
 func (l *Link) demanded() string {
 	switch {
-	case l.kept != "" && (l.downSince.IsZero() || l.now.Sub(l.downSince) < keepFor):
+	case l.kept != "" && l.recentlyUp():
 		return l.kept
 	case reached(l.now, l.tryAt):
 		return l.home
@@ -39,6 +39,20 @@ func (l *Link) demandedOf(es []*messages.Endpoint) *messages.Endpoint {
 		return find(es, provider)
 	}
 	return nil
+}
+
+// urgent reports whether rooms use the Link, and it is up or has failed less than keepFor ago.
+func (l *Link) urgent() bool { return l.greeted && !l.usedAt.IsZero() && l.recentlyUp() }
+
+func (l *Link) recentlyUp() bool { return l.downSince.IsZero() || l.now.Sub(l.downSince) < keepFor }
+
+// worthTrying leaves out the providers that have never worked although they are preferred to the home, while the home
+// fails to connect. The network is then probably pausing, and each attempt with them would delay the Link's recovery.
+func (l *Link) worthTrying(es []*messages.Endpoint) []*messages.Endpoint {
+	if l.works(l.home) || !l.recentlyUp() || find(es, l.home) == nil {
+		return es
+	}
+	return slices.DeleteFunc(slices.Clone(es), func(e *messages.Endpoint) bool { return precedes(l.c.Endpoints, e.GetProvider(), l.home) })
 }
 
 // trying reports whether the current generation is an attempt to return that has not succeeded yet.

@@ -131,6 +131,9 @@ func (l *Link) fail(cause *messages.Cause) {
 	}
 	if l.phase != waiting {
 		wait := min(l.c.Limits.RedialMin<<min(l.attempts, 16), l.c.Limits.RedialMax)
+		if l.phase != up { // a link that keeps coming up and breaking still backs off
+			wait = l.longestDelay(wait)
+		}
 		l.redialAt = l.now.Add(spread(wait, l.c.Nonce()))
 		l.attempts++
 	}

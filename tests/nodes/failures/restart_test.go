@@ -67,7 +67,7 @@ func TestCloseEndsInTimeInAnyState(t *testing.T) {
 					}
 				}
 				o.A.Down = true
-				if took := time.Since(since); took > grace+time.Second { // plus the time for gossip's probes to end
+				if took := time.Since(since); took > grace+2500*time.Millisecond { // plus the time for gossip's probes to end, which is longer if they fail
 					t.Errorf("it stopped after %v", took)
 				}
 				for range rooms {

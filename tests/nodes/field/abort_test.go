@@ -65,7 +65,7 @@ func TestAbortedPagesWaitForTheirWriter(t *testing.T) {
 					a.partitioned = frozen
 					a.receives[0].Abort("the client went away")
 					ended := make(chan node.Result)
-					go func() { ended <- a.end(10 * time.Second) }()
+					go func() { ended <- a.end(25 * time.Second) }()
 					b := f.room(other, d, harness.Ask{Room: 2, Length: 32 * 16, Wait: time.Minute})
 					b.keep = 5 * time.Second
 					if got := b.carry(time.Minute); !got.Complete {

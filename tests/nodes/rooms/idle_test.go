@@ -234,6 +234,7 @@ func TestKeepOpenAtEitherNodeKeepsALinkWatched(t *testing.T) {
 		t.Run(keeper, func(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 				w.Config = func(_ string, c *node.Config) { c.Links.KeepOpen = c.Name == keeper }
+				w.PeerTimeout = harness.ShortPeerTimeout
 				o := harness.NewOne(w)
 				w.Start("empty", "10.0.0.3") // gossip reaches both nodes through it
 				instances(w, o).Completes(harness.Ask{Room: 1, Length: 64})

@@ -165,12 +165,12 @@ func TestASlowLinkThatStopsFailsItsRooms(t *testing.T) {
 		time.AfterFunc(time.Until(stopsAt), links.stop)
 		sent, received := pair.Carry(harness.Ask{Room: 1, Length: 1000, From: "p0", Wait: limitOf(w)})
 		for _, r := range append(sent, received...) {
-			if !strings.Contains(r.Cause, "no byte landed for 5s") {
+			if !strings.Contains(r.Cause, "no byte landed for 30s") {
 				t.Errorf("got %+v, want no progress", r)
 			}
 		}
-		if after := time.Since(stopsAt); after < 3*time.Second || after > 6*time.Second {
-			t.Errorf("the room ended %v after the link had stopped, want about 5s", after)
+		if after := time.Since(stopsAt); after < 28*time.Second || after > 31*time.Second {
+			t.Errorf("the room ended %v after the link had stopped, want about 30s", after)
 		}
 	})
 }

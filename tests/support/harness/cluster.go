@@ -139,10 +139,10 @@ func (w *Cluster) seeds() []string {
 	return all
 }
 
-// Crash simulates a power failure: no further traffic from the node arrives.
+// Crash simulates the death of a node's process: its connections break, and its host refuses new ones.
 func (w *Cluster) Crash(m *Member) {
 	m.Down = true
-	w.Net.Crash(m.Host)
+	w.Net.Kill(m.Host)
 	for host := range w.Nodes {
 		if host != m.Host {
 			w.Data.Cut(m.Host, host)
