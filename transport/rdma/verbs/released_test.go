@@ -15,7 +15,7 @@ import (
 )
 
 // releases lists the commits whose nodes must pair with those of this source.
-var releases = []struct{ number, commit string }{{"0.2.0", "6aff6d24"}, {"0.3.0", "ca8be02a"}}
+var releases = []struct{ number, commit string }{{"0.2.0", "6aff6d24"}, {"0.3.0", "ca8be02a"}, {"0.4.0", "32c65dc3"}}
 
 // A released node and a new one move right bytes over RDMA, whichever of them dials and whichever sends. Both are
 // processes, on a stand-in for libibverbs.
