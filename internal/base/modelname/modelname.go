@@ -17,5 +17,6 @@ func Short(name string) string {
 }
 
 // Same reports whether two servers serve one model. A server announces its served name whole, unless that is also where it has
-// loaded the model from. So one served name may arrive in two forms.
-func Same(a, b string) bool { return a == b || Short(a) == Short(b) }
+// loaded the model from. So one served name may arrive whole and short. Two whole names that only end alike, such as llama/v1
+// and mistral/v1, are different models.
+func Same(a, b string) bool { return a == b || a == Short(b) || b == Short(a) }

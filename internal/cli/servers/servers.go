@@ -182,7 +182,7 @@ func (e *engine) refuse(s *server) (reasons []kv.Reason) {
 // judge returns why two servers do not start or do not pair, and what it could only guess.
 func (e *engine) judge(p, d *server) (reasons []kv.Reason, open []string) {
 	reasons, open = slices.Concat(e.refuse(p), e.refuse(d)), e.unknownTypes(p, d)
-	facts := slices.Concat([]fact{{e.backendFlag, e.switched(p, d)}}, identity, e.facts)
+	facts := slices.Concat([]fact{{e.backendFlag, e.switched(p, d)}, nameFact(p, d)}, identity, e.facts)
 	if p.node != nil && d.node != nil {
 		reasons, facts = append(reasons, misfits(p.node, d.node)...), append(facts, ofNodes...)
 	} else {
@@ -249,7 +249,6 @@ var ofCache = regexp.MustCompile(`rope|layer|head|window|lora-rank|chunk-size`)
 
 // identity holds the facts of both engines; see python/kvferry/plugin/identity.py.
 var identity = []fact{
-	{"the model's name (--served-model-name)", (*server).servedName},
 	{"KVFERRY_WEIGHTS", func(s *server) string {
 		return cmp.Or(strings.TrimSpace(s.values["$KVFERRY_WEIGHTS"]), only(!s.on(moreVariables), "none"))
 	}},
@@ -258,9 +257,16 @@ var identity = []fact{
 	{"the cache's type (--kv-cache-dtype)", func(s *server) string { return s.format }},
 }
 
+// nameFact returns the model's name as a fact. It applies only if the two names do not mean one model.
+func nameFact(p, d *server) fact {
+	differ := !modelname.Same(p.servedName(), d.servedName())
+	return fact{"the model's name (--served-model-name)", func(s *server) string { return only(differ, s.servedName()) }}
+}
+
+// servedName returns the name that a server's plug-in announces.
 func (s *server) servedName() string {
-	if served, _, _ := strings.Cut(s.values["served-model-name"], " "); served != "" {
-		return modelname.Short(served)
+	if served, _, _ := strings.Cut(s.values["served-model-name"], " "); served != "" && served != s.values["model"] {
+		return served
 	}
 	return baseName(s.values["model"])
 }
