@@ -24,7 +24,7 @@ class Prefill(Server):
     """A server that computes prompts in steps."""
 
     def __init__(self, **more):
-        super().__init__(**{"receives": False, "tells_steps": True} | more)
+        super().__init__(**{"receives": False, "tells_steps": True, "is_tested": True} | more)
 
     def admit(self, name="a", params=TO_PREFILL, max_tokens=1):
         made = self.new(name, LENGTH, params, max_tokens=max_tokens)
@@ -128,6 +128,8 @@ def test_a_preempted_prompt_tells_its_new_blocks():
         pytest.param({"is_nested": True}, {}, (TO_PREFILL, KNOWN), id="nested"),
         pytest.param({"checksums": True}, {}, (TO_PREFILL, KNOWN), id="checksums"),
         pytest.param({"tells_steps": False}, {}, (TO_PREFILL, KNOWN), id="names"),
+        pytest.param({"drops_steps": True}, {}, (TO_PREFILL, KNOWN), id="fault-tolerance"),
+        pytest.param({"is_tested": False}, {}, (KNOWN,), id="untested"),
         pytest.param({"groups": WINDOWS}, {}, (KNOWN,), id="windows"),
         pytest.param({"groups": STATE}, {}, (KNOWN,), id="state"),
         pytest.param({"lookahead": 1}, {}, (KNOWN,), id="draft"),
@@ -167,7 +169,7 @@ def test_decode_says_whether_it_can_recompute_a_request(recomputes, more, media,
 
 
 @pytest.mark.parametrize(
-    "field", ["", "new_block_ids_to_zero", "kv_cache_block_copies", "is_nested", "sleeps", "frees_after_steps", "state"]
+    "field", ["", "new_block_ids_to_zero", "kv_cache_block_copies", "is_nested", "sleeps", "drops_steps", "frees_after_steps", "state"]
 )
 def test_a_step_touches_the_blocks_of_loads_only_for_a_reason(field):
     setup, output = dataclasses.replace(SETUP, frees_after_steps=True), {"new_block_ids_to_zero": None, "kv_cache_block_copies": None}

@@ -94,6 +94,11 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
         self._worker: Worker | None = None  # once the cache is ready
         if role.name == "SCHEDULER":
             usage.check_updates(vllm_config, sys.argv)
+            if self._setup.drops_steps:
+                log.warning(
+                    "--enable-fault-tolerance: a step that fails takes KVFerry's calls with it. After a recovery, loads may hang "
+                    "and blocks may stay in use until the server restarts"
+                )
             updates = Updates(Checkpoint.of(vllm_config))
             updates.weights.log()
             self._owner = owners.VllmScheduler()
@@ -150,8 +155,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
     def get_num_new_matched_tokens(self, request: Any, num_computed_tokens: int) -> tuple[int | None, bool]:
         tokens = self._scheduler.match(request.request_id, num_computed_tokens)
         if tokens is None:
-            # After a failed load, 0.36 would take None for 0. The request would stay ahead of those that hold the blocks it needs.
-            request.has_failed_kv_load = False
+            self._owner.requeue(request)
         return tokens, bool(tokens)
 
     def get_external_cache_hit_sources(self, request: Any, num_external_tokens: int) -> dict[Any, int]:

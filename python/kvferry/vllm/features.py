@@ -108,7 +108,7 @@ _SIGNS = [
     *defines(
         _CONFIG, "AttentionConfig.hisparse_config CacheConfig.cache_dtype CacheConfig.enable_prefix_caching KVTransferConfig.kv_connector"
     ),
-    *members(_CONFIG, "ParallelConfig", "decode_context_parallel_size prefill_context_parallel_size"),
+    *members(_CONFIG, "ParallelConfig", "decode_context_parallel_size prefill_context_parallel_size enable_fault_tolerance"),
     *members(_CONFIG, "ModelConfig", "multimodal_config use_mla is_encoder_decoder enable_sleep_mode"),
     *defines(_CONFIG, "VllmConfig.aux_output_config AuxOutputConfig.enable_return_routed_experts"),
     *members(_CACHE, "KVCacheConfig", "needs_kv_cache_zeroing"),
@@ -414,6 +414,15 @@ FRESH = Feature(
     ],
     otherwise="a load begins only when the running step has ended",
 )
+RESERVATIONS = Feature(
+    "failed loads under priorities",
+    [
+        *members(_SCHEDULER, "Scheduler", "_inflight_prefills"),
+        since(_0_35, *members(_SCHEDULER, "Scheduler", "_unreserve_parked")),
+        *FAILING,
+    ],
+    otherwise="with --scheduling-policy priority, failed loads can stop decode",
+)
 CONTACT = Feature(
     "first contact",
     [
@@ -457,7 +466,7 @@ CONTRACT = Contract(
     core=CORE,
     features=(
         RANKS, LATENTS, QUANTIZED, LOADED, WINDOWS, STATE, WHOLE_PAGES, DRAFTS, TURNS, MEDIA, ADAPTERS, WEIGHTS, RESETS, MULTI, CHECKSUMS,
-        ROWS, DIRECT, PREFIXES, FRONTEND, SCHEMA, POLLING, EARLY, FRESH, CONTACT, METRICS, GOODBYE,
+        ROWS, DIRECT, PREFIXES, FRONTEND, SCHEMA, POLLING, EARLY, FRESH, RESERVATIONS, CONTACT, METRICS, GOODBYE,
     ),
     counterparts=[news.CONNECTOR],
     unknown=news.unknown_calls,

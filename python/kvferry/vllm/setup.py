@@ -47,14 +47,17 @@ class Setup:
     recomputes: bool = False  # vLLM computes a prompt whose load has failed
     tells_steps: bool = False  # this vLLM tells which blocks a step fills, and which requests it has preempted
     frees_after_steps: bool = False  # this vLLM gives a load only blocks whose steps have ended
+    is_tested: bool = False  # in this vLLM, a full block is final after its step
+    drops_steps: bool = False  # vLLM survives a failed step, whose calls then never reach the workers
 
     @property
     def sends_early(self) -> bool:
         """Whether the workers learn a request's blocks before it has finished.
 
         A server that also loads caches may compute a prompt again in the same blocks. vLLM's checksums exist only after the finish.
+        A dropped step may be the one that withdraws the blocks.
         """
-        return self.tells_steps and not (self.receives or self.is_nested or self.checksums)
+        return self.tells_steps and not (self.receives or self.is_nested or self.checksums or self.drops_steps)
 
     @property
     def streams(self) -> bool:
@@ -63,7 +66,7 @@ class Setup:
         Windows and state reuse their blocks, and a draft model rewrites rows. Before it sleeps, vLLM waits only for the rooms of
         finished requests.
         """
-        return self.sends_early and not (self.left or self.lookahead or self.sleeps)
+        return self.sends_early and self.is_tested and not (self.left or self.lookahead or self.sleeps)
 
     @property
     def completes_prefixes(self) -> bool:
@@ -187,6 +190,8 @@ def read(config: Any, cache: Any, is_nested: bool = False) -> Setup:
         recomputes=not is_nested and getattr(transfer, "kv_load_failure_policy", "") == "recompute",
         tells_steps=features.verdict().has(features.EARLY),
         frees_after_steps=versions.frees_after_steps(),
+        is_tested=versions.is_tested(),
+        drops_steps=parallel.enable_fault_tolerance,
     )
 
 

@@ -33,13 +33,14 @@ def asks_for_loaded_groups() -> bool:
     return hasattr(features.verdict().load("KVConnectorBase_V1"), "get_loaded_kv_cache_group_ids")
 
 
-def frees_after_steps() -> bool:
-    """Reports whether a server that loads caches frees a block only when the steps that use it have ended.
+def is_tested() -> bool:
+    """Reports whether this vLLM is known to behave as CONTRIBUTING.md asks of a new release. No name shows that."""
+    return features.verdict().version in features.CONTRACT.tested
 
-    No name shows that, so it holds only for the tested versions.
-    """
-    verdict = features.verdict()
-    return verdict.version in features.CONTRACT.tested and verdict.has(features.FRESH)
+
+def frees_after_steps() -> bool:
+    """Reports whether a server that loads caches frees a block only when the steps that use it have ended."""
+    return is_tested() and features.verdict().has(features.FRESH)
 
 
 def check_loads(config: Any, groups: Sequence[Group]) -> None:

@@ -20,6 +20,8 @@ def touches_blocks(setup: Setup, output: Any) -> bool:
     # Another connector may have work of its own, and vLLM may clear its cache when it wakes.
     if setup.is_nested or setup.sleeps or not setup.frees_after_steps:
         return True
+    if setup.drops_steps:  # vLLM frees the blocks of a failed step without waiting for its work
+        return True
     if any(group.window is None for group in setup.groups):  # vLLM may write state after a step's output has left
         return True
     return bool(output.new_block_ids_to_zero or output.kv_cache_block_copies)

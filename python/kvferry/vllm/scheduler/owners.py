@@ -32,7 +32,7 @@ class VllmScheduler:
     def __init__(self) -> None:
         self.manager: Any = None  # vLLM's KVCacheManager, once it is bound
         self.requests: dict[str, Any] = {}  # the unfinished ones, by name
-        self._scheduler: Any = None  # only features that fail or unload requests need it
+        self._scheduler: Any = None  # only features that fail, unload or requeue requests need it
         if VLLM.takes(features.FAILING):
             self._scheduler = caller(VLLM.load("SchedulerInterface"))
             if self._scheduler is None:
@@ -61,6 +61,16 @@ class VllmScheduler:
             scheduler.failed_recving_kv_req_ids.add(name)
             if not scheduler.recompute_kv_load_failures:
                 self.fail(name, reason)
+
+    def requeue(self, request: Any) -> None:
+        """Lets a request without blocks go back to the queue like a new one, also if its load has failed."""
+        # 0.36 would take None for 0. The request would stay ahead of those that hold the blocks it needs.
+        request.has_failed_kv_load = False
+        # vLLM would still reserve its blocks against other loads. A more urgent one would never fit, and would block the queue.
+        if VLLM.has(features.RESERVATIONS):
+            self._scheduler._inflight_prefills.discard(request)
+            if unreserve := getattr(self._scheduler, "_unreserve_parked", None):
+                unreserve(request)
 
     def runs(self) -> bool:
         return any(request.status.name == "RUNNING" for request in self.requests.values())
