@@ -85,7 +85,11 @@ type Engine struct {
 
 // NewEngine checks a configuration and returns the engine for it.
 func NewEngine(c EngineConfig, role messages.Role) (_ *Engine, err error) {
-	if c.Limits, err = c.Limits.Resolve(); err != nil {
+	resolve := EngineLimits.Resolve
+	if c.Own != nil {
+		resolve = engine.ResolveNaming
+	}
+	if c.Limits, err = resolve(c.Limits); err != nil {
 		return nil, err
 	}
 	if c.Rooms, err = c.Rooms.Resolve(); err != nil {

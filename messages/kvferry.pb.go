@@ -4828,10 +4828,12 @@ func (*QuietAck) Descriptor() ([]byte, []int) {
 // while the request waits. The decider also sends it to the other decode ranks when a room has
 // reached its time limit. Decode does not answer the one that prefill sends in release 0.3.0.
 type Inquire struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Queue         Inquire_Queue          `protobuf:"varint,1,opt,name=queue,proto3,enum=kvferry.v1.Inquire_Queue" json:"queue,omitempty"`
-	Length        uint64                 `protobuf:"varint,2,opt,name=length,proto3" json:"length,omitempty"` // tokens of the prompt
-	Expected      Inquire_Expectation    `protobuf:"varint,3,opt,name=expected,proto3,enum=kvferry.v1.Inquire_Expectation" json:"expected,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Queue    Inquire_Queue          `protobuf:"varint,1,opt,name=queue,proto3,enum=kvferry.v1.Inquire_Queue" json:"queue,omitempty"`
+	Length   uint64                 `protobuf:"varint,2,opt,name=length,proto3" json:"length,omitempty"` // tokens of the prompt
+	Expected Inquire_Expectation    `protobuf:"varint,3,opt,name=expected,proto3,enum=kvferry.v1.Inquire_Expectation" json:"expected,omitempty"`
+	// With an expectation: the time since the decode engine's last step, or 0 if it does not report steps.
+	StepAgeNs     int64 `protobuf:"varint,4,opt,name=step_age_ns,json=stepAgeNs,proto3" json:"step_age_ns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4885,6 +4887,13 @@ func (x *Inquire) GetExpected() Inquire_Expectation {
 		return x.Expected
 	}
 	return Inquire_NONE
+}
+
+func (x *Inquire) GetStepAgeNs() int64 {
+	if x != nil {
+		return x.StepAgeNs
+	}
+	return 0
 }
 
 type Inquired struct {
@@ -6628,11 +6637,12 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05Quiet\x120\n" +
 	"\aunknown\x18\x01 \x03(\v2\x16.kvferry.v1.GenerationR\aunknown\"\n" +
 	"\n" +
-	"\bQuietAck\"\xee\x01\n" +
+	"\bQuietAck\"\x8e\x02\n" +
 	"\aInquire\x12/\n" +
 	"\x05queue\x18\x01 \x01(\x0e2\x19.kvferry.v1.Inquire.QueueR\x05queue\x12\x16\n" +
 	"\x06length\x18\x02 \x01(\x04R\x06length\x12;\n" +
-	"\bexpected\x18\x03 \x01(\x0e2\x1f.kvferry.v1.Inquire.ExpectationR\bexpected\"*\n" +
+	"\bexpected\x18\x03 \x01(\x0e2\x1f.kvferry.v1.Inquire.ExpectationR\bexpected\x12\x1e\n" +
+	"\vstep_age_ns\x18\x04 \x01(\x03R\tstepAgeNs\"*\n" +
 	"\x05Queue\x12\n" +
 	"\n" +
 	"\x06MOVING\x10\x00\x12\b\n" +

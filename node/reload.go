@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"kvferry/actors"
+	decide "kvferry/internal/engine"
 )
 
 // silenceLeast is the shortest SilenceTimeout. A healthy engine may leave two seconds between its signs of life.
@@ -40,6 +41,6 @@ func (c *Config) liveLimits() (*liveLimits, error) {
 	if timeout := c.SocketLimits.SilenceTimeout; timeout > 0 && timeout < silenceLeast {
 		return nil, fmt.Errorf("engine limits: SilenceTimeout is %v, want at least %v", timeout, silenceLeast)
 	}
-	socket, err := c.SocketLimits.Resolve()
+	socket, err := decide.ResolveNaming(c.SocketLimits)
 	return &liveLimits{socket, c.DrainDelay, c.DrainTimeout, make(chan struct{})}, err
 }

@@ -87,11 +87,12 @@
 //   - no-fact: a request fails before its time limit, although none of the facts below holds.
 //   - fact-ignored: a naming engine knows that an engine which a request still needs is lost, and the request does not fail soon,
 //     paired or not. A room whose bytes have landed may still complete. A later request waits for the pair as for a first contact.
-//   - starved: a stalled decode replica blocks a request for another replica.
+//   - starved: a stalled decode replica blocks a request for another replica, although prefill limits their share.
 //   - dead-end: the two sides wait for each other's pages.
 //   - waited-out: a caller keeps waiting for a request that has ended elsewhere, or that a fact has doomed.
 //   - over-limit: a caller waits longer than its limit.
-//   - over-lease: prefill keeps a request that nobody expects for longer than its lease.
+//   - over-lease: prefill keeps a request for longer than its lease, although nobody expects it. Or prefill lacks pages
+//     for that long, and keeps the requests of a decode engine that makes no steps.
 //   - connect-before-fence: a generation connects before the previous one is fenced.
 //   - replaced, unfit: a live engine is replaced, or compatible instances are reported as incompatible.
 //   - needless-link: a node sends to a node whose engines are unrelated to its own.
@@ -113,7 +114,8 @@
 //   - To its two instances, since the cluster last settled: a node, an engine or a link between them has ended, a node
 //     is frozen, an engine is silent, or gossip has declared a node dead. The loss of another instance is no fact.
 //   - Bytes may stand still: the request has a grant and a chunk, and messages, sessions or GPUs have been disturbed.
-//   - Prefill's cache is full: this request and others need more than three quarters of it.
+//   - Prefill's cache is full: this request and others need more than three quarters of it. For a naming engine, that
+//     is a fact only if its stalled share is set.
 //   - Its lease has passed without a grant. Or it has a contact address, and the contact has failed or the wait for it is over.
 //
 // That the other half of a request has not arrived yet is no fact.

@@ -24,7 +24,7 @@ var extendedMutations = []mutation{
 	},
 	{
 		name: "lease-not-renewed", rule: "leases: an expectation does not renew the lease",
-		edits: []edit{{"internal/engine/expect.go", "if i.at.After(renewed) {", "if i.at.After(renewed) && !i.expected {"}},
+		edits: []edit{{"internal/engine/expect.go", "if at.After(renewed) {", "if at.After(renewed) && !i.expected {"}},
 	},
 	{
 		name: "lease-endless", rule: "leases: a request that nobody expects stays until its limit",
@@ -36,10 +36,26 @@ var extendedMutations = []mutation{
 	},
 	{
 		name: "expected-is-stalled", rule: "leases: expected requests are shed although prefill has pages",
-		edits: []edit{{"internal/engine/stall.go", " && (!i.expected || m.starved)", ""}},
+		edits: []edit{{"internal/engine/stall.go", " && (!i.expected || m.starved.Full)", ""}},
 	},
 	{
 		name: "expected-never-stalls", rule: "leases: expected requests are never shed, and block the other replica",
-		edits: []edit{{"internal/engine/stall.go", "(!i.expected || m.starved)", "!i.expected"}},
+		edits: []edit{{"internal/engine/stall.go", "(!i.expected || m.starved.Full)", "!i.expected"}},
+	},
+	{
+		name: "hung-decode-renews", rule: "leases: a decode engine that makes no steps keeps the pages that prefill lacks",
+		edits: []edit{{"internal/engine/expect.go", "at = at.Add(-i.stepAge)", "at = at.Add(0)"}},
+	},
+	{
+		name: "steps-always-count", rule: "leases: a decode engine that makes no steps loses its caches at an idle prefill",
+		edits: []edit{{"internal/engine/expect.go", "if m.lacksPages() {", "if true {"}},
+	},
+	{
+		name: "first-step-counts", rule: "leases: later steps do not renew the lease",
+		edits: []edit{{"internal/engine/naming.go", "m.expected.stepped = m.now", "m.expected.stepped = cmp.Or(m.expected.stepped, m.now)"}},
+	},
+	{
+		name: "naming-sheds-by-default", rule: "stalls: a naming engine sheds requests although no share is set",
+		edits: []edit{{"internal/engine/limits.go", "cmp.Or(l.StalledShare, 100)", "cmp.Or(l.StalledShare, 75)"}},
 	},
 }

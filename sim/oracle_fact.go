@@ -90,7 +90,7 @@ func (r *request) hasFact(cause *messages.Cause) bool {
 	case messages.CauseKind_CAUSE_ABORTED: // a receiver says so if the decider's message with the real cause is lost
 		return v.grantedAt > 0 && troubles&delayed != 0
 	case messages.CauseKind_CAUSE_NO_CAPACITY:
-		return r.full
+		return r.full && sim.plan.sheds
 	case messages.CauseKind_CAUSE_EXPIRED:
 		return r.lease > 0 && some(r.prefill.jobs, func(j *job) bool { return !j.granted && passed(j.computedAt, r.lease) })
 	case messages.CauseKind_CAUSE_NOT_PAIRED:

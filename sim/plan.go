@@ -26,6 +26,7 @@ type plan struct {
 	sglang     bool // naming engines set their limits as SGLang does; otherwise as vLLM does
 	beats      bool // naming engines give signs of life, which costs events
 	offers     bool // decode may take a request that prefill offers
+	sheds      bool // prefill limits the share of stalled requests, which a naming engine does only if that is set
 	mayNotDial bool // until the heal phase, nodes refuse to dial contact addresses
 
 	requests int
@@ -47,9 +48,9 @@ func (p *plan) mild() bool { return len(p.kinds) == 0 && p.requests == 1 && p.lo
 func (p *plan) String() string {
 	var kinds []string
 	each(p.kinds, func(k faultKind) { kinds = append(kinds, k.String()) })
-	return fmt.Sprintf("prefill %+v as %v; decode %+v as %v; naming engines: %v; like SGLang: %v; signs of life: %v; groups %v and %v; both roles: %v; expectations: %v; rings %+v; verified: %v; damage: %v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v; "+
+	return fmt.Sprintf("prefill %+v as %v; decode %+v as %v; naming engines: %v; like SGLang: %v; signs of life: %v; groups %v and %v; both roles: %v; expectations: %v; stalled share: %v; rings %+v; verified: %v; damage: %v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v; "+
 		"links idle after %v, %d handshakes at a time, one host's links %s",
-		p.prefill, p.prefills, p.decode, p.replicas, p.naming, p.sglang, p.beats, p.prefillGroups, p.decodeGroups, p.bothRoles, p.expects, p.rings, p.verifies, p.damages, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest,
+		p.prefill, p.prefills, p.decode, p.replicas, p.naming, p.sglang, p.beats, p.prefillGroups, p.decodeGroups, p.bothRoles, p.expects, p.sheds, p.rings, p.verifies, p.damages, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest,
 		p.links.IdleAfter, p.links.Handshakes, p.policy)
 }
 

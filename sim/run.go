@@ -82,6 +82,7 @@ func Run(seed uint64, o Options) (r Result) {
 	sim.overtakenAt = map[messages.RoomID]time.Duration{}
 	sim.outboxes, sim.troubles = map[string]*outbox{}, map[[2]string]trouble{}
 	sim.plan = draw(sim.rng)
+	sim.plan.sheds = !sim.plan.naming || seed%3 != 0
 	defer func() {
 		if p := recover(); p != nil { // from runFor, or from a state machine
 			sim.fail("panic", "%v", p)

@@ -28,8 +28,10 @@ func (sim *simulation) drawScenario() scenario {
 		return scenario{"a request names the wrong prefill", wrongPrefill}
 	case sim.plan.expects && sim.chance(3) == 0:
 		return pick(sim.rng, leaseScenarios...)
-	case len(sim.plan.replicas) > 1 && sim.chance(3) > 0:
+	case len(sim.plan.replicas) > 1 && sim.plan.sheds && sim.chance(3) > 0:
 		return scenario{"one replica stalls", stalledReplica}
+	case sim.plan.expects && !sim.plan.sheds:
+		return pick(sim.rng, stepScenarios...)
 	case sim.plan.hashes && p.tp == d.tp && p.pp == d.pp && p.tp*p.pp > 1 && sim.chance(2) == 0: // no two decode ranks receive from the same prefill rank
 		return scenario{"ranks disagree", disagreement}
 	}

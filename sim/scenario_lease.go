@@ -16,6 +16,13 @@ var leaseScenarios = []scenario{
 	{"a request waits at decode for ever", waitPastLimit},
 }
 
+// stepScenarios also need a prefill engine that sheds no stalled requests.
+var stepScenarios = []scenario{
+	{"decode is behind", behind},
+	{"decode makes no step beside an idle prefill", compiles},
+	{"decode hangs", hangs},
+}
+
 // expect tells the node of one decode rank that a request has entered the engine's queue.
 func (j *job) expect() {
 	e, r := j.engine, j.request
@@ -27,7 +34,7 @@ func (j *job) expect() {
 func (e *attachment) reportStarved(starved bool) {
 	if e.starved != starved {
 		e.starved = starved
-		e.sim.overSocket(&e.calls, func() { e.send(engine.Starved(starved)) })
+		e.sim.overSocket(&e.calls, func() { e.send(engine.Starved{Full: starved}) })
 	}
 }
 
@@ -66,4 +73,58 @@ func waitPastLimit(sim *simulation) {
 	r.call(&r.prefill)
 	sim.expect("over-limit", r.limit+time.Second, r.prefill.jobs, "result", (*job).hasEnded)
 	each(r.decode.jobs, (*job).abort)
+}
+
+// step tells the nodes of a request's decode ranks that their engine makes a step.
+func (r *request) step() {
+	for _, j := range filter(r.decode.jobs, (*job).connect) {
+		e := j.engine
+		r.sim.overSocket(&e.calls, func() { e.send(engine.Stepped{}) })
+	}
+}
+
+// fillPrefill fills prefill with requests that wait in decode's queue for several leases. Decode makes a step as they come.
+func (sim *simulation) fillPrefill(mustComplete bool) (all []*request) {
+	for range sim.plan.prefill.pages * prefillPageTokens / tokensMost {
+		r := sim.leased(mustComplete)
+		r.decode.queued = 3 * lease
+		r.step()
+		r.call(&r.decode)
+		r.call(&r.prefill)
+		all = append(all, r)
+	}
+	sim.runFor(time.Second)
+	return all
+}
+
+// starve sends a request for which a full prefill has no pages. Decode's queue has it behind the others.
+func (sim *simulation) starve() *request {
+	r := sim.leased(true)
+	r.lease, r.decode.queued = 0, 3*lease
+	r.call(&r.decode)
+	r.call(&r.prefill)
+	return r
+}
+
+// behind lets decode make steps while prefill lacks pages for several leases. All requests must complete.
+func behind(sim *simulation) {
+	first := sim.fillPrefill(true)[0]
+	sim.starve()
+	for !every(first.jobs(), (*job).hasEnded) && sim.now < first.beganAt+4*lease {
+		first.step()
+		sim.runFor(time.Second / 2)
+	}
+}
+
+// compiles lets decode make no step for several leases, while prefill lacks no pages. All requests must complete.
+func compiles(sim *simulation) { sim.fillPrefill(true) }
+
+// hangs lets decode make no step while prefill lacks pages. Prefill must make room, although decode's node expects the requests.
+func hangs(sim *simulation) {
+	kept := sim.fillPrefill(false)
+	r := sim.starve()
+	sim.expect("over-lease", 2*lease, r.prefill.jobs, "pages", (*job).hasPages)
+	for _, r := range kept {
+		each(r.jobs(), (*job).abort)
+	}
 }

@@ -25,6 +25,9 @@ func (p *process) attach(s *server) {
 		return
 	}
 	limits, _ := engine.Limits{SilenceTimeout: silenceTimeout}.Resolve()
+	if !sim.plan.sheds {
+		limits, _ = engine.ResolveNaming(engine.Limits{SilenceTimeout: silenceTimeout})
+	}
 	c := engine.Config{
 		Self: id, Role: s.role(), Layout: l, MetaRows: s.kv.Meta.Rows, Limits: limits, Rooms: sim.plan.limits,
 		Ring: sim.plan.rings.of(s.place).slots > 0, NewTag: sim.unique, NewGrantID: sim.newGrantID, Reports: p.sim.plan.verifies,

@@ -82,8 +82,14 @@ type (
 		Limit   time.Duration
 	}
 
+	// Stepped reports at decode that the engine's scheduler makes a step. See expect.go.
+	Stepped struct{}
+
 	// Starved reports at prefill whether the engine cannot admit a request for lack of pages.
-	Starved bool
+	Starved struct {
+		Full     bool // too few pages are free
+		Rationed bool // the free pages are reserved for requests that have a grant, so the engine blocks no such request
+	}
 
 	// Done answers orders. It goes to the transport, not to the Machine.
 	Done ring.Done
@@ -114,6 +120,7 @@ func (Chunk) call()   {}
 func (Receive) call() {}
 func (Abort) call()   {}
 func (Expect) call()  {}
+func (Stepped) call() {}
 func (Starved) call() {}
 func (Done) call()    {}
 func (Mapped) call()  {}

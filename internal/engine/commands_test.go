@@ -121,8 +121,10 @@ func (p *player) namingCall(name string, f fields) Event {
 		return Expect{Room: room, Prefill: f.prefill(), Limit: prompt.Limit}
 	case "alive":
 		return Alive{}
-	case "starved", "fed":
-		return Starved(name == "starved")
+	case "stepped":
+		return Stepped{}
+	case "starved", "rationed", "fed":
+		return Starved{Full: name == "starved", Rationed: name == "rationed"}
 	case "chunk":
 		return Chunk{Handle: handle, Tokens: uint64(f.number("to", 8)), Pages: f.pages("pages"), Layers: f.number("layers", 0), Last: f.has("last"), Value: f["value"]}
 	case "receive":
@@ -194,7 +196,7 @@ func (p *player) ofPeer(name string, f fields) Event {
 		"queued":      &messages.Inquired{Waiting: true},
 		"given-up":    &messages.Inquired{Failed: aReason},
 		"inquire":     &messages.Inquire{Length: f.prompt().Length, Queue: messages.Inquire_Queue(messages.Inquire_Queue_value[f["queue"]])},
-		"expected":    &messages.Inquire{Expected: messages.Inquire_QUEUED},
+		"expected":    &messages.Inquire{Expected: messages.Inquire_QUEUED, StepAgeNs: f.duration("step-age", 0).Nanoseconds()},
 		"standing":    &messages.Inquire{Expected: messages.Inquire_STANDING},
 		"grant":       &messages.Grant{},
 		"dropped":     &messages.Dropped{Cause: aReason},
@@ -312,14 +314,16 @@ func (p *player) engine(f fields) {
 		Self: messages.Engine{Instance: "d", Rank: kv.Rank{PP: f.number("pp", 0)}}, Role: messages.Role_ROLE_DECODE, Layout: layout, Ring: f.has("ring"),
 		NewTag: func() uint64 { return 0 }, NewGrantID: func() rdma.GrantID { return rdma.GrantID{} },
 	}
-	c.Limits, _ = Limits{StalledShare: f.number("stalled-share", 0), Waiting: f.number("waiting", 0)}.Resolve()
+	limits := Limits{StalledShare: f.number("stalled-share", 0), Waiting: f.number("waiting", 0)}
 	c.Rooms, _ = transfer.Limits{}.Resolve()
 	if f.has("prefill") {
 		c.Self.Instance, c.Role = "p", messages.Role_ROLE_PREFILL
 	}
 	if f.has("pooled") {
 		c.MetaRows = 16
+		c.Limits, _ = limits.Resolve()
 	} else {
+		c.Limits, _ = ResolveNaming(limits)
 		c.Naming = &Naming{ValueBytes: f.number("value", 0), Layers: f.number("layers", 0), Hashes: f.has("hashes"), Offers: f.has("offers")}
 		c.Naming.Contacts = contacts{p, map[string]error{"refused": errors.New("it is not allowed"), "unanswered": ErrNoAnswer, "closed": errors.Join(ErrNoAnswer, ErrRefused)}[f["contacts"]]}
 	}

@@ -99,6 +99,9 @@ func describeMessage(m *messages.Room) string {
 	to, n := m.GetTo().Engine(), m.GetRoom()
 	switch b := m.Unwrap().(type) {
 	case *messages.Inquire:
+		if b.GetStepAgeNs() > 0 {
+			return fmt.Sprintf("tell %s that room %d is %s, %d ms after a step", to, n, b.GetExpected(), b.GetStepAgeNs()/1e6)
+		}
 		if b.GetExpected() != messages.Inquire_NONE {
 			return fmt.Sprintf("tell %s that room %d is %s", to, n, b.GetExpected())
 		}

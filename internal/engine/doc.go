@@ -63,8 +63,8 @@
 //   - prefill finished computing it at least StallAfter ago, and no decode engine has asked for it. If the request has a
 //     starved lease, this counts only while the engine is starved.
 //
-// A naming prefill engine has its own queue, which the node cannot see. For such an engine, StalledShare applies
-// whether or not a request waits. Pages that several requests share count once.
+// A naming prefill engine has its own queue, which the node cannot see. By default, such an engine drops no stalled
+// request. If StalledShare is set, it applies whether or not a request waits. Pages that several requests share count once.
 //
 // # Naming engines
 //
@@ -80,7 +80,7 @@
 //     node joins there, as far as the policy of node/internal/contact allows.
 //   - Decode may expect a room whose request waits in the engine's own queue. It then sends Inquire every second,
 //     and each one renews the lease of prefill's pages. A lease lasts at least three seconds, so that two inquiries
-//     may be lost.
+//     may be lost. While prefill lacks pages, it runs from decode's last step, if decode reports its steps.
 //   - Either half of a request may come late by any time below its limit. verdict.go has the facts on which decode ends
 //     a request sooner, such as another prefill instance that has it (scenario 15).
 //   - A loss reaches every request that needs the lost engine, paired or not (scenario 17). A later request waits for

@@ -11,11 +11,15 @@ import (
 // A request may wait in a naming decode engine's own queue for minutes, without pages and so without a room.
 // Prefill cannot tell it from a request that its router has forgotten. So decode says that it expects the
 // room, in a repeated inquiry. That renews the lease of prefill's pages, but never the room's time limit.
+//
+// The node repeats the inquiry by itself, also for an engine that hangs. So the inquiry says when the engine last made a
+// step, and while prefill lacks pages, the lease runs from that step. At other times a pause of decode costs nothing.
 
 // expectations holds the requests in the queue of a naming decode engine.
 type expectations struct {
-	byRoom map[messages.RoomID]*request
-	moved  time.Time // when a request last left the queue, or entered an empty one
+	byRoom  map[messages.RoomID]*request
+	moved   time.Time // when a request last left the queue, or entered an empty one
+	stepped time.Time // the engine's last step; zero if it does not report steps
 }
 
 func (m *Machine) onExpect(c Expect) {
@@ -55,6 +59,14 @@ func (m *Machine) expectation() messages.Inquire_Expectation {
 	return messages.Inquire_QUEUED
 }
 
+// stepAge returns the time since the engine's last step, or 0 if it does not report steps.
+func (m *Machine) stepAge() time.Duration {
+	if m.expected.stepped.IsZero() {
+		return 0
+	}
+	return m.now.Sub(m.expected.stepped)
+}
+
 // onExpectedAnswer narrows an expectation to the prefill ranks that have its request.
 func (m *Machine) onExpectedAnswer(q *request, a Arrival, answer *messages.Inquired) {
 	switch found := (Prefill{Instance: a.From.Instance, DP: a.From.Rank.DP}); {
@@ -69,9 +81,12 @@ func (m *Machine) onExpectedAnswer(q *request, a Arrival, answer *messages.Inqui
 	}
 }
 
+// lacksPages reports whether a request waits in the engine's own queue because others keep their pages.
+func (m *Machine) lacksPages() bool { return m.starved.Full || m.starved.Rationed }
+
 // lease returns the lease that applies to a request now, or 0.
 func (m *Machine) lease(q *request) time.Duration {
-	if m.starved && q.starvedLease > 0 {
+	if m.lacksPages() && q.starvedLease > 0 {
 		return q.starvedLease
 	}
 	return q.lease
@@ -85,11 +100,27 @@ func (m *Machine) leaseEnd(q *request) time.Time {
 	}
 	renewed := q.computed
 	for _, i := range m.asked[q.id] {
-		if i.at.After(renewed) {
-			renewed = i.at
+		at := i.at
+		if m.lacksPages() {
+			at = at.Add(-i.stepAge)
+		}
+		if at.After(renewed) {
+			renewed = at
 		}
 	}
 	return renewed.Add(m.lease(q))
+}
+
+// leaseCause returns why the lease of a request has ended.
+func (m *Machine) leaseCause(q *request) *messages.Cause {
+	const expired = messages.CauseKind_CAUSE_EXPIRED
+	for _, i := range m.asked[q.id] {
+		if m.now.Sub(i.at) < m.lease(q) {
+			return m.cause(expired, "decode engine %s has the request in its queue, but has made no step for %v, its lease while prefill lacks pages",
+				i.from, m.lease(q))
+		}
+	}
+	return m.cause(expired, "no decode engine has expected or asked for the request for %v, its lease", m.lease(q))
 }
 
 // endLeases fails the requests whose lease has ended.
@@ -106,7 +137,7 @@ func (m *Machine) endLeases() {
 	}
 	slices.SortFunc(ended, func(a, b *request) int { return compareIDs(a.id, b.id) })
 	for _, q := range ended {
-		m.abort(q, m.cause(messages.CauseKind_CAUSE_EXPIRED, "no decode engine has expected or asked for the request for %v, its lease", m.lease(q)))
+		m.abort(q, m.leaseCause(q))
 		q.lease, q.starvedLease = 0, 0
 	}
 }

@@ -33,6 +33,7 @@ type inquiry struct {
 	queue    messages.Inquire_Queue
 	expected bool // the request has no pages at decode, and queue is FULL if decode's own queue stands still
 	at       time.Time
+	stepAge  time.Duration // if expected: how long the decode engine had made no step
 }
 
 // inquire asks other engines about a request. No other function sends Inquire.
@@ -50,6 +51,7 @@ func (m *Machine) inquire(q *request, to audience, queue messages.Inquire_Queue)
 	body, allRanks := &messages.Inquire{}, false
 	if q.expected {
 		body.Expected, allRanks = m.expectation(), m.prefills.named(q.from) != ""
+		body.StepAgeNs = m.stepAge().Nanoseconds()
 	} else if q.room == nil {
 		body.Queue, body.Length, allRanks = queue, q.prompt.Length, !m.naming() || m.now.Sub(q.since) >= inquiryEvery
 	}
@@ -155,6 +157,7 @@ func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 	}
 	m.reply(a, answer)
 	i := &inquiry{from: a.From, queue: body.GetQueue(), expected: body.GetExpected() != messages.Inquire_NONE, at: m.now}
+	i.stepAge = time.Duration(max(body.GetStepAgeNs(), 0))
 	if body.GetExpected() == messages.Inquire_STANDING {
 		i.queue = messages.Inquire_FULL
 	}

@@ -80,7 +80,7 @@ func (m *Machine) Inspect(s Selection) *Inspection {
 	h := m.Holding()
 	in := &Inspection{
 		Engine: m.self, Prefill: m.prefill, Model: m.config.Layout.Model.ID, Revision: m.config.Layout.Model.Revision,
-		Queued: h.Waiting, Starved: m.starved, Heard: m.heard, InFlight: map[string]int{},
+		Queued: h.Waiting, Starved: m.lacksPages(), Heard: m.heard, InFlight: map[string]int{},
 		PagesTotal: int(h.PagesTotal), PagesHeld: int(h.PagesTotal - h.PagesFree), PagesQuarantined: h.Quarantined,
 	}
 	var chosen []*request

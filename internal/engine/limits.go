@@ -31,6 +31,9 @@ type Limits struct {
 	// pages they hold and the pages they wait for. The share applies while requests for another decode
 	// replica could use the pool. Stalled requests beyond the share fail with "no capacity". A value of 100
 	// turns this limit off. Even then, prefill fails stalled requests to resolve a deadlock.
+	//
+	// The default is 75 for an engine with pools. For a naming engine it is 100: its requests wait in its own
+	// queue, and its router can send fewer.
 	StalledShare int
 
 	// StallAfter is how long a decode queue must stand still before its requests count as stalled. The
@@ -81,6 +84,12 @@ func (l Limits) Resolve() (Limits, error) {
 		duration("Wait", &l.Wait, 30*time.Second),
 	)
 	return l, err
+}
+
+// ResolveNaming is like Limits.Resolve, with the defaults of a naming engine.
+func ResolveNaming(l Limits) (Limits, error) {
+	l.StalledShare = cmp.Or(l.StalledShare, 100)
+	return l.Resolve()
 }
 
 const (

@@ -85,7 +85,7 @@ type Machine struct {
 	numbers  numbers
 	pages    pages
 	expected expectations      // decode
-	starved  bool              // prefill: see Starved
+	starved  Starved           // prefill
 	ready    map[string]Pair   // by peer instance
 	heard    time.Time         // the latest sign of life; see silence.go
 	silent   []messages.Engine // of all instances

@@ -71,9 +71,11 @@ func (m *Machine) onNamingCall(call Call) {
 		}
 	case Expect:
 		m.onExpect(c)
+	case Stepped:
+		m.expected.stepped = m.now
 	case Starved:
-		m.starved = bool(c)
-		if m.starved {
+		m.starved = c
+		if m.lacksPages() {
 			m.wakeFrom(m.now)
 		}
 	case Freed:

@@ -13,8 +13,9 @@ import (
 // ordinary backpressure and keep waiting. Prefill sheds stalled requests, newest first, in only two
 // cases. In the first case, they block requests for another decode replica. In the second case, they are
 // part of a deadlock. In a naming engine, requests wait for pages in the engine's own scheduler, where the
-// Machine cannot see them. So a naming engine assumes that stalled requests beyond StalledShare block other
-// requests. This assumption applies only while several replicas are paired and one of them takes requests.
+// Machine cannot see them. So a naming engine sheds nothing by default. If its StalledShare is set, it assumes
+// that stalled requests beyond that share block other requests, while several replicas are paired and one of
+// them takes requests.
 
 // replica is one DP group of a decode instance. Each replica has its own pools.
 type replica struct {
@@ -56,7 +57,7 @@ func (m *Machine) backlogBeside(e messages.Engine) bool {
 // reportsStall reports whether an inquiry has not expired, and says that its request waits in a full or
 // blocked queue. An expected request stalls only while the engine says that it lacks pages.
 func (m *Machine) reportsStall(i *inquiry) bool {
-	return i.queue != messages.Inquire_MOVING && (!i.expected || m.starved) && m.now.Sub(i.at) < m.reportLasts()
+	return i.queue != messages.Inquire_MOVING && (!i.expected || m.starved.Full) && m.now.Sub(i.at) < m.reportLasts()
 }
 
 // stalledAt returns an inquiry that reports q as stalled, or nil. It prefers the report of a blocked queue.
@@ -80,7 +81,7 @@ func (m *Machine) stalled(q *request) bool {
 		return !q.ended
 	}
 	// The request may only be late at decode. An engine that gives a starved lease says when it needs the pages.
-	return m.unasked(q) && m.now.Sub(q.computed) >= m.config.Limits.StallAfter && (m.starved || q.starvedLease == 0)
+	return m.unasked(q) && m.now.Sub(q.computed) >= m.config.Limits.StallAfter && (m.starved.Full || q.starvedLease == 0)
 }
 
 // shed fails the stalled requests that block other requests.

@@ -34,7 +34,9 @@ func readUnanswered(m *api.ToNode) engine.Call {
 		limit := time.Duration(b.Expect.GetLimitMs()) * time.Millisecond
 		return engine.Expect{Room: b.Expect.GetRoom(), Prefill: prefill(b.Expect.GetPrefill()), Limit: min(limit, limitMax)}
 	case *api.ToNode_Starved:
-		return engine.Starved(b.Starved.GetStarved())
+		return engine.Starved{Full: b.Starved.GetStarved(), Rationed: b.Starved.GetRationed()}
+	case *api.ToNode_Stepped:
+		return engine.Stepped{}
 	case *api.ToNode_Alive:
 		return engine.Alive{}
 	case *api.ToNode_Done:

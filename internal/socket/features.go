@@ -25,12 +25,13 @@ const (
 	FeatureAlive     = "alive"
 	FeatureOutbox    = "outbox"
 	FeatureCards     = "cards"
+	FeatureSteps     = "steps"
 )
 
 // features lists those of this build. A released feature stays.
 var features = []string{
 	FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing, FeatureRows, FeatureContact, FeatureGoodbye, FeatureParts, FeatureMovable,
-	FeatureSum, FeatureRoll, FeatureAlive, FeatureOutbox, FeatureCards,
+	FeatureSum, FeatureRoll, FeatureAlive, FeatureOutbox, FeatureCards, FeatureSteps,
 }
 
 // features checks that the node has what an engine needs.

@@ -183,9 +183,13 @@ VALUE_BYTES_MOST = 192 << 10
 ROOM_SECONDS = 24 * 3600.0
 
 # Seconds that vLLM's prefill keeps a computed prompt that no decode server has in its queue. A decode server takes no request while it
-# compiles a kernel or loads weights. If prefill needs the blocks or must pause, it allows only for the way through a router.
+# compiles a kernel or loads weights. If prefill needs the blocks or must pause, it allows only for the way through a router, or for
+# a pause of the network. That short lease also ends the caches of a decode server that has made no step for so long.
 VLLM_LEASE_SECONDS = 120.0
 VLLM_SHORT_LEASE_SECONDS = 30.0
+
+# How often decode tells its node that it makes steps: far more often than the shortest lease of 3 s.
+STEPPED_SECONDS = 0.5
 
 # Seconds that the blocks of vLLM's decode wait for prefill to compute a prompt: the default of VLLM_MOONCAKE_ABORT_REQUEST_TIMEOUT.
 # Prefill gets less time to show that it has the request at all. That is still far more than vLLM allows for fetching media.
@@ -207,8 +211,9 @@ VLLM_TRANSFER_SECONDS = 30.0
 VLLM_GRANT_SECONDS = 1.0
 
 # After this time without progress, prefill drops a kept cache for a request that decode already waits for. It is long,
-# because a decode server that is only busy looks the same until it admits its next request.
-VLLM_DEADLOCK_SECONDS = 10.0
+# because a decode server that is only busy looks the same until it admits its next request. So does a pause of the network,
+# which may last until a silent peer counts as dead, after 15 s.
+VLLM_DEADLOCK_SECONDS = 20.0
 
 # Prefill warns when it has lacked blocks for much longer than a transfer takes, and then only now and again.
 VLLM_SHORTAGE_SECONDS = 5.0

@@ -16,8 +16,9 @@ PAGE = (Path(__file__).parents[2] / "docs" / "failures.md").read_text()
     ("row", "seconds"),
     [
         ("at a prefill server that knows no", limits.SGLANG_ALONE_SECONDS),
-        ("at prefill, while decode does not have it", limits.VLLM_LEASE_SECONDS),
-        ("the same, if prefill needs the blocks", limits.VLLM_SHORT_LEASE_SECONDS),
+        ("the same, if decode makes no step", limits.VLLM_SHORT_LEASE_SECONDS),
+        ("at prefill, while decode does not have it |", limits.VLLM_LEASE_SECONDS),
+        ("at prefill, while decode does not have it and", limits.VLLM_SHORT_LEASE_SECONDS),
         ("at decode, while prefill has it", limits.VLLM_DECODE_SECONDS),
         ("at decode, while prefill does not have it", limits.VLLM_UNKNOWN_SECONDS),
         ("at decode, after prefill has answered", limits.VLLM_TRANSFER_SECONDS),

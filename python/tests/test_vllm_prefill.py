@@ -9,7 +9,7 @@ import pytest
 
 from kvferry.limits import VLLM_DEADLOCK_SECONDS, VLLM_GRANT_SECONDS
 from kvferry.vllm.cache.groups import Group
-from kvferry.vllm.calls import Abort, News, Open, Send
+from kvferry.vllm.calls import Abort, Lack, News, Open, Send
 from kvferry.vllm.params import room_of
 from test_vllm_scheduler import FROM, SETUP, SIZE, TO_PREFILL, Server, Status
 
@@ -240,10 +240,27 @@ def test_prefill_is_starved_only_while_it_keeps_blocks_and_admits_no_request():
     compute(server, first)
     server.scheduler.match("b", 0)
     server.step()
-    assert server.starved
+    assert server.starved is Lack.BLOCKS
     server.schedule(second)
     server.step(b=0)
     assert not server.starved
+
+
+@pytest.mark.parametrize("first", [{}, {"decoded": 5}])
+def test_prefill_lacks_its_allowance_while_kept_caches_have_spent_it(first, caplog):
+    server = Server()
+    for name in "ab":
+        compute(server, known(server, name, 24))
+    waiting = known(server, "c", 24)
+    for _ in range(3):
+        assert server.schedule(waiting) is None
+        assert Abort not in kinds(server.step(**first)) and server.starved is Lack.ALLOWANCE
+        server.now += VLLM_DEADLOCK_SECONDS
+    assert "prefill has waited for space" in caplog.text
+    server.scheduler.hear(None, ["a"])
+    assert server.schedule(waiting) == 0
+    server.step(c=0)
+    assert server.starved is Lack.NONE
 
 
 @pytest.mark.parametrize("is_full", [False, True])

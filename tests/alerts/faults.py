@@ -96,7 +96,7 @@ def router_forgets_decode(c):
     c.send(computed=False, limit=1)
 
 
-@fault("KVFerryOutOfCapacity")
+@fault("KVFerryOutOfCapacity", flags=["--stalled-share=75"])
 def pool_full_of_caches_that_nobody_fetches(c):
     """With a second decode server, prefill drops such caches beyond stalled-share."""
     if not hasattr(c, "second"):

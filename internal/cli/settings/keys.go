@@ -120,8 +120,8 @@ func (s *Settings) keys() []key {
 
 		{name: "stall-after", field: &c.SocketLimits.StallAfter, unit: duration, zero: "1s", reloads: true,
 			help: "How long a computed request may wait for decode before it counts as stalled."},
-		{name: "stalled-share", field: &c.SocketLimits.StalledShare, unit: "percent", zero: "75", reloads: true, subject: "StalledShare",
-			help: "Share of a prefill pool that stalled requests may hold or wait for. It applies while they could block requests for another decode replica. 100 means no limit."},
+		{name: "stalled-share", field: &c.SocketLimits.StalledShare, unit: "percent", zero: "100", reloads: true, subject: "StalledShare",
+			help: "Share of prefill's cache that stalled requests may hold while they could block requests for another decode replica. The newest beyond it fail. 100 means no limit."},
 		{name: "silence-timeout", field: &s.silenceTimeout, unit: duration, initial: "30s", zero: "never", reloads: true, subject: "SilenceTimeout",
 			help: "How long a rank's process may give no sign of life before the rooms that need it fail. At least 3s."},
 		{name: "peer-timeout", field: &c.Timing.PeerTimeout, unit: duration, zero: "15s", subject: "timing: peer timeout",

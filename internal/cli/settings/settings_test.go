@@ -14,6 +14,8 @@ import (
 
 	"github.com/spf13/pflag"
 	"golang.org/x/text/encoding/unicode"
+
+	"kvferry/internal/engine"
 )
 
 // load reads a file named f.yaml. Each further argument is a flag or a variable.
@@ -202,7 +204,7 @@ func TestUpdateAsksForARestartUntilTheChangeIsUndone(t *testing.T) {
 
 func TestDocumentedDefaultsMatchTheNode(t *testing.T) {
 	s := defaults()
-	s.node.SocketLimits, _ = s.node.SocketLimits.Resolve()
+	s.node.SocketLimits, _ = engine.ResolveNaming(s.node.SocketLimits)
 	s.node.Timing, _ = s.node.Timing.Resolve()
 	source, _ := os.ReadFile("../../../node/drain.go")
 	if found := regexp.MustCompile(`drainTimeoutDefault = (\d+) \* time.Second`).FindSubmatch(source); found != nil {

@@ -96,6 +96,7 @@ type ToNode struct {
 	//	*ToNode_Roll
 	//	*ToNode_Alive
 	//	*ToNode_Mapped
+	//	*ToNode_Stepped
 	Body          isToNode_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -255,6 +256,15 @@ func (x *ToNode) GetMapped() *Mapped {
 	return nil
 }
 
+func (x *ToNode) GetStepped() *Stepped {
+	if x != nil {
+		if x, ok := x.Body.(*ToNode_Stepped); ok {
+			return x.Stepped
+		}
+	}
+	return nil
+}
+
 type isToNode_Body interface {
 	isToNode_Body()
 }
@@ -311,6 +321,10 @@ type ToNode_Mapped struct {
 	Mapped *Mapped `protobuf:"bytes,13,opt,name=mapped,proto3,oneof"`
 }
 
+type ToNode_Stepped struct {
+	Stepped *Stepped `protobuf:"bytes,14,opt,name=stepped,proto3,oneof"`
+}
+
 func (*ToNode_Attach) isToNode_Body() {}
 
 func (*ToNode_Open) isToNode_Body() {}
@@ -336,6 +350,8 @@ func (*ToNode_Roll) isToNode_Body() {}
 func (*ToNode_Alive) isToNode_Body() {}
 
 func (*ToNode_Mapped) isToNode_Body() {}
+
+func (*ToNode_Stepped) isToNode_Body() {}
 
 // An engine ignores a ToEngine whose body it does not know. One without a body is a sign of life.
 type ToEngine struct {
@@ -783,6 +799,7 @@ type Attach struct {
 	//	alive:      Alive. As with expect, an engine need not list this.
 	//	outbox:     Ring.links, Map, Mapped, Unmap and Order.outbox. As with expect, an engine need not list this.
 	//	cards:      Attach.cards and progress, Registering, and Ring.compute_capability. As with expect, an engine need not list this.
+	//	steps:      Stepped and Starved.rationed. As with expect, an engine need not list this.
 	Features []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
 	Ring     *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"`        // set if the node cannot map the cache
 	Goodbye  bool     `protobuf:"varint,19,opt,name=goodbye,proto3" json:"goodbye,omitempty"` // the engine sends Goodbye before a planned end, so any other end is shown as a loss
@@ -3154,18 +3171,60 @@ func (x *Expect) GetLimitMs() uint32 {
 	return 0
 }
 
-// Starved reports whether the engine cannot admit a request for lack of pages. Only then may its node fail
-// expected rooms, to keep one decode replica whose queue stands still from blocking the others. (prefill)
-type Starved struct {
+// Stepped says that the engine's scheduler makes a step. An engine that sends it does so at least once a second
+// while it makes steps, and at the rank that sends Expect. A starved prefill engine then counts the lease of an
+// expected room from the latest Stepped. It gets no reply. (decode)
+type Stepped struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Starved       bool                   `protobuf:"varint,1,opt,name=starved,proto3" json:"starved,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Stepped) Reset() {
+	*x = Stepped{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Stepped) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Stepped) ProtoMessage() {}
+
+func (x *Stepped) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Stepped.ProtoReflect.Descriptor instead.
+func (*Stepped) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
+}
+
+// Starved reports whether the engine cannot admit a request for lack of pages. Only then do the starved leases
+// apply, and only then may a node with stalled-share fail expected rooms. (prefill)
+type Starved struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Starved bool                   `protobuf:"varint,1,opt,name=starved,proto3" json:"starved,omitempty"`
+	// A request waits because the engine reserves its free pages for requests that have a grant. That counts as
+	// starved for leases, and not for stalled-share.
+	Rationed      bool `protobuf:"varint,2,opt,name=rationed,proto3" json:"rationed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Starved) Reset() {
 	*x = Starved{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3177,7 +3236,7 @@ func (x *Starved) String() string {
 func (*Starved) ProtoMessage() {}
 
 func (x *Starved) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3190,12 +3249,19 @@ func (x *Starved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Starved.ProtoReflect.Descriptor instead.
 func (*Starved) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Starved) GetStarved() bool {
 	if x != nil {
 		return x.Starved
+	}
+	return false
+}
+
+func (x *Starved) GetRationed() bool {
+	if x != nil {
+		return x.Rationed
 	}
 	return false
 }
@@ -3216,7 +3282,7 @@ type Abort struct {
 
 func (x *Abort) Reset() {
 	*x = Abort{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3228,7 +3294,7 @@ func (x *Abort) String() string {
 func (*Abort) ProtoMessage() {}
 
 func (x *Abort) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3241,7 +3307,7 @@ func (x *Abort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Abort.ProtoReflect.Descriptor instead.
 func (*Abort) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Abort) GetHandle() uint64 {
@@ -3299,7 +3365,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3311,7 +3377,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3324,7 +3390,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Attached) GetVersion() uint32 {
@@ -3386,7 +3452,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3398,7 +3464,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3411,7 +3477,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Held) GetHandle() uint64 {
@@ -3439,7 +3505,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3451,7 +3517,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3464,7 +3530,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Refused) GetReasons() []*Reason {
@@ -3493,7 +3559,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3505,7 +3571,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3518,7 +3584,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Reason) GetField() string {
@@ -3564,7 +3630,7 @@ type Pair struct {
 
 func (x *Pair) Reset() {
 	*x = Pair{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3576,7 +3642,7 @@ func (x *Pair) String() string {
 func (*Pair) ProtoMessage() {}
 
 func (x *Pair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3589,7 +3655,7 @@ func (x *Pair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pair.ProtoReflect.Descriptor instead.
 func (*Pair) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Pair) GetPrefill() string {
@@ -3640,7 +3706,7 @@ type PairReason struct {
 
 func (x *PairReason) Reset() {
 	*x = PairReason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3652,7 +3718,7 @@ func (x *PairReason) String() string {
 func (*PairReason) ProtoMessage() {}
 
 func (x *PairReason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3665,7 +3731,7 @@ func (x *PairReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PairReason.ProtoReflect.Descriptor instead.
 func (*PairReason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PairReason) GetField() string {
@@ -3715,7 +3781,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3727,7 +3793,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3740,7 +3806,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Granted) GetHandle() uint64 {
@@ -3776,7 +3842,7 @@ type Sources struct {
 
 func (x *Sources) Reset() {
 	*x = Sources{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3788,7 +3854,7 @@ func (x *Sources) String() string {
 func (*Sources) ProtoMessage() {}
 
 func (x *Sources) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3801,7 +3867,7 @@ func (x *Sources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sources.ProtoReflect.Descriptor instead.
 func (*Sources) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{40}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Sources) GetHandle() uint64 {
@@ -3830,7 +3896,7 @@ type Complete struct {
 
 func (x *Complete) Reset() {
 	*x = Complete{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3842,7 +3908,7 @@ func (x *Complete) String() string {
 func (*Complete) ProtoMessage() {}
 
 func (x *Complete) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3855,7 +3921,7 @@ func (x *Complete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Complete.ProtoReflect.Descriptor instead.
 func (*Complete) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{41}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Complete) GetHandle() uint64 {
@@ -3893,7 +3959,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3905,7 +3971,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3918,7 +3984,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{42}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Failed) GetHandle() uint64 {
@@ -3966,7 +4032,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3978,7 +4044,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3991,7 +4057,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{43}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Quiet) GetHandle() uint64 {
@@ -4012,7 +4078,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4024,7 +4090,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4037,7 +4103,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{44}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{45}
 }
 
 // Offered reports that prefill has begun a request. The engine may receive it into spare pages
@@ -4056,7 +4122,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4068,7 +4134,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4081,7 +4147,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{45}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -4132,7 +4198,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4144,7 +4210,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4157,7 +4223,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{46}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Shared) GetNode() string {
@@ -4171,7 +4237,7 @@ var File_kvferry_engine_v1_engine_proto protoreflect.FileDescriptor
 
 const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
-	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xac\x05\n" +
+	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xe4\x05\n" +
 	"\x06ToNode\x123\n" +
 	"\x06attach\x18\x01 \x01(\v2\x19.kvferry.engine.v1.AttachH\x00R\x06attach\x12-\n" +
 	"\x04open\x18\x02 \x01(\v2\x17.kvferry.engine.v1.OpenH\x00R\x04open\x120\n" +
@@ -4186,7 +4252,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	" \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbye\x12-\n" +
 	"\x04roll\x18\v \x01(\v2\x17.kvferry.engine.v1.RollH\x00R\x04roll\x120\n" +
 	"\x05alive\x18\f \x01(\v2\x18.kvferry.engine.v1.AliveH\x00R\x05alive\x123\n" +
-	"\x06mapped\x18\r \x01(\v2\x19.kvferry.engine.v1.MappedH\x00R\x06mappedB\x06\n" +
+	"\x06mapped\x18\r \x01(\v2\x19.kvferry.engine.v1.MappedH\x00R\x06mapped\x126\n" +
+	"\astepped\x18\x0e \x01(\v2\x1a.kvferry.engine.v1.SteppedH\x00R\asteppedB\x06\n" +
 	"\x04body\"\xa6\a\n" +
 	"\bToEngine\x129\n" +
 	"\battached\x18\x01 \x01(\v2\x1b.kvferry.engine.v1.AttachedH\x00R\battached\x126\n" +
@@ -4433,9 +4500,11 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x06Expect\x12\x12\n" +
 	"\x04room\x18\x01 \x01(\x04R\x04room\x124\n" +
 	"\aprefill\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\x12\x19\n" +
-	"\blimit_ms\x18\x03 \x01(\rR\alimitMs\"#\n" +
+	"\blimit_ms\x18\x03 \x01(\rR\alimitMs\"\t\n" +
+	"\aStepped\"?\n" +
 	"\aStarved\x12\x18\n" +
-	"\astarved\x18\x01 \x01(\bR\astarved\"\x95\x01\n" +
+	"\astarved\x18\x01 \x01(\bR\astarved\x12\x1a\n" +
+	"\brationed\x18\x02 \x01(\bR\brationed\"\x95\x01\n" +
 	"\x05Abort\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x12\n" +
@@ -4524,7 +4593,7 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(Role)(0),           // 0: kvferry.engine.v1.Role
 	(*ToNode)(nil),      // 1: kvferry.engine.v1.ToNode
@@ -4558,83 +4627,85 @@ var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(*Receive)(nil),     // 29: kvferry.engine.v1.Receive
 	(*Roll)(nil),        // 30: kvferry.engine.v1.Roll
 	(*Expect)(nil),      // 31: kvferry.engine.v1.Expect
-	(*Starved)(nil),     // 32: kvferry.engine.v1.Starved
-	(*Abort)(nil),       // 33: kvferry.engine.v1.Abort
-	(*Attached)(nil),    // 34: kvferry.engine.v1.Attached
-	(*Held)(nil),        // 35: kvferry.engine.v1.Held
-	(*Refused)(nil),     // 36: kvferry.engine.v1.Refused
-	(*Reason)(nil),      // 37: kvferry.engine.v1.Reason
-	(*Pair)(nil),        // 38: kvferry.engine.v1.Pair
-	(*PairReason)(nil),  // 39: kvferry.engine.v1.PairReason
-	(*Granted)(nil),     // 40: kvferry.engine.v1.Granted
-	(*Sources)(nil),     // 41: kvferry.engine.v1.Sources
-	(*Complete)(nil),    // 42: kvferry.engine.v1.Complete
-	(*Failed)(nil),      // 43: kvferry.engine.v1.Failed
-	(*Quiet)(nil),       // 44: kvferry.engine.v1.Quiet
-	(*Released)(nil),    // 45: kvferry.engine.v1.Released
-	(*Offered)(nil),     // 46: kvferry.engine.v1.Offered
-	(*Shared)(nil),      // 47: kvferry.engine.v1.Shared
+	(*Stepped)(nil),     // 32: kvferry.engine.v1.Stepped
+	(*Starved)(nil),     // 33: kvferry.engine.v1.Starved
+	(*Abort)(nil),       // 34: kvferry.engine.v1.Abort
+	(*Attached)(nil),    // 35: kvferry.engine.v1.Attached
+	(*Held)(nil),        // 36: kvferry.engine.v1.Held
+	(*Refused)(nil),     // 37: kvferry.engine.v1.Refused
+	(*Reason)(nil),      // 38: kvferry.engine.v1.Reason
+	(*Pair)(nil),        // 39: kvferry.engine.v1.Pair
+	(*PairReason)(nil),  // 40: kvferry.engine.v1.PairReason
+	(*Granted)(nil),     // 41: kvferry.engine.v1.Granted
+	(*Sources)(nil),     // 42: kvferry.engine.v1.Sources
+	(*Complete)(nil),    // 43: kvferry.engine.v1.Complete
+	(*Failed)(nil),      // 44: kvferry.engine.v1.Failed
+	(*Quiet)(nil),       // 45: kvferry.engine.v1.Quiet
+	(*Released)(nil),    // 46: kvferry.engine.v1.Released
+	(*Offered)(nil),     // 47: kvferry.engine.v1.Offered
+	(*Shared)(nil),      // 48: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
 	25, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
 	26, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
 	29, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
-	33, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
+	34, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
 	31, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
-	32, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
+	33, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
 	16, // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
 	28, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
 	6,  // 9: kvferry.engine.v1.ToNode.goodbye:type_name -> kvferry.engine.v1.Goodbye
 	30, // 10: kvferry.engine.v1.ToNode.roll:type_name -> kvferry.engine.v1.Roll
 	7,  // 11: kvferry.engine.v1.ToNode.alive:type_name -> kvferry.engine.v1.Alive
 	12, // 12: kvferry.engine.v1.ToNode.mapped:type_name -> kvferry.engine.v1.Mapped
-	34, // 13: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
-	36, // 14: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
-	38, // 15: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
-	40, // 16: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
-	41, // 17: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
-	42, // 18: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
-	43, // 19: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
-	44, // 20: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	47, // 21: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	46, // 22: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
-	14, // 23: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
-	45, // 24: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
-	6,  // 25: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	15, // 26: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
-	11, // 27: kvferry.engine.v1.ToEngine.map:type_name -> kvferry.engine.v1.Map
-	13, // 28: kvferry.engine.v1.ToEngine.unmap:type_name -> kvferry.engine.v1.Unmap
-	5,  // 29: kvferry.engine.v1.ToEngine.registering:type_name -> kvferry.engine.v1.Registering
-	0,  // 30: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
-	3,  // 31: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
-	3,  // 32: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
-	19, // 33: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	22, // 34: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
-	18, // 35: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
-	8,  // 36: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
-	9,  // 37: kvferry.engine.v1.Ring.links:type_name -> kvferry.engine.v1.GpuLinks
-	10, // 38: kvferry.engine.v1.Map.outbox:type_name -> kvferry.engine.v1.Outbox
-	10, // 39: kvferry.engine.v1.Mapped.outbox:type_name -> kvferry.engine.v1.Outbox
-	17, // 40: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
-	20, // 41: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	21, // 42: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	23, // 43: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	24, // 44: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	27, // 45: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	24, // 46: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	27, // 47: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
-	27, // 48: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	35, // 49: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	24, // 50: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	37, // 51: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	39, // 52: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	27, // 53: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	54, // [54:54] is the sub-list for method output_type
-	54, // [54:54] is the sub-list for method input_type
-	54, // [54:54] is the sub-list for extension type_name
-	54, // [54:54] is the sub-list for extension extendee
-	0,  // [0:54] is the sub-list for field type_name
+	32, // 13: kvferry.engine.v1.ToNode.stepped:type_name -> kvferry.engine.v1.Stepped
+	35, // 14: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
+	37, // 15: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
+	39, // 16: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
+	41, // 17: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
+	42, // 18: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
+	43, // 19: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
+	44, // 20: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
+	45, // 21: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
+	48, // 22: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	47, // 23: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	14, // 24: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
+	46, // 25: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
+	6,  // 26: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
+	15, // 27: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
+	11, // 28: kvferry.engine.v1.ToEngine.map:type_name -> kvferry.engine.v1.Map
+	13, // 29: kvferry.engine.v1.ToEngine.unmap:type_name -> kvferry.engine.v1.Unmap
+	5,  // 30: kvferry.engine.v1.ToEngine.registering:type_name -> kvferry.engine.v1.Registering
+	0,  // 31: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
+	3,  // 32: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
+	3,  // 33: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
+	19, // 34: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
+	22, // 35: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	18, // 36: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
+	8,  // 37: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
+	9,  // 38: kvferry.engine.v1.Ring.links:type_name -> kvferry.engine.v1.GpuLinks
+	10, // 39: kvferry.engine.v1.Map.outbox:type_name -> kvferry.engine.v1.Outbox
+	10, // 40: kvferry.engine.v1.Mapped.outbox:type_name -> kvferry.engine.v1.Outbox
+	17, // 41: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
+	20, // 42: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	21, // 43: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	23, // 44: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	24, // 45: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	27, // 46: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	24, // 47: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	27, // 48: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	27, // 49: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	36, // 50: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	24, // 51: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	38, // 52: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	40, // 53: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	27, // 54: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	55, // [55:55] is the sub-list for method output_type
+	55, // [55:55] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -4656,6 +4727,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToNode_Roll)(nil),
 		(*ToNode_Alive)(nil),
 		(*ToNode_Mapped)(nil),
+		(*ToNode_Stepped)(nil),
 	}
 	file_kvferry_engine_v1_engine_proto_msgTypes[1].OneofWrappers = []any{
 		(*ToEngine_Attached)(nil),
@@ -4685,7 +4757,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   47,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -42,7 +42,9 @@ func message(c engine.Call) *api.ToNode {
 	case engine.Expect:
 		return &api.ToNode{Body: &api.ToNode_Expect{Expect: &api.Expect{Room: c.Room, Prefill: prefill(c.Prefill), LimitMs: milliseconds(c.Limit)}}}
 	case engine.Starved:
-		return &api.ToNode{Body: &api.ToNode_Starved{Starved: &api.Starved{Starved: bool(c)}}}
+		return &api.ToNode{Body: &api.ToNode_Starved{Starved: &api.Starved{Starved: c.Full, Rationed: c.Rationed}}}
+	case engine.Stepped:
+		return &api.ToNode{Body: &api.ToNode_Stepped{Stepped: &api.Stepped{}}}
 	case engine.Done:
 		done := &api.Done{Orders: c.Orders, Error: c.Error}
 		for _, s := range c.Sums {

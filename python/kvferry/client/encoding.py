@@ -282,8 +282,12 @@ def goodbye() -> Any:
     return ToNode(goodbye={})
 
 
-def starved(now: bool) -> Any:
-    return ToNode(starved={"starved": now})
+def stepped() -> Any:
+    return ToNode(stepped={})
+
+
+def starved(now: bool, rationed: bool = False) -> Any:
+    return ToNode(starved={"starved": now, "rationed": rationed})
 
 
 def reach(join: str, listen: str) -> Any:

@@ -284,7 +284,7 @@ class Engine:
     def starved(self, now: bool) -> None:
         """Says whether the engine cannot admit a request for lack of pages. It may be called in every step. (prefill)
 
-        Only then may the node fail expected rooms, so that one decode replica whose queue stands still does not block the others.
+        Only then does `starved_lease` apply, and only then may a node with the setting stalled-share fail expected rooms.
         """
         self._link.starved(now)
 

@@ -73,7 +73,8 @@ class Link:
         self._earlier: list[Tenure] = []  # of any engine at this socket: those that had rooms before the connection began
         # Failure notices to send through the next node, so that the other side does not wait for those rooms.
         self._missed: deque[Callable[[], Sequence[Any]]] = deque(maxlen=limits.MISSED_ROOMS)
-        self._starved = False  # as the node was told
+        self._starved = False, False  # the arguments of `starved`, as the node was told
+        self._stepped = 0.0  # when the node was last told of a step
         self._reach: Any = None  # the message that each attachment begins with
         self._looked = time.monotonic()  # time of the last check for overdue rooms
         self._pulse = Pulse(path)  # of the current attachment
@@ -123,12 +124,19 @@ class Link:
         if feature in self.features:
             self.send(message)
 
-    def starved(self, now: bool) -> None:
-        """Tells the current attachment whether the engine lacks pages, unless it knows."""
+    def stepped(self) -> None:
+        """Tells the node that the engine's scheduler makes a step. It may be called in every step."""
+        now = time.monotonic()
+        if now >= self._stepped + limits.STEPPED_SECONDS:
+            self._stepped = now
+            self.hint(encoding.stepped(), "steps")
+
+    def starved(self, now: bool, rationed: bool = False) -> None:
+        """Tells the current attachment whether the engine lacks pages, unless it knows. rationed: see Starved in engine.proto."""
         with self._lock:
-            if now != self._starved and (connection := self._accepted("expect")):
-                self._starved = now
-                connection.send(encoding.starved(now))
+            if (now, rationed) != self._starved and (connection := self._accepted("expect")):
+                self._starved = now, rationed
+                connection.send(encoding.starved(now, rationed))
 
     def reach(self, message: Any) -> None:
         """Sends a Reach to this attachment and to all later ones. Raises ValueError for a second one."""
@@ -363,7 +371,7 @@ class Link:
             self.pairs = self._pairs if state is attachment.State.SERVING else {}
             self._state = state
             if event is Event.ACCEPTED:
-                self._starved = False
+                self._starved = False, False
                 self._send_reach()
         for messages in missed:
             with contextlib.suppress(Exception):  # the missed call may have had invalid arguments

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -14,6 +15,14 @@ Blocks = Sequence[Sequence[int]]  # of a request from its first token on, by cac
 NOT_NEEDED = "decode computes the prompt itself"
 # Why prefill aborts a room at all ranks, after one of them has reported its end with the real cause.
 FAILED_ELSEWHERE = "the room has failed at another rank"
+
+
+class Lack(enum.IntEnum):
+    """Why prefill cannot begin its next request while it keeps blocks for decode."""
+
+    NONE = 0
+    ALLOWANCE = 1  # the free blocks are reserved for requests that have a grant
+    BLOCKS = 2
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,7 @@ from typing import Any, TypeVar, cast
 from .. import exits
 from . import features, setup, stats, usage, versions
 from .callers import caller
-from .calls import Call, News
+from .calls import Call, Lack, News
 from .scheduler import owners, zeroing
 from .scheduler.core import Scheduler
 from .scheduler.decode import touches_blocks
@@ -42,7 +42,7 @@ class Step(KVConnectorMetadata):  # type: ignore[misc, valid-type]
     """The workers' calls for one step."""
 
     calls: list[Call] = field(default_factory=list)
-    starved: bool = False  # prefill cannot admit a request while it keeps blocks for decode
+    lack: Lack = Lack.NONE
     number: int = 0
     touches_blocks: bool = True
 
@@ -192,8 +192,8 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
         if self._setup.checksums:
             self._scheduler.add_checksums(scheduler_output.kv_checksums_to_send or {})
         plan = self._plan(scheduler_output) if self._setup.sends_early else None
-        calls, starved = self._scheduler.step(first, plan)
-        return Step(calls, starved, self._scheduler.steps, touches_blocks(self._setup, scheduler_output))
+        calls, lack = self._scheduler.step(first, plan)
+        return Step(calls, lack, self._scheduler.steps, touches_blocks(self._setup, scheduler_output))
 
     @guarded(lambda: None)
     def update_connector_output(self, connector_output: Any) -> None:
@@ -274,10 +274,12 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
         if worker := self._worker:
             if worker.receiver and connector_metadata.touches_blocks:
                 worker.receiver.follow_gpu()
+            if worker.receiver:
+                worker.receiver.step()
             worker.execute(connector_metadata.calls)
             if worker.sender:
                 worker.sender.begin(connector_metadata.number)
-                worker.sender.engine.starved(connector_metadata.starved)
+                worker.sender.lack(connector_metadata.lack)
 
     def start_load_kv(self, forward_context: Any, **more: Any) -> None:
         """Does nothing: `bind_connector_metadata` has started the loads."""

@@ -66,7 +66,15 @@ class Engine:
     """One engine, which runs in the thread that calls `step`."""
 
     def __init__(
-        self, role: Role, model: Path, name: str, places: Places = FULL, ahead: int = 0, policy: str = "recompute", caching: bool = True
+        self,
+        role: Role,
+        model: Path,
+        name: str,
+        places: Places = FULL,
+        ahead: int = 0,
+        policy: str = "recompute",
+        caching: bool = True,
+        order: str = "fcfs",
     ) -> None:
         """model: a model's folder. Only its configuration is read.
 
@@ -74,6 +82,7 @@ class Engine:
         ahead: how many steps are scheduled before the scheduler gets an earlier step's result.
         policy: vLLM's kv_load_failure_policy.
         caching: whether it has a prefix cache.
+        order: vLLM's scheduling_policy.
         """
         self.name = name
         self._ahead = ahead
@@ -88,6 +97,7 @@ class Engine:
         config = EngineArgs(
             model=str(model), dtype="float32", enforce_eager=True, max_model_len=LONGEST, block_size=BLOCK, max_num_seqs=8,
             max_num_batched_tokens=CHUNK, async_scheduling=ahead > 0, kv_transfer_config=transfer, enable_prefix_caching=caching,
+            scheduling_policy=order,
         ).create_engine_config()  # fmt: skip
         config.scheduler_config.async_scheduling = ahead > 0  # the CPU platform turns it off
         config.cache_config.num_gpu_blocks = BLOCKS
@@ -125,10 +135,10 @@ class Engine:
         # By request, the number of tokens that its client has received.
         self.generated: Counter[str] = Counter()
 
-    def ask(self, name: str, prompt: Sequence[int], params: object = None, tokens: int = 1) -> None:
+    def ask(self, name: str, prompt: Sequence[int], params: object = None, tokens: int = 1, priority: int = 0) -> None:
         """Adds a request with params as its `kv_transfer_params`."""
         sampling = SamplingParams(max_tokens=tokens, temperature=0, ignore_eos=True, extra_args={"kv_transfer_params": params})
-        request = Request(name, list(prompt), sampling, None, block_hasher=self._hasher)
+        request = Request(name, list(prompt), sampling, None, block_hasher=self._hasher, priority=priority)
         self.scheduler.add_request(request)
 
     def leave(self, name: str) -> None:

@@ -24,12 +24,14 @@ FROM_PREFILL = {"do_remote_prefill": True}
 class Both:
     """Both engines, with helpers that run requests on them."""
 
-    def __init__(self, model: Path, places: Places = FULL, ahead: int = 0, policy: str = "recompute", caching: bool = True) -> None:
+    def __init__(
+        self, model: Path, places: Places = FULL, ahead: int = 0, policy: str = "recompute", caching: bool = True, order: str = "fcfs"
+    ) -> None:
         """Starts both. The other arguments are as for `Engine`."""
         # Nodes find each other through this folder, and each pair keeps to itself.
         with mock.patch.object(tempfile, "tempdir", tempfile.mkdtemp()), mock.patch.dict(os.environ, KVFERRY_RING_MIB="8"):
             self.prefill = Engine("kv_producer", model, f"prefill-{secrets.token_hex(4)}", places, ahead)
-            self.decode = Engine("kv_consumer", model, f"decode-{secrets.token_hex(4)}", places, ahead, policy, caching)
+            self.decode = Engine("kv_consumer", model, f"decode-{secrets.token_hex(4)}", places, ahead, policy, caching, order)
         self._model, self._requests = model, 0
         self.until_moving()
 
@@ -63,11 +65,11 @@ class Both:
         children = psutil.Process().children(recursive=True)
         return next(child for child in children if child.name() == "kvferry" and any(engine.name in part for part in child.cmdline()))
 
-    def ask(self, engine: Engine, prompt: Sequence[int], params: object, tokens: int = 1) -> str:
+    def ask(self, engine: Engine, prompt: Sequence[int], params: object, tokens: int = 1, priority: int = 0) -> str:
         """Adds a request and returns its name."""
         self._requests += 1
         name = f"request-{self._requests}"
-        engine.ask(name, prompt, params, tokens)
+        engine.ask(name, prompt, params, tokens, priority)
         return name
 
     def ask_samples(self, prompt: Sequence[int], params: object, count: int, tokens: int = 1) -> list[str]:

@@ -5,6 +5,7 @@ It runs as a separate program for each vLLM version. The engines check every cac
 
 from __future__ import annotations
 
+import logging
 import secrets
 import sys
 import time
@@ -16,8 +17,10 @@ from unittest import mock
 import vllm
 
 from kvferry import Engine, limits
+from kvferry.vllm import setup
+from kvferry.vllm.calls import Drop, Fill
 
-from . import withheld
+from . import leases, withheld
 from .bare import CHUNK, LONGEST, EngineArgs, KVTransferConfig, start_alone  # vLLM's, imported after the platform is set
 from .both import FROM_PREFILL, TO_PREFILL, Both
 from .caches import BLOCK, BLOCKS, FULL, HALF, PAGE, SEVERAL, STATE, STATE_AND_WINDOWS, WINDOW, Places
@@ -293,6 +296,47 @@ class Cases(Both):
             both.until(both.decode, name)
         both.check_free()
 
+    def failed_loads_by_priority(self) -> None:
+        """Loads fill the cache and fail while a more urgent request waits for blocks. Some have a prefix at decode."""
+        both = Both(self._model, ahead=1, order="priority")
+        for shared in (0, 2 * BLOCK):
+            both.go(prefix := both.prompt(2 * BLOCK + 1))
+            asked = [([*prefix[:shared], *both.prompt(LONG - shared)], {"transfer_id": secrets.token_hex()}) for _ in range(2 * FILLING)]
+            names = []
+            for at, (prompt, transfer) in enumerate(asked):
+                names.append(both.ask(both.decode, prompt, FROM_PREFILL | transfer, priority=-at))
+                both.step()
+            loading = [at for at, name in enumerate(names) if both.decode.scheduler.connector._scheduler.is_loading(name)]
+            assert 0 < len(loading) < len(names), f"{len(loading)} of {len(names)} requests load, want some to wait for blocks"
+            for at in loading:
+                both.decode.worker._worker.receiver.drop(Drop(names[at], "the load fails"))
+            time.sleep(0.2)  # so that they fail in one step
+            for at in set(range(len(asked))) - set(loading):
+                both.ask(both.prefill, asked[at][0], TO_PREFILL | asked[at][1])
+            for name in names:
+                both.until(both.decode, name)
+            both.check_free()
+
+    def kept_caches(self) -> None:
+        """Prefill keeps the caches of a decode server that is behind, and gives up those that nobody will fetch."""
+        leases.check(self._model)
+
+    def fault_tolerance(self) -> None:
+        """With --enable-fault-tolerance a server starts with a warning, and caches move, but no block goes ahead."""
+        read = setup.read
+
+        def tolerant(config, *more):
+            config.parallel_config.enable_fault_tolerance = True  # vLLM accepts the flag only with several DP ranks
+            return read(config, *more)
+
+        with mock.patch.object(setup, "read", tolerant), mock.patch.object(logging.getLogger("kvferry"), "warning") as warning:
+            cases = Cases(self._model, ahead=1)
+        with mock.patch("kvferry.vllm.scheduler.prefill.Fill", side_effect=Fill) as fill:
+            cases.both_at_once()
+        assert not fill.called, "blocks have gone ahead"
+        assert sum("--enable-fault-tolerance" in call.args[0] for call in warning.call_args_list) == 2, "each server warns once"
+        cases.check_free()
+
     def full_caches(self) -> None:
         """Both sides get more requests than their caches hold, in opposite orders. They neither deadlock nor lose a cache."""
         asked = [(self.prompt(LONG), {"transfer_id": secrets.token_hex()}) for _ in range(2 * FILLING + 1)]
@@ -320,7 +364,7 @@ def main(model: str, names: Sequence[str]) -> None:
         cases.prefix, cases.poisoned, cases.samples, cases.conversations,
         cases.windows, cases.several_groups, cases.state, cases.planned_ahead, cases.at_random, cases.two_answers, cases.two_prompts,
         cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_cache, cases.full_caches,
-        cases.failed_loads, cases.node_suspended,
+        cases.failed_loads, cases.failed_loads_by_priority, cases.kept_caches, cases.fault_tolerance, cases.node_suspended,
         cases.node_killed, cases.moves, cases.withheld_tokens, cases.named,
     ]  # fmt: skip
     asked = [getattr(cases, name) for name in names] or every

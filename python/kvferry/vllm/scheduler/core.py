@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from ... import limits
 from ...plugin.weights import Weights
 from .. import media, params, prompt
-from ..calls import Blocks, Call, News
+from ..calls import Blocks, Call, Lack, News
 from ..setup import Setup
 from . import names
 from .adapters import Adapters
@@ -169,7 +169,7 @@ class Scheduler:
         """Reports whether a request has got blocks for a load, and has not moved on."""
         return self._receives.is_loading(name)
 
-    def step(self, first: Mapping[str, int], plan: Plan | None = None) -> tuple[list[Call], bool]:
+    def step(self, first: Mapping[str, int], plan: Plan | None = None) -> tuple[list[Call], Lack]:
         """Returns what the workers have to do in the next step, and whether prefill lacks the blocks that it keeps.
 
         first: the first token that the step computes for each of its requests.
@@ -178,14 +178,23 @@ class Scheduler:
         for name in [name for name, end in self._without_media.items() if first.get(name, end) < end]:
             del self._without_media[name]
             self._owner.fail(name, "only prefill has its media, and decode would have to compute their tokens")
-        starved, self._lacks_blocks = self._lacks_blocks and self.holds, False
-        self._shortage.step(starved, self._sends.held, self._clock())
+        lack = self._lack()
+        self._lacks_blocks = False
+        self._shortage.step(lack is not Lack.NONE, self._sends.held, self._clock())
         self.steps += 1
         self._sends.compute(first, self.steps)
         if plan is not None:
             self._sends.fill(first, plan, self.steps)
-        self._sends.step(starved and not self._owner.runs(), not first, starved and self._receives.waits, self._clock())
-        return self.take_calls(), starved
+        is_full = lack is Lack.BLOCKS
+        self._sends.step(is_full and not self._owner.runs(), not first, is_full and self._receives.waits, self._clock())
+        return self.take_calls(), lack
+
+    def _lack(self) -> Lack:
+        if not self.holds:
+            return Lack.NONE
+        if self._lacks_blocks:
+            return Lack.BLOCKS
+        return Lack.ALLOWANCE if self._sends.is_spent else Lack.NONE
 
     def add_checksums(self, checksums: Mapping[str, bytes]) -> None:
         """Takes vLLM's checksums of the requests that have finished since the last step."""

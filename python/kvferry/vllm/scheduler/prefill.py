@@ -77,7 +77,7 @@ class Sends:
         self._allowance = blocks - min(self._blocks(setup.longest, setup.running), blocks // 2)
         self.decodes = False  # the server also loads the caches of others, so all its prompts need the allowance
         self._ahead: set[_Room] = set()  # within the allowance
-        self._is_spent = False  # a request has waited for the allowance in this step, and later ones may not pass it
+        self.is_spent = False  # a request has waited for the allowance in this step, and later ones may not pass it
         self._moved = 0.0  # when the server was last not stuck, or a grant came
         self._stalled_for, self._stalled_since = 0.0, math.inf  # see `_stalled`
 
@@ -129,8 +129,8 @@ class Sends:
         # A prompt that exceeds the allowance by itself goes alone, when a grant would have had time to come.
         alone = not self._ahead and now >= room.since + limits.VLLM_GRANT_SECONDS * room.is_known
         blocks = (self._blocks(one.prompt.length) for one in (room, *self._ahead))
-        self._is_spent = self._is_spent or not (alone or sum(blocks) <= self._allowance)
-        return not self._is_spent
+        self.is_spent = self.is_spent or not (alone or sum(blocks) <= self._allowance)
+        return not self.is_spent
 
     def allocate(self, name: str, now: float) -> None:
         """Records that a request is computed from this step on. Its room is thus open before its answer leaves."""
@@ -175,8 +175,8 @@ class Sends:
         is_idle: the step computes nothing.
         has_loads: requests in this server's queue need blocks for the caches of other servers.
         """
-        self._stalled_for, self._stalled_since = self._stalled(now), now if is_stuck or (is_idle and self._is_spent) else math.inf
-        self._is_spent = False
+        self._stalled_for, self._stalled_since = self._stalled(now), now if is_stuck or (is_idle and self.is_spent) else math.inf
+        self.is_spent = False
         if not is_stuck:
             self._moved = now
         elif found := self._in_the_way(has_loads, now):
@@ -196,7 +196,10 @@ class Sends:
             return kept[-1], "prefill needs its blocks for the other prompts of its list"
         is_awaited = has_loads or any(room.grants and not room.filled and not room.aborted for room in self._by_ticket.values())
         if is_awaited and now >= self._moved + limits.VLLM_DEADLOCK_SECONDS:
-            return kept[-1], "the caches of both servers are full, and each waits for a request that the other cannot admit"
+            return kept[-1], (
+                f"prefill has lacked blocks for {limits.VLLM_DEADLOCK_SECONDS:g} s for a request that another server waits for. "
+                "The servers may be waiting for each other, so it drops its newest cache"
+            )
         return None
 
     def finish(self, name: str, reason: str, computed: int, blocks: Blocks, now: float) -> tuple[bool, str | None]:

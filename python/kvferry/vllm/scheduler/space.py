@@ -28,7 +28,7 @@ class Shortage:
             self._warned = now
             log.warning(
                 "prefill has waited for space for %.0f s: it keeps the blocks of %d requests that decode has not fetched. "
-                "Decode is full or behind; `kvferry rooms` shows what each waits for",
+                "Decode is behind or hangs, or their clients have left; `kvferry rooms` shows what each waits for",
                 now - self._since,
                 kept,
             )

@@ -70,6 +70,11 @@ class Receiver:
             self._after, self._follows = self._mark(), False
         return self._after
 
+    def step(self) -> None:
+        """Shows that the server makes steps. Otherwise a prefill server that lacks blocks drops the caches of the queue."""
+        if self._is_first:
+            self.engine._link.stepped()
+
     def expect(self, call: Expect) -> None:
         """Makes prefill keep a cache whose request waits in the queue."""
         if self._is_first:

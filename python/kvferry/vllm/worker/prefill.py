@@ -15,7 +15,7 @@ from ...device import COMPUTED
 from ...room import Prefill, Room, State
 from .. import checksums
 from ..cache.tables import Tables
-from ..calls import Abort, Blocks, Fill, News, Open, Refuse, Send, Withdraw
+from ..calls import Abort, Blocks, Fill, Lack, News, Open, Refuse, Send, Withdraw
 from ..setup import Setup
 from ..stats import Numbers
 
@@ -77,6 +77,10 @@ class Sender:
             if self._mark is not None and (self._early or (self._written_late and self._rooms)):
                 self._marks.append((step, self._mark()))
         self._name_due()
+
+    def lack(self, lack: Lack) -> None:
+        """Tells the node whether the kept blocks hold up a request, which shortens their leases."""
+        self.engine._link.starved(lack is Lack.BLOCKS, rationed=lack is Lack.ALLOWANCE)
 
     def open(self, call: Open) -> None:
         """Opens a room."""
