@@ -57,6 +57,10 @@ const (
 	coverMisnamed
 	coverUnmet
 	coverSilent
+	coverPause
+	coverDataPause
+	coverOneWayPause
+	coverMuteStripe
 	counters
 )
 
@@ -72,6 +76,7 @@ func (t counter) String() string {
 		"copies to and from twins", "outboxes unmapped", "drivers hung while mapping", "engines frozen before they read a twin",
 		"receivers of concurrent requests", "receivers of rooms that prefill has opened", "other receivers of naming engines",
 		"requests with a late half", "requests that name the wrong prefill", "contacts failed", "engines fallen silent",
+		"pauses of the network", "pauses of only the data's network", "pauses in one direction", "connections dropped in silence",
 	}[t]
 }
 

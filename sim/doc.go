@@ -37,10 +37,14 @@
 // in five verify. In some verified runs, bits flip in flight and after landing. In half of the verified runs
 // with two rings, prefill has an outbox. Its drivers may refuse or hang, or be unable to replace it, and the ring may be forbidden.
 //
+// Every fifth seed has the default time limits, and ends with pauses of the network of up to 10 s. In the other runs
+// the limits are shorter, and a silent peer is dead after about 2 s.
+//
 // # Faults
 //
 //   - messages: lost, delayed, reordered or duplicated; a message arrives again seconds later.
 //   - network: one direction, a link or a host is cut off; partitions; slow receivers.
+//   - pauses: of all networks or only the data's, in both directions or one; a data connection is dropped in silence.
 //   - processes: crash, pause, orderly exit, clock jump.
 //   - actors: the actor of a room or a peer crashes; link events are late.
 //   - pairing: late announcements; a request arrives as a link goes idle, or after an idle peer lost its state.
@@ -118,5 +122,5 @@
 //     is a fact only if its stalled share is set.
 //   - Its lease has passed without a grant. Or it has a contact address, and the contact has failed or the wait for it is over.
 //
-// That the other half of a request has not arrived yet is no fact.
+// That the other half of a request has not arrived yet is no fact. Neither is a pause, nor a session or a write that it ends.
 package sim

@@ -9,7 +9,11 @@ import (
 	"kvferry/pairing"
 )
 
-// Simulated gossip reports membership late, and declares an unreachable node dead even if it still runs.
+// Simulated gossip reports membership late, and declares an unreachable node dead even if it still runs. A node whose port refuses
+// connections is dead as soon as gossip notices. A silent one gets the rest of the peer timeout.
+
+// noticedAfter is the part of the peer timeout that gossip takes to notice a silence, and the shortest such timeout.
+const noticedAfter = 2 * time.Second
 
 // How long gossip takes to notice a change.
 const (
@@ -25,16 +29,36 @@ func (sim *simulation) updateGossip() {
 			continue
 		}
 		for _, b := range sim.processes {
+			a.noteSilence(b)
 			if a == b || slices.Contains(a.known, b) == sim.reaches(a, b) {
 				continue
 			}
 			d := sim.between(aliveAfterLow, aliveAfterHigh)
 			if slices.Contains(a.known, b) {
-				d = sim.between(deadAfterLow, deadAfterHigh)
+				d = sim.between(deadAfterLow, deadAfterHigh) + a.patienceLeft(b)
 			}
 			a.after(d, func() { a.consider(b) })
 		}
 	}
+}
+
+// noteSilence keeps the time since which p's gossip has not reached b.
+func (p *process) noteSilence(b *process) {
+	_, silent := p.silentSince[b]
+	if p.sim.reaches(p, b) {
+		delete(p.silentSince, b)
+	} else if !silent {
+		p.silentSince[b] = p.sim.now
+	}
+}
+
+// patienceLeft returns how much longer p lets b be unreachable.
+func (p *process) patienceLeft(b *process) time.Duration {
+	sim := p.sim
+	if b.dead && sim.connects(gossip, p.host, b.host) {
+		return 0
+	}
+	return max(0, p.silentSince[b]+sim.plan.peerTimeout-noticedAfter-sim.now)
 }
 
 // reaches reports whether a's gossip can reach b, directly or through one other node.
@@ -50,7 +74,7 @@ func (sim *simulation) reaches(a, b *process) bool {
 // consider declares b alive or dead, if its reachability still differs from what p knows.
 func (p *process) consider(b *process) {
 	known, now := slices.Contains(p.known, b), p.sim.reaches(p, b)
-	if known == now {
+	if known == now || known && p.patienceLeft(b) > 0 {
 		return
 	}
 	if !now {

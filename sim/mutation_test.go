@@ -35,7 +35,7 @@ const mutationSeeds = 20_000
 var passingSeeds = flag.Uint64("few", 1000, "how many seeds a mutation must pass if it is not expected to be found")
 
 func mutations() []mutation {
-	return slices.Concat(bugMutations, senderMutations, receiverMutations, linkMutations, directoryMutations, planMutations, namingMutations, engineMutations, idleMutations, ringMutations, outboxMutations, sumMutations, extendedMutations, verdictMutations, silenceMutations)
+	return slices.Concat(bugMutations, senderMutations, receiverMutations, linkMutations, directoryMutations, planMutations, namingMutations, engineMutations, idleMutations, ringMutations, outboxMutations, sumMutations, extendedMutations, verdictMutations, silenceMutations, pauseMutations)
 }
 
 // together returns the combination of m and the mutation named in m.with.

@@ -22,10 +22,11 @@ type netPath struct {
 	highest uint64        // number of an envelope that has arrived
 	cuts    []plane       // the planes of each cut in force; cuts may overlap
 	latest  time.Duration // when the last message on its connection arrives
+	pause   pathPause
 }
 
 func (sim *simulation) isCut(p plane, from, to *host) bool {
-	return !sim.healed && slices.ContainsFunc(from.paths[to.index].cuts, func(cut plane) bool { return cut&p != 0 })
+	return sim.pauseLeft(p, from, to) > 0 || !sim.healed && slices.ContainsFunc(from.paths[to.index].cuts, func(cut plane) bool { return cut&p != 0 })
 }
 
 // connects reports whether a plane works in both directions between two hosts.
@@ -84,8 +85,10 @@ func (sim *simulation) noteOrder(from, to *host, e *messages.Envelope) {
 
 // transmit sends an envelope. The network may lose, delay, reorder or duplicate it.
 func (sim *simulation) transmit(from, to *host, e *messages.Envelope) {
-	times := 1
+	times, held := 1, time.Duration(0)
 	switch n := sim.chance(1000); {
+	case sim.pauseLeft(control, from, to) > 0 && from.paths[to.index].pause.holds:
+		held = sim.pauseLeft(control, from, to)
 	case sim.isCut(control, from, to):
 		sim.covered.add(coverCutMessage)
 		sim.noteTrouble(delayed, from, to)
@@ -111,7 +114,7 @@ func (sim *simulation) transmit(from, to *host, e *messages.Envelope) {
 		}
 	}
 	for range times {
-		at, path := sim.now+sim.latency(), &from.paths[to.index]
+		at, path := sim.now+held+sim.latency(), &from.paths[to.index]
 		if at-sim.now > 100*time.Millisecond { // a few such delays add up to the shortest limit for progress
 			sim.noteTrouble(delayed, from, to)
 		}

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -18,7 +19,9 @@ type session struct {
 	up          bool
 	announced   map[rdma.GrantID]bool // this node's grants that the peer's NIC knows
 	broken      bool                  // disconnected
+	why         error                 // it is broken
 	fencing     bool
+	muted       bool     // one of its stripes is mute
 	over        bool     // fenced, or the process is dead
 	writes      []*write // in flight, oldest first
 	queue       []*write // waiting for the window
@@ -100,7 +103,10 @@ func (s *session) disconnect(why error) {
 		return
 	}
 	sim := s.nic.sim
-	s.broken = true
+	if s.up && sim.plan.nic == remote && sim.paused(data, s.nic.p.host, sim.processOf(s.peer).host) { // no stripe gets an answer
+		why = fmt.Errorf("%w: %w", why, rdma.ErrSilent)
+	}
+	s.broken, s.why = true, why
 	sim.covered.add(coverDisconnect)
 	sim.noteTrouble(delayed, s.nic.p.host, sim.processOf(s.peer).host)
 	sim.trace(s.nic.p.id.Name, s.peer.Name, "", "session %d breaks: %v", s.gen.Number, why)

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"time"
@@ -50,6 +51,7 @@ type stripe struct {
 	dead   bool          // a piece was lost, so later pieces are lost too
 
 	unanswered bool // an answer was lost, so later answers are lost too
+	mute       bool // the network drops its pieces, and nobody is told
 }
 
 // stripe returns the stripe at an index. It replaces a lost stripe with a new one.
@@ -181,8 +183,11 @@ func (s *session) send(q *piece) {
 	if !x.probe {
 		sim.damage(x.room.id, q.bytes, 32, coverDamagedInFlight)
 	}
-	injected := sim.drawDelivery()
-	if sim.isCut(data, s.nic.p.host, other.host) || q.stripe.dead && injected == arrives {
+	if s.mutesStripe(q.stripe) {
+		return
+	}
+	injected, held := sim.drawDelivery(), sim.retransmitsFor(s.nic.p.host, other.host)
+	if held == 0 && sim.isCut(data, s.nic.p.host, other.host) || q.stripe.dead && injected == arrives {
 		injected = pieceLost
 	}
 	q.stripe.dead = q.stripe.dead || injected != arrives && sim.plan.nic == remote
@@ -207,7 +212,7 @@ func (s *session) send(q *piece) {
 		sim.after(due(sim.latency()), func() { sim.land(q, s, other, func(rdma.Outcome) {}) })
 		sim.after(nicRetry, func() { s.giveUp(x) })
 	default:
-		d := sim.latency() + sim.writeDelay
+		d := sim.latency() + sim.writeDelay + held
 		if sim.writeDelay > 0 { // its bytes stand still
 			sim.noteTrouble(delayed, s.nic.p.host, other.host)
 		}
@@ -216,12 +221,13 @@ func (s *session) send(q *piece) {
 		}
 		sim.after(due(d), func() {
 			sim.land(q, s, other, func(o rdma.Outcome) {
-				if q.stripe.unanswered || sim.isCut(data, other.host, s.nic.p.host) {
+				held := sim.retransmitsFor(other.host, s.nic.p.host)
+				if q.stripe.unanswered || held == 0 && sim.isCut(data, other.host, s.nic.p.host) {
 					q.stripe.unanswered = sim.plan.nic == remote
 					sim.after(nicRetry, func() { s.giveUp(x) })
 					return
 				}
-				q.stripe.back = max(q.stripe.back, sim.now+sim.latency())
+				q.stripe.back = max(q.stripe.back, sim.now+held+sim.latency())
 				sim.after(q.stripe.back-sim.now, func() { s.answered(q, o) })
 			})
 		})
@@ -271,7 +277,7 @@ func (s *session) complete(x *write, o rdma.Outcome) {
 	}
 	ev := &engine.WriteDone{Room: x.room.id, Write: x.id, Generation: s.gen, Outcome: o, Path: x.path(), Provider: simProvider}
 	if o != rdma.Landed {
-		ev.Err = errDown
+		ev.Err = cmp.Or(s.why, errDown)
 	}
 	if sim := s.nic.sim; o == rdma.Unknown || o == rdma.Refused {
 		sim.noteFact(x.room.id)

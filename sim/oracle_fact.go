@@ -75,6 +75,8 @@ func (r *request) hasFact(cause *messages.Cause) bool {
 	mayStall := v.grantedAt > 0 && r.chunkAt > 0 &&
 		(troubles&delayed != 0 || sim.plan.rings.any() && len(sim.troubles) > 0 || !sim.plan.naming && r.lastChunkDelay > 0)
 	switch limits := &sim.plan.limits; {
+	case r.paused: // what follows from a pause is no fact either
+		return false
 	case v.fact, troubles&lost != 0, r.decode.instance == unfitName, r.sharesPages():
 		return true
 	case some(r.jobs(), func(j *job) bool { return passed(j.calledAt, r.limit) }):

@@ -20,6 +20,9 @@ type plan struct {
 	policy linkPolicy // of one host; the others open links on demand
 	bare   bool       // one host has no engines
 
+	pauses      bool          // see addPauses
+	peerTimeout time.Duration // see cluster.Timing
+
 	verifies bool // all rooms are verified
 	damages  bool // bits flip in flight and after landing
 
@@ -49,9 +52,9 @@ func (p *plan) String() string {
 	var kinds []string
 	each(p.kinds, func(k faultKind) { kinds = append(kinds, k.String()) })
 	return fmt.Sprintf("prefill %+v as %v; decode %+v as %v; naming engines: %v; like SGLang: %v; signs of life: %v; groups %v and %v; both roles: %v; expectations: %v; stalled share: %v; rings %+v; verified: %v; damage: %v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v; "+
-		"links idle after %v, %d handshakes at a time, one host's links %s",
+		"links idle after %v, %d handshakes at a time, one host's links %s; peers may be silent for %v",
 		p.prefill, p.prefills, p.decode, p.replicas, p.naming, p.sglang, p.beats, p.prefillGroups, p.decodeGroups, p.bothRoles, p.expects, p.sheds, p.rings, p.verifies, p.damages, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest,
-		p.links.IdleAfter, p.links.Handshakes, p.policy)
+		p.links.IdleAfter, p.links.Handshakes, p.policy, p.peerTimeout)
 }
 
 // draw draws the plan of a run. Most runs resemble servers with GPUs: their engines name pages, have rings, and verify.
@@ -82,7 +85,7 @@ func draw(rng *rand.Rand) plan {
 
 // drawCommon draws what runs of both kinds of engines have.
 func drawCommon(rng *rand.Rand, naming bool) plan {
-	p := plan{deployment: drawDeployment(rng, naming), nic: pick(rng, checked, remote, stuck), lags: rng.IntN(4) == 0}
+	p := plan{deployment: drawDeployment(rng, naming), nic: pick(rng, checked, remote, stuck), lags: rng.IntN(4) == 0, peerTimeout: noticedAfter}
 	p.requests, p.order = 1+rng.IntN(6), pick(rng, together, together, together, together, prefillFirst, prefillFirst, decodeFirst)
 	p.busyFor = time.Duration(500+rng.IntN(3000)) * time.Millisecond
 	p.healAt = p.busyFor + time.Duration(500+rng.IntN(4000))*time.Millisecond

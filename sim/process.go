@@ -51,16 +51,17 @@ type process struct {
 	backlog []func() // events that arrived while it was stopped
 	leaving bool     // it opens no new links
 
-	view      cluster.View
-	known     []*process                       // alive according to its gossip
-	announced *pairing.NodeListed              // its own announcement; replaced, never modified
-	listed    map[*process]*pairing.NodeListed // the announcements that have arrived
-	directory *pairing.Directory
-	dirAlarm  alarm
-	paired    map[instancePair]bool // whether they are ready
-	links     []*link
-	unfenced  map[messages.Node][]rdma.Generation
-	nic       *nic
+	view        cluster.View
+	known       []*process                       // alive according to its gossip
+	silentSince map[*process]time.Duration       // see noteSilence
+	announced   *pairing.NodeListed              // its own announcement; replaced, never modified
+	listed      map[*process]*pairing.NodeListed // the announcements that have arrived
+	directory   *pairing.Directory
+	dirAlarm    alarm
+	paired      map[instancePair]bool // whether they are ready
+	links       []*link
+	unfenced    map[messages.Node][]rdma.Generation
+	nic         *nic
 
 	supervisor mailbox
 	servers    []*server
@@ -86,7 +87,7 @@ func (sim *simulation) start(h *host) {
 	p := &process{
 		sim: sim, host: h, id: id, started: h.clock.read(sim.now), unfenced: map[messages.Node][]rdma.Generation{}, paired: map[instancePair]bool{},
 		directory: pairing.NewDirectory(pairing.DirectoryConfig{Self: id, SeeAll: true, Limits: sim.linkLimits(h)}), drops: engine.NewDrops(),
-		listed: map[*process]*pairing.NodeListed{}, lostAt: map[messages.Node]time.Duration{},
+		listed: map[*process]*pairing.NodeListed{}, lostAt: map[messages.Node]time.Duration{}, silentSince: map[*process]time.Duration{},
 	}
 	p.member = cluster.Member{
 		Name: id.Name, Incarnation: id.Incarnation, Address: h.address, Gossip: h.name + ":7946", Label: "sim",

@@ -57,6 +57,8 @@ type simulation struct {
 	faultAt       time.Duration                 // when the injected faults ended, or when random loss last hit a message, whichever is later
 	resting       bool                          // see rest
 
+	mutes int // how many more sessions lose a connection in silence; see mutesStripe
+
 	scenario string // the name of the running scenario, or ""
 	requests []*request
 	numbers  uint64    // request numbers used so far
@@ -83,6 +85,9 @@ func Run(seed uint64, o Options) (r Result) {
 	sim.outboxes, sim.troubles = map[string]*outbox{}, map[[2]string]trouble{}
 	sim.plan = draw(sim.rng)
 	sim.plan.sheds = !sim.plan.naming || seed%3 != 0
+	if seed%pausesEvery == 0 {
+		sim.plan.addPauses()
+	}
 	defer func() {
 		if p := recover(); p != nil { // from runFor, or from a state machine
 			sim.fail("panic", "%v", p)

@@ -11,6 +11,8 @@ func (sim *simulation) finish() {
 	sim.settle("after the faults")
 	sim.loss = pick(sim.rng, 0, 0, 50)
 	switch s := sim.drawScenario(); {
+	case sim.plan.pauses:
+		sim.runScenario(scenario{"the network pauses", networkPauses})
 	case sim.plan.beats && sim.chance(3) == 0:
 		sim.runScenario(pick(sim.rng, freezeScenarios...))
 	case sim.chance(3) == 0 || sim.plan.naming && sim.chance(2) == 0:

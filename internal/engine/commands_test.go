@@ -52,6 +52,8 @@ func (p *player) play(args []string) {
 				p.play(strings.Fields(command))
 			}
 		}
+	case "answers": // from now on, a node answers every contact
+		p.answered = true
 	case "count":
 		h := p.m.Holding()
 		p.logf("%d rooms, %d pages, next tick %s", max(len(p.m.handles), len(p.m.requests)), h.PagesTotal-h.PagesFree+h.SlotsTotal-h.SlotsFree, p.until(p.m.Deadline()))
@@ -233,6 +235,8 @@ func (p *player) ofNode(name string, f fields) Event {
 		return &pairing.PairDown{Prefill: prefill, Decode: decode, Cause: aReason}
 	case "waits":
 		return &PairWaiting{Prefill: prefill, Decode: decode, Why: "a link is suspect"}
+	case "suspect", "trusted":
+		return &pairing.LinkSuspect{Node: messages.Node{Name: prefill}, Suspect: name == "suspect"}
 	case "lost":
 		return &pairing.EngineLost{Engine: f.peer(), Cause: aReason}
 	case "silent": // the engines of an instance, by their DP ranks
@@ -333,6 +337,7 @@ func (p *player) engine(f fields) {
 		}
 	}
 	p.m, p.drops = New(c), NewDrops()
+	p.answered = false
 	p.step(Attached{})
 }
 
@@ -344,7 +349,12 @@ type contacts struct {
 
 func (c contacts) Meet(address string) error {
 	c.logf("contact %s", address)
+	if c.answered {
+		return nil
+	}
 	return c.err
 }
+
+func (c contacts) Met(string) bool { return c.answered }
 
 func (c contacts) Unmet(address string, why error) { c.logf("warn of %s: %v", address, why) }

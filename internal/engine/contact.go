@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -14,10 +15,12 @@ import (
 // node joins there, and the request waits for the pair to form. A router has just used that server, so a
 // pair that does not form within meetWait will not form, and the request fails long before its limit.
 
-// Contacts joins the nodes that requests name. Neither method blocks.
+// Contacts joins the nodes that requests name. No method blocks.
 type Contacts interface {
 	// Meet starts a contact unless one is recent. It returns why the contact has failed or is not made, or nil.
 	Meet(address string) error
+	// Met reports whether a node has lately answered at an address.
+	Met(address string) bool
 	// Unmet reports a request that has waited for meetWait, and that other instances may still turn out to have.
 	Unmet(address string, why error)
 }
@@ -67,8 +70,22 @@ func (m *Machine) pollContact(q *request) {
 		return
 	}
 	err := m.contact(q.from)
-	if err != nil || !m.prefills.unknown(q.from) {
+	if err != nil || !m.prefills.unknown(q.from) || q.unmet != nil && m.config.Naming.Contacts.Met(q.from.Contact) {
 		q.unmet = err
+	}
+	if m.meant(q.from) == "" && !errors.Is(q.unmet, ErrRefused) {
+		m.outwaitPause(q)
+	}
+}
+
+// outwaitPause restarts the wait of a request with a new address while a paired instance is unreachable. The address may be that
+// instance's, and then the contact fails only because the network pauses. Requests name the node of an instance's first rank.
+func (m *Machine) outwaitPause(q *request) {
+	for _, name := range slices.Sorted(maps.Keys(m.Pairs)) {
+		m.use(m.Pairs[name].PrefillEngine[0].Node) // an idle link shows no pause
+		if m.unreachable(name) {
+			q.meetBy = m.now.Add(meetWait)
+		}
 	}
 }
 

@@ -64,6 +64,8 @@ type player struct {
 	drops  *Drops
 	now    time.Time
 	output string
+
+	answered bool // see contacts
 }
 
 func (p *player) logf(format string, args ...any) { p.output += fmt.Sprintf(format, args...) + "\n" }

@@ -48,6 +48,12 @@ func (b *book) end(now time.Time, address string, err error) {
 	b.entries[address] = entry{now.Add(keep), err}
 }
 
+// met reports whether the last contact with an address is recent, and has succeeded.
+func (b *book) met(now time.Time, address string) bool {
+	e := b.entries[address]
+	return e.err == nil && now.Before(e.until)
+}
+
 // forget removes the contacts that have succeeded.
 func (b *book) forget() {
 	maps.DeleteFunc(b.entries, func(_ string, e entry) bool { return !e.until.IsZero() && e.err == nil })

@@ -70,6 +70,13 @@ func (c *Contacts) Meet(address string) error {
 	return err
 }
 
+// Met reports whether a node has lately answered at an address.
+func (c *Contacts) Met(address string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.book.met(time.Now(), address)
+}
+
 // Forget lets addresses that have answered be dialed again, because a node that is gone may be back at one of them.
 func (c *Contacts) Forget() {
 	c.mu.Lock()

@@ -193,3 +193,25 @@ func TestAListenerTakesOverAPortThatBecomesFree(t *testing.T) {
 	conn.Close()
 	(<-accepted).Close()
 }
+
+func TestOnlyARecentAnswerCountsAsMet(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		const address = "10.0.0.1:1"
+		n := newNetwork(t, true)
+		expect := func(when string, want bool) {
+			if got := n.Met(address); got != want {
+				t.Errorf("%s: got met %v, want %v", when, got, want)
+			}
+		}
+		expect("before a contact", false)
+		n.err = errors.New("i/o timeout")
+		_ = n.meet(address)
+		expect("after a failure", false)
+		time.Sleep(failedKeep)
+		n.err = nil
+		_ = n.meet(address)
+		expect("after an answer", true)
+		time.Sleep(metKeep)
+		expect("much later", false)
+	})
+}

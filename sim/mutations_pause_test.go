@@ -1,0 +1,37 @@
+package sim
+
+// pauseMutations make a pause of the network fail a request.
+var pauseMutations = []mutation{
+	{
+		name: "silence-fails-room", rule: "pauses: 5 s without a byte end the room, and not only its connection",
+		edits: []edit{{"transfer/sender_watch.go", "s.now.Add(s.limits.Standstill)", "s.now.Add(s.limits.Progress)"}},
+	},
+	{
+		name: "silence-ends-nothing", rule: "pauses: a connection that is dropped in silence is never ended",
+		edits: []edit{{"transfer/sender_watch.go", "\t\t\ts.emit(Fence{Peer: t.receiver, Silent: true})\n", ""}},
+	},
+	{
+		name: "silence-uses-post", rule: "pauses: a generation that is ended for silence uses up a post",
+		edits: []edit{{"transfer/sender_write.go", "if ev.Blameless {", "if false {"}},
+	},
+	{
+		name: "silent-provider-uses-post", rule: "pauses: a session that its provider ends for silence uses up a post",
+		edits: []edit{{"pairing/link_session.go", "errors.Is(ev.Err, rdma.ErrSilent)", "errors.Is(ev.Err, rdma.ErrSilent) && false"}},
+	},
+	{
+		name: "suspicion-is-a-fact", rule: "pauses: a room fails when a link becomes suspect",
+		edits: []edit{{"transfer/receiver.go", "\t\tr.onSuspect(ev)\n", "r.onSuspect(ev)\nif ev.Suspect {\nr.fail(abortCause(&r.party, nil))\n}\n"}},
+	},
+	{
+		name: "waiting-pair-is-a-fact", rule: "pauses: a new room fails while its pair waits for a link",
+		edits: []edit{{"internal/engine/router_link.go", "transfer.NotPaired{Why: why}", `transfer.Abort{Cause: t.cause(messages.CauseKind_CAUSE_PEER_LOST, "%s", why)}`}},
+	},
+	{
+		name: "paused-contact-is-a-fact", rule: "pauses: a request with a new address fails because its contact meets a pause",
+		edits: []edit{{"internal/engine/contact.go", "if m.unreachable(name) {", "if false {"}},
+	},
+	{
+		name: "failed-contact-kept", rule: "pauses: a contact that has failed counts although a later one has succeeded",
+		edits: []edit{{"internal/engine/contact.go", " || q.unmet != nil && m.config.Naming.Contacts.Met(q.from.Contact)", ""}},
+	},
+}
