@@ -4,7 +4,7 @@ package sim
 var senderMutations = []mutation{
 	{
 		name: "repost-without-fence", rule: "writing: a write with an unknown outcome is posted again without a fence",
-		edits: []edit{{"transfer/sender_write.go", "if s.fencedBelow[w.target.receiver] > w.generation.Number {", "if s.fencedBelow[w.target.receiver] >= 0 {"}},
+		edits: []edit{{"transfer/sender_write.go", " || s.fencedBelow[w.target.receiver] <= w.generation.Number {", " {"}},
 	},
 	{
 		name: "posts-without-limit", rule: "writing: a failing write is retried without a limit",
@@ -32,7 +32,7 @@ var senderMutations = []mutation{
 	},
 	{
 		name: "window-leak-machine", rule: "writing: a completed write keeps its place in the sender's window",
-		edits: []edit{{"transfer/sender_write.go", "\tdelete(s.flying, id)\n\treturn w", "\treturn w"}},
+		edits: []edit{{"transfer/sender_write.go", "\tdelete(s.flying, id)\n", ""}},
 	},
 	{
 		name: "done-before-landed", rule: "outcome: Done is sent when all writes are posted, before they have landed",
@@ -174,7 +174,7 @@ var senderMutations = []mutation{
 	},
 	{
 		name: "new-generation-ignored", rule: "actors: on a new generation nothing is posted again",
-		edits: []edit{{"transfer/sender_write.go", "if w.state == writeUnknown {", "if w.state == writeFlying {"}},
+		edits: []edit{{"transfer/sender_write.go", "if w.state != writeUnknown ||", "if w.state != writeFlying ||"}},
 	},
 	{
 		name: "receiver-death-ignored", rule: "draining: a writer does not fail when a receiver dies",
