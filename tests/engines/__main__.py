@@ -84,6 +84,7 @@ def run(module: str, release: environment.Release, names: list[str], quick: bool
         site = Path(folder) / "site"
         copy_package(site)
         lab = checks.Lab(Path(folder), site, release)
+        lab.named = names
         if path == "direct":
             from .device import direct
 

@@ -31,6 +31,7 @@ class Workplace:
         self.release = release
         self.program_log = ""  # standard error of the latest `program` and its nodes
         self.verdicts = Verdicts(folder)
+        self.named: Sequence[str] = ()  # the tests that the command line names
 
     @property
     def program_path(self) -> Path:

@@ -85,12 +85,15 @@ class Tiny:
                 tokens.append(int(self._model(torch.tensor([tokens]), attention_mask=mask, use_cache=False).logits[0, -1].argmax()))
         return tokens[len(prompt) :]
 
-    def allows(self, prompt: Sequence[int], answer: Sequence[int]) -> bool:
-        """Reports whether each token of an answer is the most probable one after those before it, or ties with that."""
+    def allows(self, prompt: Sequence[int], answer: Sequence[int], tie: float = 0) -> bool:
+        """Reports whether each token of an answer is the most probable one after those before it, or ties with that.
+
+        tie: logits that differ by no more count as equal, whatever the model.
+        """
         tokens = [*prompt, *answer[:-1]]
         with torch.no_grad():
             logits = self._model(torch.tensor([tokens]), attention_mask=self.mask(len(prompt), len(tokens)), use_cache=False).logits
-        return all(row.max() - row[token] <= self.tie for row, token in zip(logits[0, len(prompt) - 1 :], answer, strict=True))
+        return all(row.max() - row[token] <= max(self.tie, tie) for row, token in zip(logits[0, len(prompt) - 1 :], answer, strict=True))
 
     def mask(self, prompt_tokens: int, tokens: int) -> Any:
         """Returns the attention mask of a prompt and its answer so far. None: the model's own."""

@@ -186,7 +186,7 @@ def start(deployment: Deployment, environment: Mapping[str, str], logs: Path, ru
 
     environment comes from `cpu_environment`. `servers.start` describes the argument `running`.
     """
-    servers.start({name: functools.partial(_launch, deployment, name, environment, logs) for name in deployment.servers()}, running)
+    servers.start({name: functools.partial(launch, deployment, name, environment, logs) for name in deployment.servers()}, running)
     return Pair(running["prefill"], running["decode"], deployment)
 
 
@@ -201,18 +201,19 @@ def alone(deployment: Deployment, environment: Mapping[str, str], logs: Path, na
 def several(wanted: Sequence[tuple[Deployment, str]], environment: Mapping[str, str], logs: Path) -> Iterator[list[Server]]:
     """Runs more servers, which start in parallel. Each is given by a deployment and a name, as in `alone`."""
     running: dict[str, Server] = {}
-    launch = {}
+    launches = {}
     for deployment, name in wanted:
         folder = tempfile.mkdtemp(dir=logs)
-        launch[folder] = functools.partial(_launch, deployment, name, environment, Path(folder))
+        launches[folder] = functools.partial(launch, deployment, name, environment, Path(folder))
     try:
-        servers.start(launch, running)
+        servers.start(launches, running)
         yield list(running.values())
     finally:
         servers.stop(running)
 
 
-def _launch(deployment: Deployment, name: str, common: Mapping[str, str], logs: Path) -> Server:
+def launch(deployment: Deployment, name: str, common: Mapping[str, str], logs: Path) -> Server:
+    """Starts a server that the caller must stop. name is as in `alone`."""
     role, model, special, order = deployment.servers()["decode" if name == "alone" else name]
     port, nccl_port, bootstrap_port = free_ports(3)
     moving = f"--disaggregation-mode {name} --disaggregation-transfer-backend kvferry --disaggregation-bootstrap-port {bootstrap_port}"

@@ -13,7 +13,7 @@ from .. import selftest
 from ..fault import build_without_copying
 from ..lab import ROOT, request_ids
 from ..models import WIDE_HEADS
-from . import NEWEST, burst, deployments, faults, media, mixed, multi, platforms, reliances, rolling, strays, traffic, ttft, updates
+from . import NEWEST, burst, deployments, faults, fleet, media, mixed, multi, platforms, reliances, rolling, strays, traffic, ttft, updates
 from .compare import compare
 from .getting_started import one_host, walk
 from .lab import Lab
@@ -138,6 +138,7 @@ CHECKS = (
     Check("strays", strays.ended),
     Check("replicas", strays.replicas),
     Check("burst", burst.run),
+    Check("faults", fleet.survives),
     Check("state", deployments.with_state),
     Check("mixed", mixed.run),
     Check("compare", compare),

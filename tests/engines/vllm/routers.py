@@ -95,10 +95,19 @@ def vllm_router(
     timeout: float = ANSWER_S,
 ) -> Iterator[Callable[[object], Answer]]:
     """Runs vllm-router with its defaults, and yields a function that sends it a prompt."""
+    with before(prefills, decodes, environment, folder, "--kv-connector", kind) as url:
+        yield lambda prompt: post(f"{url}/v1/completions", decodes[0].sampling | {"prompt": prompt}, timeout)
+
+
+@contextlib.contextmanager
+def before(
+    prefills: Sequence[Server], decodes: Sequence[Server], environment: Mapping[str, str], folder: Path, *flags: str
+) -> Iterator[str]:
+    """Starts vllm-router, waits until it serves, and yields its URL."""
     port, metrics = free_ports(2)
     command = [
         sys.executable, "-m", "vllm_router.launch_router", "--host", "127.0.0.1", "--port", str(port),
-        "--prometheus-host", "127.0.0.1", "--prometheus-port", str(metrics), "--vllm-pd-disaggregation", "--kv-connector", kind,
+        "--prometheus-host", "127.0.0.1", "--prometheus-port", str(metrics), "--vllm-pd-disaggregation", *flags,
         *(word for server in prefills for word in ("--prefill", server.url, str(server.node_port))),
         *(word for server in decodes for word in ("--decode", server.url)),
     ]  # fmt: skip
@@ -109,6 +118,6 @@ def vllm_router(
         while get_status(f"{url}/health") != HTTPStatus.OK:
             assert process.alive() and time.monotonic() < until, f"the router does not start: {process.tail()}"
             time.sleep(0.2)
-        yield lambda prompt: post(f"{url}/v1/completions", decodes[0].sampling | {"prompt": prompt}, timeout)
+        yield url
     finally:
         process.stop()

@@ -24,7 +24,7 @@ import psutil
 from comparison import network
 from serve import environment
 
-from .. import servers
+from .. import MOONCAKE, servers
 from ..models import MUCH_CACHE, prompts
 from ..processes import Process
 from ..report import Skip
@@ -36,7 +36,6 @@ MBIT, TOKENS, CHUNK, REQUESTS = 200, 3072, 384, 5
 CACHE_BYTES = TOKENS * 8192
 HTTP, SIDE_CHANNEL, BOOTSTRAP, GOSSIP = 8100, 5600, 8998, 7946
 IN_TURN, AT_ONCE = "in turn", "at once"
-MOONCAKE = "mooncake-transfer-engine-non-cuda==0.3.13.post1"
 _NIXL = {"kv_connector_module_path": f"{__package__}.nixl", "kv_buffer_device": "cpu"}
 _MOONCAKE = {"kv_connector_module_path": f"{__package__}.mooncake", "kv_connector_extra_config": {"mooncake_protocol": "tcp"}}
 # Each connector has the routers that it works with. The others are compared with the first.

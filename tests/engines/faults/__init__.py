@@ -1,0 +1,130 @@
+"""Tests what faults cost the clients of a router under load, with KVFerry and with the engine's own backend.
+
+The variable KVFERRY_TEST_FAULTS selects rows and backends, as in "pause-4 hung kvferry".
+"""
+
+from __future__ import annotations
+
+import collections
+import os
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from ..lab import Workplace, request_ids
+from ..requests import ANSWER_S, NO_ANSWER, Answer
+from . import network
+from .fleet import HEALTH_FLAGS, KVFERRY, Engine, Fleet, log_of, routed
+from .load import Load
+from .outcome import HEADINGS, Outcome, judge
+from .rows import BEFORE_S, ROWS, Row, Setup
+
+SELECTION = "KVFERRY_TEST_FAULTS"
+DECODES = 2
+# A node may log a room after the answer has left.
+LOGGED_S = 10
+
+
+def run(lab: Workplace, engine: Engine) -> str:
+    """KVFerry loses no request that reaches two healthy servers. The other backend runs only if the check is named, and may lose any."""
+    rows, backends = _selected([KVFERRY, engine.other] if "faults" in lab.named else [KVFERRY])
+    outcomes: dict[tuple[Row, str], Outcome] = {}
+    complaints: list[str] = []
+    for backend in backends:
+        fleet = Fleet(lab, engine, backend)
+        with network.isolated():
+            try:
+                for row in rows:
+                    complaints += _prepare(fleet, row)
+                    decodes = fleet.side("decode")
+                    outcome = outcomes[row, backend] = _measure(fleet, row)
+                    print(f"  {_line([row.name, backend, *outcome.cells()])}", *_errors(outcome), sep="\n    ", flush=True)
+                    if backend == KVFERRY:
+                        complaints += [f"{row.name}: {one}" for one in _complaints(engine, row, outcome, decodes)]
+            except Exception:
+                print(fleet.tails())
+                raise
+            finally:
+                fleet.stop()
+    lines = [_line([row.title, backend, *outcomes[row, backend].cells()]) for row in rows for backend in backends]
+    print(_line(["fault", "backend", *HEADINGS]), "|---" * (2 + len(HEADINGS)) + "|", *lines, sep="\n")
+    assert not complaints, "\n".join(complaints)
+    caches = sum(len(outcome.right) for (_, backend), outcome in outcomes.items() if backend == KVFERRY)
+    return f"{len(rows)} faults with {' and '.join(backends)}; KVFerry's {caches} answers are right, and their caches have arrived"
+
+
+def _selected(backends: Sequence[str]) -> tuple[Sequence[Row], Sequence[str]]:
+    """Returns the rows and backends that the variable names. If it names none of a kind, all of that kind run."""
+    words = set(os.environ.get(SELECTION, "").lower().split())
+    known = [*(row.name for row in ROWS), *(backend.lower() for backend in backends)]
+    assert words.issubset(known), f"{SELECTION}: got {', '.join(sorted(words.difference(known)))}, want some of {', '.join(known)}"
+    return [row for row in ROWS if row.name in words] or ROWS, [one for one in backends if one.lower() in words] or backends
+
+
+def _prepare(fleet: Fleet, row: Row) -> list[str]:
+    """Provides servers that have met, and replaces those that an earlier fault has broken. Returns a complaint if KVFerry needs that."""
+    counts = {"prefill": row.prefills, "decode": DECODES}
+    broken = fleet.meet() if fleet.side("decode") else []
+    if broken:
+        print(f"  the servers have not recovered, and start again: {broken[0]}", flush=True)
+        fleet.stop()
+    if not fleet.side("decode"):
+        began = time.monotonic()
+        fleet.start(counts)
+        failed = fleet.meet()
+        assert not failed, f"new servers do not work together: {failed[0]}"
+        print(f"  {fleet.backend}: the servers have started in {time.monotonic() - began:.0f} s", flush=True)
+    return [f"before {row.name}, the servers have not recovered: {broken[0]}"] if broken and fleet.backend == KVFERRY else []
+
+
+def _measure(fleet: Fleet, row: Row) -> Outcome:
+    """Runs a row behind a new router, which has its default retries and circuit breaker."""
+    prefills, decodes = fleet.side("prefill"), fleet.side("decode")
+    with fleet.engine.router(prefills, decodes, "--policy", "round_robin", *HEALTH_FLAGS) as router:
+        until = time.monotonic() + ANSWER_S
+        while len(routed(router)) < len(prefills) + len(decodes):
+            assert time.monotonic() < until, f"the router uses only {routed(router)}"
+            time.sleep(0.2)
+        load = Load(fleet.engine, router, row.load_s)
+        time.sleep(BEFORE_S)
+        fault = row.cause(Setup(fleet, router, load))
+        load.wait_until_ended()
+    # An answer whose request no log has would show that the logs cannot tell where a lost one went.
+    seen = set().union(*map(load.seen_by, decodes))
+    unseen = [request for request in load.requests if request.answer.result().tokens and request.mark not in seen]
+    assert not unseen, f"no decode server has logged the mark {unseen[0].mark} of a request that was answered"
+    return judge(fleet.engine.model, load.requests, fault)
+
+
+def _complaints(engine: Engine, row: Row, outcome: Outcome, decodes: Sequence[Any]) -> list[str]:
+    """Returns what KVFerry must not do, and has done."""
+    kinds = {
+        "have wrong tokens": outcome.wrong,
+        "have reached no faulty server, and are lost": outcome.lost,
+        "have had no response": [answer for answer in outcome.misdirected if row.all_end and answer.status == NO_ANSWER],
+        "were answered without a cache": _without_cache(engine, outcome.right, decodes),
+    }
+    return [f"{len(answers)} requests {what}, such as {answers[0]}" for what, answers in kinds.items() if answers]
+
+
+def _without_cache(engine: Engine, answers: Sequence[Answer], decodes: Sequence[Any]) -> list[Answer]:
+    """Returns the answers for which no decode server's node logs a complete room."""
+    until = time.monotonic() + LOGGED_S
+    while True:
+        arrived = [one for server in decodes for one in request_ids(log_of(server), "decode")]
+        missing = [answer for answer in answers if not any(one.startswith(engine.request_id(answer)) for one in arrived)]
+        if not missing or time.monotonic() > until:
+            return missing
+        time.sleep(0.2)
+
+
+def _errors(outcome: Outcome) -> list[str]:
+    """Returns a line for each status of the requests that have failed."""
+    by_status = collections.defaultdict(list)
+    for answer in (*outcome.wrong, *outcome.lost, *outcome.misdirected):
+        by_status[answer.status].append(answer)
+    return [f"{len(answers)} times {str(answers[0])[:400]}" for answers in by_status.values()]
+
+
+def _line(cells: Sequence[str]) -> str:
+    return f"| {' | '.join(cells)} |"

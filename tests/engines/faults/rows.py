@@ -1,0 +1,146 @@
+"""The faults. Each function causes one under load, and returns when it is over."""
+
+from __future__ import annotations
+
+import functools
+import time
+from collections.abc import Callable
+from concurrent import futures
+from dataclasses import dataclass
+from http import HTTPStatus
+from typing import Any
+
+from ..requests import ANSWER_S
+from . import network
+from .fleet import Fleet, fresh, port_of, routed
+from .load import Load
+
+# The load runs for this long before each fault.
+BEFORE_S = 3
+# Two such requests leave a decode server no room for a long prompt, for 17 s at the pace of its steps.
+FILLER_PROMPT, FILLER_ANSWER, FILLERS = 800, 210, 2
+# A decode server gathers a queue for this long before it hangs.
+QUEUE_S = 5
+# Longer than the 30 s for which vLLM's prefill keeps a cache if it lacks blocks.
+HANG_S = 35
+
+
+@dataclass(frozen=True)
+class Setup:
+    """What a fault acts on."""
+
+    fleet: Fleet
+    router: str
+    load: Load
+
+    def http_ports(self) -> list[int]:
+        """Returns the ports of the connections from the clients to the router, and from there to the servers."""
+        return [port_of(self.router), *self.fleet.http_ports()]
+
+
+@dataclass(frozen=True)
+class Fault:
+    """What has happened."""
+
+    began: float
+    # The marks of the requests that have not reached two healthy servers.
+    misdirected: frozenset[int] = frozenset()
+    # The marks of the requests that have had to wait at a healthy server.
+    delayed: frozenset[int] = frozenset()
+
+
+def pause(setup: Setup, seconds: float) -> Fault:
+    """No packet passes between the servers. The router still reaches them, so new requests keep coming."""
+    with network.paused(setup.http_ports()):
+        began = time.monotonic()
+        time.sleep(seconds)
+        crossed = [one for one in setup.load.requests if one.sent > began and one.answer.done() and one.answer.result().tokens]
+    assert not crossed, f"{len(crossed)} requests were served within the pause, so their caches have not crossed the network"
+    return Fault(began)
+
+
+def silent_connection(setup: Setup) -> Fault:
+    """The connection that carries the most bytes between two servers loses all its packets. New connections work."""
+    before = network.carried(setup.http_ports())
+    time.sleep(BEFORE_S)
+    since = {connection: count - before.get(connection, 0) for connection, count in network.carried(setup.http_ports()).items()}
+    with network.silenced(max(since, key=since.__getitem__)):
+        began = time.monotonic()
+        setup.load.wait_until_ended()
+    return Fault(began)
+
+
+def killed(setup: Setup, side: str) -> Fault:
+    """One of a side's two servers is killed."""
+    healthy, victim = setup.fleet.side(side)
+    began = time.monotonic()
+    setup.fleet.kill(victim)
+    while victim.url in routed(setup.router):
+        assert time.monotonic() < began + ANSWER_S, f"the router still uses the killed server after {ANSWER_S} s"
+        time.sleep(0.1)
+    dropped = time.monotonic()
+    setup.load.wait_until_ended()
+    # A dead server logs nothing, so any request that the healthy one lacks may have gone there while the router used it.
+    early = {request.mark for request in setup.load.requests if request.sent < dropped}
+    return Fault(began, frozenset(early - setup.load.seen_by(healthy)))
+
+
+def behind(setup: Setup) -> Fault:
+    """Long answers fill one of two decode servers, so that its other requests wait. It is healthy."""
+    slow = setup.fleet.side("decode")[-1]
+    began = time.monotonic()
+    for filler in _fill(setup.fleet, slow):
+        assert filler.result().status == HTTPStatus.OK, f"a long answer has failed: {filler.result()}"
+    setup.load.wait_until_ended()
+    return Fault(began, delayed=frozenset(setup.load.seen_by(slow)))
+
+
+def hung(setup: Setup) -> Fault:
+    """The loop of a decode server with a queue stands still, until the other server's requests have ended. Then it goes on."""
+    healthy, victim = setup.fleet.side("decode")
+    fillers = _fill(setup.fleet, victim)
+    time.sleep(QUEUE_S)
+    with setup.fleet.hanging(victim):
+        began = time.monotonic()
+        time.sleep(HANG_S)
+        assert not any(filler.done() and filler.result().tokens for filler in fillers), "the server has answered, so it does not hang"
+        setup.load.wait_until_sent()
+        while {request.mark for request in setup.load.requests if not request.answer.done()} - setup.load.seen_by(victim):
+            time.sleep(0.5)
+    futures.wait(fillers)
+    setup.load.wait_until_ended()
+    return Fault(began, frozenset(setup.load.seen_by(victim) - setup.load.seen_by(healthy)))
+
+
+def _fill(fleet: Fleet, decode: Any) -> list[futures.Future[Any]]:
+    threads = futures.ThreadPoolExecutor(FILLERS)
+    fillers = [
+        threads.submit(fleet.engine.ask, fleet.side("prefill")[0], decode, fresh(FILLER_PROMPT), FILLER_ANSWER) for _ in range(FILLERS)
+    ]
+    threads.shutdown(wait=False)
+    return fillers
+
+
+@dataclass(frozen=True)
+class Row:
+    """A fault, and the load around it."""
+
+    name: str
+    title: str
+    cause: Callable[[Setup], Fault]
+    load_s: int  # from the first request to the last
+    prefills: int = 1
+    # Decode knows at once that a cache cannot come, so even a misdirected request must not wait for a time-out.
+    all_end: bool = False
+
+
+# In this order, no server has to start twice.
+ROWS = (
+    Row("killed-prefill", "a prefill server is killed", functools.partial(killed, side="prefill"), 10, prefills=2, all_end=True),
+    Row("pause-4", "the network pauses for 4 s", functools.partial(pause, seconds=4), 12),
+    Row("pause-10", "the network pauses for 10 s", functools.partial(pause, seconds=10), 18),
+    Row("behind", "a decode server is behind", behind, 15),
+    Row("hung", "a decode server hangs", hung, 14),
+    Row("silent", "one connection is dropped in silence", silent_connection, 18),
+    Row("killed-decode", "a decode server is killed", functools.partial(killed, side="decode"), 10),
+)
