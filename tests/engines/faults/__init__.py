@@ -49,8 +49,8 @@ def run(lab: Workplace, engine: Engine) -> str:
     lines = [_line([row.title, backend, *outcomes[row, backend].cells()]) for row in rows for backend in backends]
     print(_line(["fault", "backend", *HEADINGS]), "|---" * (2 + len(HEADINGS)) + "|", *lines, sep="\n")
     assert not complaints, "\n".join(complaints)
-    caches = sum(len(outcome.right) for (_, backend), outcome in outcomes.items() if backend == KVFERRY)
-    return f"{len(rows)} faults with {' and '.join(backends)}; KVFerry's {caches} answers are right, and their caches have arrived"
+    right = sum(len(outcome.right) for outcome in outcomes.values())
+    return f"{right} answers are right, in {len(rows)} faults with {' and '.join(backends)}"
 
 
 def _selected(backends: Sequence[str]) -> tuple[Sequence[Row], Sequence[str]]:
