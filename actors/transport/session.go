@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -66,7 +67,7 @@ func (a *Actor) connected(c actor.Context, ev rdma.Connected) {
 func (a *Actor) disconnected(c actor.Context, ev rdma.Disconnected) {
 	if s := a.sessionOf(ev.Session); s != nil {
 		s.up = false
-		a.stepRings(c, ring.Down{Node: s.node})
+		a.stepRings(c, ring.Down{Node: s.node, Interrupted: errors.Is(ev.Err, rdma.ErrSilent)})
 		a.dropQueue(c, s, ev.Err)
 		c.Send(s.reply, &actors.SessionDown{Node: s.node, Generation: s.generation, Err: ev.Err})
 	}
@@ -80,7 +81,7 @@ func (a *Actor) onFenceSession(c actor.Context, m *actors.FenceSession) {
 		return
 	}
 	s.up, s.reply = false, m.Reply
-	a.stepRings(c, ring.Down{Node: s.node})
+	a.stepRings(c, ring.Down{Node: s.node, Interrupted: true})
 	a.dropQueue(c, s, errFenced)
 	if s.connected && !m.Leaving { // this counter can raise an alert, so it omits planned fences and sessions that never came up
 		a.env.Recorder.Count(observe.Fences)

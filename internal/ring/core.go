@@ -25,12 +25,13 @@ type core struct {
 
 // link is the newest generation with a node, until it is fenced.
 type link struct {
-	node       messages.Node
-	generation rdma.Generation
-	provider   string
-	down       bool // it takes no more writes
-	lanes      []*lane
-	passed     map[pair]bool // their probes have arrived intact
+	node        messages.Node
+	generation  rdma.Generation
+	provider    string
+	down        bool // it takes no more writes
+	interrupted bool // see Down
+	lanes       []*lane
+	passed      map[pair]bool // their probes have arrived intact
 }
 
 // order is an Order that its engine has not answered.

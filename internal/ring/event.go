@@ -113,7 +113,10 @@ type (
 		Provider   string
 	}
 	// Down reports that the generation with a node takes no more writes.
-	Down struct{ Node messages.Node }
+	Down struct {
+		Node        messages.Node
+		Interrupted bool // it has not broken: it is being fenced, or was silent
+	}
 	// Fenced reports that the generation with a node is fenced.
 	Fenced struct{ Node messages.Node }
 	// Received is a message from a node.

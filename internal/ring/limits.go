@@ -114,6 +114,9 @@ const (
 	reprobeMost  = 24 * time.Hour
 )
 
+// interruptedFor is how long an interrupted probe counts against the next one. It covers a redial and another silence.
+const interruptedFor = time.Minute
+
 // reprobeGrowth lets a probe that always fails break its link eight times in the first day.
 const reprobeGrowth = 4
 

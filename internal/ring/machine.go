@@ -74,7 +74,7 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		m.links = append(m.links, &link{node: ev.Node, generation: ev.Generation, provider: ev.Provider, passed: map[pair]bool{}})
 		m.outboxes.tick() // for the twins that were recalled in an earlier generation
 	case Down:
-		m.onDown(ev.Node)
+		m.onDown(ev)
 	case Fenced:
 		m.onFenced(ev.Node)
 	case Received:
@@ -164,8 +164,11 @@ func (m *Machine) onLost(e messages.Engine) {
 	m.mappings.retire(func(x *mapping) bool { return x.from == e })
 }
 
-func (m *Machine) onDown(n messages.Node) {
-	if k := m.linkOf(n); k != nil {
+func (m *Machine) onDown(ev Down) {
+	if k := m.linkOf(ev.Node); k != nil {
+		if !k.down {
+			k.interrupted = ev.Interrupted
+		}
 		k.down = true
 		m.sender.onDown(k)
 	}
@@ -174,7 +177,7 @@ func (m *Machine) onDown(n messages.Node) {
 // onFenced ends the parts of a generation. Their slots stay open until now, because a write that found its
 // slot closed would fail its room instead of being posted again.
 func (m *Machine) onFenced(n messages.Node) {
-	m.onDown(n)
+	m.onDown(Down{Node: n})
 	k := m.linkOf(n)
 	m.receiver.onFenced(k)
 	remove(&m.links, k)

@@ -239,7 +239,8 @@ func (tx *sender) onMoved(ev Moved) {
 		}
 		// Bytes may still land, and the room posts its writes again only in the next generation. A quiesced room posts
 		// nothing, and its fence would use up the posts of other rooms' writes, which a slow link keeps in flight.
-		if f.err != errQuiesced {
+		// A silent session is ending already, and a fence would hide the reason from its link.
+		if f.err != errQuiesced && !errors.Is(ev.Err, rdma.ErrSilent) {
 			tx.emit(Fence{Node: k.node, Generation: k.generation, Reason: "a write of a ring has an unknown outcome"})
 		}
 		tx.endPart(p, rdma.Unknown, ev.Err, ev.Arrivals)

@@ -65,8 +65,11 @@ func (tx *sender) onProbeMoved(p *part, ev Moved) {
 	var invalid *rdma.RangeError
 	switch {
 	case ev.Outcome == rdma.Unknown:
-		tx.emit(Fence{Node: f.Node, Generation: f.lane.link.generation, Reason: "a probe has an unknown outcome"})
-		tx.ways.blame(direct(f.lane.pair), fmt.Errorf("the link broke under the probe: %v", ev.Err), false)
+		silent := errors.Is(ev.Err, rdma.ErrSilent)
+		if !silent { // as in onMoved
+			tx.emit(Fence{Node: f.Node, Generation: f.lane.link.generation, Reason: "a probe has an unknown outcome"})
+		}
+		tx.ways.blameUnfinished(f.lane, fmt.Errorf("the link broke under the probe: %v", ev.Err), silent || f.lane.link.interrupted)
 		tx.endProbe(p)
 	case f.outcome != 0:
 		tx.abandon(p)

@@ -31,9 +31,9 @@ func direct(p pair) way { return way{pair: p} }
 type failure struct {
 	way
 	why     string
-	pause   time.Duration
-	retryAt time.Time // zero if the way is never tried again
-	over    bool      // retryAt has passed
+	pause   time.Duration // zero if a probe was only interrupted
+	retryAt time.Time     // zero if the way is never tried again
+	over    bool          // retryAt has passed
 	at      time.Time
 
 	// After a damaged room, the failure also outlives a probe that passes: a card may damage only some writes.
@@ -103,7 +103,7 @@ func (ws *ways) onDamaged(from messages.Node, d *messages.RingDamaged) {
 func (ws *ways) blame(of way, why error, forGood bool) {
 	f := &failure{way: of, why: messages.CutText(why.Error(), paths.WhyBytesMost), pause: ws.limits.Reprobe, at: ws.now}
 	if before := ws.failureOf(of); before != nil {
-		f.pause, f.damaged = min(reprobeGrowth*before.pause, reprobeMost), before.damaged
+		f.pause, f.damaged = min(max(reprobeGrowth*before.pause, f.pause), reprobeMost), before.damaged
 		remove(&ws.failures, before)
 	}
 	e := Probed{From: of.from, To: of.to, Outbox: of.outbox, Why: f.why, Code: codeOf(why)}
@@ -111,19 +111,37 @@ func (ws *ways) blame(of way, why error, forGood bool) {
 		f.retryAt, e.Pause = ws.now.Add(f.pause), f.pause
 		ws.wakeBy(f.retryAt)
 	}
+	ws.remember(f)
+	ws.emit(e)
+}
+
+func (ws *ways) remember(f *failure) {
 	ws.failures = append(ws.failures, f)
 	if len(ws.failures) > failuresMost {
 		ws.emit(Reprobe{ws.failures[0].from, ws.failures[0].to, ws.failures[0].outbox})
 		ws.failures = slices.Delete(ws.failures, 0, 1)
 	}
-	ws.emit(e)
+}
+
+// blameUnfinished handles a probe that has got no verdict. If its link was only interrupted, as by a pause of the network,
+// the next generation probes again. But a probe may itself silence its link, so the second such end counts as a failure.
+func (ws *ways) blameUnfinished(l *lane, why error, interrupted bool) {
+	of := direct(l.pair)
+	before := ws.failureOf(of)
+	again := before != nil && (before.pause != 0 || ws.now.Sub(before.at) < interruptedFor)
+	if again || !interrupted {
+		ws.blame(of, why, false)
+		return
+	}
+	remove(&ws.failures, before)
+	ws.remember(&failure{way: of, over: true, at: ws.now})
 }
 
 // blameUnanswered blames the probe of a lane that is about to end, if it has landed. Its arrival may be what broke
 // the link, or may never come.
 func (ws *ways) blameUnanswered(l *lane) {
 	if l.probe != nil && l.probe.state == telling {
-		ws.blame(direct(l.pair), errors.New("the receiver did not confirm the probe"), false)
+		ws.blameUnfinished(l, errors.New("the receiver did not confirm the probe"), l.link.interrupted)
 	}
 }
 

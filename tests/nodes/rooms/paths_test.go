@@ -224,6 +224,44 @@ func TestAProbeThatBreaksItsLinkIsRepeatedEverMoreRarely(t *testing.T) {
 	})
 }
 
+// fallsSilent reports each broken session as a silent one.
+type fallsSilent struct{ rdma.Provider }
+
+func (p fallsSilent) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
+	n, err := p.Provider.Poll(ctx, evs)
+	for i, ev := range evs[:n] {
+		switch ev := ev.(type) {
+		case rdma.Completed:
+			if ev.Outcome == rdma.Unknown {
+				ev.Err = rdma.ErrSilent
+			}
+			evs[i] = ev
+		case rdma.Disconnected:
+			ev.Err = rdma.ErrSilent
+			evs[i] = ev
+		}
+	}
+	return n, err
+}
+
+func TestAProbeWhoseLinkFallsSilentFailsOnlyTheSecondTime(t *testing.T) {
+	for silences, path := range map[int32]string{1: "direct", 2: "ring"} {
+		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			var probes atomic.Int32
+			w.Config = func(_ string, c *node.Config) {
+				c.Paths = nil
+				c.Embed.Providers[0] = fallsSilent{c.Embed.Providers[0]}
+			}
+			w.Fate = func(_, _ string, write *rdma.Write) mem.Fate {
+				return mem.Fate{Tear: isProbe(write) && probes.Add(1) <= silences}
+			}
+			g := newGPUs(w, harness.Direct, harness.Direct, interleaved)
+			g.carries(path)
+			g.AtRest()
+		})
+	}
+}
+
 func TestWritesThatWaitForAProbeSurviveItsGeneration(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		g := newGPUs(w, harness.Direct, harness.Direct, interleaved)
