@@ -1,6 +1,7 @@
 package rooms
 
 import (
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -85,5 +86,43 @@ func TestAPairReturnsFromTCPAfterItsNodesHaveLostEachOther(t *testing.T) {
 		h.carries("ring")
 		time.Sleep(3 * time.Minute)
 		h.uses("verbs", "ready", "direct", "")
+	})
+}
+
+func TestAPairThatMayNotFallBackWaitsForItsProvider(t *testing.T) {
+	for why, config := range map[string]func(*node.Config){
+		"got tcp, want shm or verbs (setting require)": func(c *node.Config) { c.Require = []string{"verbs"} },
+		"got ring, want direct (setting require)":      func(c *node.Config) { c.Require = []string{"direct"} },
+		"got ring, want direct (setting paths)":        func(c *node.Config) { c.Paths = []string{"direct"} },
+	} {
+		for _, host := range []string{prefillHost, decodeHost} {
+			t.Run(fmt.Sprint(why, " at ", host), func(t *testing.T) {
+				harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+					h := newTwoHosts(w, host, config)
+					for _, idle := range []time.Duration{0, 2 * time.Minute} {
+						time.Sleep(idle)
+						h.loseCards(10 * time.Second)
+						h.carries("direct")
+					}
+					h.loseCards(time.Minute)
+					time.Sleep(45 * time.Second)
+					h.refuses(why)
+					time.Sleep(time.Minute)
+					h.carries("direct")
+				})
+			})
+		}
+	}
+}
+
+func TestOneHostThatRequiresDirectWaitsForItsCards(t *testing.T) {
+	onEitherSide(t, func(c *node.Config) { c.Require = []string{"direct"} }, func(w *harness.Cluster, h *oneHost, host string) {
+		g := h.start(w, host, harness.Direct, harness.Direct)
+		g.uses("verbs", "ready", "direct", "")
+		g.carries("direct")
+		h.cards.Cut(prefillHost, decodeHost)
+		time.AfterFunc(10*time.Second, func() { h.cards.Heal(prefillHost, decodeHost) })
+		g.carries("direct")
+		g.uses("verbs", "ready", "direct", "")
 	})
 }
