@@ -27,6 +27,7 @@ func (s *session) check(now time.Time) {
 	s.provider.mu.Lock()
 	defer s.provider.mu.Unlock()
 	s.overdueLocked(now)
+	s.doubtForTracksLocked()
 	s.reviewLocked()
 }
 
@@ -53,13 +54,13 @@ func (s *session) overdueLocked(now time.Time) {
 	}
 	for _, st := range s.offers {
 		if s.State == provider.Up && !st.answered && now.Sub(st.offered) > cfg.HandshakeTimeout {
-			s.FailLocked(fmt.Errorf("verbs: the peer was offered a stripe, and did not answer within %v", cfg.HandshakeTimeout))
+			s.FailLocked(silence{fmt.Errorf("verbs: the peer was offered a stripe, and did not answer within %v", cfg.HandshakeTimeout)})
 			break
 		}
 	}
 	for _, x := range s.unconfirmed {
 		if now.Sub(x.since) > cfg.GoneTimeout {
-			s.FailLocked(fmt.Errorf("verbs: a stripe was lost, and the peer did not confirm within %v that its end is destroyed: %w", cfg.GoneTimeout, x.why))
+			s.FailLocked(silence{fmt.Errorf("verbs: a stripe was lost, and the peer did not confirm within %v that its end is destroyed: %w", cfg.GoneTimeout, x.why)})
 			break
 		}
 	}

@@ -31,7 +31,8 @@
 // themselves again. Only then are its unfinished chunks sent on another stripe. The session ends
 // with its last stripe. A stripe that stands still while others work counts as failed, long before
 // its card gives up. If no stripe has keys for a write's memory, the write is refused with
-// rdma.ErrDeviceMemory.
+// rdma.ErrDeviceMemory. If the session ends while no stripe works, or because its channel stands still,
+// its error matches rdma.ErrSilent.
 //
 // # Stopping writes
 //

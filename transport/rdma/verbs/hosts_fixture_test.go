@@ -55,9 +55,10 @@ type settings struct {
 	AllCards       bool
 	Paths, Require []string
 	Verify         string
+	TCP            bool // a provider of that name follows verbs
 }
 
-// hosts is a setup that runs: two whole nodes that have only the verbs provider.
+// hosts is a setup that runs: two whole nodes with the verbs provider.
 type hosts struct {
 	t               *testing.T
 	cluster         *harness.Cluster
@@ -120,6 +121,9 @@ func (h *hosts) start(name string, number int, instance string, role messages.Ro
 	}
 	h.cluster.Config = func(_ string, c *node.Config) {
 		c.Embed.Providers = []rdma.Provider{card}
+		if h.settings.TCP {
+			c.Embed.Providers = append(c.Embed.Providers, asTCP{h.cluster.Data.Provider(address + "-tcp")})
+		}
 		c.AllCards, c.Paths, c.Require, c.Verify = h.settings.AllCards, h.settings.Paths, h.settings.Require, h.settings.Verify
 	}
 	x.node, x.provider = h.cluster.Start(name, address), card
@@ -150,6 +154,11 @@ func (h *hosts) start(name string, number int, instance string, role messages.Ro
 	}
 	return x
 }
+
+// asTCP is a provider in memory that stands in for tcp, which needs real time.
+type asTCP struct{ rdma.Provider }
+
+func (asTCP) Name() string { return "tcp" }
 
 // waitPaired waits until both nodes have paired the instances.
 func (h *hosts) waitPaired() {

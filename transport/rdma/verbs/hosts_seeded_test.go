@@ -14,6 +14,7 @@ import (
 )
 
 // A seed draws two hosts, their requests, and faults of ports. One rail works at any time, so no request may fail.
+// Every fourth seed draws pauses of the network instead, which may fail none either.
 // The seed does not fix the order of goroutines, so a failure may need several runs to come again.
 func TestSeededHosts(t *testing.T) {
 	first, last := harness.Seeds(t, 1, harness.Fewer(24))
@@ -25,6 +26,10 @@ func TestSeededHosts(t *testing.T) {
 				}
 			})
 			d := draws{rand.New(rand.NewPCG(seed, 0))}
+			if seed%4 == 0 {
+				onHosts(t, d.pausedSetup(), d.runPauses)
+				return
+			}
 			kept := d.IntN(verbs.HostRails)
 			s := setup{Wiring: d.wiring(), Prefill: d.server(kept), Decode: d.server(kept), DecodeDials: d.oneIn(2)}
 			s.Settings.AllCards = d.oneIn(2)

@@ -21,7 +21,7 @@ const (
 	impatientFor = 10 * time.Minute
 
 	// A chunk that stands still for stallPatience times the patience moves to another stripe, if one works. That is a second,
-	// which outlasts one retransmission on a real card. A room fails after 5 s without progress, so it could not wait twice
+	// which outlasts one retransmission on a real card. A room ends the session after 5 s without progress, so it could not wait twice
 	// for a card to give up.
 	stallPatience = 10
 

@@ -179,8 +179,11 @@ func (s *session) canUseLocked(e *grant) bool {
 	return s.current || e.place.refused&s.provider.cardsLocked((*card).inUse) == 0
 }
 
-// interruptLocked sends Bye, wakes the channel's goroutines and aborts all stripes.
+// interruptLocked marks an end for silence, sends Bye, wakes the channel's goroutines and aborts all stripes.
 func (s *session) interruptLocked() {
+	if s.silentLocked() {
+		s.Why = silence{s.Why}
+	}
 	if s.channel != nil {
 		_ = s.channel.send(&control.Frame{Body: &control.Frame_Bye{Bye: &control.Bye{Reason: reason(s.Why)}}})
 		_ = s.channel.sock.SetReadDeadline(time.Unix(1, 0))

@@ -30,7 +30,7 @@ func (h *Host) ForSimulatedGPUs() string {
 // ListenInRealTime starts a provider whose cards accept every dma-buf. Those of some rails crawl.
 func (h *Host) ListenInRealTime(crawling []int, log func(Level, string)) (*Provider, error) {
 	address := fmt.Sprintf("10.0.0.%d:7949", h.number) // of the network in memory
-	return Listen(Config{Bind: address, Sysfs: h.sysfs.root, Log: log, fabric: realTimeHost{h, crawling}, network: &h.site.pipes})
+	return Listen(Config{Bind: address, Sysfs: h.sysfs.root, Log: log, fabric: realTimeHost{h, crawling}, network: hostPipes{&h.site.pipes, h}})
 }
 
 type realTimeHost struct {

@@ -3,6 +3,7 @@ package verbs
 import (
 	"maps"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -91,6 +92,7 @@ type Site struct {
 	keys    map[uint32]int       // the GPU of each registration of a dma-buf
 	carried map[Route]uint64
 	rings   map[uint64]int // the GPU of each ring, by its address
+	onNext  func()         // see OnNextGPUWrite
 }
 
 // NewSite returns a site without hosts.
@@ -107,6 +109,9 @@ type Host struct {
 	number int
 	sysfs  *tree
 	ports  [HostRails]*sitePort
+
+	mute  bool        // see SetMute; guarded by soft.mu
+	holds atomic.Bool // see HoldChannels
 }
 
 // sitePort is the port of a card, as the node sees it.
@@ -137,7 +142,7 @@ func (s *Site) AddHost(number int, p Pod) *Host {
 
 // Listen starts the host's provider.
 func (h *Host) Listen(address string, log func(Level, string)) (*Provider, error) {
-	return Listen(Config{Bind: address + ":7949", Sysfs: h.sysfs.root, ChunkBytes: h.ChunkBytes, Log: log, fabric: h, network: &h.site.pipes})
+	return Listen(Config{Bind: address + ":7949", Sysfs: h.sysfs.root, ChunkBytes: h.ChunkBytes, Log: log, fabric: h, network: hostPipes{&h.site.pipes, h}})
 }
 
 // Place puts memory on a GPU.
@@ -207,6 +212,16 @@ func (h *Host) SetDropping(rail int, drops bool) {
 	h.site.wireLocked()
 }
 
+// SetMute makes the fabric lose all packets that the host's cards send to other hosts, or ends that.
+func (h *Host) SetMute(mute bool) {
+	defer h.site.lock()()
+	h.mute = mute
+	h.site.wireLocked()
+}
+
+// HoldChannels delays all that the host sends on the channels of its sessions, or ends that.
+func (h *Host) HoldChannels(held bool) { h.holds.Store(held) }
+
 // Reaches reports whether packets pass between a card of h and a card of another host.
 func (h *Host) Reaches(from int, other *Host, to int) bool {
 	defer h.site.lock()()
@@ -218,6 +233,12 @@ func (s *Site) TakeCarried() map[Route]uint64 {
 	defer s.lock()()
 	defer clear(s.carried)
 	return maps.Clone(s.carried)
+}
+
+// OnNextGPUWrite starts f when bytes next land on the GPU of another host. The record of their chunk is then still to come.
+func (s *Site) OnNextGPUWrite(f func()) {
+	defer s.lock()()
+	s.onNext = f
 }
 
 // QueuePairs counts the queue pairs between hosts.
@@ -244,7 +265,7 @@ func (s *Site) passesLocked(a, b *sitePort) bool {
 func (s *Site) wireLocked() {
 	for from, a := range s.ports {
 		for to, b := range s.ports {
-			s.soft.cut[[2]string{from, to}] = !s.passesLocked(a, b)
+			s.soft.cut[[2]string{from, to}] = !s.passesLocked(a, b) || a.host.mute && a.host != b.host
 		}
 	}
 }
@@ -253,6 +274,10 @@ func (s *Site) countLocked(from, to *softNIC, r *softRequest) {
 	target, ok := s.keys[r.rkey]
 	if !ok || from == to {
 		return
+	}
+	if s.onNext != nil {
+		go s.onNext()
+		s.onNext = nil
 	}
 	for _, p := range r.pieces {
 		if source, ok := s.keys[p.lkey]; ok {

@@ -99,11 +99,11 @@ func (s *session) reviewLocked() {
 }
 
 // endPausesLocked makes all pairs due when the last stripe stops working. One that has failed before may work again, and no
-// room could wait for its pause, or for the cards to give up.
+// room could wait for its pause, or for the cards to give up. It does the same when a stripe works again, since the others may too.
 func (s *session) endPausesLocked() {
 	worked := s.worked
-	s.worked = slices.ContainsFunc(s.stripes, (*stripe).works)
-	if !worked || s.worked {
+	s.worked = s.anyWorksLocked()
+	if worked == s.worked || s.worked && s.loss == nil {
 		return
 	}
 	for _, t := range s.trials {

@@ -71,7 +71,8 @@ type track struct {
 	carriers []*stripe
 	woken    int       // rotates among the carriers
 	waits    bool      // for an ideal stripe
-	cutOff   time.Time // since when no stripe has both keys; zero if one has
+	cutOff   time.Time // since when no stripe has both keys; zero if one has, or if none works at all
+	doubted  bool      // the other stripes have had to prove themselves since cutOff
 	refuseAt time.Time // of its writes, while cutOff is set
 }
 
@@ -129,7 +130,11 @@ func (s *session) assignTracksLocked(now time.Time) {
 				s.wishLocked(x.from, x.to)
 			}
 		}
-		s.checkKeysLocked(r, distance, now)
+		if s.anyWorksLocked() {
+			s.checkKeysLocked(r, distance, now)
+		} else { // a pause of the network says nothing about the cards, and the ring would do no better
+			r.cutOff = time.Time{}
+		}
 		for _, st := range r.carriers {
 			st.tracks = append(st.tracks, r)
 		}
@@ -150,6 +155,7 @@ func (s *session) checkKeysLocked(r *track, distance int, now time.Time) {
 			wait = trackPatience * p.config.patience
 		}
 		r.cutOff, r.refuseAt = now, now.Add(wait)
+		r.doubted = false
 		p.core.After(wait, s.reviewLocked)
 	case !now.Before(r.refuseAt):
 		if len(r.backlogs) > 0 && r.refuseAt.Sub(r.cutOff) >= trackTimeout { // a short wait may miss a track that works
@@ -168,6 +174,16 @@ func (s *session) checkKeysLocked(r *track, distance int, now time.Time) {
 					s.wishLocked(card, rail)
 				}
 			}
+		}
+	}
+}
+
+// doubtForTracksLocked tests the stripes once for each track that is cut off. Idle stripes would hide a pause of the network.
+func (s *session) doubtForTracksLocked() {
+	for _, r := range s.tracks {
+		if !r.cutOff.IsZero() && !r.doubted {
+			r.doubted = true
+			s.doubtLocked()
 		}
 	}
 }
