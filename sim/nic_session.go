@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -111,7 +112,7 @@ func (s *session) disconnect(why error) {
 	sim.noteTrouble(delayed, s.nic.p.host, sim.processOf(s.peer).host)
 	sim.trace(s.nic.p.id.Name, s.peer.Name, "", "session %d breaks: %v", s.gen.Number, why)
 	s.finish()
-	s.nic.stepRings(ring.Down{Node: s.peer})
+	s.nic.stepRings(ring.Down{Node: s.peer, Interrupted: errors.Is(why, rdma.ErrSilent)})
 	s.nic.p.toLink(s.peer, pairing.Disconnected{Generation: s.gen, Err: why})
 	s.breakPeer()
 }
@@ -161,7 +162,7 @@ func (c *nic) fence(peer messages.Node, g rdma.Generation) {
 		return
 	}
 	s.fencing = true
-	c.stepRings(ring.Down{Node: peer})
+	c.stepRings(ring.Down{Node: peer, Interrupted: true})
 	early := c.sim.bug("fence-early")
 	d := c.sim.between(100*time.Microsecond, 5*time.Millisecond)
 	if early {
