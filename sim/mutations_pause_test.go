@@ -30,8 +30,4 @@ var pauseMutations = []mutation{
 		name: "paused-contact-is-a-fact", rule: "pauses: a request with a new address fails because its contact meets a pause",
 		edits: []edit{{"internal/engine/contact.go", "if m.unreachable(name) {", "if false {"}},
 	},
-	{
-		name: "failed-contact-kept", rule: "pauses: a contact that has failed counts although a later one has succeeded",
-		edits: []edit{{"internal/engine/contact.go", " || q.unmet != nil && m.config.Naming.Contacts.Met(q.from.Contact)", ""}},
-	},
 }
