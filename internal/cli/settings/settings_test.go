@@ -66,7 +66,7 @@ func TestAWrongValueOfAnyKeyIsLocated(t *testing.T) {
 		"rdma-timeout": "21|1s", "rdma-retries": "7", "rdma-relaxed-ordering": "auto", "rdma-partition-key": "0x10000|-1|ffff",
 		"rdma-queue-pairs": "17", "stall-after": "5|-1s", "stalled-share": "101|75%", "drain-delay": "-1s", "drain-timeout": "soon", "gossip-dead-memory": "-1s",
 		"tcp-connections": "65|-1|auto",
-		"peer-timeout": "15|-1s|1s|2h", "silence-timeout": "30|-1s|1s", "link-idle-after": "30|-1s", "link-keep-open": "always", "rdma-all-cards": "near",
+		"peer-timeout":    "15|-1s|1s|2h", "silence-timeout": "30|-1s|1s", "link-idle-after": "30|-1s", "link-keep-open": "always", "rdma-all-cards": "near",
 		"log-level": "loud", "log-rooms": "some", "log-json": "2", "trace-endpoint": "a:4318|http://me:s3cret@a", "trace-ratio": "2|-1|NaN|0,5",
 	}
 	all := "" // one wrong value for each key
