@@ -217,6 +217,8 @@ func (tx *sender) turnAway(l *lane, why string) {
 		}
 		for _, p := range slices.Clone(f.parts) {
 			tx.endPart(p, rdma.NotPosted, nil, nil)
+			// If the news was late, the receiver may have mapped the outbox since, and keep a slot that a probe needs.
+			tx.emit(Send{f.Node, l.link.recall(f.Grant, p.id, f.To)})
 		}
 		for _, w := range f.queue {
 			post := f.Post
@@ -295,6 +297,13 @@ func (ob *outboxes) recall(t *twin) {
 	ob.wakeBy(ob.now)
 }
 
+// recall returns the message by which a sender takes a part back.
+func (k *link) recall(grant rdma.GrantID, part uint64, to messages.Engine) *messages.Ring {
+	r := k.message(grant, part)
+	r.Body = &messages.Ring_Recall{Recall: &messages.RingRecall{To: to.Ref()}}
+	return r
+}
+
 func (ob *outboxes) onRecalled(k *link, part uint64) {
 	for _, o := range ob.all {
 		if t := find(o.twins, func(t *twin) bool { return t.part == part && t.node == k.node && !t.recallAt.IsZero() }); t != nil {
@@ -351,9 +360,8 @@ func (ob *outboxes) tick() {
 				continue
 			}
 			if !ob.now.Before(t.recallAt) {
-				r := k.message(t.grant, t.part)
-				r.Body, t.recallAt = &messages.Ring_Recall{Recall: &messages.RingRecall{To: t.to.Ref()}}, ob.now.Add(ob.limits.ResendMost)
-				ob.emit(Send{t.node, r})
+				t.recallAt = ob.now.Add(ob.limits.ResendMost)
+				ob.emit(Send{t.node, k.recall(t.grant, t.part, t.to)})
 			}
 			ob.wakeBy(t.recallAt)
 		}

@@ -384,3 +384,33 @@ func TestAPartOutsideItsOutboxIsNeverScattered(t *testing.T) {
 		}
 	}
 }
+
+// The network holds back the news that a mapping has failed, until the next mapping has succeeded and its parts have slots.
+func TestPartsThatAreTurnedAwayLateKeepNoSlot(t *testing.T) {
+	w := newLinked(t, barred)
+	w.warm()
+	var held []Send
+	w.takes = func(m *Machine, effect Effect) bool {
+		if e, sends := effect.(Send); sends && m == w.receiver {
+			held = append(held, e)
+			return true
+		}
+		return w.take(m, effect)
+	}
+	w.driver = func(Map) (bool, string) { return true, "no" }
+	w.room("p", "d", 64<<20)
+	w.pass(time.Second)
+	w.driver = func(Map) (bool, string) { return true, "" }
+	w.pass(reprobeFirst)
+	if len(w.receiver.receiver.inlets) == 0 {
+		t.Fatal("no part has got a slot during the pause")
+	}
+	w.takes = w.take
+	for _, e := range held {
+		w.step(w.sender, Received{nodes[1], e.Message})
+	}
+	w.pass(time.Second)
+	if n := len(w.receiver.receiver.inlets); n > 0 {
+		t.Errorf("the receiver keeps %d parts that the sender has given up", n)
+	}
+}
