@@ -46,6 +46,7 @@ var nameless = map[string]string{
 	"transfer/wire.go":                             "milliseconds on the wire",
 	"transfer/receiver_open.go":                    "milliseconds on the wire",
 	"transport/rdma/internal/provider/settings.go": "bounds of settings",
+	"transport/rdma/tcp/silence.go":                "milliseconds in the kernel's TCP_INFO",
 	"internal/web/post.go":                         "seconds on the wire",
 	"internal/socket/calls.go":                     "milliseconds on the wire",
 	"node/internal/relay/relay.go":                 "milliseconds on the wire",
