@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import re
 import shutil
 import signal
@@ -19,6 +20,7 @@ import pytest
 from conftest import freeze, until
 from kvferry import NodeError, node
 from kvferry.node import program
+from kvferry.node.keeper import _free_ports
 
 RANK = """
 import logging, sys, time
@@ -288,3 +290,15 @@ def test_a_node_that_stays_frozen_is_replaced(start: Start, tmp_path: Path, monk
     freeze(first)
     rank.await_starts(2)
     assert "has been frozen" in rank.output()
+
+
+def test_servers_with_one_seed_choose_different_ports_and_keep_their_random_numbers() -> None:
+    """Containers on a host's network share no lock, so their nodes may choose at the same moment."""
+    chosen = set()
+    for _ in range(5):
+        random.seed(0)
+        seeded = random.getstate()
+        chosen.add(_free_ports("127.0.0.1"))
+        assert random.getstate() == seeded
+    random.seed()
+    assert len(chosen) > 1

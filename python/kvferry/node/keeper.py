@@ -209,8 +209,9 @@ def _free_ports(host: str) -> int:
     They are below the ephemeral range and the ports that servers choose, so they are still free when the node restarts.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    chance = random.SystemRandom()  # vLLM seeds the module's generator alike in every server
     for _ in range(limits.PORT_TRIES):
-        first = random.randrange(20000, 30000, limits.NODE_PORTS)
+        first = chance.randrange(20000, 30000, limits.NODE_PORTS)
         with contextlib.ExitStack() as stack:
             try:
                 for port in range(first, first + limits.NODE_PORTS):
