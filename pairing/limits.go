@@ -192,6 +192,6 @@ const (
 	tryRetriesMost = 16
 )
 
-// keepFor is how long a Link redials the provider of Keep. It is as long as the bytes of a room may stand still. The Link
-// then falls back, so that new rooms are refused with the reason.
+// keepFor is how long a Link redials the provider of Keep. That is as long as the bytes of a room may stand still by
+// default. The Link then falls back, so that new rooms are refused with the reason.
 const keepFor = 30 * time.Second

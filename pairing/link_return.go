@@ -25,7 +25,7 @@ func (l *Link) Home() string { return l.home }
 // demanded returns the only provider that the next generation may use, or "" if any will do.
 func (l *Link) demanded() string {
 	switch {
-	case l.kept != "" && l.recentlyUp():
+	case l.kept != "" && l.kept == l.home && l.recentlyUp(): // a Link that has fallen to the kept provider must be free to return
 		return l.kept
 	case reached(l.now, l.tryAt):
 		return l.home
@@ -48,8 +48,9 @@ func (l *Link) recentlyUp() bool { return l.downSince.IsZero() || l.now.Sub(l.do
 
 // worthTrying leaves out the providers that have never worked although they are preferred to the home, while the home
 // fails to connect. The network is then probably pausing, and each attempt with them would delay the Link's recovery.
+// A wished home is the exception: the Link has left a preferred provider for it, which works.
 func (l *Link) worthTrying(es []*messages.Endpoint) []*messages.Endpoint {
-	if l.works(l.home) || !l.recentlyUp() || find(es, l.home) == nil {
+	if l.home == l.direct || l.works(l.home) || !l.recentlyUp() || find(es, l.home) == nil {
 		return es
 	}
 	return slices.DeleteFunc(slices.Clone(es), func(e *messages.Endpoint) bool { return precedes(l.c.Endpoints, e.GetProvider(), l.home) })

@@ -64,6 +64,36 @@ func TestAPairReturnsFromTCPAndItsTriesFailNoRoom(t *testing.T) {
 	})
 }
 
+func TestAPairThatRequiresOnlyTCPReturnsFromIt(t *testing.T) {
+	for _, host := range []string{prefillHost, decodeHost} {
+		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			h := newTwoHosts(w, host, func(c *node.Config) { c.Require = []string{"tcp"} })
+			h.loseCards(10 * time.Second)
+			h.carries("ring")
+			time.Sleep(time.Minute)
+			h.uses("verbs", "ready", "direct", "")
+		})
+	}
+}
+
+func TestOneHostReturnsToSharedMemoryIfCardsThatHaveWorkedFail(t *testing.T) {
+	for _, providers := range []int{2, 3} { // without and with tcp
+		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			h := &oneHost{config: func(c *node.Config) { c.Embed.Providers = c.Embed.Providers[:providers] }}
+			g := h.start(w, prefillHost, harness.Direct, harness.Direct)
+			g.uses("verbs", "ready", "direct", "")
+			g.carries("direct")
+			h.silent.Store(true)
+			h.cards.Cut(prefillHost, decodeHost)
+			g.carries("ring")
+			s, err := g.Nodes[0].Status(w.Ctx(time.Second))
+			if err != nil || s.Pairs[0].Paths[0].Provider != "shm" {
+				t.Errorf("got the pairs %+v (%v), want one over shm", s.Pairs, err)
+			}
+		})
+	}
+}
+
 func TestAnIdlePairReturnsFromTCP(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		h := newTwoHosts(w, "", nil)
