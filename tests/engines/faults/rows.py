@@ -140,7 +140,8 @@ ROWS = (
     Row("pause-4", "the network pauses for 4 s", functools.partial(pause, seconds=4), 12),
     Row("pause-10", "the network pauses for 10 s", functools.partial(pause, seconds=10), 18),
     Row("behind", "a decode server is behind", behind, 15),
-    Row("hung", "a decode server hangs", hung, 14),
+    # The hung server's prompts fill prefill's cache once. If they filled it twice, others would wait for 60 s, as long as their clients do.
+    Row("hung", "a decode server hangs", hung, 11),
     Row("silent", "one connection is dropped in silence", silent_connection, 18),
     Row("killed-decode", "a decode server is killed", functools.partial(killed, side="decode"), 10),
 )
