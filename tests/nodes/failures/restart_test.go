@@ -58,6 +58,7 @@ func TestCloseEndsInTimeInAnyState(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 				w.Net.SetFaults(fabric.Faults{Latency: 200 * time.Microsecond, Hold: true})
+				w.PeerTimeout = harness.ShortPeerTimeout // the frozen peer is lost within the grace
 				o := harness.NewOne(w)
 				rooms, end := busy(w, o)
 				since := time.Now()
@@ -67,7 +68,7 @@ func TestCloseEndsInTimeInAnyState(t *testing.T) {
 					}
 				}
 				o.A.Down = true
-				if took := time.Since(since); took > grace+2500*time.Millisecond { // plus the time for gossip's probes to end, which is longer if they fail
+				if took := time.Since(since); took > grace+time.Second { // plus the time for gossip's probes to end
 					t.Errorf("it stopped after %v", took)
 				}
 				for range rooms {

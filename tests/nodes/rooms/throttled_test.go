@@ -124,6 +124,7 @@ func newTLS(t *testing.T) *tcp.TLS {
 func carryThrottled(t *testing.T, mode harness.Mode, security *tcp.TLS, stops bool) (results []node.Result) {
 	link, w := &throttle{t: t, stops: stops}, harness.NewCluster(t)
 	w.Mode, w.SlotBytes = mode, 1<<20
+	w.PeerTimeout = harness.ShortPeerTimeout // bytes may then stand still for 5 s
 	w.Config = func(_ string, c *node.Config) { c.Embed.Providers = []rdma.Provider{link.provider(security)} }
 	layout := harness.Layout(t, harness.ModelOf(2, 4, 4096), 2, 1, 16, kv.NHD, 16)
 	p, d := w.Start("p", "10.0.0.1"), w.Start("d", "10.0.0.2")

@@ -10,6 +10,9 @@ const (
 	// startSpread is the time within which processes that are started together come up.
 	startSpread = time.Second
 
+	// peerTimeout is the shortest that a node allows, so that both halves of a partition declare each other dead.
+	peerTimeout = 2 * time.Second
+
 	// partitionLength is more than twice the suspicion period of gossip at 1,000 nodes.
 	partitionLength = 15 * time.Second
 

@@ -59,7 +59,7 @@ func (s *simulation) start(h *host) {
 	var err error
 	h.repeats.forget()
 	p.gossip, err = cluster.Start(context.Background(), cluster.Config{
-		Name: id.Name, Incarnation: id.Incarnation, Address: h.address, Seeds: s.seeds(),
+		Name: id.Name, Incarnation: id.Incarnation, Address: h.address, Seeds: s.seeds(), Timing: cluster.Timing{PeerTimeout: peerTimeout},
 		Transport: meteredTransport{s.net.Transport(h.ip, cluster.DefaultPort), &s.gossip, s.repeats},
 	}, func(e cluster.Event) { s.post(func() { p.onGossip(e) }) })
 	if err != nil {
