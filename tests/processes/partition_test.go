@@ -106,7 +106,7 @@ func (s *segment) drive(i int, name string, prefill bool) *driven {
 }
 
 // Packets between one prefill host and one decode host are lost for three seconds. Only that
-// pair's rooms fail, and the pair recovers by itself.
+// pair's rooms wait, and the pair recovers by itself.
 func TestOneFaultDoesNotBlacklistAPair(t *testing.T) {
 	harness.Long(t, "waits for links to time out")
 	t.Parallel()
@@ -149,8 +149,8 @@ func TestOneFaultDoesNotBlacklistAPair(t *testing.T) {
 	if took > 10*time.Second { // allows for RedialMax (5 s), one dial and a busy machine
 		t.Errorf("the pair recovered only after %v", took)
 	}
-	if up, down := len(p1.log.lines("\tpaired\t", `"d1"`)), len(p1.log.lines("pair down", `"d1"`)); up != down+1 {
-		t.Errorf("the log has the pair %d times up and %d times down:\n%s", up, down, p1.log.all())
+	if len(p1.log.lines("pair down", `"d1"`)) > 0 {
+		t.Errorf("a short loss has ended the pair:\n%s", p1.log.all())
 	}
 	over.Store(true)
 	load.Wait()
