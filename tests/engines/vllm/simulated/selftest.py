@@ -27,6 +27,6 @@ def run(lab: Lab) -> str:
     summary = selftest.passes_only_with_copies()
     if lab.release.version.startswith("0.35."):
         return summary
-    with mutated(lab.site, "vllm/connector.py", _MEND, "pass") as folder:
+    with mutated(lab.site, "vllm/scheduler/owners.py", _MEND, "pass") as folder:
         selftest.fails("failures FAILED: decode does not go on", folder)
     return f"{summary}, or if decode hangs after failed loads"
