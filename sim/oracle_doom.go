@@ -75,7 +75,9 @@ func (j *job) onEngineLost(lost messages.Engine) {
 	case j.doom.fact != "", j.sim.outcomesOf(j.request.room).shared:
 		return
 	case r == nil || r.machine.Pairing() == nil:
-		if !j.waitsFor(lost) {
+		known := j.engine.machine.Rooms[j.request.room]
+		paired := known != nil && known.View().Pairing != nil // the pairing is on its way to the room's actor
+		if paired || !j.waitsFor(lost) {
 			return
 		}
 	case r.needs(lost):

@@ -117,6 +117,10 @@ const (
 // interruptedFor is how long an interrupted probe counts against the next one. It covers a redial and another silence.
 const interruptedFor = time.Minute
 
+// barredPatience is how long probes may be interrupted again and again, if their rooms have no other path. It outlasts a pause
+// of the network, and ends before those rooms' bytes have stood still for 30 s, so that their cause names the probe.
+const barredPatience = 20 * time.Second
+
 // reprobeGrowth lets a probe that always fails break its link eight times in the first day.
 const reprobeGrowth = 4
 

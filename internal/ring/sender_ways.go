@@ -125,9 +125,14 @@ func (ws *ways) remember(f *failure) {
 
 // blameUnfinished handles a probe that has got no verdict. If its link was only interrupted, as by a pause of the network,
 // the next generation probes again. But a probe may itself silence its link, so the second such end counts as a failure.
+// If that would fail rooms, because they may not take the ring, it counts only after barredPatience.
 func (ws *ways) blameUnfinished(l *lane, why error, interrupted bool) {
 	of := direct(l.pair)
 	before := ws.failureOf(of)
+	barred := slices.ContainsFunc(l.flows, func(f *flow) bool { return f.barred })
+	if interrupted && barred && before != nil && before.pause == 0 && ws.now.Sub(before.at) < barredPatience {
+		return
+	}
 	again := before != nil && (before.pause != 0 || ws.now.Sub(before.at) < interruptedFor)
 	if again || !interrupted {
 		ws.blame(of, why, false)
