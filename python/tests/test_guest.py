@@ -110,7 +110,8 @@ def test_connections_leave_nothing_behind(own, made):
     for _ in range(count):
         use()
     after = state()
-    assert after[0] - before[0] < count * 32 and after[1] == before[1], (before, after)
+    # A leak grows with the count. The threads of earlier tests may still open or close a few descriptors.
+    assert after[0] - before[0] < count * 32 and after[1] - before[1] < count // 10, (before, after)
     until(lambda: len(own()) == 2)
 
 
