@@ -28,6 +28,6 @@ var pauseMutations = []mutation{
 	},
 	{
 		name: "paused-contact-is-a-fact", rule: "pauses: a request with a new address fails because its contact meets a pause",
-		edits: []edit{{"internal/engine/contact.go", "if m.unreachable(name) {", "if false {"}},
+		edits: []edit{{"internal/engine/contact.go", "if m.unreachable(name) || deaf {", "if false && deaf {"}},
 	},
 }

@@ -54,6 +54,8 @@ func (p *player) play(args []string) {
 		}
 	case "answers": // from now on, a node answers every contact
 		p.answered = true
+	case "denies": // from now on, prefill answers every inquiry, and has no request
+		p.denies = true
 	case "count":
 		h := p.m.Holding()
 		p.logf("%d rooms, %d pages, next tick %s", max(len(p.m.handles), len(p.m.requests)), h.PagesTotal-h.PagesFree+h.SlotsTotal-h.SlotsFree, p.until(p.m.Deadline()))
@@ -69,10 +71,22 @@ func (p *player) play(args []string) {
 }
 
 func (p *player) step(ev Event) {
-	for _, e := range p.m.Step(p.now, ev) {
+	effects := p.m.Step(p.now, ev)
+	for _, e := range effects {
 		p.describe(e)
 	}
 	p.checkInspection()
+	for _, e := range effects {
+		if to, ok := e.(*ToPeer); ok && p.denies {
+			p.deny(to)
+		}
+	}
+}
+
+func (p *player) deny(to *ToPeer) {
+	if m := to.Body.(*messages.Room); m.GetInquire() != nil {
+		p.step(&FromPeer{Node: to.Node, Body: messages.NewRoom(m.ID(), m.GetTo().Engine(), m.GetFrom().Engine(), &messages.Inquired{})})
+	}
 }
 
 func (f fields) room() messages.RoomID {
@@ -337,7 +351,7 @@ func (p *player) engine(f fields) {
 		}
 	}
 	p.m, p.drops = New(c), NewDrops()
-	p.answered = false
+	p.answered, p.denies = false, false
 	p.step(Attached{})
 }
 

@@ -83,10 +83,23 @@ func (m *Machine) pollContact(q *request) {
 func (m *Machine) outwaitPause(q *request) {
 	for _, name := range slices.Sorted(maps.Keys(m.Pairs)) {
 		m.use(m.Pairs[name].PrefillEngine[0].Node) // an idle link shows no pause
-		if m.unreachable(name) {
+		asked := q.unanswered[name]
+		deaf := !asked.IsZero() && m.now.Sub(asked) >= deafAfter
+		if m.unreachable(name) || deaf {
 			q.meetBy = m.now.Add(meetWait)
 		}
 	}
+}
+
+// noteAsked notes an inquiry for outwaitPause. If only the way to an instance pauses, its link still looks alive from here.
+func (q *request) noteAsked(instance string, now time.Time) {
+	if !q.meets() || !q.unanswered[instance].IsZero() {
+		return
+	}
+	if q.unanswered == nil {
+		q.unanswered = map[string]time.Time{}
+	}
+	q.unanswered[instance] = now
 }
 
 // endMeeting lets a request go on after meetWait, because a paired instance may have it under another address.

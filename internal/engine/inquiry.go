@@ -62,6 +62,9 @@ func (m *Machine) inquire(q *request, to audience, queue messages.Inquire_Queue)
 		switch p, named := m.Pairs[name], slices.Contains(candidates, name); {
 		case named && to&askPrefill != 0:
 			send(p, p.PrefillEngine, body, func(e messages.Engine) bool { return inGroup(e) && (isFirst(e.Rank) || allRanks) })
+			if q.from.DP < m.dpSize(name) {
+				q.noteAsked(name, m.now)
+			}
 		case !named && to&askOthers != 0:
 			send(p, p.PrefillEngine, &messages.Inquire{}, func(e messages.Engine) bool { return isFirst(e.Rank) })
 		}
@@ -105,6 +108,9 @@ func (m *Machine) awaitsDecider(q *request) bool {
 // onInquired handles the answer of a prefill engine or of another decode rank.
 func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	q, sibling := m.requests[a.ID], a.From.Instance == m.self.Instance
+	if q != nil {
+		delete(q.unanswered, a.From.Instance)
+	}
 	switch {
 	case m.expected.byRoom[a.ID] != nil && !sibling:
 		m.onExpectedAnswer(m.expected.byRoom[a.ID], a, answer)

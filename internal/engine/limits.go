@@ -122,6 +122,9 @@ const (
 	// a dial that times out, and one round in which nodes retry their seeds.
 	meetWait = 6 * time.Second
 
+	// deafAfter is how long an instance may leave inquiries unanswered until it counts as unreachable. A link takes as long to become suspect.
+	deafAfter = 2 * time.Second
+
 	// expectEvery is how often decode repeats that it expects a room. leaseLeast lets two repeats in a row be lost.
 	expectEvery = inquirySlow
 	leaseLeast  = 3 * expectEvery

@@ -66,6 +66,7 @@ type player struct {
 	output string
 
 	answered bool // see contacts
+	denies   bool // see deny
 }
 
 func (p *player) logf(format string, args ...any) { p.output += fmt.Sprintf(format, args...) + "\n" }

@@ -26,9 +26,10 @@ type waits struct {
 	meetBy       time.Time     // until when it waits for a pair to form; zero: it does not
 	unmet        error         // why the node has not joined its server
 	answers      map[messages.Engine]answer
-	askAt        time.Time // no inquiry is due before then
-	reviewAt     time.Time // its one timer; see agenda
-	judged       bool      // a verdict has ended it
+	unanswered   map[string]time.Time // while it waits for a pair: since when each instance that was asked has not answered
+	askAt        time.Time            // no inquiry is due before then
+	reviewAt     time.Time            // its one timer; see agenda
+	judged       bool                 // a verdict has ended it
 }
 
 // answer is the latest Inquired of one engine.
