@@ -66,7 +66,7 @@ var mayImport = map[string]string{
 	// Programs. The commands and the released aliases of the benchmarks are the only way into lab.
 	"internal/lab":          "node transport/rdma/mem",
 	"internal/cli/ctl":      "internal/base internal/observe/status",
-	"internal/cli/servers":  "kv/kvfile internal/paths",
+	"internal/cli/servers":  "internal/cli/settings",
 	"internal/cli/settings": "node",
 	"internal/cli":          "internal/cli/ctl internal/cli/servers internal/cli/settings internal/lab sim",
 	"cmd":                   "internal/cli",

@@ -1,6 +1,7 @@
 package servers
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"regexp"
@@ -13,6 +14,8 @@ const nestingMost = 4
 
 var (
 	assignment = regexp.MustCompile(`^[A-Z][A-Z0-9_]*=`)
+	isVariable = regexp.MustCompile(`^[A-Z][A-Z0-9_]*$`).MatchString
+	envOption  = regexp.MustCompile(`(?s)^(--env=|-e=?)([A-Z].*)`)
 	expansion  = regexp.MustCompile("\\$(\\{[^}]*\\}|\\([^)]*\\)?|[A-Za-z_]\\w*|[@*1-9])|`[^`]*`?")
 	isFlag     = regexp.MustCompile(`^--?[a-zA-Z]`).MatchString
 	isWellMade = regexp.MustCompile(`^--?[\w.+-]+(=|$)`).MatchString
@@ -38,12 +41,19 @@ func (e *engine) parse(text string) (v values, skipped []string, err error) {
 		return nil, nil, err
 	}
 	v, at := values{}, launcherIn(words)
-	for i, w := range words {
-		w = strings.TrimPrefix(w, "--env=")
+	for i := range words {
+		option, w := withOption(words, i)
+		outside := at < 0 || i < at // not among the server's own arguments
 		switch name := assignment.FindString(w); {
 		case name != "":
 			v["$"+name[:len(name)-1]] = w[len(name):]
-		case isScript(w) && (i == 0 || !strings.HasPrefix(words[i-1], "--")) && (at < 0 || i < at):
+		case outside && (option == "-e" || option == "--env") && isVariable(w): // Docker passes its own value on
+			v["$"+w] = cmp.Or(v["$"+w], "$"+w)
+			w = v["$"+w]
+		case outside && (option == "--env-file" || isSourced(words, i) && !isScript(w)):
+			skipped = append(skipped, w)
+			v[moreVariables] = "true"
+		case isScript(w) && (i == 0 || !strings.HasPrefix(words[i-1], "--")) && outside:
 			skipped = append(skipped, w)
 			v[moreFlags], v[moreVariables] = "true", "true"
 		case i > at+1 && expansion.FindString(w) == w && w != "" && (!isFlag(words[i-1]) || strings.Contains(words[i-1], "=")):
@@ -70,6 +80,25 @@ func (e *engine) parse(text string) (v values, skipped []string, err error) {
 	}
 	slices.Sort(skipped)
 	return v, slices.Compact(skipped), err
+}
+
+// withOption returns the word at an index, and the word before it. It separates Docker's options for variables from their values.
+func withOption(words []string, i int) (option, word string) {
+	if found := envOption.FindStringSubmatch(words[i]); found != nil {
+		return "--env", found[2]
+	}
+	if file, ok := strings.CutPrefix(words[i], "--env-file="); ok {
+		return "--env-file", file
+	}
+	if i == 0 {
+		return "", words[i]
+	}
+	return words[i-1], words[i]
+}
+
+// isSourced reports whether the word at an index is a file that the shell reads.
+func isSourced(words []string, i int) bool {
+	return i > 0 && (words[i-1] == "source" || words[i-1] == "." && (i == 1 || words[i-2] == end))
 }
 
 // holdsWords reports whether a word is a key under which a manifest has a part of a command.

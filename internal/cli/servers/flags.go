@@ -120,6 +120,12 @@ func (e *engine) setKey(v values, name string, value any) (err error) {
 			err = errors.Join(err, e.setKey(v, name+"."+strings.ReplaceAll(key, "_", "-"), value[key]))
 		}
 		return err
+	case []any:
+		for _, item := range value {
+			if config, _ := item.(map[string]any); config["kv_connector_module_path"] == ownModule {
+				return e.setKey(v, nested, config)
+			}
+		}
 	}
 	f, known := e.exact(name)
 	if !known {

@@ -103,7 +103,7 @@ func TestEachSideHasItsOwnModel(t *testing.T) {
 		{"org/New", "", "--kv-cache-dtype fp8_e5m2", "reason: the cache's type"},
 		{"", "a --kv-cache-dtype next", "a --kv-cache-dtype next", "unchecked: whether the engine knows --kv-cache-dtype next"},
 		{"", "/m/Qwen3-8B", "/m/Qwen3-8B", "unchecked: which is not here, holds qwen3-8b"},
-		{"", "a", "a KVFERRY_VERIFY=no", `error: --decode-flags: KVFERRY_VERIFY=no: verify: got "no"`},
+		{"", "a", "a KVFERRY_VERIFY=no", `error: --decode-flags: KVFERRY_VERIFY: verify: got "no"`},
 
 		{"", "modelopt", "modelopt --kv-cache-dtype fp8", "works"},
 		{"", "modelopt", "modelopt --kv-cache-dtype bfloat16", "reason: the cache's type"},

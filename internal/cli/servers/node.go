@@ -3,9 +3,11 @@ package servers
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
+	"kvferry/internal/cli/settings"
 	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -38,34 +40,48 @@ func hasAny(variables ...string) func(*server) string {
 	}
 }
 
-// nodeOf returns nil if the node's settings lie in a file, a script, another process or variables of the shell.
-func nodeOf(v values) (*node, error) {
-	var given []string
-	list := func(name string) []string {
-		if v["$"+name] != "" {
-			given = append(given, name+"="+v["$"+name])
+// ofPolicy lists the variables that decide which ways a node allows.
+var ofPolicy = []string{"KVFERRY_PROVIDERS", "KVFERRY_PATHS", "KVFERRY_REQUIRE", "KVFERRY_VERIFY"}
+
+// readNode gives the command's variables to the node's own parser. It leaves s.node nil if the node's policy may lie in
+// a file, a script, another process or variables of the shell.
+func (s *server) readNode() error {
+	if s.values["$KVFERRY_ENGINE_SOCKET"] != "" { // the server starts no node
+		return nil
+	}
+	inFile := s.values["$KVFERRY_CONFIG"] != ""
+	partial := inFile || s.on(moreVariables)
+	var environ []string
+	for _, key := range slices.Sorted(maps.Keys(s.values)) {
+		switch {
+		case !strings.HasPrefix(key, "$KVFERRY_"):
+		case s.hides(key[1:]):
+			partial = true
+		default:
+			environ = append(environ, key[1:]+"="+s.values[key])
 		}
-		return strings.FieldsFunc(v["$"+name], func(r rune) bool { return strings.ContainsRune("[], ", r) })
 	}
-	allowed, ways, required, verify := list("KVFERRY_PROVIDERS"), list("KVFERRY_PATHS"), list("KVFERRY_REQUIRE"), list("KVFERRY_VERIFY")
-	n := &node{allowed: allowed, text: cmp.Or(strings.Join(given, " "), "the defaults")}
-	if v["$KVFERRY_CONFIG"] != "" || v["$KVFERRY_ENGINE_SOCKET"] != "" || v.on(moreVariables) || expansion.MatchString(n.text) {
-		return nil, nil
-	}
-	if len(allowed) == 0 {
-		n.allowed = providers
-	}
-	for _, name := range allowed {
-		if !slices.Contains(providers, name) {
-			return nil, fmt.Errorf("KVFERRY_PROVIDERS: got %q, want some of %s", name, strings.Join(providers, ", "))
-		}
-	}
-	var err error
-	n.Policy, err = paths.Parse(ways, required, strings.Join(verify, ","), providers)
+	checked, err := settings.CheckElsewhere(environ, partial)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", n.text, err)
+		return err
 	}
-	return n, nil
+	s.unseen = checked.Unseen
+	if inFile || s.on(moreVariables) || slices.ContainsFunc(ofPolicy, s.hides) {
+		return nil
+	}
+	var given []string
+	for _, name := range ofPolicy {
+		if value := s.values["$"+name]; value != "" {
+			given = append(given, name+"="+value)
+		}
+	}
+	c := checked.Config
+	s.node = &node{allowed: c.Providers, text: cmp.Or(strings.Join(given, " "), "the defaults")}
+	if len(c.Providers) == 0 {
+		s.node.allowed = providers
+	}
+	s.node.Policy, err = paths.Parse(c.Paths, c.Require, c.Verify, providers)
+	return err
 }
 
 func (n *node) accepts(provider string) bool {

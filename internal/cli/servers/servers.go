@@ -18,13 +18,14 @@ import (
 
 // engine holds all that is known of one engine.
 type engine struct {
-	name     string
-	flags    []flag
-	foreign  string        // flags that only the other engine has, separated by spaces
-	settle   func(*server) // derives the server's fields from its flags
-	refusals []refusal
-	facts    []fact
-	doubts   []doubt
+	name      string
+	flags     []flag
+	foreign   string        // flags that only the other engine has, separated by spaces
+	settle    func(*server) // derives the server's fields from its flags
+	refusals  []refusal
+	variables []variable
+	facts     []fact
+	doubts    []doubt
 
 	backend     func(*server) string // that moves the cache: own, another, or "" if the command names none
 	backendFlag string
@@ -66,6 +67,8 @@ type server struct {
 	gpu     family
 	node    *node    // nil if the command does not show its settings
 	skipped []string // see parse
+	unseen  []string // variables of the node that only its host can check
+	whole   bool     // the command names its program, and no script or expansion may add flags
 
 	tp, pp, dp int    // tp counts the ranks of one stage of one dp rank
 	cp, dcp    int    // ranks within tp that hold copies of the tokens, and that divide them
@@ -120,6 +123,9 @@ func Judge(engineName, model string, prefill, decode Command) (*Verdict, error) 
 		if len(s.skipped) > 0 {
 			v.Unchecked = append(v.Unchecked, fmt.Sprintf("what these stand for in %v's command: %s", s.side, strings.Join(s.skipped, ", ")))
 		}
+		if len(s.unseen) > 0 {
+			v.Unchecked = append(v.Unchecked, fmt.Sprintf("whether %v's host has what these name: %s", s.side, strings.Join(s.unseen, ", ")))
+		}
 	}
 	v.Prefill, v.Decode = p.deployed(), d.deployed()
 	v.Unswitched = e.backend(p) != own && e.backend(d) != own
@@ -150,8 +156,9 @@ func (e *engine) read(side kv.Side, c Command, otherGPU string) (*server, error)
 	var errFlags, errGPU error
 	s.values, s.skipped, errFlags = e.parse(c.Flags)
 	if errFlags == nil {
-		s.node, errFlags = nodeOf(s.values)
+		errFlags = errors.Join(s.readNode(), e.checkVariables(s.values))
 	}
+	s.whole = s.values["launcher"] != "" && !s.on(moreFlags)
 	if errFlags != nil { // one line for each bad value
 		where := "--" + side.String() + "-flags: "
 		errFlags = errors.New(where + strings.ReplaceAll(errFlags.Error(), "\n", "\n"+where))
@@ -193,7 +200,7 @@ func (e *engine) judge(p, d *server) (reasons []kv.Reason, open []string) {
 		text := fmt.Sprintf("agree in %s: prefill has %s, decode %s", f.name, ours, theirs)
 		switch {
 		case ours == theirs || ours == "" || theirs == "":
-		case mayBeEqual(ours, theirs):
+		case mayBeEqual(ours, theirs), p.hidesAny(f.name), d.hidesAny(f.name):
 			open = append(open, "whether both sides "+text)
 		default:
 			reasons = append(reasons, kv.Reason{Field: f.name, Prefill: ours, Decode: theirs, Text: "both sides must " + text})

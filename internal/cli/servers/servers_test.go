@@ -10,13 +10,16 @@ import (
 type pair struct{ model, prefill, decode, field string }
 
 const (
-	dynamo   = "python3 -m dynamo.vllm "
-	backend  = "--disaggregation-transfer-backend "
-	nixl     = "--kv-transfer-config.kv_connector NixlConnector "
-	ours     = "--kv-transfer-config.kv_connector KVFerryConnector "
-	module   = "--kv-transfer-config.kv_connector_module_path kvferry.vllm "
-	multi    = `--kv-transfer-config {"kv_connector":"MultiConnector","kv_connector_extra_config":{"connectors":[{"kv_connector":"KVFerryConnector","kv_connector_module_path":"kvferry.vllm"}]}}`
-	vllmSums = `--kv-transfer-config {"enable_kv_checksum":true}`
+	dynamo      = "python3 -m dynamo.vllm "
+	backend     = "--disaggregation-transfer-backend "
+	nixl        = "--kv-transfer-config.kv_connector NixlConnector "
+	ours        = "--kv-transfer-config.kv_connector KVFerryConnector "
+	module      = "--kv-transfer-config.kv_connector_module_path kvferry.vllm "
+	multi       = `--kv-transfer-config {"kv_connector":"MultiConnector","kv_connector_extra_config":{"connectors":[{"kv_connector":"KVFerryConnector","kv_connector_module_path":"kvferry.vllm"}]}}`
+	both        = "--kv-transfer-config.kv_role kv_both "
+	tlsFiles    = "KVFERRY_TLS_CA=/a KVFERRY_TLS_CERT=/b KVFERRY_TLS_KEY=/c "
+	actorsFiles = "KVFERRY_ACTORS_CA=/a KVFERRY_ACTORS_CERT=/b KVFERRY_ACTORS_KEY=/c "
+	vllmSums    = `--kv-transfer-config {"enable_kv_checksum":true}`
 )
 
 var pairs = map[*engine][]pair{
@@ -39,8 +42,14 @@ var pairs = map[*engine][]pair{
 		{"qwen3-32b", backend + "kvferry", "--port $PORT --host=$HOST", "--disaggregation-transfer-backend"},
 		{"qwen3-32b", "KVFERRY_WEIGHTS=a KVFERRY_GOSSIP_KEY_FILE=/a", "source env.sh; sglang serve --tp 2", ""},
 		{"qwen3-32b", "KVFERRY_WEIGHTS=a", "docker run --env=KVFERRY_WEIGHTS=a image sglang serve --tp 2", ""},
-		{"qwen3-32b", "python -m dynamo.sglang " + backend + "kvferry", backend + "kvferry", "--disaggregation-transfer-backend"},
-		{"qwen3-32b", "python -m kvferry.dynamo.sglang " + backend + "kvferry", backend + "kvferry", ""},
+		{"qwen3-32b", "python -m dynamo.sglang --disaggregation-mode prefill " + backend + "kvferry", backend + "kvferry", "--disaggregation-transfer-backend"},
+		{"qwen3-32b", "python -m kvferry.dynamo.sglang --disaggregation-mode prefill " + backend + "kvferry", backend + "kvferry", ""},
+
+		{"qwen3-32b", "sglang serve " + backend + "kvferry", backend + "kvferry", "--disaggregation-mode"},
+		{"qwen3-32b", backend + "kvferry", "python -m kvferry.dynamo.sglang " + backend + "kvferry", "--disaggregation-mode"},
+		{"qwen3-32b", "sglang serve --disaggregation-mode null " + backend + "kvferry", backend + "kvferry", "--disaggregation-mode"},
+		{"qwen3-32b", "sglang serve --disaggregation-mode $ROLE " + backend + "kvferry", "sglang serve " + backend + "kvferry $MORE", ""},
+		{"qwen3-32b", "sglang serve " + backend + "nixl", "sglang serve", ""},
 
 		{"qwen3-32b", "KVFERRY_WEIGHTS=a", "", "KVFERRY_WEIGHTS"},
 		{"qwen3-32b", "KVFERRY_WEIGHTS=a", "KVFERRY_WEIGHTS=b", "KVFERRY_WEIGHTS"},
@@ -48,8 +57,8 @@ var pairs = map[*engine][]pair{
 		{"qwen3-32b", "KVFERRY_CLUSTER=blue", "", "KVFERRY_CLUSTER"},
 		{"qwen3-32b", "KVFERRY_CLUSTER=blue", "KVFERRY_CONFIG=node.yaml", ""},
 		{"qwen3-32b", "", "KVFERRY_GOSSIP_KEY_FILE=/b", "KVFERRY_GOSSIP_KEY_FILE"},
-		{"qwen3-32b", "KVFERRY_TLS_CERT=/a", "KVFERRY_ACTORS_CERT=/a", "KVFERRY_TLS_CERT"},
-		{"qwen3-32b", "", "KVFERRY_ACTORS_CERT=/a", "KVFERRY_ACTORS_CERT"},
+		{"qwen3-32b", tlsFiles, actorsFiles, "KVFERRY_TLS_CERT"},
+		{"qwen3-32b", "", actorsFiles, "KVFERRY_ACTORS_CERT"},
 		{"qwen3-32b", "KVFERRY_VERIFY=off", "KVFERRY_VERIFY=all", ""},
 		{"qwen3-32b", "KVFERRY_VERIFY=off", "KVFERRY_REQUIRE=verbs,verified", "KVFERRY_VERIFY"},
 		{"qwen3-32b", "KVFERRY_PROVIDERS=verbs", "KVFERRY_PROVIDERS=shm,tcp", "KVFERRY_PROVIDERS"},
@@ -138,10 +147,17 @@ var pairs = map[*engine][]pair{
 		{"qwen3-32b", nixl, nixl, ""},
 		{"qwen3-32b", ours + module, nixl + module, ""},
 		{"qwen3-32b", ours + module, multi, ""},
-		{"qwen3-32b", dynamo + nixl + module, dynamo + nixl + module, ""},
+		{"qwen3-32b", dynamo + both + nixl + module, dynamo + both + nixl + module, ""},
 		{"qwen3-32b", ours + module, nixl, "kv_connector of --kv-transfer-config"},
+		{"qwen3-32b", "vllm serve " + ours + module, ours + module, "kv_role of --kv-transfer-config"},
+		{"qwen3-32b", nixl + module, dynamo + nixl + module, "kv_role of --kv-transfer-config"},
+		{"qwen3-32b", "vllm serve " + ours + module + "--kv-transfer-config.kv_role $ROLE", "vllm serve " + ours + module + "$MORE", ""},
+		{"qwen3-32b", "vllm serve " + both + multi, multi, "connectors.kv_role of --kv-transfer-config"},
+		{"qwen3-32b", "vllm serve " + both + multiAs("kv_consumer"), multi, "connectors.kv_role of --kv-transfer-config"},
+		{"qwen3-32b", "vllm serve " + multiAs("kv_producer"), multi, "kv_role of --kv-transfer-config"},
+		{"qwen3-32b", "vllm serve " + both + multiAs("kv_producer"), "vllm serve " + both + multiAs("kv_both"), ""},
 		{"qwen3-32b", "", multi, "kv_connector of --kv-transfer-config"},
-		{"qwen3-32b", dynamo + ours + module, dynamo + ours + module, "kv_connector of --kv-transfer-config"},
+		{"qwen3-32b", dynamo + both + ours + module, dynamo + both + ours + module, "kv_connector of --kv-transfer-config"},
 		{"qwen3-32b", module, module, "kv_connector of --kv-transfer-config"},
 		{"qwen3-32b", ours + strings.Replace(module, "vllm", "vllm2", 1), ours, "kv_connector_module_path of --kv-transfer-config"},
 		{"qwen3-32b", ours, ours, "kv_connector_module_path of --kv-transfer-config"},
@@ -210,6 +226,9 @@ var pairs = map[*engine][]pair{
 		{"deepseek-r1", "--spec-method eagle3", "--spec-method mtp", "the method of speculation"},
 	},
 }
+
+// multiAs returns multi with a role for KVFerry's entry.
+func multiAs(role string) string { return strings.Replace(multi, `}]`, `,"kv_role":"`+role+`"}]`, 1) }
 
 func command(text string) Command {
 	if gpu, flags, ok := strings.Cut(text, ":"); ok && !strings.ContainsAny(gpu, " -") {

@@ -60,10 +60,11 @@ var sglang = engine{
 	settle:      settleSGLang,
 	backend:     sglangBackend,
 	backendFlag: "--disaggregation-transfer-backend",
+	variables:   []variable{ringSize},
 	refusals: []refusal{
 		{"disaggregation-transfer-backend", func(s *server) bool { return s.values["launcher"] == "dynamo.sglang" && sglangBackend(s) == own },
 			"it only with the launcher kvferry.dynamo.sglang: dynamo.sglang rejects it"},
-		{"disaggregation-mode", func(s *server) bool { return s.given("disaggregation-mode", s.side.String()) != s.side.String() }, "the role of this side"},
+		{"disaggregation-mode", hasWrongMode, "the role of this side"},
 		{"tp-size", func(s *server) bool { return s.count("tp-size")%(attentionDP(s)*s.cp*s.dcp) != 0 },
 			"a multiple of the ranks of dp attention and context parallelism, which SGLang counts within it"},
 		{"enable-hisparse", nil, "it off: KVFerry does not move a cache that lies in two memories"},
@@ -128,6 +129,15 @@ var sglang = engine{
 }
 
 func sglangBackend(s *server) string { return s.values["disaggregation-transfer-backend"] }
+
+// hasWrongMode reports whether a server has another role than its side. A whole command with KVFerry must name one.
+func hasWrongMode(s *server) bool {
+	mode := s.given("disaggregation-mode", "")
+	if mode == "" {
+		return s.whole && sglangBackend(s) == own
+	}
+	return mode != s.side.String() && !expansion.MatchString(mode)
+}
 
 func settleSGLang(s *server) {
 	s.tp, s.pp, s.dp = max(1, s.count("tp-size")/attentionDP(s)), s.count("pp-size"), max(s.count("dp-size"), attentionDP(s))

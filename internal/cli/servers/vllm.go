@@ -53,16 +53,21 @@ var vllm = engine{
 	settle:      settleVLLM,
 	backend:     vllmConnector,
 	backendFlag: "kv_connector of --kv-transfer-config",
+	variables: []variable{
+		ringSize,
+		{"VLLM_MOONCAKE_ABORT_REQUEST_TIMEOUT", isSeconds, "a number of seconds above 0"},
+		{"VLLM_GPU_NIC_PCIE_MAPPING", isCardMapping, "GPU=CARD,... such as 0000:17:00.0=0000:18:00.0"},
+	},
 	refusals: []refusal{
 		{"kv-transfer-config.kv-connector-module-path", func(s *server) bool { return transferMentions(s, ownConnector) && vllmConnector(s) != own }, ownModule},
 		{"kv-transfer-config.kv-connector", func(s *server) bool {
 			name := s.values["kv-transfer-config.kv-connector"]
 			return s.values["kv-transfer-config.kv-connector-module-path"] == ownModule && name != "NixlConnector" && (name != ownConnector || ofDynamo(s))
 		}, ownConnector + ", or under Dynamo NixlConnector, which KVFerry's module offers too"},
-		{"kv-transfer-config.kv-role", func(s *server) bool {
-			role := s.given("kv-transfer-config.kv-role", "kv_both")
-			return role != "kv_both" && role != map[kv.Side]string{kv.Prefill: "kv_producer", kv.Decode: "kv_consumer"}[s.side]
-		}, "kv_producer at prefill and kv_consumer at decode, or kv_both"},
+		{"kv-transfer-config.kv-role", func(s *server) bool { return hasWrongRole(s, "kv-transfer-config") }, wantedRoles},
+		{nested + ".kv-role", func(s *server) bool {
+			return s.whole && s.values[nested+".kv-connector-module-path"] != "" && hasWrongRole(s, nested)
+		}, wantedRoles},
 		{"prefill-context-parallel-size", func(s *server) bool { return s.count("prefill-context-parallel-size") > 1 }, "1: KVFerry does not move such a cache"},
 		{"decode-context-parallel-size", func(s *server) bool { return s.dcp > 1 && (s.tp%s.dcp != 0 || s.tp < s.dcp*s.heads) },
 			"a divisor of the tensor-parallel ranks that hold the same head"},
@@ -122,6 +127,21 @@ var vllm = engine{
 }
 
 const ownConnector, ownModule = "KVFerryConnector", "kvferry.vllm"
+
+// nested is the name under which values has KVFerry's entry in the list of a MultiConnector.
+const nested = "kv-transfer-config.connectors"
+
+const wantedRoles = "kv_producer at prefill and kv_consumer at decode, or kv_both"
+
+// hasWrongRole reports whether a connector's configuration has another role than its side. A whole command with KVFerry must name one.
+func hasWrongRole(s *server, config string) bool {
+	role := s.given(config+".kv-role", "")
+	if role == "" {
+		return s.whole && vllmConnector(s) == own
+	}
+	ofSide := map[kv.Side]string{kv.Prefill: "kv_producer", kv.Decode: "kv_consumer"}[s.side]
+	return role != "kv_both" && role != ofSide && !expansion.MatchString(role)
+}
 
 // transferMentions also finds a word in the list of a MultiConnector.
 func transferMentions(s *server, word string) bool {

@@ -31,13 +31,18 @@ const (
 func (s *Settings) Config() (node.Config, error) {
 	s.readSecrets()
 	s.node.Certificates, s.node.TLS = s.checkTLS("tls", s.tls, certs.Strict), s.checkTLS("actors", s.actorsTLS, certs.Lenient)
+	s.checkValues()
+	return s.derived().node, s.Err()
+}
+
+// checkValues records the problems that show without the files.
+func (s *Settings) checkValues() {
 	s.checkAddresses()
 	s.parseDevices()
 	if _, given := s.origins["name"]; given && s.node.Name == "" { // the node would choose a name
 		s.reject("name", fmt.Errorf(`got "", want 1 to %d characters`, cluster.NameMax))
 	}
 	s.checkNode()
-	return s.derived().node, s.Err()
 }
 
 // checkNode records the values that the node rejects. The node reports one at a time, so each is
@@ -154,6 +159,15 @@ func (s *Settings) readSecrets() {
 	}
 }
 
+// requireAllFiles rejects a part of the settings PREFIX-ca, PREFIX-cert, PREFIX-key and PREFIX-name that lacks a file.
+func (s *Settings) requireAllFiles(prefix string, t node.TLS) {
+	for _, file := range []struct{ suffix, path string }{{"-ca", t.CAFile}, {"-cert", t.CertFile}, {"-key", t.KeyFile}} {
+		if file.path == "" && t != (node.TLS{}) {
+			s.reject(prefix+file.suffix, fmt.Errorf("got none, want a file: TLS needs %[1]s-ca, %[1]s-cert and %[1]s-key", prefix))
+		}
+	}
+}
+
 // checkTLS checks that the settings PREFIX-ca, PREFIX-cert and PREFIX-key all name usable files. It returns
 // nil if neither they nor PREFIX-name are set.
 func (s *Settings) checkTLS(prefix string, t node.TLS, policy certs.Policy) *node.TLS {
@@ -161,15 +175,16 @@ func (s *Settings) checkTLS(prefix string, t node.TLS, policy certs.Policy) *nod
 		return nil
 	}
 	known, piped := len(s.problems), false
+	s.requireAllFiles(prefix, t)
 	read := func(suffix, path string) ([]byte, bool) {
+		if path == "" {
+			return nil, false
+		}
 		if info, err := os.Stat(path); err == nil && info.Mode()&os.ModeNamedPipe != 0 {
 			piped = true // it can be read only once, which is left to the node
 			return nil, false
 		}
 		pem, err := smallfile.Read(path)
-		if path == "" {
-			err = fmt.Errorf("got none, want a file: TLS needs %[1]s-ca, %[1]s-cert and %[1]s-key", prefix)
-		}
 		s.reject(prefix+suffix, err)
 		return pem, err == nil
 	}
