@@ -45,9 +45,12 @@ func New(c Config) *Contacts {
 
 // These reach the request's client. They do not tell a closed port from an open one, which only the log does.
 var (
-	errNoAnswer = fmt.Errorf("%w: check that the server runs, has the same gossip key, and that the firewall admits that port", engine.ErrNoAnswer)
-	errLoopback = fmt.Errorf("%w: if the server runs on another host, let it listen on all addresses", engine.ErrNoAnswer)
+	errNoAnswer = fmt.Errorf("%w: check that the server runs, has the same gossip key, and that the firewall admits that port; %s", engine.ErrNoAnswer, adviseJoin)
+	errLoopback = fmt.Errorf("%w: if the server runs on another host, let it listen on all addresses; %s", engine.ErrNoAnswer, adviseJoin)
 )
+
+// adviseJoin is for the server whose own HTTP API has the port that requests name.
+const adviseJoin = "with SGLang's Rust HTTP server, set KVFERRY_JOIN"
 
 // Meet starts to contact host:port, unless it has done so lately. It returns why the contact has failed or
 // is not made, or nil. It does not block.

@@ -108,6 +108,21 @@ func TestOnlyAllowedAddressesAreDialed(t *testing.T) {
 	}
 }
 
+// SGLang's Rust HTTP server answers at the port that requests name, on this host or on another.
+func TestTheAdviceForAFailedContactNamesJoin(t *testing.T) {
+	for _, address := range []string{"127.0.0.1:1", "10.0.0.1:1"} {
+		for _, failure := range []string{"connection refused", "EOF"} {
+			virtual.Test(t, func(t *testing.T) {
+				n := newNetwork(t, true)
+				n.err = errors.New(failure)
+				if err := n.meet(address); !strings.Contains(fmt.Sprint(err), "Rust HTTP server, set KVFERRY_JOIN") {
+					t.Errorf("%s after %s: got %v, want advice that names KVFERRY_JOIN", address, failure, err)
+				}
+			})
+		}
+	}
+}
+
 func TestContactsHaveABoundedRate(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		const seconds = 100
