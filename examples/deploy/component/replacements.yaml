@@ -1,19 +1,30 @@
 # Copies each part of pod.yaml into the pods of llm-d's DisaggregatedSet and Deployments, and of both versions of Dynamo's graph.
+#
+# In [field=value], the value is a regular expression that may match a part of a name, so names are anchored. If nothing
+# matches, kustomize appends an item with that very text and searches again. "|\|" lets it find that item, and "[new=...]" always appends.
+#
+# Dynamo's operator lets a container's list replace its default. So no port is added: the default probes name a default port.
 
-# The first four entries change nothing. They fail if the servers are not where the others look, which would add new ones.
-- sourceValue: worker
+# The first five entries change nothing. They fail if the servers are not where the others look, which would add new ones.
+- source: {kind: PodParts, fieldPath: names.worker}
   targets:
     - select: {kind: DynamoGraphDeployment, version: v1alpha1}
       fieldPaths: [spec.services.prefill.componentType, spec.services.decode.componentType]
-- sourceValue: prefill
+- source: {kind: PodParts, fieldPath: names.prefill}
   targets:
     - select: {kind: DynamoGraphDeployment, version: v1beta1}
       fieldPaths: ["spec.components.[type=prefill].type"]
-- sourceValue: decode
+- source: {kind: PodParts, fieldPath: names.decode}
   targets:
     - select: {kind: DynamoGraphDeployment, version: v1beta1}
       fieldPaths: ["spec.components.[type=decode].type"]
-- sourceValue: modelserver
+- source: {kind: PodParts, fieldPath: names.main}
+  targets:
+    - select: {kind: DynamoGraphDeployment, version: v1beta1}
+      fieldPaths:
+        - spec.components.[type=prefill].podTemplate.spec.containers.[name=^main$].name
+        - spec.components.[type=decode].podTemplate.spec.containers.[name=^main$].name
+- source: {kind: PodParts, fieldPath: names.modelserver}
   targets:
     - select: {kind: DisaggregatedSet}
       fieldPaths: ["spec.roles.*.spec.leaderWorkerTemplate.workerTemplate.spec.containers.[name=^modelserver$].name"]
@@ -40,102 +51,69 @@
         - spec.services.prefill.extraPodMetadata.labels.kvferry/node
         - spec.services.decode.extraPodMetadata.labels.kvferry/node
 
+- source: {kind: PodParts, fieldPath: defaults}
+  targets:
+    - select: {kind: DisaggregatedSet}
+      options: {create: true}
+      fieldPaths:
+        - spec.roles.*.spec.leaderWorkerTemplate.workerTemplate.spec.containers.[name=^modelserver$].envFrom.[new=defaults]
+    - select: {kind: Deployment, labelSelector: llm-d.ai/role}
+      options: {create: true}
+      fieldPaths:
+        - spec.template.spec.containers.[name=^modelserver$].envFrom.[new=defaults]
+    - select: {kind: DynamoGraphDeployment, version: v1beta1}
+      options: {create: true}
+      fieldPaths:
+        - spec.components.[type=prefill|decode].podTemplate.spec.containers.[name=^main$].envFrom.[new=defaults]
+
+# In v1alpha1, envFrom would replace a service's envFromSecret. The graph's variables are the weakest there.
 - source: {kind: PodParts, fieldPath: key}
   targets:
-    - select: {kind: DisaggregatedSet}
-      options: {create: true}
-      fieldPaths:
-        - spec.roles.*.spec.leaderWorkerTemplate.workerTemplate.spec.containers.[name=modelserver].env.[name=KVFERRY_GOSSIP_KEY_FILE]
-    - select: {kind: Deployment, labelSelector: llm-d.ai/role}
-      options: {create: true}
-      fieldPaths:
-        - spec.template.spec.containers.[name=modelserver].env.[name=KVFERRY_GOSSIP_KEY_FILE]
-    - select: {kind: DynamoGraphDeployment, version: v1beta1}
-      options: {create: true}
-      fieldPaths:
-        - spec.components.[type=prefill|decode].podTemplate.spec.containers.[name=main].env.[name=KVFERRY_GOSSIP_KEY_FILE]
     - select: {kind: DynamoGraphDeployment, version: v1alpha1}
       options: {create: true}
-      fieldPaths:
-        - spec.services.prefill.extraPodSpec.mainContainer.env.[name=KVFERRY_GOSSIP_KEY_FILE]
-        - spec.services.decode.extraPodSpec.mainContainer.env.[name=KVFERRY_GOSSIP_KEY_FILE]
-
+      fieldPaths: ["spec.envs.[new=key]"]
 - source: {kind: PodParts, fieldPath: http}
   targets:
-    - select: {kind: DisaggregatedSet}
-      options: {create: true}
-      fieldPaths:
-        - spec.roles.*.spec.leaderWorkerTemplate.workerTemplate.spec.containers.[name=modelserver].env.[name=KVFERRY_HTTP]
-    - select: {kind: Deployment, labelSelector: llm-d.ai/role}
-      options: {create: true}
-      fieldPaths:
-        - spec.template.spec.containers.[name=modelserver].env.[name=KVFERRY_HTTP]
-    - select: {kind: DynamoGraphDeployment, version: v1beta1}
-      options: {create: true}
-      fieldPaths:
-        - spec.components.[type=prefill|decode].podTemplate.spec.containers.[name=main].env.[name=KVFERRY_HTTP]
     - select: {kind: DynamoGraphDeployment, version: v1alpha1}
       options: {create: true}
-      fieldPaths:
-        - spec.services.prefill.extraPodSpec.mainContainer.env.[name=KVFERRY_HTTP]
-        - spec.services.decode.extraPodSpec.mainContainer.env.[name=KVFERRY_HTTP]
-
-- source: {kind: PodParts, fieldPath: port}
-  targets:
-    - select: {kind: DisaggregatedSet}
-      options: {create: true}
-      fieldPaths:
-        - spec.roles.*.spec.leaderWorkerTemplate.workerTemplate.spec.containers.[name=modelserver].ports.[name=kvferry-http]
-    - select: {kind: Deployment, labelSelector: llm-d.ai/role}
-      options: {create: true}
-      fieldPaths:
-        - spec.template.spec.containers.[name=modelserver].ports.[name=kvferry-http]
-    - select: {kind: DynamoGraphDeployment, version: v1beta1}
-      options: {create: true}
-      fieldPaths:
-        - spec.components.[type=prefill|decode].podTemplate.spec.containers.[name=main].ports.[name=kvferry-http]
-    - select: {kind: DynamoGraphDeployment, version: v1alpha1}
-      options: {create: true}
-      fieldPaths:
-        - spec.services.prefill.extraPodSpec.mainContainer.ports.[name=kvferry-http]
-        - spec.services.decode.extraPodSpec.mainContainer.ports.[name=kvferry-http]
+      fieldPaths: ["spec.envs.[new=http]"]
 
 - source: {kind: PodParts, fieldPath: mount}
   targets:
     - select: {kind: DisaggregatedSet}
       options: {create: true}
       fieldPaths:
-        - spec.roles.*.spec.leaderWorkerTemplate.workerTemplate.spec.containers.[name=modelserver].volumeMounts.[name=kvferry]
+        - spec.roles.*.spec.leaderWorkerTemplate.workerTemplate.spec.containers.[name=^modelserver$].volumeMounts.[name=^kvferry$|\|]
     - select: {kind: Deployment, labelSelector: llm-d.ai/role}
       options: {create: true}
       fieldPaths:
-        - spec.template.spec.containers.[name=modelserver].volumeMounts.[name=kvferry]
+        - spec.template.spec.containers.[name=^modelserver$].volumeMounts.[name=^kvferry$|\|]
     - select: {kind: DynamoGraphDeployment, version: v1beta1}
       options: {create: true}
       fieldPaths:
-        - spec.components.[type=prefill|decode].podTemplate.spec.containers.[name=main].volumeMounts.[name=kvferry]
+        - spec.components.[type=prefill|decode].podTemplate.spec.containers.[name=^main$].volumeMounts.[name=^kvferry$|\|]
     - select: {kind: DynamoGraphDeployment, version: v1alpha1}
       options: {create: true}
       fieldPaths:
-        - spec.services.prefill.extraPodSpec.mainContainer.volumeMounts.[name=kvferry]
-        - spec.services.decode.extraPodSpec.mainContainer.volumeMounts.[name=kvferry]
+        - spec.services.prefill.extraPodSpec.mainContainer.volumeMounts.[name=^kvferry$|\|]
+        - spec.services.decode.extraPodSpec.mainContainer.volumeMounts.[name=^kvferry$|\|]
 
 - source: {kind: PodParts, fieldPath: volume}
   targets:
     - select: {kind: DisaggregatedSet}
       options: {create: true}
       fieldPaths:
-        - spec.roles.*.spec.leaderWorkerTemplate.workerTemplate.spec.volumes.[name=kvferry]
+        - spec.roles.*.spec.leaderWorkerTemplate.workerTemplate.spec.volumes.[name=^kvferry$|\|]
     - select: {kind: Deployment, labelSelector: llm-d.ai/role}
       options: {create: true}
       fieldPaths:
-        - spec.template.spec.volumes.[name=kvferry]
+        - spec.template.spec.volumes.[name=^kvferry$|\|]
     - select: {kind: DynamoGraphDeployment, version: v1beta1}
       options: {create: true}
       fieldPaths:
-        - spec.components.[type=prefill|decode].podTemplate.spec.volumes.[name=kvferry]
+        - spec.components.[type=prefill|decode].podTemplate.spec.volumes.[name=^kvferry$|\|]
     - select: {kind: DynamoGraphDeployment, version: v1alpha1}
       options: {create: true}
       fieldPaths:
-        - spec.services.prefill.extraPodSpec.volumes.[name=kvferry]
-        - spec.services.decode.extraPodSpec.volumes.[name=kvferry]
+        - spec.services.prefill.extraPodSpec.volumes.[name=^kvferry$|\|]
+        - spec.services.decode.extraPodSpec.volumes.[name=^kvferry$|\|]

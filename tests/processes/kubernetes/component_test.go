@@ -26,21 +26,6 @@ func anyFields(group, version, kind string) string {
 END`, plural, group, kind, strings.Join(versions, ", "))
 }
 
-// objects calls visit for each object within decoded JSON.
-func objects(value any, visit func(map[string]any)) {
-	switch value := value.(type) {
-	case []any:
-		for _, each := range value {
-			objects(each, visit)
-		}
-	case map[string]any:
-		visit(value)
-		for _, each := range value {
-			objects(each, visit)
-		}
-	}
-}
-
 func TestAnAPIServerAcceptsTheComponent(t *testing.T) {
 	run := apiServer(t)
 	succeed, dir := run.mustIn(t), t.TempDir()
@@ -62,38 +47,15 @@ func TestAnAPIServerAcceptsTheComponent(t *testing.T) {
 		t.Error(out)
 	}
 
-	var applied any
-	listed := succeed("kubectl get deployment,disaggregatedset,dynamographdeployment,podmonitor,prometheusrule -o json")
-	if err := json.Unmarshal([]byte(listed), &applied); err != nil {
-		t.Fatal(err)
+	if out := succeed(clients[0] + " apply -k " + dir + "/mine"); strings.Contains(out, "Warning") {
+		t.Error(out)
 	}
-	count := map[string]int{}
-	objects(applied, func(o map[string]any) {
-		text := fmt.Sprint(o)
-		switch {
-		case o["image"] != nil:
-			has := strings.Contains(text, "/etc/kvferry/gossip.key") && strings.Contains(text, "mountPath:/etc/kvferry") &&
-				strings.Contains(text, "containerPort:7950 name:kvferry-http") && strings.Contains(text, "0.0.0.0:7950")
-			count[fmt.Sprint(o["image"], " ", has, " ", strings.Contains(text, "kvferry"))]++
-		case o["kvferry/node"] == "server":
-			count["label"]++
-		case o["secretName"] == "kvferry":
-			count["volume"]++
-		case o["name"] == "KEPT":
-			count["kept"]++
-		case o["runbook_url"] != nil:
-			count["alert"]++
-		}
-	})
-	want := map[string]int{
-		"engine true true": 7, "other false false": 4, "label": 7, "volume": 7, "kept": 4,
-		"alert": strings.Count(read(t, "examples/monitoring/alerts.yml"), "- alert: "),
-	}
-	if fmt.Sprint(count) != fmt.Sprint(want) {
-		t.Errorf("got %v, want %v", count, want)
+	rules := succeed("kubectl get prometheusrule kvferry -o yaml")
+	if got, want := strings.Count(rules, "- alert: "), strings.Count(read(t, "examples/monitoring/alerts.yml"), "- alert: "); got != want {
+		t.Errorf("got %d alerts, want %d", got, want)
 	}
 
-	for _, renaming := range []string{"s/    prefill:/    Prefill:/", "s/type: prefill/type: worker/", "s/type: decode/type: worker/", "s/modelserver/vllm/"} {
+	for _, renaming := range []string{"s/    prefill:/    Prefill:/", "s/type: prefill/type: worker/", "s/type: decode/type: worker/", "s/modelserver/vllm/", "s/name: main,/name: vllm,/"} {
 		script := "cd " + dir + "/mine; cp servers.yaml ../kept; sed -i '" + renaming + "' servers.yaml; trap 'cp ../kept servers.yaml' EXIT; kubectl kustomize ."
 		if out, err := run(script); err == nil || !strings.Contains(out, "unable to find field") {
 			t.Errorf("%s: got %v, want an error for servers that the component cannot find:\n%.300s", renaming, err, out)

@@ -72,7 +72,7 @@ func start(t *testing.T, dir, line string) {
 
 // apiServer starts an API server on loopback, without controllers or nodes, and returns a shell whose kubectl uses it.
 func apiServer(t *testing.T) shell {
-	for _, program := range []string{"etcd", "kube-apiserver", "kubectl"} {
+	for _, program := range []string{"etcd", "kube-apiserver", "kubectl", clients[0]} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("%s is not installed: \".ci/run kubernetes\" installs it", program)
 		}
