@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -50,7 +51,7 @@ func (e *engine) parse(text string) (v values, skipped []string, err error) {
 		case outside && (option == "-e" || option == "--env") && isVariable(w): // Docker passes its own value on
 			v["$"+w] = cmp.Or(v["$"+w], "$"+w)
 			w = v["$"+w]
-		case outside && (option == "--env-file" || isSourced(words, i) && !isScript(w)):
+		case outside && (option == "--env-file" || isSourced(words, i) && (at >= 0 || !isScript(w))):
 			skipped = append(skipped, w)
 			v[moreVariables] = "true"
 		case isScript(w) && (i == 0 || !strings.HasPrefix(words[i-1], "--")) && outside:
@@ -96,9 +97,9 @@ func withOption(words []string, i int) (option, word string) {
 	return words[i-1], words[i]
 }
 
-// isSourced reports whether the word at an index is a file that the shell reads.
+// isSourced reports whether the word at an index is a file from which the shell may take variables. That of a virtual environment sets none that matter.
 func isSourced(words []string, i int) bool {
-	return i > 0 && (words[i-1] == "source" || words[i-1] == "." && (i == 1 || words[i-2] == end))
+	return i > 0 && path.Base(words[i]) != "activate" && (words[i-1] == "source" || words[i-1] == "." && (i == 1 || words[i-2] == end))
 }
 
 // holdsWords reports whether a word is a key under which a manifest has a part of a command.

@@ -47,6 +47,7 @@ var pairs = map[*engine][]pair{
 
 		{"qwen3-32b", "sglang serve " + backend + "kvferry", backend + "kvferry", "--disaggregation-mode"},
 		{"qwen3-32b", backend + "kvferry", "python -m kvferry.dynamo.sglang " + backend + "kvferry", "--disaggregation-mode"},
+		{"qwen3-32b", "source env.sh; sglang serve " + backend + "kvferry", backend + "kvferry", "--disaggregation-mode"},
 		{"qwen3-32b", "sglang serve --disaggregation-mode null " + backend + "kvferry", backend + "kvferry", "--disaggregation-mode"},
 		{"qwen3-32b", "sglang serve --disaggregation-mode $ROLE " + backend + "kvferry", "sglang serve " + backend + "kvferry $MORE", ""},
 		{"qwen3-32b", "sglang serve " + backend + "nixl", "sglang serve", ""},

@@ -96,7 +96,7 @@ func TestVariablesThatACommandHidesAreListedAndRefuseNothing(t *testing.T) {
 				t.Errorf("%s for %s: got %+v and %v, want no reason, and %s not checked", hiding, name, v, err, want)
 			}
 		}
-		for _, showing := range []string{"docker run -e HF_TOKEN image", "NAME= docker run -e HF_TOKEN image"} {
+		for _, showing := range []string{"docker run -e HF_TOKEN image", "source venv/bin/activate;"} {
 			if v, err := judgeVariables(&sglang, strings.ReplaceAll(showing, "NAME", name), name+"=1"); err != nil || len(v.Reasons) != 1 {
 				t.Errorf("%s for %s: got %+v and %v, want one reason", showing, name, v, err)
 			}
