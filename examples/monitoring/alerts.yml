@@ -2,9 +2,9 @@
 groups:
   - name: kvferry
     rules:
-      # A new server has no node until it has loaded its model, so one that has never answered gets 30 minutes.
+      # A new server has no node until it has loaded its model, so one that has never answered gets 2 hours, as from Dynamo's startup probe.
       - alert: KVFerryNodeDown
-        expr: up{job="kvferry"} == 0 and (max_over_time(up{job="kvferry"}[30m]) == 1 or up{job="kvferry"} offset 30m)
+        expr: up{job="kvferry"} == 0 and (max_over_time(up{job="kvferry"}[2h]) == 1 or up{job="kvferry"} offset 2h)
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -21,13 +21,14 @@ groups:
           runbook: docs/reference.md#kvferryserverlost
           runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryserverlost
 
-      # Servers may meet only at their first request, so the last lines leave out one that is alone and has had none.
+      # Servers may meet only at their next request, so having no partner is no fault by itself. It is one if requests fail,
+      # or if the server has had requests and the job has no server of the other role left.
       - alert: KVFerryNoPartner
         expr: |
-          max by (job, instance) (kvferry_engine_enrolled) == 1
-            unless max by (job, instance) (kvferry_pair_ready) == 1
-            unless (max by (job, instance) (kvferry_gossip_members) == 1
-              unless sum by (job, instance) (kvferry_rooms_total) > 0)
+          (max by (job, instance) (kvferry_engine_enrolled) == 1 unless max by (job, instance) (kvferry_pair_ready) == 1)
+          and (sum by (job, instance) (increase(kvferry_room_failures_total{class!="caller"}[15m])) > 0
+            or (sum by (job, instance) (kvferry_rooms_total) > 0
+              unless on (job) (kvferry_engine_enrolled{role="prefill"} == 1 and on (job) kvferry_engine_enrolled{role="decode"} == 1)))
         for: 5m
         labels: {severity: critical}
         annotations:

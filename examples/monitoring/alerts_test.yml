@@ -5,13 +5,13 @@ tests:
   - name: KVFerryNodeDown
     interval: 1m
     input_series:
-      - {series: 'up{job="kvferry",instance="died"}', values: 1x30 0x10}
-      - {series: 'up{job="kvferry",instance="unreachable"}', values: 0x40}
-      - {series: 'up{job="kvferry",instance="loading"}', values: _x15 0x25}
-      - {series: 'up{job="healthy"}', values: 1x40}
+      - {series: 'up{job="kvferry",instance="died"}', values: 1x120 0x10}
+      - {series: 'up{job="kvferry",instance="unreachable"}', values: 0x130}
+      - {series: 'up{job="kvferry",instance="loading"}', values: _x15 0x115}
+      - {series: 'up{job="healthy"}', values: 1x130}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
-        eval_time: 34m
+        eval_time: 124m
         exp_samples: [{labels: '{alertname="KVFerryNodeDown",job="kvferry"}', value: 2}]
 
   - name: KVFerryServerLost
@@ -24,25 +24,37 @@ tests:
         eval_time: 30m
         exp_samples: [{labels: '{alertname="KVFerryServerLost",job="kvferry",severity="warning"}', value: 1}]
 
-  - name: KVFerryNoPartner
+  - name: KVFerryNoPartner, for requests that fail
     interval: 1m
     input_series:
-      - {series: 'kvferry_engine_enrolled{job="kvferry",instance="unfit"}', values: 1x40}
+      - {series: 'kvferry_engine_enrolled{job="kvferry",instance="unfit",role="prefill"}', values: 1x40}
       - {series: 'kvferry_pair_ready{job="kvferry",instance="unfit"}', values: 0x40}
-      - {series: 'kvferry_gossip_members{job="kvferry",instance="unfit"}', values: 2x40}
-      - {series: 'kvferry_engine_enrolled{job="kvferry",instance="left"}', values: 1x40}
-      - {series: 'kvferry_gossip_members{job="kvferry",instance="left"}', values: 1x40}
-      - {series: 'kvferry_rooms_total{job="kvferry",instance="left"}', values: 9x40}
-      - {series: 'kvferry_engine_enrolled{job="healthy",instance="paired"}', values: 1x40}
+      - {series: 'kvferry_room_failures_total{job="kvferry",instance="unfit",class="mismatch"}', values: 0x2 1x38}
+      - {series: 'kvferry_engine_enrolled{job="kvferry",instance="unasked",role="decode"}', values: 1x40}
+      - {series: 'kvferry_engine_enrolled{job="healthy",instance="paired",role="prefill"}', values: 1x40}
       - {series: 'kvferry_pair_ready{job="healthy",instance="paired"}', values: 0x40}
       - {series: 'kvferry_pair_ready{job="healthy",instance="paired",decode="d"}', values: 1x40}
-      - {series: 'kvferry_engine_enrolled{job="healthy",instance="new"}', values: 1x40}
-      - {series: 'kvferry_gossip_members{job="healthy",instance="new"}', values: 1x40}
+      - {series: 'kvferry_room_failures_total{job="healthy",instance="paired",class="mismatch"}', values: 0x2 1x38}
+      - {series: 'kvferry_engine_enrolled{job="healthy",instance="replaced",role="decode"}', values: 1x40}
+      - {series: 'kvferry_rooms_total{job="healthy",instance="replaced"}', values: 9x40}
+      - {series: 'kvferry_room_failures_total{job="healthy",instance="replaced",class="caller"}', values: 0x2 1x38}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="KVFerryNoPartner",job="kvferry"}', value: 1}]
+
+  - name: KVFerryNoPartner, for a role that is gone
+    interval: 1m
+    input_series:
+      - {series: 'kvferry_engine_enrolled{job="kvferry",instance="left",role="prefill"}', values: 1x40}
+      - {series: 'kvferry_rooms_total{job="kvferry",instance="left"}', values: 9x40}
+      - {series: 'kvferry_engine_enrolled{job="healthy",instance="new",role="decode"}', values: 1x40}
+      - {series: 'kvferry_gossip_members{job="healthy",instance="new"}', values: 2x40}
       - {series: 'kvferry_rooms_total{job="healthy",instance="new"}', values: 0x40}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 10m
-        exp_samples: [{labels: '{alertname="KVFerryNoPartner",job="kvferry"}', value: 2}]
+        exp_samples: [{labels: '{alertname="KVFerryNoPartner",job="kvferry"}', value: 1}]
 
   - name: KVFerrySlowPath
     interval: 1m

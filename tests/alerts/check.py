@@ -1,4 +1,4 @@
-"""Runs the faults side by side under one Prometheus. `run` starts it in a network namespace, with a scratch folder."""
+"""Runs the healthy fleets and then the faults under a Prometheus. `run` starts it in a network namespace, with a scratch folder."""
 
 import json
 import logging
@@ -13,6 +13,7 @@ from pathlib import Path
 
 from cluster import Cluster, processes, start, until
 from faults import FAULTS
+from fleets import FLEETS, engines
 
 RULES = Path(__file__).parents[2] / "examples/monitoring/alerts.yml"
 # What every window and every `for` of the rules is divided by. A window must still span several reconnections of a link.
@@ -43,9 +44,9 @@ def ask(path):
         return json.load(answer)["data"]
 
 
-def firing():
+def firing(severity=".*"):
     """Returns the alerts that have ever fired, with their jobs."""
-    series = ask('query?query=count_over_time(ALERTS{alertstate="firing"}[1h])')["result"]
+    series = ask(f'query?query=count_over_time(ALERTS{{alertstate="firing",severity=~"{severity}"}}[1h])')["result"]
     return {(one["metric"]["alertname"], one["metric"]["job"]) for one in series}
 
 
@@ -56,18 +57,19 @@ def scraped():
         return 0
 
 
-def start_prometheus(folder, clusters):
+def start_prometheus(folder, jobs):
+    """jobs: the nodes of each."""
     (folder / "alerts.yml").write_text(shrunk(RULES.read_text()))
     every = f"{SCRAPE_S}s"
     config = {
         "global": {"scrape_interval": every, "scrape_timeout": every, "evaluation_interval": "1s"},
         "rule_files": ["alerts.yml"],
-        "scrape_configs": [{"job_name": job, "static_configs": [{"targets": [c.p.http, c.d.http]}]} for job, c in clusters.items()],
+        "scrape_configs": [{"job_name": job, "static_configs": [{"targets": [n.http for n in nodes]}]} for job, nodes in jobs.items()],
     }
     (folder / "prometheus.yml").write_text(json.dumps(config))
     flags = [f"--config.file={folder}/prometheus.yml", f"--storage.tsdb.path={folder}/data", f"--web.listen-address={PROMETHEUS}"]
     start(["prometheus", *flags, "--log.level=error"])
-    until(lambda: scraped() == 2 * len(clusters))
+    until(lambda: scraped() == sum(map(len, jobs.values())))
 
 
 def repeat(action, cluster, once, over):
@@ -93,13 +95,29 @@ def rollout(c):
     time.sleep(5)
 
 
-def main(folder):
+def stop_all():
+    for process in processes:
+        process.kill()
+        process.wait()
+
+
+def check_fleets(folder):
+    folder.mkdir()
+    start_prometheus(folder, {fleet.__name__: fleet(folder) for fleet in FLEETS})
+    print(f"{len(FLEETS)} healthy fleets stay idle for {HEALTHY_S} s", flush=True)
+    time.sleep(HEALTHY_S)
+    assert not firing("critical"), f"healthy fleets raise {firing('critical')}"
+    for engine in engines:
+        engine.close()
+    stop_all()
+
+
+def check_faults(folder):
     alerts = re.findall(r"alert: (\w+)", RULES.read_text())
     assert sorted(alerts) == sorted(FAULTS), f"want one fault for each rule: {set(alerts) ^ set(FAULTS)}"
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     clusters = {job_of(alert): Cluster(folder, alert, **options) for alert, (_, _, options) in FAULTS.items()}
     clusters[ROLLOUT] = Cluster(folder, ROLLOUT)
-    start_prometheus(folder, clusters)
+    start_prometheus(folder, {job: [c.p, c.d] for job, c in clusters.items()})
 
     print(f"{len(clusters)} healthy clusters serve requests for {HEALTHY_S} s", flush=True)
     fired, end = set(), time.monotonic() + HEALTHY_S
@@ -128,8 +146,9 @@ errors = []
 
 if __name__ == "__main__":
     logging.getLogger("kvferry").setLevel(logging.CRITICAL)
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     try:
-        main(Path(sys.argv[1]))
+        check_fleets(Path(sys.argv[1], "fleets"))
+        check_faults(Path(sys.argv[1]))
     finally:
-        for process in processes:
-            process.kill()
+        stop_all()
