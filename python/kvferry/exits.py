@@ -25,6 +25,17 @@ def start(name: str, run: Callable[[], None], stop: Callable[[], bool]) -> None:
     thread.start()
 
 
+def has_begun() -> bool:
+    """Reports whether this process is in its exit, where another library's handler may hang before the package's has run.
+
+    A program may go on in other threads after its main thread has returned, but not after that has crashed.
+    """
+    if not getattr(threading, "_SHUTTING_DOWN", False):  # no public name tells this before the handlers have run
+        return False
+    has_crashed = isinstance(getattr(sys, "last_value", None), Exception)
+    return has_crashed or all(thread.daemon or thread is threading.main_thread() for thread in threading.enumerate())
+
+
 def is_planned() -> bool:
     """Reports whether this process, which is about to exit, was meant to. A server's child cannot tell, unless it got a signal."""
     error = sys.exc_info()[1] or getattr(sys, "last_value", None)

@@ -50,10 +50,15 @@ struct connection {
 	char ended[ERROR_BYTES]; // why, once it has. Nothing touches the socket then, except the thread
 };
 
+// A thread causes these signals itself. If it has blocked one, Linux kills the process without running its handler.
+static const int FAULTS[] = {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGTRAP, SIGSYS};
+
 int start_thread(pthread_t *thread, const char *name, void *(*run)(void *), void *argument) {
-	sigset_t all, before;
-	sigfillset(&all);
-	pthread_sigmask(SIG_SETMASK, &all, &before);
+	sigset_t blocked, before;
+	sigfillset(&blocked);
+	for (size_t at = 0; at < sizeof FAULTS / sizeof *FAULTS; at++)
+		sigdelset(&blocked, FAULTS[at]);
+	pthread_sigmask(SIG_SETMASK, &blocked, &before);
 	int failure = pthread_create(thread, NULL, run, argument);
 	pthread_sigmask(SIG_SETMASK, &before, NULL);
 	if (!failure)
@@ -198,7 +203,8 @@ void kvf_finish(struct connection *c) {
 }
 
 void kvf_stay_alive(struct connection *c, int milliseconds) {
-	kvf_send(c, ALIVE.at, ALIVE.length, NULL, 0);
+	if (milliseconds > 0)
+		kvf_send(c, ALIVE.at, ALIVE.length, NULL, 0);
 	pthread_mutex_lock(&c->lock);
 	c->alive_every = milliseconds;
 	c->alive_due = now_in_milliseconds() + milliseconds;

@@ -132,7 +132,7 @@ EXPORTED void kvf_free_frames(struct frame *frames);
 // Reports whether the node has sent anything since the last call.
 EXPORTED bool kvf_has_heard(struct connection *c);
 
-// Sends Alive now, and then at an interval.
+// Sends Alive now, and then at an interval. With 0 it sends no more.
 EXPORTED void kvf_stay_alive(struct connection *c, int milliseconds);
 
 // Reports whether a room has orders that have not ended. If so, `news` becomes readable when they end.

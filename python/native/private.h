@@ -42,7 +42,7 @@ static inline uint32_t page_of(const struct order *order, uint64_t unit) { retur
 
 // connection.c
 
-// Starts a thread that takes no signals. Returns 0 or an errno.
+// Starts a thread that takes no signals but those of its own faults. Returns 0 or an errno.
 int start_thread(pthread_t *thread, const char *name, void *(*run)(void *), void *argument);
 int64_t now_in_milliseconds(void);
 void end_connection(struct connection *c, const char *format, ...) __attribute__((format(printf, 2, 3)));

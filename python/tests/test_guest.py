@@ -26,6 +26,7 @@ from kvferry.device.local import LocalNode
 from test_connection import frame, read
 
 SMALL = CASES["short rows"]
+FAULTS = signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGTRAP, signal.SIGSYS
 unsanitized = pytest.mark.skipif("KVFERRY_TEST_LIBRARY" in os.environ, reason="a sanitizer has its own allocator and threads")
 
 
@@ -52,7 +53,7 @@ def own():
     return lambda: [status for number, status in threads().items() if number not in before]
 
 
-def test_the_threads_take_no_signal_and_sleep_when_idle(own, made):
+def test_the_threads_take_only_their_own_faults_and_sleep_when_idle(own, made):
     def switches():
         return [(status["voluntary_ctxt_switches"], status["nonvoluntary_ctxt_switches"], status["State"]) for status in own()]
 
@@ -67,6 +68,7 @@ def test_the_threads_take_no_signal_and_sleep_when_idle(own, made):
         assert all(
             int(status["SigBlk"], 16) >> (number - 1) & 1 for number in (signal.SIGINT, signal.SIGTERM, signal.SIGPIPE, signal.SIGPROF)
         )
+        assert not any(int(status["SigBlk"], 16) >> (number - 1) & 1 for number in FAULTS)
     assert not signal.pthread_sigmask(signal.SIG_BLOCK, [])
     until(is_still)
 
@@ -177,6 +179,35 @@ made.node.give(*[made.order()] * 2000)
 def test_the_interpreter_exits_cleanly_whatever_the_thread_does(state):
     done = subprocess.run([sys.executable, "-c", EXITS, state], cwd=Path(__file__).parent, capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+CRASHES = """
+import ctypes, faulthandler, mmap, resource, sys, tempfile
+import conftest
+from engines.sums import CASES, Bench
+from kvferry import native
+resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+faulthandler.enable()
+made = Bench(CASES["short rows"])
+if sys.argv[1] == "Aborted":
+    made.ring.cache.carry_out = native.CarryOut(("abort", ctypes.CDLL(None)))
+elif sys.argv[1] == "Segmentation fault":
+    made.ring.cache.ring = 4096
+else:
+    file = tempfile.TemporaryFile()
+    file.truncate(4096)
+    memory = mmap.mmap(file.fileno(), 4096)
+    file.truncate(0)
+    made.ring.cache.ring = ctypes.addressof(ctypes.c_char.from_buffer(memory))
+made.node.run(made.scatter(b"ab"))
+"""
+
+
+@unsanitized
+@pytest.mark.parametrize("fault", ["Segmentation fault", "Bus error", "Aborted"])
+def test_a_fault_on_a_native_thread_reaches_the_handler_of_the_process(fault):
+    done = subprocess.run([sys.executable, "-c", CRASHES, fault], cwd=Path(__file__).parent, capture_output=True, text=True, timeout=60)
+    assert done.returncode < 0 and f"Fatal Python error: {fault}" in done.stderr, done
 
 
 def test_the_library_needs_only_libc_and_exports_only_its_own_names():

@@ -107,8 +107,12 @@ class Connection:
         self.finish()
 
     def stay_alive(self) -> None:
-        """Gives the node a sign of life from now on, for as long as this process runs."""
+        """Gives the node a sign of life from now on, until `fall_silent`."""
         self._native.stay_alive(self._handle, int(1000 * limits.LOOK_SECONDS))
+
+    def fall_silent(self) -> None:
+        """Ends the sign of life. An exit may hang, and the node must not take such a process for one that works."""
+        self._native.stay_alive(self._handle, 0)
 
     def has_heard(self) -> bool:
         """Reports whether the node has sent anything since the last call, be it only an order."""
@@ -221,10 +225,11 @@ def _forked() -> None:
 
 
 def _exit() -> None:
-    """Ends the orders before the exit takes the caches and the GPU's runtime away."""
+    """Ends the sign of life, and ends the orders before the exit takes the caches and the GPU's runtime away."""
     until = time.monotonic() + limits.EXIT_SECONDS
     for connection in list(_open):
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(connection))  # the thread at the socket runs until the process ends
+        connection.fall_silent()
         connection._native.retire(connection._handle, int(1000 * max(0, until - time.monotonic())))
 
 

@@ -312,6 +312,8 @@ class Link:
         try:
             while not (self.closed or self._exports.stale):
                 has_news = self._wait(connection, limits.LOOK_SECONDS)
+                if exits.has_begun():
+                    connection.fall_silent()
                 self._follow_pulse(connection)
                 for message, descriptor in connection.read() if has_news else ():
                     self._handle(connection, message, descriptor)
