@@ -40,6 +40,7 @@ def notes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         current_stream=lambda device: Stream("the scheduler", found),
     )
     monkeypatch.setitem(sys.modules, "torch", SimpleNamespace(cuda=cuda, inference_mode=contextlib.nullcontext))
+    monkeypatch.setattr(gpu, "is_amd", lambda: False)
     monkeypatch.setattr(gpu, "indexed", lambda device: device)
     monkeypatch.setattr(gpu, "beside_captures", contextlib.nullcontext)
     monkeypatch.setattr(gpu, "new_stream", lambda: Stream("the copier", found))

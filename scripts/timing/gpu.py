@@ -52,7 +52,7 @@ class Gpu:
             sharing: {"of": lambda device: shared},
             outboxes: {"hashlib": SimpleNamespace(sha256=lambda data: SimpleNamespace(digest=lambda: b"n" * 32))},
         }
-        changes[gpu]["indexed"] = lambda device: device
+        changes[gpu] |= {"indexed": lambda device: device, "is_amd": lambda: False}
         for target, names in changes.items():
             mock.patch.multiple(target, **names).start()
 

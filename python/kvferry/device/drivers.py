@@ -28,9 +28,7 @@ class Driver(Protocol):
 
 def of(device: Any) -> Driver:
     """Returns the driver of a torch device. Raises OSError where it is missing, or cannot export."""
-    import torch
-
-    return Amd(device) if torch.version.hip else Nvidia(device)
+    return Amd(device) if gpu.is_amd() else Nvidia(device)
 
 
 class Nvidia:
@@ -93,7 +91,7 @@ def compute_capability(device: Any) -> int:
     import torch
 
     found = torch.cuda.get_device_properties(gpu.indexed(device))
-    return 0 if torch.version.hip else int(10 * found.major + found.minor)
+    return 0 if gpu.is_amd() else int(10 * found.major + found.minor)
 
 
 def can_mark_for_rdma(index: int) -> bool:

@@ -13,8 +13,15 @@ NON_BLOCKING = 1  # cudaStreamNonBlocking: no implicit waits between the stream 
 HIGH_PRIORITY = -1  # one above the default, and the highest that HIP has
 RELAXED = 2  # cudaStreamCaptureModeRelaxed
 PORTABLE = 1  # cudaHostRegisterPortable
-BLOCKING_WITHOUT_TIMES = 3  # cudaEventBlockingSync | cudaEventDisableTiming
+BLOCKING, WITHOUT_TIMES = 1, 2  # cudaEventBlockingSync, cudaEventDisableTiming
 BY_ADDRESS = 4  # cudaMemcpyDefault: the addresses show the direction
+
+
+def is_amd() -> bool:
+    """Reports whether torch is built for ROCm."""
+    import torch
+
+    return bool(torch.version.hip)
 
 
 def indexed(device: Any) -> Any:
@@ -93,7 +100,8 @@ class Mark:
     def __init__(self, stream: int) -> None:
         """Raises RuntimeError."""
         self.stream, self.handle = stream, ctypes.c_void_p()
-        _call("EventCreateWithFlags", ctypes.byref(self.handle), ctypes.c_uint(BLOCKING_WITHOUT_TIMES))
+        flags = BLOCKING if _needs_times() else BLOCKING | WITHOUT_TIMES
+        _call("EventCreateWithFlags", ctypes.byref(self.handle), ctypes.c_uint(flags))
 
     def synchronize(self) -> None:
         """Sleeps until the stream has done the work that it has now. Raises RuntimeError."""
@@ -110,17 +118,15 @@ class Graph:
     def __init__(self, work: Callable[[], None], stream: int) -> None:
         """Records what a function queues on a stream. Meanwhile no thread may synchronize the device. Raises RuntimeError."""
         queue, self.handle, recorded = ctypes.c_void_p(stream), ctypes.c_void_p(), ctypes.c_void_p()
-        try:
+        with contextlib.ExitStack() as stack:
+            stack.callback(_function("GetLastError"))  # as in `attempt`
             _call("StreamBeginCapture", queue, ctypes.c_int(RELAXED))
             try:
                 work()
             finally:
                 _call("StreamEndCapture", queue, ctypes.byref(recorded))
+                stack.callback(_function("GraphDestroy"), recorded)  # only now: after a failure, HIP may leave any value there
             _call("GraphInstantiateWithFlags", ctypes.byref(self.handle), recorded, ctypes.c_ulonglong(0))
-        finally:
-            if recorded:
-                _function("GraphDestroy")(recorded)
-            _function("GetLastError")()  # as in `attempt`
 
     def close(self) -> None:
         _function("GraphExecDestroy")(self.handle)
@@ -161,7 +167,7 @@ def _function(name: str) -> Any:
     """Returns a function of the runtime that torch uses, named without its prefix. Raises RuntimeError."""
     import torch
 
-    name = ("hip" if torch.version.hip else "cuda") + name
+    name = ("hip" if is_amd() else "cuda") + name
     if (function := symbol(name)) is None:
         raise RuntimeError(f"torch {torch.__version__}: got no function {name}, want a build that links the GPU's runtime dynamically")
     return function
@@ -178,5 +184,11 @@ def after(stream: Any) -> Any:
     """Returns an event that follows the work on a stream. A thread that waits for it sleeps; with torch's default event it spins."""
     import torch
 
-    blocking = torch.cuda.Event(blocking=True) if isinstance(stream, torch.cuda.Stream) else None  # a `torch.Stream` cannot record it
+    can_record = isinstance(stream, torch.cuda.Stream)  # a `torch.Stream` cannot record such an event
+    blocking = torch.cuda.Event(blocking=True, enable_timing=_needs_times()) if can_record else None
     return stream.record_event(blocking)
+
+
+def _needs_times() -> bool:
+    """Reports whether a blocking event must keep its timing. HIP lets a thread sleep only if an event has no other flag."""
+    return is_amd()

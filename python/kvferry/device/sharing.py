@@ -71,9 +71,7 @@ class Sharing(Protocol):
 
 def of(device: Any) -> Sharing:
     """Returns the driver of a torch device. Raises OSError."""
-    import torch
-
-    return Amd() if torch.version.hip else Nvidia(gpu.indexed(device).index)
+    return Amd() if gpu.is_amd() else Nvidia(gpu.indexed(device).index)
 
 
 class Nvidia:

@@ -32,6 +32,7 @@ UNMAPPING = _outboxes("an_unmapping_follows_the_open_copies_and_holds_up_nothing
 ZEROING = "test_rooms.py::test_the_zeroing_of_the_buffer_does_not_overwrite_a_copy"
 # Without its waits the native thread fails the proof at attach, and torch copies.
 PROOF, BY_TORCH = "test_sums.py::test_sums_follow_the_formula[short rows]", "mover='torch'"
+ON_HIP = "test_hip.py::test_threads_sleep_on_hip[ring]"
 CONTEXTS = "assert {0, 1} == {1}"
 CAPTURE = "during capture"
 
@@ -46,6 +47,8 @@ MUTANTS = [
     Mutant("unrecorded-event", "device/gpu.py", "stream.record_event(blocking)", "blocking", _prefill("current-ring")),
     Mutant("spinning-event", "device/gpu.py", "blocking=True", "blocking=False",
            "test_rooms.py::test_threads_sleep_while_they_wait_for_the_model[False-ring]", "a thread spins"),
+    Mutant("spinning-event-on-hip", "device/gpu.py", "enable_timing=_needs_times()", "enable_timing=False", ON_HIP, "a thread spins"),
+    Mutant("spinning-mark-on-hip", "device/gpu.py", "BLOCKING if _needs_times() else ", "", ON_HIP, "a thread spins"),
     Mutant("default-priority", "device/gpu.py", "ctypes.c_int(HIGH_PRIORITY)", "ctypes.c_int(0)",
            "test_rooms.py::test_orders_do_not_wait_for_the_model[ring-shared-1]", "waited for a later pass"),
     Mutant("no-event-after", "device/gpu.py", '_call("EventRecord", self.handle, ctypes.c_void_p(self.stream))', "pass",

@@ -27,6 +27,9 @@ constexpr size_t GRANULE = 2 << 20;
 // The priorities of streams go from 0 to this one: as many as torch uses.
 constexpr int HIGHEST_PRIORITY = -3;
 
+// HIP has only one above the default.
+constexpr int HIGHEST_PRIORITY_OF_HIP = -1;
+
 // Work that a stream holds before the host has to wait. A real queue is finite too.
 constexpr size_t DEPTH = 4096;
 

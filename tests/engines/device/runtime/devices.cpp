@@ -41,7 +41,7 @@ void State::set_order(const std::string& name) {
 State::State() {
   set_order(variable("SIMULATED_GPU_ORDER", "late"));
   capacity = std::stoul(variable("SIMULATED_GPU_MEMORY_MIB", std::to_string(DEFAULT_MEMORY_MIB))) << 20;
-  for (std::string name : {"LINKS", "HIDDEN", "FAULTS", "HOST"}) settings[name] = variable("SIMULATED_GPU_" + name, "");
+  for (std::string name : {"LINKS", "HIDDEN", "FAULTS", "HOST", "VENDOR"}) settings[name] = variable("SIMULATED_GPU_" + name, "");
   for (int device = 0; device < DEVICES; device++) streams.push_back(new CUstream_st{device});
   void* addresses = mmap(nullptr, 2 * ARENA + GRANULE, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
   if (addresses == MAP_FAILED) {
@@ -172,6 +172,7 @@ CUresult cuDeviceGetCount(int* count) { return CUresult(cudaGetDeviceCount(count
 CUresult cuDeviceGetAttribute(int* value, CUdevice_attribute attribute, CUdevice device) {
   if (!is_device(device)) return CUDA_ERROR_INVALID_DEVICE;
   Lock lock(state().mutex);
+  if (int error = injected(lock, __func__)) return CUresult(error);
   *value = attribute == CU_DEVICE_ATTRIBUTE_VIRTUAL_MEMORY_MANAGEMENT_SUPPORTED ||
            attribute == CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_WITH_CUDA_VMM_SUPPORTED ||
            attribute == CU_DEVICE_ATTRIBUTE_HANDLE_TYPE_POSIX_FILE_DESCRIPTOR_SUPPORTED ||

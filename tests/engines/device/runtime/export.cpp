@@ -70,6 +70,7 @@ extern "C" {
 CUresult cuMemGetHandleForAddressRange(void* handle, CUdeviceptr address, size_t length, CUmemRangeHandleType type,
                                        unsigned long long flags) {
   Lock lock(state().mutex);
+  if (int error = injected(lock, __func__)) return CUresult(error);
   if (type != CU_MEM_RANGE_HANDLE_TYPE_DMA_BUF_FD || flags || (address | length) % getpagesize()) return CUDA_ERROR_INVALID_VALUE;
   if (!is_on_device(address) || !can_copy(address, length)) return CUDA_ERROR_INVALID_VALUE;
   // cuda.h does not say that an export needs the mark. Some hosts cannot register unmarked memory, so this takes the strict view.
@@ -81,6 +82,7 @@ CUresult cuMemGetHandleForAddressRange(void* handle, CUdeviceptr address, size_t
 // AMD's dma-buf covers the whole allocation.
 hsa_status_t hsa_amd_portable_export_dmabuf(const void* pointer, size_t length, int* fd, uint64_t* offset) {
   Lock lock(state().mutex);
+  if (int error = injected(lock, __func__)) return hsa_status_t(error);
   auto* allocation = allocation_at(uintptr_t(pointer));
   if (!contains(allocation, uintptr_t(pointer), length) || allocation->second.kind != Kind::DEVICE) {
     return HSA_STATUS_ERROR_INVALID_ALLOCATION;

@@ -75,6 +75,7 @@ struct CUevent_st {
   bool blocking = false;  // a thread that waits for it sleeps
   gpu::Mark mark;
   cudaGraph_t capture = nullptr;  // in which it was last recorded
+  cudaStream_t stream = nullptr;  // on which it was last recorded
 };
 
 namespace gpu {
@@ -124,6 +125,7 @@ struct State {
   bool stopped = false;
   bool freezing = false;  // work runs, and the host does not learn of it
   std::map<std::string, std::string> settings;  // that replace the variables
+  std::set<std::string> calls;                  // those so far for which there are faults
   int contexts = 0;  // a bit for each device that the process has used
   size_t launches[DEVICES] = {};     // of kernels and copies
   size_t transferred[DEVICES] = {};  // bytes of copies
@@ -212,6 +214,10 @@ int file_at(uintptr_t address);
 // Drops the exports that begin in a range. Their other holders keep the old bytes.
 void forget_exports(uintptr_t address, size_t length);
 
+// hip.cpp
+
+bool is_amd();
+
 // links.cpp
 
 bool has_nvlink();
@@ -220,7 +226,7 @@ bool has_imex_channel();
 bool is_hidden(int device);
 // Returns what the setting FAULTS has for a call, or for the link, on a device. It is empty if there is no fault.
 std::string fault_of(const std::string& call, int device);
-// Returns the error that a call is told to have, or 0. A call that is told to hang waits here until the setting changes.
+// Records a call, and returns the error that it is told to have, or 0. A call that is told to hang waits here until the setting changes.
 int injected(Lock& lock, const char* call);
 
 // sharing.cpp

@@ -8,6 +8,9 @@
 namespace gpu {
 namespace {
 
+// What HIP returns for the graph after most failures: a variable that it has not set.
+const auto UNSET = reinterpret_cast<cudaGraph_t>(0xbad);
+
 thread_local cudaStreamCaptureMode thread_mode = cudaStreamCaptureModeGlobal;
 
 // Reports whether a capture prohibits a thread from potentially unsafe calls: see cudaThreadExchangeStreamCaptureMode in CUDA's header.
@@ -60,11 +63,14 @@ cudaError_t cudaStreamBeginCapture(cudaStream_t handle, cudaStreamCaptureMode mo
 cudaError_t cudaStreamEndCapture(cudaStream_t handle, cudaGraph_t* graph) {
   Lock lock = enter();
   cudaGraph_t capture = resolve(handle)->capture;
-  *graph = nullptr;
+  *graph = is_amd() ? UNSET : nullptr;
   if (!capture) return fail(cudaErrorIllegalState);
   bool same_thread = capture->thread == std::this_thread::get_id();
   if (!same_thread && capture->mode != cudaStreamCaptureModeRelaxed) return fail(cudaErrorStreamCaptureWrongThread);
   state().captures.erase(capture);
+  if (int error = injected(lock, __func__)) return fail(cudaError_t(error));
+  if (capture->invalidated) *graph = nullptr;
+  if (capture->invalidated && is_amd()) return fail(cudaErrorStreamCaptureInvalidated);  // its streams never leave the capture
   for (cudaStream_t stream : state().streams) {
     if (stream->capture == capture) stream->capture = nullptr;
   }
@@ -96,7 +102,11 @@ cudaError_t cudaGraphInstantiateWithFlags(cudaGraphExec_t* instance, cudaGraph_t
   return cudaSuccess;
 }
 
-cudaError_t cudaGraphDestroy(cudaGraph_t) { return cudaSuccess; }
+cudaError_t cudaGraphDestroy(cudaGraph_t) {
+  Lock lock(state().mutex);
+  return fail(cudaError_t(injected(lock, __func__)));
+}
+
 cudaError_t cudaGraphExecDestroy(cudaGraphExec_t) { return cudaSuccess; }
 
 cudaError_t cudaGraphLaunch(cudaGraphExec_t instance, cudaStream_t stream) {

@@ -61,6 +61,7 @@ std::string fault_of(const std::string& call, int device) {
 
 // A caller that has kept the GIL keeps it while it hangs.
 int injected(Lock& lock, const char* call) {
+  state().calls.insert(call);
   state().has_progress.wait(lock, [&] { return fault_of(call, current_device()) != "hang"; });
   return atoi(fault_of(call, current_device()).c_str());
 }
@@ -70,6 +71,15 @@ int injected(Lock& lock, const char* call) {
 using namespace gpu;
 
 extern "C" {
+
+// Returns the names of the recorded calls, each followed by a space.
+const char* simulated_calls() {
+  static thread_local std::string names;
+  Lock lock(state().mutex);
+  names.clear();
+  for (const std::string& call : state().calls) names += call + " ";
+  return names.c_str();
+}
 
 int nvmlInit_v2() {
   Lock lock(state().mutex);

@@ -128,6 +128,7 @@ cudaError_t cudaHostRegister(void* pointer, size_t length, unsigned) {
   if (cudaError_t error = check_unsafe(__func__)) return error;
   uintptr_t address = uintptr_t(pointer);
   auto next = state().allocations.lower_bound(address);
+  if (is_amd() && next != state().allocations.end() && next->first == address) return cudaSuccess;  // HIP does not check
   if (allocation_at(address) || (next != state().allocations.end() && next->first < address + length)) {
     return fail(cudaErrorHostMemoryAlreadyRegistered);
   }

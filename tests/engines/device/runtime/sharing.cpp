@@ -174,6 +174,7 @@ cudaError_t cudaIpcOpenMemHandle(void** pointer, cudaIpcMemHandle_t handle, unsi
 
 cudaError_t cudaIpcCloseMemHandle(void* pointer) {
   Lock lock = enter();
+  if (is_amd()) wait(lock, end_of(resolve(nullptr)));
   auto open = opened.extract(CUdeviceptr(pointer));
   lock.unlock();
   bool refused = !open || cuMemUnmap(open.key(), open.mapped()) || cuMemAddressFree(open.key(), open.mapped());

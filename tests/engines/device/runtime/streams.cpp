@@ -18,6 +18,11 @@ cudaError_t check_waiting(const char* call, cudaGraph_t capture, cudaError_t err
   return state().captures.count(capture) ? invalidate(capture, call, error) : check_unsafe(call);
 }
 
+// Returns the capture that an event counts as part of. HIP looks only at the event's stream, even if that was captured later.
+cudaGraph_t capture_of(cudaEvent_t event) { return is_amd() && event->stream ? event->stream->capture : event->capture; }
+
+int highest_priority() { return is_amd() ? HIGHEST_PRIORITY_OF_HIP : HIGHEST_PRIORITY; }
+
 }  // namespace
 }  // namespace gpu
 
@@ -35,8 +40,9 @@ cudaError_t cudaDeviceSynchronize() {
 }
 
 cudaError_t cudaDeviceGetStreamPriorityRange(int* least, int* most) {
+  Lock lock(state().mutex);
   *least = 0;
-  *most = HIGHEST_PRIORITY;
+  *most = highest_priority();
   return cudaSuccess;
 }
 
@@ -51,7 +57,7 @@ cudaError_t cudaStreamCreateWithPriority(cudaStream_t* stream, unsigned flags, i
   Lock lock = enter();
   if (flags != cudaStreamNonBlocking) return fail(cudaErrorNotSupported);
   if (state().broken) return fail(state().broken);
-  *stream = new CUstream_st{current_device(), std::clamp(priority, HIGHEST_PRIORITY, 0)};
+  *stream = new CUstream_st{current_device(), std::clamp(priority, highest_priority(), 0)};
   for (cudaStream_t other : state().streams) {
     if (other->device == (*stream)->device && other->priority == (*stream)->priority) (*stream)->number++;
   }
@@ -69,6 +75,7 @@ cudaError_t cudaStreamSynchronize(cudaStream_t handle) {
   Lock lock = enter();
   cudaStream_t stream = resolve(handle);
   if (cudaError_t error = check_waiting(__func__, stream->capture, cudaErrorStreamCaptureUnsupported)) return error;
+  if (stream->capture) return fail(cudaErrorStreamCaptureUnsupported);  // HIP's, after a capture that has failed
   return wait(lock, end_of(stream));
 }
 
@@ -89,7 +96,9 @@ cudaError_t cudaStreamWaitEvent(cudaStream_t handle, cudaEvent_t event, unsigned
 
 cudaError_t cudaEventCreateWithFlags(cudaEvent_t* event, unsigned flags) {
   Lock lock = enter();
-  *event = new CUevent_st{current_device(), (flags & cudaEventBlockingSync) != 0};
+  // HIP compares all flags, where CUDA tests one bit.
+  bool blocking = is_amd() ? flags == cudaEventBlockingSync : (flags & cudaEventBlockingSync) != 0;
+  *event = new CUevent_st{current_device(), blocking};
   return cudaSuccess;
 }
 
@@ -104,6 +113,7 @@ cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t handle) {
   if (stream->device != event->device) return fail(cudaErrorInvalidResourceHandle);
   if (state().queues && !stream->capture) put(lock, stream, {});  // the event takes a place in the shared queue
   event->capture = stream->capture;
+  event->stream = stream;
   event->mark = stream->capture ? Mark{} : end_of(stream);
   return fail(state().broken);
 }
@@ -112,14 +122,14 @@ cudaError_t cudaEventRecordWithFlags(cudaEvent_t event, cudaStream_t stream, uns
 
 cudaError_t cudaEventSynchronize(cudaEvent_t event) {
   Lock lock(state().mutex);
-  if (cudaError_t error = check_waiting(__func__, event->capture, cudaErrorCapturedEvent)) return error;
+  if (cudaError_t error = check_waiting(__func__, capture_of(event), cudaErrorCapturedEvent)) return error;
   if (!event->blocking && !is_reached(event->mark)) state().spins++;
   return wait(lock, event->mark);
 }
 
 cudaError_t cudaEventQuery(cudaEvent_t event) {
   Lock lock(state().mutex);
-  if (cudaError_t error = check_waiting(__func__, event->capture, cudaErrorCapturedEvent)) return error;
+  if (cudaError_t error = check_waiting(__func__, capture_of(event), cudaErrorCapturedEvent)) return error;
   return poll(event->mark);
 }
 

@@ -113,6 +113,7 @@ def test_the_calls_of_the_native_thread_fit_both_runtimes(prefix: str, header: s
     }
     assert set(native.Gpu.CALLS) - set(calls) == {"GetErrorString"}
     facts = {f"{prefix}StreamCaptureModeRelaxed": 2, f"{prefix}MemcpyDefault": 4, f"sizeof(*{prefix}GetErrorString({prefix}Success))": 1}
+    facts |= {f"{prefix}EventBlockingSync": gpu.BLOCKING, f"{prefix}EventDisableTiming": gpu.WITHOUT_TIMES}
     check(header, [(prefix + name, arguments) for name, arguments in calls.items()], facts)
 
 

@@ -31,6 +31,7 @@ spins = _function("spins", c_size_t)
 catch_faults = _function("catch_faults", None)
 locate = _function("locate", c_void_p, c_size_t, c_size_t)
 locate_each = _function("locate_each", c_bool, c_void_p, c_void_p, c_size_t, c_size_t, c_int)
+_calls = _function("calls", c_char_p)
 _contexts = _function("contexts", c_int)
 _totals = _function("totals", None, c_int, c_void_p)
 
@@ -43,6 +44,11 @@ def change(**settings: str) -> None:
     """Replaces variables such as SIMULATED_GPU_FAULTS in this process, as in `change(faults="cuMemMap=2")`."""
     for name, value in settings.items():
         _set(name.upper().encode(), value.encode())
+
+
+def calls() -> set[str]:
+    """Returns the calls that this process has made, of those for which there are faults. HIP's have CUDA's names."""
+    return set(_calls().decode().split())
 
 
 def contexts() -> set[int]:
