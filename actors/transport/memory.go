@@ -132,6 +132,10 @@ const unflushed = "a card has no loopback to flush its writes, so the direct pat
 func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, ring *actors.Ring) (why, code string, flush messages.Flush) {
 	flush = messages.Flush_FLUSH_AS_NEEDED
 	if len(export) == 0 {
+		if a.env.Paths.NamesDirect && !ring.HostMemory {
+			a.env.Log.Warn("the setting paths or require names direct, but a server has not exported its cache",
+				zap.Stringer("engine", ring.Engine), zap.String("reason", ring.Unexported))
+		}
 		return "the engine has not exported its cache" + strings.TrimSuffix(": "+ring.Unexported, ": "), "", flush
 	}
 	for _, m := range export {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"kvferry/actors"
 	"kvferry/actors/transport"
@@ -49,9 +50,13 @@ func exportedCache(t *testing.T, marked bool) *actors.RegisterMemory {
 
 // registerWith returns the regions that a new transport makes of an engine's memory.
 func registerWith(t *testing.T, p rdma.Provider, policy paths.Policy, sysfs string, m *actors.RegisterMemory) []*messages.Region {
+	return registerLogged(t, zap.NewNop(), p, policy, sysfs, m)
+}
+
+func registerLogged(t *testing.T, log *zap.Logger, p rdma.Provider, policy paths.Policy, sysfs string, m *actors.RegisterMemory) []*messages.Region {
 	g := &grants{t: t, replies: make(chan any, 1)}
 	g.system = actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
-	env := &actors.Env{System: g.system, Clock: actors.RealClock{}, Log: zap.NewNop(), Paths: policy, Sysfs: sysfs}
+	env := &actors.Env{System: g.system, Clock: actors.RealClock{}, Log: log, Paths: policy, Sysfs: sysfs}
 	props, err := transport.New(env, messages.Node{Name: "a", Incarnation: 1}, []rdma.Provider{p})
 	if err != nil {
 		t.Fatal(err)
@@ -118,6 +123,35 @@ func TestAnAMDCacheGoesDirectOnlyIfItIsNamedAndStaysOnTheGPU(t *testing.T) {
 				if direct != (len(r.Keys) == 1) || direct && r.Keys[0].Region != id {
 					t.Errorf("region %d has the keys %v", i, r.Keys)
 				}
+			}
+		})
+	}
+}
+
+func TestANodeThatNamesDirectWarnsOfAGPUsCacheWithoutExport(t *testing.T) {
+	const reason = "the server's own KVFERRY_PATHS must name direct"
+	for name, c := range map[string]struct {
+		paths, require []string
+		hostMemory     bool
+		warnings       int
+	}{
+		"by default":       {},
+		"only the ring":    {paths: []string{"ring"}},
+		"named in paths":   {paths: []string{"direct", "ring"}, warnings: 1},
+		"named in require": {require: []string{"direct"}, warnings: 1},
+		"without a GPU":    {paths: []string{"direct", "ring"}, hostMemory: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			policy, err := paths.Parse(c.paths, c.require, "", []string{"verbs"})
+			if err != nil {
+				t.Fatal(err)
+			}
+			m := exportedCache(t, true)
+			m.Memory, m.Ring.Unexported, m.Ring.HostMemory = m.Memory[3:], reason, c.hostMemory
+			core, logs := observer.New(zap.WarnLevel)
+			registerLogged(t, zap.New(core), newScripted("verbs"), policy, t.TempDir(), m)
+			if got := logs.FilterField(zap.String("reason", reason)).Len(); got != c.warnings {
+				t.Errorf("got %d warnings with the server's reason, want %d: %v", got, c.warnings, logs.All())
 			}
 		})
 	}

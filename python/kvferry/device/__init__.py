@@ -5,7 +5,8 @@
 The engine names its own pages, as with a cache in shared memory. The node orders the copies, and a native thread carries them out.
 A chunk goes from prefill's GPU to decode's through these files. Those without a folder are in this package.
 
-1. engine.py attaches the cache. layout.py describes its arrays to the node, and export.py tries to export them as dma-buf.
+1. engine.py attaches the cache. layout.py describes its arrays to the node, and export.py tries to export them as dma-buf,
+   unless paths.py finds that the direct path is off.
 2. gate.py passes the chunk to the node once the GPU has written it. At decode it holds back the pages until the GPU has left them.
 3. The node plans the writes as for any cache: see actors/prefill/doc.go.
 4. internal/ring/sender_choice.go chooses each write's path. On the direct path the cards move the bytes, and step 10 follows.

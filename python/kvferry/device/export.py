@@ -10,7 +10,7 @@ from typing import Any
 
 from .. import limits
 from ..memory import DmaBuf
-from . import drivers, gpu
+from . import drivers, gpu, paths
 from .layout import Memory
 
 log = logging.getLogger("kvferry")
@@ -72,8 +72,8 @@ def _obstacle(regions: Sequence[Memory], device: Any, replaceable: bool) -> str:
     """Returns why a cache must not be exported, or nothing."""
     if device is None:
         return "the cache lies in the engine's ordinary memory"
-    if os.environ.get("KVFERRY_STAGING") == "1":
-        return "KVFERRY_STAGING is 1"
+    if why := paths.why_not_direct(os.environ, gpu.is_amd()):
+        return why
     if replaceable:
         return "the engine can replace the cache's memory, and the cards would keep the old one"
     if any(region.view is not None for region in regions):
@@ -125,10 +125,7 @@ def _export(regions: Sequence[Memory], driver: drivers.Driver, in_parts: bool) -
         region.dmabuf.further, region.dmabuf.movable, region.unexported = further, driver.movable, ""
     for region in regions[:-1]:
         region.probe = regions[-1]
-    if driver.movable:
-        log.info("on AMD, RDMA cards reach the cache only if the node's setting paths or require names direct")
-    else:
-        log.info("the driver has exported the cache, so RDMA cards may reach it without the ring")
+    log.info("the driver has exported the cache, so RDMA cards may reach it without the ring")
     return list(regions)
 
 

@@ -6,13 +6,14 @@ import ctypes
 import hashlib
 import os
 import threading
+from collections.abc import Mapping
 from concurrent import futures
 from pathlib import Path
 from typing import Any
 
 from .. import limits
 from ..memory import Links
-from . import drivers
+from . import drivers, paths
 
 NVML = "libnvidia-ml.so.1"
 CHANNELS = Path("/dev/nvidia-caps-imex-channels")  # a process can use fabric handles only if it may open one of these
@@ -36,13 +37,19 @@ class FabricInfo(ctypes.Structure):
     )
 
 
-def of(pci: str, amd: bool) -> Links:
-    """Returns the links of the GPU at a PCI address. If the driver fails or hangs, the result says so."""
+def of(pci: str, amd: bool, environment: Mapping[str, str] | None = None) -> Links:
+    """Returns the links of the GPU at a PCI address. If the driver fails or hangs, the result says so.
+
+    environment: the server's variables. The driver is not asked about a path that they rule out.
+    """
+    no_peer, no_fabric = (paths.why_off(path, environment or {}) for path in ("peer", "fabric"))
+    if no_peer and no_fabric and not amd:  # AMD's links are in sysfs
+        return Links(unknown=f"{no_peer} or fabric")
     found: futures.Future[Links] = futures.Future()
 
     def ask() -> None:
         try:
-            found.set_result(_in_hive(pci) if amd else _by_nvml(pci))
+            found.set_result(_in_hive(pci) if amd else _by_nvml(pci, no_fabric))
         except Exception as e:  # a server must start without this
             found.set_result(Links(unknown=f"the driver does not tell them: {e}"))
 
@@ -66,14 +73,16 @@ def _in_hive(pci: str) -> Links:
     return Links(_name(host, pci), tuple(_name(host, other) for other in sorted(hives) if hives[other] == hives[pci]))
 
 
-def _by_nvml(pci: str) -> Links:
+def _by_nvml(pci: str, no_fabric: str) -> Links:
+    """no_fabric: why the GPU's domain is of no use, if that is so."""
     nvml = _Nvml()
     try:
         own, count = ctypes.c_void_p(), ctypes.c_uint()
         nvml.call("DeviceGetHandleByPciBusId_v2", pci.encode(), ctypes.byref(own))
         nvml.call("DeviceGetCount_v2", ctypes.byref(count))
         others = [name for index in range(count.value) if (name := nvml.linked(own, index))]
-        name, (domain, why) = nvml.name(own), nvml.domain(own)
+        name = nvml.name(own)
+        domain, why = (b"", no_fabric) if no_fabric else nvml.domain(own)
         if not others:
             why = f"none of the {count.value} GPUs that the process may open has NVLink to {pci}" + f", and {why}" * bool(why)
         return Links(name, (name, *others)[: limits.LINKED_GPUS] if others else (), domain, why)

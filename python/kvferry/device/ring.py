@@ -17,7 +17,7 @@ from .. import limits, native
 from ..client import encoding
 from ..client.connection import Connection
 from ..memory import Links, Region
-from . import drivers, export, links
+from . import drivers, export, gpu, links
 from .copier import Copier, Copy
 from .graphs import Graphs
 from .indexed import Indexed
@@ -139,9 +139,7 @@ class Ring:
             return None
         if self._uncompiled:
             return Links(unknown="Triton does not copy the cache")
-        import torch
-
-        return links.of(self.pci, amd=bool(torch.version.hip))
+        return links.of(self.pci, amd=gpu.is_amd(), environment=os.environ)
 
     def _prepare(self, together: int) -> None:
         """Chooses the means, and has the native thread try them on known bytes."""

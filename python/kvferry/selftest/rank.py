@@ -11,6 +11,7 @@ import dataclasses
 import gc
 import json
 import logging
+import os
 import socket
 import sys
 import threading
@@ -86,8 +87,12 @@ class Rank:
         gc.collect()
         torch.cuda.empty_cache()
 
-    def attach(self, socket: str) -> dict[str, Any] | None:
-        """Attaches the cache. Returns why that is refused, or what its ring works with if it has one."""
+    def attach(self, socket: str, variables: dict[str, str]) -> dict[str, Any] | None:
+        """Attaches the cache. Returns why that is refused, or what its ring works with if it has one.
+
+        variables: those of the node that a server reads too.
+        """
+        os.environ.update(variables)
         options = {"instance": f"{self._role}-{self._number}", "software": "selftest", "value_bytes": VALUE.size}
         try:
             self._engine, self._attached = self._memory.attach(socket, **options), True

@@ -64,6 +64,7 @@ class Side:
         self._benched: list[_Rank] = []  # the first rank, while it has a substitute
         self._node: nodes.Node | None = None
         self._near = ""  # a value of the setting rdma-device
+        self._paths: dict[str, str] = {}  # the node's variables for paths, which the ranks need too
         self._work: Work
 
     def ask(self, what: str, **arguments: Any) -> None:
@@ -85,7 +86,7 @@ class Side:
             return (yield from slowly[what]())
         ranks = [self._ranks[arguments.pop("rank")]] if "rank" in arguments else self._ranks
         if what == "attach" and self._node is not None:
-            arguments["socket"] = self._node.socket
+            arguments |= {"socket": self._node.socket, "variables": self._paths}
         for rank in ranks:
             rank.ask(what, **arguments)
         return (yield from self._collect(ranks, what))
@@ -151,6 +152,7 @@ class Side:
         environment = self._environment | {name: value for name, value in settings.items() if value}
         if path or provider:
             environment |= {"KVFERRY_REQUIRE": "", "KVFERRY_PATHS": path}
+        self._paths = {name: environment.get(name, "") for name in ("KVFERRY_PATHS", "KVFERRY_REQUIRE")}
         bind = Address(nodes.LOOPBACK, _free_ports(nodes.LOOPBACK)) if self._own is None else self._own.plus(CACHE_PORTS)
         self._node, self.gossip = nodes.Node(self._role, bind, join, environment, self._folder, self._logs), str(bind)
 

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from typing import Any
 
-import torch
-
-from ..device import drivers
+from ..device import drivers, gpu, paths
 
 
 def mark_arena(original: Callable[..., None], arena: Any, *args: Any, **options: Any) -> None:
     """Wraps the constructor of a pool's reserved addresses. SGLang maps memory to them later, with these properties."""
     original(arena, *args, **options)
-    if not torch.version.hip and drivers.can_mark_for_rdma(arena.device_id):
+    if gpu.is_amd() or paths.why_not_direct(os.environ, amd=False):
+        return
+    if drivers.can_mark_for_rdma(arena.device_id):
         arena._allocation._prop.allocFlags.gpuDirectRDMACapable = 1

@@ -11,19 +11,19 @@ from . import HERE, environment
 
 # Each test has a limit of its own. This one is for a program that hangs between them.
 LIMIT_S = 900
-SLOW = HERE / "tests" / "test_outbox_faults.py"
+SLOW = [str(HERE / "tests" / name) for name in ("test_outbox_faults.py", "test_paths.py")]
 
 
 def rooms(lab: Workplace) -> str:
     """Runs the tests of the device, and those of KVFerry's GPU code on it."""
     lab.verdicts.expect("different", "unchecked")  # some of them damage a cache, or lack Triton
-    return _pytest(lab, str(HERE / "tests"), f"--ignore={SLOW}")
+    return _pytest(lab, str(HERE / "tests"), *(f"--ignore={file}" for file in SLOW))
 
 
 def outboxes(lab: Workplace) -> str:
-    """Runs the slow tests of the paths from GPU to GPU: each kind of cache, each fault of a driver, and engines that die or freeze."""
+    """Runs the slow tests of the paths: each setting, each kind of cache, each fault of a driver, and engines that die or freeze."""
     lab.verdicts.expect("unchecked")  # one of them lacks Triton
-    return _pytest(lab, str(SLOW))
+    return _pytest(lab, *SLOW)
 
 
 def counts(lab: Workplace) -> str:

@@ -97,13 +97,13 @@ elif "kvferry.selftest" in sys.orig_argv:
     links._Link.check = check
 """
 
-# The ranks share memory by AMD's calls, and find their GPUs in one xGMI hive.
+# The ranks have AMD's GPUs, and find them in one xGMI hive.
 LIKE_AMD = """
     import pathlib
-    from kvferry.device import drivers, links, sharing
+    from kvferry.device import drivers
+    from simulated_gpu import amd
     drivers.PCI_DEVICES = pathlib.Path({!r})
-    links.of = lambda pci, amd, of=links.of: of(pci, True)
-    sharing.of = lambda device: sharing.Amd()
+    amd.pretend()
 """
 
 KILLED = "when prefill is killed during a copy"
@@ -216,7 +216,8 @@ def by_links(lab: Workplace) -> str:
     for bus in "0000:17:00.0", "0000:18:00.0":
         (hive := devices / bus / "xgmi_hive_info").mkdir(parents=True)
         (hive / "xgmi_hive_id").write_text("1\n")
-    code, output = _end(_start(lab, LIKE_AMD.format(str(devices)) + BY_PATH.format({"peer": ""}), {}, links="nvlink"))
+    as_the_node = "assert os.environ['KVFERRY_PATHS'] == 'peer'"  # on AMD, a rank would else never export for the direct path
+    code, output = _end(_start(lab, LIKE_AMD.format(str(devices)) + BY_PATH.format({"peer": as_the_node}), {}, links="nvlink"))
     wanted += ["peer, alone: ", "a plain copy between the GPUs"]
     assert code == 0 and "WARNING" not in output and all(line in output for line in wanted), output
     address = f"127.0.0.2:{free_ports(1)[0]}"

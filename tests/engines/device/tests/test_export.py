@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 import torch
+from simulated_gpu import amd
 
 from kvferry import Component, Model, Pages, Prefill, State, limits, native
 from kvferry.device import Cache, DeviceEngine, drivers
@@ -112,13 +113,14 @@ def device_node(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.parametrize(
     ("paths", "files", "why"),
-    [("", {}, "names direct"), ("direct,ring", {}, ""), ("direct,ring", {"moves_from": "1"}, "moved a spare buffer to host memory")],
+    [("", {}, "must name direct"), ("direct,ring", {}, ""), ("direct,ring", {"moves_from": "1"}, "moved a spare buffer to host memory")],
     ids=["by default", "stays", "moves"],
 )
-def test_amd_goes_direct_only_if_the_node_names_it_and_nothing_moves(
+def test_amd_goes_direct_only_if_it_is_named_and_nothing_moves(
     device_node: Path, paths: str, files: dict[str, str], why: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(drivers, "of", drivers.Amd)
+    amd.pretend()
+    monkeypatch.setenv("KVFERRY_PATHS", paths)
     sysfs(tmp_path / "sys", mem_info_gtt_used="0", **files)
     with started(tmp_path, device_node, SIMULATED_GPU_SYSFS=str(tmp_path / "sys"), KVFERRY_PATHS=paths, KVFERRY_HTTP="127.0.0.1:0") as own:
         request = Request(own, RING)

@@ -285,8 +285,9 @@ def move(prefill: Server, decode: Server) -> None:
 def like_amd(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     use("peer")
     monkeypatch.setattr(drivers, "PCI_DEVICES", hives(folder, [PREFILL, DECODE]))
-    monkeypatch.setattr(links, "of", lambda pci, amd, of=links.of: of(pci, True))
+    monkeypatch.setattr(links, "of", lambda pci, amd, environment, of=links.of: of(pci, True))
     monkeypatch.setattr(sharing, "of", lambda device: sharing.Amd())
+    runtime.change(vendor="amd")
 
 
 @pytest.mark.parametrize("path", ["peer", "fabric", "amd"])

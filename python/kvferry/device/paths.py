@@ -1,0 +1,34 @@
+"""Which paths a server's own variables turn off, so that it calls no driver for them.
+
+The node chooses the path, and may have its settings from a flag or a file. But the server calls the driver before it meets its node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+
+def why_off(path: str, environment: Mapping[str, str]) -> str:
+    """Returns why the variables rule a path out, or "". Without KVFERRY_PATHS they leave that to the node."""
+    allowed = _items(environment, "KVFERRY_PATHS")
+    if not allowed or _is_named(path, environment):
+        return ""
+    return f"the server's KVFERRY_PATHS is {','.join(allowed)}, without {path}"
+
+
+def why_not_direct(environment: Mapping[str, str], amd: bool) -> str:
+    """Returns why the variables rule out an export for the direct path, or ""."""
+    if environment.get("KVFERRY_STAGING") == "1":
+        return "KVFERRY_STAGING is 1"
+    if amd and not _is_named("direct", environment):  # with some releases of ROCm, a process may crash after an export
+        return "on AMD the server's own KVFERRY_PATHS or KVFERRY_REQUIRE must name direct, as in KVFERRY_PATHS=direct,ring"
+    return why_off("direct", environment)
+
+
+def _is_named(path: str, environment: Mapping[str, str]) -> bool:
+    return path in _items(environment, "KVFERRY_PATHS") + _items(environment, "KVFERRY_REQUIRE")
+
+
+def _items(environment: Mapping[str, str], name: str) -> list[str]:
+    """Splits a variable as the node does."""
+    return [item.strip() for item in environment.get(name, "").split(",") if item.strip()]
