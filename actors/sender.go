@@ -15,7 +15,7 @@ type sender struct{ roomActor }
 // Receive implements actor.Actor.
 func (s *sender) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
-	case *WriteDone, *WriteNotTaken, *engine.Summed:
+	case *WriteDone, *WriteNotTaken, *engine.Summed, *engine.Unscattered:
 		s.step(c, s, m)
 	default:
 		s.receive(c, s)

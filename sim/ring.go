@@ -181,6 +181,8 @@ func (c *nic) carryRing(effect ring.Effect) {
 		c.engineOf(f.Engine).orderSum(f)
 	case ring.Summed:
 		c.engineOf(f.Engine).answer(f.Room, &f)
+	case ring.Unscattered:
+		c.engineOf(f.Engine).answer(f.Room, &f)
 	case ring.Written:
 		if f.Outcome == rdma.Unknown { // a fence has ended it
 			c.sim.noteFact(f.Room)

@@ -97,6 +97,12 @@ type (
 		Path, Provider string // optional: how the write has landed
 	}
 
+	// Unscattered reports that bytes which have landed in a receiver's ring will not reach its pages. (Sender)
+	Unscattered struct {
+		Grant rdma.GrantID
+		Err   error
+	}
+
 	// Quiesced answers Quiesce: the room no longer reads its sources. Only writes on the
 	// generations in Unknown may still land. (Sender)
 	Quiesced struct{ Unknown []rdma.Generation }
@@ -161,6 +167,7 @@ func (NewGeneration) event()  {}
 func (Landing) event()        {}
 func (NotTaken) event()       {}
 func (Written) event()        {}
+func (Unscattered) event()    {}
 func (Quiesced) event()       {}
 func (GrantInstalled) event() {}
 func (Arrived) event()        {}

@@ -257,7 +257,8 @@ func (r *Receiver) onPeerLost(ev PeerLost) {
 	}
 }
 
-// writerLost fails the room if the lost writer has not sent Done.
+// writerLost fails the room if the lost writer has not sent Done, or if its parts are not all scattered. Only the
+// writer would report a scatter that fails.
 //
 // With several receivers, it also fails the room if an elected writer has not
 // acknowledged its excuse. That writer may be unreachable only from here and still serve
@@ -267,7 +268,7 @@ func (r *Receiver) writerLost(w *writer, cause *messages.Cause) {
 	needed := w.named && !w.isDone || w.gates && !w.acked && len(r.receivers) > 1
 	w.lost = true
 	w.acked = true
-	if needed && r.open() {
+	if (needed || w.unscattered()) && r.open() {
 		r.fail(cause)
 	}
 	r.fenceLost(w)

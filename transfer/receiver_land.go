@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -285,6 +286,13 @@ func (w *writer) arrived() bool {
 		}
 	}
 	return true
+}
+
+// unscattered reports whether the writer's Done lists parts of a ring that have not arrived.
+func (w *writer) unscattered() bool {
+	return slices.ContainsFunc(w.done, func(need count) bool {
+		return paths.Scatters(need.stripe.number) && countOf(w.counts, need.stripe) < need.arrivals
+	})
 }
 
 // findMissing sends Missing for arrivals that can no longer come because their generation

@@ -1,12 +1,14 @@
 package transfer
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
 
+	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -98,6 +100,10 @@ func (p *player) forge(what string) {
 				c.Bytes++
 			case "arrivals":
 				c.Arrivals = nil
+			case "ring":
+				for _, a := range c.Arrivals {
+					a.Stripe = paths.RingStripe
+				}
 			case "counts":
 				for _, a := range c.Arrivals {
 					a.Count = 0
@@ -181,6 +187,18 @@ func (p *player) link(command string, args []string) {
 	switch command {
 	case "fence":
 		p.w.fence(l, slices.Contains(args, "lost"), !slices.Contains(args, "only"))
+	case "silent": // the next generation is blameless
+		l.silent = true
+	case "unscattered":
+		err := errors.New("the copy has failed")
+		if slices.Contains(args, "stall") {
+			err = paths.Stall("the engine has copied nothing")
+		}
+		for _, g := range p.w.grants {
+			if g.owner == l.decode && g.writer == l.prefill {
+				p.w.later(a, Unscattered{Grant: g.id, Err: err})
+			}
+		}
 	case "down":
 		l.up = false
 	case "renew":

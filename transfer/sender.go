@@ -132,6 +132,8 @@ func (s *Sender) Step(now time.Time, ev Event) []Effect {
 		s.onNotTaken(ev)
 	case Written:
 		s.onWritten(ev)
+	case Unscattered:
+		s.onUnscattered(ev)
 	case Summed:
 		s.onSummed(ev)
 	case Quiesced:

@@ -193,11 +193,7 @@ func (s *Sender) onWritten(ev Written) {
 	case rdma.Refused:
 		// Do not retry: a receiver accepts every valid write while its room is open.
 		w.state = writeTodo
-		if errors.As(ev.Err, new(paths.Stall)) {
-			s.fail(s.causeOf(messages.CauseKind_CAUSE_NO_PROGRESS, "write to %s: %v", t.receiver, ev.Err))
-			return
-		}
-		s.fail(s.causeOf(messages.CauseKind_CAUSE_TRANSPORT, "receiver %s refused a write: %v", t.receiver, ev.Err))
+		s.fail(s.refused(t, ev.Err))
 	case rdma.Unknown:
 		t.unknown = addGeneration(t.unknown, ev.Generation)
 		for _, a := range ev.Arrivals {
@@ -208,6 +204,22 @@ func (s *Sender) onWritten(ev Written) {
 	default:
 		panic(fmt.Sprintf("transfer: sender %s: write %d ended with outcome %d", s.id, ev.Write, ev.Outcome))
 	}
+}
+
+func (s *Sender) onUnscattered(ev Unscattered) {
+	for _, t := range s.targets {
+		if t.state == granted && t.grant == ev.Grant {
+			s.fail(s.refused(t, ev.Err))
+		}
+	}
+}
+
+// refused returns the cause for bytes that a receiver has not taken.
+func (s *Sender) refused(t *target, err error) *messages.Cause {
+	if errors.As(err, new(paths.Stall)) {
+		return s.causeOf(messages.CauseKind_CAUSE_NO_PROGRESS, "write to %s: %v", t.receiver, err)
+	}
+	return s.causeOf(messages.CauseKind_CAUSE_TRANSPORT, "receiver %s refused a write: %v", t.receiver, err)
 }
 
 // repost requeues a possibly lost write once its generation is fenced. It then fails the room if
@@ -232,13 +244,16 @@ func (s *Sender) onNewGeneration(ev NewGeneration) {
 		t.silentBy.clear()
 		t.pause = 0
 		for _, w := range t.writes {
-			if w.state != writeUnknown || w.generation.Number >= ev.Number {
+			ended := w.state == writeUnknown || w.state == writeLanded // Missing may yet ask for a landed one
+			if !ended || w.generation.Number >= ev.Number {
 				continue
 			}
 			if ev.Blameless {
-				w.posts--
+				w.posts = max(0, w.posts-1)
 			}
-			s.repost(w)
+			if w.state == writeUnknown {
+				s.repost(w)
+			}
 		}
 	}
 }

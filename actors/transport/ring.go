@@ -99,6 +99,8 @@ func (a *Actor) carryRing(c actor.Context, effect ring.Effect) {
 		a.orderSum(e)
 	case ring.Summed:
 		a.toRoom(c, e.Engine, e.Room, &e)
+	case ring.Unscattered:
+		a.toRoom(c, e.Engine, e.Room, &e)
 	case ring.Written:
 		if e.Outcome == rdma.Landed {
 			a.env.Recorder.Add(observe.RingBytes, e.Bytes-e.TwinBytes)

@@ -78,6 +78,8 @@ type (
 	}
 	// Summed answers a ring.Sum.
 	Summed = ring.Summed
+	// Unscattered may follow WriteDone.
+	Unscattered = ring.Unscattered
 	// WriteNotTaken reports that a write was not started: there is no session, or the write's copies are malformed.
 	WriteNotTaken struct {
 		Room  messages.RoomID

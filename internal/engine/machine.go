@@ -138,7 +138,7 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		m.onQuiesced(ev)
 	case *GrantRevoked:
 		m.onRevoked(ev)
-	case *WriteDone, *WriteNotTaken, *GrantInstalled, *GrantArrived, *Summed: // the room of these events no longer runs
+	case *WriteDone, *WriteNotTaken, *GrantInstalled, *GrantArrived, *Summed, *Unscattered: // the room of these events no longer runs
 	case Attached:
 		m.attached = true
 		for _, q := range m.handles { // inherited requests count their age from the Attached event

@@ -106,6 +106,8 @@ func (r *Room) Step(now time.Time, ev Event) []Effect {
 		})
 	case *Summed:
 		r.step(now, transfer.Summed{Grant: ev.Grant, Sums: ev.Sums, Err: ev.Err})
+	case *Unscattered:
+		r.step(now, transfer.Unscattered{Grant: ev.Grant, Err: ev.Err})
 	case *WriteNotTaken:
 		r.unsettled--
 		r.step(now, transfer.NotTaken{Write: ev.Write, Err: ev.Err})

@@ -6,12 +6,12 @@
 //
 //  1. The sender asks, and the receiver opens one of its slots to the sender's provider.
 //  2. The sender takes a slot of its own, and orders its engine to gather the part into it.
-//  3. The provider writes one slot into the other. The sender then says where the bytes belong.
+//  3. The provider writes one slot into the other. The sender then says where the bytes belong, and its writes have landed.
 //  4. The receiver checks that against the room's grant, and orders its engine to scatter the part.
-//  5. The receiver reports an arrival to its room, and tells the sender, whose writes have then landed.
+//  5. The receiver reports an arrival to its room, and tells the sender. Unscattered tells the sender's room if this fails.
 //
 // If only one side has a ring, the other side's steps are left out, and the provider does that side's gather
-// or scatter as it writes. Rooms see the same events as with a provider alone.
+// or scatter as it writes.
 //
 // If the provider can reach both caches, a write with long pieces passes the rings by. Before the first such
 // write of two engines in a generation, a probe must take the same way and arrive intact.
@@ -28,7 +28,7 @@
 // These rules hold as well:
 //
 //   - A part may carry several writes, and may end inside a page or a row.
-//   - When a generation ends, its parts end, and the room posts their writes again.
+//   - When a generation ends, its parts end, and the room posts their writes again. For those that had landed, the receiver asks it to.
 //   - While parts wait for orders, a room's limits Progress and Standstill do not run out. If a pair of engines lands nothing for
 //     the time patience, its rooms fail, and the cause names the engine. Time that it waits for a link does not count.
 //   - A slot is reused only when its order is answered and its grant is closed. If a revoke leaves the grant open,

@@ -74,6 +74,13 @@ type (
 		Path       paths.Path // the ring, unless some bytes have taken twins
 		TwinBytes  uint64     // those bytes
 	}
+	// Unscattered reports that the receiver has refused or stalled a part. Written may have reported its writes as landed.
+	Unscattered struct {
+		Engine messages.Engine
+		Room   messages.RoomID
+		Grant  rdma.GrantID
+		Err    error
+	}
 	// Waiting reports that an engine's writes to a node wait for an engine or a slot, not for the provider. Their rooms
 	// must not take that for a broken connection.
 	Waiting struct {
@@ -176,6 +183,7 @@ func (Order) effect()       {}
 func (SumOrder) effect()    {}
 func (Summed) effect()      {}
 func (Written) effect()     {}
+func (Unscattered) effect() {}
 func (Waiting) effect()     {}
 func (Arrived) effect()     {}
 func (Send) effect()        {}

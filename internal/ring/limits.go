@@ -2,7 +2,6 @@ package ring
 
 import (
 	"cmp"
-	"math"
 	"time"
 )
 
@@ -31,13 +30,6 @@ const (
 
 	// failuresMost bounds the failed probes that a node remembers, since it does not learn when a peer's engine is gone.
 	failuresMost = 4096
-
-	// Stripe is the stripe on which scattered parts arrive. No provider uses it, so an arrival from a ring
-	// cannot stand in for a lost one from a provider.
-	Stripe = math.MaxUint32
-
-	// TwinStripe is like Stripe, for parts that are scattered from a twin.
-	TwinStripe = Stripe - 1
 
 	// HandleBytesMost is the size of NVIDIA's fabric handle, and of AMD's IPC handle.
 	HandleBytesMost = 64

@@ -142,7 +142,12 @@ func (w *world) carry(m *Machine, effect Effect) {
 	case CloseSlot:
 		w.after(2*w.latency, func() { w.step(m, SlotClosed{Grant: e.Grant}) })
 	case Arrived:
-		w.rooms[e.Room.Room].arrived += e.Bytes
+		r := w.rooms[e.Room.Room]
+		r.arrived += e.Bytes
+		r.endedAt = w.now
+	case Unscattered:
+		r := w.rooms[e.Room.Room]
+		r.err = cmp.Or(r.err, e.Err)
 	case Written:
 		r := w.rooms[e.Room.Room]
 		if r.err, r.endedAt, r.last = cmp.Or(r.err, e.Err), w.now, e; e.Outcome == rdma.Landed {
@@ -253,7 +258,7 @@ func TestTheMachineDoesNotWaitForAStoppedEngine(t *testing.T) {
 		w.step(w.receiver, Revoke{r.post.Grant})
 		w.run()
 		m := map[string]*Machine{"p": w.sender, "d": w.receiver}[stopped]
-		if free := len(m.rings[0].free); r.err == nil || len(w.sender.sender.parts) > 0 || len(m.orders) != 4 || free != ringSlots-4 {
+		if free := len(m.rings[0].free); r.err == nil && r.landed != r.writes || len(w.sender.sender.parts) > 0 || len(m.orders) != 4 || free != ringSlots-4 {
 			t.Errorf("%s has %d orders and %d free slots, and the writes have ended with %v", stopped, len(m.orders), free, r.err)
 		}
 		w.step(m, Detach{messages.Engine{Instance: stopped}})

@@ -70,6 +70,7 @@ type inlet struct {
 	ordered      bool // an order or a Read is not answered
 }
 
+// errClosed travels as its text, which senders compare.
 var errClosed = errors.New("the grant is closed")
 
 // onSender handles a sender's message about a part. The link keeps messages in order, and the sender asks

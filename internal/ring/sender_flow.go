@@ -36,6 +36,7 @@ type flow struct {
 	queue   []*write // not cut to their end
 	uncut   uint64   // their bytes that are in no part
 	ripe    bool     // a tick has passed since the last write came
+	told    bool     // a write may have been reported before its parts were scattered
 	parts   []*part
 	encoded encoded
 	held    []Post // direct writes that wait for the lane's probe
@@ -195,6 +196,9 @@ func (tx *sender) endFlow(f *flow, o rdma.Outcome, err error) {
 		return
 	}
 	f.outcome, f.err = o, err
+	if f.told && failsRoom(o, err) {
+		tx.emit(Unscattered{Engine: f.From, Room: f.Room, Grant: f.Grant, Err: err})
+	}
 	for _, w := range f.queue {
 		w.fail(o, err)
 		tx.release(f, w)
@@ -208,6 +212,12 @@ func (tx *sender) endFlow(f *flow, o rdma.Outcome, err error) {
 			tx.abandon(p)
 		}
 	}
+}
+
+// failsRoom reports whether the end of a flow must reach a room whose writes have all been reported. After a fence, the receiver
+// asks for what it lacks. A receiver that has closed its grant has failed, or has all bytes: only its answer may have been lost.
+func failsRoom(o rdma.Outcome, err error) bool {
+	return o == rdma.Refused && err != errClosed && err != errQuiesced && err != errDetached
 }
 
 func (tx *sender) endLanes(k *link, which func(*lane) bool, o rdma.Outcome, err error) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -120,6 +121,8 @@ func (tx *sender) onReceiver(p *part, r *messages.Ring) {
 		if r.GetWait().GetFilling() {
 			p.fillingUntil = tx.now.Add(2 * tx.limits.ResendMost) // the next answer is due by then
 		}
+	case why == errClosed.Error():
+		tx.endFlow(p.flow, rdma.Refused, errClosed)
 	case why != "":
 		tx.endFlow(p.flow, rdma.Refused, errors.New(messages.CutText(why, errorBytesMost)))
 	case p.probe != nil:
@@ -127,15 +130,20 @@ func (tx *sender) onReceiver(p *part, r *messages.Ring) {
 			tx.onVerdict(p, v)
 		}
 	case p.state == telling && r.GetScattered() != nil:
-		tx.land(p, []rdma.Arrival{{Stripe: stripeOf(p.twin != nil), Count: 1}})
+		tx.land(p, p.arrival())
 	}
+}
+
+// arrival returns what the receiver counts when it has scattered the part.
+func (p *part) arrival() []rdma.Arrival {
+	return []rdma.Arrival{{Stripe: stripeOf(p.twin != nil), Count: 1}}
 }
 
 func stripeOf(twin bool) uint32 {
 	if twin {
-		return TwinStripe
+		return paths.TwinStripe
 	}
-	return Stripe
+	return paths.RingStripe
 }
 
 // onSlot chooses the way of a part that has a slot at the receiver. It waits for a mapping only if it has no other way.
@@ -281,6 +289,16 @@ func (tx *sender) tell(p *part, filled *messages.RingFilled, arrivals []rdma.Arr
 	r := f.lane.link.message(f.Grant, p.id)
 	r.Body = &messages.Ring_Filled{Filled: filled}
 	tx.enter(p, telling, r)
+	if p.landsWhenTold() {
+		f.told = true
+		tx.report(p, rdma.Landed, nil, p.arrival())
+	}
+}
+
+// landsWhenTold reports whether a part's room may vote before the part is scattered. The receiver's room waits for that by itself.
+// But where the driver keeps an outbox, its bytes are undefined once prefill has died. Only a later vote shows that prefill lived.
+func (p *part) landsWhenTold() bool {
+	return p.probe == nil && (p.twin == nil || !p.twin.outbox.made.GetKept())
 }
 
 func (tx *sender) land(p *part, arrivals []rdma.Arrival) {
@@ -301,8 +319,6 @@ func (tx *sender) abandon(p *part) {
 	tx.endPart(p, o, p.flow.err, nil)
 }
 
-// endPart passes the outcome of a part to its writes. A room waits for the sum of the arrivals on each stripe
-// that a landed write lists. So the first write gets the counts, and all get the stripes.
 func (tx *sender) endPart(p *part, o rdma.Outcome, err error, arrivals []rdma.Arrival) {
 	f := p.flow
 	if p.twin != nil && p.state == telling && o != rdma.Landed { // the receiver's order may be open, even after an error
@@ -318,6 +334,12 @@ func (tx *sender) endPart(p *part, o rdma.Outcome, err error, arrivals []rdma.Ar
 	remove(&f.parts, p)
 	f.lane.parts--
 	tx.dirty = append(tx.dirty, f.lane)
+	tx.report(p, o, err, arrivals)
+}
+
+// report passes the outcome of a part to its writes, once. A room waits for the sum of the arrivals on each stripe
+// that a landed write lists. So the first write gets the counts, and all get the stripes.
+func (tx *sender) report(p *part, o rdma.Outcome, err error, arrivals []rdma.Arrival) {
 	for i, w := range p.writes {
 		for _, a := range arrivals {
 			if i > 0 {
@@ -327,6 +349,7 @@ func (tx *sender) endPart(p *part, o rdma.Outcome, err error, arrivals []rdma.Ar
 		}
 		w.landed = w.landed || o == rdma.Landed
 		w.fail(o, err)
-		tx.release(f, w)
+		tx.release(p.flow, w)
 	}
+	p.writes = nil
 }
