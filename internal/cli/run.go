@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"os/signal"
+	"runtime"
 	"syscall"
 	"time"
 
@@ -19,6 +20,9 @@ import (
 // leaveWait is how long a drained node may take to notify its peers and engines. With the default drain
 // timeout, the node exits within the 30 s that supervisors commonly allow.
 const leaveWait = 5 * time.Second
+
+// processorsMost bounds Go's processors in a node. It has no work for more, and on a large host each idle thread searches them all.
+const processorsMost = 32
 
 // Adapt changes the configuration of the node that "run" starts. Only programs for tests replace it.
 var Adapt = func(*node.Config) error { return nil }
@@ -36,6 +40,7 @@ func newRunCommand() *cobra.Command {
 
 Each flag is also a variable (--log-level is KVFERRY_LOG_LEVEL) and a key of the YAML file that
 --config names. A flag overrides a variable, and a variable overrides the file.
+A node uses at most 32 processors, unless GOMAXPROCS says otherwise.
 
 A node uses five consecutive ports, and every node must be able to reach the first four:
   +0  gossip, UDP and TCP (--bind)
@@ -89,7 +94,15 @@ and exits. A second signal, at least two seconds after the first, ends it immedi
 }
 
 // run runs a node until it receives a signal, is asked to leave, or fails.
+// hasTooManyProcessors reports whether Go has chosen more processors than a node needs. variable is the value of GOMAXPROCS.
+func hasTooManyProcessors(processors int, variable string) bool {
+	return variable == "" && processors > processorsMost
+}
+
 func run(c *cobra.Command, f driveFlags) error {
+	if hasTooManyProcessors(runtime.GOMAXPROCS(0), os.Getenv("GOMAXPROCS")) {
+		runtime.GOMAXPROCS(processorsMost)
+	}
 	ctx, stop := signal.NotifyContext(c.Context(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	ctx, release := untilOrphaned(ctx)
