@@ -46,7 +46,7 @@ var receiverMutations = []mutation{
 	},
 	{
 		name: "writer-death-ignored", rule: "draining: a receiver ignores the loss of a writer that is not done",
-		edits: []edit{{"transfer/receiver_decide.go", "if needed && r.open() {", "if needed && r.state < 0 {"}},
+		edits: []edit{{"transfer/receiver_decide.go", "if (needed || w.unscattered()) && r.open() {", "if needed && r.state < 0 {"}},
 	},
 	{
 		name: "receiver-death-ignored-by-receiver", rule: "draining: a receiver does not fail when another one dies",

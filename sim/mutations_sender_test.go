@@ -174,7 +174,7 @@ var senderMutations = []mutation{
 	},
 	{
 		name: "new-generation-ignored", rule: "actors: on a new generation nothing is posted again",
-		edits: []edit{{"transfer/sender_write.go", "if w.state != writeUnknown ||", "if w.state != writeFlying ||"}},
+		edits: []edit{{"transfer/sender_write.go", "ended := w.state == writeUnknown ||", "ended := false &&"}},
 	},
 	{
 		name: "receiver-death-ignored", rule: "draining: a writer does not fail when a receiver dies",
