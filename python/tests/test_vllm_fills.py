@@ -88,6 +88,17 @@ def test_an_answer_names_a_room_only_if_vllm_keeps_its_blocks(fault):
     assert aborted == Abort(opened.ticket, refused.reason) and refused == Refuse(named, aborted.reason) and is_empty(server)
 
 
+@pytest.mark.parametrize("tells_steps", [True, False])
+@pytest.mark.parametrize(("beyond", "in_flight", "is_kept"), [(0, 0, True), (1, 1, True), (0, 4, False), (1, 5, False)])
+def test_blocks_are_not_sent_while_a_step_still_computes_their_prompt(tells_steps, beyond, in_flight, is_kept):
+    server = Prefill(tells_steps=tells_steps)
+    made = server.admit()
+    server.compute()
+    made.num_in_flight_tokens = in_flight
+    server.finish(made, more=beyond)
+    assert made.kept == is_kept, "a step still writes the blocks" if made.kept else "the prompt is computed"
+
+
 def test_blocks_outside_a_window_may_go_before_the_finish():
     server = Prefill(groups=[Group(SIZE), Group(SIZE, 2)])
     made = server.admit()

@@ -53,6 +53,7 @@ def request(name: str, length: int, params: Any, **more: Any) -> Any:
         "status": Status.FINISHED_LENGTH_CAPPED,
         "_all_token_ids": list(range(length)),
         "max_tokens": 5,
+        "num_in_flight_tokens": 0,
         "block_hashes": list(range(length // SIZE)),
     }
     return Request(**{**fields, **more})

@@ -67,7 +67,7 @@ _INTERFACE: list[Need] = [
 
 _REQUESTS: list[Need] = [
     *members(_REQUEST, "Request", "request_id status kv_transfer_params trace_headers num_prompt_tokens num_computed_tokens"),
-    *members(_REQUEST, "Request", "prompt_token_ids prompt_embeds mm_features lora_request cache_salt"),
+    *members(_REQUEST, "Request", "prompt_token_ids prompt_embeds mm_features lora_request cache_salt num_in_flight_tokens"),
     since(_0_36, *members(_REQUEST, "Request", "has_failed_kv_load")),
     *members(_REQUEST, "RequestStatus", "RUNNING FINISHED_STOPPED FINISHED_LENGTH_CAPPED FINISHED_REPETITION"),
     *members(f"{_SCHEDULING}.output", "SchedulerOutput", "scheduled_new_reqs scheduled_cached_reqs"),

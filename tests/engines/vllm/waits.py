@@ -52,6 +52,7 @@ _RULES = [
     Mutant(
         "retry", _SENDS, 'self._withdraw(name, "the request', 'str("the request', "test_blocks_are_withdrawn and retried", "still stand"
     ),
+    Mutant("unfinished step", _CORE, " - request.num_in_flight_tokens", "", "test_blocks_are_not_sent_while", "still writes"),
     Mutant("sample", _SENDS, "not place.is_sample and ", "", f"{_STAY} and sample", "gone ahead"),
     Mutant("own room", _SENDS, "place.is_sample, prompt)", "prompt)", "test_no_sample_joins", "shares the room"),
     Mutant("more tokens", _CORE, "(left > 0 or request.max_tokens == 1)", "True", f"{_STAY} and tokens", "gone ahead"),

@@ -261,9 +261,19 @@ class Scheduler:
         if (known := self._requests.pop(name, None)) is None:
             return False, None
         self._receives.finish(name, reason or "the request ended")
-        keeps, transfer = self._sends.finish(name, reason, request.num_computed_tokens, blocks, self._clock())
+        keeps, transfer = self._sends.finish(name, reason, _computed(request), blocks, self._clock())
         if transfer is None:
             return keeps, None
         return keeps, params.answer(
             self._setup.instance, transfer, blocks, request.num_prompt_tokens, self._setup.sizes, known.media, self.gossip
         )
+
+
+def _computed(request: Any) -> int:
+    """Returns the tokens in the blocks of a finished request.
+
+    vLLM counts those of steps that have not ended. They do not count here if they belong to the prompt: before 0.36, a request can
+    finish with the token of an earlier step while vLLM computes another connector's failed load again.
+    """
+    settled: int = request.num_computed_tokens - request.num_in_flight_tokens
+    return settled if settled < request.num_prompt_tokens else int(request.num_computed_tokens)
