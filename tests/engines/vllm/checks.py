@@ -56,6 +56,14 @@ def disturbed(lab: Lab) -> str:
     )
 
 
+def seeded(lab: Lab, *arguments: str) -> str:
+    """Random traffic through vLLM's scheduler leaves no wrong row. The seeds are fixed. arguments: as in seeded/__main__.py."""
+    return lab.program("engines.vllm.seeded", *arguments, base=lab.host_environment(), PYTHONHASHSEED="0", HF_HUB_OFFLINE="1")
+
+
+SEEDED = (Check("seeds", lambda lab: seeded(lab, "100"), quick=True), Check("seeds-2000", lambda lab: seeded(lab, "2000")))
+
+
 def nans(lab: Lab) -> str:
     """In vLLM's scheduler, no request reads the stale bytes of a block."""
     return lab.program("engines.vllm.nans", str(lab.model(WIDE_HEADS)))
@@ -94,6 +102,8 @@ CHECKS = (
     Check("tensors", tensors, quick=True),
     Check("scheduler", scheduler, quick=True),
     Check("newest", newest, quick=True),
+    *SEEDED,
+    Check("seeds-mutants", lambda lab: seeded(lab, "2000", "--mutants")),
     Check("disturbed", disturbed),
     Check("nans", nans),
     Check("offline", offline),

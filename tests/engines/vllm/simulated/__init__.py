@@ -11,7 +11,7 @@ from serve import environment
 from ...device import checks as device
 from ...device import direct, peer
 from .. import GPU_OF_DYNAMO, corrupt, reliances, strays, updates
-from ..checks import Check
+from ..checks import SEEDED, Check
 from . import answers, checksums, early, faults, features, formats, mutants, selftest
 from .lab import Lab
 
@@ -62,6 +62,7 @@ CHECKS = (
     Check("refused", reliances.refused),
     Check("deployed", deployed, quick=True),
     Check("deployed-by-dynamo", deployed_by_dynamo),
+    *SEEDED,
     Check("stale", stale),
     Check("rooms", device.rooms),
     Check("compiled", device.compiled),

@@ -1,0 +1,88 @@
+"""python -m engines.vllm.seeded SEEDS [--first SEED] [--mutants [NAME...]]
+
+A seed repeats its run only with PYTHONHASHSEED=0, because vLLM frees blocks in the order of a set of names.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import logging
+import sys
+import traceback
+from collections.abc import Iterator, Sequence
+
+from .world import World  # isort: skip
+
+import vllm
+
+from . import SEEN, Lost, Wrong
+from .mutants import PLANTED, planted
+
+# A run of at least so many seeds must have each of these cases.
+ENOUGH_SEEDS = 100
+CASES = ["preemptions", "clones", "chunks before the finish", "caches named by a grant", "loads beside queued work"]
+
+
+class _Raising(logging.Handler):
+    """Raises again what the connector's guards have caught and logged."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if record.exc_info:
+            raise record.exc_info[1]
+
+
+def failures(seeds: range) -> Iterator[tuple[int, Exception]]:
+    for seed in seeds:
+        try:
+            World(seed).play()
+        except Exception as error:
+            yield seed, error
+
+
+def check(seeds: range) -> list[str]:
+    """Returns what has gone wrong."""
+    found = []
+    for seed, error in failures(seeds):
+        if not isinstance(error, Wrong | Lost):
+            traceback.print_exception(error, limit=-6)
+        found.append(f"seed {seed}: {error!r}")
+    if len(seeds) >= ENOUGH_SEEDS:
+        found += [f"no seed had {case}" for case in CASES if not SEEN[case]]
+    print(*(f"{count:7} {case}" for case, count in sorted(SEEN.items())), sep="\n", file=sys.stderr)
+    if not found:
+        print(f"{vllm.__version__}: no row is wrong in {len(seeds)} seeds with {SEEN['complete rooms']} complete rooms")
+    return found
+
+
+def check_mutants(seeds: range, names: Sequence[str]) -> list[str]:
+    """Returns the mutants that the oracle has not noticed. One that merely crashes does not count."""
+    mutants, found = [mutant for mutant in PLANTED if mutant.name in names or not names], []
+    for mutant in mutants:
+        with planted(mutant):
+            caught = next((f"seed {seed}: {error}" for seed, error in failures(seeds) if isinstance(error, Wrong | Lost)), "")
+        print(f"{mutant.name}: {caught or 'not caught'}", file=sys.stderr, flush=True)
+        if not caught:
+            found.append(f"the mutant {mutant.name!r} survives {len(seeds)} seeds")
+    if not found:
+        print(f"{vllm.__version__}: each of {len(mutants)} planted mistakes is caught")
+    return found
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(usage=__doc__)
+    parser.add_argument("seeds", type=int)
+    parser.add_argument("--first", type=int, default=0)
+    parser.add_argument("--mutants", nargs="*")
+    arguments = parser.parse_args()
+    log = logging.getLogger("kvferry")
+    log.handlers, log.propagate = [_Raising()], False
+    logging.getLogger("vllm").handlers = [logging.NullHandler()]  # it logs each failed load
+    gc.freeze()  # otherwise each collection visits all of vLLM and torch
+    seeds = range(arguments.first, arguments.first + arguments.seeds)
+    found = check(seeds) if arguments.mutants is None else check_mutants(seeds, arguments.mutants)
+    sys.exit("\n".join(found) or None)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,281 @@
+"""An engine core with vLLM's scheduler, whose flags the seed chooses."""
+
+from __future__ import annotations
+
+import copy
+import functools
+import json
+import random
+import tempfile
+from collections import Counter, deque
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+from .. import bare  # isort: skip
+
+from vllm.distributed.kv_transfer.kv_connector.utils import KVOutputAggregator
+from vllm.v1.worker.gpu import kv_connector
+
+from kvferry.vllm import versions
+
+from .. import caches
+from ..caches import BLOCK
+from . import SEEN, store
+from .gpu import UNLOADED, Task, spans, tags
+from .nodes import Nodes
+from .rank import Rank
+
+# The tokens that the model generates.
+PLAIN, STOP = 5, 7
+# Queued steps and draft tokens take a request at most so far beyond its last token.
+SPARE_TOKENS = 16
+_INDEXES_OUTPUT = "req_id_to_index" in bare.ModelRunnerOutput.__dataclass_fields__
+_FOLDER = tempfile.TemporaryDirectory()
+
+
+@dataclass(frozen=True)
+class Model:
+    """What both servers of a run have in common."""
+
+    places: caches.Places
+    ranks: int
+    may_nest: bool = False  # a server may have KVFerry inside MultiConnector
+    drafts: bool = False
+    has_whole_blocks: bool = False
+    is_zeroed: bool = False  # as a cache of mixed precision is
+    hashes_parts: bool = False  # the prefix cache can hit a part of a block
+    checksums: bool = False
+
+    @property
+    def has_state(self) -> bool:
+        return any(window is None for _, window in self.places)
+
+
+@functools.cache
+def _base_config(drafts: bool) -> tuple[Any, Any]:
+    """Returns a VllmConfig, and its StructuredOutputManager."""
+    shape = {"hidden_size": 128, "num_attention_heads": 4, "num_hidden_layers": 4, "intermediate_size": 64, "vocab_size": 50000}
+    Path(_FOLDER.name, "config.json").write_text(json.dumps({"architectures": ["LlamaForCausalLM"], "model_type": "llama", **shape}))
+    config = bare.EngineArgs(
+        model=_FOLDER.name, dtype="float32", enforce_eager=True, max_model_len=bare.LONGEST, block_size=BLOCK, max_num_seqs=8,
+        max_num_batched_tokens=64, skip_tokenizer_init=True, load_format="dummy",
+        speculative_config={"method": "eagle", "model": _FOLDER.name, "num_speculative_tokens": 2} if drafts else None,
+    ).create_engine_config()  # fmt: skip
+    if hasattr(config.cache_config, "mamba_cache_mode"):
+        config.cache_config.mamba_cache_mode = "align"
+    bare.init_none_hash(bare.get_hash_fn_by_name("sha256"))
+    return config, bare.StructuredOutputManager(config)
+
+
+class Server:
+    def __init__(self, name: str, role: str, model: Model, chance: random.Random, nodes: Nodes) -> None:
+        self.model, self._chance = model, chance
+        self.recomputes = chance.random() < 0.7
+        self.truths: dict[str, list[int]] = {}  # by request, the right row for each token
+        self.answers: dict[str, Any] = {}  # by request, vLLM's last output, or None if the client has left
+        self.frees: Counter[int] = Counter()  # by block, how often vLLM has freed it
+        self.recomputed: set[str] = set()  # the requests that have run beside a failed load
+        self.cloned: list[str] = []  # the requests that have copied a cache
+        self.broken = ""  # a broken rule that was noticed where the connector would catch an exception
+        self._generated: dict[str, list[int]] = {}
+        self._requests: dict[str, Any] = {}
+        self._spoiled: set[int] = set()  # see `has_spoiled`
+        self._steps: deque[tuple[Any, list[Task]]] = deque()
+        self._is_idle = False
+        self._depth, is_async = chance.choice([(1, False), (2, True), (2, True), (2, True), (2, False), (3, True)])
+        is_nested = model.may_nest and chance.random() < 0.7
+        self.config = self._configure(name, role, is_async, is_nested)
+        self.scheduler = self._create(is_async)
+        outer = self.scheduler.connector
+        self.connector, self.store = outer.sub_connectors if is_nested else (outer, None)
+        self.own = self.connector._scheduler
+        self.own._clock = lambda: nodes.now
+        # vLLM's own part of the checksums needs a GPU, so `collect` takes its place.
+        self.setup = self.own._setup = replace(self.own._setup, checksums=model.checksums)
+        self.waits_for_drafter = hasattr(kv_connector.KVConnector, "requires_step_completion") and (
+            outer.requires_kv_delivery or outer.has_unordered_loads
+        )
+        self._kinds = {"kv_both": role == "kv_both" and not is_nested, "MultiConnector": is_nested}
+        self._kinds |= {"a draft model": model.drafts, "whole blocks": model.has_whole_blocks}
+        self._watch_blocks()
+        self.ranks = [Rank(self, number, nodes) for number in range(model.ranks)]
+        self._aggregator = KVOutputAggregator(model.ranks)
+
+    def _configure(self, name: str, role: str, is_async: bool, is_nested: bool) -> Any:
+        chance, config = self._chance, copy.copy(_base_config(self.model.drafts)[0])
+        own = config.scheduler_config = copy.copy(config.scheduler_config)
+        own.async_scheduling = is_async
+        own.policy = chance.choice(["fcfs", "fcfs", "priority"])
+        own.long_prefill_token_threshold = chance.choice([0, 0, 40, 64])
+        own.max_num_batched_tokens = own.max_num_scheduled_tokens = chance.choice([64, 100, 160])
+        own.scheduler_reserve_full_isl = role != "kv_producer" or chance.random() < 0.5
+        parallel = config.parallel_config = copy.copy(config.parallel_config)
+        parallel.pipeline_parallel_size = self._depth - is_async
+        parallel.world_size = self.model.ranks
+        config.cache_config = copy.copy(config.cache_config)
+        config.cache_config.enable_prefix_caching = self.model.has_state or chance.random() < 0.75
+        connector = {"kv_connector": "KVFerryConnector", "kv_connector_module_path": "kvferry.vllm", "kv_role": role}
+        if is_nested:
+            other = {"kv_connector": "Store", "kv_connector_module_path": store.__name__, "kv_role": "kv_both"}
+            connector = {"kv_connector": "MultiConnector", "kv_role": role, "kv_connector_extra_config": {"connectors": [connector, other]}}
+        policy = "recompute" if self.recomputes else "fail"
+        config.kv_transfer_config = bare.KVTransferConfig(**connector, engine_id=name, kv_load_failure_policy=policy)
+        return config
+
+    def _create(self, is_async: bool) -> Any:
+        model, config = self.model, self.config
+        cache = bare._planned(model.places)
+        config.cache_config.num_gpu_blocks = cache.num_blocks = self._chance.choice([18, 24, 40]) * len(cache.kv_cache_groups)
+        if model.is_zeroed:
+            cache.__class__ = _zeroed(type(cache))
+            vars(cache).pop("needs_kv_cache_zeroing", None)
+        unit = BLOCK // 4 if model.hashes_parts and config.cache_config.enable_prefix_caching else BLOCK
+        self._hasher = bare.get_request_block_hasher(unit, bare.get_hash_fn_by_name("sha256"))
+        store.Store.chance = self._chance
+        is_tested = self._chance.random() < 0.9
+        with mock.patch.object(versions, "is_tested", lambda: is_tested):
+            scheduler = (bare.AsyncScheduler if is_async else bare.Scheduler)(
+                vllm_config=config, kv_cache_config=cache, structured_output_manager=_base_config(model.drafts)[1],
+                block_size=BLOCK, hash_block_size=unit,
+            )  # fmt: skip
+        scheduler.defer_block_free &= is_tested  # a later release might free blocks at once
+        return scheduler
+
+    def _watch_blocks(self) -> None:
+        scheduler, manager = self.scheduler, self.scheduler.kv_cache_manager
+        free, preempt = manager.block_pool.free_blocks, scheduler._preempt_request
+
+        def counted(blocks: Iterable[Any], *more: Any, **named: Any) -> None:
+            blocks = list(blocks)
+            free(blocks, *more, **named)
+            self.frees.update(block.block_id for block in blocks if not block.ref_cnt)
+
+        def preempted(request: Any, *more: Any, **named: Any) -> None:
+            """Mends a fault of vLLM: under priorities, it can cache a chunk and then take it out of its step."""
+            tables = manager.get_block_ids(request.request_id)
+            manager.evict_blocks({block for table in tables for block in table[request.num_computed_tokens // BLOCK :] if block})
+            preempt(request, *more, **named)
+            SEEN["preemptions"] += 1
+
+        manager.block_pool.free_blocks, scheduler._preempt_request = counted, preempted
+
+    # What the oracle asks.
+
+    def count(self, event: str) -> None:
+        SEEN.update([event, *(f"{event} with {kind}" for kind, applies in self._kinds.items() if applies)])
+
+    def is_free(self, block: int) -> bool:
+        return not self.scheduler.kv_cache_manager.block_pool.blocks[block].ref_cnt
+
+    def keeps(self, blocks: set[int]) -> bool:
+        """Reports whether vLLM keeps these blocks for a finished request."""
+        finished = (name for name, request in self.scheduler.requests.items() if request.is_finished())
+        return any(blocks <= set().union(*self.scheduler.kv_cache_manager.get_block_ids(name)) for name in finished)
+
+    def has_spoiled(self, name: str) -> bool:
+        """Reports whether vLLM has taken a request's prompt for computed, although it has rows of a failed load.
+
+        Before 0.36, that happens to a request that shares the failed blocks. No connector could send right rows then.
+        """
+        return self.truths[name][self._requests[name].num_prompt_tokens - 1] in self._spoiled
+
+    def is_blocked(self) -> bool:
+        """Reports whether loads hold blocks, and nothing runs."""
+        statuses = {request.status.name for request in self.scheduler.requests.values()}
+        return "WAITING_FOR_REMOTE_KVS" in statuses and "RUNNING" not in statuses
+
+    def is_busy(self) -> bool:
+        return bool(self._steps) or self.scheduler.has_requests()
+
+    # What clients and operators do.
+
+    def ask(self, name: str, prompt: Sequence[int], params: Any, tokens: int = 1, stop: int = 0) -> None:
+        """Adds a request. stop: the number of the token that ends it early, if any."""
+        self._generated[name] = [STOP if at + 1 == stop else PLAIN for at in range(tokens + SPARE_TOKENS)]
+        self.truths[name] = tags([*prompt, *[PLAIN] * (tokens + SPARE_TOKENS)])
+        sampling = bare.SamplingParams(max_tokens=tokens, temperature=0, stop_token_ids=[STOP], extra_args={"kv_transfer_params": params})
+        self._requests[name] = bare.Request(
+            name, list(prompt), sampling, None, block_hasher=self._hasher, priority=self._chance.randrange(3), arrival_time=len(self.truths)
+        )
+        self.scheduler.add_request(self._requests[name])
+
+    def leave(self, name: str) -> None:
+        if name in self._requests and name not in self.answers:
+            self.scheduler.finish_requests([name], bare.RequestStatus.FINISHED_ABORTED)
+            self.answers[name] = None
+
+    def preempt(self) -> None:
+        """Preempts a running request as a lack of blocks does."""
+        if running := self.scheduler.running:
+            request = running.pop(self._chance.randrange(len(running)))
+            self.scheduler._preempt_request(request, 0.0, drop_stale_output=self.scheduler.requires_kv_delivery)
+
+    def evict(self) -> None:
+        manager = self.scheduler.kv_cache_manager
+        manager.evict_blocks({block.block_id for block in manager.block_pool.blocks if not block.ref_cnt and not block.is_null})
+
+    def update_weights(self) -> None:
+        self.own.use(self.own._weights.updated())
+
+    # The core's loop.
+
+    def plan(self) -> None:
+        """Schedules a step, if the queue has space."""
+        scheduler = self.scheduler
+        if len(self._steps) >= self._depth or not scheduler.has_requests():
+            return
+        if self._is_idle and self._chance.random() < 0.6:  # most steps of an idle server only ask for news
+            return
+        planned = scheduler.schedule()
+        self._is_idle = not planned.num_scheduled_tokens
+        tasks = [self._task(planned, name, count) for name, count in planned.num_scheduled_tokens.items()]
+        self._steps.append((planned, tasks))
+        for rank in self.ranks:
+            rank.steps.append((planned, tasks))
+
+    def _task(self, planned: Any, name: str, count: int) -> Task:
+        """The model accepts every draft token."""
+        request, drafted = self._requests[name], len(planned.scheduled_spec_decode_tokens.get(name, ()))
+        end = request.num_computed_tokens
+        last = end - request.num_prompt_tokens
+        sampled = self._generated[name][max(0, last - drafted) : last + 1] if end >= request.num_tokens else []
+        return Task(name, self.truths[name], end - count, end, self.scheduler.kv_cache_manager.get_block_ids(name), sampled)
+
+    def collect(self) -> list[str]:
+        """Gives the scheduler the oldest step's output, if all ranks have it. Returns the requests that have ended."""
+        if not self._steps or not all(rank.has_output() for rank in self.ranks):
+            return []
+        planned, tasks = self._steps.popleft()
+        names = [task.name for task in tasks]
+        index = {"req_id_to_index": {name: at for at, name in enumerate(names)}} if _INDEXES_OUTPUT else {}
+        sampled = [list(task.sampled) for task in tasks]
+        of_ranks = [
+            bare.ModelRunnerOutput(req_ids=names, sampled_token_ids=sampled, kv_connector_output=rank.outputs.popleft()[1], **index)
+            for rank in self.ranks
+        ]
+        of_clients = self.scheduler.update_from_output(planned, self._aggregator.aggregate(of_ranks)).values()
+        ended = {output.request_id: output for some in of_clients for output in some.outputs if output.finish_reason is not None}
+        self.answers |= ended
+        if self.setup.checksums:
+            self.own.add_checksums(dict.fromkeys(ended, b"sums"))
+        for name in ended if self.store else ():
+            self._note_spoiled(self._requests[name])
+        return list(ended)
+
+    def _note_spoiled(self, request: Any) -> None:
+        name, length = request.request_id, request.num_prompt_tokens
+        if name not in self.scheduler.requests or request.num_computed_tokens - request.num_in_flight_tokens < length:
+            return
+        table, memory = self.scheduler.kv_cache_manager.get_block_ids(name)[0], self.ranks[0].gpu.rows
+        if any(UNLOADED in memory[table[place]][rows] for place, rows, _ in spans(0, length)):
+            self._spoiled.add(self.truths[name][length - 1])
+            SEEN["prompts that vLLM itself has spoiled"] += 1
+
+
+@functools.cache
+def _zeroed(kind: type) -> type:
+    """Returns a KVCacheConfig class whose new blocks vLLM fills with zeros."""
+    return type(kind.__name__, (kind,), {"needs_kv_cache_zeroing": True})

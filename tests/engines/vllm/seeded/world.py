@@ -1,0 +1,235 @@
+"""One run: two servers, their clients, both kinds of router, and disturbances."""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from .server import Model, Server  # isort: skip
+
+from kvferry.vllm import params
+
+from .. import caches
+from ..both import FROM_PREFILL, TO_PREFILL
+from ..caches import BLOCK
+from . import SEEN, Lost, Wrong
+from .nodes import EXPIRED, Nodes
+
+# In each phase, the parts of the servers have other speeds.
+PHASES, TURNS = 16, 60
+# Afterwards nothing new comes, and all must end within so many rounds.
+CALM_ROUNDS = 1000
+# A round takes so long if a GPU has had work, and otherwise so long. Idle steps would take most of a run's CPU time.
+BUSY_S, IDLE_S = 0.1, 5.0
+MOST_REQUESTS = 6
+PLACES = [caches.FULL] * 7 + [caches.HALF, caches.SEVERAL, caches.STATE, caches.STATE_AND_WINDOWS]
+LENGTHS = [2, BLOCK - 1, BLOCK, BLOCK + 1, 2 * BLOCK, 3 * BLOCK + 1, 4 * BLOCK, 200, 8 * BLOCK, 300]
+# vLLM names samples so. A client can also give one request the name of another one's sample.
+SAMPLES = [[""]] * 7 + [["0_", "1_"]] * 2 + [["", "0_"]]
+
+
+@dataclass
+class Trip:
+    """A client's request on its way through both servers."""
+
+    name: str
+    prompt: list[int]
+    prefill: Server
+    decode: Server
+    samples: list[str]
+    shared: dict[str, str]  # the router's transfer_id, if it chooses one
+    there: list[str] = field(default_factory=list)  # its requests at prefill
+    here: list[str] = field(default_factory=list)  # and at decode
+    room: int = 0
+    is_excused: bool = False  # its load may fail
+    is_gone: bool = False  # its client has left
+
+    @property
+    def is_open(self) -> bool:
+        return not self.is_gone and (not self.here or any(name not in self.decode.answers for name in self.here))
+
+
+def _model(chance: random.Random) -> Model:
+    ranks = chance.choice([1, 1, 2])
+    if chance.random() < 0.35:  # nearly every feature keeps chunks from moving early, so many runs have none
+        return Model(caches.FULL, ranks)
+    places = chance.choice(PLACES)
+    has_state = any(window is None for _, window in places)
+    return Model(
+        places,
+        ranks,
+        may_nest=chance.random() < 0.6,
+        drafts=not has_state and chance.random() < 0.4,
+        has_whole_blocks=chance.random() < 0.25,
+        is_zeroed=chance.random() < 0.2,
+        hashes_parts=has_state and chance.random() < 0.5,
+        checksums=chance.random() < 0.06,
+    )
+
+
+class World:
+    def __init__(self, seed: int) -> None:
+        self._chance = chance = random.Random(seed)
+        model = _model(chance)
+        self._nodes = Nodes(chance, model.ranks)
+        roles = chance.choice([("kv_producer", "kv_consumer"), ("kv_both", "kv_both"), ("kv_both", "kv_consumer")])
+        self._servers = [Server(name, role, model, chance, self._nodes) for name, role in zip("ab", roles, strict=True)]
+        self._trips: list[Trip] = []
+        self._prompts: deque[list[int]] = deque(maxlen=5)
+        self._later: deque[Callable[[], None]] = deque()  # what is on its way to a server
+        self._count = 0
+        self._moves = {server: self._moves_of(server) for server in self._servers}
+
+    def _moves_of(self, server: Server) -> list[Callable[[], None]]:
+        return [server.plan, *(move for rank in server.ranks for move in (rank.execute, rank.gpu.run)), partial(self._collect, server)]
+
+    def play(self) -> None:
+        """Raises Wrong or Lost."""
+        chance = self._chance
+        weights = {self._nodes.move: 6, self._deliver: 0.5, self._request: 0.6, self._disturb: chance.choice([0, 0.3, 0.8])}
+        for _ in range(PHASES):
+            for moves in self._moves.values():
+                pace = chance.choice([0.05, 1, 1])  # a long step holds up a whole server
+                weights |= {move: pace * chance.choice([0.5, 3, 3, 6]) for move in moves}
+            for move in chance.choices(list(weights), list(weights.values()), k=TURNS):
+                self._nodes.now += 0.0005
+                move()
+        self._calm()
+
+    def _calm(self) -> None:
+        moves = [self._nodes.move, self._deliver, *(move for some in self._moves.values() for move in some)]
+        self._nodes.speed = 1.0
+        for _ in range(CALM_ROUNDS):
+            for server in self._servers:
+                if server.broken:
+                    raise Wrong(server.broken)
+            if not self._later and not any(server.is_busy() for server in self._servers):
+                return
+            before = self._work()
+            for move in moves:
+                move()
+            self._nodes.now += BUSY_S if self._work() > before else IDLE_S
+        left = {name: request.status.name for server in self._servers for name, request in server.scheduler.requests.items()}
+        raise Lost(f"these requests never end: {left}")
+
+    def _work(self) -> int:
+        return sum(rank.gpu.ran for server in self._servers for rank in server.ranks)
+
+    def _deliver(self) -> None:
+        if self._later:
+            self._later.popleft()()
+
+    def _name(self) -> str:
+        self._count += 1
+        return f"r{self._count}"
+
+    def _prompt(self) -> list[int]:
+        """Returns a prompt, which may begin like a recent one."""
+        chance = self._chance
+        length = chance.choice([*LENGTHS, chance.randrange(2, 400)])
+        shared = chance.choice(self._prompts)[: chance.choice([0, length, chance.randrange(length)])] if self._prompts else []
+        first = chance.randrange(10, 40000)
+        self._prompts.append([*shared, *range(first, first + length - len(shared))])
+        return self._prompts[-1]
+
+    def _request(self) -> None:
+        if sum(trip.is_open for trip in self._trips) >= MOST_REQUESTS:
+            return
+        chance, name, prompt = self._chance, self._name(), self._prompt()
+        way = chance.choice(["in turn"] * 6 + ["at once"] * 4 + ["in turn with an ID", "alone", "guessed"])
+        if way == "alone":
+            chance.choice(self._servers).ask(name, prompt, None, chance.randint(1, 10), chance.randint(0, 6))
+            return
+        prefill = chance.choice([server for server in self._servers if server.setup.sends])
+        decode = chance.choice([server for server in self._servers if server.setup.receives])
+        shared = {"transfer_id": name} if way in ("at once", "in turn with an ID") else {}
+        trip = Trip(name, prompt, prefill, decode, chance.choice(SAMPLES), shared)
+        self._trips.append(trip)
+        trip.there = [f"{sample}p{name}" for sample in trip.samples]
+        first, *others = (partial(prefill.ask, one, prompt, TO_PREFILL | shared, chance.choice([1] * 9 + [3])) for one in trip.there)
+        first()
+        self._later += others
+        if way == "at once":
+            self._continue(trip, FROM_PREFILL | shared)
+        elif way == "guessed":  # the client knows its request's name, and asks decode for a room of that name
+            trip.is_excused = True
+            self._continue(trip, FROM_PREFILL | {"remote_request_id": trip.there[0]})
+
+    def _continue(self, trip: Trip, given: Any) -> None:
+        trip.room = params.read(given).room if given else 0
+        trip.here = [f"{at}_d{trip.name}" for at in range(2)] if len(trip.samples) > 1 else [f"d{trip.name}"]
+        for name in trip.here:
+            trip.decode.ask(name, trip.prompt, given and dict(given), self._chance.randint(1, 6), self._chance.randint(0, 4))
+
+    def _collect(self, server: Server) -> None:
+        for name in server.collect():
+            for trip in self._trips:
+                if name in trip.here:
+                    self._judge(trip, name)
+                elif name in trip.there and not trip.here and not trip.is_gone:  # the first answer already reveals the room
+                    self._continue(trip, FROM_PREFILL | trip.shared if trip.shared else server.answers[name].kv_transfer_params)
+        while server.cloned:  # a client that leaves now frees blocks whose copy is still queued
+            name = server.cloned.pop()
+            if self._chance.random() < 0.3:
+                server.leave(name)
+
+    def _judge(self, trip: Trip, name: str) -> None:
+        SEEN["answers of decode"] += 1
+        if trip.decode.answers[name].finish_reason.name != "ERROR":
+            return
+        cause = self._nodes.transfer(trip.room).cause
+        lacked_blocks = cause == EXPIRED or "waiting for each other" in cause
+        store_failed = any(server.store and server.store.has_failed for server in (trip.prefill, trip.decode))
+        if trip.decode.recomputes or not (trip.is_excused or lacked_blocks or store_failed):
+            raise Lost(f"{name} has failed: {cause}")
+
+    def _disturb(self) -> None:
+        chance = self._chance
+        server, trips = chance.choice(self._servers), [trip for trip in self._trips if trip.is_open]
+        kind = chance.choice(["preempt"] * 5 + ["evict", "leave", "leave", "retry", "retry", "replay", "weights", "reset", "link"])
+        if kind == "preempt":
+            server.preempt()
+        if kind in ("preempt", "evict") and chance.random() < 0.5:
+            server.evict()
+        if kind in ("weights", "reset", "link"):
+            self._excuse()
+        if kind == "weights":  # one server after the other
+            server.update_weights()
+            self._later.append(partial(self._follow, next(other for other in self._servers if other is not server)))
+        elif kind == "reset":
+            server.connector.reset_cache()
+        elif kind == "link" and self._nodes.open:
+            chance.choice(list(self._nodes.open.values())).fail("the link broke")
+        elif kind == "leave" and trips:
+            self._leave(chance.choice(trips))
+        elif kind == "retry" and (known := [trip for trip in trips if trip.shared and trip.there[0] not in trip.prefill.answers]):
+            self._retry(chance.choice(known))
+        elif kind == "replay" and (served := [trip for trip in self._trips if trip.here and not trip.is_open and not trip.shared]):
+            trip = chance.choice(served)
+            if (answer := trip.prefill.answers.get(trip.there[0])) is not None:
+                trip.decode.ask(self._name(), trip.prompt, answer.kv_transfer_params)
+
+    def _excuse(self) -> None:
+        for trip in self._trips:
+            trip.is_excused |= trip.is_open
+
+    def _follow(self, server: Server) -> None:
+        self._excuse()
+        server.update_weights()
+
+    def _leave(self, trip: Trip) -> None:
+        trip.is_excused = trip.is_gone = True
+        server, names = self._chance.choice([(trip.prefill, trip.there), (trip.decode, trip.here)])
+        for name in names:
+            server.leave(name)
+
+    def _retry(self, trip: Trip) -> None:
+        """The router asks prefill again with the same ID, and may give up its first request."""
+        trip.there.append(self._name())
+        trip.prefill.ask(trip.there[-1], trip.prompt, TO_PREFILL | trip.shared)
+        if self._chance.random() < 0.7:
+            trip.prefill.leave(trip.there[0])
