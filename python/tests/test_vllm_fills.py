@@ -36,7 +36,7 @@ class Prefill(Server):
         plan = Plan(
             {name: end - first}, preempted, lambda name, end: [self.blocks[name][: -(-end // SIZE)]] * len(self.scheduler._setup.groups)
         )
-        return self.scheduler.step({name: first} if end > first else {}, plan if self.scheduler._setup.sends_early else None)[0]
+        return self.scheduler.step({name: first} if end > first else {}, plan)[0]
 
 
 def test_the_last_step_of_a_prompt_tells_its_blocks():

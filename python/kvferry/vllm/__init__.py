@@ -13,8 +13,8 @@ The connector has a part in the scheduler, which decides, and a part in each wor
 A request goes through these:
 
 3. scheduler/core.py reads its kv_transfer_params with params.py, and prompt.py hashes what its cache depends on.
-4. scheduler/prefill.py decides when the prompt may be computed, and tells the workers which blocks each step fills.
-   When the request has finished, it keeps those blocks.
+4. scheduler/prefill.py decides when the prompt may be computed, and tells the workers which blocks each step fills,
+   if ahead.py lets those go ahead. When the request has finished, it keeps the blocks.
 5. scheduler/decode.py tells vLLM how many tokens will be loaded, and takes the blocks that vLLM allocates.
 6. Each decision reaches the workers with the next step, as one of calls.py.
 7. worker/prefill.py and worker/decode.py have cache/tables.py turn the blocks into pages, and begin a room.

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 
 from .. import exits
-from . import features, setup, stats, usage, versions
+from . import ahead, features, setup, stats, usage, versions
 from .callers import caller
 from .calls import Call, Lack, News
 from .scheduler import owners, zeroing
@@ -90,6 +90,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
             VLLM.require(features.MULTI, "KVFerry inside another connector")
         self._config, self._cache = vllm_config, kv_cache_config
         self._setup = setup.read(vllm_config, kv_cache_config, self._is_nested)
+        self._makes_fills = self._setup.sends and not ahead.obstacle(self._setup)
         self._tensors: dict[str, Any] = {}
         self._worker: Worker | None = None  # once the cache is ready
         if role.name == "SCHEDULER":
@@ -191,7 +192,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
             self._keep_media(scheduler_output.scheduled_new_reqs)
         if self._setup.checksums:
             self._scheduler.add_checksums(scheduler_output.kv_checksums_to_send or {})
-        plan = self._plan(scheduler_output) if self._setup.sends_early else None
+        plan = self._plan(scheduler_output) if self._makes_fills else None
         calls, lack = self._scheduler.step(first, plan)
         return Step(calls, lack, self._scheduler.steps, touches_blocks(self._setup, scheduler_output))
 

@@ -51,24 +51,6 @@ class Setup:
     drops_steps: bool = False  # vLLM survives a failed step, whose calls then never reach the workers
 
     @property
-    def sends_early(self) -> bool:
-        """Whether the workers learn a request's blocks before it has finished.
-
-        A server that also loads caches may compute a prompt again in the same blocks. vLLM's checksums exist only after the finish.
-        A dropped step may be the one that withdraws the blocks.
-        """
-        return self.tells_steps and not (self.receives or self.is_nested or self.checksums or self.drops_steps)
-
-    @property
-    def streams(self) -> bool:
-        """Whether a chunk may move while prefill computes the next one.
-
-        Windows and state reuse their blocks, and a draft model rewrites rows. Before it sleeps, vLLM waits only for the rooms of
-        finished requests.
-        """
-        return self.sends_early and self.is_tested and not (self.left or self.lookahead or self.sleeps)
-
-    @property
     def completes_prefixes(self) -> bool:
         """Whether decode can use a prefix of which only full attention has the rows, because a load always brings the state.
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from ..device.mutants import Mutant
 
 _SENDER, _RECEIVER = "vllm/worker/prefill.py", "vllm/worker/decode.py"
-_SENDS, _RECEIVES, _CORE, _SETUP = "vllm/scheduler/prefill.py", "vllm/scheduler/decode.py", "vllm/scheduler/core.py", "vllm/setup.py"
+_SENDS, _RECEIVES, _CORE, _AHEAD = "vllm/scheduler/prefill.py", "vllm/scheduler/decode.py", "vllm/scheduler/core.py", "vllm/ahead.py"
 # Each names a test of the package, with threads in place of a GPU.
 _COPYING = "test_blocks_are_kept_while_an_order_copies_them"
 _STAY, _FOLLOW, _TOUCHES = "test_blocks_that_may_not_go_ahead", "test_a_load_waits_for_work_on_its_blocks", "test_a_step_touches"
@@ -18,9 +18,9 @@ _WAITS = [
     Mutant("quiet at decode", _RECEIVER, " and load.room.quiet}", "}", f"{_COPYING} and decode", "still copies"),
     Mutant("quiet before Send", _SENDER, " and not early.is_whole:", ":", "test_blocks_that_a_grant_has_named_are_kept", "still copies"),
     Mutant("draft", _SENDER, "if self._written_late else COMPUTED", "if False else COMPUTED", "waits_for_the_draft", "before the draft"),
-    Mutant("draft and grant", _SENDER, "(is_queued or not written_late)", "True", "test_a_grant_waits_for_the_step", "too early"),
+    Mutant("draft and grant", _AHEAD, "is_queued or not written_late", "True", "test_a_grant_waits_for_the_step", "too early"),
     Mutant("event of a chunk", _SENDER, "after=self._end_of(fill.step)", "after=COMPUTED", "test_each_chunk_moves", "before their step"),
-    Mutant("queued chunk", _SENDER, "if is_queued and room.recomputes", "if room.recomputes", "test_each_chunk_moves", "too early"),
+    Mutant("queued chunk", _AHEAD, "is_queued and room.recomputes", "room.recomputes", "test_each_chunk_moves", "too early"),
     Mutant("full blocks", _SENDER, "fill.end - fill.end % self._stripe", "fill.end", "test_each_chunk_moves", "too early"),
     Mutant("zeroing", _RECEIVES, "output.new_block_ids_to_zero or ", "", f"{_TOUCHES} and zero", "must wait"),
     Mutant("copies", _RECEIVES, " or output.kv_cache_block_copies", "", f"{_TOUCHES} and copies", "must wait"),
@@ -34,9 +34,9 @@ _WAITS = [
     Mutant("draft at decode", _RECEIVER, " or self._written_late", "", f"{_FOLLOW} and draft", "overwritten"),
 ]
 _RULES = [
-    Mutant("grant", _SENDER, "room.state is not State.GRANTED", "False", "test_a_grant_names", "too early"),
-    Mutant("recomputes", _SENDER, "room.recomputes and ", "", "test_chunks_wait and cannot", "too early"),
-    Mutant("late chunk", _SENDER, "room.recomputes and not written_late", "room.recomputes", "test_chunks_wait and late", "too early"),
+    Mutant("grant", _AHEAD, "room.state is not State.GRANTED", "False", "test_a_grant_names", "too early"),
+    Mutant("recomputes", _AHEAD, "room.recomputes and ", "", "test_chunks_wait and cannot", "too early"),
+    Mutant("late chunk", _AHEAD, "room.recomputes and not written_late", "room.recomputes", "test_chunks_wait and late", "too early"),
     Mutant("abort", _SENDER, "if early and early.named:", "if False:", "test_a_room_whose_named_blocks and withdrawn", "another prompt"),
     Mutant(
         "named again", _SENDER, "(room, 0, length,", "(room, 8, length,", "test_a_room_whose_named_blocks and unnoticed", "another prompt"
@@ -53,18 +53,18 @@ _RULES = [
         "retry", _SENDS, 'self._withdraw(name, "the request', 'str("the request', "test_blocks_are_withdrawn and retried", "still stand"
     ),
     Mutant("unfinished step", _CORE, " - request.num_in_flight_tokens", "", "test_blocks_are_not_sent_while", "still writes"),
-    Mutant("sample", _SENDS, "not place.is_sample and ", "", f"{_STAY} and sample", "gone ahead"),
+    Mutant("sample", _AHEAD, "if is_sample:", "if False:", f"{_STAY} and sample", "gone ahead"),
     Mutant("own room", _SENDS, "place.is_sample, prompt)", "prompt)", "test_no_sample_joins", "shares the room"),
-    Mutant("more tokens", _CORE, "(left > 0 or request.max_tokens == 1)", "True", f"{_STAY} and tokens", "gone ahead"),
+    Mutant("more tokens", _AHEAD, "max_tokens != 1", "False", f"{_STAY} and tokens", "gone ahead"),
     Mutant("placeholders", _CORE, " and name not in self._without_media", "", "test_decode_says and placeholders", "cannot recompute"),
     Mutant("metadata", _CORE, " and not request.media.digest", "", "test_decode_says and metadata", "cannot recompute"),
-    Mutant("both roles", _SETUP, "(self.receives or ", "(", f"{_STAY} and both", "gone ahead"),
-    Mutant("nested", _SETUP, "self.is_nested or ", "", f"{_STAY} and nested", "gone ahead"),
-    Mutant("checksums", _SETUP, " or self.checksums or", " or", f"{_STAY} and checksums", "gone ahead"),
-    Mutant("fault tolerance", _SETUP, " or self.drops_steps)", ")", f"{_STAY} and fault", "gone ahead"),
-    Mutant("untested chunks", _SETUP, " and self.is_tested", "", f"{_STAY} and untested", "gone ahead"),
-    Mutant("windows", _SETUP, "(self.left or ", "(", f"{_STAY} and windows", "gone ahead"),
-    Mutant("lookahead", _SETUP, "self.lookahead or ", "", f"{_STAY} and draft", "gone ahead"),
-    Mutant("sleep", _SETUP, " or self.sleeps)", ")", f"{_STAY} and sleep", "gone ahead"),
+    Mutant("both roles", _AHEAD, "if setup.receives:", "if False:", f"{_STAY} and both", "gone ahead"),
+    Mutant("nested", _AHEAD, "if setup.is_nested:", "if False:", f"{_STAY} and nested", "gone ahead"),
+    Mutant("checksums", _AHEAD, "if setup.checksums:", "if False:", f"{_STAY} and checksums", "gone ahead"),
+    Mutant("fault tolerance", _AHEAD, "if setup.drops_steps:", "if False:", f"{_STAY} and fault", "gone ahead"),
+    Mutant("untested chunks", _AHEAD, "if not setup.is_tested:", "if False:", f"{_STAY} and untested", "gone ahead"),
+    Mutant("windows", _AHEAD, "if setup.left:", "if False:", f"{_STAY} and windows", "gone ahead"),
+    Mutant("lookahead", _AHEAD, "if setup.lookahead:", "if False:", f"{_STAY} and draft", "gone ahead"),
+    Mutant("sleep", _AHEAD, "not setup.sleeps", "True", f"{_STAY} and sleep", "gone ahead"),
 ]
 MUTANTS = [*_WAITS, *_RULES]

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 from ... import limits
 from ...plugin.weights import Weights
-from .. import media, params, prompt
+from .. import ahead, media, params, prompt
 from ..calls import Blocks, Call, Lack, News
 from ..setup import Setup
 from . import names
@@ -117,9 +117,9 @@ class Scheduler:
 
     def _begin_send(self, request: Any, place: names.Place, wish: params.Send, found: prompt.Prompt) -> None:
         left = self._setup.left
-        # A request that generates more than one token has further steps, which write into the prompt's last block.
-        is_early = self._setup.sends_early and (left > 0 or request.max_tokens == 1)
-        is_wanted = self._sends.begin(request.request_id, place, wish, found, self._clock(), is_early)
+        has_router_id = wish.transfer_id is not None
+        decision = ahead.decide(self._setup, has_router_id=has_router_id, is_sample=place.is_sample, max_tokens=request.max_tokens)
+        is_wanted = self._sends.begin(request.request_id, place, wish, found, self._clock(), decision.ahead)
         if is_wanted and left:
             if self._setup.lookahead:
                 prompt.dictate(request, left, self._setup.vocabulary)
@@ -173,7 +173,7 @@ class Scheduler:
         """Returns what the workers have to do in the next step, and whether prefill lacks the blocks that it keeps.
 
         first: the first token that the step computes for each of its requests.
-        plan: needed if `Setup.sends_early`.
+        plan: needed if blocks may go ahead.
         """
         for name in [name for name, end in self._without_media.items() if first.get(name, end) < end]:
             del self._without_media[name]

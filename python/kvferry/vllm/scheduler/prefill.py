@@ -1,8 +1,6 @@
 """The scheduler's decisions at prefill: when a prompt may be computed, and which request keeps its blocks for decode.
 
-Until a request has finished, a preemption can give its blocks to another prompt. So a room may complete only after that.
-The workers learn of the finish from a Send, which may be a whole step behind. To spare that wait, steps tell them earlier which
-blocks they fill, and worker/prefill.py decides when those may be named.
+ahead.py decides whether blocks go ahead of their Send. This file tells the workers which those are, and when they are lost.
 """
 
 from __future__ import annotations
@@ -16,6 +14,7 @@ from dataclasses import dataclass, field, replace
 
 from ... import limits
 from .. import params
+from ..ahead import Ahead
 from ..cache.tables import Tables
 from ..calls import FAILED_ELSEWHERE, Abort, Blocks, Call, Fill, News, Open, Refuse, Send, Wait, Withdraw
 from ..prompt import Prompt
@@ -86,8 +85,8 @@ class Sends:
         """The number of finished requests that keep blocks."""
         return len(self._held)
 
-    def begin(self, name: str, place: Place, wish: params.Send, prompt: Prompt, now: float, is_early: bool = False) -> bool:
-        """Registers a new request, and reports whether its cache is wanted. is_early: its blocks may go ahead."""
+    def begin(self, name: str, place: Place, wish: params.Send, prompt: Prompt, now: float, ahead: Ahead) -> bool:
+        """Registers a new request, and reports whether its cache is wanted."""
         if not place.is_first:
             self._later[name] = place.batch
             self._batches[place.batch] += 1
@@ -97,8 +96,7 @@ class Sends:
             room = _Room(
                 next(self._tickets), key, wish.transfer_id or self._secret(), is_known, prompt, place.batch, now, self._stalled(now)
             )
-            # vLLM keeps the blocks of only the last sample, and each sample's answer reveals the room.
-            if is_early and not place.is_sample and (self._setup.streams or not is_known):
+            if ahead is not Ahead.NOTHING:
                 room.filler = name
             self._by_key[key] = self._by_ticket[room.ticket] = room
         if room.prompt != prompt:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import threading
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -13,7 +13,7 @@ from ... import limits
 from ...client import Engine
 from ...device import COMPUTED
 from ...room import Prefill, Room, State
-from .. import checksums
+from .. import ahead, checksums
 from ..cache.tables import Tables
 from ..calls import Abort, Blocks, Fill, Lack, News, Open, Refuse, Send, Withdraw
 from ..setup import Setup
@@ -28,20 +28,6 @@ class _Early:
     fills: list[Fill] = field(default_factory=list)  # that may yet be named, oldest first
     named: int = 0  # tokens
     is_whole: bool = False  # the last chunk is named
-
-
-def due(fills: Sequence[Fill], room: Room, step: int, written_late: bool) -> Fill | None:
-    """Returns the fill whose blocks may be named before the room's Send has come, if any. step: the latest that has begun."""
-    if room.state is not State.GRANTED:
-        return None
-    for fill in reversed(fills):
-        is_queued = fill.step < step  # an event follows all of its work
-        if fill.is_secret and (is_queued or not written_late):
-            return fill
-        # The request may yet be preempted. That ends the room, so decode must be able to do without it.
-        if is_queued and room.recomputes and not written_late:
-            return fill
-    return None
 
 
 class Sender:
@@ -128,7 +114,7 @@ class Sender:
     def _name_due(self) -> None:
         with self._lock:
             for early in self._early.values():
-                fill = due(early.fills, early.room, self._step, self._written_late)
+                fill = ahead.due(early.fills, early.room, self._step, self._written_late)
                 if fill is None:
                     continue
                 del early.fills[: early.fills.index(fill) + 1]
