@@ -33,7 +33,7 @@ def kinds(calls):
 def is_empty(server):
     sends = server.scheduler._sends
     return not any(
-        (sends._by_key, sends._by_ticket, sends._by_request, sends._held, sends._ahead, sends._batches, server.scheduler._requests)
+        (sends._by_key, sends._by_ticket, sends._by_request, sends._held, sends._ungranted, sends._batches, server.scheduler._requests)
     )
 
 

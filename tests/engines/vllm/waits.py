@@ -14,7 +14,7 @@ _COPYING = "test_blocks_are_kept_while_an_order_copies_them"
 _STAY, _FOLLOW, _TOUCHES = "test_blocks_that_may_not_go_ahead", "test_a_load_waits_for_work_on_its_blocks", "test_a_step_touches"
 
 _WAITS = [
-    Mutant("quiet at prefill", _SENDER, " and room.quiet)", ")", f"{_COPYING} and prefill", "still copies"),
+    Mutant("quiet at prefill", _SENDER, " and room.quiet", "", f"{_COPYING} and prefill", "still copies"),
     Mutant("quiet at decode", _RECEIVER, " and load.room.quiet}", "}", f"{_COPYING} and decode", "still copies"),
     Mutant("quiet before Send", _SENDER, " and not early.is_whole:", ":", "test_blocks_that_a_grant_has_named_are_kept", "still copies"),
     Mutant("draft", _SENDER, "if self._written_late else COMPUTED", "if False else COMPUTED", "waits_for_the_draft", "before the draft"),
@@ -41,9 +41,9 @@ _RULES = [
     Mutant(
         "named again", _SENDER, "(room, 0, length,", "(room, 8, length,", "test_a_room_whose_named_blocks and unnoticed", "another prompt"
     ),
-    Mutant("router's ID", _SENDS, "is_secret=not room.is_known", "is_secret=True", "test_each_step_tells", "only a secret"),
+    Mutant("router's ID", _SENDS, "is_secret=room.ahead is Ahead.WHOLE", "is_secret=True", "test_each_step_tells", "only a secret"),
     Mutant("secret", _SENDS, "transfer_id or self._secret()", "transfer_id or name", "test_nobody_can_know", "could know"),
-    Mutant("answer", _SENDS, "room.filler and room.aborted", "False", "test_an_answer_names and weights", "vLLM has freed"),
+    Mutant("answer", _SENDS, "room.ahead is Ahead.WHOLE and room.aborted", "False", "test_an_answer_names and weights", "vLLM has freed"),
     Mutant("alike", _SENDS, "and room.fill.is_secret and", "and False and", "test_an_answer_names and moved", "vLLM has freed"),
     Mutant(
         "preemption", _SENDS, "for name in plan.preempted:", "for name in ():", "test_blocks_are_withdrawn and preempted", "still stand"

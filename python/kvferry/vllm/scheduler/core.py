@@ -186,7 +186,8 @@ class Scheduler:
         if plan is not None:
             self._sends.fill(first, plan, self.steps)
         is_full = lack is Lack.BLOCKS
-        self._sends.step(is_full and not self._owner.runs(), not first, is_full and self._receives.waits, self._clock())
+        is_stuck = is_full and not self._owner.runs()
+        self._sends.step(self._clock(), is_stuck=is_stuck, is_idle=not first, has_loads=is_full and self._receives.waits)
         return self.take_calls(), lack
 
     def _lack(self) -> Lack:

@@ -1,4 +1,7 @@
-"""Prefill on one worker: names the blocks of requests to the node, and reports when they are free."""
+"""Prefill on one worker: names the blocks of requests to the node, and reports when they are free.
+
+To name blocks is to give their numbers to the node, which may read them from then on. ahead.py decides when that may precede a Send.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,18 @@ class _Early:
 
 
 class Sender:
-    """The rooms of prefill. The model's thread makes all calls, but the client's thread names blocks when a grant comes."""
+    """The rooms of prefill. The model's thread makes all calls, but the client's thread names blocks when a grant comes.
+
+    Invariants of each room:
+
+    1. Its last chunk is named at most once, and only for a finished request whose blocks vLLM keeps. A Send proves that,
+       and so does the grant of a secret Fill.
+    2. An earlier chunk has only full blocks, and waits for an event after the step that has filled them.
+    3. If the cache is written late, the last chunk too waits for an event after its step.
+    4. The last chunk names all blocks again. The node fails the room if an earlier chunk has named others.
+    5. If a Withdraw finds named blocks, the room is aborted. Its last chunk is not named by then, so it cannot have completed.
+    6. A request is reported as sent only after its Send, and only when its room has ended and is quiet.
+    """
 
     def __init__(
         self,
@@ -44,8 +58,11 @@ class Sender:
     ) -> None:
         """mark: returns an event after the GPU's queued work, if there is a GPU. written_late: see `Described`."""
         self.engine = engine
-        self._mark, self._written_late = mark, written_late
-        self._tables, self._numbers, self._setup = tables, numbers, setup
+        self._tables = tables
+        self._numbers = numbers
+        self._setup = setup
+        self._mark = mark
+        self._written_late = written_late
         self._stripe = math.lcm(*(group.stripe for group in setup.groups))
         self._rooms: dict[int, Room] = {}  # by ticket, until their end is reported
         self._granted: set[int] = set()  # tickets that are reported as granted
@@ -60,9 +77,15 @@ class Sender:
         """Records that the GPU has been given all work of the steps before this one. Call it after the step's calls."""
         with self._lock:
             self._step = step
-            if self._mark is not None and (self._early or (self._written_late and self._rooms)):
+            if self._mark is not None and self._needs_events():
                 self._marks.append((step, self._mark()))
         self._name_due()
+
+    def _needs_events(self) -> bool:
+        """Reports whether a chunk may have to wait for the end of a step."""
+        if self._early:
+            return True
+        return self._written_late and bool(self._rooms)
 
     def lack(self, lack: Lack) -> None:
         """Tells the node whether the kept blocks hold up a request, which shortens their leases."""
@@ -92,7 +115,7 @@ class Sender:
         if room := self._rooms.get(call.ticket):
             with self._lock:
                 early = self._early.setdefault(call.ticket, _Early(room))
-                early.fills = [*early.fills[-1:], call]
+                early.fills = [*early.fills[-1:], call]  # the one before is due while this one's step is not queued
 
     def withdraw(self, call: Withdraw) -> None:
         """Forgets a room's blocks. If some are named, the room must not complete."""
@@ -105,32 +128,39 @@ class Sender:
         """Names a finished request's blocks, unless a grant has done so."""
         with self._lock:
             early = self._early.pop(call.ticket, None)
-            room = self._held[call.request] = early.room if early else self._rooms.get(call.ticket)
-            if room is not None and not (early and early.is_whole):
-                value = checksums.pack(call.checksums) if self._setup.checksums else b""
-                times = {"begun": call.wait.queued, "stalled": call.wait.stalled} if call.wait else {}
-                self._name_all(room, call.length, call.blocks, call.step, value=value, **times)
+            room = early.room if early else self._rooms.get(call.ticket)
+            self._held[call.request] = room
+            is_named = early is not None and early.is_whole
+            if room is None or is_named:
+                return
+            value = checksums.pack(call.checksums) if self._setup.checksums else b""
+            times = {"begun": call.wait.queued, "stalled": call.wait.stalled} if call.wait else {}
+            self._name_all(room, call.length, call.blocks, call.step, value=value, **times)
 
     def _name_due(self) -> None:
         with self._lock:
             for early in self._early.values():
                 fill = ahead.due(early.fills, early.room, self._step, self._written_late)
-                if fill is None:
-                    continue
-                del early.fills[: early.fills.index(fill) + 1]
-                if fill.is_secret:
-                    early.named, early.is_whole = fill.end, True
-                    self._name_all(early.room, fill.end, fill.blocks, fill.step)
-                elif (end := fill.end - fill.end % self._stripe) > early.named:  # the next step writes into a block that is not full
-                    first, early.named = early.named, end
-                    self._name(early.room, first, end, fill.blocks, after=self._end_of(fill.step))
+                if fill is not None:
+                    del early.fills[: early.fills.index(fill) + 1]
+                    self._name_fill(early, fill)
+
+    def _name_fill(self, early: _Early, fill: Fill) -> None:
+        if fill.is_secret:
+            early.named = fill.end
+            early.is_whole = True
+            self._name_all(early.room, fill.end, fill.blocks, fill.step)
+            return
+        first = early.named
+        end = fill.end - fill.end % self._stripe  # the next step writes into a block that is not full
+        if end > first:
+            early.named = end
+            self._name(early.room, first, end, fill.blocks, after=self._end_of(fill.step))
 
     def _name_all(self, room: Room, length: int, blocks: Blocks, step: int, **more: Any) -> None:
-        """Names the last chunk. The scheduler has the request's token, so the model has computed it, whatever the GPU works on by now.
-
-        The blocks of earlier chunks are named again. The node fails the room if they differ.
-        """
-        self._name(room, 0, length, blocks, last=True, after=self._end_of(step) if self._written_late else COMPUTED, **more)
+        """Names the last chunk. The scheduler has the request's token, so the model has computed it, whatever the GPU works on by now."""
+        after = self._end_of(step) if self._written_late else COMPUTED
+        self._name(room, 0, length, blocks, last=True, after=after, **more)
 
     def _name(self, room: Room, first: int, end: int, blocks: Blocks, **more: Any) -> None:
         try:
@@ -151,12 +181,13 @@ class Sender:
     def _forget_early(self, ticket: int) -> None:
         """Forgets the blocks of a room that ends. If all are named, a Send follows, which must wait until the room is quiet."""
         with self._lock:
-            if (early := self._early.get(ticket)) and not early.is_whole:
+            early = self._early.get(ticket)
+            if early and not early.is_whole:
                 del self._early[ticket]
 
     def finished(self) -> set[str]:
         """Returns the requests whose blocks have become free since the last call."""
-        found = {name for name, room in self._held.items() if room is None or (room.state >= State.COMPLETE and room.quiet)}
+        found = {name for name, room in self._held.items() if room is None or _is_done(room)}
         for name in found:
             del self._held[name]
         return found
@@ -166,11 +197,18 @@ class Sender:
         news = News([], [])
         for ticket, room in list(self._rooms.items()):
             if room.state >= State.COMPLETE:
-                self._numbers.count(self._rooms.pop(ticket))
+                del self._rooms[ticket]
+                self._numbers.count(room)
                 self._granted.discard(ticket)
-                news.failed += [ticket] * (room.state is State.FAILED)
                 self._forget_early(ticket)
+                if room.state is State.FAILED:
+                    news.failed.append(ticket)
             elif room.state is State.GRANTED and ticket not in self._granted:
                 self._granted.add(ticket)
                 news.granted.append(ticket)
         return news
+
+
+def _is_done(room: Room) -> bool:
+    """Reports whether a room has ended, and nothing reads its blocks any more."""
+    return room.state >= State.COMPLETE and room.quiet
