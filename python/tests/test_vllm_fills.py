@@ -120,6 +120,15 @@ def test_blocks_are_withdrawn_with_the_next_step(loss):
     assert kinds(calls)[:1] == [Withdraw], "the blocks still stand for the room"
 
 
+def test_a_prompt_that_is_computed_again_in_place_tells_its_blocks_again():
+    server = Prefill(is_nested=True)
+    made = server.admit()
+    opened, _ = server.compute(8)  # another connector has claimed the tokens before
+    assert kinds(server.compute(4, 8)) == [Withdraw]
+    assert server.compute(8) == [Fill(opened.ticket, LENGTH, [server.blocks["a"]], step=3, is_secret=True)]
+    assert room_of(server.finish(made)["remote_request_id"]) == opened.room and made.kept
+
+
 def test_a_preempted_prompt_tells_its_new_blocks():
     server = Prefill()
     made = server.admit()
@@ -135,8 +144,8 @@ def test_a_preempted_prompt_tells_its_new_blocks():
     [
         pytest.param({}, {"name": "0_a"}, (TO_PREFILL, KNOWN), id="sample"),
         pytest.param({}, {"max_tokens": 2}, (TO_PREFILL, KNOWN), id="tokens"),
-        pytest.param({"receives": True}, {}, (TO_PREFILL, KNOWN), id="both"),
-        pytest.param({"is_nested": True}, {}, (TO_PREFILL, KNOWN), id="nested"),
+        pytest.param({"receives": True}, {}, (), id="both"),
+        pytest.param({"is_nested": True}, {}, (KNOWN,), id="nested"),
         pytest.param({"checksums": True}, {}, (TO_PREFILL, KNOWN), id="checksums"),
         pytest.param({"tells_steps": False}, {}, (TO_PREFILL, KNOWN), id="names"),
         pytest.param({"drops_steps": True}, {}, (TO_PREFILL, KNOWN), id="fault-tolerance"),

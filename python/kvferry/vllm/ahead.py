@@ -3,6 +3,9 @@
 Until a request has finished, a preemption can give its blocks to another prompt. So a room may complete only after that.
 The workers learn of the finish from a Send, which may be a whole step behind. To spare that wait, each step tells them in a Fill
 which blocks it fills. The scheduler asks `decide` which Fills to make, and a worker asks `due` when to give their blocks to the node.
+
+A server's own loads change nothing here. KVFerry loads only into new blocks, which no request shares before the load has succeeded.
+If vLLM computes another connector's failed load again in the same blocks, the request's computed tokens fall, and its Fill is withdrawn.
 """
 
 from __future__ import annotations
@@ -38,10 +41,6 @@ def obstacle(setup: Setup) -> str:
     """Returns what keeps all blocks of a server from going ahead, or ""."""
     if not setup.tells_steps:
         return "this release of vLLM"
-    if setup.receives:  # it may compute a prompt again in the same blocks
-        return "kv_role kv_both in --kv-transfer-config"
-    if setup.is_nested:  # so may one with another connector
-        return "MultiConnector in --kv-transfer-config"
     if setup.checksums:  # they exist only after the finish
         return "enable_kv_checksum in --kv-transfer-config"
     if setup.drops_steps:  # a dropped step may be the one that withdraws the blocks
@@ -65,6 +64,8 @@ def decide(setup: Setup, *, has_router_id: bool, is_sample: bool, max_tokens: in
 def _are_full_blocks_final(setup: Setup) -> bool:
     """Reports whether a full block keeps its bytes while prefill computes the next chunk."""
     if not setup.is_tested:
+        return False
+    if setup.is_nested:  # after another connector's failed load, vLLM may rewrite blocks that several requests share
         return False
     if setup.left:  # windows and state reuse their blocks
         return False

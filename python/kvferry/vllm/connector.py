@@ -90,7 +90,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
             VLLM.require(features.MULTI, "KVFerry inside another connector")
         self._config, self._cache = vllm_config, kv_cache_config
         self._setup = setup.read(vllm_config, kv_cache_config, self._is_nested)
-        self._makes_fills = self._setup.sends and not ahead.obstacle(self._setup)
+        self._makes_fills = False  # they need vLLM's KVCacheManager, which an outer connector has to pass on
         self._tensors: dict[str, Any] = {}
         self._worker: Worker | None = None  # once the cache is ready
         if role.name == "SCHEDULER":
@@ -139,6 +139,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
     def bind_kv_cache_manager(self, kv_cache_manager: Any) -> None:
         super().bind_kv_cache_manager(kv_cache_manager)
         self._owner.manager = kv_cache_manager
+        self._makes_fills = self._setup.sends and not ahead.obstacle(self._setup)
         if self._cache.needs_kv_cache_zeroing and not versions.asks_for_loaded_groups():
             zeroing.include_loads(kv_cache_manager, self._scheduler.is_loading)
 

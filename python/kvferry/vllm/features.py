@@ -319,7 +319,7 @@ MULTI = Feature(
     "MultiConnector",
     [
         *members(_MULTI, "MultiConnector", "sub_connectors"),
-        *calls(_MULTI, _base(f"on_new_request reset_cache has_pending_push_work bind_kv_cache_manager {_STEP_HOOKS}")),
+        *calls(_MULTI, _base(f"requires_kv_delivery on_new_request reset_cache has_pending_push_work bind_kv_cache_manager {_STEP_HOOKS}")),
         *members(f"{_CONNECTORS}.factory", "KVConnectorFactory", "register_connector"),
         *_CALLING_WORKERS,
     ],

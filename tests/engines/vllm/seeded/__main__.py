@@ -21,7 +21,16 @@ from .mutants import PLANTED, planted
 
 # A run of at least so many seeds must have each of these cases.
 ENOUGH_SEEDS = 100
-CASES = ["preemptions", "clones", "chunks before the finish", "caches named by a grant", "loads beside queued work"]
+CASES = [
+    "preemptions",
+    "clones",
+    "chunks before the finish with kv_both",
+    "caches named by a grant with kv_both",
+    "caches named by a grant with MultiConnector",
+    "caches named by a grant with a draft model",
+    "caches named by a grant after a failed load",
+    "loads beside queued work",
+]
 
 
 class _Raising(logging.Handler):

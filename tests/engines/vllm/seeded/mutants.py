@@ -15,7 +15,7 @@ from ..waits import MUTANTS
 _NAMES = (
     # Blocks that go ahead.
     "answer", "sample", "own room", "preemption", "retry", "abort", "secret", "router's ID", "grant", "fall", "unfinished step",
-    "draft", "draft and grant", "checksums", "windows", "event of a chunk", "queued chunk", "full blocks", "recomputes",
+    "draft", "draft and grant", "checksums", "windows", "nested chunks", "event of a chunk", "queued chunk", "full blocks", "recomputes",
     # Loads beside a running step.
     "zeroing", "copies", "state", "draft at decode", "clone", "nested load", "untested", "touched",
 )  # fmt: skip
