@@ -411,6 +411,7 @@ FRESH = Feature(
     [
         *members(f"{_SCHEDULING}.output", "SchedulerOutput", "new_block_ids_to_zero kv_cache_block_copies"),
         *members(_SCHEDULER, "Scheduler", "defer_block_free"),
+        since(_0_36, *calls(_WORKERS, _base("has_unordered_loads"))),
     ],
     otherwise="a load begins only when the running step has ended",
 )

@@ -47,6 +47,7 @@ class Setup:
     recomputes: bool = False  # vLLM computes a prompt whose load has failed
     tells_steps: bool = False  # this vLLM tells which blocks a step fills, and which requests it has preempted
     frees_after_steps: bool = False  # this vLLM gives a load only blocks whose steps have ended
+    waits_for_drafter: bool = False  # and a step ends only when its draft model has run
     is_tested: bool = False  # in this vLLM, a full block is final after its step
     drops_steps: bool = False  # vLLM survives a failed step, whose calls then never reach the workers
 
@@ -172,6 +173,7 @@ def read(config: Any, cache: Any, is_nested: bool = False) -> Setup:
         recomputes=not is_nested and getattr(transfer, "kv_load_failure_policy", "") == "recompute",
         tells_steps=features.verdict().has(features.EARLY),
         frees_after_steps=versions.frees_after_steps(),
+        waits_for_drafter=versions.waits_for_drafter(),
         is_tested=versions.is_tested(),
         drops_steps=parallel.enable_fault_tolerance,
     )

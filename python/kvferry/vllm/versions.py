@@ -43,6 +43,11 @@ def frees_after_steps() -> bool:
     return is_tested() and features.verdict().has(features.FRESH)
 
 
+def waits_for_drafter() -> bool:
+    """Reports whether a step's output leaves only when its draft model has run, in a server that loads caches. That came with 0.36."""
+    return frees_after_steps() and hasattr(features.verdict().load("KVConnectorBase_V1"), "has_unordered_loads")
+
+
 def check_loads(config: Any, groups: Sequence[Group]) -> None:
     """Raises UnsupportedError for a cache that vLLM 0.31 would use wrongly after a load. config: VllmConfig."""
     if asks_for_loaded_groups():

@@ -31,7 +31,7 @@ _WAITS = [
     Mutant("failed step", _RECEIVES, "if setup.drops_steps:", "if False:", f"{_TOUCHES} and drops", "must wait"),
     Mutant("touched", _RECEIVER, '"""\n        self._follows = True', '"""', f"{_FOLLOW} and step", "overwritten"),
     Mutant("clone", _RECEIVER, "self.follow_gpu()  #", "#", f"{_FOLLOW} and clone", "overwritten"),
-    Mutant("draft at decode", _RECEIVER, " or self._written_late", "", f"{_FOLLOW} and draft", "overwritten"),
+    Mutant("draft at decode", _RECEIVER, " or self._drafts_late", "", f"{_FOLLOW} and draft", "overwritten"),
 ]
 _RULES = [
     Mutant("grant", _AHEAD, "room.state is not State.GRANTED", "False", "test_a_grant_names", "too early"),

@@ -50,10 +50,11 @@ class Worker:
         self._device = device(described.layout.caches[0].sample)
         tables = described.layout.tables
         mark = None if self._device is None else functools.partial(gpu.after_queued, self._device)
-        shared = tables, self.numbers, settings, mark, described.written_late
-        self.sender = Sender(self._attach("prefill"), *shared) if settings.sends else None
+        shared = tables, self.numbers, settings, mark
+        self.sender = Sender(self._attach("prefill"), *shared, described.written_late) if settings.sends else None
         copy = functools.partial(copies.copy, described.layout)
-        self.receiver = Receiver(self._attach("decode"), *shared, is_first=is_first, copy=copy) if settings.receives else None
+        drafts_late = described.drafts and not settings.waits_for_drafter
+        self.receiver = Receiver(self._attach("decode"), *shared, drafts_late, is_first=is_first, copy=copy) if settings.receives else None
         stopping.listen()
         if unannounced is not None:
             sleep.follow(unannounced, self.release, self.restore)

@@ -40,18 +40,19 @@ class Receiver:
         numbers: Numbers,
         setup: Setup,
         mark: Callable[[], Any] | None = None,
-        written_late: bool = False,
+        drafts_late: bool = False,
         *,
         is_first: bool,
         copy: Callable[[Clone], None] | None = None,
     ) -> None:
         """The first arguments are as for `Sender`.
 
+        drafts_late: a draft model may still write into blocks that vLLM has freed.
         is_first: this worker speaks for the server.
         copy: queues a copy within the cache, before the model's next work.
         """
         self.engine, self._copy = engine, copy
-        self._mark, self._written_late = mark, written_late
+        self._mark, self._drafts_late = mark, drafts_late
         self._after: Any = COMPUTED  # the GPU work that loads wait for
         self._follows = True  # the next load needs a newer event
         self._copied: dict[str, bool] = {}  # by request, whether that has succeeded
@@ -66,7 +67,7 @@ class Receiver:
 
     def _last_use(self) -> Any:
         """Returns an event after all GPU work that may use the blocks of a new load."""
-        if self._mark is not None and (self._follows or self._written_late):  # a draft model may still write into a freed block
+        if self._mark is not None and (self._follows or self._drafts_late):
             self._after, self._follows = self._mark(), False
         return self._after
 

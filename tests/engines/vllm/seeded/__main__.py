@@ -18,6 +18,7 @@ import vllm
 
 from . import SEEN, Lost, Wrong
 from .mutants import PLANTED, planted
+from .server import CAN_WAIT_FOR_DRAFTER
 
 # A run of at least so many seeds must have each of these cases.
 ENOUGH_SEEDS = 100
@@ -29,7 +30,8 @@ CASES = [
     "caches named by a grant with MultiConnector",
     "caches named by a grant with a draft model",
     "caches named by a grant after a failed load",
-    "loads beside queued work",
+    "loads beside queued work with whole blocks",
+    *(["loads beside queued work with a draft model"] if CAN_WAIT_FOR_DRAFTER else []),
 ]
 
 

@@ -32,6 +32,8 @@ from .rank import Rank
 PLAIN, STOP = 5, 7
 # Queued steps and draft tokens take a request at most so far beyond its last token.
 SPARE_TOKENS = 16
+# Whether this vLLM's model runner can hold a step's output back until the draft model has run.
+CAN_WAIT_FOR_DRAFTER = hasattr(kv_connector.KVConnector, "requires_step_completion")
 _INDEXES_OUTPUT = "req_id_to_index" in bare.ModelRunnerOutput.__dataclass_fields__
 _FOLDER = tempfile.TemporaryDirectory()
 
@@ -95,9 +97,7 @@ class Server:
         self.own._clock = lambda: nodes.now
         # vLLM's own part of the checksums needs a GPU, so `collect` takes its place.
         self.setup = self.own._setup = replace(self.own._setup, checksums=model.checksums)
-        self.waits_for_drafter = hasattr(kv_connector.KVConnector, "requires_step_completion") and (
-            outer.requires_kv_delivery or outer.has_unordered_loads
-        )
+        self.waits_for_drafter = CAN_WAIT_FOR_DRAFTER and (outer.requires_kv_delivery or outer.has_unordered_loads)
         self._kinds = {"kv_both": role == "kv_both" and not is_nested, "MultiConnector": is_nested}
         self._kinds |= {"a draft model": model.drafts, "whole blocks": model.has_whole_blocks}
         self._watch_blocks()
