@@ -164,6 +164,53 @@ def test_blocks_that_may_not_go_ahead_wait_for_their_send(settings, fields, room
         assert has_gone == (params not in rooms), f"the blocks have gone ahead: {has_gone}"
 
 
+@pytest.mark.parametrize(
+    ("settings", "fields", "cause"),
+    [
+        ({}, {}, ""),
+        ({"receives": True}, {}, ""),
+        ({"is_nested": True}, {}, ""),
+        ({"lookahead": 1, "sleeps": True, "groups": STATE, "is_tested": False}, {}, ""),
+        ({"checksums": True, "queues_steps": False}, {}, ""),
+        ({"checksums": True}, {}, "enable_kv_checksum"),
+        ({"drops_steps": True}, {}, "--enable-fault-tolerance"),
+        ({"tells_steps": False}, {}, "this release of vLLM"),
+        ({}, {"params": KNOWN}, "transfer_id"),
+        ({}, {"max_tokens": 2}, "max_tokens"),
+        ({}, {"name": "0_a"}, "n above 1"),
+    ],
+)
+def test_prefill_says_once_why_it_loses_a_step(caplog, settings, fields, cause):
+    server = Prefill(**{"queues_steps": True} | settings)
+    for suffix in "xy":
+        made = server.admit(**fields | {"name": fields.get("name", "a") + suffix})
+        is_whole = any(isinstance(call, Fill) and call.is_secret for call in server.compute(name=made.request_id))
+        assert is_whole == (not cause) or not server.scheduler._setup.queues_steps
+    assert [cause in line and "lose up to one step" in line for line in caplog.messages] == [True] * bool(cause)
+
+
+@pytest.mark.parametrize(
+    ("settings", "cause"),
+    [
+        ({}, ""),
+        ({"lookahead": 1, "waits_for_drafter": True}, ""),
+        ({"sleeps": True, "queues_steps": False}, ""),
+        ({"lookahead": 1}, "--speculative-config"),
+        ({"is_nested": True}, "MultiConnector"),
+        ({"sleeps": True}, "--enable-sleep-mode"),
+        ({"drops_steps": True}, "--enable-fault-tolerance"),
+        ({"frees_after_steps": False}, "this release of vLLM"),
+        ({"groups": STATE, "zeroes_blocks": True}, "with state"),
+        ({"zeroes_blocks": True}, "--kv-cache-dtype"),
+    ],
+)
+def test_decode_says_once_why_it_loses_a_step(caplog, settings, cause):
+    server = Server(**{"queues_steps": True, "frees_after_steps": True} | settings)
+    for name in "ab":
+        server.new(name, LENGTH, FROM | {"remote_request_id": name})
+    assert [cause in line and "lose up to one step" in line for line in caplog.messages] == [True] * bool(cause)
+
+
 @pytest.mark.parametrize("names", [("a", "0_a"), ("0_a", "a")])
 def test_no_sample_joins_the_room_of_a_single_request(names):
     server = Prefill()

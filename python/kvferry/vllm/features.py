@@ -400,6 +400,7 @@ EARLY = Feature(
     [
         *members(f"{_SCHEDULING}.output", "SchedulerOutput", "num_scheduled_tokens preempted_req_ids"),
         *members(_REQUEST, "Request", "max_tokens"),
+        *defines(_CONFIG, "VllmConfig.max_concurrent_batches"),
         *members(_CONFIG, "KVTransferConfig", "kv_load_failure_policy"),
         *calls(_SCHEDULING, _base("bind_kv_cache_manager")),
         *takes("vllm.v1.core.kv_cache_manager", "KVCacheManager.get_block_ids_for_computed_tokens", "request_id num_computed_tokens"),

@@ -50,6 +50,8 @@ class Setup:
     waits_for_drafter: bool = False  # and a step ends only when its draft model has run
     is_tested: bool = False  # in this vLLM, a full block is final after its step
     drops_steps: bool = False  # vLLM survives a failed step, whose calls then never reach the workers
+    queues_steps: bool = False  # vLLM schedules a step while another one runs
+    zeroes_blocks: bool = False  # when it allocates them
 
     @property
     def completes_prefixes(self) -> bool:
@@ -145,6 +147,7 @@ def read(config: Any, cache: Any, is_nested: bool = False) -> Setup:
         versions.check_loads(config, groups)
     check_checksums(config, groups)
     is_partial, drafts = any(group.window != 0 for group in groups), config.speculative_config is not None
+    tells_steps = features.verdict().has(features.EARLY)
     return Setup(
         instance=instance_of(transfer.engine_id),
         sends=transfer.is_kv_producer,
@@ -171,11 +174,13 @@ def read(config: Any, cache: Any, is_nested: bool = False) -> Setup:
         sleeps=config.model_config.enable_sleep_mode,
         # The outer connector's policy counts, and an inner one does not see it.
         recomputes=not is_nested and getattr(transfer, "kv_load_failure_policy", "") == "recompute",
-        tells_steps=features.verdict().has(features.EARLY),
+        tells_steps=tells_steps,
         frees_after_steps=versions.frees_after_steps(),
         waits_for_drafter=versions.waits_for_drafter(),
         is_tested=versions.is_tested(),
         drops_steps=parallel.enable_fault_tolerance,
+        queues_steps=not tells_steps or config.max_concurrent_batches > 1,
+        zeroes_blocks=cache.needs_kv_cache_zeroing,
     )
 
 

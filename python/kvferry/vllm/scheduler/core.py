@@ -14,7 +14,7 @@ from ...plugin.weights import Weights
 from .. import ahead, media, params, prompt
 from ..calls import Blocks, Call, Lack, News
 from ..setup import Setup
-from . import names
+from . import decode, names
 from .adapters import Adapters
 from .decode import Receives
 from .prefill import Plan, Sends
@@ -64,6 +64,7 @@ class Scheduler:
         self._unrouted: float = 0  # the requests without parameters; infinite after one with
         self._lacks_blocks = False  # in this step, vLLM has asked about a request and then not admitted it
         self._shortage = Shortage()
+        self._reported: set[tuple[str, str]] = set()  # see `_report_lost_step`
 
     @property
     def has_calls(self) -> bool:
@@ -107,6 +108,7 @@ class Scheduler:
         place = names.place(name, self._setup.numbers_prompts)
         if isinstance(wish, params.Receive):
             self._sends.decodes = True
+            self._report_lost_step("a load begins only when decode's running step has ended", decode.obstacle(self._setup))
             if place.is_first:
                 self._receives.begin(name, wish, found, self._clock() if place.is_sample else None)
             if not own.digest:
@@ -120,10 +122,18 @@ class Scheduler:
         has_router_id = wish.transfer_id is not None
         decision = ahead.decide(self._setup, has_router_id=has_router_id, is_sample=place.is_sample, max_tokens=request.max_tokens)
         is_wanted = self._sends.begin(request.request_id, place, wish, found, self._clock(), decision.ahead)
+        if is_wanted:
+            self._report_lost_step("a finished cache leaves only with prefill's next step", decision.obstacle)
         if is_wanted and left:
             if self._setup.lookahead:
                 prompt.dictate(request, left, self._setup.vocabulary)
             prompt.shorten(request, left)
+
+    def _report_lost_step(self, effect: str, cause: str) -> None:
+        """Warns once of each cause for which requests lose a step. A server that queues no step has none to wait for."""
+        if cause and self._setup.queues_steps and (effect, cause) not in self._reported:
+            self._reported.add((effect, cause))
+            log.warning("requests lose up to one step because of %s: %s", cause, effect)
 
     def _count_unrouted(self, wish: params.Send | params.Receive | None) -> None:
         """Warns once if a server that only decodes has had many requests, and none with a cache to fetch."""

@@ -17,14 +17,31 @@ from ..setup import Setup
 
 def touches_blocks(setup: Setup, output: Any) -> bool:
     """Reports whether GPU work that is queued when a step begins may use the blocks of a load. output: SchedulerOutput."""
-    # Another connector may have work of its own, and vLLM may clear its cache when it wakes.
-    if setup.is_nested or setup.sleeps or not setup.frees_after_steps:
-        return True
+    return bool(_unseen_work(setup) or output.new_block_ids_to_zero or output.kv_cache_block_copies)
+
+
+def _unseen_work(setup: Setup) -> str:
+    """Returns the flag or property for which any step may leave work on blocks that vLLM has freed, or ""."""
+    if setup.is_nested:  # another connector may have work of its own
+        return "MultiConnector in --kv-transfer-config"
+    if setup.sleeps:  # vLLM may clear its cache when it wakes
+        return "--enable-sleep-mode"
+    if not setup.frees_after_steps:
+        return "this release of vLLM"
     if setup.drops_steps:  # vLLM frees the blocks of a failed step without waiting for its work
-        return True
+        return "--enable-fault-tolerance"
     if any(group.window is None for group in setup.groups):  # vLLM may write state after a step's output has left
-        return True
-    return bool(output.new_block_ids_to_zero or output.kv_cache_block_copies)
+        return "a --model with state"
+    return ""
+
+
+def obstacle(setup: Setup) -> str:
+    """Returns the flag or property for which every load waits for the running step, or "". It is only reported."""
+    if cause := _unseen_work(setup):
+        return cause
+    if setup.lookahead and not setup.waits_for_drafter:
+        return "--speculative-config before vLLM 0.36"
+    return "a --kv-cache-dtype of mixed precision, whose new blocks vLLM zeroes" if setup.zeroes_blocks else ""
 
 
 class _State(enum.Enum):
