@@ -10,14 +10,14 @@ import gc
 import logging
 import sys
 import traceback
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from .world import World  # isort: skip
 
 import vllm
 
 from . import SEEN, Lost, Wrong
-from .mutants import PLANTED, planted
+from .mutants import PLANTED, planted, seeds_for
 from .server import CAN_WAIT_FOR_DRAFTER
 
 # A run of at least so many seeds must have each of these cases.
@@ -43,7 +43,7 @@ class _Raising(logging.Handler):
             raise record.exc_info[1]
 
 
-def failures(seeds: range) -> Iterator[tuple[int, Exception]]:
+def failures(seeds: Iterable[int]) -> Iterator[tuple[int, Exception]]:
     for seed in seeds:
         try:
             World(seed).play()
@@ -71,10 +71,13 @@ def check_mutants(seeds: range, names: Sequence[str]) -> list[str]:
     mutants, found = [mutant for mutant in PLANTED if mutant.name in names or not names], []
     for mutant in mutants:
         with planted(mutant):
-            caught = next((f"seed {seed}: {error}" for seed, error in failures(seeds) if isinstance(error, Wrong | Lost)), "")
-        print(f"{mutant.name}: {caught or 'not caught'}", file=sys.stderr, flush=True)
-        if not caught:
+            failed = failures(seeds_for(mutant, seeds))
+            seed, error = next(((seed, error) for seed, error in failed if isinstance(error, Wrong | Lost)), (0, None))
+        print(f"{mutant.name}: seed {seed}: {error}", file=sys.stderr, flush=True)
+        if error is None:
             found.append(f"the mutant {mutant.name!r} survives {len(seeds)} seeds")
+        elif any(failures([seed])):
+            found.append(f"seed {seed} fails without the mutant {mutant.name!r} too")
     if not found:
         print(f"{vllm.__version__}: each of {len(mutants)} planted mistakes is caught")
     return found

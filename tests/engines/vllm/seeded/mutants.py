@@ -5,21 +5,45 @@ from __future__ import annotations
 import contextlib
 import importlib
 import inspect
-from collections.abc import Iterator, Mapping
+import random
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 from ...device.mutants import Mutant
+from ..caches import FULL
 from ..waits import MUTANTS
+from .server import Model
+from .world import model_of
 
-_NAMES = (
+
+def _is_plain(model: Model) -> bool:
+    return model == Model(FULL, model.ranks)
+
+
+# By mutant, the runs in which it can do harm. Leaving out the others only saves time.
+_RUNS: dict[str, Callable[[Model], bool]] = {
     # Blocks that go ahead.
-    "answer", "sample", "own room", "preemption", "retry", "abort", "secret", "router's ID", "grant", "fall", "unfinished step",
-    "draft", "draft and grant", "checksums", "windows", "nested chunks", "event of a chunk", "queued chunk", "full blocks", "recomputes",
+    **dict.fromkeys(("answer", "sample", "own room", "secret", "router's ID", "grant", "preemption", "retry", "abort"), _is_plain),
+    **dict.fromkeys(("event of a chunk", "queued chunk", "full blocks", "recomputes"), _is_plain),
+    **dict.fromkeys(("draft", "draft and grant"), lambda model: model.drafts),
+    **dict.fromkeys(("nested chunks", "nested load"), lambda model: model.may_nest and not model.has_bad_store),
+    "unfinished step": lambda model: model.has_bad_store,
+    "fall": lambda model: model.has_bad_store and model.drafts,
+    "checksums": lambda model: model.checksums,
+    "windows": lambda model: model.places is not FULL,
     # Loads beside a running step.
-    "zeroing", "copies", "state", "draft at decode", "clone", "nested load", "untested", "touched",
-)  # fmt: skip
-PLANTED = [next(mutant for mutant in MUTANTS if mutant.name == name) for name in _NAMES]
+    **dict.fromkeys(("clone", "untested"), _is_plain),
+    **dict.fromkeys(("zeroing", "touched"), lambda model: model.is_zeroed),
+    "copies": lambda model: model.is_zeroed and model.zeroes_by_copy and not model.has_state,
+    "state": lambda model: model.has_state and not model.is_zeroed,
+    "draft at decode": lambda model: model.drafts,
+}
+PLANTED = [next(mutant for mutant in MUTANTS if mutant.name == name) for name in _RUNS]
+
+
+def seeds_for(mutant: Mutant, seeds: range) -> Iterator[int]:
+    return (seed for seed in seeds if _RUNS[mutant.name](model_of(random.Random(seed))))
 
 
 @contextlib.contextmanager

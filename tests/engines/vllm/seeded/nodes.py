@@ -176,6 +176,7 @@ class Client:
             raise Wrong(f"a chunk of {part.request} is named before the finish, although a failed load may rewrite its blocks")
         if not last:
             server.count("chunks before the finish")
+            server.moving.append(part.request)
         elif self._rank.hears_a_grant:
             server.count("caches named by a grant")
             SEEN["caches named by a grant after a failed load"] += part.request in server.recomputed
@@ -195,7 +196,9 @@ class Client:
 
     def _event(self, after: Any) -> Event:
         gpu = self._rank.gpu
-        return Event(gpu, 0) if after is COMPUTED else after or gpu.mark()
+        if after is None and not self._rank.hears_a_grant:  # only the model's thread knows what it has queued
+            return gpu.mark()
+        return Event(gpu, 0) if after is None or after is COMPUTED else after
 
     def _join(self, number: int, prompt: tuple[int, bytes], request: str) -> Part:
         part = Part(Room(number, len(self._parts), LIMIT_S), self._rank, prompt, request)

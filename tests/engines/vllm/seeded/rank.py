@@ -66,6 +66,15 @@ class Rank:
     def has_output(self) -> bool:
         return bool(self.outputs) and self.gpu.ran >= self.outputs[0][0]
 
+    def take_output(self) -> KVConnectorOutput:
+        """Returns the oldest output. Like vLLM from 0.35 on, a server that polls adds the transfers that have ended since."""
+        _, output = self.outputs.popleft()
+        for _, later in self.outputs if self.server.polls else ():
+            for name in ("finished_sending", "finished_recving", "failed_recving"):
+                getattr(output, name).update(getattr(later, name))
+                getattr(later, name).clear()
+        return output
+
     def execute(self) -> None:
         """Queues the work of the next step, if there is one."""
         if not self.steps:
@@ -78,7 +87,7 @@ class Rank:
         if planned.new_block_ids_to_zero:
             gpu.zero(planned.new_block_ids_to_zero)
         if planned.kv_cache_block_copies:
-            SEEN["copies on write"] += 1
+            SEEN["steps with copies"] += 1
             gpu.copy([(one.src_block_id, one.dst_block_id) for one in planned.kv_cache_block_copies])
         self._half.bind_connector_metadata(own)
         for load in loads:

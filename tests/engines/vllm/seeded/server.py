@@ -11,6 +11,7 @@ from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
@@ -45,9 +46,11 @@ class Model:
     places: caches.Places
     ranks: int
     may_nest: bool = False  # a server may have KVFerry inside MultiConnector
+    has_bad_store: bool = False  # each one has, and nearly every load of the other connector fails
     drafts: bool = False
     has_whole_blocks: bool = False
-    is_zeroed: bool = False  # as a cache of mixed precision is
+    is_zeroed: bool = False  # vLLM fills new blocks with zeros, as for state or mixed precision
+    zeroes_by_copy: bool = False  # it copies the null block instead. Otherwise only caches with state have copies
     hashes_parts: bool = False  # the prefix cache can hit a part of a block
     checksums: bool = False
 
@@ -75,12 +78,13 @@ def _base_config(drafts: bool) -> tuple[Any, Any]:
 class Server:
     def __init__(self, name: str, role: str, model: Model, chance: random.Random, nodes: Nodes) -> None:
         self.model, self._chance = model, chance
-        self.recomputes = chance.random() < 0.7
+        self.recomputes = model.has_bad_store or chance.random() < 0.7
         self.truths: dict[str, list[int]] = {}  # by request, the right row for each token
         self.answers: dict[str, Any] = {}  # by request, vLLM's last output, or None if the client has left
         self.frees: Counter[int] = Counter()  # by block, how often vLLM has freed it
         self.recomputed: set[str] = set()  # the requests that have run beside a failed load
         self.cloned: list[str] = []  # the requests that have copied a cache
+        self.moving: list[str] = []  # the requests of which a chunk was named before the finish
         self.broken = ""  # a broken rule that was noticed where the connector would catch an exception
         self._generated: dict[str, list[int]] = {}
         self._requests: dict[str, Any] = {}
@@ -88,7 +92,8 @@ class Server:
         self._steps: deque[tuple[Any, list[Task]]] = deque()
         self._is_idle = False
         self._depth, is_async = chance.choice([(1, False), (2, True), (2, True), (2, True), (2, False), (3, True)])
-        is_nested = model.may_nest and chance.random() < 0.7
+        is_nested = model.may_nest and (model.has_bad_store or chance.random() < 0.7)
+        self.polls = not is_nested and chance.random() < 0.7
         self.config = self._configure(name, role, is_async, is_nested)
         self.scheduler = self._create(is_async)
         outer = self.scheduler.connector
@@ -101,6 +106,8 @@ class Server:
         self._kinds = {"kv_both": role == "kv_both" and not is_nested, "MultiConnector": is_nested}
         self._kinds |= {"a draft model": model.drafts, "whole blocks": model.has_whole_blocks}
         self._watch_blocks()
+        if model.zeroes_by_copy:
+            self._zero_by_copy()
         self.ranks = [Rank(self, number, nodes) for number in range(model.ranks)]
         self._aggregator = KVOutputAggregator(model.ranks)
 
@@ -129,12 +136,12 @@ class Server:
         model, config = self.model, self.config
         cache = bare._planned(model.places)
         config.cache_config.num_gpu_blocks = cache.num_blocks = self._chance.choice([18, 24, 40]) * len(cache.kv_cache_groups)
-        if model.is_zeroed:
-            cache.__class__ = _zeroed(type(cache))
-            vars(cache).pop("needs_kv_cache_zeroing", None)
+        cache.__class__ = _with_zeroing(type(cache), model.is_zeroed)
+        vars(cache).pop("needs_kv_cache_zeroing", None)
         unit = BLOCK // 4 if model.hashes_parts and config.cache_config.enable_prefix_caching else BLOCK
         self._hasher = bare.get_request_block_hasher(unit, bare.get_hash_fn_by_name("sha256"))
         store.Store.chance = self._chance
+        store.Store.is_bad = model.has_bad_store
         is_tested = self._chance.random() < 0.9
         with mock.patch.object(versions, "is_tested", lambda: is_tested):
             scheduler = (bare.AsyncScheduler if is_async else bare.Scheduler)(
@@ -161,6 +168,17 @@ class Server:
             SEEN["preemptions"] += 1
 
         manager.block_pool.free_blocks, scheduler._preempt_request = counted, preempted
+
+    def _zero_by_copy(self) -> None:
+        build = self.connector.build_connector_meta
+
+        def changed(planned: Any) -> Any:
+            copies = [SimpleNamespace(src_block_id=0, dst_block_id=block) for block in planned.new_block_ids_to_zero or ()]
+            planned.kv_cache_block_copies = [*copies, *(planned.kv_cache_block_copies or ())]
+            planned.new_block_ids_to_zero = None
+            return build(planned)
+
+        self.connector.build_connector_meta = changed
 
     # What the oracle asks.
 
@@ -207,10 +225,11 @@ class Server:
             self.scheduler.finish_requests([name], bare.RequestStatus.FINISHED_ABORTED)
             self.answers[name] = None
 
-    def preempt(self) -> None:
-        """Preempts a running request as a lack of blocks does."""
-        if running := self.scheduler.running:
-            request = running.pop(self._chance.randrange(len(running)))
+    def preempt(self, name: str = "") -> None:
+        """Preempts this or any running request, as a lack of blocks does."""
+        if running := [request for request in self.scheduler.running if name in ("", request.request_id)]:
+            request = self._chance.choice(running)
+            self.scheduler.running.remove(request)
             self.scheduler._preempt_request(request, 0.0, drop_stale_output=self.scheduler.requires_kv_delivery)
 
     def evict(self) -> None:
@@ -231,10 +250,20 @@ class Server:
             return
         planned = scheduler.schedule()
         self._is_idle = not planned.num_scheduled_tokens
+        if self._is_idle and self.store and self.store.has_failed:
+            self._end_stalled()
         tasks = [self._task(planned, name, count) for name, count in planned.num_scheduled_tokens.items()]
         self._steps.append((planned, tasks))
         for rank in self.ranks:
             rank.steps.append((planned, tasks))
+
+    def _end_stalled(self) -> None:
+        """Before 0.36, vLLM can drop a request's token after a failed load, and then wait for it for ever. Its client gives up."""
+        for request in list(self.scheduler.running):
+            is_computed = request.num_computed_tokens >= request.num_tokens
+            if is_computed and request.num_output_placeholders and not request.num_in_flight_tokens:
+                SEEN["requests that vLLM itself has stalled"] += 1
+                self.leave(request.request_id)
 
     def _task(self, planned: Any, name: str, count: int) -> Task:
         """The model accepts every draft token."""
@@ -253,7 +282,7 @@ class Server:
         index = {"req_id_to_index": {name: at for at, name in enumerate(names)}} if _INDEXES_OUTPUT else {}
         sampled = [list(task.sampled) for task in tasks]
         of_ranks = [
-            bare.ModelRunnerOutput(req_ids=names, sampled_token_ids=sampled, kv_connector_output=rank.outputs.popleft()[1], **index)
+            bare.ModelRunnerOutput(req_ids=names, sampled_token_ids=sampled, kv_connector_output=rank.take_output(), **index)
             for rank in self.ranks
         ]
         of_clients = self.scheduler.update_from_output(planned, self._aggregator.aggregate(of_ranks)).values()
@@ -276,6 +305,6 @@ class Server:
 
 
 @functools.cache
-def _zeroed(kind: type) -> type:
-    """Returns a KVCacheConfig class whose new blocks vLLM fills with zeros."""
-    return type(kind.__name__, (kind,), {"needs_kv_cache_zeroing": True})
+def _with_zeroing(kind: type, is_zeroed: bool) -> type:
+    """Returns a KVCacheConfig class that says whether vLLM fills new blocks with zeros."""
+    return type(kind.__name__, (kind,), {"needs_kv_cache_zeroing": is_zeroed})

@@ -30,7 +30,9 @@ class Loads(KVConnectorMetadata):
 class Store(KVConnectorBase_V1, SupportsHMA):
     """The scheduler's half. rank.py carries out the loads."""
 
+    # Each run sets these.
     chance: random.Random
+    is_bad: bool
 
     def __init__(self, vllm_config: Any, role: Any, kv_cache_config: Any) -> None:
         super().__init__(vllm_config, role, kv_cache_config)
@@ -52,8 +54,8 @@ class Store(KVConnectorBase_V1, SupportsHMA):
         most = (request.num_prompt_tokens - 1 - num_computed_tokens) // BLOCK
         if not self._serves or most <= 0 or request.request_id in self._served:
             return 0, False
-        blocks = self.chance.randint(0, most)
-        is_async = blocks > 0 and self.chance.random() < 0.3
+        blocks = self.chance.choice([most, self.chance.randint(0, most)])
+        is_async = blocks > 0 and self.chance.random() < (0.1 if self.is_bad else 0.3)
         self._offers[request.request_id] = num_computed_tokens, is_async
         return blocks * BLOCK, is_async
 
@@ -63,7 +65,8 @@ class Store(KVConnectorBase_V1, SupportsHMA):
         name, (table,) = request.request_id, blocks.get_block_ids()
         begin, is_async = self._offers.pop(name)
         end = begin + num_external_tokens
-        failing = self.chance.sample(table[begin // BLOCK : end // BLOCK], self.chance.randint(0, 1))
+        fails = self.chance.random() < (0.9 if self.is_bad else 0.4)
+        failing = self.chance.sample(table[begin // BLOCK : end // BLOCK], int(fails))
         self.has_failed |= bool(failing)
         self._served.add(name)
         self._loads.append(Load(name, begin, end, table, is_async, frozenset(failing)))

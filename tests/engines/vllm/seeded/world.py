@@ -20,14 +20,19 @@ from . import SEEN, Lost, Wrong
 from .nodes import EXPIRED, Nodes
 
 # In each phase, the parts of the servers have other speeds.
-PHASES, TURNS = 16, 60
+PHASES, TURNS = 16, 70
+TURN_S = 0.0005
+# A server that begins a long step does nothing else for so long.
+LONG_STEP_S = 80 * TURN_S
 # Afterwards nothing new comes, and all must end within so many rounds.
 CALM_ROUNDS = 1000
 # A round takes so long if a GPU has had work, and otherwise so long. Idle steps would take most of a run's CPU time.
 BUSY_S, IDLE_S = 0.1, 5.0
 MOST_REQUESTS = 6
-PLACES = [caches.FULL] * 7 + [caches.HALF, caches.SEVERAL, caches.STATE, caches.STATE_AND_WINDOWS]
-LENGTHS = [2, BLOCK - 1, BLOCK, BLOCK + 1, 2 * BLOCK, 3 * BLOCK + 1, 4 * BLOCK, 200, 8 * BLOCK, 300]
+PLACES = [caches.FULL] * 5 + [caches.HALF, caches.SEVERAL, caches.STATE, caches.STATE_AND_WINDOWS]
+LONG = [200, 8 * BLOCK, 300]  # these take several steps
+LENGTHS = [2, BLOCK - 1, BLOCK, BLOCK + 1, 2 * BLOCK, 3 * BLOCK + 1, 4 * BLOCK, *LONG]
+WAYS = ["in turn"] * 6 + ["at once"] * 4 + ["in turn with an ID", "alone", "alone", "guessed"]
 # vLLM names samples so. A client can also give one request the name of another one's sample.
 SAMPLES = [[""]] * 7 + [["0_", "1_"]] * 2 + [["", "0_"]]
 
@@ -53,19 +58,22 @@ class Trip:
         return not self.is_gone and (not self.here or any(name not in self.decode.answers for name in self.here))
 
 
-def _model(chance: random.Random) -> Model:
+def model_of(chance: random.Random) -> Model:
     ranks = chance.choice([1, 1, 2])
     if chance.random() < 0.35:  # nearly every feature keeps chunks from moving early, so many runs have none
-        return Model(caches.FULL, ranks)
+        return Model(caches.FULL, ranks, has_whole_blocks=chance.random() < 0.2)
+    if chance.random() < 0.2:
+        return Model(caches.FULL, ranks, may_nest=True, has_bad_store=True, drafts=chance.random() < 0.6)
     places = chance.choice(PLACES)
     has_state = any(window is None for _, window in places)
     return Model(
         places,
         ranks,
-        may_nest=chance.random() < 0.6,
+        may_nest=chance.random() < 0.4,
         drafts=not has_state and chance.random() < 0.4,
         has_whole_blocks=chance.random() < 0.25,
-        is_zeroed=chance.random() < 0.2,
+        is_zeroed=chance.random() < (0.7 if has_state else 0.25),
+        zeroes_by_copy=chance.random() < 0.3,
         hashes_parts=has_state and chance.random() < 0.5,
         checksums=chance.random() < 0.06,
     )
@@ -74,7 +82,7 @@ def _model(chance: random.Random) -> Model:
 class World:
     def __init__(self, seed: int) -> None:
         self._chance = chance = random.Random(seed)
-        model = _model(chance)
+        model = model_of(chance)
         self._nodes = Nodes(chance, model.ranks)
         roles = chance.choice([("kv_producer", "kv_consumer"), ("kv_both", "kv_both"), ("kv_both", "kv_consumer")])
         self._servers = [Server(name, role, model, chance, self._nodes) for name, role in zip("ab", roles, strict=True)]
@@ -82,10 +90,18 @@ class World:
         self._prompts: deque[list[int]] = deque(maxlen=5)
         self._later: deque[Callable[[], None]] = deque()  # what is on its way to a server
         self._count = 0
+        self._updating = 0  # updates of the weights that only one server has
+        self._held_until: dict[Callable[[], None], float] = {}
         self._moves = {server: self._moves_of(server) for server in self._servers}
 
     def _moves_of(self, server: Server) -> list[Callable[[], None]]:
         return [server.plan, *(move for rank in server.ranks for move in (rank.execute, rank.gpu.run)), partial(self._collect, server)]
+
+    def _hold(self, server: Server, surely: bool = False) -> None:
+        """May keep a server's scheduler or its GPUs busy. What the others do meanwhile overtakes its next step."""
+        gpus = [rank.gpu.run for rank in server.ranks]
+        moves = self._moves[server] if surely else self._chance.choice([[], [server.plan], [server.plan, *gpus], gpus, self._moves[server]])
+        self._held_until |= dict.fromkeys(moves, self._nodes.now + LONG_STEP_S)
 
     def play(self) -> None:
         """Raises Wrong or Lost."""
@@ -93,11 +109,11 @@ class World:
         weights = {self._nodes.move: 6, self._deliver: 0.5, self._request: 0.6, self._disturb: chance.choice([0, 0.3, 0.8])}
         for _ in range(PHASES):
             for moves in self._moves.values():
-                pace = chance.choice([0.05, 1, 1])  # a long step holds up a whole server
-                weights |= {move: pace * chance.choice([0.5, 3, 3, 6]) for move in moves}
+                weights |= {move: chance.choice([0.7, 3, 3, 6]) for move in moves}
             for move in chance.choices(list(weights), list(weights.values()), k=TURNS):
-                self._nodes.now += 0.0005
-                move()
+                self._nodes.now += TURN_S
+                if self._nodes.now >= self._held_until.get(move, 0):
+                    move()
         self._calm()
 
     def _calm(self) -> None:
@@ -127,10 +143,10 @@ class World:
         self._count += 1
         return f"r{self._count}"
 
-    def _prompt(self) -> list[int]:
+    def _prompt(self, lengths: list[int]) -> list[int]:
         """Returns a prompt, which may begin like a recent one."""
         chance = self._chance
-        length = chance.choice([*LENGTHS, chance.randrange(2, 400)])
+        length = chance.choice([*lengths, chance.randrange(2, 400)])
         shared = chance.choice(self._prompts)[: chance.choice([0, length, chance.randrange(length)])] if self._prompts else []
         first = chance.randrange(10, 40000)
         self._prompts.append([*shared, *range(first, first + length - len(shared))])
@@ -139,19 +155,26 @@ class World:
     def _request(self) -> None:
         if sum(trip.is_open for trip in self._trips) >= MOST_REQUESTS:
             return
-        chance, name, prompt = self._chance, self._name(), self._prompt()
-        way = chance.choice(["in turn"] * 6 + ["at once"] * 4 + ["in turn with an ID", "alone", "guessed"])
+        chance, name = self._chance, self._name()
+        way = chance.choice(WAYS + ["in turn"] * (20 if self._servers[0].model.has_bad_store else 0))
+        prompt = self._prompt(LENGTHS + LONG * (3 if way == "at once" else 0))
         if way == "alone":
-            chance.choice(self._servers).ask(name, prompt, None, chance.randint(1, 10), chance.randint(0, 6))
+            chance.choice([*self._servers, self._servers[1]]).ask(
+                name, prompt[: 2 * BLOCK], None, chance.randint(1, 40), chance.randint(0, 30)
+            )
             return
         prefill = chance.choice([server for server in self._servers if server.setup.sends])
         decode = chance.choice([server for server in self._servers if server.setup.receives])
         shared = {"transfer_id": name} if way in ("at once", "in turn with an ID") else {}
         trip = Trip(name, prompt, prefill, decode, chance.choice(SAMPLES), shared)
+        trip.is_excused = self._updating > 0
         self._trips.append(trip)
         trip.there = [f"{sample}p{name}" for sample in trip.samples]
         first, *others = (partial(prefill.ask, one, prompt, TO_PREFILL | shared, chance.choice([1] * 9 + [3])) for one in trip.there)
-        first()
+        if way == "at once" and chance.random() < 0.6:  # the grant is there when prefill begins
+            self._later.append(first)
+        else:
+            first()
         self._later += others
         if way == "at once":
             self._continue(trip, FROM_PREFILL | shared)
@@ -172,10 +195,23 @@ class World:
                     self._judge(trip, name)
                 elif name in trip.there and not trip.here and not trip.is_gone:  # the first answer already reveals the room
                     self._continue(trip, FROM_PREFILL | trip.shared if trip.shared else server.answers[name].kv_transfer_params)
-        while server.cloned:  # a client that leaves now frees blocks whose copy is still queued
+                    if trip.decode is not server:
+                        self._hold(server, surely=name in server.recomputed)
+        self._disturb_at_the_worst_time(server)
+
+    def _disturb_at_the_worst_time(self, server: Server) -> None:
+        """Chance alone would seldom hit these moments."""
+        while server.moving:
+            name, kind = server.moving.pop(), self._chance.choice(["", "", "preempt", "retry"])
+            if kind == "preempt":
+                server.preempt(name)
+            elif kind == "retry" and name not in server.answers:
+                self._retry(next(trip for trip in self._trips if name in trip.there))
+        while server.cloned:  # a client that leaves now frees blocks whose copy may still be queued
             name = server.cloned.pop()
-            if self._chance.random() < 0.3:
+            if self._chance.random() < 0.5:
                 server.leave(name)
+                self._held_until |= {rank.gpu.run: self._nodes.now + LONG_STEP_S for rank in server.ranks}
 
     def _judge(self, trip: Trip, name: str) -> None:
         SEEN["answers of decode"] += 1
@@ -190,15 +226,20 @@ class World:
     def _disturb(self) -> None:
         chance = self._chance
         server, trips = chance.choice(self._servers), [trip for trip in self._trips if trip.is_open]
-        kind = chance.choice(["preempt"] * 5 + ["evict", "leave", "leave", "retry", "retry", "replay", "weights", "reset", "link"])
+        kind = chance.choice(
+            ["preempt"] * 5 + ["evict", "hold", "hold", "leave", "leave", "retry", "retry", "replay", "weights", "reset", "link"]
+        )
         if kind == "preempt":
             server.preempt()
+        elif kind == "hold":
+            self._hold(server)
         if kind in ("preempt", "evict") and chance.random() < 0.5:
             server.evict()
         if kind in ("weights", "reset", "link"):
             self._excuse()
         if kind == "weights":  # one server after the other
             server.update_weights()
+            self._updating += 1
             self._later.append(partial(self._follow, next(other for other in self._servers if other is not server)))
         elif kind == "reset":
             server.connector.reset_cache()
@@ -219,6 +260,7 @@ class World:
 
     def _follow(self, server: Server) -> None:
         self._excuse()
+        self._updating -= 1
         server.update_weights()
 
     def _leave(self, trip: Trip) -> None:
