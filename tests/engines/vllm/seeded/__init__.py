@@ -19,3 +19,7 @@ class Wrong(Exception):
 
 class Lost(Exception):
     """A good request has failed or hangs, or blocks stay in use."""
+
+
+class Crashed(Exception):
+    """vLLM has crashed by a fault of its own, which ends the run early."""

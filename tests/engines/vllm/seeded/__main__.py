@@ -16,7 +16,7 @@ from .world import World  # isort: skip
 
 import vllm
 
-from . import SEEN, Lost, Wrong
+from . import SEEN, Crashed, Lost, Wrong
 from .mutants import PLANTED, planted, seeds_for
 from .server import CAN_WAIT_FOR_DRAFTER
 
@@ -47,6 +47,8 @@ def failures(seeds: Iterable[int]) -> Iterator[tuple[int, Exception]]:
     for seed in seeds:
         try:
             World(seed).play()
+        except Crashed:
+            SEEN["runs in which vLLM itself has crashed"] += 1
         except Exception as error:
             yield seed, error
 

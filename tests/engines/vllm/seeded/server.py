@@ -7,6 +7,7 @@ import functools
 import json
 import random
 import tempfile
+import traceback
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
@@ -18,13 +19,14 @@ from unittest import mock
 from .. import bare  # isort: skip
 
 from vllm.distributed.kv_transfer.kv_connector.utils import KVOutputAggregator
+from vllm.model_executor.models import registry
 from vllm.v1.worker.gpu import kv_connector
 
 from kvferry.vllm import versions
 
 from .. import caches
 from ..caches import BLOCK
-from . import SEEN, store
+from . import SEEN, Crashed, store
 from .gpu import UNLOADED, Task, spans, tags
 from .nodes import Nodes
 from .rank import Rank
@@ -37,6 +39,9 @@ SPARE_TOKENS = 16
 CAN_WAIT_FOR_DRAFTER = hasattr(kv_connector.KVConnector, "requires_step_completion")
 _INDEXES_OUTPUT = "req_id_to_index" in bare.ModelRunnerOutput.__dataclass_fields__
 _FOLDER = tempfile.TemporaryDirectory()
+
+# vLLM would import itself again in a subprocess, only to inspect the model's class.
+registry._run_in_subprocess = lambda inspect: inspect()
 
 
 @dataclass(frozen=True)
@@ -285,7 +290,7 @@ class Server:
             bare.ModelRunnerOutput(req_ids=names, sampled_token_ids=sampled, kv_connector_output=rank.take_output(), **index)
             for rank in self.ranks
         ]
-        of_clients = self.scheduler.update_from_output(planned, self._aggregator.aggregate(of_ranks)).values()
+        of_clients = self._update(planned, self._aggregator.aggregate(of_ranks)).values()
         ended = {output.request_id: output for some in of_clients for output in some.outputs if output.finish_reason is not None}
         self.answers |= ended
         if self.setup.checksums:
@@ -293,6 +298,15 @@ class Server:
         for name in ended if self.store else ():
             self._note_spoiled(self._requests[name])
         return list(ended)
+
+    def _update(self, planned: Any, output: Any) -> Any:
+        """Before 0.36, vLLM's count of awaited tokens can fall below zero after a failed load."""
+        try:
+            return self.scheduler.update_from_output(planned, output)
+        except AssertionError as error:
+            if self.recomputed and "num_output_placeholders >= 0" in traceback.extract_tb(error.__traceback__)[-1].line:
+                raise Crashed from error
+            raise
 
     def _note_spoiled(self, request: Any) -> None:
         name, length = request.request_id, request.num_prompt_tokens
