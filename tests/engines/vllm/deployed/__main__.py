@@ -67,7 +67,11 @@ def started(recipe: Recipe, scales: Sequence[Callable[[str, int], float]] = (lam
 
 
 def move(prefill: Server, decode: Server) -> int:
-    """Moves the caches of two prompts, and returns the bytes that were compared. Raises AssertionError."""
+    """Moves the caches of two prompts, and returns the bytes that were compared. Raises AssertionError.
+
+    Prefill makes no step between its answer and the cache's arrival, so it loses none. vLLM's own checksums need that step.
+    """
+    needs_a_step = getattr(prefill.config.kv_transfer_config, "enable_kv_checksum", False)
     tokens, compared = random.Random(1).choices(range(3, 1000), k=max(LENGTHS)), 0
     for length in LENGTHS:
         name, until = f"request-{length}", time.monotonic() + PATIENCE_S
@@ -75,7 +79,7 @@ def move(prefill: Server, decode: Server) -> int:
         oracle.fill(decode, length + 1)
         computed = prefill.ask(name, tokens[:length], {"do_remote_decode": True})
         while name not in prefill.answers:
-            prefill.step()
+            prefill.step_as_if_busy()
             assert time.monotonic() < until, "prefill does not answer"
         source = Side(prefill, prefill.scheduler.kv_cache_manager.get_block_ids(name))
         loading = decode.ask(name, tokens[:length], prefill.answers[name])
@@ -86,10 +90,12 @@ def move(prefill: Server, decode: Server) -> int:
         assert oracle.compare(source, target, prefix, computed.num_prompt_tokens)[1], "the bytes were equal before the transfer"
         decode.step(planned)
         while name not in decode.scheduler.finished_recving_kv_req_ids or name in prefill.scheduler.requests:
-            prefill.step()
-            if name not in decode.scheduler.finished_recving_kv_req_ids:
+            has_arrived = name in decode.scheduler.finished_recving_kv_req_ids
+            if has_arrived or needs_a_step:
+                prefill.step()
+            if not has_arrived:
                 decode.step()
-            assert name not in decode.answers and time.monotonic() < until, "the cache has not arrived"
+            assert name not in decode.answers and time.monotonic() < until, "the cache has not arrived, or waits for a step of prefill"
             time.sleep(0.002)
         count, wrong = oracle.compare(source, target, prefix, computed.num_prompt_tokens)
         assert not wrong, f"a prompt of {length} tokens, {prefix} of them cached, has wrong bytes in {'; '.join(wrong[:6])}"
@@ -142,6 +148,12 @@ def control() -> None:
         move(*servers)
 
 
+def summary(public: Sequence[Recipe], own: Sequence[Recipe]) -> str:
+    """Returns the last line of a run in which all of these have passed."""
+    prompt = sum("enable_kv_checksum" not in recipe.prefill for recipe in public)
+    return f"{recipes.summary(public, own)}; {prompt} of {len(public)} public deployments lose no step at prefill"
+
+
 def main(program: str, names: Sequence[str]) -> None:
     torch.set_num_threads(1)
     of_maker = ([one for one in some if one.gpus[0] in pretend.CARDS] for some in (recipes.read("vllm"), CASES))
@@ -163,7 +175,7 @@ def main(program: str, names: Sequence[str]) -> None:
             failed.append(f"{name}: {error}")
     if failed:
         sys.exit("\n".join(failed))
-    print(recipes.summary(public, own))
+    print(summary(public, own))
 
 
 if __name__ == "__main__":

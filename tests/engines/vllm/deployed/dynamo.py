@@ -166,7 +166,7 @@ def main(program: str, names: Sequence[str]) -> None:
             failed.append(f"{recipe.id}: {error}")
     if failed:
         sys.exit("\n".join(failed))
-    print(recipes.summary(public, own))
+    print(deployed.summary(public, own))
 
 
 if __name__ == "__main__":

@@ -135,6 +135,21 @@ class Server:
     def step(self, planned: Any = None) -> Any:
         """Runs a step that computes nothing, and returns its plan. planned: that plan, if the scheduler has made it already."""
         planned = planned or self.scheduler.schedule()
+        self._take(planned, self._run(planned))
+        return planned
+
+    def step_as_if_busy(self) -> None:
+        """Runs a step. If it samples a token, the workers have begun the next step by the time that the scheduler gets it."""
+        planned = self.scheduler.schedule()
+        steps = [(planned, self._run(planned))]
+        if any(steps[0][1].sampled_token_ids):
+            queued = self.scheduler.schedule()
+            steps.append((queued, self._run(queued)))
+        for step in steps:
+            self._take(*step)
+
+    def _run(self, planned: Any) -> Any:
+        """Hands a step to the workers, and returns their output."""
         requests = [self.scheduler.requests[name] for name in planned.num_scheduled_tokens]
         tokens = [[5] if request.num_computed_tokens >= request.num_tokens else [] for request in requests]
         outputs = []
@@ -146,9 +161,11 @@ class Server:
                 kv_connector_worker_meta=rank.connector.build_connector_worker_meta(),
             )  # fmt: skip
             outputs.append(ModelRunnerOutput(list(planned.num_scheduled_tokens), sampled_token_ids=tokens, kv_connector_output=news))
-        for some in self.scheduler.update_from_output(planned, self._aggregator.aggregate(outputs)).values():
+        return self._aggregator.aggregate(outputs)
+
+    def _take(self, planned: Any, result: Any) -> None:
+        for some in self.scheduler.update_from_output(planned, result).values():
             self.answers |= {output.request_id: output.kv_transfer_params for output in some.outputs if output.finish_reason is not None}
-        return planned
 
     def close(self) -> None:
         """Detaches all ranks."""

@@ -19,7 +19,7 @@ __all__ = ["CHECKS", "DIRECT", "PEER", "Lab"]
 
 
 def deployed(lab: Lab) -> str:
-    """The caches of public deployments move, and `kvferry check` agrees with the connector. No server runs."""
+    """The caches of public deployments move without a step of prefill, and `kvferry check` agrees. No server runs."""
     settings = {"KVFERRY_RING_MIB": "16", "HF_HUB_OFFLINE": "1"}
     run = partial(lab.program, "engines.vllm.deployed", str(lab.program_path), base=lab.host_environment(), **settings)
     return "; ".join(f"{maker}: {run(PRETENDED_MAKER=maker.lower())}" for maker in ("NVIDIA", "AMD"))
