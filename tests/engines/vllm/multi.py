@@ -9,9 +9,9 @@ from .servers import ROLES, Pair
 from .tiny_pairs import check_moved, fresh, wait
 
 
-def connector(side: str, other: Mapping[str, object]) -> dict[str, object]:
+def connector(side: str, other: Mapping[str, object], own: Mapping[str, object] = OBSERVED) -> dict[str, object]:
     """Returns the settings for KVFerry, followed by another connector."""
-    inner = [OBSERVED | {"kv_role": ROLES[side]}, {"kv_role": "kv_both", **other}]
+    inner = [{**own, "kv_role": ROLES[side]}, {"kv_role": "kv_both", **other}]
     return {"kv_connector": "MultiConnector", "kv_load_failure_policy": "fail", "kv_connector_extra_config": {"connectors": inner}}
 
 

@@ -43,7 +43,7 @@ def unlike_blocks(lab: Lab) -> str:
 
 def draft(lab: Lab) -> str:
     """An EAGLE draft guesses as well as on one server. It has a window, so prefill leaves the last token of a prompt to decode."""
-    model, guesser = _model_and_draft(lab.scratch())
+    model, guesser = model_and_draft(lab.scratch())
 
     def role(tokens: int) -> Role:
         speculation = json.dumps({"method": "eagle", "model": str(guesser), "num_speculative_tokens": tokens})
@@ -78,7 +78,7 @@ def _counts(server: Server, before: dict[str, float], tokens: int, names: Sequen
     return {name: int(after[name] - before[name]) for name in names}
 
 
-def _model_and_draft(folder: Path) -> tuple[Path, Path]:
+def model_and_draft(folder: Path) -> tuple[Path, Path]:
     """Writes a model of one layer, and a draft that repeats that layer. Its guesses are right as long as its own cache is."""
     torch.manual_seed(0)
     settings = {"num_hidden_layers": 1, "sliding_window": WINDOW, "layer_types": ["sliding_attention"], "pad_token_id": None}

@@ -9,6 +9,7 @@ from typing import Any
 
 import kvferry.vllm
 from kvferry import Engine
+from kvferry.vllm.cache import share
 from kvferry.vllm.calls import Receive, Send
 
 STEP_S = 1.5
@@ -27,6 +28,8 @@ def _noted_chunk(*arguments: Any, **fields: Any) -> None:
 
 
 Engine.chunk = _noted_chunk
+if os.environ.get("SLOWED_WHOLE_BLOCKS"):  # as for a cache whose rows KVFerry does not know
+    share._known = lambda *_: []
 
 
 class KVFerryConnector(kvferry.vllm.KVFerryConnector):
