@@ -10,6 +10,7 @@ func TestRareSeedsBreakNoRule(t *testing.T) {
 		"silence interrupts several probes, and the ring is forbidden": 1054040,
 		"a rank is lost while a room's pairing is on its way":          1023376,
 		"a new address, while only the way to its instance pauses":     2020195,
+		"a writer goes quiet before its last part is scattered":        5134394,
 	} {
 		Many(t.Context(), seed, 1, Options{}, func(r Result) bool {
 			if r.Failed != nil {

@@ -86,7 +86,8 @@ func (r *Receiver) onQuiet(w *writer, q *messages.Quiet) {
 	}
 	if w.named && !w.quiet {
 		w.quiet, w.unknown = true, list
-		if r.open() && !w.isDone && !r.decides() {
+		owes := !w.isDone || w.unscattered()
+		if r.open() && owes && !r.decides() {
 			// The writer has reported its failure to the decider. Limit the wait for the
 			// outcome, because a decider that never opened the room sends none.
 			r.quietBy.set(r.now.Add(r.limits.Word))
