@@ -60,6 +60,9 @@ func (e *engine) parse(text string) (v values, skipped []string, err error) {
 		case i > at+1 && expansion.FindString(w) == w && w != "" && (!isFlag(words[i-1]) || strings.Contains(words[i-1], "=")):
 			v[moreFlags] = "true"
 		}
+		if at >= 0 && i > at && isExpanded(w) && !e.takesValue(words[i-1]) {
+			v[maybeFlags] = "true"
+		}
 		skipped = append(skipped, expansion.FindAllString(w, -1)...)
 	}
 	if at >= 0 {
@@ -81,6 +84,21 @@ func (e *engine) parse(text string) (v values, skipped []string, err error) {
 	}
 	slices.Sort(skipped)
 	return v, slices.Compact(skipped), err
+}
+
+// maybeFlags is set in values if an expansion may be further flags, or only a value.
+const maybeFlags = "maybe more flags"
+
+// isExpanded reports whether a word is a variable or the arguments of a script, and nothing else.
+var isExpanded = regexp.MustCompile(`^\$(\{[^}]*\}|\w+|[@*])$`).MatchString
+
+// takesValue reports whether a word is known to take the next one as its value.
+func (e *engine) takesValue(word string) bool {
+	if word == "serve" || word == "--host" || word == "--port" {
+		return true
+	}
+	f, known := e.exact(strings.ReplaceAll(strings.TrimLeft(word, "-"), "_", "-"))
+	return isFlag(word) && known && f.kind != toggle
 }
 
 // withOption returns the word at an index, and the word before it. It separates Docker's options for variables from their values.

@@ -158,7 +158,7 @@ func (e *engine) read(side kv.Side, c Command, otherGPU string) (*server, error)
 	if errFlags == nil {
 		errFlags = errors.Join(s.readNode(), e.checkVariables(s.values))
 	}
-	s.whole = s.values["launcher"] != "" && !s.on(moreFlags)
+	s.whole = s.values["launcher"] != "" && !s.on(moreFlags) && !s.on(maybeFlags)
 	if errFlags != nil { // one line for each bad value
 		where := "--" + side.String() + "-flags: "
 		errFlags = errors.New(where + strings.ReplaceAll(errFlags.Error(), "\n", "\n"+where))

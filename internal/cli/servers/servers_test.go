@@ -50,6 +50,9 @@ var pairs = map[*engine][]pair{
 		{"qwen3-32b", "source env.sh; sglang serve " + backend + "kvferry", backend + "kvferry", "--disaggregation-mode"},
 		{"qwen3-32b", "sglang serve --disaggregation-mode null " + backend + "kvferry", backend + "kvferry", "--disaggregation-mode"},
 		{"qwen3-32b", "sglang serve --disaggregation-mode $ROLE " + backend + "kvferry", "sglang serve " + backend + "kvferry $MORE", ""},
+		{"qwen3-32b", "sglang serve " + backend + "kvferry --trust-remote-code $ROLE", "python -m sglang.launch_server $ROLE " + backend + "kvferry", ""},
+		{"qwen3-32b", "sglang serve " + backend + "kvferry --enable-dp-attention $ROLE", backend + "kvferry", ""},
+		{"qwen3-32b", "sglang serve $MODEL " + backend + "kvferry --port $PORT --served-model-name $NAME", backend + "kvferry", "--disaggregation-mode"},
 		{"qwen3-32b", "sglang serve " + backend + "nixl", "sglang serve", ""},
 
 		{"qwen3-32b", "KVFERRY_WEIGHTS=a", "", "KVFERRY_WEIGHTS"},
