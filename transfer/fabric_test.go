@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -15,6 +16,7 @@ type link struct {
 	generation      uint64
 	up              bool
 	suspect         bool
+	ring            bool // writes arrive as the parts of a ring
 	silent          bool // a sender has ended the generation for silence
 }
 
@@ -183,7 +185,7 @@ func (w *harness) land(f *flight, withhold bool) {
 }
 
 func (w *harness) arrive(f *flight, withhold bool) {
-	ev := Arrived{Grant: f.post.Grant, Generation: f.link.of(f.generation), Arrival: rdma.Arrival{Stripe: uint32(f.post.Write) % 2, Count: 1}, Bytes: f.post.Bytes}
+	ev := Arrived{Grant: f.post.Grant, Generation: f.link.of(f.generation), Arrival: rdma.Arrival{Stripe: f.stripe(), Count: 1}, Bytes: f.post.Bytes}
 	if withhold {
 		w.withheld = append(w.withheld, withheld{f.link.decode, ev})
 		return
@@ -194,7 +196,7 @@ func (w *harness) arrive(f *flight, withhold bool) {
 func (w *harness) complete(f *flight, o rdma.Outcome) {
 	ev := Written{Write: f.post.Write, Generation: f.link.of(f.generation), Outcome: o}
 	if o == rdma.Landed {
-		ev.Arrivals = []rdma.Arrival{{Stripe: uint32(f.post.Write) % 2, Count: 1}}
+		ev.Arrivals = []rdma.Arrival{{Stripe: f.stripe(), Count: 1}}
 	} else {
 		ev.Err = errDown
 	}
@@ -342,4 +344,11 @@ func (w *harness) sortedLinks() []*link {
 		}
 	}
 	return out
+}
+
+func (f *flight) stripe() uint32 {
+	if f.link.ring {
+		return paths.RingStripe
+	}
+	return uint32(f.post.Write) % 2
 }

@@ -100,10 +100,6 @@ func (p *player) forge(what string) {
 				c.Bytes++
 			case "arrivals":
 				c.Arrivals = nil
-			case "ring":
-				for _, a := range c.Arrivals {
-					a.Stripe = paths.RingStripe
-				}
 			case "counts":
 				for _, a := range c.Arrivals {
 					a.Count = 0
@@ -187,6 +183,8 @@ func (p *player) link(command string, args []string) {
 	switch command {
 	case "fence":
 		p.w.fence(l, slices.Contains(args, "lost"), !slices.Contains(args, "only"))
+	case "ring":
+		l.ring = true
 	case "silent": // the next generation is blameless
 		l.silent = true
 	case "unscattered":

@@ -92,7 +92,7 @@ func (p *player) play(args []string) {
 		p.network(args[0], args[1:])
 	case "land", "lose", "refuse", "unpost", "haunt", "arrive":
 		p.transport(args[0], args[1:])
-	case "fence", "down", "renew", "suspect", "trust", "others", "silent", "unscattered", "stick", "unstick", "close":
+	case "fence", "down", "renew", "suspect", "trust", "others", "ring", "silent", "unscattered", "stick", "unstick", "close":
 		p.link(args[0], args[1:])
 	case "tick":
 		p.w.tick(p.duration(args[1]))

@@ -201,6 +201,8 @@ func (s *Sender) expire() {
 		s.expireOpen()
 		s.expireWrites()
 	case SenderVoted:
+		s.watchWrites()
+		s.expireWrites()
 		if s.voteBy.passed(s.now) {
 			s.acked(s.decider(), topicFailed) // stop resending a forwarded failure
 			s.end(s.unknown("the decider %s sent no outcome within the limit after this side's vote", s.decider()))

@@ -43,6 +43,7 @@ type target struct {
 	knownSent      bool         // the room's announcement has been sent to the receiver
 
 	silentBy, remindAt deadline // see sender_watch.go
+	scatters           bool     // its last Done lists parts of a ring
 
 	next    int      // index of the first unplanned chunk
 	writes  []*write // all planned writes, in order

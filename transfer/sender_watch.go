@@ -10,6 +10,7 @@ import (
 //
 //   - target.silentBy ends a generation on which no byte has landed for Limits.Progress. The writes are then repeated.
 //   - target.remindAt tells a receiver that writes are pending. It sees only arrivals, and would give up after Limits.Stall.
+//     It also runs after a Done that lists parts of a ring, so that a stalled scatter fails with its own cause.
 //   - Sender.standstillBy fails the room after Limits.Standstill without a byte, over any number of generations.
 
 // pending reports whether a write to the target has not landed yet.
@@ -40,12 +41,12 @@ func (s *Sender) unwatch() {
 
 // watchWrites keeps each deadline set exactly while it has writes to watch.
 func (s *Sender) watchWrites() {
-	if !s.open() {
+	if s.ended() {
 		return
 	}
 	for _, t := range s.targets {
 		t.silentBy.runWhile(t.flying > 0, s.now.Add(s.limits.Progress))
-		t.remindAt.runWhile(t.pending(), s.now.Add(s.limits.Progress))
+		t.remindAt.runWhile(t.pending() || t.done && t.scatters, s.now.Add(s.limits.Progress))
 	}
 	s.standstillBy.runWhile(slices.ContainsFunc(s.targets, (*target).pending), s.now.Add(s.limits.Standstill))
 }

@@ -270,6 +270,7 @@ func (s *Sender) sendDone() {
 				return
 			}
 			t.done = true
+			t.scatters = slices.ContainsFunc(counts, func(c count) bool { return paths.Scatters(c.stripe.number) })
 			done := &messages.Done{Grant: t.grant[:], Arrivals: wireArrivals(counts), Bytes: bytes, Sums: wireSums(t.sums), Path: t.way.path, Provider: t.way.provider}
 			if t.pair.Meta {
 				done.Value = []byte(s.chunks[len(s.chunks)-1].Value)
