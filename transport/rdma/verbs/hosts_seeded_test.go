@@ -129,3 +129,12 @@ func (d draws) run(h *hosts, kept int) {
 func (x *side) uses(rail int) bool {
 	return !slices.Contains(x.Lacks, rail) && !slices.Contains(x.Slow, rail)
 }
+
+// The only cards with keys for the memory fail in a pause, and are tried again later than other cards. That order of events
+// comes in about one run of three.
+func TestAPauseDelaysTheOnlyCardsWithKeys(t *testing.T) {
+	for range harness.Fewer(12) {
+		d := draws{rand.New(rand.NewPCG(84, 0))}
+		onHosts(t, d.pausedSetup(), d.runPauses)
+	}
+}

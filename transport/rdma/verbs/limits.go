@@ -29,7 +29,11 @@ const (
 	// address resolution, and leaves a room time for a stalled chunk before it and another after it.
 	trackTimeout = 1500 * time.Millisecond
 
-	// After such a wait in vain, writes that may take the ring wait only trackPatience times the patience, for the time
+	// trackRecovery replaces trackTimeout after a pause of the network. The cards with the keys have failed during the pause, and their
+	// next try may be 12 s away. A room's bytes may stand still for 30 s, of which the pause takes up to 10.
+	trackRecovery = 15 * time.Second
+
+	// After a wait in vain, writes that may take the ring wait only trackPatience times the patience, for the time
 	// impatientFor. A probe holds a slot of both rings meanwhile, so the probes of many pairs would starve the rings.
 	trackPatience = 2
 

@@ -74,6 +74,8 @@ type track struct {
 	cutOff   time.Time // since when no stripe has both keys; zero if one has, or if none works at all
 	doubted  bool      // the other stripes have had to prove themselves since cutOff
 	refuseAt time.Time // of its writes, while cutOff is set
+	worked   bool      // a stripe has had both keys
+	pausedAt time.Time // when no stripe at all has last worked; only if worked
 }
 
 // backlog holds the writes of one tag, in order. Some at its front may have nothing left to send.
@@ -134,6 +136,9 @@ func (s *session) assignTracksLocked(now time.Time) {
 			s.checkKeysLocked(r, distance, now)
 		} else { // a pause of the network says nothing about the cards, and the ring would do no better
 			r.cutOff = time.Time{}
+			if r.worked {
+				r.pausedAt = now
+			}
 		}
 		for _, st := range r.carriers {
 			st.tracks = append(st.tracks, r)
@@ -149,10 +154,14 @@ func (s *session) checkKeysLocked(r *track, distance int, now time.Time) {
 	switch {
 	case distance != noWay || r.source.refused|r.target.refused == 0:
 		r.cutOff = time.Time{}
+		r.worked = true
 	case r.cutOff.IsZero():
 		wait := trackTimeout
 		if r.source.nearOnly && r.target.nearOnly && now.Sub(p.foundNoTrack) < impatientFor { // both nodes accept the ring
 			wait = trackPatience * p.config.patience
+		}
+		if now.Sub(r.pausedAt) < trackRecovery {
+			wait = trackRecovery
 		}
 		r.cutOff, r.refuseAt = now, now.Add(wait)
 		r.doubted = false
