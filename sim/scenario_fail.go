@@ -44,7 +44,8 @@ func forgetfulPrefill(sim *simulation) {
 // missingPrefill sends decode a request for a prefill server that has died, or that has never run.
 func missingPrefill(sim *simulation) {
 	sim.loss = 0
-	name, within := "nobody", meetWait+atOnce
+	const suspectMost = 2 * time.Second // after the faults, a paired instance may still look unreachable, which restarts the wait
+	name, within := "nobody", suspectMost+meetWait+atOnce
 	r := sim.script(1, false)
 	r.prefill.skip()
 	sim.noteFact(r.room)
