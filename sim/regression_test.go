@@ -12,6 +12,7 @@ func TestRareSeedsBreakNoRule(t *testing.T) {
 		"a new address, while only the way to its instance pauses":      2020195,
 		"a writer goes quiet before its last part is scattered":         5134394,
 		"a link is still suspect when a request names a missing server": 5164124,
+		"a stopped rank holds twins for longer than its link is used":   35973756766546,
 	} {
 		Many(t.Context(), seed, 1, Options{}, func(r Result) bool {
 			if r.Failed != nil {
