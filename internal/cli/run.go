@@ -93,12 +93,12 @@ and exits. A second signal, at least two seconds after the first, ends it immedi
 	return c
 }
 
-// run runs a node until it receives a signal, is asked to leave, or fails.
 // hasTooManyProcessors reports whether Go has chosen more processors than a node needs. variable is the value of GOMAXPROCS.
 func hasTooManyProcessors(processors int, variable string) bool {
 	return variable == "" && processors > processorsMost
 }
 
+// run runs a node until it receives a signal, is asked to leave, or fails.
 func run(c *cobra.Command, f driveFlags) error {
 	if hasTooManyProcessors(runtime.GOMAXPROCS(0), os.Getenv("GOMAXPROCS")) {
 		runtime.GOMAXPROCS(processorsMost)
