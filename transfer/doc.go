@@ -143,7 +143,8 @@
 //     pages (Open.Waited; scenario 133). It waits for the first chunk as long as the grant's remaining time.
 //   - A writing sender requests a fence after Progress in which no byte reaches the node of a receiver. It fails after
 //     Standstill in which no byte reaches any of them, or at the writing limit. After each Progress in which no write
-//     to a receiver lands, it repeats Known, which counts as a byte there.
+//     to a receiver lands, it repeats Known, which counts as a byte there. If its Done lists parts of a ring, it goes on
+//     doing so until the outcome.
 //   - A draining sender waits for Local. It then asks the transport again to quiesce the room, and requests a fence
 //     for each receiver to which a write is in flight.
 //   - A waiting or granting receiver expires after its caller's wait. A writing one fails after Stall without a
