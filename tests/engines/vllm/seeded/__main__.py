@@ -93,7 +93,7 @@ def main() -> None:
     arguments = parser.parse_args()
     log = logging.getLogger("kvferry")
     log.handlers, log.propagate = [_Raising()], False
-    logging.getLogger("vllm").handlers = [logging.NullHandler()]  # it logs each failed load
+    logging.getLogger("vllm.v1.core.sched.scheduler").addFilter(lambda record: False)  # it logs each failed load
     gc.freeze()  # otherwise each collection visits all of vLLM and torch
     seeds = range(arguments.first, arguments.first + arguments.seeds)
     found = check(seeds) if arguments.mutants is None else check_mutants(seeds, arguments.mutants)

@@ -201,7 +201,8 @@ class Server:
     def has_spoiled(self, name: str) -> bool:
         """Reports whether vLLM has taken a request's prompt for computed, although it has rows of a failed load.
 
-        Before 0.36, that happens to a request that shares the failed blocks. No connector could send right rows then.
+        vLLM looks for the failed blocks only in running requests. If the load's request is preempted or aborted before its step's output,
+        they stay in the prefix cache. Before 0.36, a request that shares them can keep them too. No connector could send right rows then.
         """
         return self.truths[name][self._requests[name].num_prompt_tokens - 1] in self._spoiled
 
