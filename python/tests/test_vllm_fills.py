@@ -9,7 +9,7 @@ import pytest
 
 from kvferry.plugin.weights import Weights
 from kvferry.vllm.cache.groups import Group
-from kvferry.vllm.calls import Abort, Fill, News, Open, Refuse, Send, Withdraw
+from kvferry.vllm.calls import FAILED_ELSEWHERE, Abort, Fill, News, Open, Refuse, Send, Withdraw
 from kvferry.vllm.params import room_of
 from kvferry.vllm.scheduler.decode import touches_blocks
 from kvferry.vllm.scheduler.prefill import Plan
@@ -79,13 +79,15 @@ def test_an_answer_names_a_room_only_if_vllm_keeps_its_blocks(fault):
     if fault == "weights":
         server.scheduler.use(Weights("files b"))
     elif fault == "failed":
-        server.scheduler.hear(News([], [opened.ticket]), [])
+        server.scheduler.hear(News([], {opened.ticket: "the first cause"}), [])
+        server.scheduler.hear(News([], {opened.ticket: FAILED_ELSEWHERE}), [])
     elif fault == "moved":
         server.schedule(made)
     named = room_of(server.finish(made, more=-(fault == "short"))["remote_request_id"])
     assert not made.kept and named != opened.room, "a grant would name blocks that vLLM has freed or changed"
     aborted, refused = server.step()
-    assert aborted == Abort(opened.ticket, refused.reason) and refused == Refuse(named, aborted.reason) and is_empty(server)
+    assert aborted == Abort(opened.ticket, FAILED_ELSEWHERE if fault == "failed" else refused.reason) and is_empty(server)
+    assert refused == Refuse(named, "the first cause" if fault == "failed" else aborted.reason), "decode must learn the cause"
 
 
 @pytest.mark.parametrize("tells_steps", [True, False])

@@ -112,7 +112,7 @@ def test_the_lease_of_a_list_begins_when_its_answer_can_leave(end):
     if end == "answered":
         compute(server, second)
     elif end == "granted":
-        server.scheduler.hear(News([0], []), [])
+        server.scheduler.hear(News([0], {}), [])
     elif end == "no blocks":
         server.owner.running = True
         server.scheduler.match(second.request_id, 0)
@@ -178,7 +178,8 @@ def test_a_room_that_fails_at_one_rank_is_aborted_at_all():
     server = Server(workers=2)
     made = known(server, "a")
     (opened,) = server.step()
-    server.scheduler.hear(News([], [opened.ticket] * 2), [])
+    for _ in range(2):
+        server.scheduler.hear(News([], {opened.ticket: "a cause"}), [])
     assert compute(server, made) and not made.kept
     assert kinds(server.step()) == [Abort] and is_empty(server)
 
@@ -212,10 +213,10 @@ def test_requests_without_a_grant_leave_space_for_one_that_has_it():
     assert [server.schedule(one) for one in made] == [0, 0, None, None, None], "the short one does not pass"
     for want in (None, 0):
         server.step()
-        server.scheduler.hear(News(tickets[4:], []), [])
+        server.scheduler.hear(News(tickets[4:], {}), [])
         assert server.schedule(made[4]) == want, "it needs the grants of both ranks"
     server.step()
-    server.scheduler.hear(News(tickets[:1] * 2, []), [])
+    server.scheduler.hear(News(tickets[:1] * 2, {}), [])
     assert [server.schedule(one) for one in made[2:4]] == [0, 0]
 
 
@@ -284,7 +285,7 @@ def test_a_kept_cache_is_dropped_only_for_a_request_that_decode_waits_for(grante
         compute(server, server.new(name, 32, TO_PREFILL))
     known(server, "c", 32)
     server.step()
-    server.scheduler.hear(News([2] * granted, []), [])
+    server.scheduler.hear(News([2] * granted, {}), [])
 
     def stuck(seconds):
         server.now += seconds
@@ -312,7 +313,7 @@ def test_caches_that_admit_in_different_orders_lose_no_request(seed):
 
     for _ in range(20 * len(made)):
         if here and fits(here[0], loading) and chance.random() < 0.3:
-            server.scheduler.hear(News([tickets[here[0]]], []), [])
+            server.scheduler.hear(News([tickets[here[0]]], {}), [])
             loading.add(here.pop(0))
         for name in list(there):
             if server.scheduler.match(name, 0) is not None:

@@ -117,7 +117,7 @@ def test_a_grant_and_a_failure_are_each_reported_once(workers):
     until(lambda: workers.sender.news().granted == [7])
     assert not workers.sender.news().granted
     workers.receiver.drop(Drop("here", "the client left"))
-    until(lambda: workers.sender.news().failed == [7])
+    until(lambda: "the client left" in workers.sender.news().failed.get(7, ""))
     workers.send()  # the scheduler may not know of the failure yet
     assert not workers.end() and not workers.sender.news().failed
 

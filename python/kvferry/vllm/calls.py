@@ -146,7 +146,7 @@ Call = Open | Fill | Withdraw | Send | Abort | Refuse | Expect | Receive | Clone
 
 @dataclass
 class News:
-    """What has happened to prefill's rooms. A ticket appears once for each worker that reports it."""
+    """What has happened to prefill's rooms."""
 
-    granted: list[int]
-    failed: list[int]
+    granted: list[int]  # a ticket appears once for each worker that reports it
+    failed: dict[int, str]  # by ticket, the text of the cause

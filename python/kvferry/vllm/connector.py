@@ -53,7 +53,7 @@ class Progress(News, KVConnectorWorkerMetadata):  # type: ignore[misc, valid-typ
 
     def aggregate(self, other: Progress) -> Progress:
         """Merges another report, from any worker."""
-        return Progress(self.granted + other.granted, self.failed + other.failed)
+        return Progress(self.granted + other.granted, other.failed | self.failed)
 
 
 @dataclass

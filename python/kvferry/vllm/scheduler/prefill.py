@@ -323,7 +323,9 @@ class Sends:
             if not self._awaits_grant(room):
                 self._ungranted.discard(room)
         for room in _found(self._by_ticket, news.failed):
-            self._abort(room, FAILED_ELSEWHERE)
+            if not room.aborted:
+                self._abort(room, FAILED_ELSEWHERE)  # the other ranks must not count the failure again
+                room.aborted = news.failed[room.ticket] or FAILED_ELSEWHERE  # for decode; see `_reveal`
 
     def end(self, names: Iterable[str]) -> None:
         """Records that vLLM frees the blocks of finished requests."""

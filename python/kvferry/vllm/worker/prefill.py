@@ -194,7 +194,7 @@ class Sender:
 
     def news(self) -> News:
         """Returns what has happened to the rooms since the last call."""
-        news = News([], [])
+        news = News([], {})
         for ticket, room in list(self._rooms.items()):
             if room.state >= State.COMPLETE:
                 del self._rooms[ticket]
@@ -202,7 +202,7 @@ class Sender:
                 self._granted.discard(ticket)
                 self._forget_early(ticket)
                 if room.state is State.FAILED:
-                    news.failed.append(ticket)
+                    news.failed[ticket] = room.cause.text if room.cause else ""
             elif room.state is State.GRANTED and ticket not in self._granted:
                 self._granted.add(ticket)
                 news.granted.append(ticket)
