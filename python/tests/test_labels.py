@@ -51,5 +51,6 @@ def test_each_vllm_worker_gives_its_own_request_id(tmp_path: Path) -> None:
 
 def test_the_trace_header_of_a_vllm_request_is_sent() -> None:
     label = describe(request("r", 4, None, trace_headers={"traceparent": "00-t"})).label
-    for call in (encoding.open(1, 1, 4, b"", 1, label).open, encoding.receive(1, 1, Prefill(), 4, 0, [], 0, b"", 1, label).receive):
+    receiving = encoding.receive(handle=1, room=1, prefill=Prefill(), length=4, prefix=0, pages=[], slot=0, hash=b"", limit=1, label=label)
+    for call in (encoding.open(1, 1, 4, b"", 1, label).open, receiving.receive):
         assert (call.request_id, call.traceparent) == (b"r", b"00-t")

@@ -42,9 +42,9 @@ def test_the_engines_own_pages_are_never_sent_to_the_node(pair: Pair, monkeypatc
     source, target, number = [30, 31, 32], [5, 6, 7], next(pair.numbers)
     receive = encoding.receive
 
-    def late(*arguments: Any) -> Any:
+    def late(**arguments: Any) -> Any:
         until(lambda: decode.engine.connected)
-        return receive(*arguments)
+        return receive(**arguments)
 
     cut(decode)
     until(lambda: not decode.engine.connected)

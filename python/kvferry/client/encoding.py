@@ -237,6 +237,7 @@ def chunk(
 
 
 def receive(
+    *,
     handle: int,
     room: int,
     prefill: Prefill,
