@@ -16,7 +16,7 @@ var engineMutations = []mutation{
 	},
 	{
 		name: "engine-free-ignored", rule: "draining: pages go to the next room before their caller has freed them",
-		edits: []edit{{"internal/engine/request.go", "q.taken && q.released && q.freed", "q.taken && q.released"}},
+		edits: []edit{{"internal/engine/pooled.go", "q.taken && q.released && q.freed", "q.taken && q.released"}},
 	},
 	{
 		name: "engine-free-on-abort", rule: "draining: pages of a receiver are free as soon as the room has failed",
@@ -59,7 +59,7 @@ var engineMutations = []mutation{
 	},
 	{
 		name: "engine-waiters-forgotten", rule: "opening: queued callers are not served when pages become free",
-		edits: []edit{{"internal/engine/machine.go", "\tm.serve()\n\treturn m.Flush()", "return m.Flush()"}},
+		edits: []edit{{"internal/engine/machine.go", "\tm.kind.serve()\n\treturn m.Flush()", "return m.Flush()"}},
 	},
 	{
 		name: "memory-of-two", rule: "owners: an engine may attach to memory that has an owner",
@@ -83,7 +83,7 @@ var engineMutations = []mutation{
 	},
 	{
 		name: "stalled-naming-unbounded", rule: "stalls: a naming engine never sheds stalled requests",
-		edits: []edit{{"internal/engine/stall.go", "if m.naming() || m.now", "if m.now"}},
+		edits: []edit{{"internal/engine/naming_kind.go", "if !n.m.shareApplies() {", "if true {"}},
 	},
 	{
 		name: "stalled-by-instance", rule: "stalls: the DP groups of a decode instance count as one replica",
@@ -91,7 +91,7 @@ var engineMutations = []mutation{
 	},
 	{
 		name: "full-not-reported", rule: "stalls: decode does not report a full queue",
-		edits: []edit{{"internal/engine/inquiry.go", "return messages.Inquire_FULL", "return messages.Inquire_MOVING"}},
+		edits: []edit{{"internal/engine/pooled_inquiry.go", "return messages.Inquire_FULL", "return messages.Inquire_MOVING"}},
 	},
 	{
 		name: "unfit-not-dropped", rule: "drops: prefill ignores drops from an incompatible instance",
@@ -111,19 +111,19 @@ var engineMutations = []mutation{
 	},
 	{
 		name: "given-up-ignored", rule: "drops: decode keeps a queued request that prefill has given up",
-		edits: []edit{{"internal/engine/inquiry.go", "m.abort(q, failure(answer.GetFailed()))", ""}},
+		edits: []edit{{"internal/engine/pooled_inquiry.go", "p.m.abort(q, failure(answer.GetFailed()))", ""}},
 	},
 	{
 		name: "share-never-exceeded", rule: "order: a request that exceeds UnannouncedShare always waits for prefill",
-		edits: []edit{{"internal/engine/queue.go", "return m.pools.fits(all) || m.large(head)", "return false"}},
+		edits: []edit{{"internal/engine/pooled_queue.go", "return p.pools.fits(all) || p.large(head)", "return false"}},
 	},
 	{
 		name: "deadlock-kept", rule: "order: two full pools wait for each other",
-		edits: []edit{{"internal/engine/stall.go", "deadlocked := !busy &&", "deadlocked := false &&"}},
+		edits: []edit{{"internal/engine/pooled_stall.go", "deadlocked := !busy &&", "deadlocked := false &&"}},
 	},
 	{
 		name: "prefill-ranks-overtake", rule: "order: each prefill rank independently moves granted requests ahead in its queue",
-		edits: []edit{{"internal/engine/queue.go", " || !m.soleRank()", ""}},
+		edits: []edit{{"internal/engine/pooled_queue.go", " || !p.m.soleRank()", ""}},
 	},
 	{
 		name: "receiver-limit-restarts", rule: "deadlines: decode's limit restarts when a request leaves the queue",
@@ -181,12 +181,12 @@ var engineMutations = []mutation{
 	{
 		name: "decode-ranks-choose", rule: "order: each decode rank chooses among its queued requests by itself",
 		edits: []edit{
-			{"internal/engine/queue.go", "case head.follows:", "case false:"},
-			{"internal/engine/queue.go", "!q.follows && m.w", "m.w"},
+			{"internal/engine/pooled_queue.go", "case head.follows:", "case false:"},
+			{"internal/engine/pooled_queue.go", "!q.follows && p.w", "p.w"},
 		},
 	},
 	{
 		name: "only-first-rank-asked", rule: "drops: only the first prefill rank learns of a request that waits at a naming engine",
-		edits: []edit{{"internal/engine/inquiry.go", "!m.naming() || m.now.Sub(q.since) >= inquiryEvery", "!m.naming()"}},
+		edits: []edit{{"internal/engine/inquiry.go", "m.now.Sub(q.since) >= q.allRanksAfter", "q.allRanksAfter == 0"}},
 	},
 }

@@ -22,12 +22,12 @@ var namingMutations = []mutation{
 	},
 	{
 		name: "quiet-with-failed", rule: "pages: Quiet is sent as soon as the room has failed",
-		edits: []edit{{"internal/engine/request.go", "if !q.ended || !q.released || q.taken {", "if m.naming() {\nq.released = q.released || q.ended\n}\nif !q.ended || !q.released || q.taken {"}},
+		edits: []edit{{"internal/engine/naming_kind.go", "if !q.ended || !q.released {", "q.released = q.released || q.ended\nif !q.ended || !q.released {"}},
 	},
 	{
 		name: "pages-at-failure", rule: "pages: the pages of a failed room may be named again before it is quiet",
 		why:   "engines wait for Quiet before they reuse pages",
-		edits: []edit{{"internal/engine/request.go", "case m.naming() && q.failed:\n", "case m.naming() && q.failed:\nm.pages.give(q.owns)\nq.owns = nil\n"}},
+		edits: []edit{{"internal/engine/naming_kind.go", "n.m.emit(Tell{Failed{q.handle, result.", "n.m.pages.give(q.owns)\nq.owns = nil\nn.m.emit(Tell{Failed{q.handle, result."}},
 	},
 	{
 		name: "held-forgotten", rule: "pages: an engine that attaches again may name pages that its earlier rooms may write",
@@ -68,7 +68,7 @@ var namingMutations = []mutation{
 	},
 	{
 		name: "no-look-limit", rule: "deadlines: decode looks for a request's prefill without a time limit",
-		edits: []edit{{"internal/engine/queue.go", "\tm.queue.Add(q, deadline)", "if m.naming() {\ndeadline = deadline.Add(1000 * q.prompt.Limit)\n}\nm.queue.Add(q, deadline)"}},
+		edits: []edit{{"internal/engine/request.go", "\tm.queue.Add(q, deadline)", "if m.naming() {\ndeadline = deadline.Add(1000 * q.prompt.Limit)\n}\nm.queue.Add(q, deadline)"}},
 	},
 	{
 		name: "stopped-in-silence", rule: "drops: a detached engine does not drop its queued requests",

@@ -74,9 +74,8 @@ func (m *Machine) find(q *request) {
 		m.abort(q, m.cause(messages.CauseKind_CAUSE_PROTOCOL, "prefill dp rank is %d, instance %s has dp size %d: want 0 to %d", q.from.DP, name, size, size-1))
 	case unfit != nil && !m.meeting(q):
 		m.abort(q, unfit)
-	case m.naming() && name != "" && (q.from.DP >= 0 || size == 1):
-		q.from = Prefill{Instance: name, DP: max(0, q.from.DP), Contact: q.from.Contact}
-		m.open(q)
+	case name != "" && (q.from.DP >= 0 || size == 1):
+		m.kind.onFound(q, Prefill{Instance: name, DP: max(0, q.from.DP), Contact: q.from.Contact})
 	}
 }
 

@@ -42,21 +42,10 @@ func (t *Router[R]) Hold(p *Pools, waiting int) Holding {
 
 // Holding returns what the engine holds. In a naming engine only pages that rooms may write count as taken.
 func (m *Machine) Holding() Holding {
-	h := m.Hold(m.pools, m.queue.Len())
-	pages, slots := m.pages.held()
-	if m.naming() {
-		h.PagesTotal, h.PagesFree = m.pages.total(), m.pages.total()
-	}
-	h.PagesFree, h.SlotsFree = h.PagesFree-pages, h.SlotsFree-slots
+	h := m.kind.holding()
 	for _, q := range m.requests {
-		if q.taken && q.released {
-			h.Held++
-		}
 		if q.quarantined && !q.released {
 			h.Quarantined += PagesOf(q.at)
-		}
-		if q.inShare && !m.prefill {
-			h.Unannounced += PagesOf(q.at)
 		}
 	}
 	return h

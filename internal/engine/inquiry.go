@@ -14,17 +14,10 @@ import (
 // Decode sends inquiries instead. Through the inquiries and their answers, each side learns the state of
 // the request on the other side: whether the request is known, has pages, or has been given up.
 
-// inquiries is what decode has learned about a queued request. For the decider, "upstream" means prefill.
-// For the other decode ranks (the followers), "upstream" means the decider.
+// inquiries is the state of decode's inquiries about a queued request.
 type inquiries struct {
-	reported  messages.Inquire_Queue // the queue state that the last inquiry reported
-	announced bool                   // the request has pages upstream
-	absent    bool                   // the upstream engine has not seen the request
-	crowded   bool                   // the request does not fit in prefill's pool, because rooms without a grant hold too much of the pool
-	contacts  []messages.Engine      // prefill engines that have the request
-	turn      uint64                 // the request's position in the order in which the decider gives out pages
-	follows   bool                   // this rank allocates pages for the request only after the decider has allocated its own pages
-	answered  bool                   // the decider has answered an inquiry
+	reported      messages.Inquire_Queue // the queue state that the last inquiry reported
+	allRanksAfter time.Duration          // the age from which inquiries go to all prefill ranks; see inquire
 }
 
 // inquiry is the latest inquiry from one decode engine about one room.
@@ -53,7 +46,9 @@ func (m *Machine) inquire(q *request, to audience, queue messages.Inquire_Queue)
 		body.Expected, allRanks = m.expectation(), m.prefills.named(q.from) != ""
 		body.StepAgeNs = m.stepAge().Nanoseconds()
 	} else if q.room == nil {
-		body.Queue, body.Length, allRanks = queue, q.prompt.Length, !m.naming() || m.now.Sub(q.since) >= inquiryEvery
+		body.Queue = queue
+		body.Length = q.prompt.Length
+		allRanks = m.now.Sub(q.since) >= q.allRanksAfter
 	}
 	q.reported = queue
 	candidates := m.candidates(q.from)
@@ -82,27 +77,13 @@ func (m *Machine) inquire(q *request, to audience, queue messages.Inquire_Queue)
 // leads reports whether this engine is the decider of several decode ranks.
 func (m *Machine) leads() bool { return !m.prefill && isFirst(m.self.Rank) && !m.soleRank() }
 
-// queueState returns the state of decode's queue.
-func (m *Machine) queueState() messages.Inquire_Queue {
-	after := m.config.Limits.StallAfter
-	if m.naming() || m.queue.Len() == 0 || m.now.Sub(m.moved) < after && m.now.Sub(m.queue.entries[0].value.since) < 2*after {
-		return messages.Inquire_MOVING
-	}
-	switch q := m.next(); {
-	case q == nil: // the queue waits for prefill, not for pages
-		return messages.Inquire_MOVING
-	case m.now.Sub(m.moved) < after || m.pools.Within(q.claim, m.unannounced, 100):
-		return messages.Inquire_FULL
-	}
-	return messages.Inquire_BLOCKED
+func (m *Machine) soleRank() bool {
+	return m.config.Layout.PP*m.config.Layout.CP*m.config.Layout.TP <= 1
 }
-
-// follower reports whether this is a pooled decode engine that is not the decider.
-func (m *Machine) follower() bool { return !m.prefill && !m.naming() && !isFirst(m.self.Rank) }
 
 // awaitsDecider reports whether a follower has yet to learn that a request has pages at the decider.
 func (m *Machine) awaitsDecider(q *request) bool {
-	return m.follower() && !q.announced && m.Pairs[q.from.Instance] != nil
+	return q.follower && !q.announced && m.Pairs[q.from.Instance] != nil
 }
 
 // onInquired handles the answer of a prefill engine or of another decode rank.
@@ -115,37 +96,10 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	case m.expected.byRoom[a.ID] != nil && !sibling:
 		m.onExpectedAnswer(m.expected.byRoom[a.ID], a, answer)
 	case q == nil:
-	case q.room != nil, m.naming() && !sibling && !slices.Contains(m.candidates(q.from), a.From.Instance):
+	case q.room != nil:
 		m.note(q, a.From, answer)
-	case m.naming():
-		if answer.GetKnown() && !sibling {
-			if answer.GetFailed() == nil { // any instance may have heard of a failure
-				m.noteAlias(q.from, a.From.Instance)
-			}
-			q.from = Prefill{Instance: a.From.Instance, DP: a.From.Rank.DP, Contact: q.from.Contact}
-			m.open(q)
-		}
-	case !sibling && a.From.Instance != q.from.Instance:
-	case answer.GetFailed() != nil:
-		m.abort(q, failure(answer.GetFailed()))
-	case sibling:
-		q.announced, q.turn = q.announced || answer.GetKnown(), max(q.turn, answer.GetTurn())
-		q.absent = !answer.GetKnown() && !answer.GetWaiting()
-		// After inquiryEvery, stop waiting for a decider that does not have the request. The caller may be
-		// waiting for this rank's pages before calling the decider. The decider's first answer never ends
-		// the wait. That answer may arrive late after a lost message, and the decider may have received the
-		// request in the meantime.
-		q.follows = answer.GetWaiting() || m.now.Sub(q.since) < inquiryEvery || !q.answered
-		q.answered = true
 	default:
-		if (answer.GetKnown() || answer.GetWaiting()) && !slices.Contains(q.contacts, a.From) {
-			q.contacts = append(q.contacts, a.From)
-		}
-		q.crowded = answer.GetCrowded()
-		if isFirst(a.From.Rank) && isFirst(m.self.Rank) {
-			q.absent = !slices.Contains(q.contacts, a.From)
-		}
-		q.announced = q.announced || answer.GetKnown() && isFirst(a.From.Rank) && isFirst(m.self.Rank)
+		m.kind.onAnswer(q, a, answer)
 	}
 }
 
@@ -158,8 +112,8 @@ func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 	answer := m.answer(a.ID)
 	// Crowded stays false while another decode replica is backlogged. Prefill can then free pages by failing
 	// the requests that wait for that replica; see stall.go.
-	if m.prefill && !m.naming() && !answer.Known && !m.backlogBeside(a.From) {
-		answer.Crowded = !m.pools.Within(m.pools.Claim(0, min(body.GetLength(), transfer.LengthMost)), m.unannounced, 100)
+	if m.prefill && !answer.Known && !m.backlogBeside(a.From) {
+		answer.Crowded = m.kind.crowded(min(body.GetLength(), transfer.LengthMost))
 	}
 	m.reply(a, answer)
 	i := &inquiry{from: a.From, queue: body.GetQueue(), expected: body.GetExpected() != messages.Inquire_NONE, at: m.now}

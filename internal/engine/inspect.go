@@ -2,7 +2,6 @@ package engine
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
@@ -96,8 +95,8 @@ func (m *Machine) Inspect(s Selection) *Inspection {
 			chosen = append(chosen, q)
 		}
 	}
-	if m.naming() && m.prefill {
-		in.PagesHeld = m.sourcePages()
+	if m.prefill {
+		in.PagesHeld = m.kind.sourcePages()
 	}
 	slices.SortFunc(chosen, func(a, b *request) int {
 		return cmp.Or(a.since.Compare(b.since), compareIDs(a.id, b.id), cmp.Compare(a.handle, b.handle))
@@ -129,26 +128,6 @@ func (m *Machine) everyRequest(yield func(*request) bool) {
 	}
 }
 
-// sourcePages counts the pages that the rooms of a naming prefill engine may read. Requests may share pages.
-func (m *Machine) sourcePages() (n int) {
-	seen := make([][]bool, len(m.pages.pools))
-	for space := range seen {
-		seen[space] = make([]bool, m.pages.size(space))
-	}
-	for _, q := range m.handles {
-		for _, t := range m.heldBy(q).Tables {
-			in := seen[m.pages.space(t.ID())]
-			for _, page := range t.Pages {
-				if !q.released && !in[page] {
-					in[page] = true
-					n++
-				}
-			}
-		}
-	}
-	return n
-}
-
 // heldBy returns the pages of a request. An inherited request has no placement in q.at, so its pages
 // come from q.owns.
 func (m *Machine) heldBy(q *request) kv.Placement {
@@ -160,7 +139,7 @@ func (m *Machine) heldBy(q *request) kv.Placement {
 
 func (m *Machine) holderOf(q *request) Holder {
 	switch {
-	case !q.taken && (!m.naming() || PagesOf(m.heldBy(q)) == 0):
+	case !q.taken && (q.freed || PagesOf(m.heldBy(q)) == 0):
 		return ""
 	case q.released && q.ended:
 		return HeldByCaller
@@ -178,23 +157,18 @@ func (m *Machine) live(q *request) *Live {
 	if at := m.heldBy(q); l.Holder != "" {
 		l.Tables, l.Pages = slices.Clone(at.Tables), PagesOf(at) // page lists only grow, so they can be shared
 	}
-	switch asked := m.asked[q.id]; {
+	switch {
 	case l.Holder == HeldByCaller:
 		l.WaitsFor = "the caller to free the pages"
 	case l.Holder == HeldByQuarantine:
 		l.WaitsFor = "a grant that cannot be closed yet: " + q.quarantine
 	case q.room == nil && q.ended:
+		l.Placed = l.Called // an inherited request has its pages from the start
 		l.WaitsFor = "the writes of an earlier attachment to stop"
-	case q.room == nil && m.naming():
-		l.WaitsFor = "a prefill instance to have the request; it names " + m.describe(q.from)
-	case q.room == nil && m.Earlier(q.id) != nil:
-		l.WaitsFor = "an earlier attempt of the room to end"
-	case q.room == nil:
-		l.WaitsFor = "pages: " + m.whyNoPages(q)
-	case !l.Running:
+	case q.room != nil && !l.Running:
 		l.WaitsFor = "its writes and grants to end"
-	case m.prefill && !q.computed.IsZero() && len(asked) > 0 && !m.naming():
-		l.WaitsFor = fmt.Sprintf("pages at %s, where the request is queued", asked[0].from.Short())
+	default:
+		l.WaitsFor = m.kind.waitsFor(q)
 	}
 	return l
 }

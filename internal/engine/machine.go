@@ -66,6 +66,7 @@ type Held struct {
 type Machine struct {
 	*Router[*entry]
 	config Config
+	kind   kind
 	now    time.Time
 	wake   time.Time // when the next Tick is due
 
@@ -73,12 +74,9 @@ type Machine struct {
 	partners           *Partners       // nil until the registry has told them
 	displaced          *messages.Cause // why the engine has lost its place to another one, if it has
 
-	requests    map[messages.RoomID]*request
-	queue       Waiting[*request] // requests without a room: they wait for pages, or look for their prefill
-	moved       time.Time         // when the queue last advanced
-	pools       *Pools
-	unannounced Claim                          // the total claim of the rooms that have no pages on the other side yet
-	asked       map[messages.RoomID][]*inquiry // requests that are queued at other engines
+	requests map[messages.RoomID]*request
+	queue    Waiting[*request]              // requests without a room: they look for their prefill, or wait for pages
+	asked    map[messages.RoomID][]*inquiry // requests that are queued at other engines
 
 	// Naming engines only.
 	handles  map[Handle]*request
@@ -97,25 +95,27 @@ type Machine struct {
 	served   map[string]string          // the prefill instance behind each name and address, even if it has gone; see noteAlias
 	foundAt  map[string]string          // by prefill instance: the contact address of the last request that it had
 	parted   map[string]*messages.Cause // by prefill instance: why its pair has ended, until it forms again
-	turns    uint64                     // how many requests have received pages
 
 	// Prefill only.
 	unopened   int                   // rooms without a caller
 	backlogged map[replica]time.Time // decode replicas that take no requests, each with the time at which its entry expires
-	boundUntil time.Time             // StalledShare applies until this time, even if no request waits
 }
 
 // New returns the machine of an engine that is being attached.
 func New(c Config) *Machine {
 	m := &Machine{
 		Router: NewRouter[*entry](c.Self, c.Role, c.Limits), config: c,
-		requests: map[messages.RoomID]*request{}, pools: NewPools(c.Layout, c.Self.Rank, c.MetaRows),
-		handles: map[Handle]*request{}, pages: pagesOf(c.Layout, c.Self.Rank),
+		requests: map[messages.RoomID]*request{},
+		handles:  map[Handle]*request{}, pages: pagesOf(c.Layout, c.Self.Rank),
 		votes: transfer.NewEarlyVotes(c.Rooms), prefills: instances{}, served: map[string]string{}, foundAt: map[string]string{}, ready: map[string]Pair{},
 		asked: map[messages.RoomID][]*inquiry{}, backlogged: map[replica]time.Time{}, parted: map[string]*messages.Cause{},
 	}
-	if c.Naming != nil {
+	pools := NewPools(c.Layout, c.Self.Rank, c.MetaRows)
+	if m.naming() {
+		m.kind = &naming{m: m, sizes: pools}
 		m.inherit(c.Naming.Held)
+	} else {
+		m.kind = &pooled{m: m, pools: pools}
 	}
 	return m
 }
@@ -124,10 +124,8 @@ func New(c Config) *Machine {
 func (m *Machine) Step(now time.Time, ev Event) []Effect {
 	m.now = now
 	switch ev := ev.(type) {
-	case *OpenSend, *OpenReceive, *SendChunk, *AbortRoom, *FreePages:
-		m.onPooledCall(ev)
-	case Call:
-		m.onNamingCall(ev)
+	case Call, *OpenSend, *OpenReceive, *SendChunk, *AbortRoom, *FreePages:
+		m.kind.onCall(ev)
 	case *FromPeer:
 		m.onMessage(ev)
 	case *RoomEffects:
@@ -161,12 +159,16 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		m.onTick()
 	default:
 		if !m.OnLink(ev) {
-			m.emit(Ignored{"the engine does not know the event", fmt.Sprintf("%T", ev)})
+			m.emit(unknownEvent(ev))
 		}
 		m.onPeers(ev)
 	}
-	m.serve()
+	m.kind.serve()
 	return m.Flush()
+}
+
+func unknownEvent(ev Event) Ignored {
+	return Ignored{"the engine does not know the event", fmt.Sprintf("%T", ev)}
 }
 
 // Deadline returns when the next Tick is due, or the zero time.
@@ -195,10 +197,10 @@ func earliest(a, b time.Time) time.Time {
 func (m *Machine) onTick() {
 	m.wake = time.Time{}
 	for _, q := range m.queue.Expired(m.now) {
-		m.abort(q, m.timedOut(q))
+		m.abort(q, m.kind.timedOut(q))
 	}
 	m.watchSilence()
-	m.serve()
+	m.kind.serve()
 	if m.prefill {
 		m.shed()
 		m.endLeases()
@@ -213,13 +215,6 @@ func (m *Machine) onTick() {
 func (m *Machine) onPeers(ev Event) {
 	switch ev := ev.(type) {
 	case *pairing.PairUp:
-		switch p := ev.Pairing; {
-		case m.naming(): // it allocates its own pages, and its ranks may divide them among the pools in different ways
-		case m.self.Instance == p.Prefill:
-			m.pools.matchSmallest(p.Fit.Prefill(), m.self.Rank.DP)
-		case m.self.Instance == p.Decode:
-			m.pools.matchSmallest(p.Fit.Decode(), m.self.Rank.DP)
-		}
 		m.onPair(Pair{Prefill: ev.Pairing.Prefill, Decode: ev.Pairing.Decode, Ready: true, Verified: ev.Verified})
 	case *PairWaiting:
 		m.onPair(Pair{Prefill: ev.Prefill, Decode: ev.Decode, Reasons: []*messages.Reason{{Field: "link", Text: ev.Why}}})
@@ -256,13 +251,7 @@ func (m *Machine) onPair(p Pair) {
 	if p.Ready {
 		delete(m.parted, peer)
 	}
-	if m.naming() {
-		delete(m.ready, peer)
-		if p.Ready {
-			m.ready[peer] = p
-		}
-		m.tellPair(p)
-	}
+	m.kind.onPair(peer, p)
 	m.findAll()
 }
 

@@ -64,7 +64,7 @@ func (m *Machine) meet(r *entry, a Arrival) {
 	if all, ok := m.asked[r.ID]; ok { // one rank may have expected the room for all
 		m.asked[r.ID] = slices.DeleteFunc(all, func(i *inquiry) bool { return i.expected })
 	}
-	m.leaveShare(r.request)
+	m.kind.onAnnounced(r.request)
 	r.Peer, r.replica = a.From.Instance, replicaOf(a.From)
 	r.decodeDP = &r.replica.dp
 	m.Pair(r)

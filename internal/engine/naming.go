@@ -44,10 +44,14 @@ func (m *Machine) onNamingCall(call Call) {
 		if c.Limit < q.prompt.Limit {
 			q.unknownLimit = c.Limit
 		}
+		q.allRanksAfter = inquiryEvery
 		m.endExpectation(q.id)
 		if m.admitNaming(false, q) && m.place(q, c) {
 			m.beginMeeting(q)
 			m.enqueue(q)
+			if q.inQueue() {
+				m.review(q, messages.Inquire_MOVING, true)
+			}
 		}
 	case Chunk:
 		if q := m.handles[c.Handle]; q != nil && !q.ended && m.prefill {
@@ -102,6 +106,7 @@ func (m *Machine) inherited(q *request) bool { return m.requests[q.id] != q }
 // request is admitted.
 func (m *Machine) admitNaming(send bool, q *request) bool {
 	const protocol = messages.CauseKind_CAUSE_PROTOCOL
+	q.times.Placed = m.now // the engine calls once it has the pages
 	var refusal *messages.Cause
 	switch other := m.handles[q.handle]; {
 	case other != nil:
@@ -128,7 +133,15 @@ func (m *Machine) admitNaming(send bool, q *request) bool {
 	}
 	m.handles[q.handle] = q
 	m.Records.KeepFor(q.remembered())
-	return m.admit(q, cmp.Or(refusal, m.silence(m.self.Instance, m.self.Rank.DP)))
+	if !m.admit(q) {
+		return false
+	}
+	refusal = cmp.Or(refusal, m.silence(m.self.Instance, m.self.Rank.DP))
+	if refusal != nil {
+		m.abort(q, refusal)
+		return false
+	}
+	return true
 }
 
 // remembered returns how long a request's room is remembered after its end. The other side's caller may come as late as the end of

@@ -97,9 +97,7 @@ func (m *Machine) reportOf(q *request) *Report {
 		Tokens: q.prompt.Length, Prefix: q.prefix, Pages: PagesOf(q.at), Bytes: q.payload, Outcome: q.outcome,
 	}
 	r.Called, r.Computed = cmp.Or(q.since, m.now), q.computed // q.since is zero for an invalid call
-	if m.naming() {
-		r.Called, r.Placed = r.Called.Add(-r.Queued), r.Called
-	}
+	r.Called = r.Called.Add(-r.Queued)
 	if q.room != nil {
 		r.PeerTraceparent = q.room.peerTraceparent
 	}

@@ -15,7 +15,6 @@ type request struct {
 	handle Handle
 	prompt transfer.Prompt
 	since  time.Time // the time of the call, from which prompt.Limit counts
-	claim  Claim
 	at     kv.Placement
 	room   *entry // nil until the request leaves the queue
 
@@ -27,14 +26,6 @@ type request struct {
 	times   Times
 	payload uint64
 	outcome *messages.Outcome
-
-	// Pooled engines only.
-	onOpened func(*Opened, error)
-	onEnded  func(*Ended)
-	queued   time.Duration // how long the request waited for pages, in this engine or at decode
-	taken    bool          // the pages in request.at are allocated from the pools
-	inShare  bool          // the request counts towards Machine.unannounced
-	freed    bool          // the caller no longer touches the pages
 
 	// Prefill only.
 	tokens   uint64        // the number of tokens that are computed in all layers
@@ -54,30 +45,21 @@ type request struct {
 	quarantine  string // the reason for the quarantine
 	waits
 	inquiries
+
+	pooledRequest // zero in a naming engine
 }
 
 // admit registers a new request and reports whether the request may proceed. It refuses the request if
-// the argument refusal is not nil, the room has ended, the engine is draining, or a later attempt is
-// queued. The other side also learns of the refusal, unless the room has already completed.
-func (m *Machine) admit(q *request, refusal *messages.Cause) bool {
+// the room has ended or the engine is draining. The other side also learns of the refusal, unless the room
+// has already completed.
+func (m *Machine) admit(q *request) bool {
 	q.since, m.requests[q.id] = m.now, q
 	if m.refuseEnded(q) {
 		return false
 	}
 	if m.draining {
-		refusal = m.cause(messages.CauseKind_CAUSE_DETACHED, "engine %s takes no rooms: its node is leaving", m.self)
-	} else if later := m.queuedLater(q.id); later != nil {
-		refusal = m.Superseded(q.id, later.id.Attempt).Cause
-	} else {
-		m.supersedeEarlier(q.id)
-	}
-	if refusal != nil {
-		m.abort(q, refusal)
+		m.abort(q, m.cause(messages.CauseKind_CAUSE_DETACHED, "engine %s takes no rooms: its node is leaving", m.self))
 		return false
-	}
-	q.claim = m.pools.Claim(q.prefix, q.prompt.Length)
-	if m.naming() {
-		q.claim[len(q.claim)-1] = 0 // a naming engine has no metadata rows
 	}
 	return true
 }
@@ -92,30 +74,33 @@ func (m *Machine) refuseEnded(q *request) bool {
 	if !m.Records.Get(m.now, q.id).GetComplete() {
 		m.drop(q.id, q.from, cause, nil)
 	}
-	if !m.naming() {
-		cause = messages.NewCause(cause.Kind, "it has ended: "+cause.Text, cause.Origin)
-	}
-	m.refuse(q, cause)
+	m.refuse(q, m.kind.tooLate(cause))
 	return true
 }
+
+// enqueue adds an admitted request to the queue. The request may leave it at once, with a room or a failure.
+func (m *Machine) enqueue(q *request) {
+	deadline := q.since.Add(q.prompt.Limit)
+	m.queue.Add(q, deadline)
+	if !m.prefill {
+		m.find(q)
+	}
+	m.kind.serve()
+	if q.inQueue() {
+		m.wakeBy(deadline)
+		m.wakeFrom(m.now)
+	}
+}
+
+// inQueue reports whether a request that was enqueued still waits for its room.
+func (q *request) inQueue() bool { return q.room == nil && !q.ended }
+
+func (m *Machine) dequeue(q *request) { m.queue.Remove(func(w *request) bool { return w == q }) }
 
 // queuedLater returns a queued request for a later attempt of a room, or nil.
 func (m *Machine) queuedLater(id messages.RoomID) *request {
 	q, _ := m.queue.First(func(q *request) bool { return q.id.Room == id.Room && q.id.Attempt > id.Attempt })
 	return q
-}
-
-// supersedeEarlier ends the earlier attempts of a room, whether they are open or queued.
-func (m *Machine) supersedeEarlier(id messages.RoomID) {
-	if id.Attempt == 0 {
-		return
-	}
-	if r := m.Earlier(id); r != nil {
-		m.supersede(r)
-	}
-	for _, q := range m.queue.Remove(func(q *request) bool { return q.id.Room == id.Room && q.id.Attempt < id.Attempt }) {
-		m.abort(q, m.Superseded(q.id, id.Attempt).Cause)
-	}
 }
 
 func (m *Machine) supersede(r *entry) {
@@ -132,7 +117,7 @@ func (m *Machine) abort(q *request, cause *messages.Cause) {
 	default:
 		m.refuse(q, cause)
 		m.abandon(q.id, q.from, cause)
-		m.decline(q, cause)
+		m.kind.decline(q, cause)
 	}
 }
 
@@ -171,12 +156,7 @@ func (m *Machine) record(id messages.RoomID, peer string, o *messages.Outcome) {
 func (m *Machine) refuse(q *request, cause *messages.Cause) {
 	m.dequeue(q)
 	q.ended, q.failed, q.released = true, true, true
-	if m.naming() {
-		m.emit(Tell{Failed{q.handle, cause}})
-	} else {
-		cause = m.blameQueue(q, m.now.Sub(q.since), cause)
-		m.emit(Callback(func() { q.onOpened(nil, &RefusedError{Room: q.id, Kind: cause.Kind, Text: cause.Text}) }))
-	}
+	cause = m.kind.tellRefused(q, cause)
 	m.report(q, &messages.Outcome{Cause: cause}, false)
 	m.settle(q)
 }
@@ -188,63 +168,23 @@ func (m *Machine) finish(q *request, result *Ended) {
 	}
 	q.ended, q.failed = true, !result.Outcome.GetComplete()
 	result.Outcome = m.explainUnpaired(q, result.Outcome)
-	switch {
-	case m.naming() && q.failed:
-		m.emit(Tell{Failed{q.handle, result.Outcome.GetCause()}})
-	case m.naming():
-		m.emit(Tell{Complete{q.handle, result.Bytes, result.Copies, result.Value}})
-	case q.onEnded != nil:
-		if cause := m.blameQueue(q, q.queued, result.Outcome.GetCause()); cause != result.Outcome.GetCause() {
-			result.Outcome = &messages.Outcome{Cause: cause}
-		}
-		m.emit(Callback(func() { q.onEnded(result) }))
-	}
-	m.report(q, result.Outcome, result.Excused)
+	told := m.kind.tellResult(q, result)
+	m.report(q, told, result.Excused)
 	m.settle(q)
-}
-
-// blameQueue turns an expiry into "no capacity" for a caller that spent most of its time in the queue.
-// Under overload, requests get pages just before their time limit and then expire. The request router in
-// front of the engines must be able to tell this overload from a peer that never opened the room. Any other
-// cause, or nil, is returned unchanged.
-func (m *Machine) blameQueue(q *request, queued time.Duration, cause *messages.Cause) *messages.Cause {
-	if cause.GetKind() != messages.CauseKind_CAUSE_EXPIRED || queued <= m.now.Sub(q.since)/2 {
-		return cause
-	}
-	return m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "waited %.3gs for pages, and then the room expired: %s", queued.Seconds(), cause.Text)
 }
 
 // release notes that a room no longer touches the pages of its request q. q may be nil.
 func (m *Machine) release(q *request) {
 	if q != nil && !q.released {
 		q.released = true
-		m.leaveShare(q)
 		m.settle(q)
 	}
 }
 
-// settle frees the pages of a request once nothing uses the pages any more. If the caller also has the
-// result, settle forgets the request. No other function frees a page.
+// settle ends what a request no longer needs: its timer, and its hold on its pages.
 func (m *Machine) settle(q *request) {
 	if q.ended {
 		m.agenda.set(q, time.Time{})
 	}
-	if q.taken && q.released && q.freed {
-		q.taken = false
-		m.pools.Give(q.at)
-	}
-	if !q.ended || !q.released || q.taken {
-		return
-	}
-	if m.requests[q.id] == q {
-		delete(m.requests, q.id)
-		if m.naming() {
-			m.numbers.add(m.now, q.id.Room)
-		}
-	}
-	m.pages.give(q.owns)
-	delete(m.handles, q.handle)
-	if m.naming() && q.failed {
-		m.emit(Tell{Quiet{q.handle}})
-	}
+	m.kind.settle(q)
 }

@@ -58,7 +58,6 @@ func (m *Machine) spent(id messages.RoomID) bool {
 // so that time in the queue counts towards the caller's limit.
 func (m *Machine) open(q *request) {
 	m.dequeue(q)
-	q.queued = m.now.Sub(q.since)
 	wait := cmp.Or(q.wait, q.prompt.Limit)
 	q.room = m.Rooms[q.id]
 	switch {
@@ -120,19 +119,6 @@ func (m *Machine) start(r *entry) {
 	m.emit(StartRoom{r.started})
 }
 
-// decline starts a cleanup room for a request that a pooled decode engine has refused. Unlike a Drop, a
-// cleanup room also reaches the other decode ranks, and prefill nodes of protocol version 1.
-func (m *Machine) decline(q *request, cause *messages.Cause) {
-	_, paused := m.paused[q.from.Instance]
-	if m.prefill || m.naming() || m.draining || m.Pairs[q.from.Instance] == nil || paused ||
-		len(m.Rooms) >= m.config.Limits.Rooms || m.Earlier(q.id) != nil || cause.Kind == messages.CauseKind_CAUSE_SUPERSEDED {
-		return
-	}
-	r := m.addRoom(q.id, q)
-	r.cleanup = true
-	m.startReceiver(r, m.now, transfer.ReceiverConfig{}, transfer.Abort{Cause: cause})
-}
-
 func (m *Machine) onRoomEffects(ev *RoomEffects) {
 	r := m.Rooms[ev.Room]
 	if r == nil {
@@ -152,7 +138,7 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 			// the decider to have pages for the request, and Announced says nothing about the decider's pages.
 			r.met = true
 			if isFirst(m.self.Rank) {
-				m.leaveShare(r.request)
+				m.kind.onAnnounced(r.request)
 			}
 			if r.from.Contact != "" && m.prefills[r.Peer] != nil {
 				m.foundAt[r.Peer] = r.from.Contact

@@ -88,13 +88,11 @@ func (m *Machine) stalled(q *request) bool {
 func (m *Machine) shed() {
 	maps.DeleteFunc(m.backlogged, func(r replica, until time.Time) bool { return !m.now.Before(until) || m.Pairs[r.instance] == nil })
 	var stalled []*request
-	busy := false // a request that is not stalled holds pages, and will free them
 	for _, q := range m.requests {
 		if m.stalled(q) {
 			stalled = append(stalled, q)
 			continue
 		}
-		busy = busy || q.taken
 		if at := q.computed.Add(m.config.Limits.StallAfter); m.unasked(q) && !q.ended && m.now.Before(at) {
 			m.wakeFrom(at)
 		}
@@ -109,129 +107,21 @@ func (m *Machine) shed() {
 	}
 	slices.SortFunc(stalled, func(a, b *request) int { return cmp.Or(a.since.Compare(b.since), compareIDs(a.id, b.id)) })
 	m.wakeFrom(m.now.Add(inquiryEvery))
-	bounded := m.config.Limits.StalledShare < 100 && m.replicas() > 1
-	granted := m.first(m.receivable)
-	if bounded && len(m.backlogged) < m.replicas() {
-		m.enforceShare(stalled)
-	}
-	if granted != nil {
-		m.makeRoom(granted, slices.Clone(stalled), bounded && m.now.Sub(m.moved) >= m.config.Limits.StallAfter, busy)
-	}
-	if split := m.first(m.granted); split != nil && m.stalled(split) && !busy {
-		m.breakSplit(split, stalled)
-	}
+	m.kind.shed(stalled)
 }
 
-// breakSplit breaks a deadlock in which decode's ranks have given their pages to different requests. The
-// argument split is a request in this engine's queue. It has pages at some decode ranks, and is stalled at
-// the others. breakSplit may shed only requests that are blocked at a rank where split has pages, because
-// only those requests wait for split.
-func (m *Machine) breakSplit(split *request, stalled []*request) {
-	waitsForSplit := func(i *inquiry) bool {
-		splitQueued := slices.ContainsFunc(m.asked[split.id], func(s *inquiry) bool { return s.from == i.from && m.reportsStall(s) })
-		return i.queue == messages.Inquire_BLOCKED && m.reportsStall(i) && !splitQueued && replicaOf(i.from) == m.Rooms[split.id].replica
-	}
-	stalled = slices.DeleteFunc(stalled, func(q *request) bool { return q.ended || !slices.ContainsFunc(m.asked[q.id], waitsForSplit) })
-	m.makeRoom(split, stalled, false, false)
-}
+// bounded reports whether StalledShare is set and several replicas are paired.
+func (m *Machine) bounded() bool { return m.config.Limits.StalledShare < 100 && m.replicas() > 1 }
 
-// enforceShare limits stalled requests to StalledShare while some replica still takes requests. In a
-// pooled engine the limit applies only while another request waits for pages, and for reportLasts()
-// afterwards. In a naming engine the limit always applies, because the Machine cannot see the engine's
-// queue.
-func (m *Machine) enforceShare(stalled []*request) {
-	granted := m.first(func(q *request) bool { return m.granted(q) && m.forOthers(q) })
-	if granted != nil && slices.ContainsFunc(stalled, m.unasked) {
-		// Also count a queued request as stalled if it is older than the granted request and decode has
-		// not asked for it. It would stall once it was computed.
-		for q := range m.queue.Each {
-			if q.since.Before(granted.since) && !m.granted(q) && len(m.asked[q.id]) == 0 {
-				stalled = append(stalled, q)
-			}
-		}
-	}
-	waiter := cmp.Or(granted, m.first(m.forOthers))
-	if waiter != nil {
-		m.boundUntil = m.now.Add(m.reportLasts())
-	}
-	if m.naming() || m.now.Before(m.boundUntil) {
-		m.keepOldest(stalled, m.config.Limits.StalledShare, waiter)
-	}
-}
+// shareApplies reports whether stalled requests are bounded, and some replica still takes requests.
+func (m *Machine) shareApplies() bool { return m.bounded() && len(m.backlogged) < m.replicas() }
 
-// forOthers reports whether a queued request may be for a replica that is not backlogged. For a request
-// without a grant, forOthers returns true only after the request has waited for routerSkew, because an
-// inquiry from a backlogged replica may still be on the way. Before boundUntil this delay does not apply.
-func (m *Machine) forOthers(q *request) bool {
-	if slices.ContainsFunc(m.asked[q.id], func(i *inquiry) bool { return !m.backlogged[replicaOf(i.from)].IsZero() }) {
-		return false
+// failStalled fails a stalled request whose pages other requests need.
+func (m *Machine) failStalled(q *request) {
+	why := "no decode engine has asked for the request"
+	if at := m.stalledAt(q); at != nil {
+		why = "decode engine " + at.from.String() + " has had no pages for its queued requests"
 	}
-	if r := m.Rooms[q.id]; r != nil {
-		return m.backlogged[r.replica].IsZero()
-	}
-	return m.now.Sub(q.since) >= routerSkew || m.now.Before(m.boundUntil)
-}
-
-// makeRoom sheds just enough stalled requests to let waiter get pages. The argument waiter is a queued
-// request that has a grant.
-//
-// If bounded is set, makeRoom sheds two kinds of requests: requests that are stalled at a replica other
-// than the waiter's replica, and requests that no decode engine has asked for.
-//
-// If busy is false, no other request in this engine will free a page, so makeRoom also sheds deadlocked
-// requests. A deadlocked request is queued at decode, waiting for decode pages that granted requests
-// hold.
-func (m *Machine) makeRoom(waiter *request, stalled []*request, bounded, busy bool) {
-	granter := m.Rooms[waiter.id].replica
-	stalled = slices.DeleteFunc(stalled, func(q *request) bool {
-		at := m.stalledAt(q)
-		inTheWay := q.taken || !m.soleRank() && !q.since.After(waiter.since)
-		elsewhere := bounded && (at == nil || replicaOf(at.from) != granter)
-		deadlocked := !busy && at != nil && at.queue == messages.Inquire_BLOCKED
-		return !inTheWay || !elsewhere && !deadlocked
-	})
-	m.keepOldest(stalled, 100, waiter)
-}
-
-// keepOldest fails stalled requests until the remaining stalled requests fit in a percentage of the
-// pools. If waiter is not nil, the remaining requests must also leave space for waiter. The first
-// request that keepOldest keeps may be larger than the percentage.
-func (m *Machine) keepOldest(stalled []*request, percent int, waiter *request) {
-	var kept Claim
-	counted := map[[2]uint64]bool{} // the space and number of each page that is kept
-	for _, q := range stalled {
-		claim, pages := m.weigh(q, counted)
-		with := kept.Add(claim)
-		if (kept == nil || m.pools.Within(with, nil, percent)) && (waiter == nil || m.pools.Within(waiter.claim, with, 100)) {
-			kept = with
-			maps.Copy(counted, pages)
-			continue
-		}
-		why := "no decode engine has asked for the request"
-		if at := m.stalledAt(q); at != nil {
-			why = "decode engine " + at.from.String() + " has had no pages for its queued requests"
-		}
-		m.abort(q, m.cause(messages.CauseKind_CAUSE_NO_CAPACITY,
-			"no capacity: %s for at least %v, and prefill needs this request's pages for others", why, m.config.Limits.StallAfter))
-	}
-}
-
-// weigh returns the claim and the pages of a request, without the pages in counted. Requests of a naming
-// engine may share pages, for example the pages of a system prompt.
-func (m *Machine) weigh(q *request, counted map[[2]uint64]bool) (Claim, map[[2]uint64]bool) {
-	if !m.naming() {
-		return q.claim, nil
-	}
-	c, pages := slices.Clone(q.claim), map[[2]uint64]bool{}
-	clear(c[:len(m.pages.pools)])
-	for _, t := range q.at.Tables {
-		space := m.pages.space(t.ID())
-		for _, page := range t.Pages {
-			if key := [2]uint64{uint64(space), uint64(page)}; !counted[key] {
-				pages[key] = true
-				c[space]++
-			}
-		}
-	}
-	return c, pages
+	m.abort(q, m.cause(messages.CauseKind_CAUSE_NO_CAPACITY,
+		"no capacity: %s for at least %v, and prefill needs this request's pages for others", why, m.config.Limits.StallAfter))
 }

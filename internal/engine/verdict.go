@@ -171,7 +171,7 @@ func (m *Machine) misrouted(q *request, evidence string) *messages.Cause {
 
 // reviewDue reviews the requests whose time has come, the most overdue first, until it has sent inquiriesMost messages.
 func (m *Machine) reviewDue() {
-	queue := m.queueState()
+	queue := m.kind.queueState()
 	for q := range m.queue.Each {
 		if q.reported != queue && m.now.Before(q.reviewAt) {
 			m.agenda.set(q, m.now)
