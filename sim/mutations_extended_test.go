@@ -52,7 +52,7 @@ var extendedMutations = []mutation{
 	},
 	{
 		name: "first-step-counts", rule: "leases: later steps do not renew the lease",
-		edits: []edit{{"internal/engine/naming.go", "m.expected.stepped = m.now", "m.expected.stepped = cmp.Or(m.expected.stepped, m.now)"}},
+		edits: []edit{{"internal/engine/naming.go", "n.m.expected.stepped = n.m.now", "n.m.expected.stepped = cmp.Or(n.m.expected.stepped, n.m.now)"}},
 	},
 	{
 		name: "naming-sheds-by-default", rule: "stalls: a naming engine sheds requests although no share is set",

@@ -27,11 +27,11 @@ var namingMutations = []mutation{
 	{
 		name: "pages-at-failure", rule: "pages: the pages of a failed room may be named again before it is quiet",
 		why:   "engines wait for Quiet before they reuse pages",
-		edits: []edit{{"internal/engine/naming_kind.go", "n.m.emit(Tell{Failed{q.handle, result.", "n.m.pages.give(q.owns)\nq.owns = nil\nn.m.emit(Tell{Failed{q.handle, result."}},
+		edits: []edit{{"internal/engine/naming_kind.go", "n.m.emit(Tell{Failed{q.handle, result.", "n.pages.give(q.owns)\nq.owns = nil\nn.m.emit(Tell{Failed{q.handle, result."}},
 	},
 	{
 		name: "held-forgotten", rule: "pages: an engine that attaches again may name pages that its earlier rooms may write",
-		edits: []edit{{"internal/engine/machine.go", "m.inherit(c.Naming.Held)", "m.inherit(nil)"}},
+		edits: []edit{{"internal/engine/machine.go", "n.inherit(c.Naming.Held)", "n.inherit(nil)"}},
 	},
 	{
 		name: "number-again", rule: "rooms: a room number may be used again when its room has ended",
@@ -52,7 +52,7 @@ var namingMutations = []mutation{
 	},
 	{
 		name: "unasked-not-dropped", rule: "drops: prefill is not notified of an abort that comes instead of Receive",
-		edits: []edit{{"internal/engine/naming.go", "m.abandon(messages.RoomID{Room: c.Room}, c.Prefill, cause)", "m.record(messages.RoomID{Room: c.Room}, \"\", &messages.Outcome{Cause: cause})"}},
+		edits: []edit{{"internal/engine/naming.go", "n.m.abandon(messages.RoomID{Room: c.Room}, c.Prefill, cause)", "n.m.record(messages.RoomID{Room: c.Room}, \"\", &messages.Outcome{Cause: cause})"}},
 	},
 	{
 		name: "asked-once", rule: "finding: prefill is asked once whether it has a room",
@@ -81,7 +81,7 @@ var namingMutations = []mutation{
 	{
 		name: "value-of-any-size", rule: "writing: prefill does not check the size of the value",
 		why:   "the receiver checks it too",
-		edits: []edit{{"internal/engine/chunk.go", "len(c.Value) != m.config.Naming.ValueBytes:", "len(c.Value) > 1<<20:"}},
+		edits: []edit{{"internal/engine/chunk.go", "len(c.Value) != n.m.config.Naming.ValueBytes:", "len(c.Value) > 1<<20:"}},
 	},
 	{
 		name: "windows-with-each", rule: "writing: every chunk must name the window's pages, not only the last",

@@ -40,7 +40,7 @@ var silenceMutations = []mutation{
 	},
 	{
 		name: "silent-group-admits", rule: "silence: the other ranks of a silent one accept new requests",
-		edits: []edit{{"internal/engine/naming.go", "cmp.Or(refusal, m.silence(m.self.Instance, m.self.Rank.DP))", "refusal"}},
+		edits: []edit{{"internal/engine/naming.go", "cmp.Or(refusal, n.m.silence(n.m.self.Instance, n.m.self.Rank.DP))", "refusal"}},
 	},
 	{
 		name: "silent-prefill-searched", rule: "silence: a request looks for its prefill although all instances are silent",

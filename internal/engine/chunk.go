@@ -28,7 +28,7 @@ func (m *Machine) sendChunk(q *request, c transfer.Chunk) {
 
 // onNamedChunk checks a chunk of a naming engine, adds the chunk's pages to the request, and gives the
 // chunk to the request's room.
-func (m *Machine) onNamedChunk(q *request, c Chunk) error {
+func (n *naming) onNamedChunk(q *request, c Chunk) error {
 	switch {
 	case c.Tokens < q.tokens:
 		return fmt.Errorf("the previous chunk already ended at token %d", q.tokens)
@@ -36,24 +36,24 @@ func (m *Machine) onNamedChunk(q *request, c Chunk) error {
 		return fmt.Errorf("the prompt has %d tokens", q.prompt.Length)
 	case c.Last && c.Tokens != q.prompt.Length:
 		return fmt.Errorf("it is the last, and the prompt has %d tokens", q.prompt.Length)
-	case m.config.Naming.Layers > 0 && c.Layers >= m.config.Naming.Layers:
-		return fmt.Errorf("layers is %d: want 0 for all layers, or a count below %d", c.Layers, m.config.Naming.Layers)
-	case c.Last && c.Layers == 0 && len(c.Value) != m.config.Naming.ValueBytes:
-		return fmt.Errorf("the value has %d bytes, want exactly the %d of value_bytes at attach", len(c.Value), m.config.Naming.ValueBytes)
+	case n.m.config.Naming.Layers > 0 && c.Layers >= n.m.config.Naming.Layers:
+		return fmt.Errorf("layers is %d: want 0 for all layers, or a count below %d", c.Layers, n.m.config.Naming.Layers)
+	case c.Last && c.Layers == 0 && len(c.Value) != n.m.config.Naming.ValueBytes:
+		return fmt.Errorf("the value has %d bytes, want exactly the %d of value_bytes at attach", len(c.Value), n.m.config.Naming.ValueBytes)
 	}
 	for _, t := range c.Pages {
-		if err := m.extend(q, t); err != nil {
+		if err := n.extend(q, t); err != nil {
 			return err
 		}
 	}
 	from := q.tokens
-	if first := m.firstNamed(q); !q.chunked && first > 0 {
+	if first := n.firstNamed(q); !q.chunked && first > 0 {
 		// The engine names no pages for the start of the prompt, so the first chunk skips those tokens.
 		// Decode must already have the skipped tokens, or the room fails.
 		from = min(first, c.Tokens)
 	}
 	if c.Tokens > from || c.Last { // otherwise the chunk only names pages
-		m.sendChunk(q, transfer.Chunk{
+		n.m.sendChunk(q, transfer.Chunk{
 			From: from, To: c.Tokens, Layers: c.Layers, Source: kv.Placement{Tables: slices.Clone(q.at.Tables), Slot: c.Slot},
 			Last: c.Last, WindowsLast: true, Value: c.Value,
 		})
@@ -62,8 +62,8 @@ func (m *Machine) onNamedChunk(q *request, c Chunk) error {
 }
 
 // firstNamed returns the token before which the engine has left out pages of a pool that keeps all tokens, or 0.
-func (m *Machine) firstNamed(q *request) (first uint64) {
-	for _, pool := range m.pages.pools {
+func (n *naming) firstNamed(q *request) (first uint64) {
+	for _, pool := range n.pages.pools {
 		if named := q.at.In(pool.ID()).First; pool.Window == 0 && named > shareStart(pool, q) {
 			first = max(first, named)
 		}
@@ -80,15 +80,15 @@ func shareStart(pool kv.Pool, q *request) uint64 {
 
 // extend adds pages to the pages of earlier chunks. It only appends, because the room still reads the
 // earlier entries.
-func (m *Machine) extend(q *request, t kv.PoolTable) error {
-	at := m.pages.at(t.ID())
+func (n *naming) extend(q *request, t kv.PoolTable) error {
+	at := n.pages.at(t.ID())
 	if at < 0 {
 		return fmt.Errorf("got %d pages of %v, and the engine has no such component", len(t.Pages), t.ID())
 	}
 	if len(t.Pages) == 0 {
 		return nil
 	}
-	pool := m.pages.pools[at]
+	pool := n.pages.pools[at]
 	stripe := pool.Stripe()
 	if t.First%stripe != 0 {
 		return fmt.Errorf("pages%s begin with token %d, want a multiple of the %d tokens of a page", poolText(t.ID()), t.First, stripe)
@@ -112,12 +112,12 @@ func (m *Machine) extend(q *request, t kv.PoolTable) error {
 		return fmt.Errorf("pages%s begin with token %d, want %d, where those before ended", poolText(t.ID()), t.First, end)
 	}
 	again := have.Pages[(t.First-have.First)/stripe:]
-	n := min(len(again), len(t.Pages))
-	for k := range n {
+	repeated := min(len(again), len(t.Pages))
+	for k := range repeated {
 		if again[k] != t.Pages[k] {
 			return fmt.Errorf("page%s for token %d is %d, but an earlier chunk named page %d", poolText(t.ID()), t.First+uint64(k)*stripe, t.Pages[k], again[k])
 		}
 	}
-	have.Pages = append(have.Pages, t.Pages[n:]...)
+	have.Pages = append(have.Pages, t.Pages[repeated:]...)
 	return nil
 }

@@ -81,7 +81,6 @@ type Machine struct {
 	// Naming engines only.
 	handles  map[Handle]*request
 	numbers  numbers
-	pages    pages
 	expected expectations      // decode
 	starved  Starved           // prefill
 	ready    map[string]Pair   // by peer instance
@@ -106,14 +105,15 @@ func New(c Config) *Machine {
 	m := &Machine{
 		Router: NewRouter[*entry](c.Self, c.Role, c.Limits), config: c,
 		requests: map[messages.RoomID]*request{},
-		handles:  map[Handle]*request{}, pages: pagesOf(c.Layout, c.Self.Rank),
-		votes: transfer.NewEarlyVotes(c.Rooms), prefills: instances{}, served: map[string]string{}, foundAt: map[string]string{}, ready: map[string]Pair{},
+		handles:  map[Handle]*request{},
+		votes:    transfer.NewEarlyVotes(c.Rooms), prefills: instances{}, served: map[string]string{}, foundAt: map[string]string{}, ready: map[string]Pair{},
 		asked: map[messages.RoomID][]*inquiry{}, backlogged: map[replica]time.Time{}, parted: map[string]*messages.Cause{},
 	}
 	pools := NewPools(c.Layout, c.Self.Rank, c.MetaRows)
 	if m.naming() {
-		m.kind = &naming{m: m, sizes: pools}
-		m.inherit(c.Naming.Held)
+		n := &naming{m: m, pages: pagesOf(c.Layout, c.Self.Rank), sizes: pools}
+		n.inherit(c.Naming.Held)
+		m.kind = n
 	} else {
 		m.kind = &pooled{m: m, pools: pools}
 	}

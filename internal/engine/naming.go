@@ -11,8 +11,20 @@ import (
 	"kvferry/transfer"
 )
 
-func (m *Machine) onNamingCall(call Call) {
-	m.hear(call)
+// naming is the kind of an engine that allocates its own pages, as SGLang and vLLM do.
+type naming struct {
+	m     *Machine
+	pages pages
+	sizes *Pools // only measures claims; nothing is taken from it
+}
+
+func (n *naming) onCall(ev Event) {
+	call, ok := ev.(Call)
+	if !ok {
+		n.m.emit(unknownEvent(ev))
+		return
+	}
+	n.m.hear(call)
 	switch c := call.(type) {
 	case Open:
 		q := &request{
@@ -20,7 +32,7 @@ func (m *Machine) onNamingCall(call Call) {
 			prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, PortableHash: c.PortableHash, Limit: cmp.Or(c.GrantedLimit, c.Limit)},
 		}
 		if c.Queued != nil {
-			q.times.Queued, q.times.Stalled, q.times.Begun = *c.Queued, c.Stalled, m.now
+			q.times.Queued, q.times.Stalled, q.times.Begun = *c.Queued, c.Stalled, n.m.now
 		}
 		if c.Lease > 0 {
 			q.lease = max(c.Lease, leaseLeast)
@@ -28,16 +40,16 @@ func (m *Machine) onNamingCall(call Call) {
 		if c.StarvedLease > 0 {
 			q.starvedLease = max(c.StarvedLease, leaseLeast)
 		}
-		if m.admitNaming(true, q) {
-			m.open(q)
-			m.offer(q)
+		if n.admitNaming(true, q) {
+			n.m.open(q)
+			n.offer(q)
 		}
 	case Receive:
 		q := &request{
 			id: messages.RoomID{Room: c.Room}, handle: c.Handle, from: c.Prefill, prefix: c.Prefix, label: c.Label, recomputes: c.Recomputes,
 			prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, PortableHash: c.PortableHash, Limit: c.Limit},
 		}
-		q.byName, q.opened, q.concurrent = c.Prefill.Instance != "", c.Opened, c.Concurrent && isFirst(m.self.Rank)
+		q.byName, q.opened, q.concurrent = c.Prefill.Instance != "", c.Opened, c.Concurrent && isFirst(n.m.self.Rank)
 		if c.Concurrent && c.OpenedLimit > 0 {
 			q.prompt.Limit = c.OpenedLimit
 		}
@@ -45,56 +57,57 @@ func (m *Machine) onNamingCall(call Call) {
 			q.unknownLimit = c.Limit
 		}
 		q.allRanksAfter = inquiryEvery
-		m.endExpectation(q.id)
-		if m.admitNaming(false, q) && m.place(q, c) {
-			m.beginMeeting(q)
-			m.enqueue(q)
+		n.m.endExpectation(q.id)
+		if n.admitNaming(false, q) && n.place(q, c) {
+			n.m.beginMeeting(q)
+			n.m.enqueue(q)
 			if q.inQueue() {
-				m.review(q, messages.Inquire_MOVING, true)
+				const mayAsk = true // however long the queue is
+				n.m.review(q, messages.Inquire_MOVING, mayAsk)
 			}
 		}
 	case Chunk:
-		if q := m.handles[c.Handle]; q != nil && !q.ended && m.prefill {
+		if q := n.m.handles[c.Handle]; q != nil && !q.ended && n.m.prefill {
 			if c.Begun != nil && q.times.Begun.IsZero() {
-				q.times.Stalled, q.times.Begun = c.Stalled, earliest(q.since.Add(*c.Begun), m.now)
+				q.times.Stalled, q.times.Begun = c.Stalled, earliest(q.since.Add(*c.Begun), n.m.now)
 			}
-			if err := m.onNamedChunk(q, c); err != nil {
-				m.abort(q, m.cause(messages.CauseKind_CAUSE_BAD_CHUNK, "chunk up to token %d: %v", c.Tokens, err))
+			if err := n.onNamedChunk(q, c); err != nil {
+				n.m.abort(q, n.m.cause(messages.CauseKind_CAUSE_BAD_CHUNK, "chunk up to token %d: %v", c.Tokens, err))
 			}
 		}
 	case Abort:
-		cause := m.cause(messages.CauseKind_CAUSE_ABORTED, "%s", c.Reason)
+		cause := n.m.cause(messages.CauseKind_CAUSE_ABORTED, "%s", c.Reason)
 		cause.Code = c.Code
-		m.endExpectation(messages.RoomID{Room: c.Room})
-		if q := m.handles[c.Handle]; q != nil {
-			m.abort(q, cause)
-		} else if c.Room != 0 && !m.used(c.Room, 0) {
-			m.numbers.add(m.now, c.Room)
-			_ = m.contact(c.Prefill) // Drops tells an instance that appears later
-			m.abandon(messages.RoomID{Room: c.Room}, c.Prefill, cause)
+		n.m.endExpectation(messages.RoomID{Room: c.Room})
+		if q := n.m.handles[c.Handle]; q != nil {
+			n.m.abort(q, cause)
+		} else if c.Room != 0 && !n.m.used(c.Room, 0) {
+			n.m.numbers.add(n.m.now, c.Room)
+			_ = n.m.contact(c.Prefill) // Drops tells an instance that appears later
+			n.m.abandon(messages.RoomID{Room: c.Room}, c.Prefill, cause)
 		}
 	case Expect:
-		m.onExpect(c)
+		n.m.onExpect(c)
 	case Stepped:
-		m.expected.stepped = m.now
+		n.m.expected.stepped = n.m.now
 	case Starved:
-		m.starved = c
-		if m.lacksPages() {
-			m.wakeFrom(m.now)
+		n.m.starved = c
+		if n.m.lacksPages() {
+			n.m.wakeFrom(n.m.now)
 		}
 	case Freed:
-		if q := m.handles[c.Handle]; q != nil && m.inherited(q) {
-			m.release(q)
+		if q := n.m.handles[c.Handle]; q != nil && n.m.inherited(q) {
+			n.m.release(q)
 		}
 	}
 }
 
 // inherit blocks the pages that rooms of an earlier attachment may still write.
-func (m *Machine) inherit(rooms []Held) {
+func (n *naming) inherit(rooms []Held) {
 	for _, h := range rooms {
 		q := &request{handle: h.Handle, ended: true, failed: true}
-		m.handles[h.Handle] = q
-		if m.pages.take(h.Handle, h.Pages) == nil { // ignore a conflict: prefill rooms may share pages, and a refused room may list pages that it never owned
+		n.m.handles[h.Handle] = q
+		if n.pages.take(h.Handle, h.Pages) == nil { // ignore a conflict: prefill rooms may share pages, and a refused room may list pages that it never owned
 			q.owns = h.Pages
 		}
 	}
@@ -104,41 +117,41 @@ func (m *Machine) inherited(q *request) bool { return m.requests[q.id] != q }
 
 // admitNaming checks the handle, role, room number and prompt of a request, and reports whether the
 // request is admitted.
-func (m *Machine) admitNaming(send bool, q *request) bool {
+func (n *naming) admitNaming(send bool, q *request) bool {
 	const protocol = messages.CauseKind_CAUSE_PROTOCOL
-	q.times.Placed = m.now // the engine calls once it has the pages
+	q.times.Placed = n.m.now // the engine calls once it has the pages
 	var refusal *messages.Cause
-	switch other := m.handles[q.handle]; {
+	switch other := n.m.handles[q.handle]; {
 	case other != nil:
-		m.emit(Tell{Broken{fmt.Sprintf("handle %d names room %d already, and would name room %d: an engine never repeats a handle", q.handle, other.id.Room, q.id.Room)}})
+		n.m.emit(Tell{Broken{fmt.Sprintf("handle %d names room %d already, and would name room %d: an engine never repeats a handle", q.handle, other.id.Room, q.id.Room)}})
 		return false
-	case send != m.prefill:
-		m.refuse(q, m.wrongRole())
+	case send != n.m.prefill:
+		n.m.refuse(q, n.m.wrongRole())
 		return false
-	case m.used(q.id.Room, q.remembered()):
+	case n.m.used(q.id.Room, q.remembered()):
 		// A router's retry looks like this, so it is no fault of the engine.
 		// Plug-ins of release 0.3.0 look for the last words.
-		refusal = m.cause(messages.CauseKind_CAUSE_SUPERSEDED, "room %d was used before: a room number is used once", q.id.Room)
+		refusal = n.m.cause(messages.CauseKind_CAUSE_SUPERSEDED, "room %d was used before: a room number is used once", q.id.Room)
 		refusal.Code = codes.UsedBefore
-		m.refuse(q, refusal)
+		n.m.refuse(q, refusal)
 		return false
-	case len(m.handles) >= RoomsMost:
-		refusal = m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "%d rooms are open, the limit is %d", len(m.handles), RoomsMost)
+	case len(n.m.handles) >= RoomsMost:
+		refusal = n.m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "%d rooms are open, the limit is %d", len(n.m.handles), RoomsMost)
 	case q.prompt.Length == 0 || q.prompt.Length > transfer.LengthMost:
-		refusal = m.cause(protocol, "length is %d, want 1 to %d", q.prompt.Length, uint64(transfer.LengthMost))
-	case !m.config.Naming.Hashes:
+		refusal = n.m.cause(protocol, "length is %d, want 1 to %d", q.prompt.Length, uint64(transfer.LengthMost))
+	case !n.m.config.Naming.Hashes:
 		q.prompt.Hash, q.prompt.PortableHash = "", ""
 	case q.prompt.Hash == "":
-		refusal = m.cause(protocol, "hash is missing, but the engine attached with prompt hashes")
+		refusal = n.m.cause(protocol, "hash is missing, but the engine attached with prompt hashes")
 	}
-	m.handles[q.handle] = q
-	m.Records.KeepFor(q.remembered())
-	if !m.admit(q) {
+	n.m.handles[q.handle] = q
+	n.m.Records.KeepFor(q.remembered())
+	if !n.m.admit(q) {
 		return false
 	}
-	refusal = cmp.Or(refusal, m.silence(m.self.Instance, m.self.Rank.DP))
+	refusal = cmp.Or(refusal, n.m.silence(n.m.self.Instance, n.m.self.Rank.DP))
 	if refusal != nil {
-		m.abort(q, refusal)
+		n.m.abort(q, refusal)
 		return false
 	}
 	return true
@@ -169,13 +182,13 @@ func (m *Machine) used(number uint64, limit time.Duration) bool {
 
 // place makes a request the owner of the pages that the Receive call names. If the request cannot own the
 // pages, place aborts the request and returns false.
-func (m *Machine) place(q *request, c Receive) bool {
-	tables, owns, err := m.pages.holds(c)
+func (n *naming) place(q *request, c Receive) bool {
+	tables, owns, err := n.pages.holds(c)
 	if err == nil {
-		err = m.explain(q, m.pages.take(q.handle, owns))
+		err = n.explain(q, n.pages.take(q.handle, owns))
 	}
 	if err != nil {
-		m.abort(q, m.cause(messages.CauseKind_CAUSE_PROTOCOL, "%v", err))
+		n.m.abort(q, n.m.cause(messages.CauseKind_CAUSE_PROTOCOL, "%v", err))
 		return false
 	}
 	q.owns, q.at = owns, kv.Placement{Tables: tables, Slot: c.Slot}
@@ -183,7 +196,7 @@ func (m *Machine) place(q *request, c Receive) bool {
 }
 
 // explain turns a conflict over a page into an error that names both rooms. It returns nil if t is nil.
-func (m *Machine) explain(q *request, t *taken) error {
+func (n *naming) explain(q *request, t *taken) error {
 	switch {
 	case t == nil:
 		return nil
@@ -191,7 +204,7 @@ func (m *Machine) explain(q *request, t *taken) error {
 		return fmt.Errorf("%s is named twice", t)
 	}
 	owner := "a room of an earlier attachment"
-	if other := m.handles[t.by]; !m.inherited(other) {
+	if other := n.m.handles[t.by]; !n.m.inherited(other) {
 		owner = fmt.Sprintf("room %d", other.id.Room)
 	}
 	return fmt.Errorf("%s is asked for by room %d, and %s (handle %d) may still write it: wait until that handle is complete or quiet", t, q.id.Room, owner, t.by)
@@ -200,13 +213,13 @@ func (m *Machine) explain(q *request, t *taken) error {
 // offer notifies the decode engines of a request before the request router forwards the request to
 // decode. An offer is possible only if a single decode instance is paired. Only the first rank of a DP
 // group sends the offer.
-func (m *Machine) offer(q *request) {
-	if !m.config.Naming.Offers || len(m.Pairs) != 1 || !isFirst(m.self.Rank) {
+func (n *naming) offer(q *request) {
+	if !n.m.config.Naming.Offers || len(n.m.Pairs) != 1 || !isFirst(n.m.self.Rank) {
 		return
 	}
-	for _, p := range m.Pairs {
+	for _, p := range n.m.Pairs {
 		for _, to := range p.DecodeEngine {
-			m.Send(q.id, p, to.Engine, &messages.Offered{Length: q.prompt.Length, Hash: []byte(q.prompt.Hash), RequestId: q.label.RequestID})
+			n.m.Send(q.id, p, to.Engine, &messages.Offered{Length: q.prompt.Length, Hash: []byte(q.prompt.Hash), RequestId: q.label.RequestID})
 		}
 	}
 }

@@ -7,19 +7,7 @@ import (
 	"kvferry/messages"
 )
 
-// naming is the kind of an engine that allocates its own pages, as SGLang and vLLM do.
-type naming struct {
-	m     *Machine
-	sizes *Pools // only measures claims; nothing is taken from it
-}
-
-func (n *naming) onCall(call Event) {
-	if c, ok := call.(Call); ok {
-		n.m.onNamingCall(c)
-	} else {
-		n.m.emit(unknownEvent(call))
-	}
-}
+// This file has the rules of kind for a naming engine. Its calls are handled in naming.go.
 
 func (n *naming) onPair(peer string, pair Pair) {
 	delete(n.m.ready, peer)
@@ -92,7 +80,7 @@ func (n *naming) settle(q *request) {
 		delete(n.m.requests, q.id)
 		n.m.numbers.add(n.m.now, q.id.Room)
 	}
-	n.m.pages.give(q.owns)
+	n.pages.give(q.owns)
 	delete(n.m.handles, q.handle)
 	if q.failed {
 		n.m.emit(Tell{Quiet{q.handle}})
@@ -124,10 +112,10 @@ func (n *naming) shed(stalled []*request) {
 func (n *naming) weigh(q *request, counted map[[2]uint64]bool) (Claim, map[[2]uint64]bool) {
 	c := n.sizes.Claim(q.prefix, q.prompt.Length)
 	c[len(c)-1] = 0 // a naming engine has no metadata rows
-	clear(c[:len(n.m.pages.pools)])
+	clear(c[:len(n.pages.pools)])
 	pages := map[[2]uint64]bool{}
 	for _, t := range q.at.Tables {
-		space := n.m.pages.space(t.ID())
+		space := n.pages.space(t.ID())
 		for _, page := range t.Pages {
 			if key := [2]uint64{uint64(space), uint64(page)}; !counted[key] {
 				pages[key] = true
@@ -140,8 +128,8 @@ func (n *naming) weigh(q *request, counted map[[2]uint64]bool) (Claim, map[[2]ui
 
 func (n *naming) holding() Holding {
 	h := n.m.Hold(n.sizes, n.m.queue.Len())
-	pages, slots := n.m.pages.held()
-	h.PagesTotal = n.m.pages.total()
+	pages, slots := n.pages.held()
+	h.PagesTotal = n.pages.total()
 	h.PagesFree = h.PagesTotal - pages
 	h.SlotsFree -= slots
 	return h
@@ -149,13 +137,13 @@ func (n *naming) holding() Holding {
 
 // sourcePages counts the pages that the rooms of a naming prefill engine may read. Requests may share pages.
 func (n *naming) sourcePages() (count int) {
-	seen := make([][]bool, len(n.m.pages.pools))
+	seen := make([][]bool, len(n.pages.pools))
 	for space := range seen {
-		seen[space] = make([]bool, n.m.pages.size(space))
+		seen[space] = make([]bool, n.pages.size(space))
 	}
 	for _, q := range n.m.handles {
 		for _, t := range n.m.heldBy(q).Tables {
-			in := seen[n.m.pages.space(t.ID())]
+			in := seen[n.pages.space(t.ID())]
 			for _, page := range t.Pages {
 				if !q.released && !in[page] {
 					in[page] = true

@@ -40,7 +40,7 @@ type request struct {
 	from        Prefill
 	prefix      uint64
 	recomputes  bool           // see transfer.ReceiverConfig
-	owns        []kv.PoolTable // naming engines: the pages and the slot that the request owns in Machine.pages
+	owns        []kv.PoolTable // naming engines: the pages and the slot that the request owns in naming.pages
 	quarantined bool
 	quarantine  string // the reason for the quarantine
 	waits
