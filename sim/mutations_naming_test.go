@@ -26,7 +26,6 @@ var namingMutations = []mutation{
 	},
 	{
 		name: "pages-at-failure", rule: "pages: the pages of a failed room may be named again before it is quiet",
-		why:   "engines wait for Quiet before they reuse pages",
 		edits: []edit{{"internal/engine/naming_kind.go", "n.m.emit(Tell{Failed{q.handle, result.", "n.pages.give(q.owns)\nq.owns = nil\nn.m.emit(Tell{Failed{q.handle, result."}},
 	},
 	{
