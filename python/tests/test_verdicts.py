@@ -127,6 +127,7 @@ def test_a_frozen_node_and_a_stop_that_it_has_missed_leave_no_loss_after_a_resta
     until(lambda: d1.states("members") == ["alive"] * 3 + ["dead"], 60)
     d1.stop()
     until(lambda: p1.states("members") == ["alive", "alive", "dead"], 60)
+    until(d2.counted, 60)  # each node times the silence for itself
     p2.signal(signal.SIGCONT)
     until(lambda: not d2.lost() and p2.states("members").count("alive") == 3 and "unreachable" not in p2.states("members"), 60)
     d3 = start("d3", "decode")  # p2 may have taken the stop for a loss

@@ -124,8 +124,14 @@ func TestAPauseOfTheNetworkFailsNoRoom(t *testing.T) {
 			}
 			load := s.startTraffic(path, path)
 			heal := s.filter(rule(s))
-			time.Sleep(10 * time.Second)
-			if name == "one connection" && len(load.p.log.lines("link down", "does not answer for 5s")) == 0 {
+			// While new rooms move on other connections, only the provider can notice the silent one.
+			// They may also all take that one, and then a room's own limit may end the link first.
+			for range 10 {
+				load.running.Go(load.run)
+				time.Sleep(time.Second)
+			}
+			noticed := len(load.p.log.lines("link down", "does not answer for 5s")) + len(load.p.log.lines("link down", "stand still"))
+			if name == "one connection" && noticed == 0 {
 				t.Error("a silent connection is still in use beside working ones")
 			}
 			heal()
