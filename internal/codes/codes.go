@@ -9,7 +9,7 @@ const BytesMost = 32
 
 // Why a room has failed.
 const (
-	UsedBefore = "used-before" // its number
+	UsedBefore = "used-before" // an earlier room has had the same number
 	Misrouted  = "misrouted"   // the request is not at the prefill server that it names
 )
 

@@ -75,7 +75,9 @@ func (m *Machine) judge(q *request, queue messages.Inquire_Queue) (v verdict) {
 			at = q.askAt
 		}
 		wakeAt(at)
-		if !m.now.Before(at) || q.room == nil && age == 0 && q.reported != queue {
+		isDue := !m.now.Before(at)
+		hasNewsOfQueue := q.room == nil && age == 0 && q.reported != queue
+		if isDue || hasNewsOfQueue {
 			v.ask, v.pause = v.ask|to, cmp.Or(v.pause, pause)
 		}
 	}

@@ -130,7 +130,7 @@ type Limits struct {
 	Patience                time.Duration // how long a pair of engines may land nothing because of an engine
 	Reprobe                 time.Duration // the first pause after a failed probe
 	PieceBytes              uint64        // the least mean size of a direct write's pieces
-	NeedsDirect             bool          // the node refuses pairs on the ring, so a pause after damage would fail rooms that can go on, checked
+	NeedsDirect             bool          // the ring is forbidden, so a pair stays direct after a damaged room
 }
 
 func (l Limits) resolve() Limits {
