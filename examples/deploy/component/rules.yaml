@@ -81,7 +81,7 @@ spec:
           for: 10m
           labels: {severity: critical}
           annotations:
-            summary: "Over 1 % of rooms fail at {{ $labels.role }} because of the network or a peer."
+            summary: "Over 1 % of rooms fail at {{ $labels.role }} because of the network, a stall or a peer."
             runbook: docs/reference.md#kvferrytransfersfailing
             runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrytransfersfailing
 
