@@ -9,12 +9,15 @@ import os
 import shutil
 import sys
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from serve import environment, prepare
 
+from .passes import Passes
 from .report import Report
+from .table import PATH_FLAGS, Check, select
 from .verdicts import VERIFY_ALL
 
 # Each is a subpackage. Its NEEDS lists what to install.
@@ -34,9 +37,11 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="only what every change has to pass")
     parser.add_argument("--device", choices=DEVICES, default="cpu", help="the CPU, or a simulated GPU")
     paths = parser.add_mutually_exclusive_group()
-    for path in ("direct", "peer"):
-        only = f"the simulated GPU's tests that serve requests, by the path {path} alone"
+    for path in PATH_FLAGS:
+        only = f"only the simulated GPU's tests that serve requests by the path {path}"
         paths.add_argument(f"--{path}", dest="path", action="store_const", const=path, help=only)
+    parser.add_argument("--resume", action="store_true", help="run named tests as a whole table does: only if this tree lacks their pass")
+    parser.add_argument("--lacking", action="store_true", help="only print the command for the tests that have not passed for this tree")
     parser.add_argument("--install", action="store_true", help="only install the engine, and run no test")
     parser.add_argument("--version", help="of the engine; by default the newest that runs on the device")
     arguments = parser.parse_intermixed_args()
@@ -49,11 +54,8 @@ def main() -> int:
         parser.error(f"--version: got {version}, want one of {', '.join(releases)} with --device {arguments.device}")
     if inside := os.environ.get(INSIDE):
         environment.use(Path(inside))
-        print(f"{arguments.engine} {version}, device: {arguments.device}", flush=True)
         release = environment.Release(version, tuple(environment.overlay(releases[version])))
-        if arguments.install:
-            return 0
-        return run(f".{arguments.engine}.{DEVICES[arguments.device]}", release, arguments.tests, arguments.quick, arguments.path)
+        return 0 if arguments.install else run(arguments, release)
     try:
         folder = environment.make(needs)
     except environment.Unavailable as reason:
@@ -71,40 +73,52 @@ def start_inside(folder: Path) -> NoReturn:
     os.execve(python, [python, "-m", "engines", *sys.argv[1:]], variables | {INSIDE: str(folder)})
 
 
-def run(module: str, release: environment.Release, names: list[str], quick: bool, path: str | None) -> int:
-    """Runs the tests of a module. The process must be in the environment of the module's engine."""
-    checks = importlib.import_module(module, __package__)
-    table = checks.PEER if path == "peer" else checks.CHECKS
-    if unknown := set(names) - {check.name for check in table}:
-        print(f"no such test: {', '.join(sorted(unknown))}. The tests are {', '.join(check.name for check in table)}")
+def run(arguments: argparse.Namespace, release: environment.Release) -> int:
+    """Runs or lists the tests of a command line. The process must be in the environment of its engine."""
+    table = f"scripts/engines {arguments.engine} --device {arguments.device} --version {release.version}"
+    passes = Passes(ROOT, table)
+    module = importlib.import_module(f".{arguments.engine}.{DEVICES[arguments.device]}", __package__)
+    try:
+        chosen = select(module.CHECKS, arguments.tests, quick=arguments.quick, flag=arguments.path)
+    except ValueError as error:
+        print(error)
         return 2
+    lacking = [check for check in chosen if not passes.has(check.name)]
+    if arguments.lacking:
+        if lacking:
+            print(table, "--resume", *(check.name for check in lacking))
+        return 0
+    print(f"{arguments.engine} {release.version}, device: {arguments.device}", flush=True)
+    is_whole = not arguments.tests and not arguments.quick
+    resumes = is_whole or arguments.resume
+    due = lacking if resumes else chosen
     report = Report()
-    os.environ |= VERIFY_ALL | os.environ  # a measurement may want the setting off
-    with tempfile.TemporaryDirectory(prefix="kvferry-engines-") as folder:
-        site = Path(folder) / "site"
-        copy_package(site)
-        lab = checks.Lab(Path(folder), site, release)
-        lab.named = names
-        if path == "direct":
-            from .device import direct
-
-            direct.build(lab.scratch()).replace(lab.program_path)
-            os.environ |= direct.ONLY_DIRECT  # a pair that would need the ring is not ready
-            names = names or checks.DIRECT
-        elif path == "peer":
-            from .device import peer
-
-            os.environ |= peer.ONLY_PEER
-        try:
-            for check in table:
-                if (check.name in names) if names else (check.quick or not quick):
-                    test = functools.partial(lab.run, check.run)
-                    report.run(check.name, functools.partial(lab.verdicts.run, test), lab.abandon)
-        finally:
-            lab.stop()
-        if report.failed:
-            print(f"the servers' whole logs are in {keep_logs(Path(folder))}")
+    for check in chosen:
+        if check not in due:
+            report.resume(check.name)
+    if due:
+        with tempfile.TemporaryDirectory(prefix="kvferry-engines-") as folder:
+            lab = module.Lab(Path(folder), Path(folder) / "site", release)
+            lab.named = () if resumes else arguments.tests
+            run_checks(lab, due, report, passes)
     return report.finish()
+
+
+def run_checks(lab: Any, checks: Sequence[Check], report: Report, passes: Passes) -> None:
+    """Runs checks one after another, and stops their servers."""
+    from .device import paths  # it needs the engine's environment
+
+    os.environ |= VERIFY_ALL | os.environ  # a measurement may want the setting off
+    copy_package(lab.site)
+    try:
+        for check in checks:
+            test = functools.partial(paths.run, check.path, check.run) if check.path else check.run
+            watched = functools.partial(lab.verdicts.run, functools.partial(lab.run, test))
+            report.run(check.name, functools.partial(passes.run, check.name, watched), lab.abandon)
+    finally:
+        lab.stop()
+    if report.failed:
+        print(f"the servers' whole logs are in {keep_logs(lab.folder)}")
 
 
 def copy_package(site: Path) -> None:

@@ -9,6 +9,7 @@ import sys
 import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 from serve.environment import Release
 
@@ -19,6 +20,7 @@ from .verdicts import Verdicts
 
 TESTS = Path(__file__).parent.parent
 ROOT = TESTS.parent
+PATHS = ("ring", "direct", "peer", "fabric")
 
 
 class Workplace:
@@ -31,12 +33,30 @@ class Workplace:
         self.release = release
         self.program_log = ""  # standard error of the latest `program` and its nodes
         self.verdicts = Verdicts(folder)
-        self.named: Sequence[str] = ()  # the tests that the command line names
+        self.named: Sequence[str] = ()  # the tests that the command line names. Only those run their whole benchmark
+        self.path = ""  # that of the running `Check`
+        self._paths: dict[object, str] = {}  # by server, that of the check for which its node was started
 
     @property
     def program_path(self) -> Path:
         """The program kvferry that servers start as their node."""
         return self.site / "kvferry" / "bin" / "kvferry"
+
+    def seed(self, seed: int) -> int:
+        """Returns a seed for prompts that differs between paths. Otherwise the pages that one path has filled could serve the next."""
+        return seed + 1000 * PATHS.index(self.path or "ring")
+
+    def path_variables(self) -> dict[str, str]:
+        """Returns the variables for an engine that ends with the running check, and so needs no other path."""
+        return {"KVFERRY_PATHS": self.path} if self.path else {}
+
+    def renew_nodes(self, servers: Sequence[Any]) -> bool:
+        """Kills the nodes that were started for another path, so that their servers start new ones. Reports whether there were any."""
+        others = [server for server in servers if self._paths.get(server, self.path) != self.path]
+        for server in others:
+            server.node().kill()
+        self._paths |= dict.fromkeys(servers, self.path)
+        return bool(others)
 
     def scratch(self) -> Path:
         """Returns a new folder, which lives as long as the run."""
@@ -65,7 +85,7 @@ class Workplace:
 
         path: folders to put first in PYTHONPATH. base: takes the place of `environment`. settings: extra variables.
         """
-        environment = {**(base or self.environment()), **settings}
+        environment = {**(base or self.environment()), **self.path_variables(), **settings}
         environment["PYTHONPATH"] = ":".join([*map(str, path), environment["PYTHONPATH"], str(TESTS)])
         done = subprocess.run([sys.executable, "-m", module, *arguments], env=environment, check=False, capture_output=True, text=True)
         assert done.returncode == 0, done.stderr

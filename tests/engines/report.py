@@ -48,6 +48,12 @@ class Report:
             _record("passed", name, "")
             print(f"{self._time()} {name} passed in {time.monotonic() - began:.1f} s: {summary}", flush=True)
 
+    def resume(self, name: str) -> None:
+        """Counts a test that has passed in an earlier run."""
+        self._passed += 1
+        _record("passed", name, "")
+        print(f"{self._time()} {name} has already passed for this tree", flush=True)
+
     def skip(self, name: str, reason: str) -> None:
         """Counts a test that does not run."""
         self._skipped += 1

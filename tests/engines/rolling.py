@@ -1,4 +1,4 @@
-"""Tests a rolling update from a release to the working tree, behind one router."""
+"""Tests a rolling update from a release to the working tree, behind one router. The servers are replaced one by one, under load."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from .report import Skip
 from .requests import Answer, get, post
 from .verdicts import counted
 
-# The last release, 0.4.0.
+# The release before this one, 0.4.0.
 RELEASE = "32c65dc3"
 # Release 0.2.0, the first whose servers work with later ones. python/tests/test_agreement.py has its values. Its servers cannot sum.
 OLDEST = "6aff6d24"

@@ -1,4 +1,7 @@
-"""The formula of Sum in engine.proto in plain Python, and orders to compare with it. python/tests uses them for the CPU."""
+"""The formula of Sum in engine.proto in plain Python, and orders to compare with it.
+
+python/tests compares the CPU's sums, the check `rooms` those of Triton's interpreter, and the check `compiled` those of the H100's code.
+"""
 
 from __future__ import annotations
 

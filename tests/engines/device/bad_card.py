@@ -14,7 +14,7 @@ from ..requests import Answer
 from ..verdicts import counted
 from . import direct
 
-# For each server, whose node must be that of `direct.nodes`. With --direct, the ring would be barred.
+# For each server, whose node must be that of `direct.nodes`.
 VARIABLES = {"KVFERRY_PATHS": "direct,ring", "SIMULATED_CARD_DAMAGES": "100"}
 # The pair's first pause lasts only seconds. These clients keep rooms coming.
 CLIENTS = 4

@@ -1,4 +1,4 @@
-"""The checks that need the simulated GPU and torch, but no engine. Each engine's table of checks has them."""
+"""The checks that need the simulated GPU and torch, but no engine. The engines differ in torch and Triton, so some run with both."""
 
 from __future__ import annotations
 
@@ -6,18 +6,26 @@ import os
 import subprocess
 import sys
 
+from .. import inputs
 from ..lab import TESTS, Workplace
 from . import HERE, environment
 
 # Each test has a limit of its own. This one is for a program that hangs between them.
 LIMIT_S = 900
 SLOW = [str(HERE / "tests" / name) for name in ("test_outbox_faults.py", "test_paths.py")]
+OF_THE_DEVICE = [str(HERE / "tests" / f"test_{name}.py") for name in ("capture", "collectives", "memory", "order")]
+
+
+def itself(lab: Workplace) -> str:
+    """Runs the tests of the simulated GPU alone."""
+    inputs.skip_if_released(inputs.SIMULATED_GPU)
+    return _pytest(lab, *OF_THE_DEVICE)
 
 
 def rooms(lab: Workplace) -> str:
-    """Runs the tests of the device, and those of KVFerry's GPU code on it."""
+    """Runs the tests of KVFerry's GPU code on the simulated GPU."""
     lab.verdicts.expect("different", "unchecked")  # some of them damage a cache, or lack Triton
-    return _pytest(lab, str(HERE / "tests"), *(f"--ignore={file}" for file in SLOW))
+    return _pytest(lab, str(HERE / "tests"), *(f"--ignore={file}" for file in SLOW + OF_THE_DEVICE))
 
 
 def outboxes(lab: Workplace) -> str:
@@ -35,6 +43,7 @@ def counts(lab: Workplace) -> str:
 
 def compiled(lab: Workplace) -> str:
     """The ring's kernels compile for real GPUs, and their code for NVIDIA's moves and sums the right bytes."""
+    inputs.skip_if_released(inputs.KERNELS)
     return _run(lab, "engines.device.compiled", TRITON_INTERPRET="0")[-1]
 
 

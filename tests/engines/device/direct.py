@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 import subprocess
@@ -24,10 +25,16 @@ def build(folder: Path) -> Path:
     return program
 
 
+@functools.cache
+def program(lab: Workplace) -> Path:
+    """Returns that program, which is built once for a run."""
+    return build(lab.scratch())
+
+
 @contextlib.contextmanager
 def nodes(lab: Workplace) -> Iterator[None]:
     """Makes the servers start that program as their node. Nodes that already run are not affected."""
-    with in_place_of(lab.program_path, build(lab.scratch())):
+    with in_place_of(lab.program_path, program(lab)):
         yield
 
 

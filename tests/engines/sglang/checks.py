@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from .. import getting_started, quick_start, selftest, stops
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
+from ..table import Check
 from . import (
     beside,
     burst,
@@ -29,15 +29,6 @@ from . import (
 )
 from .lab import Lab
 from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Role, role_environment
-
-
-@dataclass(frozen=True)
-class Check:
-    """A test, which returns a short summary or raises."""
-
-    name: str
-    run: Callable[[Lab], str]
-    quick: bool = False
 
 
 def pools(lab: Lab) -> str:

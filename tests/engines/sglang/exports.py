@@ -22,7 +22,7 @@ from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
 
 from kvferry import Pages, Prefill, State
 
-from ..device import direct, peer
+from ..device import direct, paths
 from ..device.tests.support import until
 from ..processes import free_ports
 from .queues import PAGE
@@ -139,5 +139,5 @@ if __name__ == "__main__":
     cases, names = Exports(sys.argv[1]), sys.argv[2:] or CASES
     for name in names:
         getattr(cases, name)()
-    peer.report()
+    paths.report()
     print("a half mapped pool goes direct, also after sleep")

@@ -26,9 +26,9 @@ from ..device import selftest as device_selftest
 from ..device.mutants import Mutant, mutated
 from ..lab import request_ids, wrong
 from ..requests import Answer
+from ..table import Check, also_by, by
 from . import beside, checksums, eagle, features, nodes, router, selftest, traffic, updates
 from . import lab as cpu
-from .checks import Check
 from .deployments import CACHING
 from .servers import SIMULATED_ANSWER_S, Deployment, Pair, Role, Server, alone, gpu_environment
 from .waits import MUTANTS
@@ -72,7 +72,14 @@ class Lab(cpu.Lab):
         return self.tiny(model.name, int(model.parent.name.removeprefix("seed-")))
 
     def prompts(self, seed: int, lengths: Sequence[int] = (5, 33, 70)) -> list[list[int]]:
-        return tiny.prompts(seed, lengths)
+        return tiny.prompts(self.seed(seed), lengths)
+
+    def pair(self, deployment: Deployment) -> Pair:
+        servers = super().pair(deployment)
+        are_new = self.renew_nodes([servers.prefill, servers.decode])
+        if are_new:
+            nodes.wait_until_paired(servers)
+        return servers
 
     def on_device(self, module: str, *arguments: str, path: Sequence[Path] = ()) -> str:
         """Runs a module on the simulated GPU, like `program`."""
@@ -82,7 +89,7 @@ class Lab(cpu.Lab):
 def serve(lab: Lab, deployment: Deployment) -> str:
     """Sends two rounds of prompts through the router. Those of the second begin like those of the first."""
     servers = lab.pair(deployment)
-    first = tiny.prompts(seed=1)
+    first = lab.prompts(1, tiny.LENGTHS)
     second, oracle = tiny.continued(first, seed=2), lab.oracle(deployment.model)
     with router.running(lab, servers) as routed:
         answers = routed.ask_all(first) + routed.ask_all(second)
@@ -210,14 +217,9 @@ def by_direct(lab: Lab) -> str:
     return f"{summary}; all {directly} bytes went directly"
 
 
-def by_peer(lab: Lab) -> str:
-    """The usual servers get nodes that have only the path peer."""
-    servers = lab.pair(lab.usual())
-    with peer.nodes(lab):
-        nodes.restart_nodes(servers)
-    summary = peer.alone(lambda _: _serve_new(lab, servers), lab)
-    lab.stop()
-    return summary
+def only_peer(lab: Lab) -> str:
+    """The servers themselves have only the path peer, so they export no cache."""
+    return _serve_new(lab, lab.pair(replace(lab.usual(), environment=peer.ONLY_PEER)))
 
 
 def by_fabric(lab: Lab) -> str:
@@ -307,26 +309,38 @@ def waits(lab: Lab) -> str:
     return f"{len(MUTANTS)} of {len(MUTANTS)} mutants of the plug-in caught; elsewhere {device_checks.waits(lab)}"
 
 
+OTHER_PATHS = "direct", "peer"
+_OF_USUAL_SERVERS = (
+    Check("llama", llama, quick=True),
+    Check("node", nodes.killed_midway, quick=True),
+    Check("leaving", traffic.leaving, quick=True),
+)
+_WEIGHTS = Check("weights", updates.from_disk, quick=True)
+
 CHECKS = (
-    Check("device", device_checks.rooms, quick=True),
+    Check("device", device_checks.itself, quick=True),
+    Check("rooms", device_checks.rooms, quick=True),
     Check("compiled", device_checks.compiled, quick=True),
     Check("streams", streams, quick=True),
     Check("recipes", recipes, quick=True),
-    Check("llama", llama, quick=True),
-    Check("control", nodes.control),
-    Check("node", nodes.killed_midway, quick=True),
-    Check("leaving", traffic.leaving, quick=True),
-    Check("weights", updates.from_disk, quick=True),
-    Check("peer", by_peer, quick=True),
-    Check("tp-2-to-1", seeded),
-    Check("direct", by_direct),
-    Check("bad-card", behind_a_bad_card),
     Check("exports", exports),
-    Check("windows", functools.partial(kind, name="windows", order=device.LATE)),
-    Check("state", functools.partial(kind, name="mamba", order=device.LATE)),
-    Check("latents", functools.partial(kind, name="latents", order=SEEDED)),
+    *by("peer", Check("sleep", sleeping)),
+    *_OF_USUAL_SERVERS,
+    Check("control", nodes.control),
+    _WEIGHTS,
+    *by("direct", *_OF_USUAL_SERVERS, _WEIGHTS),
+    Check("peer", lambda lab: _serve_new(lab, lab.pair(lab.usual())), quick=True, path="peer"),
+    *by("peer", *_OF_USUAL_SERVERS, Check("restarted", restarted)),
+    *also_by(OTHER_PATHS, Check("tp-2-to-1", seeded)),
+    Check("direct", by_direct),
+    Check("only-peer", only_peer, path="peer"),
+    Check("fabric", by_fabric, path="fabric"),
+    Check("bad-card", behind_a_bad_card),
+    *also_by(OTHER_PATHS, Check("windows", functools.partial(kind, name="windows", order=device.LATE))),
+    *also_by(OTHER_PATHS, Check("state", functools.partial(kind, name="mamba", order=device.LATE))),
+    *also_by(OTHER_PATHS, Check("latents", functools.partial(kind, name="latents", order=SEEDED))),
     Check("whole-pages", whole_pages),
-    Check("one-gpu", one_gpu),
+    *also_by(["peer"], Check("one-gpu", one_gpu)),
     Check("hicache", beside.hicache),
     Check("fp8", fp8),
     Check("draft", draft),
@@ -345,13 +359,4 @@ CHECKS = (
     Check("selftest-links", device_selftest.by_links),
     Check("selftest-link-faults", device_selftest.with_link_faults),
     Check("selftest-engine", selftest.run),
-)
-# The tests that --direct runs.
-DIRECT = ("llama", "node", "leaving", "weights", "tp-2-to-1", "bad-card", "windows", "state", "latents")
-# The tests that --peer runs.
-_RUNS = {check.name: check.run for check in CHECKS} | {"sleep": sleeping, "restarted": restarted}
-_BY_PEER = ("sleep", "llama", "node", "leaving", "restarted", "tp-2-to-1", "windows", "state", "latents", "one-gpu")
-PEER = (
-    *(Check(name, functools.partial(peer.alone, _RUNS[name])) for name in _BY_PEER),
-    Check("fabric", functools.partial(peer.alone, by_fabric, path="fabric")),
 )

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Any
 
 from serve import environment
 
@@ -13,21 +10,12 @@ from .. import selftest
 from ..fault import build_without_copying
 from ..lab import ROOT, request_ids
 from ..models import WIDE_HEADS
+from ..table import Check
 from . import NEWEST, burst, deployments, faults, fleet, media, mixed, multi, platforms, reliances, rolling, strays, traffic, ttft, updates
 from .compare import compare
 from .getting_started import one_host, walk
 from .lab import Lab
 from .servers import Pair
-
-
-@dataclass(frozen=True)
-class Check:
-    """A test, which returns a short summary or raises."""
-
-    name: str
-    run: Callable[[Any], str]  # takes the Lab of its device
-    quick: bool = False
-
 
 # The package's tests that are skipped without torch.
 WITH_TORCH = ("test_memory.py", "test_staging.py", "test_vllm_layout.py", "test_vllm_state.py")

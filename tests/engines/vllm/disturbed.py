@@ -1,5 +1,6 @@
 """Blocks go ahead in vLLM's scheduler, and a prompt is disturbed at each of its steps. It runs as a program, like scheduling.py.
 
+The request is preempted, aborted or repeated, or the weights are updated.
 Free blocks are overwritten after each step, and decode checks every row that it continues.
 """
 

@@ -8,6 +8,8 @@ from .lab import OBSERVED, Lab
 from .servers import ROLES, Pair
 from .tiny_pairs import check_moved, fresh, wait
 
+HITS = "vllm:external_prefix_cache_hits_total"
+
 
 def connector(side: str, other: Mapping[str, object], own: Mapping[str, object] = OBSERVED) -> dict[str, object]:
     """Returns the settings for KVFerry, followed by another connector."""
@@ -18,11 +20,12 @@ def connector(side: str, other: Mapping[str, object], own: Mapping[str, object] 
 def beside_store(lab: Lab, servers: Pair) -> str:
     """Caches move, also those that prefill has loaded from the other connector, and the statistics reach the metrics."""
     model, asked = lab.tiny("llama"), fresh(5, 33, 60)
+    hits = servers.prefill.metrics()[HITS]
     for prompt in asked:  # one at a time: vLLM's example of a store is wrong for a prompt that is split over two steps
         check_moved(model, servers, [prompt])
     for server in (servers.prefill, servers.decode):
         wait(lambda server=server: server.command("/reset_prefix_cache")["success"], "the other connector to release its blocks")
     for prompt in asked:
         check_moved(model, servers, [prompt])
-    wait(lambda: servers.prefill.metrics()["vllm:external_prefix_cache_hits_total"], "prefill to count hits in the other connector")
+    wait(lambda: servers.prefill.metrics()[HITS] > hits, "prefill to count hits in the other connector")
     return f"{2 * len(asked)} caches arrive, and prefill takes some from the other connector"

@@ -76,7 +76,7 @@ class _Server:
 
 
 def compare(lab: Lab) -> str:
-    """Prints a table of medians."""
+    """Prints a table of medians. Unless the command line names the check, it times one request for each row."""
     if os.geteuid():
         raise Skip("network namespaces need root")
     lab.stop()
@@ -89,7 +89,8 @@ def compare(lab: Lab) -> str:
             print(f"starting {connector['kv_connector']}", flush=True)
             rows |= router.submit(_measure, lab, hosts, connector, orders, path).result()
     nixl = next(iter(rows.values()))[1]
-    lines = ["| connector | the router asks | first token, ms | of that, after prefill's answer | of NIXL's |", "|---|---|---|---|---|"]
+    lines = ["| connector | the router asks | first token, ms | of that, after prefill's answer | of NixlPushConnector's |"]
+    lines.append("|---|---|---|---|---|")
     lines += [f"| {name} | {1e3 * first:.0f} | {1e3 * after:.0f} | {after / nixl:.2f} |" for name, (first, after) in rows.items()]
     return "\n".join([f"the link needs {8e-3 * CACHE_BYTES / MBIT:.0f} ms for a cache", *lines])
 
@@ -100,6 +101,7 @@ def _measure(
     """Returns the median seconds to the first token for each router, and those after prefill's answer."""
     running: dict[str, _Server] = {}
     name, found = connector["kv_connector"], {}
+    requests = REQUESTS if "ttft" in lab.named else 1
     try:
         servers.start({side: lambda side=side: _launch(lab, hosts, side, connector, path) for side in ROLES}, running)
         prefill, decode = running["prefill"], running["decode"]
@@ -107,9 +109,9 @@ def _measure(
             _ask(prefill, decode, name, order, prompts(time.time_ns(), [CHUNK + 40])[0])
         _pin(prefill, decode)
         for order in orders:
-            asked, before = prompts(time.time_ns(), [TOKENS] * REQUESTS), _sent()
+            asked, before = prompts(time.time_ns(), [TOKENS] * requests), _sent()
             first, after = zip(*(_ask(prefill, decode, name, order, prompt) for prompt in asked), strict=True)
-            moved = (_sent() - before) / CACHE_BYTES / REQUESTS
+            moved = (_sent() - before) / CACHE_BYTES / requests
             assert 0.98 < moved < 1.1, f"{name}, {order}: the link has carried {moved:.2f} times the caches"
             found[f"{name} | {order}"] = statistics.median(first), statistics.median(after)
     finally:

@@ -91,7 +91,8 @@ def weights(lab: Lab, servers: Pair) -> str:
     _check_differs(servers, "weights")
     servers.prefill.command("/update_weight_version", version)
     check_moved(old, servers, [cached])
-    lab.stop()  # a later test may replace only one of the servers, and the other has this version
+    for server in (servers.prefill, servers.decode):  # a later test may replace only one of them
+        server.command("/update_weight_version", {"new_version": ""})
     return "a reload, an unknown call and a version on one side are each refused, until the other side follows"
 
 

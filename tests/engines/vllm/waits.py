@@ -1,6 +1,6 @@
-"""A mutant for each wait in the connector, and for each rule by which blocks go ahead. simulated/mutants.py runs them.
+"""A mutant for each wait in the connector, and for each condition under which a cache may move before the next step.
 
-The connector's other waits for the GPU are those of kvferry.device.
+simulated/mutants.py runs them. The connector's other waits for the GPU are those of kvferry.device.
 """
 
 from __future__ import annotations

@@ -8,14 +8,16 @@ from pathlib import Path
 
 from serve import environment
 
+from ... import inputs
 from ...device import checks as device
-from ...device import direct, peer
+from ...device import direct
+from ...table import Check, also_by, by
 from .. import GPU_OF_DYNAMO, corrupt, reliances, strays, updates
-from ..checks import SEEDED, Check
+from ..checks import SEEDED
 from . import answers, checksums, early, faults, features, formats, mutants, selftest
 from .lab import Lab
 
-__all__ = ["CHECKS", "DIRECT", "PEER", "Lab"]
+__all__ = ["CHECKS", "Lab"]
 
 
 def deployed(lab: Lab) -> str:
@@ -52,8 +54,20 @@ def _sleep(lab: Lab, path: Sequence[Path] = (), **settings: str) -> str:
 
 def jit_monitor(lab: Lab) -> str:
     """vLLM does not take the ring's kernel for a compilation during inference. No server runs."""
+    inputs.skip_if_released(inputs.KERNELS)
     return lab.program("engines.vllm.jit_monitor", TRITON_INTERPRET="0")
 
+
+OTHER_PATHS = "direct", "peer"
+_OF_USUAL_SERVERS = (
+    Check("llama", partial(answers.late, kind="llama"), quick=True),
+    Check("aborts", faults.aborts, quick=True),
+    Check("killed", faults.killed, quick=True),
+)
+_UPDATES = (
+    Check("reset", lambda lab: updates.reset(lab, lab.tiny_pair())),
+    Check("weights", lambda lab: updates.weights(lab, lab.tiny_pair())),
+)
 
 CHECKS = (
     Check("reliances", reliances.listed, quick=True),
@@ -64,34 +78,38 @@ CHECKS = (
     Check("deployed-by-dynamo", deployed_by_dynamo),
     *SEEDED,
     Check("stale", stale),
+    Check("device", device.itself),
     Check("rooms", device.rooms),
     Check("compiled", device.compiled),
     Check("jit-monitor", jit_monitor, quick=True),
-    Check("waits", device.waits),
     Check("waits-for-threads", mutants.threads),
-    Check("both-roles", answers.looped),
+    *also_by(OTHER_PATHS, Check("both-roles", answers.looped)),
     Check("sleep", sleeping),
+    *by("peer", Check("sleep", _sleep)),
     Check("sleep-without-hooks", lambda lab: sleeping(lab, environment.overlay(GPU_OF_DYNAMO))),
-    Check("llama", partial(answers.late, kind="llama"), quick=True),
-    Check("aborts", faults.aborts, quick=True),
-    Check("reset", lambda lab: updates.reset(lab, lab.tiny_pair())),
+    *_OF_USUAL_SERVERS,
     Check("refused-in-a-pause", lambda lab: strays.refused_in_a_pause(lab, lab.tiny_pair())),
-    Check("killed", faults.killed, quick=True),
-    Check("weights", lambda lab: updates.weights(lab, lab.tiny_pair())),
     Check("control", answers.control),
-    Check("peer", answers.by_peer, quick=True),
+    *_UPDATES,
+    *by("direct", *_OF_USUAL_SERVERS, *_UPDATES),
+    Check("peer", lambda lab: answers.serve_new(lab, lab.tiny_pair()), quick=True, path="peer"),
+    *by("peer", *_OF_USUAL_SERVERS, Check("restarted", faults.restarted)),
     Check("stopped", faults.stopped),
     Check("bad-card", faults.behind_a_bad_card),
-    Check("tp-2-to-1", answers.two_to_one),
-    Check("disturbed", early.disturbed),
+    *also_by(OTHER_PATHS, Check("tp-2-to-1", answers.two_to_one)),
+    Check("fabric", answers.by_fabric, path="fabric"),
+    *also_by(["direct"], Check("disturbed", early.disturbed)),
     Check("steps", early.steps),
-    Check("microbatches", answers.microbatches),
-    Check("seeded", answers.seeded),
-    Check("offloading", answers.offloading),
-    *(Check(kind, partial(answers.late, kind=kind)) for kind in ("windows", "state", "latents")),
-    Check("unlike-blocks", formats.unlike_blocks),
-    Check("fp8", formats.fp8),
-    Check("draft", formats.draft),
+    *also_by(["direct"], Check("microbatches", answers.microbatches)),
+    *also_by(["direct"], Check("seeded", answers.seeded)),
+    *also_by(["direct"], Check("offloading", answers.offloading)),
+    *also_by(OTHER_PATHS, Check("windows", partial(answers.late, kind="windows"))),
+    *also_by(OTHER_PATHS, Check("state", partial(answers.late, kind="state"))),
+    *also_by(OTHER_PATHS, Check("latents", partial(answers.late, kind="latents"))),
+    *by("peer", Check("strided", answers.strided)),
+    *also_by(["direct"], Check("unlike-blocks", formats.unlike_blocks)),
+    *also_by(OTHER_PATHS, Check("fp8", formats.fp8)),
+    *also_by(["direct"], Check("draft", formats.draft)),
     Check("checksums", partial(checksums.verified, kind="llama", prefill_ranks=2)),
     *(Check(f"checksums-{kind}", partial(checksums.verified, kind=kind)) for kind in ("windows", "state")),
     Check("corrupt", partial(corrupt.handled, kind="llama", policy="fail")),
@@ -99,16 +117,4 @@ CHECKS = (
     Check("features", features.plain),
     Check("features-refused", features.refused),
     Check("selftest-engine", selftest.run),
-)
-# The tests that --direct runs.
-DIRECT = (
-    "both-roles", "llama", "aborts", "reset", "killed", "weights", "tp-2-to-1", "disturbed", "microbatches", "seeded", "offloading",
-    "windows", "state", "latents", "unlike-blocks", "fp8", "draft", "bad-card",
-)  # fmt: skip
-# The tests that --peer runs.
-_RUNS = {check.name: check.run for check in CHECKS} | {"sleep": _sleep, "restarted": faults.restarted, "strided": answers.strided}
-_BY_PEER = ("both-roles", "sleep", "llama", "aborts", "killed", "restarted", "tp-2-to-1", "windows", "strided", "state", "latents", "fp8")
-PEER = (
-    *(Check(name, partial(peer.alone, _RUNS[name])) for name in _BY_PEER),
-    Check("fabric", partial(peer.alone, answers.by_fabric, path="fabric")),
 )

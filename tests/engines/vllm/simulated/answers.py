@@ -14,12 +14,14 @@ from ..deployments import samples
 from ..servers import Pair
 from ..tiny_pairs import check, check_moved, fresh, wait
 from ..traffic import all_moved, restart_nodes, together, wait_until_moving
-from .lab import Lab
+from .lab import EXTENSIBLE, Lab
 
 HITS = "vllm:prefix_cache_hits_total"
 OFFLOADING = {"kv_connector": "OffloadingConnector", "kv_connector_extra_config": {"cpu_bytes_to_use": 4 << 20}}
 # Lines in the log of a server that runs as it does on a GPU by default.
 DEFAULTS = ("Capturing CUDA graphs", "async_scheduling is True")
+# Of the random delays in this run.
+SEED = str(1 + secrets.randbelow(10**6))
 
 
 def late(lab: Lab, kind: str) -> str:
@@ -31,9 +33,8 @@ def late(lab: Lab, kind: str) -> str:
 
 def seeded(lab: Lab) -> str:
     """Queued work runs after random delays. The router contacts prefill first, or both sides at once. The cache is one allocation."""
-    seed = str(1 + secrets.randbelow(10**6))
-    print(f"the seed is {seed}", flush=True)
-    role = lab.tiny_role("llama", environment=lab.environment(seed))
+    print(f"the seed is {SEED}", flush=True)
+    role = lab.tiny_role("llama", environment=lab.environment(SEED))
     servers = lab.pair(role, role)
     _through_router(lab, "llama", servers, "mooncake", seed=3)
     return _through_router(lab, "llama", servers)
@@ -41,16 +42,16 @@ def seeded(lab: Lab) -> str:
 
 def two_to_one(lab: Lab) -> str:
     """Two ranks, each with a GPU of its own, send to one."""
-    return _through_router(
-        lab, "llama", lab.pair(lab.tiny_role("llama", tensor_parallel=2, options=("--disable-custom-all-reduce",)), lab.tiny_role("llama"))
-    )
+    prefill = lab.roomy_role("llama", tensor_parallel=2, options=("--disable-custom-all-reduce",))
+    return _through_router(lab, "llama", lab.pair(prefill, lab.roomy_role("llama")))
 
 
 def microbatches(lab: Lab) -> str:
     """With --enable-dbo, prefill splits its steps into two microbatches, each of which reports every layer."""
     options = ("--disable-custom-all-reduce", "--enable-dbo", "--dbo-prefill-token-threshold", "8")
     reserved = {"VLLM_DBO_COMM_SMS": "0"}  # by default 20 multiprocessors, through DeepGEMM; this GPU has 4, and no DeepGEMM
-    servers = lab.pair(lab.tiny_role("llama", tensor_parallel=2, options=options, environment=reserved), lab.tiny_role("llama"))
+    decode = lab.tiny_role("llama", options=EXTENSIBLE)  # no other check lets such a cache fill its GPU
+    servers = lab.pair(lab.tiny_role("llama", tensor_parallel=2, options=options, environment=reserved), decode)
     assert "Dual batch overlap is enabled" in servers.prefill.log()
     return _through_router(lab, "llama", servers, seed=5)
 
@@ -81,25 +82,15 @@ def control(lab: Lab) -> str:
     return f"0 of {len(asked)} answers are right without copies"
 
 
-def by_peer(lab: Lab) -> str:
-    """The usual servers get nodes that have only the path peer."""
-    servers = lab.tiny_pair()
-    with peer.nodes(lab):
-        restart_nodes(servers)
-    summary = peer.alone(lambda _: serve_new(lab, servers), lab)
-    lab.stop()
-    return summary
-
-
 def by_fabric(lab: Lab) -> str:
     """Two ranks map the outbox of one by its fabric handle."""
-    role = partial(lab.tiny_role, "llama", environment=peer.ONLY_FABRIC)
+    role = partial(lab.roomy_role, "llama", environment=peer.ONLY_FABRIC)
     return _through_router(lab, "llama", lab.pair(role(), role(tensor_parallel=2, options=("--disable-custom-all-reduce",))))
 
 
 def strided(lab: Lab) -> str:
     """Heads are outermost, so the pages of two groups interleave. Such a cache cannot go direct."""
-    role = lab.tiny_role("windows", environment={"VLLM_KV_CACHE_LAYOUT": "LHBNC"})
+    role = lab.roomy_role("windows", environment=peer.ONLY_PEER | {"VLLM_KV_CACHE_LAYOUT": "LHBNC"})
     servers = lab.pair(role, role)
     assert "LHBNC" in servers.prefill.log(), "vLLM has chosen another layout"
     return _through_router(lab, "windows", servers)
@@ -114,7 +105,7 @@ def serve_new(lab: Lab, servers: Pair) -> str:
 
 def _through_router(lab: Lab, kind: str, servers: Pair, router: str = "nixl", seed: int = 1) -> str:
     """Sends prompts of up to three chunks, and then prompts that continue them. Each cache must arrive."""
-    first = tiny.prompts(seed)
+    first = tiny.prompts(lab.seed(seed))
     # A model with state has a prefix hit only where an earlier step has ended.
     second = tiny.continued([*first[:-3], *([*prompt, 3, 3] for prompt in first[-3:])], seed + 1)
     sides = (servers.prefill, servers.decode)

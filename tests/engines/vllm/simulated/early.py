@@ -30,7 +30,7 @@ def disturbed(lab: Lab) -> str:
     """Two ranks, on which work runs late, are disturbed at each step of a prompt."""
     lab.stop()
     connector = OBSERVED | {"kv_load_failure_policy": "recompute"}
-    decode = lab.launch("decode", "decode", lab.tiny_role("llama", connector=connector))
+    decode = lab.launch("decode", "decode", lab.tiny_role("llama", connector=connector, environment=lab.path_variables()))
     try:
         wait(lambda: decode.ready() or not decode.process.alive(), "decode to start")
         return lab.program("engines.vllm.simulated.stepping", str(lab.scratch()), decode.url, f"http://127.0.0.1:{decode.node_port}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import secrets
 from collections.abc import Sequence
@@ -29,8 +30,8 @@ ONE_EXPORT = ("--kv-cache-memory-bytes", str(256 << 20))
 
 def fp8(lab: Lab) -> str:
     """Both sides keep 8-bit keys and values, in blocks of unlike sizes."""
-    roles = (lab.tiny_role("llama", options=(*ONE_EXPORT, "--kv-cache-dtype", "fp8", "--block-size", str(tokens))) for tokens in (32, 16))
-    return _as_alone(lab.pair(*roles))
+    roles = (lab.roomy_role("llama", options=(*ONE_EXPORT, "--kv-cache-dtype", "fp8", "--block-size", str(tokens))) for tokens in (32, 16))
+    return _as_alone(lab, lab.pair(*roles))
 
 
 def unlike_blocks(lab: Lab) -> str:
@@ -38,23 +39,23 @@ def unlike_blocks(lab: Lab) -> str:
     role = lab.tiny_role("unlike-blocks", options=ONE_EXPORT)
     servers = lab.pair(role, role)
     assert "blocks of 16 and 32 tokens" in servers.decode.log(), "the groups have one block size"
-    return _as_alone(servers)
+    return _as_alone(lab, servers)
 
 
 def draft(lab: Lab) -> str:
     """An EAGLE draft guesses as well as on one server. It has a window, so prefill leaves the last token of a prompt to decode."""
-    model, guesser = model_and_draft(lab.scratch())
+    model, guesser = model_and_draft(lab.folder / "eagle")
 
     def role(tokens: int) -> Role:
         speculation = json.dumps({"method": "eagle", "model": str(guesser), "num_speculative_tokens": tokens})
         return replace(lab.tiny_role("llama", options=("--speculative-config", speculation), answer_tokens=10), model=model)
 
-    return _as_alone(lab.pair(role(1), role(2)), drafts=True)
+    return _as_alone(lab, lab.pair(role(1), role(2)), drafts=True)
 
 
-def _as_alone(servers: Pair, drafts: bool = False) -> str:
+def _as_alone(lab: Lab, servers: Pair, drafts: bool = False) -> str:
     """Raises unless each prompt gets the same answer, with as many draft tokens, at decode alone and with prefill's cache."""
-    asked, decode, counted = tiny.prompts(7, LENGTHS), servers.decode, (DRAFTS, ACCEPTED) if drafts else ()
+    asked, decode, counted = tiny.prompts(lab.seed(7), LENGTHS), servers.decode, (DRAFTS, ACCEPTED) if drafts else ()
     before = decode.metrics()
     alone = [decode.complete(prompt, cache_salt=secrets.token_hex()).tokens for prompt in asked]
     assert all(alone), f"decode alone gave {alone}"
@@ -78,6 +79,7 @@ def _counts(server: Server, before: dict[str, float], tokens: int, names: Sequen
     return {name: int(after[name] - before[name]) for name in names}
 
 
+@functools.cache
 def model_and_draft(folder: Path) -> tuple[Path, Path]:
     """Writes a model of one layer, and a draft that repeats that layer. Its guesses are right as long as its own cache is."""
     torch.manual_seed(0)

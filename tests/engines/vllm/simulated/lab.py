@@ -8,9 +8,9 @@ from dataclasses import replace
 from typing import Any
 
 from ... import device, tiny
-from ...device import peer
 from .. import lab
 from ..servers import Pair, Role, Server
+from ..traffic import wait_until_moving
 
 LONGEST = 256
 # Of each GPU. vLLM leaves 1 GiB free, and takes the rest for the model and its cache.
@@ -40,27 +40,33 @@ class Lab(lab.Lab):
 
     def environment(self, order: str = device.LATE) -> dict[str, str]:
         """Returns the environment variables for subprocesses. order: when queued work runs."""
-        return device.environment(super().environment(), order, ROOMY_MIB if peer.is_chosen() else MEMORY_MIB)
+        return device.environment(super().environment(), order, ROOMY_MIB if self.path == "peer" else MEMORY_MIB)
 
     def options(self) -> list[str]:
         return [f"--{name.replace('_', '-')}={value if isinstance(value, str) else json.dumps(value)}" for name, value in SETTINGS.items()]
 
     def tiny_role(self, kind: str, **fields: Any) -> Role:
         role = super().tiny_role(kind, **fields)
-        role = replace(role, options=(*role.options, "--attention-config", json.dumps(LATENTS if kind == "latents" else ROWS)))
-        return _roomy(role) if peer.is_chosen() else role
+        return replace(role, options=(*role.options, "--attention-config", json.dumps(LATENTS if kind == "latents" else ROWS)))
+
+    def roomy_role(self, kind: str, **fields: Any) -> Role:
+        """Is `tiny_role` for a server with memory for an outbox, which can serve every path."""
+        role = self.tiny_role(kind, **fields)
+        return replace(role, options=(*role.options, _SHARED), environment={**role.environment, "SIMULATED_GPU_MEMORY_MIB": str(ROOMY_MIB)})
 
     def tiny_pair(self, kind: str = "llama") -> Pair:
-        """Returns running servers on which work runs late. The usual ones have memory for an outbox."""
-        role = self.tiny_role(kind, options=EXTENSIBLE)
-        role = _roomy(role) if kind == "llama" and not peer.is_chosen() else role
+        """Returns running servers on which work runs late."""
+        role = self.roomy_role(kind, options=EXTENSIBLE)
         return self.pair(role, role)
+
+    def pair(self, prefill: Role, decode: Role, name: str = "") -> Pair:
+        servers = super().pair(prefill, decode, name)
+        are_new = self.renew_nodes([servers.prefill, servers.decode])
+        if are_new:
+            wait_until_moving(servers)
+        return servers
 
     def launch(self, name: str, side: str, role: Role) -> Server:
         if side == "decode" and _SHARED in role.options:  # it reads the outbox from another GPU
             role = replace(role, options=(*role.options, "--device-ids", "2,3"))
         return super().launch(name, side, role)
-
-
-def _roomy(role: Role) -> Role:
-    return replace(role, options=(*role.options, _SHARED), environment={**role.environment, "SIMULATED_GPU_MEMORY_MIB": str(ROOMY_MIB)})

@@ -18,7 +18,7 @@ from simulated_gpu import runtime
 from kvferry import Engine, node
 
 from ... import tiny
-from ...device import peer
+from ...device import paths, peer
 from ..servers import KVFERRY
 from ..tiny_pairs import wait
 from .lab import ROWS, SETTINGS, SHARE
@@ -77,7 +77,7 @@ def main(folder: Path) -> None:
         wait(lambda: runtime.totals(0)[2] < pinned // 2, "the rings to be unpinned")
         connector.restore_kv_caches()
         _loop(engine, connector._worker, model, seed=2)
-        peer.report()
+        paths.report()
 
 
 if __name__ == "__main__":

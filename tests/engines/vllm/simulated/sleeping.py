@@ -12,7 +12,7 @@ import psutil
 from kvferry import Engine
 
 from ... import tiny
-from ...device import direct, peer
+from ...device import direct, paths, peer
 from ..servers import KVFERRY
 from ..stale import OPTIONS
 from .lab import SETTINGS
@@ -43,7 +43,7 @@ def main(folder: Path) -> None:
         assert not _exports(), "the cache is exported before it has memory"
         engine.wake_up(["kv_cache"])
         _loop(engine, worker, model, seed=2)
-        peer.report()
+        paths.report()
 
 
 if __name__ == "__main__":

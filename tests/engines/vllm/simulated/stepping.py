@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from ... import tiny
+from ...device import paths
 from ...requests import ANSWER_S, Answer, get, post
 from ..servers import GREEDY, KVFERRY
 from ..tiny_pairs import check, fresh, wait
@@ -116,6 +117,7 @@ def main(folder: Path, url: str, node_url: str) -> None:
         arrived[has_arrived := stepped.play(disturbance, step, at_once)] += 1
         may_be_lost = disturbance in ("abort", "weights") or (disturbance == "preemption" and at_once)
         assert has_arrived or may_be_lost, f"the cache has not arrived after a {disturbance} at step {step}"
+    paths.report()
     print(f"all answers are right after {arrived.total()} disturbances, and {arrived[True]} of those caches arrive")
 
 
