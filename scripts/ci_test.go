@@ -16,15 +16,20 @@ func fakeCI(t *testing.T) func() project {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return func() project {
-		p := newProject(t, ".ci/run", ".ci/raced", "Makefile", "scripts/results.sh", "scripts/goflags.sh", "scripts/test")
+		p := newProject(t, ".ci/run", ".ci/raced", "Makefile", "scripts/results.sh", "scripts/goflags.sh", "scripts/test", "scripts/passed")
+		p.write("starts/a_test.go", `exec.CommandContext(ctx, "go", "build")`)
+		p.write("p/a_test.go", `exec.Command(os.Args[0], "child")`)
+		p.fake(`mkdir -p "$5/bin"`, "micromamba")
 		p.fake("", "apt-get", "cc", "gofmt", "npm", "python3", "scripts/protoc.sh", "scripts/rules.sh", "scripts/engines", "scripts/compare-libraries", "scripts/fuzz.sh", "scripts/c-checks", "scripts/time-rooms", "tests/native/fuzz", "scripts/vulncheck", "tests/processes/softroce/run", "tests/wheels/run", "tests/alerts/run")
 		p.fake("exit 1", "dpkg")
 		p.fake("echo 0", "id")
-		p.fake(`if [ "$1" = --tests ]; then echo '<testsuites/>' >"${2#*=}"; fi`, "scripts/python-checks")
+		p.fake(`if [[ $2 == --junitxml=* ]]; then echo '<testsuites/>' >"${2#*=}"; fi`, "scripts/python-checks")
 		p.fake(`case $* in
 			build*testsummary) ln -s `+testsummary+` "$3" ;;
+			"list ./...") printf "kvferry/%s\n" p starts actors actors/decode ;;
 			test*) echo "turn=$KVFERRY_TEST_TURN go $*" >>"$PROJECT/turns"
-				echo '{"Action":"pass","Package":"kvferry/p","Test":"T","Output":"a.go:1: -short: less"}' ;;
+				echo '{"Action":"pass","Package":"kvferry/p","Test":"T","Output":"a.go:1: -short: less"}'
+				if [[ $* == *-race* ]]; then echo '{"Package":"kvferry/p","Test":"T","Output":"a.go:1: -race: less"}'; fi ;;
 			esac`, "go")
 		return p
 	}
@@ -37,14 +42,12 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 		arguments  string
 		runs, omit []string
 	}{
-		{"", []string{"go test -json -short ./...", "-run=^(T)$ kvferry/p", "gofmt -l", "go vet ./...", "staticcheck", "--lint", "--tests", "go test -json -race",
+		{"", []string{"-short -count=1 ./p ./starts", "-run=^(T)$ kvferry/p", "gofmt -l", "go vet ./...", "staticcheck", "--lint", "--tests", "go test -json -race",
 			engines + "vllm --install --device simulated", "go list -race", "sim --seed", engines + "sglang --quick", engines + "vllm --quick", "sglang --device simulated --quick", "vllm --device simulated --quick"},
 			[]string{"TestChaos", "TestMakeServe", "softroce", "./sim ", "--version", "--peer", "go vet ./transport"}},
-		{"--full", []string{"go test -json -short ./...", "TestMakeServe -v -count=1 -timeout=40m -serve", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",
+		{"--full", []string{"-short -count=1 ./p ./starts ./actors ./actors/decode\n", "TestMakeServe -v -count=1 -timeout=40m -serve", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",
 			"staticcheck", "--lint", "go vet ./transport",
-			"sglang --device simulated\n", "vllm --device simulated\n", "--version 0.5.23\n", "--version 0.5.21 calls pair",
-			"sglang --device simulated --direct\n", "vllm --device simulated --direct\n",
-			"sglang --device simulated --peer\n", "vllm --device simulated --peer\n"}, []string{"--quick"}},
+			"sglang --device simulated\n", "vllm --device simulated\n", "--version 0.5.23\n", "--version 0.5.21 --resume calls pair"}, []string{"--quick"}},
 		{"chaos vllm", []string{"TestChaos", "vllm --quick"}, []string{"sglang", "simulated", "-short"}},
 		{"--full chaos sglang", []string{"TestChaos", engines + "sglang\n"}, []string{"--quick", "vllm", "--version"}},
 		{"long", []string{"-short ./...", "-run=^(T)$"}, []string{"-race"}},
@@ -155,14 +158,11 @@ func TestAFailedCommandFailsCIAndIsNotRepeated(t *testing.T) {
 func TestMakeTestRunsEachHalfOnceAndHasOneSummary(t *testing.T) {
 	create := fakeCI(t)
 	for _, command := range []string{"KVFERRY_TEST_RESULTS= make test", ".ci/run test long"} {
-		for _, fails := range []string{"", "^go test -json -short", "--tests"} {
-			if command != "KVFERRY_TEST_RESULTS= make test" && strings.HasPrefix(fails, "^go") {
-				continue // the step long then looks for its tests itself
-			}
+		for _, fails := range []string{"", "^go test -json -short", "^go test.*/starts", "--tests"} {
 			p := create()
 			out, ok := p.run(fails, command)
 			calls := p.read("calls")
-			if ok != (fails == "") || strings.Count(out, " skipped\n\n") != 1 || strings.Count(calls, "-short ./...") != 1 || strings.Count(calls, "--tests") != 1 {
+			if ok != (fails == "") || strings.Count(out, " skipped\n\n") != 1 || strings.Count(calls, " ./p ") != 1 || strings.Count(calls, " ./starts") != 1 || strings.Count(calls, "--tests") != 1 {
 				t.Errorf("%s, where %q fails: got success %v, the calls\n%s\nand\n%s", command, fails, ok, calls, out)
 			}
 		}

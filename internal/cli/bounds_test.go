@@ -12,7 +12,7 @@ import (
 
 // limited returns this program as a command that may use 1 GB of memory.
 func limited(t *testing.T, args ...string) *exec.Cmd {
-	if virtual.RaceDetector {
+	if virtual.DiffersUnderRace(t) {
 		t.Skip("the race detector does not start under a limit on memory")
 	}
 	return exec.Command("sh", append([]string{"-c", `ulimit -d 1000000; GOMAXPROCS=2 exec "$@"`, "sh", os.Args[0]}, args...)...)

@@ -2,26 +2,31 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import itertools
 import mmap
 import os
+import random
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import numpy as np
 import pytest
 
-from kvferry import Component, Engine, Model, Region, Tensor, native
+from kvferry import Component, Engine, Model, Region, Tensor, limits, native
 from kvferry.node import program
-from kvferry.node.keeper import _free_ports
 
 sys.path.append(str(Path(__file__).parents[2] / "tests"))  # for the package engines
+from engines import inputs
+
 native.PATH = Path(os.environ.get("KVFERRY_TEST_LIBRARY", native.PATH))  # see test_sanitizers.py
 
 LAYERS, PAGES, TOKENS, HEADS, ELEMENTS = 2, 32, 4, 2, 8
@@ -36,6 +41,46 @@ TURNS = (
 )
 if _turn := os.environ.get("KVFERRY_TEST_TURN"):
     collect_ignore = [name for at, group in enumerate(TURNS) if at != int(_turn) % len(TURNS) for name in group]
+FEW_INPUTS = {
+    "test_sanitizers.py": inputs.SANITIZERS,
+    "test_build.py": inputs.BUILD,
+    "test_staging*.py": inputs.STAGING,
+    "test_direct.py": inputs.STAGING,
+}
+
+
+class _LeftToFull(pytest.Module):
+    def collect(self) -> NoReturn:
+        pytest.skip(inputs.REASON, allow_module_level=True)
+
+
+def pytest_pycollect_makemodule(module_path: Path, parent: pytest.Collector) -> pytest.Module | None:
+    """Skips a whole file if CI leaves it to --full."""
+    can_wait = any(module_path.match(pattern) and inputs.can_wait(files) for pattern, files in FEW_INPUTS.items())
+    return _LeftToFull.from_parent(parent, path=module_path) if can_wait else None
+
+
+def pytest_itemcollected(item: pytest.Function) -> None:
+    if "built" in item.fixturenames:
+        item.add_marker(pytest.mark.long)
+
+
+# Servers choose their nodes' ports below these, and the kernel above. Each of pytest's workers has its own share,
+# because a node binds its ports some time after they are chosen, and again after a restart.
+_WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+_WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+_PORTS = range(30000, 32760, limits.NODE_PORTS)[_WORKER::_WORKERS]
+_ports = itertools.cycle(random.SystemRandom().sample(_PORTS, len(_PORTS)))
+
+
+def _node_ports() -> int:
+    """Returns the first of a node's ports."""
+    for first in itertools.islice(_ports, len(_PORTS)):
+        with contextlib.suppress(OSError):
+            for port in range(first, first + limits.NODE_PORTS):
+                socket.create_server(("127.0.0.1", port)).close()
+            return first
+    raise OSError(f"no ports are free in {_PORTS}")
 
 
 class Node:
@@ -43,7 +88,7 @@ class Node:
 
     def __init__(self, folder: Path, name: str, joins: list[str]) -> None:
         self.socket = str(folder / f"{name}.sock")
-        self.address = f"127.0.0.1:{_free_ports('127.0.0.1')}"
+        self.address = f"127.0.0.1:{_node_ports()}"
         self.log = folder / f"{name}.log"
         self.command = [program.path(), "run", "--name", name, "--bind", self.address, "--engine-socket", self.socket]
         self.command += [f"--join={address}" for address in joins]
@@ -119,6 +164,23 @@ def short_path() -> Iterator[Path]:
     """A temporary folder that leaves room for a socket's path. pytest's own grow with the test's name and the number of runs."""
     with tempfile.TemporaryDirectory() as folder:
         yield Path(folder)
+
+
+@pytest.fixture(scope="session")
+def built(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
+    """Returns a function that returns the source of an earlier release, given its commit. The program kvferry is in that folder."""
+
+    @functools.cache
+    def build(commit: str) -> Path:
+        folder = tmp_path_factory.mktemp("release")
+        source = subprocess.run(["git", "archive", commit], cwd=Path(__file__).parents[2], capture_output=True, check=False)
+        if source.returncode:
+            pytest.skip(f"this checkout lacks the commit {commit}")
+        subprocess.run(["tar", "x"], input=source.stdout, cwd=folder, check=True)
+        subprocess.run(["go", "build", "-trimpath", "-o", "kvferry", "./cmd/kvferry"], cwd=folder, check=True)
+        return folder
+
+    return build
 
 
 @pytest.fixture(scope="session")

@@ -15,7 +15,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 SETTING = "KVFERRY_BUILD_WITHOUT_RDMA"
 GO = shutil.which("go")
-pytestmark = pytest.mark.skipif(GO is None or shutil.which("gcc") is None, reason="needs Go and gcc")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(GO is None or shutil.which("gcc") is None, reason="needs Go and gcc")]
 
 # A program that prints how it was built.
 MAIN = """package main

@@ -7,7 +7,6 @@ import mmap
 import os
 import resource
 import signal
-import subprocess
 from pathlib import Path
 
 import numpy as np
@@ -130,14 +129,8 @@ def test_more_parts_than_one_message_carries_reach_the_node(driver, nodes, monke
 
 
 @pytest.fixture(scope="module")
-def older_program(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("older")
-    source = subprocess.run(["git", "archive", BEFORE_PARTS], cwd=Path(__file__).parents[2], capture_output=True, check=False)
-    if source.returncode:
-        pytest.skip(f"this checkout lacks the commit {BEFORE_PARTS}")
-    subprocess.run(["tar", "x"], input=source.stdout, cwd=folder, check=True)
-    subprocess.run(["go", "build", "-trimpath", "-o", "kvferry", "./cmd/kvferry"], cwd=folder, check=True)
-    return str(folder / "kvferry")
+def older_program(built):
+    return str(built(BEFORE_PARTS) / "kvferry")
 
 
 @pytest.mark.parametrize("movable", [False, True], ids=["NVIDIA", "AMD"])

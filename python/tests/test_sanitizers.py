@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.long
+
 HERE = Path(__file__).parent
 TESTS = "test_connection.py", "test_orders.py", "test_host_copies.py", "test_guest.py"
 # Each has the compiler's option, its runtime, and a planted fault with its report.

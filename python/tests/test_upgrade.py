@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import os
 import re
 import subprocess
 import sys
 import urllib.request
 from dataclasses import replace
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -27,23 +25,6 @@ from test_ring import begin, move
 FIRST, LAST = "cb2fc34", "ca8be02a"  # releases 0.1.0 and 0.3.0
 with_each_release = pytest.mark.parametrize("release", [FIRST, LAST], indirect=True)
 with_the_last_release = pytest.mark.parametrize("release", [LAST], indirect=True)
-
-
-@pytest.fixture(scope="module")
-def built(tmp_path_factory):
-    """Returns a function that returns a commit's source, with its program in it."""
-
-    @functools.cache
-    def build(commit):
-        folder = tmp_path_factory.mktemp("release")
-        source = subprocess.run(["git", "archive", commit], cwd=Path(__file__).parents[2], capture_output=True, check=False)
-        if source.returncode:
-            pytest.skip(f"this checkout lacks the commit {commit}")
-        subprocess.run(["tar", "x"], input=source.stdout, cwd=folder, check=True)
-        subprocess.run(["go", "build", "-trimpath", "-o", "kvferry", "./cmd/kvferry"], cwd=folder, check=True)
-        return folder
-
-    return build
 
 
 @pytest.fixture

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-from pathlib import Path
-
 import pytest
 from engines.orders import Held, intercept, intercepted, ring_of
 from engines.verdicts import Verdicts
@@ -153,14 +150,8 @@ def test_the_checks_of_real_engines_notice_a_room_that_is_not_equal(sides, monke
 
 
 @pytest.fixture(scope="module")
-def older_program(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("older")
-    source = subprocess.run(["git", "archive", BEFORE_SUMS], cwd=Path(__file__).parents[2], capture_output=True, check=False)
-    if source.returncode:
-        pytest.skip(f"this checkout lacks the commit {BEFORE_SUMS}")
-    subprocess.run(["tar", "x"], input=source.stdout, cwd=folder, check=True)
-    subprocess.run(["go", "build", "-trimpath", "-o", "kvferry", "./cmd/kvferry"], cwd=folder, check=True)
-    return str(folder / "kvferry")
+def older_program(built):
+    return str(built(BEFORE_SUMS) / "kvferry")
 
 
 def test_an_engine_at_an_older_node_works_unchecked(sides, older_program, short_path, monkeypatch):

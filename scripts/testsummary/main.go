@@ -3,6 +3,7 @@
 //	testsummary go test ARGUMENT...   runs Go tests, retries those that may be retried, and records the results
 //	testsummary junit FILE            records the results in a report of pytest
 //	testsummary left-out              prints the go test arguments for the tests that -short has skipped or shortened
+//	testsummary differing             prints them for the tests that have taken another mode under the race detector
 //	testsummary summary               prints all results; the exit code is 1 if a test or a step has failed
 package main
 
@@ -51,11 +52,14 @@ func command(args []string) error {
 		arguments, err := leftOut(earlier, os.Getenv(turnVariable))
 		fmt.Println(arguments)
 		return err
+	case slices.Equal(args, []string{"differing"}):
+		fmt.Println(selecting(testsWith(earlier, differing)))
+		return nil
 	case slices.Equal(args, []string{"summary"}):
 		fmt.Print(summary(earlier))
 		return failure(earlier)
 	}
-	return fmt.Errorf("got the arguments %q, want go test, junit, left-out or summary", args)
+	return fmt.Errorf("got the arguments %q, want go test, junit, left-out, differing or summary", args)
 }
 
 // goTest runs go test with some arguments, and prints each package as soon as it has passed.

@@ -35,6 +35,7 @@ const (
 	failed  outcome = "failed"
 
 	shortened  outcome = "shortened" // -short has skipped the test or a part of it
+	differing  outcome = "differing" // the test has taken another mode under the race detector
 	stepPassed outcome = "step-passed"
 	stepFailed outcome = "step-failed"
 	stepLeft   outcome = "step-left" // the step has not run
@@ -43,7 +44,7 @@ const (
 var (
 	// ofTests lists the outcomes of tests. If a test runs several times, the one that is listed last counts.
 	ofTests = []outcome{skipped, passed, retried, failed}
-	others  = []outcome{shortened, stepPassed, stepFailed, stepLeft}
+	others  = []outcome{shortened, differing, stepPassed, stepFailed, stepLeft}
 )
 
 // result is one line of the results file: outcome, suite, test and detail, separated by tabs.
@@ -90,17 +91,10 @@ const turns = 4
 // leftOut returns the go test arguments that run the tests which -short has skipped or shortened.
 // If turn is not empty, it is a number that chooses one part of them.
 func leftOut(results []result, turn string) (string, error) {
-	var all []string
-	for _, r := range results {
-		if r.outcome == shortened {
-			all = append(all, r.id.String())
-		}
-	}
+	all := testsWith(results, shortened)
 	if len(all) == 0 {
 		return "", errors.New("-short has skipped nothing")
 	}
-	slices.Sort(all)
-	all = slices.Compact(all)
 	first, step := 0, 1
 	if turn != "" {
 		number, err := strconv.ParseUint(turn, 10, 63)
@@ -111,10 +105,33 @@ func leftOut(results []result, turn string) (string, error) {
 		step = min(turns, len(all))
 		first = int(number / turns % uint64(step))
 	}
-	var tests, packages []string
+	var part []id
 	for i := first; i < len(all); i += step {
-		suite, test, _ := strings.Cut(all[i], " ")
-		tests, packages = append(tests, test), append(packages, suite)
+		part = append(part, all[i])
 	}
-	return fmt.Sprintf("-run=^(%s)$ %s", strings.Join(tests, "|"), strings.Join(slices.Compact(packages), " ")), nil
+	return selecting(part), nil
+}
+
+// testsWith returns the tests that have an outcome, sorted and each once.
+func testsWith(results []result, o outcome) (all []id) {
+	for _, r := range results {
+		if r.outcome == o {
+			all = append(all, r.id)
+		}
+	}
+	slices.SortFunc(all, func(a, b id) int { return strings.Compare(a.String(), b.String()) })
+	return slices.Compact(all)
+}
+
+// selecting returns the go test arguments that run some sorted tests, or "" if there are none.
+func selecting(all []id) string {
+	if len(all) == 0 {
+		return ""
+	}
+	var tests, packages []string
+	for _, i := range all {
+		tests = append(tests, i.test)
+		packages = append(packages, i.suite)
+	}
+	return fmt.Sprintf("-run=^(%s)$ %s", strings.Join(tests, "|"), strings.Join(slices.Compact(packages), " "))
 }

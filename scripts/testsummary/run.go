@@ -87,6 +87,9 @@ func (r run) explained(e *entry) bool {
 // shortSkip matches the log line of a test that -short skips or shortens.
 var shortSkip = regexp.MustCompile(`: -short: `)
 
+// raceDiffers matches the log line of virtual.DiffersUnderRace.
+var raceDiffers = regexp.MustCompile(`: -race: `)
+
 // results returns a result for each test, and a failure for each package or command that fails by itself.
 func (r run) results() (all []result) {
 	for _, e := range r.entries {
@@ -103,6 +106,9 @@ func (r run) results() (all []result) {
 		}
 		if e.test != "" && shortSkip.Match(e.output) {
 			all = append(all, result{shortened, e.top(), ""})
+		}
+		if e.test != "" && raceDiffers.Match(e.output) {
+			all = append(all, result{differing, e.top(), ""})
 		}
 	}
 	if failure(all) == nil && (r.err != nil || len(all) == 0) {

@@ -43,7 +43,7 @@ var deaths = map[string]func(f *five, name string){
 // is virtual, so the bound is exact.
 func TestADeadNodeIsNoticedAndOthersAreNotDisturbed(t *testing.T) {
 	phases := 9 // offsets within gossip's probe interval
-	if virtual.RaceDetector {
+	if virtual.DiffersUnderRace(t) {
 		phases = 1 // every phase runs the same code
 	} else if testing.Short() {
 		t.Log("-short: one phase of nine")

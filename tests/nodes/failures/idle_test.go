@@ -81,7 +81,7 @@ func slowGossip(_ *five, c *node.Config) { c.Timing.ProbeInterval = time.Minute 
 func TestADeathAroundAWakeEndsTheRoomInTime(t *testing.T) {
 	const µs = time.Microsecond // a message takes 200 µs
 	delays := []time.Duration{-time.Second, 300 * µs, time.Second, 100 * µs, 500 * µs, 700 * µs}
-	if testing.Short() || virtual.RaceDetector {
+	if testing.Short() || virtual.DiffersUnderRace(t) {
 		t.Log("-short: one of four handshake steps")
 		delays = delays[:3]
 	}

@@ -25,7 +25,7 @@ func TestABurstIsServedOrRefusedAndDrains(t *testing.T) {
 // Rooms complete in waves, as decode frees their pages.
 func TestTwoThousandRoomsAtOnceAreServedOrRefused(t *testing.T) {
 	harness.Long(t, "2,000 rooms")
-	burst(t, int(harness.Fewer(2000)), 0, 2*time.Second)
+	burst(t, int(harness.Fewer(t, 2000)), 0, 2*time.Second)
 }
 
 // held is the heap limit for a burst: 16 KiB for each of 2,000 queued rooms, including both sides and

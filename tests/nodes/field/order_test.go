@@ -22,7 +22,7 @@ func TestRanksOfAnInstanceDoNotWaitForEachOther(t *testing.T) {
 		prefillRooms, decodeRooms uint32 // rooms that fit a rank's pool
 		seed                      uint64
 	}{{1, 2, 8, 8, 1}, {2, 2, 8, 8, 5}, {2, 2, 16, 2, 1}, {4, 1, 1, 16, 3}, {4, 1, 1, 16, 6}, {8, 1, 2, 16, 8}}
-	for _, c := range cases[:harness.Fewer(uint64(len(cases)))] {
+	for _, c := range cases[:harness.Fewer(t, uint64(len(cases)))] {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
 			withFixture(t, func(f *fixture) {
 				const requests, tokens, wait = 96, 64, 20 * time.Second

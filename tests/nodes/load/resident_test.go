@@ -20,7 +20,7 @@ import (
 // with different TP and page sizes use about as much for 128k tokens as for 1k, also after 1,000 rooms.
 func TestMemoryGrowsNeitherWithPromptsNorWithRooms(t *testing.T) {
 	harness.Long(t, "prompts of 128k tokens and a thousand rooms")
-	if virtual.RaceDetector {
+	if virtual.DiffersUnderRace(t) {
 		t.Skip("the race detector's own memory grows with what is touched")
 	}
 	const (

@@ -14,7 +14,7 @@ import (
 // an actor without its state instead of stopping it.
 func TestSeededRunsDetectInjectedFaults(t *testing.T) {
 	harness.Long(t, "hundreds of seeds")
-	if virtual.RaceDetector {
+	if virtual.DiffersUnderRace(t) {
 		t.Skip("slow under the race detector, and uses only one goroutine; .ci/run runs this test without the detector")
 	}
 	const within = 60 // seeds

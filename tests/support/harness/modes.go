@@ -28,7 +28,7 @@ const (
 var Modes = []Mode{Pooled, Named, Ring, Direct}
 
 // turnVariable makes each case run in only one mode. The cases are spread over the modes by their names, and the
-// variable's number rotates them: four consecutive numbers run everything.
+// variable's number rotates them: four consecutive numbers run everything. Under the race detector, a case takes the next mode.
 const turnVariable = "KVFERRY_TEST_TURN"
 
 func modesOf(t *testing.T) []Mode {
@@ -40,6 +40,9 @@ func modesOf(t *testing.T) []Mode {
 	turn, err := strconv.ParseUint(text, 10, 63)
 	if err != nil {
 		t.Fatalf("%s: got %q, want a whole number", turnVariable, text)
+	}
+	if virtual.DiffersUnderRace(t) {
+		turn++
 	}
 	return []Mode{Modes[(uint64(crc32.ChecksumIEEE([]byte(t.Name())))+turn)%uint64(len(Modes))]}
 }

@@ -11,8 +11,8 @@ import (
 )
 
 // Fewer returns n, or a third of n under the race detector. .ci/run covers all n without the detector.
-func Fewer(n uint64) uint64 {
-	if virtual.RaceDetector {
+func Fewer(t testing.TB, n uint64) uint64 {
+	if virtual.DiffersUnderRace(t) {
 		return n / 3
 	}
 	return n

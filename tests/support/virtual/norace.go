@@ -2,4 +2,4 @@
 
 package virtual
 
-const RaceDetector = false
+const raceDetector = false

@@ -2,6 +2,6 @@
 
 package virtual
 
-// RaceDetector reports whether the race detector is enabled. It slows down Go code many times over, but
+// raceDetector reports whether the race detector is enabled. It slows down Go code many times over, but
 // not memory copies.
-const RaceDetector = true
+const raceDetector = true

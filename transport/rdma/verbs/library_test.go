@@ -12,6 +12,16 @@ import (
 	"testing"
 )
 
+// cSource returns the path of a C file. It looks at the file, so that Go's cache of results notices a change.
+func cSource(t *testing.T, name string) string {
+	t.Helper()
+	path := filepath.Join("testdata", name)
+	if _, err := os.Stat(path); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
 // compile builds the fake library, or skips the test.
 func compile(t *testing.T, flags ...string) string {
 	t.Helper()
@@ -20,7 +30,7 @@ func compile(t *testing.T, flags ...string) string {
 		t.Skip("gcc is not installed: ", err)
 	}
 	path := filepath.Join(t.TempDir(), "libfake.so")
-	args := append([]string{"-Wall", "-Werror", "-shared", "-fPIC", "-o", path, "testdata/fake.c"}, flags...)
+	args := append([]string{"-Wall", "-Werror", "-shared", "-fPIC", "-o", path, cSource(t, "fake.c")}, flags...)
 	if out, err := exec.Command(gcc, args...).CombinedOutput(); err != nil {
 		t.Fatalf("gcc: %v\n%s", err, out)
 	}
@@ -36,7 +46,7 @@ func TestABI(t *testing.T) {
 	if _, err := os.Stat("/usr/include/infiniband/verbs.h"); err != nil {
 		t.Skip("the headers of libibverbs are not installed: ", err)
 	}
-	if out, err := exec.Command(gcc, "-fsyntax-only", "-Wall", "testdata/abi.c").CombinedOutput(); err != nil {
+	if out, err := exec.Command(gcc, "-fsyntax-only", "-Wall", cSource(t, "abi.c")).CombinedOutput(); err != nil {
 		t.Errorf("abi.h differs from the headers: %v\n%s", err, out)
 	}
 }
