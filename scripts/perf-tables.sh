@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures the transport, plan and room figures of docs/performance.md on this machine.
+# Measures the transport, plan and room figures of docs/benchmarks.md on this machine.
 # Arguments select sections. All sections together take about ten minutes.
 #
 #   scripts/perf-tables.sh [limits tcp strided shm connections plan rooms large engines peers]

@@ -3,7 +3,7 @@ package docs
 // pageNames lists the pages under docs. A new topic belongs in one of them.
 var pageNames = []string{
 	"getting-started", "first-day", "sglang", "vllm", "engines", "nvlink", "glossary", "kubernetes", "kv", "operating", "security", "rdma", "failures", "performance", "reference",
-	"switch", "troubleshooting", "upgrading", "paths", "compatibility", "other-engines", "go", "protocol", "testing",
+	"switch", "troubleshooting", "upgrading", "paths", "compatibility", "other-engines", "go", "protocol", "testing", "benchmarks",
 }
 
 // rule states how the matching commands are tested. It sets exactly one of run, test and ci.
@@ -63,6 +63,7 @@ var commandRules = []rule{
 	{match: `make (test|lint|verify)`, test: "TestTheTargetsOfTheMakefileRunTheirChecks"},
 	{match: `make wheels$`, ci: "tests/wheels/run"},
 	{match: `\.ci/run`, test: "TestTheCommandLineSelectsTheSteps"},
+	{match: `scripts/passed forget`, test: "TestAPassCountsOnlyForAWholeStepOnTheSameTree"},
 	{match: `scripts/record-names`, test: "TestRecordingAddsNamesAndNeverDropsOne"},
 	{match: `(\w+=\S+ )?(go test|scripts/)|tests/processes/softroce/run`, ci: itself},
 
