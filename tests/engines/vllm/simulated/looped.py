@@ -71,7 +71,8 @@ def main(folder: Path) -> None:
         assert engine.reset_prefix_cache(reset_connector=True), "blocks are in use, although decode has their caches"
         pinned = runtime.totals(0)[2]
         exports = [one for each in connector._worker._engines() for one in each._link._files]
-        assert exports and pinned <= 256 << 20, f"both roles have {len(exports)} exports, and have pinned {pinned} bytes"
+        assert bool(exports) != peer.is_chosen(), f"got {len(exports)} exports, want some unless the server has only the path peer"
+        assert pinned <= 256 << 20, f"both roles have pinned {pinned} bytes"
         connector.unregister_kv_caches()  # as before vLLM takes the cache's memory away
         assert all(one.fd < 0 for one in exports), "an export would keep the memory"
         wait(lambda: runtime.totals(0)[2] < pinned // 2, "the rings to be unpinned")
