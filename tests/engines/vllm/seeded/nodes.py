@@ -125,7 +125,7 @@ class Nodes:
             if place in source.pages and place not in source.moved and self._chance.random() < max(self.speed, 0.5):
                 source.moved.add(place)
                 for there, here in zip(source.rank.gpu.memories, target.rank.gpu.memories, strict=True):
-                    here[page] = list(there[source.pages[place]])
+                    here[page] = _arriving(source, place[1], there[source.pages[place]])
                     source.has_moved_unloaded |= UNLOADED in here[page][: source.prompt[0] - place[1] * BLOCK]
         return source.is_whole and len(source.moved) == len(target.pages)
 
@@ -137,7 +137,7 @@ class Nodes:
             server = source.rank.server
             if any(server.frees[block] != count for block, count in source.frees.items()):
                 raise Wrong(f"the room of {source.request} completes although vLLM has freed a block that was named")
-            if source.has_moved_unloaded and server.store and not server.has_spoiled(source.request):
+            if source.has_moved_unloaded:
                 raise Wrong(f"the room of {source.request} completes with a row of a failed load")
 
 
@@ -210,6 +210,18 @@ class Client:
             part.room.quiet = True
             part.room.fail(Cause("superseded", "used before"))
         return part
+
+
+def _arriving(source: Part, place: int, rows: Sequence[object]) -> list[object]:
+    """Returns the rows of a page as decode gets them.
+
+    Those that vLLM itself has spoiled arrive mended. They would otherwise spread from decode's prefix cache to its own prompts.
+    """
+    server = source.rank.server
+    if not server.has_spoiled(source.request):
+        return list(rows)
+    right = dict(enumerate(server.truths[source.request][place * BLOCK :]))
+    return [right.get(at) if row == UNLOADED else row for at, row in enumerate(rows)]
 
 
 def _places(pages: Sequence[Pages]) -> Places:

@@ -23,6 +23,7 @@ from vllm.model_executor.models import registry
 from vllm.v1.worker.gpu import kv_connector
 
 from kvferry.vllm import versions
+from kvferry.vllm.connector import KVConnectorTransferResults
 
 from .. import caches
 from ..caches import BLOCK
@@ -37,6 +38,8 @@ PLAIN, STOP = 5, 7
 SPARE_TOKENS = 16
 # Whether this vLLM's model runner can hold a step's output back until the draft model has run.
 CAN_WAIT_FOR_DRAFTER = hasattr(kv_connector.KVConnector, "requires_step_completion")
+# vLLM has checksums from 0.36 on. The seeds pretend them on older releases too, unless a worker's results refuse the field.
+CAN_HAVE_CHECKSUMS = any(hasattr(KVConnectorTransferResults(), name) for name in ("kv_checksums", "__dict__"))
 _INDEXES_OUTPUT = "req_id_to_index" in bare.ModelRunnerOutput.__dataclass_fields__
 _FOLDER = tempfile.TemporaryDirectory()
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from .server import Model, Server  # isort: skip
+from .server import CAN_HAVE_CHECKSUMS, Model, Server  # isort: skip
 
 from kvferry.vllm import params
 
@@ -75,7 +75,7 @@ def model_of(chance: random.Random) -> Model:
         is_zeroed=chance.random() < (0.7 if has_state else 0.25),
         zeroes_by_copy=chance.random() < 0.3,
         hashes_parts=has_state and chance.random() < 0.5,
-        checksums=chance.random() < 0.06,
+        checksums=chance.random() < 0.06 and CAN_HAVE_CHECKSUMS,
     )
 
 
