@@ -75,7 +75,8 @@ def main(folder: Path) -> None:
         assert pinned <= 256 << 20, f"both roles have pinned {pinned} bytes"
         connector.unregister_kv_caches()  # as before vLLM takes the cache's memory away
         assert all(one.fd < 0 for one in exports), "an export would keep the memory"
-        wait(lambda: runtime.totals(0)[2] < pinned // 2, "the rings to be unpinned")
+        if exports:  # otherwise the rank stays attached
+            wait(lambda: runtime.totals(0)[2] < pinned // 2, "the rings to be unpinned")
         connector.restore_kv_caches()
         _loop(engine, connector._worker, model, seed=2)
         paths.report()
