@@ -26,7 +26,7 @@ func fakeCI(t *testing.T) func() project {
 		p.fake(`if [[ $2 == --junitxml=* ]]; then echo '<testsuites/>' >"${2#*=}"; fi`, "scripts/python-checks")
 		p.fake(`case $* in
 			build*testsummary) ln -s `+testsummary+` "$3" ;;
-			"list ./...") printf "kvferry/%s\n" p starts actors actors/decode ;;
+			"list -e ./...") printf "kvferry/%s\n" p starts actors actors/decode ;;
 			test*) echo "turn=$KVFERRY_TEST_TURN go $*" >>"$PROJECT/turns"
 				echo '{"Action":"pass","Package":"kvferry/p","Test":"T","Output":"a.go:1: -short: less"}'
 				if [[ $* == *-race* ]]; then echo '{"Package":"kvferry/p","Test":"T","Output":"a.go:1: -race: less"}'; fi ;;
