@@ -46,7 +46,7 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 			engines + "vllm --install --device simulated", "go list -race", "sim --seed", engines + "sglang --quick", engines + "vllm --quick", "sglang --device simulated --quick", "vllm --device simulated --quick"},
 			[]string{"TestChaos", "TestMakeServe", "softroce", "./sim ", "--version", "--peer", "go vet ./transport"}},
 		{"--full", []string{"-short -count=1 ./p ./starts ./actors ./actors/decode\n", "TestMakeServe -v -count=1 -timeout=40m -serve", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",
-			"staticcheck", "--lint", "go vet ./transport",
+			"staticcheck", "--lint", "go vet ./transport", "-all -v -count=1 -timeout=40m", "FindsMutations -count=1 -timeout=40m",
 			"sglang --device simulated\n", "vllm --device simulated\n", "--version 0.5.23\n", "--version 0.5.21 --resume calls pair"}, []string{"--quick"}},
 		{"chaos vllm", []string{"TestChaos", "vllm --quick"}, []string{"sglang", "simulated", "-short"}},
 		{"--full chaos sglang", []string{"TestChaos", engines + "sglang\n"}, []string{"--quick", "vllm", "--version"}},
