@@ -111,6 +111,7 @@ func (e *attachment) carry(effect engine.Effect) {
 
 // answer sends an event of the transport to its room if that is reachable, or else to the engine.
 func (e *attachment) answer(id messages.RoomID, ev engine.Event) {
+	e.sim.noteWritten(ev)
 	if r := e.rooms[id]; r.reachable() {
 		r.send(ev)
 	} else {

@@ -108,6 +108,9 @@ func (s *session) disconnect(why error) {
 		why = fmt.Errorf("%w: %w", why, rdma.ErrSilent)
 	}
 	s.broken, s.why = true, why
+	if !errors.Is(why, rdma.ErrSilent) {
+		sim.broken = append(sim.broken, s.gen)
+	}
 	sim.covered.add(coverDisconnect)
 	sim.noteTrouble(delayed, s.nic.p.host, sim.processOf(s.peer).host)
 	sim.trace(s.nic.p.id.Name, s.peer.Name, "", "session %d breaks: %v", s.gen.Number, why)

@@ -11,6 +11,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transfer"
+	"kvferry/transport/rdma"
 )
 
 // This file checks rooms, results and bytes. The package comment lists the rules.
@@ -23,6 +24,7 @@ type outcomes struct {
 	shared           bool              // two requests use the room's number, so the outcomes may differ
 	damaged          bool              // a bit was flipped
 	fact             bool              // see noteFact
+	writtenOn        []rdma.Generation // see noteWritten
 	grantedAt        time.Duration     // when the first grant was acknowledged
 }
 

@@ -4,7 +4,9 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/engine"
 	"kvferry/messages"
+	"kvferry/transport/rdma"
 )
 
 // This file checks the rule no-fact. It knows the facts from what the simulator has done, and never from the cause that a node gives.
@@ -12,6 +14,25 @@ import (
 // noteFact notes a fact about one room: an abort or a retry, a wrong prefill, a caller's mistake,
 // a failed write or order, a flipped bit, or a crash of its actor.
 func (sim *simulation) noteFact(id messages.RoomID) { sim.outcomesOf(id).fact = true }
+
+// noteWritten notes the generation of a write that its sender sees land.
+func (sim *simulation) noteWritten(ev engine.Event) {
+	done, ok := ev.(*engine.WriteDone)
+	if !ok || done.Outcome != rdma.Landed {
+		return
+	}
+	if v := sim.outcomesOf(done.Room); !slices.Contains(v.writtenOn, done.Generation) {
+		v.writtenOn = append(v.writtenOn, done.Generation)
+	}
+}
+
+// mayLackPosts reports whether broken sessions can have used up a write's posts, although it has landed each time.
+// A session takes with it the arrivals that are not yet reported, and the parts that are not yet scattered.
+func (r *request) mayLackPosts() bool {
+	limits, _ := r.sim.plan.limits.Resolve() // the engines have accepted them
+	broken := filter(r.sim.outcomesOf(r.room).writtenOn, func(g rdma.Generation) bool { return slices.Contains(r.sim.broken, g) })
+	return len(broken) >= limits.Posts
+}
 
 // trouble is a set of faults that affect all requests between two instances.
 type trouble uint8
@@ -88,7 +109,7 @@ func (r *request) hasFact(cause *messages.Cause) bool {
 	case messages.CauseKind_CAUSE_NO_PROGRESS: // a ring may have stood still for other rooms before this one came
 		return mayStall || r.mayBlameOtherPrefill()
 	case messages.CauseKind_CAUSE_TRANSPORT: // without the ring, another room's failed probe leaves no path
-		return mayStall && sim.plan.rings.outbox.barred
+		return mayStall && sim.plan.rings.outbox.barred || r.mayLackPosts()
 	case messages.CauseKind_CAUSE_ABORTED: // a receiver says so if the decider's message with the real cause is lost
 		return v.grantedAt > 0 && troubles&delayed != 0
 	case messages.CauseKind_CAUSE_NO_CAPACITY:

@@ -13,6 +13,7 @@ func TestRareSeedsBreakNoRule(t *testing.T) {
 		"a writer goes quiet before its last part is scattered":         5134394,
 		"a link is still suspect when a request names a missing server": 5164124,
 		"a stopped rank holds twins for longer than its link is used":   35973756766546,
+		"three sessions break before a stopped engine scatters a part":  35974218082937,
 	} {
 		Many(t.Context(), seed, 1, Options{}, func(r Result) bool {
 			if r.Failed != nil {

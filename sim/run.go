@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvferry/messages"
+	"kvferry/transport/rdma"
 )
 
 // Options configures a run.
@@ -68,6 +69,7 @@ type simulation struct {
 	outcomes    map[messages.RoomID]*outcomes
 	outboxes    map[string]*outbox                // by name
 	troubles    map[[2]string]trouble             // see noteTrouble
+	broken      []rdma.Generation                 // those whose sessions have broken, other than by silence
 	overtakenAt map[messages.RoomID]time.Duration // see noteOrder; the zero ID stands for links and pairing
 	digest      uint64
 	covered     Coverage
