@@ -28,7 +28,7 @@ class Traffic(Protocol):
     kinds: Mapping[str, Callable[[random.Random, float | None], None]]
 
     def kill(self, side: str) -> None:
-        """Kills the "prefill" or the "decode" server."""
+        """Kills the "prefill" or the "decode" server, and waits until it has ended. `revive` would keep a server that is still dying."""
 
     def revive(self) -> None:
         """Starts that server again, and waits until caches move."""

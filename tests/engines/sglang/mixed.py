@@ -50,7 +50,9 @@ class _Traffic:
         self.kinds = {"text": self._text, "turn": self._turn, "image": self._image, "refused": self._refused}
 
     def kill(self, side: str) -> None:
-        getattr(self._servers, side).process.kill()
+        process = getattr(self._servers, side).process
+        process.kill()
+        process.stop()
 
     def revive(self) -> None:
         self._servers = self._lab.revived(self._deployment)

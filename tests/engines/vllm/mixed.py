@@ -58,7 +58,9 @@ class _Traffic:
             self.kinds["image"] = self._image
 
     def kill(self, side: str) -> None:
-        getattr(self._servers, side).process.kill()
+        process = getattr(self._servers, side).process
+        process.kill()
+        process.stop()
 
     def revive(self) -> None:
         self._servers = self._lab.pair(*self._roles)
