@@ -29,7 +29,7 @@ from .processes import Process
 from .report import Skip
 
 IP = {"prefill": ADDRESSES["A"], "decode": ADDRESSES["B"]}
-DYNAMO = ("ai-dynamo==1.6.1", "ai-dynamo-runtime==1.6.1", "redis==8.2.1")
+DYNAMO = ("ai-dynamo==1.6.1", "ai-dynamo-runtime==1.6.1", "redis==8.2.1", "async-timeout==5.0.1")  # redis needs it before Python 3.11.3
 SIDECAR = "github.com/llm-d/llm-d-router/cmd/pd-sidecar@v1.0.0"
 SIDECAR_GO = "go1.27.3"
 # They differ from their first token on, so that no prefix cache has them. The last is prefilled in several chunks.
