@@ -19,25 +19,28 @@ from .traffic import LENGTHS, all_moved, base, check, check_free, together
 SAMPLED: dict[str, object] = {"temperature": 1, "top_k": 1}
 # Dynamo accepts only connector names that it knows.
 FOR_DYNAMO = KVFERRY | {"kv_connector": "NixlConnector"}
+# With several ranks, the first request would wait for a C++ compiler. That can take a minute on a new machine.
+UNCOMPILED = {"TORCHDYNAMO_DISABLE": "1"}
 
 
 def one_to_two(lab: Lab) -> str:
     """One rank sends to two, which load the connector under the name that Dynamo accepts."""
     model = lab.model(WIDE_HEADS)
-    return with_ranks(lab, lab.pair(Role(model), Role(model, tensor_parallel=2, connector=FOR_DYNAMO)))
+    return with_ranks(lab, lab.pair(Role(model), Role(model, tensor_parallel=2, connector=FOR_DYNAMO, environment=UNCOMPILED)))
 
 
 def two_to_one(lab: Lab) -> str:
     """Two ranks send to one. Decode has no prefix cache."""
     model = lab.model(WIDE_HEADS)
-    servers = lab.pair(Role(model, tensor_parallel=2), Role(model, core=1, options=("--no-enable-prefix-caching",)))
+    prefill = Role(model, tensor_parallel=2, environment=UNCOMPILED)
+    servers = lab.pair(prefill, Role(model, core=1, options=("--no-enable-prefix-caching",)))
     return f"{with_ranks(lab, servers)}; without a prefix cache {two_answers(lab, servers)}"
 
 
 def stages(lab: Lab) -> str:
     """Two pipeline stages send a cache of several groups to one. Each stage has the layers of only one group."""
     options = ("--pipeline-parallel-size", "2", *STAGES_ON_CPU)
-    settings = {"VLLM_CPU_OMP_THREADS_BIND": f"0|{1 % (os.cpu_count() or 1)}", "TORCHDYNAMO_DISABLE": "1"}
+    settings = {"VLLM_CPU_OMP_THREADS_BIND": f"0|{1 % (os.cpu_count() or 1)}"} | UNCOMPILED
     prefill = lab.tiny_role("windows", options=options, environment=settings)
     asked = fresh()
     check_moved(lab.tiny("windows"), lab.pair(prefill, lab.tiny_role("windows", core=1)), asked)
