@@ -12,7 +12,7 @@ from http import HTTPStatus
 from typing import Any
 
 from .. import mixed, tiny
-from ..requests import ANSWER_S, Answer, post
+from ..requests import ANSWER_S, Answer, get, post
 from . import llava, routers
 from .deployments import SAMPLED
 from .lab import OBSERVED, Lab
@@ -51,6 +51,9 @@ class _Traffic:
         )
         self._servers = lab.pair(*self._roles)
         wait_until_moving(self._servers)
+        # Requests name their prefill until the killed server is back. Otherwise decode may wait 120 s for another prefill to get them.
+        (engine,) = get(f"http://127.0.0.1:{self._servers.prefill.node_port}/query").content.values()
+        self._to_decode = {"remote_engine_id": engine["engine_id"]}
         self._conversations = tiny.prompts(1, [70] * 4)
         self._answers: list[tuple[Mapping[str, object], Any]] = []  # each with its request
         self.kinds = {"text": self._text, "turn": self._turn, "samples": self._samples, "refused": self._refused}
@@ -65,6 +68,7 @@ class _Traffic:
     def revive(self) -> None:
         self._servers = self._lab.pair(*self._roles)
         wait_until_moving(self._servers)
+        self._to_decode = {}
 
     def preempted(self) -> int:
         return int(self._servers.decode.metrics()["vllm:num_preemptions_total"])
@@ -113,7 +117,7 @@ class _Traffic:
         sends, receives = ({flag: True, "transfer_id": transfer} for flag in ("do_remote_decode", "do_remote_prefill"))
         with ThreadPoolExecutor(1) as thread:
             there = thread.submit(_ask, self._servers.prefill, body, leaves, max_tokens=1, kv_transfer_params=sends)
-            answer = _ask(self._servers.decode, body, leaves, kv_transfer_params=receives)
+            answer = _ask(self._servers.decode, body, leaves, kv_transfer_params=receives | self._to_decode)
             there.result()
         return answer
 
