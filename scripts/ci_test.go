@@ -28,6 +28,7 @@ func fakeCI(t *testing.T) func() project {
 			build*testsummary) ln -s `+testsummary+` "$3" ;;
 			"list -e ./...") printf "kvferry/%s\n" p starts actors actors/decode ;;
 			test*) echo "turn=$KVFERRY_TEST_TURN go $*" >>"$PROJECT/turns"
+				echo "$GOFLAGS $*" >>"$PROJECT/flags"
 				echo '{"Action":"pass","Package":"kvferry/p","Test":"T","Output":"a.go:1: -short: less"}'
 				if [[ $* == *-race* ]]; then echo '{"Package":"kvferry/p","Test":"T","Output":"a.go:1: -race: less"}'; fi ;;
 			esac`, "go")
@@ -45,8 +46,8 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 		{"", []string{"-short -count=1 ./p ./starts", "-run=^(T)$ kvferry/p", "gofmt -l", "go vet ./...", "staticcheck", "--lint", "--tests", "go test -json -race",
 			engines + "vllm --install --device simulated", "go list -race", "sim --seed", engines + "sglang --quick", engines + "vllm --quick", "sglang --device simulated --quick", "vllm --device simulated --quick"},
 			[]string{"TestChaos", "TestMakeServe", "softroce", "./sim ", "--version", "--peer", "go vet ./transport"}},
-		{"--full", []string{"-short -count=1 ./p ./starts ./actors ./actors/decode\n", "TestMakeServe -v -count=1 -timeout=40m -serve", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",
-			"staticcheck", "--lint", "go vet ./transport", "-all -v -count=1 -timeout=40m", "FindsMutations -count=1 -timeout=40m",
+		{"--full", []string{"-short -count=1 ./p ./starts ./actors ./actors/decode\n", "TestMakeServe -v -count=1 -serve", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",
+			"staticcheck", "--lint", "go vet ./transport", "-all -v -count=1", "FindsMutations -count=1",
 			"sglang --device simulated\n", "vllm --device simulated\n", "--version 0.5.23\n", "--version 0.5.21 --resume calls pair"}, []string{"--quick"}},
 		{"chaos vllm", []string{"TestChaos", "vllm --quick"}, []string{"sglang", "simulated", "-short"}},
 		{"--full chaos sglang", []string{"TestChaos", engines + "sglang\n"}, []string{"--quick", "vllm", "--version"}},
@@ -64,6 +65,19 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 	}
 	if out, ok := create().run("", ".ci/run chaso"); ok || !strings.Contains(out, "got chaso, want one of: packages") {
 		t.Errorf("a misspelled step: got success %v and %s", ok, out)
+	}
+}
+
+func TestEveryGoTestHasTheSameTimeLimit(t *testing.T) {
+	create := fakeCI(t)
+	for _, command := range []string{"make test", ".ci/run", ".ci/run long", ".ci/run --full"} {
+		p := create()
+		p.run("", command)
+		for flags := range strings.SplitSeq(strings.TrimSpace(p.read("flags")), "\n") {
+			if !strings.HasPrefix(flags, "-timeout=") || strings.Count(flags, "-timeout") != 1 {
+				t.Errorf("%s: got the flags %q, want only the limit of goflags.sh", command, flags)
+			}
+		}
 	}
 }
 

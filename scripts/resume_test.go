@@ -8,7 +8,7 @@ import (
 // asClone makes a project a git repository that ignores what its fakes write.
 func (p project) asClone() project {
 	p.t.Helper()
-	p.write(".gitignore", "/bin\n/cache\n/calls\n/results\n/turns\n")
+	p.write(".gitignore", "/bin\n/cache\n/calls\n/results\n/turns\n/flags\n")
 	p.must("git init -q")
 	return p
 }
