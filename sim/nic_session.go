@@ -109,7 +109,7 @@ func (s *session) disconnect(why error) {
 	}
 	s.broken, s.why = true, why
 	if !errors.Is(why, rdma.ErrSilent) {
-		sim.broken = append(sim.broken, s.gen)
+		sim.noteBroken(s.gen, s.nic.p.id.Name, s.peer.Name)
 	}
 	sim.covered.add(coverDisconnect)
 	sim.noteTrouble(delayed, s.nic.p.host, sim.processOf(s.peer).host)

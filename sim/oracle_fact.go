@@ -26,12 +26,24 @@ func (sim *simulation) noteWritten(ev engine.Event) {
 	}
 }
 
+// noteBroken notes that a session between two nodes has broken, other than by silence.
+func (sim *simulation) noteBroken(g rdma.Generation, a, b string) {
+	sim.broken[g] = [2]string{min(a, b), max(a, b)}
+}
+
 // mayLackPosts reports whether broken sessions can have used up a write's posts, although it has landed each time.
 // A session takes with it the arrivals that are not yet reported, and the parts that are not yet scattered.
 func (r *request) mayLackPosts() bool {
 	limits, _ := r.sim.plan.limits.Resolve() // the engines have accepted them
-	broken := filter(r.sim.outcomesOf(r.room).writtenOn, func(g rdma.Generation) bool { return slices.Contains(r.sim.broken, g) })
-	return len(broken) >= limits.Posts
+	breaks := map[[2]string]int{}
+	most := 0
+	for _, g := range r.sim.outcomesOf(r.room).writtenOn {
+		if link, broken := r.sim.broken[g]; broken {
+			breaks[link]++
+			most = max(most, breaks[link])
+		}
+	}
+	return most >= limits.Posts
 }
 
 // trouble is a set of faults that affect all requests between two instances.

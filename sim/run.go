@@ -69,7 +69,7 @@ type simulation struct {
 	outcomes    map[messages.RoomID]*outcomes
 	outboxes    map[string]*outbox                // by name
 	troubles    map[[2]string]trouble             // see noteTrouble
-	broken      []rdma.Generation                 // those whose sessions have broken, other than by silence
+	broken      map[rdma.Generation][2]string     // see noteBroken
 	overtakenAt map[messages.RoomID]time.Duration // see noteOrder; the zero ID stands for links and pairing
 	digest      uint64
 	covered     Coverage
@@ -85,6 +85,7 @@ func Run(seed uint64, o Options) (r Result) {
 	sim := &simulation{options: o, rng: newRand(seed), digest: fnvOffset, outcomes: map[messages.RoomID]*outcomes{}}
 	sim.overtakenAt = map[messages.RoomID]time.Duration{}
 	sim.outboxes, sim.troubles = map[string]*outbox{}, map[[2]string]trouble{}
+	sim.broken = map[rdma.Generation][2]string{}
 	sim.plan = draw(sim.rng)
 	sim.plan.sheds = !sim.plan.naming || seed%3 != 0
 	if seed%pausesEvery == 0 {
