@@ -114,8 +114,8 @@
 //
 //   - To the request: a caller has aborted or retried it, made a mistake, named the wrong prefill or an incompatible
 //     instance, or used its number or its pages for another request. One of its writes or orders has failed, one of
-//     its bits is flipped, or the actor of its room has crashed. Or its writes have landed on as many sessions of one link as
-//     a write has posts, and those sessions have broken.
+//     its bits is flipped, or the actor of its room has crashed. Or one link has broken Limits.Posts times, each
+//     time after it carried a write of the request.
 //   - To its two instances, since the cluster last settled: a node, an engine or a link between them has ended, a node
 //     is frozen, an engine is silent, or gossip has declared a node dead. The loss of another instance is no fact.
 //   - Bytes may stand still: the request has a grant and a chunk, and messages, sessions or GPUs have been disturbed.

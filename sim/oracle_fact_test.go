@@ -21,10 +21,14 @@ func TestOnlyBreaksOfOneLinkUseUpPosts(t *testing.T) {
 		sim := &simulation{outcomes: map[messages.RoomID]*outcomes{}, broken: map[rdma.Generation][2]string{}}
 		sim.plan.limits.Posts = 3
 		r := &request{sim: sim}
+		for i := range c.breaks {
+			sim.noteWritten(&engine.WriteDone{Room: r.room, Generation: rdma.Generation{Number: uint64(i)}, Outcome: rdma.Landed})
+		}
+		if r.mayLackPosts() {
+			t.Errorf("%s: sessions count before they have broken", name)
+		}
 		for i, link := range c.breaks {
-			g := rdma.Generation{Number: uint64(i + 1)}
-			sim.noteWritten(&engine.WriteDone{Room: r.room, Generation: g, Outcome: rdma.Landed})
-			sim.noteBroken(g, link[0], link[1])
+			sim.noteBroken(rdma.Generation{Number: uint64(i)}, link[0], link[1])
 		}
 		if got := r.mayLackPosts(); got != c.want {
 			t.Errorf("%s: mayLackPosts is %v, want %v", name, got, c.want)
