@@ -33,11 +33,33 @@ func TestBenchHostPrintsItsKeysAndKeepsProfiles(t *testing.T) {
 	}
 }
 
+func TestBenchHostCutsADeploymentDownAndSaysSo(t *testing.T) {
+	if measures(t); nullcard.Use == nil {
+		t.Skip("built without cgo")
+	}
+	code, out, text := kvferry(strings.Fields("bench host --example dynamo-glm5 --path peer --tokens 777,3333 --chunk 512 --together 4 --seconds 0.01")...)
+	if code != 0 || !strings.Contains(text, "2 of 2: measuring dynamo-glm5 with 3333 tokens") {
+		t.Fatalf("got exit code %d and %s", code, text)
+	}
+	for _, want := range []string{"SERIAL MS", "WIRE MS", "HEAP", "peer   3,333", "Decode spans several hosts, and was cut down to one: tp 1, pp 1, dp 8"} {
+		if !strings.Contains(out, want) || strings.Contains(out, "Prefill spans") {
+			t.Errorf("got %s, want %q, and prefill as it is", out, want)
+		}
+	}
+}
+
 func TestBenchHostExplainsInvalidFlags(t *testing.T) {
 	for flags, want := range map[string]string{
-		"--cases gpt": "want llama-vllm-16, ",
-		"--cases=":    "want at least one case",
-		"--seconds 0": "--seconds is 0",
+		"--cases gpt":                           "want llama-vllm-16, ",
+		"--cases=":                              "want at least one case",
+		"--seconds 0":                           "--seconds is 0",
+		"--path tcp":                            "want direct, ring or peer",
+		"--tokens 5,0":                          "--tokens is 0, want 1 to",
+		"--chunk -1":                            "--chunk is -1",
+		"--together 0":                          "--together is 0",
+		"--example none":                        `there is no example "none"`,
+		"--model qwen3-8b":                      "--prefill is missing",
+		"--example llmd-pd --cases deepseek-64": "--cases conflicts with",
 	} {
 		if code, _, text := kvferry(strings.Fields("bench host " + flags)...); code != 1 || !strings.Contains(text, want) {
 			t.Errorf("%s: got exit code %d and %q, want 1 and %q", flags, code, text, want)

@@ -7,8 +7,8 @@ import (
 	"kvferry/internal/socket/api"
 )
 
-// write converts a notification to its protobuf form.
-func write(w engine.Notice) *api.ToEngine {
+// Notification converts a notification to its protobuf form.
+func Notification(w engine.Notice) *api.ToEngine {
 	switch w := w.(type) {
 	case engine.Granted:
 		return &api.ToEngine{Body: &api.ToEngine_Granted{Granted: &api.Granted{Handle: uint64(w.Handle), Prefix: w.Prefix, Recomputes: w.Recomputes}}}

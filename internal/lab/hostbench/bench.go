@@ -1,97 +1,62 @@
-// Package hostbench implements "kvferry bench host". It runs two whole nodes with 8 GPUs and 8 RDMA cards each in
+// Package hostbench implements "kvferry bench host". It runs two whole nodes with up to 8 GPUs and 8 RDMA cards each in
 // one process. The cards move no payload and the engines copy nothing, so a CPU profile shows only the nodes' work.
 package hostbench
 
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
+	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
 	"runtime/pprof"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
 	"kvferry/internal/base/nullcard"
-	"kvferry/kv"
 )
 
 const (
-	ranks      = nullcard.Cards
-	tokens     = 8192    // of a request
-	poolTokens = 1 << 19 // 20 GiB of Llama-70B on each GPU
-	atOnce     = 4       // requests
+	ranks = nullcard.Cards
 
-	// A ring has the plug-ins' default size. If the cache goes direct, small slots save memory.
-	slots          = 15
-	slotBytes      = 16 << 20
-	smallSlotBytes = 1 << 20
+	// PoolTokens is the size of a rank's pool, and so the longest prompt. With TP 8, it is 40 GiB of Llama-70B.
+	PoolTokens = 1 << 20
+	stateSlots = 64
 
-	// roomLimit ends a run that hangs. A room takes milliseconds.
-	roomLimit = 40 * time.Second
+	// cardRate is the payload that a card of 400 Gb/s is estimated to carry, in bytes a second.
+	cardRate = 45e9
+
+	// A ring and an outbox have the plug-ins' default sizes.
+	slots     = 15
+	twins     = 12
+	slotBytes = 16 << 20
+
+	// warmTokens is the length of the requests that bring up links, probes and outboxes.
+	warmTokens = 256
+
+	// The live heap is known only after a collection. While it is measured, one begins whenever the heap has grown by
+	// heapPercent, and its result is read every heapEvery.
+	heapPercent = 25
+	heapEvery   = 2 * time.Millisecond
+
+	// roomLimit ends a run that hangs. The longest prompt takes seconds.
+	roomLimit = 5 * time.Minute
 )
 
-// Case is a cache and an order of its pages.
-type Case struct {
-	Name       string
-	model      string
-	layout     kv.Layout
-	pageTokens uint32
-	run        int    // consecutive pages that are neighbours in the pool; 1 is a shuffled pool
-	pieceBytes uint64 // of one page in one tensor
-	way        way
-}
-
-// way is how a cache is expected to travel.
-type way uint8
-
-const (
-	direct     way = iota
-	smallRows      // by ring, because the pieces are too small
-	unexported     // by ring, because the cards cannot reach the cache
-)
-
-const (
-	llama        = "llama-3.1-70b"
-	vllm, sglang = "layer,page,head,row,part", kv.NHD
-)
-
-// Cases lists all cases.
-var Cases = []Case{
-	{"llama-vllm-16", llama, vllm, 16, 1, 8 << 10, direct},
-	{"llama-vllm-16-ordered", llama, vllm, 16, tokens / 16, 8 << 10, direct},
-	{"llama-vllm-16-ring", llama, vllm, 16, 1, 8 << 10, unexported},
-	{"deepseek-64", "deepseek-v3", sglang, 64, 1, 72 << 10, direct},
-	{"llama-sglang-16", llama, sglang, 16, 1, 4 << 10, direct},
-	{"llama-sglang-1-ordered", llama, sglang, 1, tokens, 256, direct},
-	{"llama-sglang-1-run64", llama, sglang, 1, 64, 256, direct},
-	{"llama-sglang-1", llama, sglang, 1, 1, 256, smallRows},
-}
-
-// useCards switches the process to the cards, and returns their counters.
-var useCards = sync.OnceValue(func() func() (requests, bytes uint64) { return nullcard.Use() })
-
-// Measure moves requests until the process has used the given CPU time. It also returns the CPU profile.
-// Afterwards the process cannot use real RDMA cards.
-func Measure(ctx context.Context, c Case, budget time.Duration) (_ Row, profile []byte, err error) {
-	if nullcard.Use == nil {
-		return Row{}, nil, errors.New("this binary was built without cgo, so it has no RDMA: install a wheel, or build with a C compiler and CGO_ENABLED=1")
-	}
-	skipped := useCards()
-	var p pair
-	defer func() { err = errors.Join(err, p.close()) }()
-	if err := p.start(ctx, c); err != nil {
+// Measure moves prompts of one length until the process has used the given CPU time. It also returns the CPU profile.
+func (p *Pair) Measure(ctx context.Context, tokens int, budget time.Duration) (_ Row, profile []byte, err error) {
+	heap, err := peakHeap(func() error { return p.load(ctx, tokens, 0) })
+	if err != nil {
 		return Row{}, nil, err
 	}
 	var out bytes.Buffer
 	if err := pprof.StartCPUProfile(&out); err != nil {
 		return Row{}, nil, err
 	}
-	writes, moved := skipped()
-	began := cpuTime()
-	requests, err := p.load(ctx, began+budget)
-	used := cpuTime() - began
+	before := p.count()
+	err = p.load(ctx, tokens, before.cpu+budget)
+	n := p.count().since(before)
 	pprof.StopCPUProfile()
 	if err != nil {
 		return Row{}, nil, err
@@ -100,30 +65,75 @@ func Measure(ctx context.Context, c Case, budget time.Duration) (_ Row, profile 
 	if err != nil {
 		return Row{}, nil, fmt.Errorf("read the CPU profile: %w", err)
 	}
-	n := counts{requests: requests, gathered: p.prefill.gathered.Load()}
-	n.writes, n.bytes = skipped()
-	n.writes, n.bytes = n.writes-writes, n.bytes-moved
-	return newRow(c, n, divide(samples, used)), out.Bytes(), nil
+	row := p.newRow(n, divide(samples, n.cpu))
+	row.Tokens, row.HeapBytes = tokens, heap
+	return row, out.Bytes(), nil
 }
 
-// load keeps requests under way until the process's CPU time reaches until, and returns their number.
-func (p *pair) load(ctx context.Context, until time.Duration) (uint64, error) {
+// load keeps requests under way until the process's CPU time reaches until. Each client sends at least one.
+func (p *Pair) load(ctx context.Context, tokens int, until time.Duration) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	var all sync.WaitGroup
-	var requests atomic.Uint64
-	for table := range atOnce {
+	for client := range p.of.AtOnce {
 		all.Go(func() {
 			for more := true; more; more = cpuTime() < until && ctx.Err() == nil {
-				if err := p.request(ctx, table); err != nil {
+				if err := p.request(ctx, client, uint64(tokens)); err != nil {
 					fail(err)
 				}
-				requests.Add(1)
 			}
 		})
 	}
 	all.Wait()
-	return requests.Load(), context.Cause(ctx)
+	return context.Cause(ctx)
+}
+
+// counts is what a run has moved and used.
+type counts struct {
+	requests             uint64
+	bytes                uint64 // that decode has received
+	ringBytes, twinBytes uint64 // that decode has scattered
+	writes, cardBytes    uint64 // the cards' work requests, and their payload
+	allocated            uint64 // bytes
+	cpu                  time.Duration
+}
+
+func (p *Pair) count() counts {
+	n := counts{
+		requests: p.rooms.Load(), bytes: p.decode.bytes.Load(), ringBytes: p.decode.ringBytes.Load(), twinBytes: p.decode.twinBytes.Load(),
+		allocated: metric("/gc/heap/allocs:bytes"), cpu: cpuTime(),
+	}
+	n.writes, n.cardBytes = p.skipped()
+	return n
+}
+
+func (n counts) since(o counts) counts {
+	return counts{
+		requests: n.requests - o.requests, bytes: n.bytes - o.bytes, ringBytes: n.ringBytes - o.ringBytes, twinBytes: n.twinBytes - o.twinBytes,
+		writes: n.writes - o.writes, cardBytes: n.cardBytes - o.cardBytes, allocated: n.allocated - o.allocated, cpu: n.cpu - o.cpu,
+	}
+}
+
+// peakHeap returns the largest live heap of the process while work runs.
+func peakHeap(work func() error) (peak uint64, _ error) {
+	defer debug.SetGCPercent(debug.SetGCPercent(heapPercent))
+	runtime.GC()
+	done := make(chan error)
+	go func() { done <- work() }()
+	for {
+		peak = max(peak, metric("/gc/heap/live:bytes"))
+		select {
+		case err := <-done:
+			return peak, err
+		case <-time.After(heapEvery):
+		}
+	}
+}
+
+func metric(name string) uint64 {
+	s := []metrics.Sample{{Name: name}}
+	metrics.Read(s)
+	return s[0].Value.Uint64()
 }
 
 func cpuTime() time.Duration {

@@ -3,12 +3,17 @@ package hostbench
 import (
 	"debug/elf"
 	"debug/gosym"
+	"fmt"
+	"math"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"testing"
 	"time"
 
 	"kvferry/internal/base/nullcard"
+	"kvferry/internal/paths"
+	"kvferry/kv"
 )
 
 func needsCards(t *testing.T) {
@@ -17,28 +22,115 @@ func needsCards(t *testing.T) {
 	}
 }
 
-func TestEachCaseMovesItsCacheByItsPath(t *testing.T) {
+// measure returns a row for each length of a case.
+func measure(t *testing.T, c Case) (rows []Row) {
+	t.Helper()
 	needsCards(t)
-	for _, c := range Cases {
-		if testing.Short() && c.Name != "llama-vllm-16" {
-			continue
+	p, err := Start(t.Context(), c)
+	if err != nil {
+		t.Fatalf("%s: %v", c.Name, err)
+	}
+	defer func() {
+		if err := p.Close(); err != nil {
+			t.Errorf("%s: %v", c.Name, err)
 		}
-		row, _, err := Measure(t.Context(), c, time.Nanosecond)
+	}()
+	for _, tokens := range c.Lengths {
+		row, _, err := p.Measure(t.Context(), tokens, time.Nanosecond)
 		if err != nil {
 			t.Fatalf("%s: %v", c.Name, err)
 		}
-		want, path := uint64(tokens*80*2*ranks*256), "direct" // 80 layers with keys and values, one head on each rank
-		if c.model != llama {
-			want = tokens * 62 * ranks * 1152 // 61 layers and the draft layer
+		rows = append(rows, row)
+	}
+	return rows
+}
+
+func TestEachCaseMovesItsCacheByItsPath(t *testing.T) {
+	for _, c := range Cases() {
+		if testing.Short() && c.Name != "llama-vllm-16" {
+			continue
 		}
-		if c.way != direct {
-			path = "ring"
+		row := measure(t, c)[0]
+		want, path := uint64(8192*80*2*ranks*256), c.Path // 80 layers with keys and values, one head on each rank
+		if c.Name == "deepseek-64" {
+			want = 8192 * 62 * ranks * 1152 // 61 layers and the draft layer
 		}
-		if got := row.Bytes / row.Requests; got < want || got > want+want/1000 || row.Path != path { // metadata adds a little
+		if c.Name == "llama-sglang-1" {
+			path = paths.Ring
+		}
+		if got := row.Bytes / row.Requests; got != want || row.Path != string(path) {
 			t.Errorf("%s: got %d bytes a request by path %s, want %d by path %s", c.Name, got, row.Path, want, path)
 		}
-		if off := float64(row.WriteBytes) / float64(c.pieceBytes); c.way == direct && c.run == 1 && (off < 0.95 || off > 1.05) {
-			t.Errorf("%s: got work requests of %d bytes, want one for each piece of %d", c.Name, row.WriteBytes, c.pieceBytes)
+		if off := float64(row.WriteBytes) / float64(row.PieceBytes); path == paths.Direct && c.Pages.Run == 1 && (off < 0.95 || off > 1.05) {
+			t.Errorf("%s: got work requests of %d bytes, want one for each piece of %d", c.Name, row.WriteBytes, row.PieceBytes)
+		}
+	}
+}
+
+var allPaths = []paths.Path{paths.Direct, paths.Ring, paths.Peer}
+
+func TestAnOddPromptTakesThePathThatIsAskedFor(t *testing.T) {
+	narrow, wide := sglang("deepseek-v3", 64), sglang("deepseek-v3", 64)
+	narrow.TP, narrow.DP, wide.TP = 2, 2, 4
+	for _, path := range allPaths {
+		row := measure(t, Case{Prefill: wide, Decode: narrow, Path: path, Pages: Scatter{Run: 3}, Lengths: []int{3333}, Chunk: 1000, AtOnce: 1})[0]
+		const ofRank = 3333 * 62 * 1152
+		if row.Path != string(path) || row.Bytes != 2*ofRank || math.Abs(row.WireMS-ofRank/45e6) > 1e-9 || row.HeapBytes == 0 {
+			t.Errorf("%s: got %+v, want %d bytes on each of two cards", path, row, ofRank)
+		}
+	}
+}
+
+// Allocated bytes stand for work here, because they hardly depend on the machine.
+func TestTenTimesTheTokensAllocateAboutTenTimesTheBytes(t *testing.T) {
+	const growthMost = 15
+	seeds := uint64(18)
+	if testing.Short() {
+		seeds = 3
+	}
+	for seed := range seeds {
+		rng := rand.New(rand.NewPCG(seed, 7))
+		model := []string{"llama-3.1-8b", "deepseek-v2-lite", "gpt-oss-120b", "qwen3.5-35b-a3b"}[rng.IntN(4)]
+		side := func() kv.Deployment {
+			d := sglang(model, []uint32{1, 1, 16, 64}[rng.IntN(4)])
+			d.TP, d.Layout = 1+rng.IntN(2), []kv.Layout{kv.NHD, kv.HND}[rng.IntN(2)]
+			return d
+		}
+		tokens := 5001 + 2*rng.IntN(2500)
+		c := Case{
+			Name: fmt.Sprint("seed ", seed), Prefill: side(), Decode: side(), Path: allPaths[seed%3], Pages: Scatter{Run: 1 << rng.IntN(5)},
+			Lengths: []int{tokens, 10*tokens + 1}, Chunk: []int{0, 0, 2048}[rng.IntN(3)], AtOnce: 1,
+		}
+		c.Prefill.PP = 1 + rng.IntN(2)
+		rows := measure(t, c)
+		growth := float64(rows[1].AllocatedBytes) / float64(rows[0].AllocatedBytes)
+		t.Logf("%s: %d bytes for %d tokens, and %.1f times as many for ten times the tokens", c.Name, rows[0].AllocatedBytes, tokens, growth)
+		if growth > growthMost {
+			t.Errorf("%s: got %.1f times the bytes, want at most %d", c.Name, growth, growthMost)
+		}
+	}
+}
+
+func TestEveryExampleFitsOneHost(t *testing.T) {
+	for _, e := range kv.Examples() {
+		var sides []*kv.Instance
+		for _, d := range []kv.Deployment{e.Prefill, e.Decode} {
+			whole, _ := d.Instance(1)
+			small, cut := OneHost(d)
+			layout, err := layOut(small)
+			if err != nil {
+				t.Fatalf("%s: %v", e.ID, err)
+			}
+			if n := len(whole.Engines); len(layout.Engines) != min(n, ranks) || cut != (n > ranks) {
+				t.Errorf("%s: %d ranks became %d, and cut is %v", e.ID, n, len(layout.Engines), cut)
+			}
+			if own := layout.Engines[0]; len(own.RegionBytes) < len(own.Shards[0].Layers) {
+				t.Errorf("%s: got %d regions, want one for each tensor", e.ID, len(own.RegionBytes))
+			}
+			sides = append(sides, layout)
+		}
+		if fit := kv.Match(sides[0], sides[1]); !fit.Compatible() {
+			t.Errorf("%s: %v", e.ID, fit.Reasons())
 		}
 	}
 }
@@ -81,7 +173,8 @@ func TestTheSerialPartIsTheBusiestOfEitherHost(t *testing.T) {
 		{prefill, []string{v + "(*queuePair).post", v + "(*stripe).post"}, 25},
 		{decode, []string{actor}, 20},
 		{"", []string{"runtime.gcBgMarkWorker"}, 20},
-	}, 200)
+		{engines, []string{"syscall.Read"}, 50},
+	}, 300)
 	if want := (shares{sender: 150, receiver: 50, posting: 50, serial: 40, busiest: "decode: transport actor"}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}

@@ -1,150 +1,96 @@
 package hostbench
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"math/rand/v2"
-	"os"
 	"runtime/pprof"
-	"slices"
+	"sync"
 	"sync/atomic"
-	"time"
 
-	"kvferry/actors"
+	"kvferry/internal/base/nullcard"
 	"kvferry/internal/engine"
-	"kvferry/kv"
 	"kvferry/messages"
-	"kvferry/node"
 	"kvferry/transport/rdma"
 )
 
 // The names of the nodes and their instances. They also label the samples of the profile.
 const prefill, decode = "prefill", "decode"
 
-// closeLimit bounds the wait for a node's rooms after a failure.
-const closeLimit = 5 * time.Second
-
-// pair is a prefill host and a decode host.
-type pair struct {
+// Pair is the prefill host and the decode host of a Case.
+type Pair struct {
+	of              Case
 	prefill, decode host
+	ring            *rdma.Memory // all rings map its file, to save memory
+	skipped         func() (requests, bytes uint64)
 	rooms           atomic.Uint64
 }
 
-type host struct {
-	labels   context.Context
-	sysfs    string
-	node     *node.Node
-	ring     *rdma.Memory // set if the ranks share the memory of their rings
-	ranks    []*rank
-	tables   [atOnce][]kv.PoolTable
-	gathered atomic.Uint64 // bytes of the orders that the engines have skipped
-}
+// useCards switches the process to the cards, and returns their counters.
+var useCards = sync.OnceValue(func() func() (requests, bytes uint64) { return nullcard.Use() })
 
-// labelled is a clock whose timers carry a host's label. All other goroutines of a node inherit it.
-type labelled struct {
-	actors.RealClock
-	labels context.Context
-}
-
-func (l labelled) AfterFunc(d time.Duration, f func()) func() {
-	return l.RealClock.AfterFunc(d, func() {
-		pprof.SetGoroutineLabels(l.labels)
-		f()
-	})
-}
-
-func (p *pair) start(ctx context.Context, c Case) error {
-	defer pprof.SetGoroutineLabels(ctx)
-	if err := p.prefill.start(ctx, c, prefill, messages.Role_ROLE_PREFILL, nil); err != nil {
-		return err
+// Start starts both hosts. Afterwards the process cannot use real RDMA cards.
+func Start(ctx context.Context, c Case) (*Pair, error) {
+	if nullcard.Use == nil {
+		return nil, errors.New("this binary was built without cgo, so it has no RDMA: install a wheel, or build with a C compiler and CGO_ENABLED=1")
 	}
-	if err := p.decode.start(ctx, c, decode, messages.Role_ROLE_DECODE, []string{p.prefill.node.GossipAddress()}); err != nil {
-		return err
-	}
-	err := p.request(ctx, 0) // brings up the link, and probes the direct path
-	p.prefill.gathered.Store(0)
-	return err
-}
-
-func (h *host) start(ctx context.Context, c Case, name string, role messages.Role, join []string) (err error) {
-	h.labels = pprof.WithLabels(ctx, pprof.Labels(hostLabel, name))
-	pprof.SetGoroutineLabels(h.labels)
-	layout, err := c.instance()
+	ring, err := rdma.NewMemory("ring", slots*slotBytes)
 	if err != nil {
+		return nil, err
+	}
+	p := &Pair{of: c, ring: ring, skipped: useCards()}
+	p.prefill = host{pair: p, name: prefill, role: messages.Role_ROLE_PREFILL}
+	p.decode = host{pair: p, name: decode, role: messages.Role_ROLE_DECODE}
+	if err := p.start(ctx); err != nil {
+		return nil, errors.Join(err, p.Close())
+	}
+	return p, nil
+}
+
+func (p *Pair) start(ctx context.Context) error {
+	defer pprof.SetGoroutineLabels(ctx)
+	if err := p.prefill.start(ctx, p.of.Prefill); err != nil {
 		return err
 	}
-	if h.sysfs, err = os.MkdirTemp("", "kvferry-bench-host-"); err != nil {
+	if err := p.decode.start(ctx, p.of.Decode, p.prefill.node.GossipAddress()); err != nil {
 		return err
 	}
-	if err := writeSysfs(h.sysfs, byte(role)); err != nil {
-		return err
-	}
-	if c.way != direct { // only probes touch a ring, and these cases have none
-		if h.ring, err = rdma.NewMemory("ring", slots*slotBytes); err != nil {
+	for range ranks { // the room's number chooses the DP ranks, and may choose the writers
+		if err := p.request(ctx, 0, warmTokens); err != nil {
 			return err
 		}
-	}
-	config := node.Config{Name: name, Bind: "127.0.0.1:0", Join: join, Providers: []string{"verbs"}}
-	config.Verbs.Sysfs, config.Embed.Clock = h.sysfs, labelled{labels: h.labels}
-	if h.node, err = node.Start(h.labels, config); err != nil {
-		return err
-	}
-	for i := range ranks {
-		r := &rank{host: h}
-		h.ranks = append(h.ranks, r)
-		if err := r.attach(role, name, layout, i, c.way != unexported); err != nil {
-			return fmt.Errorf("attach rank %d of %s: %w", i, name, err)
-		}
-	}
-	var pool []uint32
-	for _, first := range rand.New(rand.NewPCG(uint64(role), 0)).Perm(poolTokens / int(c.pageTokens) / c.run) {
-		for k := range c.run {
-			pool = append(pool, uint32(first*c.run+k))
-		}
-	}
-	pages := tokens / int(c.pageTokens)
-	for i := range h.tables {
-		h.tables[i] = []kv.PoolTable{{PageTable: kv.PageTable{Pages: pool[i*pages:][:pages]}}}
 	}
 	return nil
 }
 
-func (c Case) instance() (*kv.Instance, error) {
-	model, err := node.LookupModel(c.model)
-	if err != nil {
-		return nil, err
-	}
-	if c.layout == vllm { // vLLM keeps keys and values in one tensor, SGLang in two
-		model.Components = slices.Clone(model.Components)
-		for i := range model.Components {
-			model.Components[i].Tensor = "kv"
-		}
-	}
-	d := kv.Deployment{Model: model, TP: ranks, PP: 1, DP: 1, PageTokens: c.pageTokens, Layout: c.layout}
-	layout, reasons := d.Instance(poolTokens / c.pageTokens)
-	if len(reasons) > 0 {
-		return nil, fmt.Errorf("lay out %s: %v", c.model, reasons)
-	}
-	return layout, nil
-}
-
-// request moves one request between all ranks, with one of the page tables.
-func (p *pair) request(ctx context.Context, table int) error {
+// request moves one prompt, in the pages of a client. The DP ranks take turns.
+func (p *Pair) request(ctx context.Context, client int, length uint64) error {
 	room := p.rooms.Add(1)
 	handle, ends := engine.Handle(room), make(chan error, 2*ranks)
+	senders, receivers := p.prefill.ranksFor(room), p.decode.ranksFor(room)
+	source, target := p.prefill.promptOf(client, length), p.decode.promptOf(client, length)
+
 	pprof.SetGoroutineLabels(p.decode.labels)
-	for _, r := range p.decode.ranks {
+	for _, r := range receivers {
 		r.ends.Store(handle, ends)
-		r.engine.Send(engine.Receive{Handle: handle, Room: room, Prefill: engine.Prefill{Instance: prefill}, Length: tokens, Pages: p.decode.tables[table], Limit: roomLimit})
+		r.engine.Send(engine.Receive{
+			Handle: handle, Room: room, Prefill: engine.Prefill{Instance: prefill, DP: senders[0].dp},
+			Length: length, Pages: target.tables(r.pools, 0, length), Slot: target.slot, Limit: roomLimit,
+		})
 	}
 	pprof.SetGoroutineLabels(p.prefill.labels)
-	for _, r := range p.prefill.ranks {
+	for _, r := range senders {
 		r.ends.Store(handle, ends)
-		r.engine.Send(engine.Open{Handle: handle, Room: room, Length: tokens, Limit: roomLimit})
-		r.engine.Send(engine.Chunk{Handle: handle, Tokens: tokens, Pages: p.prefill.tables[table], Last: true})
+		r.engine.Send(engine.Open{Handle: handle, Room: room, Length: length, Limit: roomLimit})
 	}
-	for range 2 * ranks {
+	chunk := cmp.Or(uint64(p.of.Chunk), length)
+	for from := uint64(0); from < length; from += chunk {
+		to := min(from+chunk, length)
+		for _, r := range senders {
+			r.engine.Send(engine.Chunk{Handle: handle, Tokens: to, Pages: source.tables(r.pools, from, to), Slot: source.slot, Last: to == length})
+		}
+	}
+	for range len(senders) + len(receivers) {
 		select {
 		case err := <-ends:
 			if err != nil {
@@ -157,22 +103,5 @@ func (p *pair) request(ctx context.Context, table int) error {
 	return nil
 }
 
-func (p *pair) close() error { return errors.Join(p.decode.close(), p.prefill.close()) }
-
-func (h *host) close() error {
-	if h.node != nil {
-		ctx, cancel := context.WithTimeout(context.Background(), closeLimit)
-		defer cancel()
-		if err := h.node.Close(ctx); err != nil { // the node may still use the memory
-			return errors.Join(err, os.RemoveAll(h.sysfs))
-		}
-	}
-	errs := []error{os.RemoveAll(h.sysfs)}
-	for _, r := range h.ranks {
-		errs = append(errs, r.close())
-	}
-	if h.ring != nil {
-		errs = append(errs, h.ring.Close())
-	}
-	return errors.Join(errs...)
-}
+// Close stops both hosts.
+func (p *Pair) Close() error { return errors.Join(p.decode.close(), p.prefill.close(), p.ring.Close()) }

@@ -11,6 +11,9 @@ import (
 // hostLabel is the key of the profiler's label that names a goroutine's host.
 const hostLabel = "host"
 
+// engines is the label of the made-up engines, whose work does not count.
+const engines = "engines"
+
 // sample is a stack that the profiler has seen.
 type sample struct {
 	host      string   // "" for the runtime's own work

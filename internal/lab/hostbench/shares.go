@@ -45,8 +45,12 @@ func (p part) matcher() func(functions []string) bool {
 		for _, pattern := range patterns {
 			all = append(all, whole(pattern))
 		}
+		matches := map[string]bool{}
 		return func(f string) bool {
-			return slices.ContainsFunc(all, func(r *regexp.Regexp) bool { return r.MatchString(f) })
+			if _, known := matches[f]; !known {
+				matches[f] = slices.ContainsFunc(all, func(r *regexp.Regexp) bool { return r.MatchString(f) })
+			}
+			return matches[f]
 		}
 	}
 	in, out := anyOf(p.in), anyOf(p.out)
@@ -79,7 +83,8 @@ func divide(samples []sample, used time.Duration) (s shares) {
 	if sender+receiver == 0 {
 		return s
 	}
-	each := float64(used) / (sender + receiver + count("", all))
+	each := float64(used) / (sender + receiver + count("", all) + count(engines, all))
+	used -= time.Duration(each * count(engines, all))
 	s.sender = time.Duration(float64(used) * sender / (sender + receiver))
 	s.receiver, s.posting = used-s.sender, time.Duration(each*count(prefill, posting.matcher()))
 	for _, p := range shared {
