@@ -57,3 +57,30 @@ func TestAnUnansweredGrantIsResentAtABoundedRate(t *testing.T) {
 		}
 	}
 }
+
+func TestALongGrantWaitsForThoseOfAllPairsWithinACap(t *testing.T) {
+	limits, err := Limits{}.Resolve()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		parts, pairs int
+		want         time.Duration
+	}{
+		{1, 1, 200 * time.Millisecond},
+		{1, 8, 200 * time.Millisecond},
+		{1, 64, 600 * time.Millisecond},
+		{13, 1, 200 * time.Millisecond},
+		{13, 8, 800 * time.Millisecond},
+		{13, 64, 2 * time.Second},
+		{13, 4096, 2 * time.Second},
+		{1024, 64, 6600 * time.Millisecond}, // as long as for one pair
+	} {
+		box, start := newResender(&limits), time.Unix(0, 0)
+		box.pairs = c.pairs
+		box.put(start, outKey{topic: topicGrant}, func(time.Time) []any { return make([]any, c.parts) })
+		if got := box.next().Sub(start); got != c.want {
+			t.Errorf("%d parts, %d pairs: got a pause of %v, want %v", c.parts, c.pairs, got, c.want)
+		}
+	}
+}

@@ -209,6 +209,22 @@ func (l *Limits) relations() error {
 // grant waits one more delay for each such number, or its copies would queue behind each other.
 const partsPerPause = 32
 
+// queuePausesMost caps, in units of ResendMost, how long a grant waits for those of the room's other pairs of ranks.
+// They may take other links, and the wait also delays a grant that is lost.
+const queuePausesMost = 2
+
+// The length of a band; see split.
+const (
+	// bandsPerWrite keeps a copy small enough that whole copies nearly fill a write, and a slot of a ring.
+	bandsPerWrite = 4
+
+	// bandUnitsLeast is about the length at which reading a list costs as much as one more copy.
+	bandUnitsLeast = 256
+
+	// bandUnitsMost keeps the list in the table of a ring's part at 8 KiB, however small the pages are.
+	bandUnitsMost = 2048
+)
+
 // longPlan is the number of tokens from which planning may take a noticeable part of Progress. In pages of one
 // token, a million take about a second on an idle processor.
 const longPlan = 1 << 16

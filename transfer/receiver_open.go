@@ -101,6 +101,7 @@ func (r *Receiver) elect() {
 		writers = append(writers, w)
 	}
 	r.writers = writers
+	r.box.pairs = len(writers) * len(r.receivers)
 	for _, rank := range full {
 		if !slices.Contains(named, rank) {
 			r.addExcused(rank, true)
@@ -226,7 +227,9 @@ func (r *Receiver) sendGrant(w *writer) {
 func (r *Receiver) parts() int {
 	if r.runs == nil {
 		for _, t := range r.config.At.Tables {
-			for _, run := range kv.PackPages(t.Pages) {
+			runs := kv.PackPages(t.Pages)
+			r.runs = slices.Grow(r.runs, len(runs))
+			for _, run := range runs {
 				r.runs = append(r.runs, tableRun{t.ID(), t.First, run})
 			}
 		}

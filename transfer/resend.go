@@ -47,6 +47,7 @@ type pending struct {
 //  2. Nothing is resent to a peer that is suspect or gone.
 type resender struct {
 	first, most time.Duration
+	pairs       int // of writers and receivers in the room, if this is a receiver
 	entries     []*pending
 	suspect     map[messages.Engine]bool
 	gone        map[messages.Engine]bool
@@ -76,8 +77,18 @@ func (o *resender) send(now time.Time, p *pending, pause time.Duration) []Effect
 	for _, body := range p.bodies(now) {
 		out = append(out, Send{To: p.to, Body: body})
 	}
-	p.due, p.pause = now.Add(pause*time.Duration(1+len(out)/partsPerPause)), min(2*pause, o.most)
+	p.due, p.pause = now.Add(o.stretch(pause, p.topic, len(out))), min(2*pause, o.most)
 	return out
+}
+
+// stretch lengthens the pause after a grant by its parts. Each pair of the room has such a grant, and all may queue on
+// one link.
+func (o *resender) stretch(pause time.Duration, t topic, parts int) time.Duration {
+	if t != topicGrant {
+		return pause
+	}
+	after := func(queued int) time.Duration { return pause * time.Duration(1+queued/partsPerPause) }
+	return max(after(parts), min(after(parts*o.pairs), queuePausesMost*o.most))
 }
 
 // done removes a message that has been acknowledged.

@@ -1,53 +1,95 @@
 package transfer
 
-import "kvferry/kv"
+import (
+	"slices"
 
-// split groups copies, in order, into writes. The argument "most" is the maximum size of
-// a write, in bytes. A larger copy is cut between its units (pages or slots). A single
-// unit is never cut, even if it exceeds the limit.
+	"kvferry/kv"
+)
+
+// split groups copies into writes of at most the given size. A single unit (a page or a slot) is never cut, even if
+// it is larger.
+//
+// The layers of a cache share one list of units, and every later step works once for each list in a write. So a long
+// list is cut into bands, once for all of its layers, and all layers of a band come before the next band.
 func split(copies []kv.Copy, most uint64) [][]kv.Copy {
-	var out [][]kv.Copy
-	all := make([]kv.Copy, 0, len(copies)) // backs all writes; the current write is all[from:]
-	from, room := 0, most
-	var count counter
-	flush := func() {
-		if len(all) > from {
-			out = append(out, all[from:len(all):len(all)])
+	all := make([]kv.Copy, 0, len(copies))
+	for len(copies) > 0 {
+		layers := sharingRuns(copies)
+		cut := bands(layers[0].Runs, bandUnits(layers, most))
+		all = slices.Grow(all, len(cut)*len(layers))
+		for _, band := range cut {
+			for _, c := range layers {
+				c.Runs = band
+				all = append(all, c)
+			}
 		}
-		from, room = len(all), most
+		copies = copies[len(layers):]
 	}
+	return pack(all, most)
+}
+
+// sharingRuns returns the leading copies that have the first one's list of runs.
+func sharingRuns(copies []kv.Copy) []kv.Copy {
+	n := 1
+	for n < len(copies) && sameList(copies[n].Runs, copies[0].Runs) {
+		n++
+	}
+	return copies[:n]
+}
+
+func sameList(a, b []kv.PairRun) bool { return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0]) }
+
+// bandUnits returns the length of the bands for some copies, if a write has at most the given size.
+func bandUnits(copies []kv.Copy, most uint64) uint32 {
+	largest := uint64(1)
 	for i := range copies {
-		c := copies[i]
-		unit := c.Bytes * uint64(c.Count[0]) * uint64(c.Count[1])
-		if n := unit * count.units(c.Runs); n <= room || n <= most {
-			if n > room {
-				flush()
+		largest = max(largest, unitBytes(&copies[i]))
+	}
+	fit := max(1, most/largest)
+	return uint32(min(fit, max(fit/bandsPerWrite, bandUnitsLeast), bandUnitsMost))
+}
+
+// bands cuts runs into lists of n units. The last may be shorter. It does not modify runs.
+func bands(runs []kv.PairRun, n uint32) (out [][]kv.PairRun) {
+	total := units(runs)
+	if total <= uint64(n) {
+		return [][]kv.PairRun{runs}
+	}
+	band := make([]kv.PairRun, 0, len(runs)+int(total/uint64(n))) // its capacity holds the later bands too
+	space := n
+	for _, rest := range runs {
+		for rest.Count > 0 {
+			if space == 0 {
+				out = append(out, slices.Clip(band))
+				band, space = band[len(band):], n
 			}
-			all = append(all, c)
-			room -= n
-			continue
-		}
-		rest := c.Runs
-		for len(rest) > 0 {
-			fit := uint64(0)
-			if unit > 0 {
-				fit = room / unit
-			}
-			if fit == 0 {
-				flush()
-				fit = max(1, most/max(1, unit))
-			}
-			c.Runs, rest = cutRuns(rest, fit)
-			all = append(all, c)
-			if n := unit * units(c.Runs); n < room {
-				room -= n
-			} else {
-				flush()
-			}
+			head := rest
+			head.Count = min(space, rest.Count)
+			band = append(band, head)
+			space -= head.Count
+			rest.Source += head.Count * rest.SourceStep
+			rest.Target += head.Count * rest.TargetStep
+			rest.Count -= head.Count
 		}
 	}
-	flush()
-	return out
+	return append(out, slices.Clip(band))
+}
+
+// pack groups whole copies, in order, into writes of at most the given size. A larger copy is a write of its own.
+func pack(copies []kv.Copy, most uint64) (writes [][]kv.Copy) {
+	var count counter
+	for len(copies) > 0 {
+		n, bytes := 1, count.bytes(&copies[0])
+		for ; n < len(copies); n++ {
+			bytes += count.bytes(&copies[n])
+			if bytes > most {
+				break
+			}
+		}
+		writes = append(writes, copies[:n:n])
+		copies = copies[n:]
+	}
+	return writes
 }
 
 func units(runs []kv.PairRun) uint64 {
@@ -58,47 +100,26 @@ func units(runs []kv.PairRun) uint64 {
 	return n
 }
 
-// counter counts the units of runs, once for neighbouring copies that share them.
+func unitBytes(c *kv.Copy) uint64 { return c.Bytes * uint64(c.Count[0]) * uint64(c.Count[1]) }
+
+// counter counts the bytes of copies. It reads a list of runs once for neighbouring copies that share it.
 type counter struct {
-	last []kv.PairRun
-	n    uint64
+	last  []kv.PairRun
+	units uint64
 }
 
-func (c *counter) units(runs []kv.PairRun) uint64 {
-	if len(runs) != len(c.last) || len(runs) > 0 && &runs[0] != &c.last[0] {
-		c.last, c.n = runs, units(runs)
+func (n *counter) bytes(c *kv.Copy) uint64 {
+	if !sameList(c.Runs, n.last) {
+		n.last, n.units = c.Runs, units(c.Runs)
 	}
-	return c.n
-}
-
-// cutRuns returns the first n units of runs, and the rest. It does not modify runs.
-func cutRuns(runs []kv.PairRun, n uint64) (head, rest []kv.PairRun) {
-	for i, r := range runs {
-		if uint64(r.Count) < n {
-			n -= uint64(r.Count)
-			continue
-		}
-		if uint64(r.Count) == n {
-			return runs[: i+1 : i+1], runs[i+1:]
-		}
-		first, second := r, r
-		first.Count = uint32(n)
-		second.Source += first.Count * r.SourceStep
-		second.Target += first.Count * r.TargetStep
-		second.Count -= first.Count
-		head = append(append(head, runs[:i]...), first)
-		rest = append(append(rest, second), runs[i+1:]...)
-		return head, rest
-	}
-	return runs, nil
+	return n.units * unitBytes(c)
 }
 
 func copyBytes(copies []kv.Copy) uint64 {
 	n := uint64(0)
 	var count counter
 	for i := range copies {
-		c := &copies[i]
-		n += count.units(c.Runs) * uint64(c.Count[0]) * uint64(c.Count[1]) * c.Bytes
+		n += count.bytes(&copies[i])
 	}
 	return n
 }

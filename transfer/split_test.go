@@ -1,6 +1,8 @@
 package transfer
 
 import (
+	"math/rand/v2"
+	"reflect"
 	"slices"
 	"testing"
 
@@ -20,55 +22,80 @@ func pairsOf(runs []kv.PairRun) [][2]uint32 {
 	return out
 }
 
-// The writes that split returns hold the same units as its input, in the same order. No
+// scatteredRuns returns runs with n units in all, and at most the given number each.
+func scatteredRuns(rng *rand.Rand, n, longest uint32) (runs []kv.PairRun) {
+	for n > 0 {
+		r := kv.PairRun{Source: rng.Uint32N(1 << 20), Target: rng.Uint32N(1 << 20), Count: min(n, 1+rng.Uint32N(longest)), SourceStep: 1 + rng.Uint32N(3), TargetStep: 1 + rng.Uint32N(3)}
+		runs, n = append(runs, r), n-r.Count
+	}
+	return runs
+}
+
+// The writes that split returns hold the same units of each copy as its input, in the same order. No
 // write is larger than the limit unless it is a single unit.
 func TestSplitKeepsEveryUnit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
+		rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
+		scale := rapid.SampledFrom([]uint32{1, bandUnitsMost / 10}).Draw(t, "scale")
 		var copies []kv.Copy
-		type unit struct {
-			layer int
-			pair  [2]uint32
-		}
-		var want []unit
+		var runs []kv.PairRun
+		want := map[int][][2]uint32{}
 		for layer := range rapid.IntRange(0, 6).Draw(t, "copies") {
-			c := kv.Copy{Layer: layer, Bytes: rapid.Uint64Range(1, 9).Draw(t, "bytes"), Count: [2]uint32{
-				rapid.Uint32Range(1, 3).Draw(t, "count 0"), rapid.Uint32Range(1, 3).Draw(t, "count 1")}}
-			for range rapid.IntRange(1, 4).Draw(t, "runs") {
-				c.Runs = append(c.Runs, kv.PairRun{
-					Source: rapid.Uint32Range(0, 99).Draw(t, "source"), Target: rapid.Uint32Range(0, 99).Draw(t, "target"),
-					Count: rapid.Uint32Range(1, 9).Draw(t, "count"), SourceStep: 1, TargetStep: rapid.Uint32Range(1, 3).Draw(t, "step"),
-				})
+			switch list := rapid.SampledFrom([]string{"new", "same", "shorter"}).Draw(t, "list"); {
+			case list == "new" || layer == 0:
+				runs = scatteredRuns(rng, 1+rng.Uint32N(36*scale), 1+rng.Uint32N(9*scale))
+			case list == "shorter":
+				runs = runs[:1+rng.IntN(len(runs))]
 			}
-			for _, p := range pairsOf(c.Runs) {
-				want = append(want, unit{layer, p})
-			}
-			copies = append(copies, c)
+			copies = append(copies, kv.Copy{
+				Layer: layer, Source: kv.Place{Offset: rng.Uint64()}, Target: kv.Place{Offset: rng.Uint64()},
+				Bytes: 1 + rng.Uint64N(9), Count: [2]uint32{1 + rng.Uint32N(3), 1 + rng.Uint32N(3)}, Runs: runs,
+			})
+			want[layer] = pairsOf(runs)
 		}
-		before := slices.Clone(copies)
-		for i := range before {
-			before[i].Runs = slices.Clone(before[i].Runs)
-		}
-		most := rapid.Uint64Range(1, 200).Draw(t, "most")
-		var got []unit
+		most := rapid.Uint64Range(1, uint64(200*scale*scale)).Draw(t, "most")
+		got := map[int][][2]uint32{}
 		for _, write := range split(copies, most) {
-			n := 0
+			n := uint64(0)
 			for _, c := range write {
-				for _, p := range pairsOf(c.Runs) {
-					got = append(got, unit{c.Layer, p})
-					n++
+				got[c.Layer] = append(got[c.Layer], pairsOf(c.Runs)...)
+				n += units(c.Runs)
+				c.Runs = copies[c.Layer].Runs
+				if !reflect.DeepEqual(c, copies[c.Layer]) {
+					t.Fatalf("got the copy %+v, want %+v", c, copies[c.Layer])
 				}
 			}
 			if bytes := copyBytes(write); n == 0 || bytes > most && n > 1 {
 				t.Fatalf("a write has %d units and %d bytes, the limit is %d", n, bytes, most)
 			}
 		}
-		if !slices.Equal(got, want) {
-			t.Fatalf("got %v, want %v", got, want)
-		}
-		for i := range copies {
-			if !slices.Equal(copies[i].Runs, before[i].Runs) {
+		for _, c := range copies {
+			if !slices.Equal(got[c.Layer], want[c.Layer]) {
+				t.Fatalf("layer %d: got %v, want %v", c.Layer, got[c.Layer], want[c.Layer])
+			}
+			if !slices.Equal(pairsOf(c.Runs), want[c.Layer]) {
 				t.Fatal("split changed the runs that it was given")
 			}
 		}
 	})
+}
+
+// The ring and the providers remember the last list, so each change of the list costs them a pass over it.
+func TestTheLayersOfALongPromptShareEachBand(t *testing.T) {
+	const layers, most = 80, 8 << 20
+	for _, pageBytes := range []uint64{132, 256, 1152, 8 << 10, 72 << 10} {
+		for _, pages := range []uint32{7777, 33_333, 100_001} {
+			layer := kv.Copy{Bytes: pageBytes, Count: [2]uint32{1, 1}, Runs: scatteredRuns(rand.New(rand.NewPCG(1, 1)), pages, 7)}
+			var last []kv.PairRun
+			read := uint64(0)
+			for _, c := range slices.Concat(split(slices.Repeat([]kv.Copy{layer}, layers), most)...) {
+				if last == nil || &c.Runs[0] != &last[0] {
+					last, read = c.Runs, read+units(c.Runs)
+				}
+			}
+			if read != uint64(pages) {
+				t.Errorf("%d pages of %d bytes: the lists have %d pages, want each once", pages, pageBytes, read)
+			}
+		}
+	}
 }

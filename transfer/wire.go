@@ -110,8 +110,10 @@ type tableRun struct {
 
 // writeRuns adds runs to a grant. They must be sorted by pool.
 func writeRuns(g *messages.Grant, runs []tableRun) {
-	for _, r := range runs {
-		span := &messages.Span{First: r.First, Count: r.Count, Step: r.Step}
+	spans := make([]messages.Span, len(runs))
+	for i, r := range runs {
+		span := &spans[i]
+		span.First, span.Count, span.Step = r.First, r.Count, r.Step
 		if r.pool == (kv.PoolID{}) {
 			g.FirstToken, g.Pages = r.first, append(g.Pages, span)
 			continue
@@ -171,7 +173,7 @@ func unpackTables(runs []tableRun, pools []kv.Pool, prefix, length uint64) ([]kv
 				_, most = p.Need(prefix, length)
 			}
 		}
-		var list []kv.Run
+		list := make([]kv.Run, 0, len(runs)-i)
 		for ; i < len(runs) && runs[i].pool == pool; i++ {
 			if runs[i].first != first {
 				return nil, fmt.Errorf("pages of %v: first token is %d in one part and %d in another", pool, first, runs[i].first)
