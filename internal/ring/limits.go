@@ -39,6 +39,10 @@ const (
 	piecesMost = 1024
 	unitsMost  = 32768
 
+	// spareShare lets an eighth of a slot stay empty, which is the size of a long copy by default. Cutting a copy makes two new
+	// lists of units, which the sender must encode and the receiver must check.
+	spareShare = 8
+
 	// SumBytesMost bounds a SumOrder, so that a gather waits behind it for about a millisecond on a GPU. With sumUnitsMost,
 	// its table is no larger than that of a part. An order never cuts a page or slot of one layer, and engines refuse a larger order.
 	SumBytesMost = 256 << 20

@@ -56,10 +56,11 @@ type twin struct {
 	offset  uint64
 	takenAt time.Time
 
-	part  uint64
-	grant rdma.GrantID
-	to    messages.Engine
-	node  messages.Node
+	part   uint64
+	grant  rdma.GrantID
+	to     messages.Engine
+	server string // of to
+	node   messages.Node
 
 	recallAt time.Time // of the next RingRecall; zero until the part has ended
 }
@@ -240,7 +241,7 @@ func bytesIn(writes []*write) (n uint64) {
 // heldBy returns how many twins a server holds, and when it has taken the last of them.
 func (o *outbox) heldBy(server string) (n int, last time.Time) {
 	for _, t := range o.twins {
-		if serverOf(t.to) == server {
+		if t.server == server {
 			n, last = n+1, t.takenAt
 		}
 	}
@@ -251,7 +252,7 @@ func (o *outbox) heldBy(server string) (n int, last time.Time) {
 func (o *outbox) next() (best *part) {
 	fewest := twinsMost(int(o.made.GetSlots()))
 	for _, p := range o.waiting {
-		if n, _ := o.heldBy(serverOf(p.flow.To)); n < fewest {
+		if n, _ := o.heldBy(p.flow.lane.server); n < fewest {
 			best, fewest = p, n
 		}
 	}
@@ -264,13 +265,13 @@ func (ob *outboxes) handOutTwins(o *outbox) bool {
 	before := len(o.waiting)
 	for p := o.next(); p != nil && len(o.free) > 0; p = o.next() {
 		f, last := p.flow, len(o.free)-1
-		p.twin = &twin{outbox: o, offset: o.free[last], takenAt: ob.now, part: p.id, grant: f.Grant, to: f.To, node: f.Node}
+		p.twin = &twin{outbox: o, offset: o.free[last], takenAt: ob.now, part: p.id, grant: f.Grant, to: f.To, server: f.lane.server, node: f.Node}
 		o.free, o.twins = o.free[:last], append(o.twins, p.twin)
 		remove(&o.waiting, p)
 		ob.sender.gather(p)
 	}
 	for _, p := range slices.Clone(o.waiting) {
-		_, last := o.heldBy(serverOf(p.flow.To))
+		_, last := o.heldBy(p.flow.lane.server)
 		switch until := last.Add(ob.limits.twinPatience()); {
 		case p.flow.barred:
 		case ob.now.Before(until):

@@ -26,7 +26,7 @@ func (s *slots) cell(c *claim) (kv.Place, *messages.Region) {
 func (c *core) orderCell(s *slots, held *claim, room messages.RoomID, scatter bool, n int, done func(error)) {
 	at, _ := s.cell(held)
 	k := &packing{size: s.bytes, listed: map[runsID]bool{}}
-	k.add(oneRow(at, at, uint64(n)), 1)
+	k.add(new(oneRow(at, at, uint64(n))), 1)
 	c.give(Order{Engine: s.engine, Room: room, Scatter: scatter, Offset: held.offset, Bytes: uint64(n), Table: k.table(source)}, done)
 }
 

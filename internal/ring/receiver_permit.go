@@ -3,7 +3,6 @@ package ring
 import (
 	"bytes"
 	"fmt"
-	"slices"
 
 	"kvferry/kv"
 	"kvferry/transport/rdma"
@@ -16,7 +15,6 @@ import (
 // unit 0 lie in the rows that a group has in unit 0, and its units are among the group's. The second check is
 // made once for each list of units. The parts of a room mostly have the same list, so the last one is kept.
 type permit struct {
-	ranges []rdma.Range
 	groups []*group
 	whole  *rdma.Permit // for pieces that no single group covers; compiled when the first one comes
 	last   *list
@@ -63,9 +61,7 @@ func newPermit(ranges []kv.Range) (_ *permit, err error) {
 			}
 			groups[k], p.groups = g, append(p.groups, g)
 		}
-		one := rdma.Range{Region: rdma.RegionID(r.Region), Offset: r.Offset, UnitStride: r.UnitStride, Bytes: r.Bytes, Count: r.Count, Stride: r.Stride, Runs: g.runs}
-		p.ranges = append(p.ranges, one)
-		one.Runs = unitZero
+		one := rdma.Range{Region: rdma.RegionID(r.Region), Offset: r.Offset, UnitStride: r.UnitStride, Bytes: r.Bytes, Count: r.Count, Stride: r.Stride, Runs: unitZero}
 		g.shapes = append(g.shapes, one)
 	}
 	for _, g := range p.groups {
@@ -79,13 +75,28 @@ func newPermit(ranges []kv.Range) (_ *permit, err error) {
 	return p, nil
 }
 
+// ranges returns the ranges of the grant.
+func (p *permit) ranges() (all []rdma.Range) {
+	for _, g := range p.groups {
+		for _, r := range g.shapes {
+			r.Runs = g.runs
+			all = append(all, r)
+		}
+	}
+	return all
+}
+
 // list is the units of one or more pieces.
 type list struct {
-	units  []byte // a copy of those in the table
-	runs   []rdma.Run
-	top    uint32
-	groups map[*group]bool // whether a group has all of the units
+	units    []byte         // a copy of those in the table
+	runs     []rdma.PairRun // only their targets are set
+	top      uint32
+	verdicts []verdict // by group
+	inner    *list     // without the first and the last run; made when it is needed
 }
+
+// verdict says whether a group has all units of a list.
+type verdict struct{ known, has bool }
 
 // list returns the units of a piece.
 func (p *permit) list(t Table, piece *Piece) *list {
@@ -93,28 +104,32 @@ func (p *permit) list(t Table, piece *Piece) *list {
 	if p.last != nil && bytes.Equal(p.last.units, units) {
 		return p.last
 	}
-	l := &list{units: bytes.Clone(units), runs: make([]rdma.Run, 0, piece.Units), groups: map[*group]bool{}}
+	l := &list{units: bytes.Clone(units), runs: make([]rdma.PairRun, 0, piece.Units), verdicts: make([]verdict, len(p.groups))}
 	p.last = l
 	for i := range piece.Units {
 		u, last := t.Unit(piece.FirstUnit+i), len(l.runs)-1
 		l.top = max(l.top, u)
-		if last >= 0 && u > 0 && u == l.runs[last].First+l.runs[last].Count {
+		if last >= 0 && u > 0 && u == l.runs[last].Target+l.runs[last].Count {
 			l.runs[last].Count++
 		} else {
-			l.runs = append(l.runs, rdma.Run{First: u, Count: 1, Step: 1})
+			l.runs = append(l.runs, rdma.PairRun{Target: u, Count: 1, TargetStep: 1})
 		}
 	}
 	return l
 }
 
-func (g *group) has(l *list) bool {
-	has, known := l.groups[g]
-	if !known {
-		units := oneByteEach(l.runs)
-		has = g.units.CoversRange("", &units) == nil
-		l.groups[g] = has
+// into returns a copy whose target has the rows of a range, in other units.
+func into(r rdma.Range, units []rdma.PairRun) rdma.Copy {
+	return rdma.Copy{Target: rdma.Place{Region: r.Region, Offset: r.Offset, UnitStride: r.UnitStride, Stride: r.Stride}, Bytes: r.Bytes, Count: r.Count, Runs: units}
+}
+
+// has reports whether group i has all units of a list.
+func (p *permit) has(i int, l *list) bool {
+	if !l.verdicts[i].known {
+		err := p.groups[i].units.CoversAll("", []rdma.Copy{into(oneByteEach(nil), l.runs)})
+		l.verdicts[i] = verdict{known: true, has: err == nil}
 	}
-	return has
+	return l.verdicts[i].has
 }
 
 // covers returns an error unless every row of a table lies in the grant. The table must have passed measure.
@@ -123,10 +138,12 @@ func (p *permit) covers(t Table) error {
 	for i := range t.Len() {
 		piece := t.Piece(i)
 		key := [2]uint64{piece.FirstUnit, piece.Units}
-		if lists[key] == nil {
-			lists[key] = p.list(t, &piece)
+		l := lists[key]
+		if l == nil {
+			l = p.list(t, &piece)
+			lists[key] = l
 		}
-		if err := p.coversPiece(&piece, lists[key]); err != nil {
+		if err := p.coversPiece(&piece, l); err != nil {
 			return fmt.Errorf("piece %d: %w", i, err)
 		}
 	}
@@ -142,16 +159,42 @@ func (p *permit) coversPiece(piece *Piece, l *list) (err error) {
 		return err
 	}
 	r.Runs = unitZero
-	if slices.ContainsFunc(p.groups, func(g *group) bool {
-		return g.stride == r.UnitStride && g.shape.CoversRange("", &r) == nil && g.has(l)
-	}) {
+	rest := p.unproven(&r, l)
+	if len(rest) == 0 {
 		return nil
 	}
 	if p.whole == nil {
-		if p.whole, err = compile(p.ranges...); err != nil {
+		if p.whole, err = compile(p.ranges()...); err != nil {
 			return err
 		}
 	}
-	r.Runs = l.runs
-	return p.whole.CoversRange("target", &r)
+	return p.whole.Covers("target", new(into(r, rest)))
+}
+
+// unproven returns the runs of a list in which no single group is known to have a shape. A prompt's first and last pages
+// may be partial, and then have groups of their own.
+func (p *permit) unproven(shape *rdma.Range, l *list) []rdma.PairRun {
+	if p.inOneGroup(shape, l) {
+		return nil
+	}
+	last := len(l.runs) - 1
+	if last < 2 {
+		return l.runs
+	}
+	if l.inner == nil {
+		l.inner = &list{runs: l.runs[1:last], verdicts: make([]verdict, len(p.groups))}
+	}
+	if p.inOneGroup(shape, l.inner) {
+		return []rdma.PairRun{l.runs[0], l.runs[last]}
+	}
+	return l.runs
+}
+
+func (p *permit) inOneGroup(shape *rdma.Range, l *list) bool {
+	for i, g := range p.groups {
+		if g.stride == shape.UnitStride && p.has(i, l) && g.shape.CoversRange("", shape) == nil {
+			return true
+		}
+	}
+	return false
 }

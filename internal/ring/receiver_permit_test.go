@@ -2,12 +2,14 @@ package ring
 
 import (
 	"encoding/binary"
+	"math/rand/v2"
 	"slices"
 	"testing"
 
 	"pgregory.net/rapid"
 
 	"kvferry/kv"
+	"kvferry/transport/rdma"
 )
 
 // The tables share one buffer, so a permit that trusted its address would accept pages outside the grant.
@@ -23,9 +25,7 @@ func TestAPermitJudgesEachTableByItsOwnUnits(t *testing.T) {
 			binary.LittleEndian.PutUint32(units[unitBytes*rapid.IntRange(0, 2).Draw(t, "changed"):], rapid.Uint32Range(0, 5).Draw(t, "unit"))
 			piece := Piece{UnitStride: 16, Bytes: 16, Count: [2]uint64{1, 1}, FirstUnit: rapid.Uint64Range(0, 1).Draw(t, "first"), Units: rapid.Uint64Range(1, 2).Draw(t, "units")}
 			table, want := Table{Units: units}, true
-			for _, field := range piece.fields() {
-				table.Pieces = binary.LittleEndian.AppendUint64(table.Pieces, *field)
-			}
+			table.Pieces = piece.append(nil)
 			for i := range piece.Units {
 				want = want && slices.Contains(granted, table.Unit(piece.FirstUnit+i))
 			}
@@ -34,4 +34,95 @@ func TestAPermitJudgesEachTableByItsOwnUnits(t *testing.T) {
 			}
 		}
 	})
+}
+
+// The layout of partialGrant.
+const (
+	grantLayers, grantPool = 2, 24
+	grantRows, grantRow    = 4, 8
+	grantPage              = grantRows * grantRow
+)
+
+// partialGrant returns a grant whose first and last pages have only some rows, as after a prefix and before an odd end.
+func partialGrant(pages []uint32, firstRows, lastRows uint64) (ranges []kv.Range) {
+	add := func(pages []uint32, row, rows uint64) {
+		runs := kv.PackPages(pages)
+		for layer := range uint32(grantLayers) {
+			ranges = append(ranges, kv.Range{Region: layer, Offset: row * grantRow, UnitStride: grantPage, Bytes: rows * grantRow, Count: [2]uint32{1, 1}, Runs: runs})
+		}
+	}
+	last := len(pages) - 1
+	add(pages[:1], grantRows-firstRows, firstRows)
+	add(pages[1:last], 0, grantRows)
+	add(pages[last:], 0, lastRows)
+	return ranges
+}
+
+// coversSlowly looks for each row of a table in each page of each range.
+func coversSlowly(ranges []kv.Range, t Table) bool {
+	all := true
+	t.EachRow(func(region, offset, _, bytes uint64) {
+		all = all && slices.ContainsFunc(ranges, func(r kv.Range) bool {
+			pages, _ := kv.UnpackPages(r.Runs, grantPool)
+			return uint64(r.Region) == region && slices.ContainsFunc(pages, func(page uint32) bool {
+				start := r.Offset + uint64(page)*r.UnitStride
+				return start <= offset && offset+bytes <= start+r.Bytes
+			})
+		})
+	})
+	return all
+}
+
+func TestAPermitAgreesWithTheSlowCheck(t *testing.T) {
+	verdicts := map[bool]int{}
+	for seed := range uint64(2000) {
+		rng := rand.New(rand.NewPCG(seed, 4))
+		var pages []uint32
+		for _, pair := range rng.Perm(grantPool / 2)[:1+rng.IntN(6)] {
+			pages = append(pages, uint32(2*pair), uint32(2*pair+1))
+		}
+		ranges := partialGrant(pages, 1+rng.Uint64N(grantRows), 1+rng.Uint64N(grantRows))
+		p, err := newPermit(ranges)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for range 10 { // a permit remembers its last list
+			named := slices.Clone(pages)
+			if rng.IntN(2) == 0 {
+				named[rng.IntN(len(named))] = rng.Uint32N(grantPool)
+			}
+			var table Table
+			table.Units, _ = binary.Append(nil, binary.LittleEndian, named)
+			for range 1 + rng.IntN(2) {
+				first := rng.Uint64N(2)
+				piece := Piece{
+					Region: rng.Uint64N(grantLayers), Offset: rng.Uint64N(grantRows) * grantRow, UnitStride: grantPage, Bytes: grantRow << rng.IntN(2),
+					Count: [2]uint64{1, 1}, FirstUnit: first, Units: max(1, uint64(len(named))-first-rng.Uint64N(2)),
+				}
+				table.Pieces = piece.append(table.Pieces)
+			}
+			want := coversSlowly(ranges, table)
+			verdicts[want]++
+			if err := p.covers(table); (err == nil) != want {
+				t.Fatalf("seed %d: pages %v under a grant of %v: got %v, want accepted to be %v", seed, named, pages, err, want)
+			}
+		}
+	}
+	if min(verdicts[true], verdicts[false]) < 2000 {
+		t.Errorf("got the verdicts %v, want thousands of each", verdicts)
+	}
+}
+
+func TestPartialPagesLeaveOnlyTheEndsOfAListToEachLayer(t *testing.T) {
+	pages := []uint32{20, 3, 17, 9, 1, 14, 6, 11}
+	p, err := newPermit(partialGrant(pages, 3, 3))
+	if err != nil {
+		t.Fatal(err)
+	}
+	units, _ := binary.Append(nil, binary.LittleEndian, pages)
+	row := rdma.Range{Offset: grantRow, UnitStride: grantPage, Bytes: grantRow, Count: [2]uint32{1, 1}, Runs: unitZero}
+	got := p.unproven(&row, p.list(Table{Units: units}, &Piece{Units: uint64(len(pages))}))
+	if want := []rdma.PairRun{{Target: 20, Count: 1, TargetStep: 1}, {Target: 11, Count: 1, TargetStep: 1}}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
 }

@@ -4,12 +4,12 @@ import "kvferry/kv"
 
 // piece is a copy whose rows lie in a slot without gaps, from byte at.
 type piece struct {
-	kv.Copy
+	*kv.Copy
 	at    uint64
 	units uint64
 }
 
-func (p *piece) unitBytes() uint64 { return uint64(p.Count[0]) * uint64(p.Count[1]) * p.Bytes }
+func bytesPerUnit(c *kv.Copy) uint64 { return uint64(c.Count[0]) * uint64(c.Count[1]) * c.Bytes }
 
 // packing is a slot that is being filled with pieces.
 type packing struct {
@@ -41,13 +41,18 @@ func (k *packing) space() uint64 {
 	return k.size - alignUp(k.end)
 }
 
-func (k *packing) add(c kv.Copy, units uint64) {
+// postpones reports whether a copy should begin in the next slot, because this one is nearly full and would cut it.
+func (k *packing) postpones(c *kv.Copy) bool {
+	return k.space() < k.size/spareShare && k.space() < k.counter.units(c.Runs)*bytesPerUnit(c)
+}
+
+func (k *packing) add(c *kv.Copy, units uint64) {
 	p := piece{Copy: c, at: alignUp(k.end), units: units}
 	if id := idOf(c.Runs); !k.listed[id] {
 		k.listed[id] = true
 		k.units += units
 	}
-	n := units * p.unitBytes()
+	n := units * bytesPerUnit(p.Copy)
 	k.pieces, k.end, k.payload = append(k.pieces, p), p.at+n, k.payload+n
 }
 
@@ -68,7 +73,10 @@ func (c *cursor) cut(k *packing) (all bool) {
 			*c = cursor{copies: c.copies[1:]}
 			continue
 		}
-		whole := c.i == 0 && c.j == 0 && c.b == 0 && k.space() >= (&piece{Copy: *x}).unitBytes()
+		if c.beginsCopy() && k.postpones(x) {
+			return false
+		}
+		whole := c.i == 0 && c.j == 0 && c.b == 0 && k.space() >= bytesPerUnit(x)
 		if k.space() == 0 || whole && !c.cutUnits(k, x) || !whole && !c.cutRows(k, x) {
 			return false
 		}
@@ -76,12 +84,16 @@ func (c *cursor) cut(k *packing) (all bool) {
 	return true
 }
 
+func (c *cursor) beginsCopy() bool {
+	return c.run == 0 && c.unit == 0 && c.i == 0 && c.j == 0 && c.b == 0
+}
+
 // cutUnits takes whole units, and reports whether the table had room for any.
 func (c *cursor) cutUnits(k *packing, x *kv.Copy) bool {
-	fit := k.space() / (&piece{Copy: *x}).unitBytes()
+	fit := k.space() / bytesPerUnit(x)
 	if c.run == 0 && c.unit == 0 {
 		if all := k.counter.units(x.Runs); all <= fit && (k.listed[idOf(x.Runs)] || all <= unitsMost-k.units) {
-			k.add(*x, all)
+			k.add(x, all)
 			c.run = len(x.Runs)
 			return true
 		}
@@ -95,7 +107,7 @@ func (c *cursor) cutUnits(k *packing, x *kv.Copy) bool {
 		some.Runs, taken = append(some.Runs, c.next(x, n)), taken+uint64(n)
 		c.skip(x, n)
 	}
-	k.add(some, taken)
+	k.add(&some, taken)
 	return true
 }
 
@@ -131,7 +143,7 @@ func (c *cursor) cutRows(k *packing, x *kv.Copy) bool {
 		c.i = 0
 		c.skip(x, 1)
 	}
-	k.add(some, 1)
+	k.add(&some, 1)
 	return true
 }
 
@@ -173,7 +185,7 @@ func bytesOf(copies []kv.Copy) (n uint64) {
 	var count counter
 	for i := range copies {
 		if c := &copies[i]; len(c.Runs) > 0 {
-			n += count.units(c.Runs) * (&piece{Copy: *c}).unitBytes()
+			n += count.units(c.Runs) * bytesPerUnit(c)
 		}
 	}
 	return n
@@ -200,9 +212,9 @@ func (k *packing) through(s side, slot kv.Place) []kv.Copy {
 	copies, done := make([]kv.Copy, len(k.pieces)), map[runsID][]kv.PairRun{}
 	for i := range k.pieces {
 		p, c := &k.pieces[i], &copies[i]
-		*c = p.Copy
+		*c = *p.Copy
 		*s.of(c) = kv.Place{
-			Region: slot.Region, Offset: slot.Offset + p.at, UnitStride: p.unitBytes(), Stride: [2]uint64{uint64(p.Count[1]) * p.Bytes, p.Bytes},
+			Region: slot.Region, Offset: slot.Offset + p.at, UnitStride: bytesPerUnit(p.Copy), Stride: [2]uint64{uint64(p.Count[1]) * p.Bytes, p.Bytes},
 		}
 		id := idOf(p.Runs)
 		if done[id] == nil {

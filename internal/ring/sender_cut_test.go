@@ -101,6 +101,24 @@ func TestPartsMoveExactlyTheBytesOfTheirCopies(t *testing.T) {
 	}
 }
 
+func TestSmallCopiesStayWholeAndSlotsNearlyFull(t *testing.T) {
+	const slot = 1 << 20
+	for seed := range uint64(200) {
+		rng := rand.New(rand.NewPCG(seed, 5))
+		layer := kv.Copy{Bytes: 256, Count: [2]uint32{1, 1}, Runs: []kv.PairRun{{Count: 8 + rng.Uint32N(1000), SourceStep: 1, TargetStep: 1}}}
+		small := bytesOf([]kv.Copy{layer}) <= slot/spareShare
+		parts := cutAll(slices.Repeat([]kv.Copy{layer}, 160), slot)
+		for i, k := range parts {
+			if small && (len(k.listed) != 1 || !k.listed[idOf(layer.Runs)]) {
+				t.Fatalf("seed %d: part %d has %d lists, want only that of the layers", seed, i, len(k.listed))
+			}
+			if i < len(parts)-1 && k.end < slot-slot/spareShare {
+				t.Fatalf("seed %d: part %d has only %d of %d bytes", seed, i, k.end, slot)
+			}
+		}
+	}
+}
+
 func TestTablesStayWithinTheirLimitsAndFitAMessage(t *testing.T) {
 	const messageMost = 256 << 10 // of node/remoting
 	var copies []kv.Copy

@@ -14,6 +14,7 @@ import (
 // lane holds what one engine sends to another in one generation. Its flows take turns.
 type lane struct {
 	pair
+	server   string // of the receiver; see serverOf
 	link     *link
 	flows    []*flow
 	parts    int       // under way, in all flows
@@ -86,7 +87,7 @@ func (tx *sender) flowOf(p Post) *flow {
 	k := tx.linkOf(p.Node)
 	l := find(k.lanes, func(l *lane) bool { return l.from == p.From && l.to == p.To })
 	if l == nil {
-		l = &lane{link: k, pair: pair{p.From, p.To}, landedAt: tx.now, lookAt: tx.now.Add(tx.limits.ResendMost)}
+		l = &lane{link: k, pair: pair{p.From, p.To}, server: serverOf(p.To), landedAt: tx.now, lookAt: tx.now.Add(tx.limits.ResendMost)}
 		tx.wakeBy(l.lookAt)
 		k.lanes = append(k.lanes, l)
 	}

@@ -32,6 +32,7 @@ type slots struct {
 	servers map[string]int // as held, by serverOf
 	holders []string       // by slot: the server that took it last
 	waiting []*claim       // oldest first
+	refused int            // how many claims waited when take last found none; 0 once a claim is released
 }
 
 // claim is one part's need for a slot.
@@ -71,7 +72,7 @@ func (s *slots) divide(bytes, slotBytes uint64) {
 // take removes and returns the next claim that may have a slot, or nil. Servers that hold no slot come first,
 // then engines that hold none, and then the others. Within each group the oldest claim comes first.
 func (s *slots) take() *claim {
-	if len(s.free) == 0 {
+	if len(s.free) == 0 || len(s.waiting) == s.refused {
 		return nil
 	}
 	further := s.count - len(s.free) - len(s.servers) // slots beyond the first of each server
@@ -84,8 +85,10 @@ func (s *slots) take() *claim {
 		i = 0
 	}
 	if i < 0 {
+		s.refused = len(s.waiting)
 		return nil
 	}
+	s.refused = 0
 	c, last := s.waiting[i], len(s.free)-1
 	s.waiting = slices.Delete(s.waiting, i, i+1)
 	c.offset, c.holds, s.free = s.free[last], true, s.free[:last]
@@ -98,6 +101,7 @@ func (s *slots) take() *claim {
 
 // release frees the slot of a claim, or withdraws a claim that still waits. It may be repeated.
 func (s *slots) release(c *claim) {
+	s.refused = 0
 	if !c.holds {
 		remove(&s.waiting, c)
 		return

@@ -3,6 +3,7 @@ package ring
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -200,6 +201,33 @@ func TestAnUnknownOutcomeFencesOnlyForARoomThatGoesOn(t *testing.T) {
 		w.step(w.sender, Moved{Part: part, Outcome: rdma.Unknown, Err: errors.New("interrupted")})
 		if fenced == quiesced {
 			t.Errorf("quiesced: %v, but fenced: %v", quiesced, fenced)
+		}
+	}
+}
+
+func TestARememberedRefusalHidesNoClaim(t *testing.T) {
+	for seed := range uint64(300) {
+		rng := rand.New(rand.NewPCG(seed, 6))
+		s := newSlots(engineNamed("d"), paths.Read([]*messages.Region{{Bytes: (2 + rng.Uint64N(14)) * Align, SlotBytes: Align}}))
+		var claims []*claim
+		for range 100 {
+			for range 1 + rng.IntN(3) {
+				if len(claims) > 0 && rng.IntN(5) < 2 {
+					c := claims[rng.IntN(len(claims))]
+					s.release(c)
+					remove(&claims, c)
+				} else {
+					c := &claim{peer: engineNamed(fmt.Sprintf("p%d/%d", rng.IntN(3), rng.IntN(3)))}
+					claims, s.waiting = append(claims, c), append(s.waiting, c)
+				}
+			}
+			for s.take() != nil {
+			}
+			forgetful := *s
+			forgetful.refused = 0
+			if c := forgetful.take(); c != nil {
+				t.Fatalf("seed %d: %s waits, although it may have a slot", seed, c.peer)
+			}
 		}
 	}
 }

@@ -3,6 +3,7 @@ package ring
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"kvferry/internal/checksum"
 	"kvferry/kv"
@@ -52,6 +53,9 @@ func (p *SumPlan) add(grant rdma.GrantID, tensors []kv.CoveredTensor, units []kv
 		}
 		t := p.tables[len(p.tables)-1]
 		n, first := min(len(units), max(1, t.space(len(tensors), perUnit))), len(t.Units)/sumUnitBytes
+		t.Units = slices.Grow(t.Units, n*sumUnitBytes)
+		t.Pieces = slices.Grow(t.Pieces, len(tensors)*pieceBytes)
+		t.components = slices.Grow(t.components, len(tensors))
 		for _, u := range units[:n] {
 			t.Units = binary.LittleEndian.AppendUint64(t.Units, uint64(u.First)<<32|uint64(u.Page))
 		}

@@ -27,14 +27,10 @@ const (
 	unitBytes   = 4
 )
 
-func (p *Piece) fields() [pieceFields]*uint64 {
-	return [...]*uint64{&p.Region, &p.Offset, &p.UnitStride, &p.Bytes, &p.Count[0], &p.Stride[0], &p.Count[1], &p.Stride[1], &p.FirstUnit, &p.Units, &p.At}
-}
-
 // append appends the piece to the pieces of a Table.
 func (p *Piece) append(to []byte) []byte {
-	for _, field := range p.fields() {
-		to = binary.LittleEndian.AppendUint64(to, *field)
+	for _, field := range [pieceFields]uint64{p.Region, p.Offset, p.UnitStride, p.Bytes, p.Count[0], p.Stride[0], p.Count[1], p.Stride[1], p.FirstUnit, p.Units, p.At} {
+		to = binary.LittleEndian.AppendUint64(to, field)
 	}
 	return to
 }
@@ -43,11 +39,13 @@ func (p *Piece) append(to []byte) []byte {
 func (t Table) Len() int { return len(t.Pieces) / pieceBytes }
 
 // Piece returns piece i.
-func (t Table) Piece(i int) (p Piece) {
-	for n, field := range p.fields() {
-		*field = binary.LittleEndian.Uint64(t.Pieces[i*pieceBytes+8*n:])
+func (t Table) Piece(i int) Piece {
+	b := t.Pieces[i*pieceBytes:][:pieceBytes]
+	field := func(n int) uint64 { return binary.LittleEndian.Uint64(b[8*n:]) }
+	return Piece{
+		Region: field(0), Offset: field(1), UnitStride: field(2), Bytes: field(3),
+		Count: [2]uint64{field(4), field(6)}, Stride: [2]uint64{field(5), field(7)}, FirstUnit: field(8), Units: field(9), At: field(10),
 	}
-	return p
 }
 
 // Unit returns unit i.
@@ -85,7 +83,7 @@ func (k *packing) table(s side) Table {
 				t.Units = append(t.Units, units...)
 			}
 		}
-		place := s.of(&p.Copy)
+		place := s.of(p.Copy)
 		entry := Piece{
 			Region: uint64(place.Region), Offset: place.Offset, UnitStride: place.UnitStride, Bytes: p.Bytes,
 			Count: [2]uint64{uint64(p.Count[0]), uint64(p.Count[1])}, Stride: place.Stride, FirstUnit: first, Units: p.units, At: p.at,
