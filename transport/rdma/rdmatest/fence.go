@@ -55,9 +55,8 @@ func fenceLeavesNothing(t *testing.T, w *World) {
 		number, g := w.Connect(), w.Grant(w.B, Whole(to))
 		w.A.MustArrive(number, w.Write(1, g, Contiguous(from, 0, to, 0, size)))
 		w.B.Revoke(g)
-		// Skip the events so far, which may include a Stale from B. A provider such as verbs asks
-		// the receiver for a grant that it does not know yet. B emits Stale if that request from A
-		// arrives after the revoke.
+		// Skip the events so far, which may include a Stale from B. A provider may ask the
+		// receiver for a grant that it does not know yet, and that request may arrive after the revoke.
 		a, b := len(w.A.Seen()), len(w.B.Seen())
 		order[0].Fence(number)
 		order[1].Fence(number)

@@ -128,3 +128,43 @@ func TestGrantMustFitInOneMessage(t *testing.T) {
 		p.mu.Unlock()
 	}
 }
+
+// A request for a grant may cross its announcement, and arrive after the write has landed and the grant is revoked.
+func TestAMissingGrantIsReportedOnlyIfAWriteWaitsForIt(t *testing.T) {
+	const closed = 9
+	ask := func(id byte) *control.Frame {
+		return &control.Frame{Body: &control.Frame_Ask{Ask: &control.Ask{Id: idOf(id)}}}
+	}
+	none := &control.Frame{Body: &control.Frame_None{None: &control.None{Id: idOf(asked)}}}
+	for name, c := range map[string]struct {
+		frames  []*control.Frame
+		reports int
+	}{
+		"a request after the revoke": {[]*control.Frame{ask(revokedForPeer)}, 0},
+		"a request after the close":  {[]*control.Frame{ask(closed)}, 0},
+		"the answer to a late one":   {[]*control.Frame{grantFrame(asked, 1, 8192), none}, 0},
+		"the answer to a write":      {[]*control.Frame{none}, 1},
+	} {
+		w, reports := newPeerFixture(t, true, true), 0
+		for _, f := range c.frames {
+			if err := fakeOn(w.s, f); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, f := range fakeSent(t, w.s) {
+			if f.GetRefused().GetReason() == refusedNoGrant {
+				reports++
+			}
+		}
+		for _, ev := range fakeEvents(w.p) {
+			if _, ok := ev.(rdma.Stale); ok {
+				reports++
+			}
+			w.p.core.Emit(ev) // end counts the completions
+		}
+		if reports != c.reports {
+			t.Errorf("%s: got %d reports, want %d", name, reports, c.reports)
+		}
+		w.end()
+	}
+}

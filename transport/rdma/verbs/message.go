@@ -252,14 +252,11 @@ func (s *session) onClosedLocked(c *control.Closed) error {
 	return nil
 }
 
+// onAskLocked answers a request for a grant. A missing grant is no fault here: the request may have crossed the grant's
+// announcement, and the write may have landed since.
 func (s *session) onAskLocked(id rdma.GrantID) {
 	e := s.provider.grants[id]
-	if e == nil || e.Peer != s.ID.Peer || e.revoked {
-		s.provider.core.Emit(rdma.Stale{Peer: s.ID.Peer, Reason: refusals[refusedNoGrant]})
-		s.sendLocked(&control.Frame{Body: &control.Frame_None{None: &control.None{Id: id[:]}}})
-		return
-	}
-	if !s.canUseLocked(e) {
+	if e == nil || e.Peer != s.ID.Peer || e.revoked || !s.canUseLocked(e) {
 		s.sendLocked(&control.Frame{Body: &control.Frame_None{None: &control.None{Id: id[:]}}})
 		return
 	}
@@ -273,7 +270,7 @@ func (s *session) onNoneLocked(id rdma.GrantID) {
 	waiting := s.asked[id]
 	delete(s.asked, id)
 	for _, w := range waiting {
-		s.completeLocked(w, rdma.Refused, errNoGrant)
+		s.refuseLocked(w, refusedNoGrant, errNoGrant)
 	}
 }
 

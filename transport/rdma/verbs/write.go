@@ -93,9 +93,8 @@ func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 	return nil
 }
 
-// Reasons for refusing a write. The receiver itself detects refusedNoGrant, when the sender asks
-// for the grant. The sender detects the others on the receiver's behalf. The receiver reports all
-// refusals as rdma.Stale events.
+// Reasons for refusing a write. The sender detects them on the receiver's behalf, and the receiver
+// reports them as rdma.Stale events.
 const (
 	refusedOutside = 1
 	refusedNoGrant = 2
