@@ -13,6 +13,7 @@ type Permit struct {
 
 // part is one range, with adjacent rows merged.
 type part struct {
+	region RegionID
 	offset uint64
 	unit   uint64   // unit stride; 0 for a single unit, whose position is then part of offset
 	units  *unitSet // nil for a single unit
@@ -36,7 +37,6 @@ type family struct {
 // Compile checks the ranges of a grant and returns its Permit. length returns the length of a
 // region, or false if it is unknown. Errors are *RangeError.
 func Compile(g *Grant, length func(RegionID) (uint64, bool)) (*Permit, error) {
-	p := &Permit{}
 	type key struct {
 		runs *Run
 		n    int
@@ -46,7 +46,7 @@ func Compile(g *Grant, length func(RegionID) (uint64, bool)) (*Permit, error) {
 		sum   runsSum
 	}
 	sets := map[key]*shared{} // ranges of one grant share their runs, which are checked once
-	byKind := map[[2]uint64]int{}
+	parts := make([]part, len(g.Ranges))
 	for i := range g.Ranges {
 		r := &g.Ranges[i]
 		n, ok := length(r.Region)
@@ -58,37 +58,49 @@ func Compile(g *Grant, length func(RegionID) (uint64, bool)) (*Permit, error) {
 			return nil, at("ranges", i, err)
 		}
 		k := key{&r.Runs[0], len(r.Runs)}
-		if sets[k] == nil {
+		set := sets[k]
+		if set == nil {
 			sum, err := c.sum(r.Runs, true)
 			if err != nil {
 				return nil, at("ranges", i, err)
 			}
-			sets[k] = &shared{newUnitSet(r.Runs), sum}
+			set = &shared{newUnitSet(r.Runs), sum}
+			sets[k] = set
 		}
-		if err := c.fits(r, sets[k].sum, n); err != nil {
+		if err := c.fits(r, set.sum, n); err != nil {
 			return nil, at("ranges", i, err)
 		}
-		one := newPart(r, sets[k].units)
-		kind := [2]uint64{uint64(r.Region), one.unit}
-		at, ok := byKind[kind]
-		if !ok {
-			at = len(p.families)
-			byKind[kind] = at
-			p.families = append(p.families, family{region: r.Region, unit: one.unit})
+		parts[i] = newPart(r, set.units)
+	}
+	return &Permit{families: familiesOf(parts)}, nil
+}
+
+// familiesOf sorts parts into families. An engine has a region for each tensor, so there are hundreds, and they share
+// their allocations.
+func familiesOf(parts []part) []family {
+	byFamily := func(a, b part) int { return cmp.Or(cmp.Compare(a.region, b.region), cmp.Compare(a.unit, b.unit)) }
+	slices.SortFunc(parts, byFamily)
+	count := min(1, len(parts))
+	for i := 1; i < len(parts); i++ {
+		if byFamily(parts[i-1], parts[i]) != 0 {
+			count++
 		}
-		p.families[at].parts = append(p.families[at].parts, one)
 	}
-	for i := range p.families {
-		p.families[i].index()
+	families, bounds := make([]family, count), make([]uint64, 2*len(parts))
+	for i := range families {
+		n := 1
+		for n < len(parts) && byFamily(parts[0], parts[n]) == 0 {
+			n++
+		}
+		families[i] = family{region: parts[0].region, unit: parts[0].unit, parts: parts[:n], starts: bounds[:n], ends: bounds[n : 2*n]}
+		families[i].index()
+		parts, bounds = parts[n:], bounds[2*n:]
 	}
-	slices.SortFunc(p.families, func(a, b family) int {
-		return cmp.Or(cmp.Compare(a.region, b.region), cmp.Compare(a.unit, b.unit))
-	})
-	return p, nil
+	return families
 }
 
 func newPart(r *Range, units *unitSet) part {
-	p := part{offset: r.Offset, unit: r.UnitStride, units: units, bytes: r.Bytes}
+	p := part{region: r.Region, offset: r.Offset, unit: r.UnitStride, units: units, bytes: r.Bytes}
 	if first, last := units.bounds(); first == last {
 		p.offset += uint64(first) * r.UnitStride
 		p.unit, p.units = 0, nil
@@ -132,32 +144,39 @@ func (p *part) begin() uint64 {
 // in their start within the region. Tensors interleaved page by page differ only in their start
 // within a page.
 func (f *family) index() {
-	absolute := *f
-	absolute.sortBy(func(p *part) (uint64, uint64) { return p.begin(), p.end() })
-	if f.unit == 0 || len(f.parts) == 1 {
-		*f = absolute
+	f.sort()
+	if f.unit == 0 {
 		return
 	}
-	interleaved := *f
-	interleaved.residue = true
-	interleaved.sortBy(func(p *part) (uint64, uint64) { return p.offset % f.unit, p.offset%f.unit + p.extent })
-	*f = absolute
-	if interleaved.cost() < absolute.cost() {
-		*f = interleaved
+	absolute := f.cost()
+	if absolute == len(f.parts) { // no two overlap
+		return
+	}
+	f.residue = true
+	f.sort()
+	if f.cost() >= absolute {
+		f.residue = false
+		f.sort()
 	}
 }
 
-func (f *family) sortBy(span func(*part) (start, end uint64)) {
-	f.parts = slices.Clone(f.parts)
-	slices.SortStableFunc(f.parts, func(a, b part) int {
-		x, _ := span(&a)
-		y, _ := span(&b)
+// span returns the start and the end by which a part is sorted.
+func (f *family) span(p *part) (start, end uint64) {
+	if f.residue {
+		return p.offset % f.unit, p.offset%f.unit + p.extent
+	}
+	return p.begin(), p.end()
+}
+
+func (f *family) sort() {
+	slices.SortFunc(f.parts, func(a, b part) int {
+		x, _ := f.span(&a)
+		y, _ := f.span(&b)
 		return cmp.Compare(x, y)
 	})
-	f.starts, f.ends = make([]uint64, len(f.parts)), make([]uint64, len(f.parts))
 	top := uint64(0)
 	for i := range f.parts {
-		start, end := span(&f.parts[i])
+		start, end := f.span(&f.parts[i])
 		top = max(top, end)
 		f.starts[i], f.ends[i] = start, top
 	}

@@ -42,7 +42,10 @@ type unitSet struct {
 const listedMax = 4
 
 // wordsPerRun bounds the size of a set's bits, so that it grows with the runs and not with the pool.
-const wordsPerRun = 8
+const wordsPerRun = 16
+
+// unitsPerRun is the mean length up to which setting the bits of a run costs less than sorting it.
+const unitsPerRun = 64
 
 // newUnitSet returns the set of the units in runs, which must be valid.
 func newUnitSet(runs []Run) *unitSet {
@@ -51,7 +54,7 @@ func newUnitSet(runs []Run) *unitSet {
 		s.low, s.high, units = min(s.low, r.First), max(s.high, r.First+(r.Count-1)*r.Step), units+uint64(r.Count)
 	}
 	words, n := uint64(s.high-s.low)/64+1, uint64(len(runs))
-	if units > listedMax*n || words > wordsPerRun*n {
+	if units > unitsPerRun*n || words > wordsPerRun*n {
 		s.sort(runs)
 		return s
 	}

@@ -1,6 +1,7 @@
 package verbs
 
 import (
+	"bufio"
 	"context"
 	"crypto/hmac"
 	"encoding/binary"
@@ -21,6 +22,7 @@ import (
 // dies, the peer's kernel closes the socket long before the RDMA device would time out.
 type channel struct {
 	sock net.Conn
+	in   *bufio.Reader
 	read sealer
 
 	mu     sync.Mutex
@@ -32,7 +34,7 @@ type channel struct {
 }
 
 func newChannel(sock net.Conn, g rdma.Generation, dial bool) *channel {
-	c := &channel{sock: sock, wake: make(chan struct{}, 1)}
+	c := &channel{sock: sock, in: bufio.NewReader(sock), wake: make(chan struct{}, 1)}
 	c.write, c.read = sealers(g, dial)
 	return c
 }
@@ -95,7 +97,7 @@ func (c *channel) run(ctx context.Context) error {
 
 func (c *channel) next() (*control.Frame, error) {
 	var head [headBytes]byte
-	if _, err := io.ReadFull(c.sock, head[:]); err != nil {
+	if _, err := io.ReadFull(c.in, head[:]); err != nil {
 		return nil, err
 	}
 	n := binary.LittleEndian.Uint32(head[:])
@@ -103,7 +105,7 @@ func (c *channel) next() (*control.Frame, error) {
 		return nil, fmt.Errorf("a message of %d bytes, want at most %d", n, frameMost)
 	}
 	m := make([]byte, n)
-	if _, err := io.ReadFull(c.sock, m); err != nil {
+	if _, err := io.ReadFull(c.in, m); err != nil {
 		return nil, err
 	}
 	if sum := c.read.next(m); !hmac.Equal(sum[:], head[4:]) {

@@ -43,7 +43,7 @@ func (g *grant) settled() bool {
 
 // wireGrant converts a grant to its protobuf form.
 func wireGrant(g *rdma.Grant, immediate uint32) *control.Grant {
-	w := &control.Grant{Id: g.ID[:], Immediate: immediate}
+	w := &control.Grant{Id: g.ID[:], Immediate: immediate, Ranges: make([]*control.Range, 0, len(g.Ranges))}
 	lists, index := provider.RunLists(g)
 	for _, list := range lists {
 		runs := &control.Runs{Numbers: make([]uint32, 0, 3*len(list))}
@@ -73,10 +73,12 @@ func readGrant(w *control.Grant) (g rdma.Grant, err error) {
 		if len(n) == 0 || len(n)%3 != 0 {
 			return g, fmt.Errorf("run list %d of grant %s has %d numbers, want a positive multiple of 3", i, g.ID, len(n))
 		}
+		runs[i] = make([]rdma.Run, 0, len(n)/3)
 		for k := 0; k < len(n); k += 3 {
 			runs[i] = append(runs[i], rdma.Run{First: n[k], Count: n[k+1], Step: n[k+2]})
 		}
 	}
+	g.Ranges = slices.Grow(g.Ranges, len(w.GetRanges()))
 	for i, r := range w.GetRanges() {
 		if int(r.GetRuns()) >= len(runs) {
 			return g, fmt.Errorf("range %d of grant %s refers to run list %d, but there are only %d", i, g.ID, r.GetRuns(), len(runs))

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"hash"
 	"io"
 
 	"kvferry/transport/rdma"
@@ -104,13 +105,13 @@ func proof(g rdma.Generation, from, to string) (p [proofBytes]byte) {
 
 // sealer computes the HMACs of one direction's messages, in order.
 type sealer struct {
-	key    []byte
+	mac    hash.Hash
 	number uint64
 }
 
 // sealers returns the sealers for outgoing and incoming messages.
 func sealers(g rdma.Generation, dial bool) (write, read sealer) {
-	a, b := sealer{key: key(g, "from dialer")}, sealer{key: key(g, "from listener")}
+	a, b := sealer{mac: hmac.New(sha256.New, key(g, "from dialer"))}, sealer{mac: hmac.New(sha256.New, key(g, "from listener"))}
 	if dial {
 		return a, b
 	}
@@ -119,11 +120,10 @@ func sealers(g rdma.Generation, dial bool) (write, read sealer) {
 
 func (s *sealer) next(message []byte) (sum [proofBytes]byte) {
 	s.number++
-	m := hmac.New(sha256.New, s.key)
-	var n [8]byte
-	binary.LittleEndian.PutUint64(n[:], s.number)
-	m.Write(n[:])
-	m.Write(message)
-	copy(sum[:], m.Sum(nil))
+	var buffer [sha256.Size]byte
+	s.mac.Reset()
+	s.mac.Write(binary.LittleEndian.AppendUint64(buffer[:0], s.number))
+	s.mac.Write(message)
+	copy(sum[:], s.mac.Sum(buffer[:0]))
 	return sum
 }
