@@ -21,6 +21,7 @@ type grant struct {
 	room    messages.RoomID
 	owner   *actor.PID
 	writer  messages.Node
+	holders []*provider          // providers that a revoke asks
 	asked   map[*provider]bool   // providers that have not answered Revoke yet
 	revoked bool                 // all providers have answered
 	open    map[*provider]string // providers that could not close it, with the reason
@@ -36,6 +37,7 @@ func (a *Actor) onInstallGrant(c actor.Context, m *actors.InstallGrant) {
 
 // install installs a grant with every provider, because the next generation may use another one. A grant for
 // the cache of an engine with a ring is installed with the ring, and with the providers that reach that cache.
+// A slot's grant is installed only with the session's provider, because a part ends with its generation.
 func (a *Actor) install(c actor.Context, m *actors.InstallGrant, slot bool) error {
 	if a.grants[m.Grant] != nil {
 		return rdma.ErrExists
@@ -44,10 +46,14 @@ func (a *Actor) install(c actor.Context, m *actors.InstallGrant, slot bool) erro
 	if inRing && !a.introduce(m.Owner.Id, m.To) {
 		return errDetached
 	}
+	s := a.sessions[m.Writer.String()]
 	if hasRing(m.Regions) {
 		providers = slices.DeleteFunc(slices.Clone(providers), func(p *provider) bool {
 			if !slot {
 				return !m.Probed || !paths.Read(m.Regions).ReachedBy(p.Name())
+			}
+			if s != nil && p != s.provider {
+				return true
 			}
 			_, err := regionID(m.Regions, m.Ranges[0].Region, p.Name()) // a probe's cell lies in device memory
 			return err != nil
@@ -66,11 +72,15 @@ func (a *Actor) install(c actor.Context, m *actors.InstallGrant, slot bool) erro
 			return fmt.Errorf("grant with %s: %w", p.Name(), err)
 		}
 	}
+	holders := a.providers
+	if slot && len(providers) > 0 { // a revoke needs at least one answer
+		holders = providers
+	}
 	a.grants[m.Grant] = &grant{
 		room: m.Room, owner: m.Owner, writer: m.Writer, asked: map[*provider]bool{}, open: map[*provider]string{}, slot: slot,
-		from: m.From, to: m.To,
+		from: m.From, to: m.To, holders: holders,
 	}
-	if s := a.sessions[m.Writer.String()]; s != nil && !slot {
+	if s != nil && !slot {
 		s.use(m.To, m.From)
 	}
 	if inRing {
@@ -108,7 +118,7 @@ func (a *Actor) revoke(id rdma.GrantID, g *grant) {
 	if len(g.asked) > 0 {
 		return // the revoke in progress will answer
 	}
-	for _, p := range a.providers {
+	for _, p := range g.holders {
 		g.asked[p] = true
 		p.Revoke(id)
 	}

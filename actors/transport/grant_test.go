@@ -26,13 +26,14 @@ type scripted struct {
 	closed chan struct{}
 	gone   chan rdma.RegionID
 
-	regions  rdma.RegionID // the most recently assigned region ID
-	hostOnly bool          // Register refuses device memory
-	hold     chan struct{} // if set, Register blocks until the channel is closed
-	posted   chan *rdma.Write
-	full     bool          // Post returns ErrFull; set before the first Post
-	quiesce  chan rdma.Tag // receives the tag of each Quiesce call
-	widened  []int         // the ranks of each Widen call
+	regions          rdma.RegionID // the most recently assigned region ID
+	hostOnly         bool          // Register refuses device memory
+	hold             chan struct{} // if set, Register blocks until the channel is closed
+	posted           chan *rdma.Write
+	full             bool          // Post returns ErrFull; set before the first Post
+	quiesce          chan rdma.Tag // receives the tag of each Quiesce call
+	widened          []int         // the ranks of each Widen call
+	granted, revoked []rdma.GrantID
 }
 
 func newScripted(name string) *scripted {
@@ -42,8 +43,8 @@ func newScripted(name string) *scripted {
 
 func (s *scripted) Name() string                  { return s.name }
 func (s *scripted) Connect(rdma.Connection) error { return nil }
-func (s *scripted) Grant(rdma.Grant) error        { return nil }
-func (s *scripted) Revoke(rdma.GrantID)           {}
+func (s *scripted) Grant(g rdma.Grant) error      { s.granted = append(s.granted, g.ID); return nil }
+func (s *scripted) Revoke(id rdma.GrantID)        { s.revoked = append(s.revoked, id) }
 func (s *scripted) Fence(rdma.SessionID)          {}
 func (s *scripted) Close() error                  { close(s.closed); return nil }
 func (s *scripted) Quiesce(tag rdma.Tag)          { s.quiesce <- tag }

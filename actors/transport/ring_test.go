@@ -1,0 +1,62 @@
+package transport_test
+
+import (
+	"slices"
+	"testing"
+
+	"kvferry/actors"
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// A slot is granted with its session's provider alone. It stays taken until that provider has closed it, whichever comes next.
+func TestASlotBelongsToTheProviderOfItsGeneration(t *testing.T) {
+	g := newGrants(t)
+	ring, err := rdma.NewMemory("ring", 4*4096)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ring.Close()
+	owner, to, room := g.system.Root.Spawn(g.recorderProps()), messages.Engine{Instance: "decode"}, rdma.GrantID{8}
+	g.send(&actors.RegisterMemory{Owner: owner, Memory: []*rdma.Memory{ring}, Ring: &actors.Ring{Engine: to, Cache: []uint64{4096}, SlotBytes: 4096}})
+	g.send(&actors.InstallGrant{Owner: owner, Grant: room, Writer: g.writer, To: to, Regions: expect[*actors.MemoryRegistered](g).Regions})
+	expect[*actors.GrantInstalled](g)
+	atRest := g.inFlight()
+
+	openSlot := func(p, other *scripted, generation uint64) rdma.GrantID {
+		t.Helper()
+		p.granted, other.granted = nil, nil
+		g.connect(p, generation)
+		g.send(&actors.FromPeer{Node: g.writer, Body: &messages.Ring{
+			Generation: &messages.Generation{Number: generation}, Grant: room[:], Part: generation, Body: &messages.Ring_Ask{Ask: &messages.RingAsk{}},
+		}})
+		g.inFlight()
+		if len(p.granted) != 1 || len(other.granted) != 0 {
+			t.Fatalf("%s got %d grants and %s got %d, want 1 and 0", p.name, len(p.granted), other.name, len(other.granted))
+		}
+		return p.granted[0]
+	}
+	held := rdma.OpenGrant{Grant: openSlot(g.shm, g.tcp, 1), Reason: "stopped inside a copy"}
+	g.fence(g.shm, 1, held)
+	g.shm.events <- rdma.Revoked{Grant: held.Grant}
+	next := openSlot(g.tcp, g.shm, 2)
+	if open := g.fence(g.tcp, 2); !slices.Equal(open, []rdma.OpenGrant{held}) {
+		t.Errorf("after another provider's fence, the open grants are %v, want %v", open, held)
+	}
+	if !slices.Equal(g.shm.revoked, []rdma.GrantID{held.Grant}) || !slices.Equal(g.tcp.revoked, []rdma.GrantID{next}) {
+		t.Errorf("shm has revoked %v and tcp %v, want each its own slot", g.shm.revoked, g.tcp.revoked)
+	}
+
+	closeSlot := func(p *scripted, id rdma.GrantID) actors.InFlight {
+		p.events <- rdma.Revoked{Grant: id, Closed: true}
+		g.connect(p, 3)
+		g.fence(p, 3) // follows the provider's earlier events
+		return g.inFlight()
+	}
+	if n := closeSlot(g.tcp, next); n.Parts == atRest.Parts {
+		t.Error("a slot is free while its provider has it open")
+	}
+	if n := closeSlot(g.shm, held.Grant); n != atRest {
+		t.Errorf("got %+v in flight, want %+v", n, atRest)
+	}
+}
