@@ -47,6 +47,9 @@ func (i *Instance) Cover(r Rank, boxes []Box, chunk Chunk) (out []Covered) {
 		} else if slot, _ := chunk.Source.slotIn(c.Group); chunk.Last {
 			shapes, out = []alike{{rowShape{0, uint32(b.Rows), 1}, len(out)}}, append(out, Covered{Units: []CoveredUnit{{Page: slot}}})
 		}
+		for _, g := range shapes {
+			out[g.covered].Tensors = slices.Grow(out[g.covered].Tensors, len(b.Layers))
+		}
 		for _, t := range s.Layers {
 			_, sent := slices.BinarySearch(b.Layers, t.Layer)
 			if l := chunk.Layers; !sent || l != (LayerRange{}) && (t.Layer < l.Low || t.Layer >= l.High) {
@@ -99,6 +102,9 @@ func (p *rowsInPool) find(l rowStore, table PageTable, out []Covered) (shapes []
 		at := slices.IndexFunc(shapes, func(s alike) bool { return s.rowShape == now })
 		if at < 0 {
 			at, shapes, out = len(shapes), append(shapes, alike{now, len(out)}), append(out, Covered{})
+			if now.rows == l.pageRows { // most pages are whole
+				out[len(out)-1].Units = make([]CoveredUnit, 0, (p.before(p.hi)-p.before(p.lo))/uint64(now.rows))
+			}
 		}
 		out[shapes[at].covered].Units = append(out[shapes[at].covered].Units, unit)
 	}

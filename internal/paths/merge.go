@@ -14,8 +14,9 @@ func MergeCopies(copies []kv.Copy) []kv.Copy {
 	for i, c := range copies {
 		boxes[i] = box{i, lists.number(c.Runs), [2]kv.Place{c.Source, c.Target}, c.Bytes, c.Count}
 	}
-	var out []kv.Copy
-	for _, b := range merge(boxes) {
+	boxes = merge(boxes)
+	out := make([]kv.Copy, 0, len(boxes))
+	for _, b := range boxes {
 		c := copies[b.first]
 		c.Source, c.Target, c.Bytes, c.Count = b.sides[0], b.sides[1], b.bytes, b.count
 		out = append(out, c)
@@ -31,8 +32,9 @@ func MergeRanges(ranges []kv.Range) []kv.Range {
 		at := kv.Place{Region: r.Region, Offset: r.Offset, UnitStride: r.UnitStride, Stride: r.Stride}
 		boxes[i] = box{i, lists.number(r.Runs), [2]kv.Place{at, at}, r.Bytes, r.Count}
 	}
-	var out []kv.Range
-	for _, b := range merge(boxes) {
+	boxes = merge(boxes)
+	out := make([]kv.Range, 0, len(boxes))
+	for _, b := range boxes {
 		r := ranges[b.first]
 		r.Stride, r.Bytes, r.Count = b.sides[1].Stride, b.bytes, b.count
 		out = append(out, r)
