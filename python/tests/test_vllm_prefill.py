@@ -32,7 +32,7 @@ def kinds(calls):
 
 def is_empty(server):
     sends = server.scheduler._sends
-    return not any(
+    return not sends._ungranted_blocks and not any(
         (sends._by_key, sends._by_ticket, sends._by_request, sends._held, sends._ungranted, sends._batches, server.scheduler._requests)
     )
 
@@ -111,6 +111,7 @@ def test_the_lease_of_a_list_begins_when_its_answer_can_leave(end):
     assert first.kept and kinds(server.step()) == [Open]
     if end == "answered":
         compute(server, second)
+        assert server.scheduler.has_calls, "the Send waits for a step, which may never come"
     elif end == "granted":
         server.scheduler.hear(News([0], {}), [])
     elif end == "no blocks":

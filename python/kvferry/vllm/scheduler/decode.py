@@ -214,7 +214,7 @@ class Receives:
         room, request.state = request.room, _State.OVER
         if room.loading == name:
             room.loading = ""
-        if not room.used and all(self._requests[other].state is not _State.WAITS for other in room.requests - {name}):
+        if not room.used and all(self._requests[other].state is not _State.WAITS for other in room.requests if other != name):
             room.used = True
             self._calls.append(Decline(room.number, room.prefill, reason))
 

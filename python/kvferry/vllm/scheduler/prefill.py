@@ -8,7 +8,6 @@ from __future__ import annotations
 import itertools
 import math
 import secrets
-from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -72,13 +71,25 @@ class _Room:
     grants: int = 0  # by the number of workers
     fill: Fill | None = None  # the latest one, unless that is withdrawn
     is_computed: bool = False  # a request has finished, and has left its blocks
+    is_held: bool = False  # vLLM still keeps them
     unsent: Send | None = None  # names them. It starts the lease, so it waits until the HTTP answer can leave
     aborted: str = ""  # why
     release: _Release | None = None
 
 
+@dataclass
+class _Batch:
+    """A list of prompts. Its HTTP answer leaves when all have finished."""
+
+    later: int = 0  # the unfinished requests of the prompts after the first
+    rooms: dict[int, _Room] = field(default_factory=dict)  # those whose Send waits for them, by ticket
+
+
 class Sends:
-    """The requests that other servers decode."""
+    """The requests that other servers decode.
+
+    A call for one request must not visit all rooms, because a step may make that call for each request.
+    """
 
     def __init__(self, setup: Setup, secret: Callable[[], str] = lambda: secrets.token_hex(limits.VLLM_SECRET_BYTES)) -> None:
         self.calls: list[Call] = []  # for the workers
@@ -90,7 +101,7 @@ class Sends:
         self._by_request: dict[str, _Room] = {}
         self._held: dict[str, _Room] = {}  # by the finished request that has its blocks, oldest first
         self._later: dict[str, str] = {}  # unfinished later prompts of lists, each with its batch
-        self._batches: Counter[str] = Counter()  # how many of those each batch has
+        self._batches: dict[str, _Batch] = {}  # those that have such a prompt
         self._releasing: _Release | None = None  # for the rooms that are held from now on
         # If routers contact both sides at once, the two caches could fill with different requests, and wait for each other.
         # So such requests begin without a grant only within an allowance, which leaves space for one that has a grant.
@@ -98,7 +109,8 @@ class Sends:
         blocks = setup.blocks - 1  # vLLM gives out all but one
         self._allowance = blocks - min(self._blocks(setup.longest, setup.running), blocks // 2)
         self.decodes = False  # the server also loads the caches of others, so all its prompts need the allowance
-        self._ungranted: set[_Room] = set()  # those that have begun within the allowance
+        self._ungranted: dict[_Room, int] = {}  # those that have begun within the allowance, each with its blocks
+        self._ungranted_blocks = 0  # their sum
         self.is_spent = False  # a request has waited for the allowance in this step, and later ones may not pass it
         self._moved = 0.0  # when the server was last not stuck, or a grant came
         self._stalled_for = 0.0  # until the last step. See `_stalled`
@@ -113,7 +125,7 @@ class Sends:
         """Registers a new request, and reports whether its cache is wanted."""
         if not place.is_first:
             self._later[name] = place.batch
-            self._batches[place.batch] += 1
+            self._batches.setdefault(place.batch, _Batch()).later += 1
             return False
         key = wish.transfer_id or (place.prompt, place.is_sample, prompt)
         room = self._by_key.get(key)
@@ -157,7 +169,7 @@ class Sends:
         room = self._by_request.get(name)
         if room is None or room.wait or not self._awaits_grant(room):
             return True
-        if not self._fits_allowance(room, now):
+        if not self.is_spent and not self._fits_allowance(room, now):
             self.is_spent = True
         return not self.is_spent
 
@@ -166,7 +178,14 @@ class Sends:
         patience = limits.VLLM_GRANT_SECONDS if room.has_router_id else 0
         if not self._ungranted and now >= room.since + patience:
             return True
-        return sum(self._blocks(one.prompt.length) for one in (room, *self._ungranted)) <= self._allowance
+        return self._ungranted_blocks + self._blocks(room.prompt.length) <= self._allowance
+
+    def _take_allowance(self, room: _Room) -> None:
+        self._ungranted[room] = self._blocks(room.prompt.length)
+        self._ungranted_blocks += self._ungranted[room]
+
+    def _return_allowance(self, room: _Room) -> None:
+        self._ungranted_blocks -= self._ungranted.pop(room, 0)
 
     def allocate(self, name: str, now: float) -> None:
         """Records that a request is computed from this step on. Its room is thus open before its answer leaves."""
@@ -175,7 +194,7 @@ class Sends:
             room.wait = Wait(now - room.since, self._stalled(now) - room.stalled)
             self._open(room)
             if self._awaits_grant(room):
-                self._ungranted.add(room)
+                self._take_allowance(room)
 
     def compute(self, names: Iterable[str], step: int) -> None:
         """Records the requests of a step."""
@@ -220,7 +239,7 @@ class Sends:
             self._moved = now
         elif reason := self._deadlock(has_loads, now):
             self._abort(self._kept_without_grant()[-1], reason)
-        self._settle(now)
+        self._settle(self._held.values(), now)
 
     def _stalled(self, now: float) -> float:
         """Returns all seconds in which requests have waited, and none could begin before decode had fetched or granted a cache."""
@@ -252,8 +271,7 @@ class Sends:
         """
         batch = self._later.pop(name, None)
         if batch:
-            self._batches -= Counter([batch])
-            self._settle(now)
+            self._finish_later(batch, now)
         room = self._by_request.get(name)
         if room is None:
             return False, None
@@ -264,14 +282,23 @@ class Sends:
             self._abort(room, flaw)
         elif not room.aborted:
             room.is_computed = True
+            room.is_held = True
             room.release = self._releasing
             room.unsent = Send(room.ticket, name, room.prompt.length, blocks, room.step, wait=room.wait)
             self._held[name] = room
-            self._settle(now)
+            self._settle([room], now)
         del self._by_request[name]
         self._forget(room)
         transfer = None if reason else self._reveal(room)
         return name in self._held, transfer
+
+    def _finish_later(self, key: str, now: float) -> None:
+        """Records that a later prompt of a list has finished."""
+        batch = self._batches[key]
+        batch.later -= 1
+        if not batch.later:
+            del self._batches[key]
+            self._settle(batch.rooms.values(), now)
 
     def _flaw(self, room: _Room, computed: int, blocks: Blocks) -> str:
         """Returns why the blocks of a finished request cannot be sent, or ""."""
@@ -321,7 +348,7 @@ class Sends:
             room.grants += 1
             self._moved = now
             if not self._awaits_grant(room):
-                self._ungranted.discard(room)
+                self._return_allowance(room)
         for room in _found(self._by_ticket, news.failed):
             if not room.aborted:
                 self._abort(room, FAILED_ELSEWHERE)  # the other ranks must not count the failure again
@@ -332,7 +359,8 @@ class Sends:
         for name in names:
             room = self._held.pop(name, None)
             if room is not None:
-                self._ungranted.discard(room)
+                room.is_held = False
+                self._return_allowance(room)
                 self._forget(room)
 
     def release(self, reason: str, now: float, after: float, lasts: bool) -> None:
@@ -342,21 +370,27 @@ class Sends:
             room.release = min(room.release or release, release)
         if lasts:
             self._releasing = release
-        self._settle(now)
+        self._settle(self._held.values(), now)
 
     def keep(self) -> None:
         """Ends a lasting release."""
         self._releasing = None
 
-    def _settle(self, now: float) -> None:
-        """Makes the calls that are due for the rooms that keep blocks. Workers report only the requests that a Send has named."""
-        for room in self._held.values():
+    def _settle(self, rooms: Iterable[_Room], now: float) -> None:
+        """Makes the calls that are due for rooms that keep blocks. Workers report only the requests that a Send has named."""
+        for room in rooms:
             if room.release and now >= room.release.at:
                 self._abort(room, room.release.reason)
-            awaits_its_list = self._batches[room.batch] > 0 and not room.aborted and not room.grants
-            if room.unsent and not awaits_its_list:
-                self.calls.append(room.unsent)
-                room.unsent = None
+            if room.unsent is None:
+                continue
+            batch = self._batches.get(room.batch)
+            if batch and not room.aborted and not room.grants:
+                batch.rooms[room.ticket] = room
+                continue
+            if batch:
+                batch.rooms.pop(room.ticket, None)
+            self.calls.append(room.unsent)
+            room.unsent = None
 
     def _awaits_grant(self, room: _Room) -> bool:
         needs_allowance = room.has_router_id or self.decodes
@@ -374,10 +408,10 @@ class Sends:
         if room.is_open and not room.aborted:
             self.calls.append(Abort(room.ticket, reason))
         room.aborted = room.aborted or reason
-        self._ungranted.discard(room)
+        self._return_allowance(room)
 
     def _forget(self, room: _Room) -> None:
-        if not room.requests and room not in self._held.values():
+        if not room.requests and not room.is_held:
             del self._by_key[room.key]
             del self._by_ticket[room.ticket]
 
