@@ -44,6 +44,7 @@ from kvferry.sglang.sender import Sender
 
 from ..processes import free_ports
 from . import engine
+from .crowds import Crowds, LargeServer
 from .endings import Endings
 from .queues import LENGTH, NOTIFIED_S, PAGE, Server, until, wait, why
 from .timeouts import Timeouts
@@ -398,14 +399,15 @@ def both_servers(path: str) -> tuple[Server, Server]:
     model = ModelConfig.from_server_args(engine.start(path))
     ports = free_ports(3)
     return (
-        Server(DisaggregationMode.PREFILL, model, path, ports[0], ports[2]),
-        Server(DisaggregationMode.DECODE, model, path, ports[1], ports[2]),
+        LargeServer(DisaggregationMode.PREFILL, model, path, ports[0], ports[2]),
+        LargeServer(DisaggregationMode.DECODE, model, path, ports[1], ports[2]),
     )
 
 
 def main(path: str, names: Sequence[str]) -> None:
     calls = Calls(*both_servers(path))
     timeouts, endings = Timeouts(calls), Endings(calls)
+    crowds = Crowds(calls.prefill, calls.decode)
     cases = [
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
@@ -413,7 +415,7 @@ def main(path: str, names: Sequence[str]) -> None:
         calls.cause_comes_late, calls.not_recomputed, calls.gets_no_caches, calls.ib_devices,
         timeouts.as_in_recipes, timeouts.bootstrap, timeouts.waiting, timeouts.aborted_at_decode,
         endings.aborts, endings.refusals, endings.retries, endings.unqueued, endings.batches, endings.greetings,
-        endings.rust_server,
+        endings.rust_server, crowds.crowd_moves, crowds.crowd_leaves,
         calls.alone, calls.behind_a_proxy, calls.node_dies,
     ]  # fmt: skip
     if unknown := set(names) - {case.__name__ for case in cases}:

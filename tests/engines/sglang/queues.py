@@ -34,6 +34,7 @@ class Server:
     device = "cpu"
     forward: Any = None  # the stream of forward passes on a GPU
     overlaps = False
+    pool_pages = 64
 
     def __init__(self, mode: Any, model: Any, path: str, port: int, bootstrap_port: int) -> None:
         self.pool = self.make_pool(model)
@@ -62,7 +63,7 @@ class Server:
     def make_pool(self, model: Any) -> Any:
         """Returns the pool that SGLang makes for the model."""
         return MHATokenToKVPool(
-            size=1024, page_size=PAGE, dtype=torch.float32, device=self.device, enable_memory_saver=False,
+            size=self.pool_pages * PAGE, page_size=PAGE, dtype=torch.float32, device=self.device, enable_memory_saver=False,
             layer_num=model.num_hidden_layers, head_num=model.get_num_kv_heads(1), head_dim=model.head_dim,
         )  # fmt: skip
 

@@ -56,6 +56,8 @@ from .caches import BLOCK, BLOCKS, FULL, LAYERS, Places  # noqa: E402
 
 CHUNK = 64
 LONGEST = 512
+# The most requests in a step.
+RUNNING = 8
 # The token that the fake model always generates.
 TOKEN = 5
 
@@ -95,7 +97,7 @@ class Engine:
             kv_load_failure_policy=policy,
         )  # fmt: skip
         config = EngineArgs(
-            model=str(model), dtype="float32", enforce_eager=True, max_model_len=LONGEST, block_size=BLOCK, max_num_seqs=8,
+            model=str(model), dtype="float32", enforce_eager=True, max_model_len=LONGEST, block_size=BLOCK, max_num_seqs=RUNNING,
             max_num_batched_tokens=CHUNK, async_scheduling=ahead > 0, kv_transfer_config=transfer, enable_prefix_caching=caching,
             scheduling_policy=order,
         ).create_engine_config()  # fmt: skip

@@ -20,7 +20,7 @@ from kvferry import Engine, limits
 from kvferry.vllm import setup
 from kvferry.vllm.calls import Drop, Fill
 
-from . import leases, withheld
+from . import crowds, leases, withheld
 from .bare import CHUNK, LONGEST, EngineArgs, KVTransferConfig, start_alone  # vLLM's, imported after the platform is set
 from .both import FROM_PREFILL, TO_PREFILL, Both
 from .caches import BLOCK, BLOCKS, FULL, HALF, PAGE, SEVERAL, STATE, STATE_AND_WINDOWS, WINDOW, Places
@@ -321,6 +321,10 @@ class Cases(Both):
         """Prefill keeps the caches of a decode server that is behind, and gives up those that nobody will fetch."""
         leases.check(self._model)
 
+    def crowded(self) -> None:
+        """The work of a step grows no faster than its queue."""
+        crowds.check(self._model)
+
     def fault_tolerance(self) -> None:
         """With --enable-fault-tolerance a server starts with a warning, and caches move, but no block goes ahead."""
         read = setup.read
@@ -365,7 +369,7 @@ def main(model: str, names: Sequence[str]) -> None:
         cases.windows, cases.several_groups, cases.state, cases.planned_ahead, cases.at_random, cases.two_answers, cases.two_prompts,
         cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_cache, cases.full_caches,
         cases.failed_loads, cases.failed_loads_by_priority, cases.kept_caches, cases.fault_tolerance, cases.node_suspended,
-        cases.node_killed, cases.moves, cases.withheld_tokens, cases.named,
+        cases.node_killed, cases.moves, cases.withheld_tokens, cases.crowded, cases.named,
     ]  # fmt: skip
     asked = [getattr(cases, name) for name in names] or every
     failed = []
