@@ -20,7 +20,7 @@
 //
 // Every layer and head must have a holder on both sides. If n prefill ranks hold the same data, only holder
 // (i + room) mod n writes it, where i is the receiver's index within its data-parallel rank. This spreads the load, and
-// no byte is written twice.
+// no byte is written twice. [Fit.ByPosition] prefers the holder at the receiver's own position instead.
 //
 // # The pages of a request
 //

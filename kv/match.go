@@ -16,6 +16,7 @@ type Fit struct {
 	reasons         []Reason
 	components      []Component   // components that both sides have, in prefill's order
 	held            [][][]holding // indexed by prefill DP rank, component and CP part
+	byPosition      bool          // see ByPosition; set only if every position has equally many receivers
 
 	prefillPools, decodePools [][]Pool // indexed by engine; set only if the instances are compatible
 }

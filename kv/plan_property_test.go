@@ -36,11 +36,10 @@ func drawFixture(t *rapid.T) *fixture {
 	if !s.fit.Compatible() {
 		t.Fatalf("two instances of one model do not fit: %v", s.fit.Reasons())
 	}
-	s.route = Route{
-		PrefillDP: rapid.IntRange(0, p.DP-1).Draw(t, "prefill dp rank"),
-		DecodeDP:  rapid.IntRange(0, d.DP-1).Draw(t, "decode dp rank"),
-		Room:      rapid.Uint64().Draw(t, "room"),
+	if rapid.Bool().Draw(t, "by position") {
+		s.fit = s.fit.ByPosition()
 	}
+	s.route = drawRoute(t, s.fit)
 	s.source, s.target = make(map[Rank]*Placement), make(map[Rank]*Placement)
 	for _, r := range s.fit.Senders(s.route) {
 		at := p.place(t, "prefill", r, 0, s.length)
@@ -293,6 +292,9 @@ func TestBothSidesAgree(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawFixture(t)
 		other := Match(s.fit.prefill, s.fit.decode)
+		if s.fit.byPosition {
+			other = other.ByPosition()
+		}
 		for _, r := range s.fit.Receivers(s.route) {
 			for _, w := range s.fit.Candidates(s.route, r) {
 				a, _ := s.fit.Pair(s.route, w, r, s.prefix, s.length)

@@ -82,7 +82,8 @@ func (f *Fit) boxes(r Route, receiver int, visit func(elected)) {
 				}
 				for _, sp := range class.spansOf(s.Heads) {
 					heads, _ := sp.heads.intersect(s.Heads)
-					visit(elected{sp.holders[elect(ordinal, r.Room, len(sp.holders))], c, layers, heads})
+					could := f.eligible(sp.holders, e.Rank, c, s)
+					visit(elected{could[elect(ordinal, r.Room, len(could))], c, layers, heads})
 				}
 			}
 		}
@@ -177,7 +178,7 @@ func insertSorted(list []int, v int) []int {
 // metaWriter elects a rank of the last stage, preferring the ranks that already write to the
 // receiver.
 func (f *Fit) metaWriter(r Route, receiver int, writers []int) int {
-	last := f.prefill.CP * f.prefill.TP
+	last := f.prefill.perStage()
 	hi := (r.PrefillDP + 1) * f.prefill.perDP()
 	var could []int
 	for _, w := range writers {
@@ -185,9 +186,12 @@ func (f *Fit) metaWriter(r Route, receiver int, writers []int) int {
 			could = append(could, w)
 		}
 	}
-	ordinal := receiver - r.DecodeDP*f.decode.perDP()
-	if len(could) > 0 {
-		return could[elect(ordinal, r.Room, len(could))]
+	if len(could) == 0 {
+		for w := hi - last; w < hi; w++ {
+			could = append(could, w)
+		}
 	}
-	return hi - last + elect(ordinal, r.Room, last)
+	could = f.preferred(could, f.decode.Engines[receiver].Rank)
+	ordinal := receiver - r.DecodeDP*f.decode.perDP()
+	return could[elect(ordinal, r.Room, len(could))]
 }

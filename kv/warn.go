@@ -37,7 +37,7 @@ func (f *Fit) Warnings() []Reason {
 	if !f.Compatible() {
 		return nil
 	}
-	w := &warner{Fit: f}
+	w := &warner{Fit: f.byRoom()} // so that the rooms of one decode DP rank show the load of all
 	w.rows()
 	w.pages()
 	w.load()
