@@ -53,6 +53,7 @@ type setting struct {
 	prompts                                  map[string]*Prompt // overrides by engine name
 	scattered                                bool               // the pages of decode lie in many runs
 	hybrid                                   bool               // the model has windows and state too
+	latent                                   bool               // the model has only its latent
 	dp                                       int                // DP size of both sides; the room uses the last rank of each
 	limits                                   Limits
 }
@@ -117,6 +118,9 @@ func newHarness(t testing.TB, s setting) *harness {
 		{Name: "k", Kind: kv.Paged, Layers: []int{0, 1, 2}, Heads: 2, HeadBytes: 2, DType: kv.UINT8},
 		{Name: "latent", Kind: kv.Paged, Layers: []int{0, 1, 2}, Heads: 1, HeadBytes: 3, DType: kv.UINT8},
 	}}
+	if s.latent {
+		model.Components = model.Components[1:]
+	}
 	if s.hybrid {
 		model.Components = append(model.Components,
 			kv.Component{Name: "swa.k", Kind: kv.Paged, Layers: []int{0, 2}, Heads: 2, HeadBytes: 1, DType: kv.UINT8, Window: 3},

@@ -163,6 +163,8 @@ func (p *player) harness(args []string) {
 			s.scattered = true
 		case key == "hybrid":
 			s.hybrid = true
+		case key == "latent":
+			s.latent = true
 		case key == "nometa":
 			s.noMeta = true
 		case key == "own":
@@ -261,6 +263,9 @@ func (p *player) engine(args []string) {
 			other := *p.w.pairing
 			p.w.pairing = &other
 			other.DecodeRoster = messages.RosterHash{9}
+			if slices.Contains(args, "positions") {
+				other.Fit = other.Fit.ByPosition()
+			}
 		default:
 			p.t.Fatalf("command %q", args)
 		}

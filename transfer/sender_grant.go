@@ -18,6 +18,11 @@ func (s *Sender) onGrant(from messages.Engine, g *messages.Grant) {
 	}
 	t := s.meet(from)
 	switch {
+	case t == nil && s.electsOtherwise(from, p.rosters):
+		answer := s.rosterAnswer()
+		answer.Id, answer.Known = p.id[:], s.announced
+		s.send(from, answer)
+		s.fail(answer.GetRefused())
 	case t == nil:
 		s.noTarget(from)
 	case t.answer != nil:
@@ -138,6 +143,12 @@ func (s *Sender) refuse(t *target, p *grantPart, answer *messages.GrantAck) {
 	s.fail(answer.GetRefused())
 }
 
+// electsOtherwise reports whether a receiver of this room may have elected other writers than this
+// sender expects. The election depends on the protocol versions in the rosters.
+func (s *Sender) electsOtherwise(from messages.Engine, theirs rosters) bool {
+	return s.isReceiver(from) && theirs != s.rosters()
+}
+
 func (s *Sender) noTarget(from messages.Engine) {
 	s.answerMismatch(from, differs("from", from, "a receiver of this room that elected "+s.self.String()))
 }
@@ -175,6 +186,8 @@ func (s *Sender) onExcused(from messages.Engine, e *messages.Excused) {
 	}
 	t := s.meet(from)
 	switch {
+	case t == nil && s.electsOtherwise(from, r):
+		s.refuseExcuse(from)
 	case t == nil:
 		s.noTarget(from)
 	case t.state == excused:
@@ -184,9 +197,7 @@ func (s *Sender) onExcused(from messages.Engine, e *messages.Excused) {
 	case t.state != awaited || t.part != nil:
 		s.answerMismatch(from, differs("excused", "excused", "only one grant, excuse or decline per writer"))
 	case r != s.rosters():
-		cause := s.rosterCause()
-		s.send(from, &messages.ExcusedAck{Known: s.announced, Refused: cause})
-		s.fail(cause)
+		s.refuseExcuse(from)
 	default:
 		t.state = excused
 		t.length, t.prompt = e.GetLength(), readHashes(e)
@@ -197,6 +208,13 @@ func (s *Sender) onExcused(from messages.Engine, e *messages.Excused) {
 			s.reject(differs)
 		}
 	}
+}
+
+// refuseExcuse rejects an excuse that names other rosters, and fails the room.
+func (s *Sender) refuseExcuse(from messages.Engine) {
+	cause := s.rosterCause()
+	s.send(from, &messages.ExcusedAck{Known: s.announced, Refused: cause})
+	s.fail(cause)
 }
 
 // onDeclined fails the room because a receiver dropped the request before granting.
