@@ -15,7 +15,7 @@ import (
 // ProtocolVersion and ProtocolVersionMin are the newest and the oldest protocol version
 // that this build supports.
 const (
-	ProtocolVersion    = 4 // version 2 adds engines that allocate their own pages, 3 rings and more kinds of caches, and 4 sums
+	ProtocolVersion    = 5 // version 2 adds engines that allocate their own pages, 3 rings and more kinds of caches, 4 sums, and 5 writers by position
 	ProtocolVersionMin = 1
 )
 

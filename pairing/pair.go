@@ -15,7 +15,7 @@ import (
 type pair struct {
 	name pairName
 
-	// fit caches kv.Match for the rosters with these hashes. It is nil until both rosters
+	// fit caches match for the rosters with these hashes. It is nil until both rosters
 	// are complete.
 	fit             *kv.Fit
 	prefill, decode messages.RosterHash
@@ -134,7 +134,7 @@ func (d *Directory) consider(p *pair, prefill, decode *roster) {
 	}
 	changed := false
 	if whole && (p.fit == nil || p.prefill != prefill.hash || p.decode != decode.hash) {
-		p.fit = kv.Match(prefill.kv, decode.kv)
+		p.fit = match(prefill, decode)
 		p.prefill, p.decode = prefill.hash, decode.hash
 		changed = true
 	}

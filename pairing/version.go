@@ -12,6 +12,9 @@ import (
 // cachesVersion is the first protocol version whose nodes can transfer the caches that needsVersion names.
 const cachesVersion = 3
 
+// positionsVersion is the first protocol version whose nodes can elect writers by position.
+const positionsVersion = 5
+
 // versionFact is in the protobuf form of every description that needs cachesVersion. An older node
 // ignores the fields that it does not know, but it compares facts. So it refuses the pair, and its reason
 // quotes this text. Parse removes the fact.
@@ -44,6 +47,20 @@ func (d *Described) readVersion(w *messages.EngineDescription) {
 	if len(d.Model.Facts) == 0 {
 		d.Model.Facts = nil
 	}
+}
+
+// match returns the Fit of two complete rosters; see rule R9.
+func match(prefill, decode *roster) *kv.Fit {
+	fit := kv.Match(prefill.kv, decode.kv)
+	if prefill.speaks(positionsVersion) && decode.speaks(positionsVersion) {
+		return fit.ByPosition()
+	}
+	return fit
+}
+
+// speaks reports whether every engine's description names the given protocol version, or a later one.
+func (r *roster) speaks(version uint32) bool {
+	return !slices.ContainsFunc(r.claims, func(c *claim) bool { return c.wire.GetProtocol() < version })
 }
 
 // tooOld returns a reason if the cache of one engine needs cachesVersion, and the node of another lacks it.

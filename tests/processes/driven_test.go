@@ -13,7 +13,7 @@ import (
 	"kvferry/kv"
 )
 
-// driven is a child node with one engine. The engine's instance has the node's name.
+// driven is a child node with one engine.
 type driven struct {
 	*agent.Node
 	name  string
@@ -24,7 +24,7 @@ type driven struct {
 	rooms map[uint64]chan agent.Event
 }
 
-// drive starts a node and attaches its engine. An empty namespace means the test's own.
+// drive starts a node and attaches its engine, whose instance has the node's name. An empty namespace means the test's own.
 func drive(t *testing.T, namespace, name string, prefill bool, d kv.Deployment, pages uint32, args ...string) *driven {
 	t.Helper()
 	path, err := program()
@@ -36,6 +36,17 @@ func drive(t *testing.T, namespace, name string, prefill bool, d kv.Deployment, 
 
 // driveProgram is drive for the program at a path.
 func driveProgram(t *testing.T, path, namespace, name string, prefill bool, d kv.Deployment, pages uint32, args ...string) *driven {
+	t.Helper()
+	d.TP, d.PP, d.DP, d.MetaRows, d.MetaRowBytes = 1, 1, 1, 64, 64
+	engine := agent.EngineSpec{Role: agent.Decode, Instance: name, Deployment: &d, Pages: pages}
+	if prefill {
+		engine.Role = agent.Prefill
+	}
+	return driveEngine(t, path, namespace, name, engine, args...)
+}
+
+// driveEngine is driveProgram for any rank of any instance.
+func driveEngine(t *testing.T, path, namespace, name string, engine agent.EngineSpec, args ...string) *driven {
 	t.Helper()
 	var err error
 	n := &driven{name: name, log: &logged{}, ended: make(chan struct{}), rooms: map[uint64]chan agent.Event{}}
@@ -51,11 +62,6 @@ func driveProgram(t *testing.T, path, namespace, name string, prefill bool, d kv
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { n.Close(0) })
-	d.TP, d.PP, d.DP, d.MetaRows, d.MetaRowBytes = 1, 1, 1, 64, 64
-	engine := agent.EngineSpec{Role: agent.Decode, Instance: name, Deployment: &d, Pages: pages}
-	if prefill {
-		engine.Role = agent.Prefill
-	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err = n.Next(ctx); err == nil {
@@ -86,11 +92,16 @@ func (n *driven) kill() {
 
 // open opens this node's side of a room.
 func (n *driven) open(room uint64, from string, tokens uint64, wait time.Duration) chan agent.Event {
+	return n.begin(agent.Command{Op: agent.Open, Room: room, Prefill: from, Tokens: tokens, Wait: wait})
+}
+
+// begin sends an Open command, and returns the channel that gets the room's end.
+func (n *driven) begin(c agent.Command) chan agent.Event {
 	end := make(chan agent.Event, 1)
 	n.mu.Lock()
-	n.rooms[room] = end
+	n.rooms[c.Room] = end
 	n.mu.Unlock()
-	n.Send(agent.Command{Op: agent.Open, Room: room, Prefill: from, Tokens: tokens, Wait: wait})
+	n.Send(c)
 	return end
 }
 

@@ -84,6 +84,16 @@ func TestOneFlippedByteIsOneWrongByte(t *testing.T) {
 	}
 }
 
+func TestTheFlippedByteOfALatentIsAtTheElectedWriter(t *testing.T) {
+	for seed := range uint64(6) {
+		s := testDemo(t, "deepseek-v2-lite", "tp=4", "tp=1,dp=4", func(f *Config) { f.FlipByte, f.Seed, f.Rooms = true, seed, 12 })
+		r, err := runFake(t, s, newFakeCluster())
+		if err != nil || r.WrongBytes != 1 {
+			t.Fatalf("seed %d: got %+v and the error %v, want one wrong byte", seed, r, err)
+		}
+	}
+}
+
 func TestMisplacedCopiesAreDetected(t *testing.T) {
 	for name, corrupt := range map[string]func(*kv.Copy){
 		"an adjacent source row": func(c *kv.Copy) {

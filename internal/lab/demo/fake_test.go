@@ -232,7 +232,7 @@ func (f *fakeCluster) move(r *fakeRoom, id uint64) {
 	if r.over || f.stall[id] || r.prefill == "" || r.decode == "" {
 		return
 	}
-	fit := kv.Match(f.engines[r.prefill][0].config.Layout, f.engines[r.decode][0].config.Layout)
+	fit := kv.Match(f.engines[r.prefill][0].config.Layout, f.engines[r.decode][0].config.Layout).ByPosition()
 	route := kv.Route{PrefillDP: r.pdp, Room: id}
 	for rank := range r.receives {
 		route.DecodeDP = rank.DP

@@ -173,7 +173,7 @@ func (s *Plan) pools(budget uint64) error {
 		return uint32(min(math.MaxInt32, tokens/uint64(d.PageTokens)+2))
 	}
 	s.prefillPages, s.decodePages = pages(s.prefill), pages(s.decode)
-	s.fit = kv.MatchDeployments(s.prefill, s.decode, s.prefillPages, s.decodePages)
+	s.fit = kv.MatchDeployments(s.prefill, s.decode, s.prefillPages, s.decodePages).ByPosition()
 	if !s.fit.Compatible() {
 		return fmt.Errorf("after scaling the deployments for the demo: %w", s.fit.Reasons()[0])
 	}

@@ -2,6 +2,7 @@ package verbs_test
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"net/http/httptest"
@@ -48,6 +49,13 @@ type setup struct {
 	Prefill, Decode server
 	DecodeDials     bool
 	Settings        settings // of both nodes
+	Cache           cache
+}
+
+// cache describes how the ranks divide the cache.
+type cache struct {
+	Heads    int // 0 means 8
+	DecodeDP int // the data-parallel ranks that share decode's GPUs, as in SGLang; 0 means 1
 }
 
 // settings holds fields of node.Config.
@@ -66,6 +74,7 @@ type hosts struct {
 	prefill, decode *side
 	rooms           uint64
 	settings        settings
+	cache           cache
 }
 
 type side struct {
@@ -80,6 +89,7 @@ type rank struct {
 	cache *pattern.Cache
 	want  *pattern.Cache // what the cache must hold
 	meta  kv.MetaRows
+	dp    int
 }
 
 // onHosts runs a test in virtual time. It prints the nodes' log only if the test fails.
@@ -89,7 +99,7 @@ func onHosts(t *testing.T, s setup, test func(*hosts)) {
 		out, began := zapcore.Lock(zapcore.AddSync(&log)), time.Now()
 		encoder := zap.NewDevelopmentEncoderConfig()
 		encoder.EncodeTime = func(at time.Time, to zapcore.PrimitiveArrayEncoder) { to.AppendString(at.Sub(began).String()) }
-		h := &hosts{t: t, cluster: harness.NewCluster(t), site: verbs.NewSite(t, s.Wiring), settings: s.Settings}
+		h := &hosts{t: t, cluster: harness.NewCluster(t), site: verbs.NewSite(t, s.Wiring), settings: s.Settings, cache: s.Cache}
 		h.cluster.Log = zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(encoder), out, zap.InfoLevel))
 		defer func() {
 			h.cluster.Close()
@@ -127,15 +137,11 @@ func (h *hosts) start(name string, number int, instance string, role messages.Ro
 		c.AllCards, c.Paths, c.Require, c.Verify = h.settings.AllCards, h.settings.Paths, h.settings.Require, h.settings.Verify
 	}
 	x.node, x.provider = h.cluster.Start(name, address), card
-	model := harness.ModelOf(2, 8, 256)
-	for i := range model.Components {
-		model.Components[i].Tensor = "kv"
-	}
-	layout := harness.Layout(h.t, model, len(s.GPUs), 1, pageTokens, "layer,page,head,row,part", poolPages)
+	layout := h.layout(role, len(s.GPUs))
 	for i, gpu := range s.GPUs {
 		const slots, slotBytes = 4, 64 << 10
 		own := layout.Engines[i]
-		r := &rank{cache: must(pattern.NewCache(instance, layout, own.Rank)), want: must(pattern.NewCache(instance, layout, own.Rank)), meta: own.Meta}
+		r := &rank{cache: must(pattern.NewCache(instance, layout, own.Rank)), want: must(pattern.NewCache(instance, layout, own.Rank)), meta: own.Meta, dp: own.Rank.DP}
 		copies := named.Ring{Memory: must(rdma.NewMemory("ring", slots*slotBytes)), SlotBytes: slotBytes, Probe: must(rdma.NewMemory("probe", slots*ring.ProbeBytes))}
 		h.t.Cleanup(func() {
 			if err := errors.Join(r.cache.Close(), r.want.Close(), copies.Memory.Close(), copies.Probe.Close()); err != nil {
@@ -153,6 +159,24 @@ func (h *hosts) start(name string, number int, instance string, role messages.Ro
 		x.ranks = append(x.ranks, r)
 	}
 	return x
+}
+
+func (h *hosts) layout(role messages.Role, ranks int) *kv.Instance {
+	d := kv.Deployment{
+		Model: harness.ModelOf(2, cmp.Or(h.cache.Heads, 8), 256), TP: ranks, PP: 1, DP: 1, DPAttention: true,
+		PageTokens: pageTokens, Layout: "layer,page,head,row,part", MetaRows: 32, MetaRowBytes: 64,
+	}
+	for i := range d.Model.Components {
+		d.Model.Components[i].Tensor = "kv"
+	}
+	if role == messages.Role_ROLE_DECODE {
+		d.DP = max(1, h.cache.DecodeDP)
+	}
+	layout, reasons := d.Instance(poolPages)
+	if len(reasons) > 0 {
+		h.t.Fatal(reasons)
+	}
+	return layout
 }
 
 // asTCP is a provider in memory that stands in for tcp, which needs real time.
@@ -177,8 +201,12 @@ func (h *hosts) move(pages ...int) time.Duration {
 	for _, n := range pages {
 		h.rooms++
 		q := node.ReceiveRequest{Room: h.rooms, Prefill: "p", Length: uint64(n) * pageTokens}
+		decodeDP := int(q.Room/2) % max(1, h.cache.DecodeDP) // each gets an even and an odd room
 		for _, x := range []*side{h.prefill, h.decode} {
 			for i, r := range x.ranks {
+				if x == h.decode && r.dp != decodeDP {
+					continue
+				}
 				all.Go(func() {
 					room, err := r.Open(ctx, q)
 					if err != nil {

@@ -58,11 +58,11 @@ func TestUnlikeHostsGoDirectByTheNearestCards(t *testing.T) {
 			needsFar := c.far && c.name != "port-slow-silent" // a slow port is not in use, so it is not the nearest
 			if needsFar && (!testing.Short() || c.name == "other-gpus-silent") {
 				t.Run(c.name+"/"+dialer+"/ring", func(t *testing.T) {
-					onHosts(t, setup{c.wiring, c.prefill, c.decode, decodeDials, settings{}}, takesTheRing)
+					onHosts(t, setup{c.wiring, c.prefill, c.decode, decodeDials, settings{}, cache{}}, takesTheRing)
 				})
 			}
 			t.Run(c.name+"/"+dialer, func(t *testing.T) {
-				onHosts(t, setup{c.wiring, c.prefill, c.decode, decodeDials, settings{AllCards: c.far}}, func(h *hosts) {
+				onHosts(t, setup{c.wiring, c.prefill, c.decode, decodeDials, settings{AllCards: c.far}, cache{}}, func(h *hosts) {
 					h.waitPaired()
 					for range 14 { // long enough for lost stripes to be offered again several times
 						if took := h.move(2); took >= verbs.RetryTime {
@@ -132,7 +132,7 @@ func TestARailThatComesBackIsUsedAgain(t *testing.T) {
 // If the only ports that still work were not partners, they become so before a card gives up.
 func TestTheLastWorkingPortsFindEachOther(t *testing.T) {
 	for _, decodeDials := range []bool{false, true} {
-		s := setup{verbs.Wiring{Plan: verbs.SubnetPerRail, Crossing: verbs.Routed, SetUp: true}, server{GPUs: all8[:1]}, server{GPUs: all8[:1]}, decodeDials, settings{AllCards: true}}
+		s := setup{verbs.Wiring{Plan: verbs.SubnetPerRail, Crossing: verbs.Routed, SetUp: true}, server{GPUs: all8[:1]}, server{GPUs: all8[:1]}, decodeDials, settings{AllCards: true}, cache{}}
 		onHosts(t, s, func(h *hosts) {
 			h.waitPaired()
 			h.move(1)
@@ -151,7 +151,7 @@ func TestTheLastWorkingPortsFindEachOther(t *testing.T) {
 // If the only rail that works has long been failing, it is tried at once, and not after its pause.
 func TestARailThatHasFailedIsTriedWhenAllOthersFail(t *testing.T) {
 	for _, decodeDials := range []bool{false, true} {
-		s := setup{verbs.Wiring{Plan: verbs.SubnetPerRail, Crossing: verbs.Unresolved}, server{verbs.Pod{Dropping: []int{6}}, all8[:1]}, server{GPUs: all8[:1]}, decodeDials, settings{AllCards: true}}
+		s := setup{verbs.Wiring{Plan: verbs.SubnetPerRail, Crossing: verbs.Unresolved}, server{verbs.Pod{Dropping: []int{6}}, all8[:1]}, server{GPUs: all8[:1]}, decodeDials, settings{AllCards: true}, cache{}}
 		onHosts(t, s, func(h *hosts) {
 			h.waitPaired()
 			for range 8 {

@@ -1,0 +1,113 @@
+package processes
+
+import (
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"kvferry/internal/lab/agent"
+	"kvferry/internal/lab/pattern"
+	"kvferry/kv"
+	"kvferry/tests/support/harness"
+)
+
+// rotatingRelease is the last release whose nodes elect writers only by the room's number, 0.5.0.
+const rotatingRelease = "0f5e46c9"
+
+// Each rank of two instances has its own node. One after the other goes back to the old release, and is updated again.
+func TestOneOldNodeMakesAllRanksRotateTheirWriters(t *testing.T) {
+	harness.Long(t, "builds release 0.5.0")
+	t.Parallel()
+	old := buildRelease(t, rotatingRelease)
+	current, err := program()
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := &replicas{t: t}
+	for i := range r.nodes {
+		r.start(i, current)
+	}
+	const byPosition, byRoom = 0, 1 // the decode rank to which prefill's rank 0 writes in an odd room
+	r.checkReceiver(byPosition)
+	for i := range r.nodes {
+		r.start(i, old)
+		r.checkReceiver(byRoom)
+		r.start(i, current)
+		r.checkReceiver(byPosition)
+	}
+}
+
+// replicas is a prefill and a decode instance of two ranks each, all of which hold the same head.
+type replicas struct {
+	t     *testing.T
+	nodes [4]*driven // prefill's come first
+	rooms uint64
+}
+
+// start starts or replaces a node.
+func (r *replicas) start(i int, path string) {
+	if r.nodes[i] != nil {
+		r.nodes[i].kill()
+	}
+	// Loopback addresses that are unique to this test process.
+	at := func(i int) string {
+		return fmt.Sprintf("127.%d.%d.%d:7946", 64+os.Getpid()>>8%64, os.Getpid()%256, 110+i)
+	}
+	d := kv.Deployment{Model: harness.ModelOf(1, 1, 64), TP: 2, PP: 1, DP: 1, PageTokens: 16, Layout: kv.NHD, MetaRows: 64, MetaRowBytes: 64}
+	role := []string{agent.Prefill, agent.Decode}[i/2]
+	engine := agent.EngineSpec{Role: role, Instance: role, Rank: kv.Rank{TP: i % 2}, Deployment: &d, Pages: 64}
+	r.nodes[i] = driveEngine(r.t, path, "", fmt.Sprint(role, i%2), engine, "--bind", at(i), "--join", at(0), "--join", at(3))
+}
+
+// move runs the next room, and returns its end at each node. Prefill's rank 0 corrupts the byte flip, unless that is nil.
+func (r *replicas) move(flip *pattern.Byte) (ends []agent.Event) {
+	r.rooms++
+	var open []chan agent.Event
+	for i, n := range r.nodes {
+		c := agent.Command{Op: agent.Open, Room: r.rooms, Prefill: agent.Prefill, Tokens: 101, Wait: 5 * time.Second}
+		if i == 0 {
+			c.Flip = flip
+		}
+		open = append(open, n.begin(c))
+	}
+	for i, end := range open {
+		select {
+		case e := <-end:
+			ends = append(ends, e)
+		case <-time.After(time.Minute):
+			r.t.Fatalf("room %d: %s reported no outcome\n%s", r.rooms, r.nodes[i].name, r.nodes[i].log.all())
+		}
+	}
+	return ends
+}
+
+// waitPaired runs rooms until one completes. A room may fail while a node still knows a replaced engine.
+func (r *replicas) waitPaired() {
+	for began := time.Now(); ; time.Sleep(100 * time.Millisecond) {
+		ends := r.move(nil)
+		if ends[2].OK {
+			return
+		}
+		if time.Since(began) > time.Minute {
+			r.t.Fatalf("no room completes: %+v", ends)
+		}
+	}
+}
+
+// checkReceiver checks that rooms complete, and which decode rank gets the bytes of prefill's rank 0 in odd rooms.
+// One corrupted byte marks them. In even rooms, both elections choose rank 0.
+func (r *replicas) checkReceiver(inOddRooms uint64) {
+	r.t.Helper()
+	r.waitPaired()
+	for range 4 {
+		ends := r.move(&pattern.Byte{Place: pattern.Place{Component: "k"}})
+		var want [4]uint64
+		want[2+r.rooms%2*inOddRooms] = 1
+		for i, e := range ends {
+			if !e.OK || e.Wrong.Bytes != want[i] {
+				r.t.Fatalf("room %d at %s: got %d marked bytes and the failure %q, want %d and none", r.rooms, r.nodes[i].name, e.Wrong.Bytes, e.Reason, want[i])
+			}
+		}
+	}
+}
