@@ -75,8 +75,8 @@ For such deployments, check also warns about:
   - writers that send much more than the others
   - two page sizes of which neither divides the other
 
-The output covers one data-parallel rank of each side; the others are identical. If several
-ranks hold the same data, the room number selects the writer. The output shows room 0.
+The output covers the first data-parallel rank of each side. If several ranks hold the same
+data, the receiver's position or the room number selects the writer. The output shows room 0.
 
 Exit codes: 0 if the deployments work together; 1 if either is malformed; 2 if both are
 well-formed but cannot work.`,
@@ -93,7 +93,7 @@ well-formed but cannot work.`,
 			if err != nil {
 				return err
 			}
-			fit := kv.MatchDeployments(prefill, decode, 1, 1)
+			fit := kv.MatchDeployments(prefill, decode, 1, 1).ByPosition()
 			var textErr error
 			err = f.output.print(c.OutOrStdout(), jsonIndented(checkOf(fit, fit.Reasons(), append(fit.Unsent(0), fit.Warnings()...))), func(w io.Writer) {
 				fmt.Fprintf(w, "prefill  %s%s\ndecode   %s%s\n\n", headline(prefill), notGiven(prefill), headline(decode), notGiven(decode))

@@ -100,7 +100,7 @@ func (f *planFlags) run(c *cobra.Command) error {
 	if r.target, targets, err = places(c, "dst-pages", f.target, fit.Decode(), r.prefix, r.length); err != nil {
 		return err
 	}
-	r.fit = kv.MatchDeployments(prefill, decode, sources, targets)
+	r.fit = kv.MatchDeployments(prefill, decode, sources, targets).ByPosition()
 	if !r.fit.Compatible() {
 		return fmt.Errorf("a pool with these page numbers would be too large: %w", r.fit.Reasons()[0])
 	}

@@ -29,6 +29,8 @@ type engine struct {
 
 	backend     func(*server) string // that moves the cache: own, another, or "" if the command names none
 	backendFlag string
+
+	instancePerDP bool // each data-parallel rank attaches as an instance of its own
 }
 
 // own is the name of KVFerry as a backend.
@@ -135,7 +137,7 @@ func Judge(engineName, model string, prefill, decode Command) (*Verdict, error) 
 	case p.unknown != "":
 		v.judgeFlags(e, p, d)
 	default:
-		v.Fit = kv.MatchDeployments(v.Prefill.Deployment, v.Decode.Deployment, 1, 1)
+		v.Fit = e.match(*v.Prefill.Deployment, *v.Decode.Deployment)
 		reasons, open := e.judge(p, d)
 		v.Reasons, v.Unchecked = append(reasons, v.Fit.Reasons()...), append(v.Unchecked, open...)
 	}
@@ -323,6 +325,16 @@ func only(applies bool, value any) string {
 		return ""
 	}
 	return fmt.Sprint(value)
+}
+
+// match returns the Fit that the nodes of two servers compute.
+func (e *engine) match(prefill, decode kv.Deployment) *kv.Fit {
+	fit := kv.MatchDeployments(&prefill, &decode, 1, 1)
+	if fit.Compatible() && e.instancePerDP {
+		prefill.DP, decode.DP = 1, 1
+		fit = kv.MatchDeployments(&prefill, &decode, 1, 1)
+	}
+	return fit.ByPosition()
 }
 
 // deployed returns the server's sizes as package kv counts them.

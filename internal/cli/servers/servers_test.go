@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"kvferry/kv"
 )
 
 // pair is two servers, and the field of their only reason; "" if they work together. Flags may begin with a card and a colon.
@@ -274,6 +276,25 @@ func TestEveryRuleHasACase(t *testing.T) {
 			if !slices.ContainsFunc(cases, func(c pair) bool { return c.field == field }) {
 				t.Errorf("%s: no case for %s", e.name, field)
 			}
+		}
+	}
+}
+
+func TestOnlySGLangsDataParallelRanksHavePositions(t *testing.T) {
+	for _, c := range []struct {
+		engine, prefill, decode string
+		writer                  int
+	}{
+		{"sglang", "--tp-size 8", "--tp-size 8 --dp-size 8 --enable-dp-attention", 0},
+		{"vllm", "--tensor-parallel-size 8", "--tensor-parallel-size 8", 0},
+		{"vllm", "--tensor-parallel-size 8", "--data-parallel-size 8", 3},
+	} {
+		v, err := Judge(c.engine, "deepseek-r1", command(c.prefill), command(c.decode))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := v.Fit.Candidates(kv.Route{Room: 3}, kv.Rank{}); !slices.Equal(got, []kv.Rank{{TP: c.writer}}) {
+			t.Errorf("%+v: got the writers %v in room 3", c, got)
 		}
 	}
 }

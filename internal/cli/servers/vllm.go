@@ -13,8 +13,9 @@ import (
 )
 
 var vllm = engine{
-	name:    "vllm",
-	foreign: "page-size tp-size dp-size pp-size speculative-algorithm model-path",
+	name:          "vllm",
+	instancePerDP: true,
+	foreign:       "page-size tp-size dp-size pp-size speculative-algorithm model-path",
 	flags: []flag{
 		{names: "model"},
 		{names: "served-model-name", kind: list},
