@@ -70,6 +70,7 @@ func (p *process) openLink(peer messages.Node) {
 		Endpoints: []*messages.Endpoint{{Provider: "sim", Endpoint: []byte(p.host.address)}},
 		Nonce:     func() uint64 { return p.sim.unique() * 0x9E3779B97F4A7C15 },
 		Limits:    p.sim.linkLimits(p.host), OnDemand: p.host.policy != alwaysOn,
+		VersionMin: messages.ProtocolVersionMin, VersionMax: p.protocol,
 	})
 	l.alarm = alarm{p: p, due: l.machine.Deadline, tick: func() { l.step(pairing.Tick{}) }}
 	p.links = append(p.links, l)

@@ -41,15 +41,16 @@ type instancePair struct{ prefill, decode string }
 
 // process is one incarnation of a node.
 type process struct {
-	sim     *simulation
-	host    *host
-	id      messages.Node
-	member  cluster.Member
-	started time.Time // by its own clock
-	dead    bool
-	stopped bool     // by SIGSTOP or a long garbage collection
-	backlog []func() // events that arrived while it was stopped
-	leaving bool     // it opens no new links
+	sim      *simulation
+	host     *host
+	id       messages.Node
+	member   cluster.Member
+	protocol uint32    // the newest version of its release
+	started  time.Time // by its own clock
+	dead     bool
+	stopped  bool     // by SIGSTOP or a long garbage collection
+	backlog  []func() // events that arrived while it was stopped
+	leaving  bool     // it opens no new links
 
 	view        cluster.View
 	known       []*process                       // alive according to its gossip
@@ -89,15 +90,16 @@ func (sim *simulation) start(h *host) {
 		directory: pairing.NewDirectory(pairing.DirectoryConfig{Self: id, SeeAll: true, Limits: sim.linkLimits(h)}), drops: engine.NewDrops(),
 		listed: map[*process]*pairing.NodeListed{}, lostAt: map[messages.Node]time.Duration{}, silentSince: map[*process]time.Duration{},
 	}
+	p.protocol = sim.releases.next()
 	p.member = cluster.Member{
 		Name: id.Name, Incarnation: id.Incarnation, Address: h.address, Gossip: h.name + ":7946", Label: "sim",
-		VersionMin: messages.ProtocolVersionMin, VersionMax: messages.ProtocolVersion,
+		VersionMin: messages.ProtocolVersionMin, VersionMax: p.protocol,
 	}
 	if h.newer {
 		p.member.VersionMin, p.member.VersionMax = messages.ProtocolVersion+1, messages.ProtocolVersion+1
 	}
 	h.process, sim.processes = p, append(sim.processes, p)
-	sim.trace(h.name, "", "", "starts as %s", id)
+	sim.trace(h.name, "", "", "starts as %s, with protocol %d", id, p.member.VersionMax)
 	sim.note('s', uint64(h.index), id.Incarnation)
 	p.view, p.supervisor, p.nic = cluster.NewView(p.member), mailbox{p: p}, &nic{p: p, sim: sim, inbox: mailbox{p: p}}
 	p.nic.startRings()
@@ -189,6 +191,7 @@ func (p *process) carryDirectory(effect pairing.DirectoryEffect) {
 	case pairing.Refused:
 		p.sim.trace(p.id.Name, "", "", "refuses engine %s: %v", e.Engine, e.Err)
 	case pairing.PairUp:
+		e.Pairing.Fit = p.fitOf(e.Pairing)
 		p.onPair(instancePair{e.Pairing.Prefill, e.Pairing.Decode}, true, &e)
 	case pairing.PairWaiting:
 		p.onPair(instancePair{e.Prefill, e.Decode}, false, &engine.PairWaiting{Prefill: e.Prefill, Decode: e.Decode, Why: "a link is suspect"})

@@ -49,11 +49,13 @@ func (p *process) attach(s *server) {
 	for _, seen := range p.drops.Prefills() {
 		e.send(seen)
 	}
-	p.toDirectory(pairing.Attach{Description: pairing.Describe(pairing.Described{
+	description := pairing.Describe(pairing.Described{
 		Engine: id, Role: c.Role, Model: l.Model, DP: l.DP, PP: l.PP, CP: l.CP, TP: l.TP, Split: l.Split, Kv: *s.kv,
 		Regions:   e.regions,
 		Addresses: []string{s.instance + servicePort},
-	})})
+	})
+	description.Protocol = p.protocol
+	p.toDirectory(pairing.Attach{Description: description})
 }
 
 // claim asks for the memory of a server, shifted by offset, and reports whether the engine got it.
