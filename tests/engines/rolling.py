@@ -27,8 +27,8 @@ from .report import Skip
 from .requests import Answer, get, post
 from .verdicts import counted
 
-# The release before this one, 0.4.0.
-RELEASE = "32c65dc3"
+# The release before this one, 0.5.0.
+RELEASE = "0f5e46c9"
 # Release 0.2.0, the first whose servers work with later ones. python/tests/test_agreement.py has its values. Its servers cannot sum.
 OLDEST = "6aff6d24"
 # The prompts that are sent at once. They end near the boundaries of pages, and the longest have several chunks.
@@ -39,6 +39,9 @@ CACHES = 3
 BATCHES = 20
 # For a router to start or to see a server, for a server to exit, and for a node to log a room.
 WAIT_S = 90
+# Both ranks of a server hold the model's only head of keys and values, so old and new nodes must agree on which one writes.
+RANKS = 2
+KEY_VALUE_HEADS = 1
 ROLES = ("prefill", "decode")
 
 

@@ -21,7 +21,7 @@ _SPECIAL = "vision_start", "vision_end", "image_pad", "video_pad"
 _SIZE = 168, 112
 
 
-def make(folder: Path) -> Path:
+def make(folder: Path, key_value_heads: int = 2) -> Path:
     """Writes the model. It also takes the prompts of `models`."""
     tokenizer = AutoTokenizer.from_pretrained(TOKENIZER)
     tokenizer.add_special_tokens({"additional_special_tokens": [f"<|{name}|>" for name in _SPECIAL]})
@@ -30,7 +30,7 @@ def make(folder: Path) -> Path:
     start, end, image, video = (tokenizer.convert_tokens_to_ids(f"<|{name}|>") for name in _SPECIAL)
     text = {
         "vocab_size": len(tokenizer), "hidden_size": 128, "intermediate_size": 256, "num_hidden_layers": 2, "num_attention_heads": 4,
-        "num_key_value_heads": 2, "initializer_range": 0.3, "max_position_embeddings": 2048,
+        "num_key_value_heads": key_value_heads, "initializer_range": 0.3, "max_position_embeddings": 2048,
         "bos_token_id": tokenizer.bos_token_id, "eos_token_id": tokenizer.eos_token_id,
         "rope_parameters": {"rope_type": "default", "rope_theta": 10000.0, "mrope_section": [4, 6, 6]},
     }  # fmt: skip

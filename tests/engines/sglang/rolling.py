@@ -22,14 +22,14 @@ def update(lab: Lab) -> str:
 
 
 class _SGLang:
-    """Implements `rolling.Engine`. The servers use rings, as on a GPU."""
+    """Implements `rolling.Engine`. The servers use rings and replicate their heads, as on a GPU."""
 
     route = "/generate"
 
     def __init__(self, lab: Lab) -> None:
-        self._lab, self.model = lab, vision.make(lab.scratch() / "vision")
-        role = replace(lab.usual().prefill, options=media.ROLE.options)
-        self._deployment = Deployment(self.model, role, role, environment=STAGED)
+        self._lab, self.model = lab, vision.make(lab.scratch() / "vision", rolling.KEY_VALUE_HEADS)
+        role = replace(lab.usual().prefill, tensor_parallel=rolling.RANKS, options=media.ROLE.options)
+        self._deployment = Deployment(self.model, role, role, environment=STAGED | {"ENGINES_REPLICATE_HEADS": "1"})
 
     def start(self, age: str, variables: Mapping[str, str], running: dict[str, Server]) -> None:
         start(self._deployment, self._lab.patched(variables), self._lab.scratch(), running)

@@ -40,14 +40,14 @@ def chat(server: Server, color: str, **fields: object) -> Any:
     return server.command("/v1/chat/completions", server.sampling | body(color) | fields)
 
 
-def make(folder: Path) -> Path:
+def make(folder: Path, key_value_heads: int = 4) -> Path:
     """Writes a LLaVA with random weights."""
     tokenizer = AutoTokenizer.from_pretrained(TOKENIZER)
     tokenizer.add_special_tokens({"additional_special_tokens": ["<image>"]})
     shape = {"hidden_size": 128, "intermediate_size": 256, "num_hidden_layers": 2, "num_attention_heads": 4, "initializer_range": 0.3}
     config = LlavaConfig(
         vision_config={"model_type": "clip_vision_model", "image_size": SIDE, "patch_size": PATCH, **shape},
-        text_config={"model_type": "llama", "vocab_size": len(tokenizer), **shape},
+        text_config={"model_type": "llama", "vocab_size": len(tokenizer), "num_key_value_heads": key_value_heads, **shape},
         image_token_index=tokenizer.convert_tokens_to_ids("<image>"),
     )
     torch.manual_seed(0)

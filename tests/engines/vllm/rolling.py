@@ -29,15 +29,14 @@ class _VLLM:
     route = "/v1/completions"
 
     def __init__(self, lab: Lab) -> None:
-        self._lab, self.model = lab, llava.make(lab.scratch())
+        self._lab, self.model = lab, llava.make(lab.scratch(), rolling.KEY_VALUE_HEADS)
         self._colors = iter(("red", "blue"))
         self._new_ports = dict(zip(rolling.ROLES, free_ports(2), strict=True))
 
     def start(self, age: str, variables: Mapping[str, str], running: dict[str, Server]) -> None:
         def one(side: str) -> Server:
-            role = Role(
-                self.model, options=llava.OPTIONS, connector=KVFERRY | {"kv_load_failure_policy": "fail"}, core=rolling.ROLES.index(side)
-            )
+            connector = KVFERRY | {"kv_load_failure_policy": "fail"}
+            role = Role(self.model, rolling.RANKS, options=llava.OPTIONS, connector=connector, core=rolling.ROLES.index(side))
             port = self._new_ports[side] if age == "new" else 0
             return launch(f"{age} {side}", side, role, self._lab.options(), variables, self._lab.scratch(), port)
 

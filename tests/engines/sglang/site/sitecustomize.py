@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import os
 import sys
 from typing import Any
 
@@ -29,8 +30,15 @@ def _fill_value(backend: Any) -> None:
     backend.TorchNativeAttnBackend.get_cpu_graph_seq_len_fill_value = lambda self: 1
 
 
+def _replicate_heads(configs: Any) -> None:
+    """On a CPU, SGLang pads a model's heads until each rank has its own. Without that, it replicates them as on a GPU."""
+    configs.adjust_config_with_unaligned_cpu_tp = lambda model_config, *_: model_config
+
+
 # By module: a name that it has once it is loaded, and what to do then.
 _pending = {"torch": ("ops", _absent_operators), _BACKEND: ("TorchNativeAttnBackend", _fill_value)}
+if os.environ.get("ENGINES_REPLICATE_HEADS"):
+    _pending["sglang.srt.configs.update_config"] = "adjust_config_with_unaligned_cpu_tp", _replicate_heads
 _import = builtins.__import__
 
 
