@@ -25,7 +25,7 @@ func (s *slots) cell(c *claim) (kv.Place, *messages.Region) {
 // orderCell orders a copy between a slot and its cell.
 func (c *core) orderCell(s *slots, held *claim, room messages.RoomID, scatter bool, n int, done func(error)) {
 	at, _ := s.cell(held)
-	k := &packing{size: s.bytes, listed: map[runsID]bool{}}
+	k := &packing{size: s.bytes, listed: map[runsID]uint64{}}
 	k.add(new(oneRow(at, at, uint64(n))), 1)
 	c.give(Order{Engine: s.engine, Room: room, Scatter: scatter, Offset: held.offset, Bytes: uint64(n), Table: k.table(source)}, done)
 }

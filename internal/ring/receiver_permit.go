@@ -16,6 +16,7 @@ import (
 // made once for each list of units. The parts of a room mostly have the same list, so the last one is kept.
 type permit struct {
 	groups []*group
+	turn   int          // the group to try first
 	whole  *rdma.Permit // for pieces that no single group covers; compiled when the first one comes
 	last   *list
 }
@@ -135,10 +136,14 @@ func (p *permit) has(i int, l *list) bool {
 // covers returns an error unless every row of a table lies in the grant. The table must have passed measure.
 func (p *permit) covers(t Table) error {
 	lists := map[[2]uint64]*list{}
+	var l *list
+	var previous [2]uint64 // the key of l
 	for i := range t.Len() {
 		piece := t.Piece(i)
 		key := [2]uint64{piece.FirstUnit, piece.Units}
-		l := lists[key]
+		if key != previous {
+			l, previous = lists[key], key
+		}
 		if l == nil {
 			l = p.list(t, &piece)
 			lists[key] = l
@@ -190,11 +195,13 @@ func (p *permit) unproven(shape *rdma.Range, l *list) []rdma.PairRun {
 	return l.runs
 }
 
+// inOneGroup begins with the group of the previous piece, because a group that refuses a shape formats an error.
 func (p *permit) inOneGroup(shape *rdma.Range, l *list) bool {
-	for i, g := range p.groups {
-		if g.stride == shape.UnitStride && p.has(i, l) && g.shape.CoversRange("", shape) == nil {
+	for range p.groups {
+		if g := p.groups[p.turn]; g.stride == shape.UnitStride && p.has(p.turn, l) && g.shape.CoversRange("", shape) == nil {
 			return true
 		}
+		p.turn = (p.turn + 1) % len(p.groups)
 	}
 	return false
 }

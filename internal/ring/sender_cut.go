@@ -7,6 +7,7 @@ type piece struct {
 	*kv.Copy
 	at    uint64
 	units uint64
+	first uint64 // of its units in the table
 }
 
 func bytesPerUnit(c *kv.Copy) uint64 { return uint64(c.Count[0]) * uint64(c.Count[1]) * c.Bytes }
@@ -15,10 +16,10 @@ func bytesPerUnit(c *kv.Copy) uint64 { return uint64(c.Count[0]) * uint64(c.Coun
 type packing struct {
 	size    uint64 // of the slot
 	pieces  []piece
-	end     uint64 // of the last piece
-	payload uint64 // the bytes of all pieces, without the gaps between them
-	units   uint64 // in the table, which lists shared runs once
-	listed  map[runsID]bool
+	end     uint64            // of the last piece
+	payload uint64            // the bytes of all pieces, without the gaps between them
+	units   uint64            // in the table, which lists shared runs once
+	listed  map[runsID]uint64 // the first unit of each list
 	counter counter
 	encoded *encoded // shared by the parts of a flow; may be nil
 }
@@ -46,10 +47,22 @@ func (k *packing) postpones(c *kv.Copy) bool {
 	return k.space() < k.size/spareShare && k.space() < k.counter.units(c.Runs)*bytesPerUnit(c)
 }
 
+// find returns where a list begins in the table, or else where it would.
+func (k *packing) find(runs []kv.PairRun) (first uint64, known bool) {
+	if n := len(k.pieces); n > 0 && idOf(k.pieces[n-1].Runs) == idOf(runs) {
+		return k.pieces[n-1].first, true
+	}
+	if first, known := k.listed[idOf(runs)]; known {
+		return first, true
+	}
+	return k.units, false
+}
+
 func (k *packing) add(c *kv.Copy, units uint64) {
-	p := piece{Copy: c, at: alignUp(k.end), units: units}
-	if id := idOf(c.Runs); !k.listed[id] {
-		k.listed[id] = true
+	first, known := k.find(c.Runs)
+	p := piece{Copy: c, at: alignUp(k.end), units: units, first: first}
+	if !known {
+		k.listed[idOf(c.Runs)] = first
 		k.units += units
 	}
 	n := units * bytesPerUnit(p.Copy)
@@ -92,7 +105,8 @@ func (c *cursor) beginsCopy() bool {
 func (c *cursor) cutUnits(k *packing, x *kv.Copy) bool {
 	fit := k.space() / bytesPerUnit(x)
 	if c.run == 0 && c.unit == 0 {
-		if all := k.counter.units(x.Runs); all <= fit && (k.listed[idOf(x.Runs)] || all <= unitsMost-k.units) {
+		_, listed := k.find(x.Runs)
+		if all := k.counter.units(x.Runs); all <= fit && (listed || all <= unitsMost-k.units) {
 			k.add(x, all)
 			c.run = len(x.Runs)
 			return true

@@ -58,7 +58,7 @@ func writeAll(copies []kv.Copy, from, to []byte) {
 func cutAll(copies []kv.Copy, size uint64) (all []*packing) {
 	var shared encoded
 	for c, done := (cursor{copies: copies}), false; !done; {
-		k := &packing{size: size, listed: map[runsID]bool{}, encoded: &shared}
+		k := &packing{size: size, listed: map[runsID]uint64{}, encoded: &shared}
 		done, all = c.cut(k), append(all, k)
 	}
 	return all
@@ -109,7 +109,7 @@ func TestSmallCopiesStayWholeAndSlotsNearlyFull(t *testing.T) {
 		small := bytesOf([]kv.Copy{layer}) <= slot/spareShare
 		parts := cutAll(slices.Repeat([]kv.Copy{layer}, 160), slot)
 		for i, k := range parts {
-			if small && (len(k.listed) != 1 || !k.listed[idOf(layer.Runs)]) {
+			if small && (len(k.listed) != 1 || idOf(k.pieces[0].Runs) != idOf(layer.Runs)) {
 				t.Fatalf("seed %d: part %d has %d lists, want only that of the layers", seed, i, len(k.listed))
 			}
 			if i < len(parts)-1 && k.end < slot-slot/spareShare {

@@ -138,7 +138,7 @@ func (tx *sender) wantsPart(f *flow) bool {
 // cut fills a part from the queue. The queue is never empty here: wantsPart promises no byte twice.
 func (tx *sender) cut(p *part) {
 	f := p.flow
-	p.packing = &packing{size: f.slotBytes, listed: map[runsID]bool{}, encoded: &f.encoded}
+	p.packing = &packing{size: f.slotBytes, listed: map[runsID]uint64{}, encoded: &f.encoded}
 	for len(f.queue) > 0 {
 		w, before := f.queue[0], p.packing.payload
 		all := w.rest.cut(p.packing)

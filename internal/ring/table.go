@@ -70,23 +70,18 @@ func (t Table) EachRow(visit func(region, offset, at, bytes uint64)) {
 // table returns the Table of one side of a packing.
 func (k *packing) table(s side) Table {
 	t := Table{Pieces: make([]byte, 0, len(k.pieces)*pieceBytes)}
-	listed := map[runsID]uint64{}
 	for i := range k.pieces {
 		p := &k.pieces[i]
-		first, known := listed[idOf(p.Runs)]
-		if !known {
-			first = uint64(len(t.Units) / unitBytes)
-			listed[idOf(p.Runs)] = first
-			if units := k.encoded.units(p, s); first == 0 {
-				t.Units = units
-			} else {
-				t.Units = append(t.Units, units...)
-			}
+		switch {
+		case i == 0:
+			t.Units = k.encoded.units(p, s)
+		case p.first*unitBytes == uint64(len(t.Units)): // no earlier piece has its list
+			t.Units = append(t.Units, k.encoded.units(p, s)...)
 		}
 		place := s.of(p.Copy)
 		entry := Piece{
 			Region: uint64(place.Region), Offset: place.Offset, UnitStride: place.UnitStride, Bytes: p.Bytes,
-			Count: [2]uint64{uint64(p.Count[0]), uint64(p.Count[1])}, Stride: place.Stride, FirstUnit: first, Units: p.units, At: p.at,
+			Count: [2]uint64{uint64(p.Count[0]), uint64(p.Count[1])}, Stride: place.Stride, FirstUnit: p.first, Units: p.units, At: p.at,
 		}
 		t.Pieces = entry.append(t.Pieces)
 	}
