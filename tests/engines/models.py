@@ -43,6 +43,8 @@ WIDE_HEADS = Shape(layers=4, heads=4, key_value_heads=2, spread=0.5, head_size=3
 MUCH_CACHE = Shape(layers=4, heads=4, key_value_heads=4, spread=0.2, head_size=64, hidden=64)
 # Has one layer less than FOUR_LAYERS, to test a mismatch between prefill and decode.
 THREE_LAYERS = Shape(layers=3, heads=8, key_value_heads=4, spread=0.5)
+# Has fewer heads of keys and values than two ranks.
+ONE_HEAD = Shape(layers=2, heads=4, key_value_heads=1, spread=0.5)
 # Splits unevenly into two pipeline stages, of 7 and 8 layers.
 FIFTEEN_LAYERS = Shape(layers=15, heads=4, key_value_heads=2, spread=0.2)
 

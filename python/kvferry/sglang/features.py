@@ -181,6 +181,9 @@ _CACHE = [
     *members(_POOLS, "KVCache", "page_size dtype store_dtype start_layer layer_num"),
     *members(_POOLS, "MHATokenToKVPool", "k_buffer v_buffer head_dim v_head_dim"),
     *members(_MODEL, "ModelConfig", "model_path model_weights revision hf_config hf_text_config num_hidden_layers get_total_num_kv_heads"),
+    *members(_SCHEDULER, "Scheduler", "tp_worker"),
+    *members("sglang.srt.managers.tp_worker", "TpModelWorker", "model_runner"),
+    *members("sglang.srt.model_executor.model_runner", "ModelRunner", "model_config"),
 ]
 
 # How the plug-in learns that a server uses a feature.
@@ -298,8 +301,6 @@ INDEXERS = Feature(
         since(_0_5_23, *members(_POOLS, "DSATokenToKVPool", "index_page_size")),
         since(_1_0, *members(_POOLS, "DSATokenToKVPool", "use_fp4_indexer index_k_fp4")),
         *defines(_MODEL, "dsa_layer_skips_topk get_dsa_index_kpool"),
-        *members(_SCHEDULER, "Scheduler", "tp_worker"),
-        *members("sglang.srt.managers.tp_worker", "TpModelWorker", "model_runner"),
         *members("sglang.srt.model_executor.model_runner", "ModelRunner", "model"),
         *members("sglang.srt.layers.attention.dsa.dsa_indexer", "Indexer", "_maybe_rotate layer_id"),
         *_states("dsa"),
@@ -332,7 +333,6 @@ DRAFTS = Feature(
     [
         *members(_SCHEDULER, "Scheduler", "draft_worker"),
         *members("sglang.srt.speculative.base_spec_worker", "BaseSpecWorker", "_draft_model_runners"),
-        *members("sglang.srt.model_executor.model_runner", "ModelRunner", "model_config"),
         *members(_POOLS, "MHATokenToKVPool", "head_num"),
         since(_1_0, *members(_POOLS, "KVCache", "follows_target_swa_ids")),
     ],

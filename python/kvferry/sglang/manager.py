@@ -149,6 +149,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             len(requests.req_to_token) if whole else 0,
             scheduler.tp_worker.model_runner.model if is_deepseek_dsa(config.hf_config) else None,
             (whole and getattr(self.kv_args, "kv_layout", None)) or "",
+            scheduler.tp_worker.model_runner.model_config,
         )
         buffers, window = listed.buffers(self.kv_args), versions.window(scheduler)
         gather: layout.Gather = lambda own: [own]  # noqa: E731

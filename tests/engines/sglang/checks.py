@@ -128,6 +128,7 @@ CHECKS = (
     Check("mismatch", deployments.mismatch),
     Check("prefixes", deployments.prefixes),
     Check("tp-2-to-1", deployments.two_to_one),
+    Check("padded-heads", deployments.padded_heads),
     Check("stages", deployments.stages),
     Check("retried", refusals.retried),
     Check("late", late.served),

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ..lab import wrong
-from ..models import FIFTEEN_LAYERS, FOUR_LAYERS, THREE_LAYERS, prompts
+from ..models import FIFTEEN_LAYERS, FOUR_LAYERS, ONE_HEAD, THREE_LAYERS, prompts
 from . import pauses, refusals
 from .lab import Lab
 from .servers import Deployment, Pair, Role
@@ -42,6 +42,16 @@ def two_to_one(lab: Lab) -> str:
 def one_to_two(lab: Lab) -> str:
     """One rank sends to two."""
     return with_ranks(lab, prefill=1, decode=2)
+
+
+def padded_heads(lab: Lab) -> str:
+    """On a CPU, SGLang gives a second rank a head of zeros, and no replica. That rank must never write the real head."""
+    model = lab.model(ONE_HEAD)
+    servers = lab.pair(Deployment(model, Role(2), Role(1)))
+    for prompt in prompts(seed=1, lengths=(33, 200)):
+        answer = servers.ask(prompt)[1]
+        assert answer.tokens is None and "heads" in str(answer.content), f"want a refusal that names the heads, got {answer}"
+    return f"unlike padding is refused; with equal padding, {ask_all(lab, lab.pair(Deployment(model, Role(2), Role(2))), model)}"
 
 
 def with_ranks(lab: Lab, prefill: int, decode: int) -> str:

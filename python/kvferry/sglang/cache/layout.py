@@ -31,7 +31,7 @@ def describe(
 
     # If the model has linear-attention or convolution layers, `linear` is set even on a pipeline stage that has none of them.
     linear: Any = mambaish_config(config) if pools.mamba is not None else None
-    parts = _tokens(pools.tokens, config, linear, window, place)
+    parts = _tokens(pools, config, linear, window, place)
     if linear is not None:
         parts += state.describe(pools.mamba, linear, place.state)
     draft = [] if pools.draft is None else _draft(pools, config.num_hidden_layers, window, place)
@@ -45,9 +45,11 @@ def describe(
     return parts + draft + unknown.parts(held, everywhere), facts
 
 
-def _tokens(pool: Any, config: Any, linear: Any, window: int, place: Place) -> list[Part]:
+def _tokens(pools: Pools, config: Any, linear: Any, window: int, place: Place) -> list[Part]:
     """Describes what KVFerry knows of the pool for the model's tokens."""
-    inner, heads = _inner(pool), Heads(config.get_total_num_kv_heads(), place.attention)
+    pool = pools.tokens
+    padded = pools.runner_config or config
+    inner, heads = _inner(pool), Heads(padded.get_total_num_kv_heads(), place.attention)
     if _has_windows(pool):
         here: tuple[list[int], list[int]] = ([], [])
         for layer, (_, keeps_window) in pool.layers_mapping.items():
@@ -55,7 +57,7 @@ def _tokens(pool: Any, config: Any, linear: Any, window: int, place: Place) -> l
         full, swa = Layers(config.full_attention_layer_ids, here[False]), Layers(config.swa_attention_layer_ids, here[True])
         return [
             *attention.describe(inner, "", full, heads, 0, place, _indexed(inner, config, full)),
-            *attention.describe(pool.swa_kv_pool, "swa.", swa, replace(heads, count=config.get_swa_num_kv_heads(1)), window, place),
+            *attention.describe(pool.swa_kv_pool, "swa.", swa, replace(heads, count=padded.get_swa_num_kv_heads(1)), window, place),
         ]
     if not attention.knows(inner):
         return []

@@ -91,3 +91,4 @@ class Pools:
     requests: int = 0  # the rows of the table of requests
     model: Any = None  # the torch module, if it has an indexer
     format: str = ""  # SGLang's name for the bytes of a page, if the pool has several
+    runner_config: Any = None  # the ModelConfig that has sized `tokens`. On a CPU it has more heads, if TP does not divide the model's
