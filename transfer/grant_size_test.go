@@ -77,7 +77,7 @@ func TestALongGrantWaitsForThoseOfAllPairsWithinACap(t *testing.T) {
 		{1024, 64, 6600 * time.Millisecond}, // as long as for one pair
 	} {
 		box, start := newResender(&limits), time.Unix(0, 0)
-		box.pairs = c.pairs
+		box.roomParts = c.parts * c.pairs
 		box.put(start, outKey{topic: topicGrant}, func(time.Time) []any { return make([]any, c.parts) })
 		if got := box.next().Sub(start); got != c.want {
 			t.Errorf("%d parts, %d pairs: got a pause of %v, want %v", c.parts, c.pairs, got, c.want)

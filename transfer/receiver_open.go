@@ -101,7 +101,7 @@ func (r *Receiver) elect() {
 		writers = append(writers, w)
 	}
 	r.writers = writers
-	r.box.pairs = len(writers) * len(r.receivers)
+	r.box.roomParts = len(r.runs) * len(writers) * len(r.receivers) / r.limits.GrantRuns
 	for _, rank := range full {
 		if !slices.Contains(named, rank) {
 			r.addExcused(rank, true)

@@ -47,7 +47,7 @@ type pending struct {
 //  2. Nothing is resent to a peer that is suspect or gone.
 type resender struct {
 	first, most time.Duration
-	pairs       int // of writers and receivers in the room, if this is a receiver
+	roomParts   int // at a receiver: how many parts the grants of all pairs of its room would fill
 	entries     []*pending
 	suspect     map[messages.Engine]bool
 	gone        map[messages.Engine]bool
@@ -88,7 +88,7 @@ func (o *resender) stretch(pause time.Duration, t topic, parts int) time.Duratio
 		return pause
 	}
 	after := func(queued int) time.Duration { return pause * time.Duration(1+queued/partsPerPause) }
-	return max(after(parts), min(after(parts*o.pairs), queuePausesMost*o.most))
+	return max(after(parts), min(after(o.roomParts), queuePausesMost*o.most))
 }
 
 // done removes a message that has been acknowledged.

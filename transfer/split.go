@@ -46,7 +46,8 @@ func bandUnits(copies []kv.Copy, most uint64) uint32 {
 		largest = max(largest, unitBytes(&copies[i]))
 	}
 	fit := max(1, most/largest)
-	return uint32(min(fit, max(fit/bandsPerWrite, bandUnitsLeast), bandUnitsMost))
+	perWrite := min(max(1, fit/bandUnitsLeast), bandsPerWrite)
+	return uint32(min(fit/perWrite, bandUnitsMost))
 }
 
 // bands cuts runs into lists of n units. The last may be shorter. It does not modify runs.

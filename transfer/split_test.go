@@ -99,3 +99,14 @@ func TestTheLayersOfALongPromptShareEachBand(t *testing.T) {
 		}
 	}
 }
+
+func TestTheWritesOfALongPromptAreNearlyFull(t *testing.T) {
+	const most = 8 << 20
+	for pageBytes := uint64(128); pageBytes < 256<<10; pageBytes += pageBytes / 8 {
+		layer := kv.Copy{Bytes: pageBytes, Count: [2]uint32{1, 1}, Runs: []kv.PairRun{{Count: 33_333, SourceStep: 1, TargetStep: 1}}}
+		copies := slices.Repeat([]kv.Copy{layer}, 32)
+		if mean := copyBytes(copies) / uint64(len(split(copies, most))); mean < most*3/4 {
+			t.Errorf("pages of %d bytes: got writes of %d bytes, want at least three quarters of %d", pageBytes, mean, most)
+		}
+	}
+}
