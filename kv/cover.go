@@ -47,8 +47,10 @@ func (i *Instance) Cover(r Rank, boxes []Box, chunk Chunk) (out []Covered) {
 		} else if slot, _ := chunk.Source.slotIn(c.Group); chunk.Last {
 			shapes, out = []alike{{rowShape{0, uint32(b.Rows), 1}, len(out)}}, append(out, Covered{Units: []CoveredUnit{{Page: slot}}})
 		}
-		for _, g := range shapes {
-			out[g.covered].Tensors = slices.Grow(out[g.covered].Tensors, len(b.Layers))
+		if chunk.Layers == (LayerRange{}) {
+			for _, g := range shapes {
+				out[g.covered].Tensors = slices.Grow(out[g.covered].Tensors, len(b.Layers))
+			}
 		}
 		for _, t := range s.Layers {
 			_, sent := slices.BinarySearch(b.Layers, t.Layer)
