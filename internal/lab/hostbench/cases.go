@@ -56,7 +56,7 @@ func vllm(model string, pageTokens uint32) kv.Deployment {
 }
 
 // OneHost cuts a valid deployment down to the GPUs of one host, and reports whether it had more. It keeps as much as it
-// can of TP, then of CP, PP and DP. The remaining ranks hold the whole model.
+// can of CP, which costs a node most, and then of TP, PP and DP. The remaining ranks hold the whole model.
 func OneHost(d kv.Deployment) (_ kv.Deployment, cut bool) {
 	tp, cp := d.TP, max(1, d.CP)
 	if d.DPAttention {
@@ -65,11 +65,12 @@ func OneHost(d kv.Deployment) (_ kv.Deployment, cut bool) {
 	if tp*cp*d.PP*d.DP <= ranks {
 		return d, false
 	}
-	d.DPAttention, d.TP = false, min(tp, ranks)
+	d.DPAttention = false
+	d.CP = min(cp, ranks)
+	d.TP = min(tp, ranks/d.CP)
 	for !dividesHeads(&d.Model, d.TP) {
 		d.TP--
 	}
-	d.CP = min(cp, ranks/d.TP)
 	if stages := ranks / (d.TP * d.CP); stages < d.PP {
 		d.PP, d.PPLayers = stages, nil
 	}
