@@ -103,6 +103,9 @@ func TestTenTimesTheTokensAllocateAboutTenTimesTheBytes(t *testing.T) {
 			Lengths: []int{tokens, 10*tokens + 1, 10*tokens - 1}, Chunk: []int{0, 0, 2048}[rng.IntN(3)], AtOnce: 1,
 		}
 		c.Prefill.PP = 1 + rng.IntN(2)
+		if seed%2 == 0 { // the longest lists: SGLang's default pages, and a cached prompt, which comes at once
+			c.Prefill.PageTokens, c.Decode.PageTokens, c.Chunk = 1, 1, 0
+		}
 		rows := measure(t, c)
 		growth := float64(min(rows[1].AllocatedBytes, rows[2].AllocatedBytes)) / float64(rows[0].AllocatedBytes)
 		t.Logf("%s: %d bytes for %d tokens, and %.1f times as many for ten times the tokens", c.Name, rows[0].AllocatedBytes, tokens, growth)
