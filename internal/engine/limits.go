@@ -9,9 +9,9 @@ import (
 
 // Limits bounds what one engine holds. A zero field takes its default.
 type Limits struct {
-	// Rooms is how many rooms may be open at once. Each room costs a few kilobytes. The default of 4096 is
-	// more than the number of requests that one engine decodes at once. A naming engine's own calls are
-	// limited by RoomsMost instead.
+	// Rooms is how many rooms may be open at once. A room of a large model costs a node about 100 KB. The
+	// default of 4096 is more than the number of requests that one engine decodes at once. A naming engine's
+	// own calls are limited by RoomsMost instead.
 	Rooms int
 
 	// Waiting is how many requests may wait for pages. Further requests are refused with "no capacity", so

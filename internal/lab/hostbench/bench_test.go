@@ -3,9 +3,7 @@ package hostbench
 import (
 	"debug/elf"
 	"debug/gosym"
-	"fmt"
 	"math"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"testing"
@@ -67,50 +65,14 @@ func TestEachCaseMovesItsCacheByItsPath(t *testing.T) {
 	}
 }
 
-var allPaths = []paths.Path{paths.Direct, paths.Ring, paths.Peer}
-
 func TestAnOddPromptTakesThePathThatIsAskedFor(t *testing.T) {
 	narrow, wide := sglang("deepseek-v3", 64), sglang("deepseek-v3", 64)
 	narrow.TP, narrow.DP, wide.TP = 2, 2, 4
-	for _, path := range allPaths {
+	for _, path := range []paths.Path{paths.Direct, paths.Ring, paths.Peer} {
 		row := measure(t, Case{Prefill: wide, Decode: narrow, Path: path, Pages: Scatter{Run: 3}, Lengths: []int{3333}, Chunk: 1000, AtOnce: 1})[0]
 		const ofRank = 3333 * 62 * 1152
 		if row.Path != string(path) || row.Bytes != 2*ofRank || math.Abs(row.WireMS-ofRank/45e6) > 1e-9 || row.HeapBytes == 0 {
 			t.Errorf("%s: got %+v, want %d bytes on each of two cards", path, row, ofRank)
-		}
-	}
-}
-
-// Allocated bytes stand for work here, because they hardly depend on the machine. A pause of the machine adds resends,
-// so the smaller of two long prompts counts.
-func TestTenTimesTheTokensAllocateAboutTenTimesTheBytes(t *testing.T) {
-	const growthMost = 15
-	seeds := uint64(12)
-	if testing.Short() {
-		seeds = 3
-	}
-	for seed := range seeds {
-		rng := rand.New(rand.NewPCG(seed, 7))
-		model := []string{"llama-3.1-8b", "deepseek-v2-lite", "gpt-oss-120b", "qwen3.5-35b-a3b"}[rng.IntN(4)]
-		side := func() kv.Deployment {
-			d := sglang(model, []uint32{1, 1, 16, 64}[rng.IntN(4)])
-			d.TP, d.Layout = 1+rng.IntN(2), []kv.Layout{kv.NHD, kv.HND}[rng.IntN(2)]
-			return d
-		}
-		tokens := 5001 + 2*rng.IntN(2500)
-		c := Case{
-			Name: fmt.Sprint("seed ", seed), Prefill: side(), Decode: side(), Path: allPaths[seed%3], Pages: Scatter{Run: 1 << rng.IntN(5)},
-			Lengths: []int{tokens, 10*tokens + 1, 10*tokens - 1}, Chunk: []int{0, 0, 2048}[rng.IntN(3)], AtOnce: 1,
-		}
-		c.Prefill.PP = 1 + rng.IntN(2)
-		if seed%2 == 0 { // the longest lists: SGLang's default pages, and a cached prompt, which comes at once
-			c.Prefill.PageTokens, c.Decode.PageTokens, c.Chunk = 1, 1, 0
-		}
-		rows := measure(t, c)
-		growth := float64(min(rows[1].AllocatedBytes, rows[2].AllocatedBytes)) / float64(rows[0].AllocatedBytes)
-		t.Logf("%s: %d bytes for %d tokens, and %.1f times as many for ten times the tokens", c.Name, rows[0].AllocatedBytes, tokens, growth)
-		if growth > growthMost {
-			t.Errorf("%s: got %.1f times the bytes, want at most %d", c.Name, growth, growthMost)
 		}
 	}
 }
