@@ -133,7 +133,7 @@ func TestMakeServeAnswersFromATransferredCacheAndLeavesNoProcess(t *testing.T) {
 	port := freePortPair(t)
 	first := makeServe(t, port)
 	first.find(t, `Answer: .*(Paris)`)
-	first.find(t, `(?s)Room \d+: complete.*DECODE.*(all data arrived)`)
+	first.find(t, `(?s)Room \d+: complete.*checksums +equal.*DECODE.*(all data arrived)`)
 	page, err := (&http.Client{Timeout: time.Minute}).Get(first.find(t, `Page: +(\S+)`))
 	if err != nil || page.Body.Close() != nil || !strings.HasPrefix(page.Header.Get("Content-Type"), "text/html") {
 		t.Errorf("the page: got %v, %v", page, err)

@@ -150,6 +150,8 @@ def test_only_hopper_on_arm64_needs_another_attention_backend(found):
 def test_the_nodes_do_not_join_the_users_cluster():
     got = deployment.variables_for({"KVFERRY_JOIN": "a:1", "TMPDIR": "/tmp", "HOME": "/h"}, Path("/e/python"), Path("/own"))
     assert "KVFERRY_JOIN" not in got and (got["TMPDIR"], got["HOME"]) == ("/own", "/h")
+    assert got["KVFERRY_VERIFY"] == "all"
+    assert deployment.variables_for({"KVFERRY_VERIFY": "auto"}, Path("/e/python"), Path("/own"))["KVFERRY_VERIFY"] == "auto"
 
 
 @pytest.mark.parametrize("other", [{"role": "prefill"}, {"outcome": "failed"}, {"outcome": None}, {"bytes": 0}])

@@ -21,8 +21,8 @@ START_S = 1200
 def variables_for(user: Mapping[str, str], python: Path, temporary: Path) -> dict[str, str]:
     """Returns the environment that all programs have, given the user's.
 
-    The nodes must not join a cluster of the user's. So they get no KVFERRY_ variable, and a temporary folder of their own,
-    through which the nodes of one host find each other.
+    The nodes must not join a cluster of the user's. So they get no KVFERRY_ variable but KVFERRY_VERIFY, and a temporary folder
+    of their own, through which the nodes of one host find each other.
     """
     # The packages are installed without bytecode. If Python may not keep it, each process compiles them again.
     dropped = ("KVFERRY_", "PYTHONPATH", "PYTHONDONTWRITEBYTECODE")
@@ -33,6 +33,7 @@ def variables_for(user: Mapping[str, str], python: Path, temporary: Path) -> dic
         "no_proxy": HOST,
         "NO_PROXY": HOST,
         "KVFERRY_LOG_ROOMS": "true",
+        "KVFERRY_VERIFY": user.get("KVFERRY_VERIFY") or "all",
     }
 
 
