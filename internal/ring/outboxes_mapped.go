@@ -174,7 +174,7 @@ func (ms *mappings) unmapRetired() {
 // onRecall answers a recall when the part has no open order. It gets none later, because messages keep their order.
 // A part that has only asked for a slot ends.
 func (ms *mappings) onRecall(k *link, r *messages.Ring) {
-	if in := find(ms.receiver.inlets, func(in *inlet) bool { return in.link == k && in.part == r.GetPart() && in.only && in.filled == nil }); in != nil {
+	if in := find(ms.receiver.inlets, func(in *inlet) bool { return in.link == k && in.part == r.GetPart() && in.filled == nil }); in != nil {
 		ms.receiver.endInlet(in)
 	}
 	if in := find(ms.receiver.inlets, func(in *inlet) bool { return in.link.node == k.node && in.part == r.GetPart() && in.ordered }); in != nil {

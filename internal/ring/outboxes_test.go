@@ -414,3 +414,26 @@ func TestPartsThatAreTurnedAwayLateKeepNoSlot(t *testing.T) {
 		t.Errorf("the receiver keeps %d parts that the sender has given up", n)
 	}
 }
+
+// While a node counts an engine as lost, parts ask for their slots without an outbox. Gossip may have erred, and their room goes on.
+func TestPartsThatHaveAskedWithoutAnOutboxKeepNoSlotWhenTurnedAway(t *testing.T) {
+	for _, lost := range [][]string{{"d"}, {"p"}, {"p", "d"}} {
+		w := newLinked(t, barred)
+		w.warm()
+		for _, name := range lost {
+			w.step(map[string]*Machine{"d": w.sender, "p": w.receiver}[name], Lost{engineNamed(name)})
+		}
+		w.driver = func(Map) (bool, string) { return true, "no" }
+		w.room("p", "d", 64<<20)
+		w.run()
+		if len(w.receiver.receiver.inlets) == 0 {
+			t.Fatalf("lost %v: no part has got a slot", lost)
+		}
+		w.now += drain
+		w.room("p", "d", 16<<20) // names the outbox before the others ask again
+		w.run()
+		if n := len(w.receiver.receiver.inlets); n > 0 {
+			t.Errorf("lost %v: the receiver keeps %d parts that the sender has given up", lost, n)
+		}
+	}
+}
