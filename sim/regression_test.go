@@ -15,6 +15,7 @@ func TestRareSeedsBreakNoRule(t *testing.T) {
 		"a stopped rank holds twins for longer than its link is used":     35973756766546,
 		"three sessions break before a stopped engine scatters a part":    35974218082937,
 		"a mapping is refused just after a false death, without the ring": 731011729,
+		"only decode notices the silence under a probe, without the ring": 731046910,
 	} {
 		Many(t.Context(), seed, 1, Options{}, func(r Result) bool {
 			if r.Failed != nil {

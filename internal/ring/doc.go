@@ -37,7 +37,7 @@
 //   - If the provider refuses a direct write because it cannot reach the device, the write takes the ring, and the
 //     pair is treated as after a failed probe.
 //   - A probe whose generation is fenced or falls silent is repeated in the next one. It has failed if that happens again.
-//     If its rooms may not take the ring, it is repeated for the time barredPatience.
+//     If its rooms may not take the ring, it is repeated for the time barredPatience, and once after any other break.
 //   - After a damaged room, a pair leaves the direct path as after a failed probe. But only the time soundFor of direct
 //     writes resets the length of that pause.
 //   - A sum takes no slot. It fails if its engine answers nothing for the time patience, or has not read all its bytes.

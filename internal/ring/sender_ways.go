@@ -125,7 +125,8 @@ func (ws *ways) remember(f *failure) {
 
 // blameUnfinished handles a probe that has got no verdict. If its link was only interrupted, as by a pause of the network,
 // the next generation probes again. But a probe may itself silence its link, so the second such end counts as a failure.
-// If that would fail rooms, because they may not take the ring, it counts only after barredPatience.
+// If that would fail rooms, because they may not take the ring, it counts only after barredPatience. Such rooms also get
+// a second probe after a break, which may be a silence that only the peer has noticed.
 func (ws *ways) blameUnfinished(l *lane, why error, interrupted bool) {
 	of := direct(l.pair)
 	before := ws.failureOf(of)
@@ -134,7 +135,7 @@ func (ws *ways) blameUnfinished(l *lane, why error, interrupted bool) {
 		return
 	}
 	again := before != nil && (before.pause != 0 || ws.now.Sub(before.at) < interruptedFor)
-	if again || !interrupted {
+	if again || !interrupted && !barred {
 		ws.blame(of, why, false)
 		return
 	}

@@ -262,6 +262,28 @@ func TestAProbeWhoseLinkFallsSilentFailsOnlyTheSecondTime(t *testing.T) {
 	}
 }
 
+// If only decode's node notices a silence, prefill's sees a break.
+func TestWithoutTheRingOnlyASecondBreakUnderAProbeFailsItsRoom(t *testing.T) {
+	for _, host := range []string{prefillHost, decodeHost} {
+		for breaks := int32(1); breaks <= 2; breaks++ {
+			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+				var probes atomic.Int32
+				w.Config = on(host, func(c *node.Config) { c.Paths = []string{"direct"} })
+				w.Fate = func(_, _ string, write *rdma.Write) mem.Fate {
+					return mem.Fate{Tear: isProbe(write) && probes.Add(1) <= breaks}
+				}
+				g := newGPUs(w, harness.Direct, harness.Direct, interleaved)
+				g.shows("ready", "direct", "")
+				if breaks == 1 {
+					g.carries("direct")
+				} else {
+					g.refuses("the link broke under the probe")
+				}
+			})
+		}
+	}
+}
+
 func TestWritesThatWaitForAProbeSurviveItsGeneration(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		g := newGPUs(w, harness.Direct, harness.Direct, interleaved)
