@@ -46,7 +46,7 @@ var commandRules = []rule{
 	{match: `kvferry bench rooms`, run: true, with: oneRound + " --in-flight 1,4"},
 	{match: `kvferry bench engine`, run: true, with: oneRound + " --bytes 16MiB"},
 	{match: `kvferry bench monitoring`, run: true, with: "--seconds 0.1 --rounds 1"},
-	{match: `kvferry bench host`, run: true, with: "--cases llama-vllm-16 --seconds 0.1"},
+	{match: `kvferry bench host`, run: true, with: "--tokens 777 --seconds 0.1"},
 	{match: `kvferry bench cluster`, run: true, with: "--nodes 2 --tokens 16 --settle 0s --seconds 0.1"},
 
 	{match: `scripts/perf-tables.sh`, run: true, with: "plan"},
