@@ -90,7 +90,6 @@ func TestWritesWithSharedRunsAreCheckedAndCountedLikeOthers(t *testing.T) {
 }
 
 func TestUnitSetsAgreeWithMaps(t *testing.T) {
-	forms := map[bool]int{}
 	rapid.Check(t, func(t *rapid.T) {
 		runs, base := drawRange(t, "range").Runs, rapid.SampledFrom([]uint32{0, 50, unitMax - 2000}).Draw(t, "base")
 		has := map[uint64]bool{}
@@ -101,21 +100,24 @@ func TestUnitSetsAgreeWithMaps(t *testing.T) {
 				has[uint64(r.First+k*r.Step)] = true
 			}
 		}
-		s := newUnitSet(runs)
-		forms[s.bits != nil]++
+		sorted := &unitSet{}
+		sorted.sort(runs)
+		bits := newUnitSet(slices.Concat(runs, runs)) // enough runs for any spread
+		if bits.bits == nil {
+			t.Fatal("got a set of runs, want one of bits")
+		}
 		for u := uint64(max(base, 70) - 70); u < uint64(base)+2100; u++ {
 			for step := range uint64(4) {
 				want := uint64(0)
 				for want < 5 && has[u+want*step] {
 					want++
 				}
-				if got := s.follow(u, 5, step); got > want || got == 0 && want > 0 {
-					t.Fatalf("from %d in steps of %d: got %d units, want %d", u, step, got, want)
+				for _, s := range []*unitSet{sorted, bits} {
+					if got := s.follow(u, 5, step); got > want || got == 0 && want > 0 {
+						t.Fatalf("%+v: from %d in steps of %d: got %d units, want %d", s, u, step, got, want)
+					}
 				}
 			}
 		}
 	})
-	if len(forms) != 2 {
-		t.Errorf("got the forms %v, want both bits and runs", forms)
-	}
 }
