@@ -1,6 +1,7 @@
 package seeded_test
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -205,6 +206,9 @@ func (a *attempt) agree(d *run) {
 // full reports whether an attempt failed for lack of pages.
 func (a *attempt) full() bool {
 	return slices.ContainsFunc(a.callers, func(l *caller) bool {
+		if refusal, ok := errors.AsType[*actors.RefusedError](l.refused); ok { // the caller never got pages
+			return refusal.Kind == messages.CauseKind_CAUSE_NO_CAPACITY
+		}
 		return l.ended != nil && l.ended.Outcome.GetCause().GetKind() == messages.CauseKind_CAUSE_NO_CAPACITY
 	})
 }
