@@ -221,8 +221,11 @@ const (
 	// bandUnitsLeast is about the length at which reading a list costs as much as one more copy.
 	bandUnitsLeast = 256
 
-	// bandUnitsMost keeps the list in the table of a ring's part at 8 KiB, however small the pages are.
-	bandUnitsMost = 2048
+	// These two keep the list in the table of a ring's part small, however small the pages are. If the runs average
+	// longRun units, even the smallest pages usually go direct. There a longer list costs little, and each copy costs more.
+	scatteredUnitsMost = 2048
+	bandUnitsMost      = 8192
+	longRun            = 16
 )
 
 // longPlan is the number of tokens from which planning may take a noticeable part of Progress. In pages of one

@@ -47,6 +47,9 @@ func bandUnits(copies []kv.Copy, most uint64) uint32 {
 	}
 	fit := max(1, most/largest)
 	perWrite := min(max(1, fit/bandUnitsLeast), bandsPerWrite)
+	if runs := copies[0].Runs; units(runs) < longRun*uint64(len(runs)) {
+		return uint32(min(fit/perWrite, scatteredUnitsMost))
+	}
 	return uint32(min(fit/perWrite, bandUnitsMost))
 }
 

@@ -36,7 +36,7 @@ func scatteredRuns(rng *rand.Rand, n, longest uint32) (runs []kv.PairRun) {
 func TestSplitKeepsEveryUnit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
-		scale := rapid.SampledFrom([]uint32{1, bandUnitsMost / 10}).Draw(t, "scale")
+		scale := rapid.SampledFrom([]uint32{1, scatteredUnitsMost / 10}).Draw(t, "scale")
 		var copies []kv.Copy
 		var runs []kv.PairRun
 		want := map[int][][2]uint32{}
@@ -108,5 +108,12 @@ func TestTheWritesOfALongPromptAreNearlyFull(t *testing.T) {
 		if mean := copyBytes(copies) / uint64(len(split(copies, most))); mean < most*3/4 {
 			t.Errorf("pages of %d bytes: got writes of %d bytes, want at least three quarters of %d", pageBytes, mean, most)
 		}
+	}
+}
+
+func TestAChunkOfSmallPagesInLongRunsStaysOneCopyForEachLayer(t *testing.T) {
+	layer := kv.Copy{Bytes: 256, Count: [2]uint32{1, 1}, Runs: scatteredRuns(rand.New(rand.NewPCG(1, 1)), 8192, 64)}
+	if got := len(slices.Concat(split(slices.Repeat([]kv.Copy{layer}, 160), 8<<20)...)); got != 160 {
+		t.Errorf("got %d copies, want 160", got)
 	}
 }
