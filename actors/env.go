@@ -54,6 +54,9 @@ type Env struct {
 	// Paths holds the node's settings paths, require and verify.
 	Paths paths.Policy
 
+	// Standstill is that of the rooms' transfer.Limits. A ring waits as long for a peer's answer, and at least 30 s.
+	Standstill time.Duration
+
 	// Sysfs is the mount point of sysfs, which describes the engines' GPUs. "" means /sys.
 	Sysfs string
 

@@ -5679,7 +5679,7 @@ func (x *Outbox) GetSocket() []byte {
 	return nil
 }
 
-// RingWait answers a repeated RingAsk that has no slot yet (receiver -> writer).
+// RingWait answers a repeated RingAsk that has no slot yet, or a repeated RingFilled that is not scattered yet (receiver -> writer).
 type RingWait struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Text          string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`        // for display: the object of "waits for"
@@ -5773,10 +5773,11 @@ func (*Receiving) Descriptor() ([]byte, []int) {
 // RingSlot opens one slot to the sender's provider (receiver -> writer).
 type RingSlot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Grant         []byte                 `protobuf:"bytes,1,opt,name=grant,proto3" json:"grant,omitempty"`    // covers the slot
-	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"` // in the ring's region, or in `probe`
-	Probe         *Region                `protobuf:"bytes,3,opt,name=probe,proto3" json:"probe,omitempty"`    // for a probe: the region that the grant is for
-	Mapped        []byte                 `protobuf:"bytes,4,opt,name=mapped,proto3" json:"mapped,omitempty"`  // the name of the writer's outbox, if the receiver keeps that mapped until the part ends
+	Grant         []byte                 `protobuf:"bytes,1,opt,name=grant,proto3" json:"grant,omitempty"`      // covers the slot
+	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`   // in the ring's region, or in `probe`
+	Probe         *Region                `protobuf:"bytes,3,opt,name=probe,proto3" json:"probe,omitempty"`      // for a probe: the region that the grant is for
+	Mapped        []byte                 `protobuf:"bytes,4,opt,name=mapped,proto3" json:"mapped,omitempty"`    // the name of the writer's outbox, if the receiver keeps that mapped until the part ends
+	Answers       bool                   `protobuf:"varint,5,opt,name=answers,proto3" json:"answers,omitempty"` // the receiver answers each repeated RingFilled, unlike those of release 0.5.0 and older
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5837,6 +5838,13 @@ func (x *RingSlot) GetMapped() []byte {
 		return x.Mapped
 	}
 	return nil
+}
+
+func (x *RingSlot) GetAnswers() bool {
+	if x != nil {
+		return x.Answers
+	}
+	return false
 }
 
 // RingFilled reports that a part has landed in its slot, and where its bytes belong (writer -> receiver).
@@ -6720,12 +6728,13 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\bRingWait\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x18\n" +
 	"\afilling\x18\x02 \x01(\bR\afilling\"\v\n" +
-	"\tReceiving\"z\n" +
+	"\tReceiving\"\x94\x01\n" +
 	"\bRingSlot\x12\x14\n" +
 	"\x05grant\x18\x01 \x01(\fR\x05grant\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12(\n" +
 	"\x05probe\x18\x03 \x01(\v2\x12.kvferry.v1.RegionR\x05probe\x12\x16\n" +
-	"\x06mapped\x18\x04 \x01(\fR\x06mapped\"\xae\x01\n" +
+	"\x06mapped\x18\x04 \x01(\fR\x06mapped\x12\x18\n" +
+	"\aanswers\x18\x05 \x01(\bR\aanswers\"\xae\x01\n" +
 	"\n" +
 	"RingFilled\x12\x16\n" +
 	"\x06pieces\x18\x01 \x01(\fR\x06pieces\x12\x14\n" +

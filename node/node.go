@@ -127,7 +127,7 @@ func (n *Node) start(ctx context.Context) error {
 	n.workers = actors.NewLanes(n.config.Embed.Clock)
 	n.env = &actors.Env{
 		System: system, Clock: n.config.Embed.Clock, Names: n.config.names, Base: n.config.Embed.Base, Lanes: n.workers,
-		Log: n.config.Log, Paths: n.config.paths, Sysfs: n.config.Verbs.Sysfs,
+		Log: n.config.Log, Paths: n.config.paths, Sysfs: n.config.Verbs.Sysfs, Standstill: n.config.Rooms.Standstill,
 	}
 	if err := n.startObserving(ctx); err != nil {
 		return err

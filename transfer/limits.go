@@ -80,7 +80,8 @@ type Limits struct {
 	Window int
 
 	// Posts is how many times a write may be posted before the room fails. A post that
-	// sent no bytes does not count, nor does one whose connection was ended for silence or renewed.
+	// sent no bytes does not count, nor does one whose connection was ended for silence or renewed, nor one that landed.
+	// Whatever the reasons, a write is repeated at most Standstill/Progress times, or Posts times if that is more.
 	Posts int
 
 	// Chunks is the maximum number of Chunk events in a room. A prompt of a million
@@ -248,6 +249,9 @@ func (l Limits) of(limit time.Duration) Limits {
 	l.Wait, l.Stall, l.Grace = limit, limit, limit
 	return l
 }
+
+// repeatsMost bounds the repeats of one write. Standstill alone would not, because any small write that lands restarts it.
+func (l *Limits) repeatsMost() int { return max(l.Posts, int(l.Standstill/l.Progress)) }
 
 // wait applies the default and the cap to the waiting time that a caller asked for.
 func (l *Limits) wait(d time.Duration) time.Duration {

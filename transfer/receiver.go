@@ -231,6 +231,8 @@ func (r *Receiver) suspectWriter() string {
 
 func (r *Receiver) expireWriting() {
 	switch {
+	case r.stallBy.passed(r.now) && r.suspectWriter() != "":
+		r.fail(r.causeOf(messages.CauseKind_CAUSE_NO_PROGRESS, "no byte landed for %v%s; %s", r.limits.Stall, r.suspectWriter(), checkNetwork))
 	case r.stallBy.passed(r.now):
 		r.fail(r.causeOf(messages.CauseKind_CAUSE_NO_PROGRESS, "no byte landed for %v; %s", r.limits.Stall, r.waitingFor()))
 	case r.absoluteBy.passed(r.now):

@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"kvferry/internal/codes"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -159,7 +160,8 @@ func (r *Receiver) fail(c *messages.Cause) {
 // dropEarly fails a room that is not paired yet and so has granted nothing. The machine
 // stays until its wait expires, to send Declined if the pairing arrives. A superseded
 // attempt closes at once, because the new attempt notifies the writers. So does a naming engine's
-// room whose peer has gone: it would keep its node from closing, and its engine notifies a successor.
+// room whose peer has gone, and any room after an outage: it would keep its node from closing, and its
+// engine notifies a successor.
 func (r *Receiver) dropEarly(c *messages.Cause) {
 	r.cause = c
 	r.conclude(&messages.Outcome{Cause: c}, false)
@@ -167,7 +169,7 @@ func (r *Receiver) dropEarly(c *messages.Cause) {
 	r.move(ReceiverTelling)
 	kind := c.GetKind()
 	gone := kind == messages.CauseKind_CAUSE_PEER_LOST || kind == messages.CauseKind_CAUSE_DETACHED
-	if kind == messages.CauseKind_CAUSE_SUPERSEDED || gone && r.config.Own {
+	if kind == messages.CauseKind_CAUSE_SUPERSEDED || gone && r.config.Own || c.GetCode() == codes.Outage {
 		r.waitBy.clear()
 	}
 }

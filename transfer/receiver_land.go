@@ -160,9 +160,11 @@ func (r *Receiver) onAnswer(w *writer, a *messages.Answer) {
 	}
 }
 
+// onArrived counts arrivals, unless their generation's writes are being repeated. A late scatter and a resent Done would
+// otherwise complete the room while those writes are in flight.
 func (r *Receiver) onArrived(ev Arrived) {
 	w := r.writerBy(ev.Grant)
-	if w == nil {
+	if w == nil || slices.Contains(w.missed, ev.Generation) {
 		return
 	}
 	w.counts = addCount(w.counts, stripe{ev.Generation, ev.Stripe}, ev.Count)
@@ -311,6 +313,9 @@ func (r *Receiver) findMissing(w *writer) {
 	case w.lost:
 		r.fail(r.causeOf(messages.CauseKind_CAUSE_PEER_LOST, "writer %s is gone, and some of its arrivals were lost", w.engine))
 	default:
+		for _, g := range missing {
+			w.missed = addGeneration(w.missed, g)
+		}
 		w.done, w.isDone = nil, false
 		r.repeat(w.engine, topicMissing, w.grant, &messages.Missing{Grant: w.grant[:], Generations: wireGenerations(missing)})
 	}

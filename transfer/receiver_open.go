@@ -38,6 +38,7 @@ type writer struct {
 	counts []count // arrivals counted so far
 	done   []count // arrivals listed in Done
 	isDone bool
+	missed []rdma.Generation // generations listed in Missing
 
 	verified bool
 	rows     []kv.Covered      // what is left to compare

@@ -182,6 +182,11 @@ func (p *player) link(command string, args []string) {
 	l := p.w.link(a, b)
 	switch command {
 	case "fence":
+		if slices.Contains(args, "late") { // the withheld arrivals may come after the fence, as those of a ring do
+			late := p.w.withheld
+			defer func() { p.w.withheld = late }()
+			p.w.withheld = nil
+		}
 		p.w.fence(l, slices.Contains(args, "lost"), !slices.Contains(args, "only"))
 	case "ring":
 		l.ring = true

@@ -20,12 +20,13 @@ import (
 //     Limits.Window of them.
 //  3. A write is reposted only if none of its bytes were sent, or if every generation
 //     that carried it is fenced on both sides. It is posted at most Limits.Posts times,
-//     not counting posts that sent no bytes or whose generation ended blamelessly.
+//     not counting posts that sent no bytes or whose generation ended blamelessly. Missing
+//     gives its posts back. It is repeated at most Limits.repeatsMost times in all.
 //  4. A target is done only if the last chunk is planned, all its writes have landed, and all its sums are answered.
 //     In the state voted, every target is done or excused, and no write is in flight.
 //  5. After voting, the sender ends with the decider's outcome. If the decider is lost or
-//     does not answer in time, the outcome is unknown. Only a Missing message withdraws
-//     the vote.
+//     does not answer in time, or an outage cuts off any receiver, the outcome is unknown.
+//     Only a Missing message withdraws the vote.
 //  6. Sources are unpinned once, in the state quiet or closed, with no write in flight.
 //  7. In the state quiet, each granting receiver gets Quiet, with the generations on which a
 //     write to it had an unknown result. Resends stop when the receiver acknowledges or
@@ -235,7 +236,7 @@ func (s *Sender) expireOpen() {
 	case s.chunkBy.passed(s.now):
 		s.fail(s.causeOf(messages.CauseKind_CAUSE_EXPIRED, "prefill finished no chunk within the limit"))
 	case s.standstillBy.passed(s.now):
-		s.fail(s.causeOf(messages.CauseKind_CAUSE_NO_PROGRESS, "no byte landed for %v, with %d writes in flight", s.limits.Standstill, len(s.flying)))
+		s.fail(s.causeOf(messages.CauseKind_CAUSE_NO_PROGRESS, "no byte landed for %v, with %d writes in flight: %s", s.limits.Standstill, len(s.flying), checkNetwork))
 	case s.absoluteBy.passed(s.now):
 		s.fail(s.causeOf(messages.CauseKind_CAUSE_EXPIRED, "writing exceeded the time limit for this prompt length"))
 	}

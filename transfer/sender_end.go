@@ -3,6 +3,7 @@ package transfer
 import (
 	"slices"
 
+	"kvferry/internal/codes"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -221,6 +222,10 @@ func (s *Sender) onPeerLost(ev PeerLost) {
 	switch {
 	case s.state == SenderVoted && decider:
 		s.end(s.unknown("the decider %s was lost after this side's vote: %s", ev.Engine, cause.GetText()))
+	case s.state == SenderVoted && cause.GetCode() == codes.Outage:
+		// The same network may keep the outcome away, and the decider's link would take a whole outage to notice.
+		s.fail(cause)
+		s.end(s.unknown("a receiver was lost after this side's vote: %s", cause.GetText()))
 	case s.ended() && decider && s.outcome == nil:
 		s.outcomeBy.clear()
 		s.conclude(&messages.Outcome{Cause: s.endCause()}, false)

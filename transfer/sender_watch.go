@@ -13,6 +13,9 @@ import (
 //     It also runs after a Done that lists parts of a ring, so that a stalled scatter fails with its own cause.
 //   - Sender.standstillBy fails the room after Limits.Standstill without a byte, over any number of generations.
 
+// checkNetwork ends the cause of a room whose bytes do not arrive.
+const checkNetwork = "check the network's firewall, MTU and error counters"
+
 // pending reports whether a write to the target has not landed yet.
 func (t *target) pending() bool { return t.landed < len(t.writes) }
 

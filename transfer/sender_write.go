@@ -29,6 +29,7 @@ type write struct {
 	bytes      uint64
 	state      writeState
 	posts      int             // number of posts that count against Limits.Posts
+	repeats    int             // how often it has been queued again after the end of a generation
 	generation rdma.Generation // the generation of the last post
 	arrivals   []rdma.Arrival  // arrivals that the landed write caused at the receiver
 }
@@ -104,7 +105,7 @@ func (s *Sender) post() {
 	}
 	for idle := 0; idle < len(s.targets) && len(s.flying) < s.limits.Window; s.turn++ {
 		t := s.targets[s.turn%len(s.targets)]
-		if len(t.todo) == 0 || t.retryAt.isSet() {
+		if len(t.todo) == 0 || t.retryAt.isSet() || t.flying > 0 && len(s.flying)+s.reserved() >= s.limits.Window {
 			idle++
 			continue
 		}
@@ -119,6 +120,17 @@ func (s *Sender) post() {
 		w.posts++
 		s.emit(Post{To: t.receiver, Write: s.lastWrite, Grant: t.grant, Copies: w.copies, Bytes: w.bytes})
 	}
+}
+
+// reserved returns the places in the window that are kept for targets which wait to post again. Only a write shows that a link is
+// sick. Several sick links would otherwise take turns at the window, and reach Limits.Standstill before any has changed its provider.
+func (s *Sender) reserved() (places int) {
+	for _, t := range s.targets {
+		if t.flying == 0 && t.pending() && len(t.unknown) > 0 {
+			places++
+		}
+	}
+	return places
 }
 
 // takeFlying removes a write from flying and returns it. It returns nil if Quiesced has
@@ -223,7 +235,7 @@ func (s *Sender) refused(t *target, err error) *messages.Cause {
 }
 
 // repost requeues a possibly lost write once its generation is fenced. It then fails the room if
-// the write has used up Limits.Posts. Only the next generation tells whether the last post counts.
+// the write has used up Limits.Posts or its repeats. Only the next generation tells whether the last post counts.
 func (s *Sender) repost(w *write) {
 	if !s.open() || s.fencedBelow[w.target.receiver] <= w.generation.Number {
 		return
@@ -232,6 +244,11 @@ func (s *Sender) repost(w *write) {
 		s.fail(s.causeOf(messages.CauseKind_CAUSE_TRANSPORT, "a write to %s was posted %d times and did not land", w.target.receiver, w.posts))
 		return
 	}
+	if w.repeats >= s.limits.repeatsMost() {
+		s.fail(s.causeOf(messages.CauseKind_CAUSE_NO_PROGRESS, "a write did not arrive on %d connections: %s", w.repeats+1, checkNetwork))
+		return
+	}
+	w.repeats++
 	s.queue(w)
 }
 
@@ -318,8 +335,8 @@ func (t *target) arrivals() (counts []count, bytes uint64) {
 }
 
 // onMissing reposts the writes of the generations whose arrivals were lost. It withdraws
-// the sender's vote, which is safe because a receiver that still lacks arrivals cannot
-// have voted.
+// the sender's vote, which is safe because a receiver that lacks arrivals cannot have voted,
+// and counts no more of those generations.
 func (s *Sender) onMissing(from messages.Engine, m *messages.Missing) {
 	id, bad := grantID("grant", m.GetGrant())
 	list, bad2 := generations("generations", m.GetGenerations(), &s.limits)
@@ -356,6 +373,7 @@ func (s *Sender) onMissing(from messages.Engine, m *messages.Missing) {
 	}
 	for _, w := range lost {
 		w.state, w.arrivals = writeUnknown, nil
+		w.posts = 0 // it has landed
 		t.landed--
 		s.repost(w)
 	}

@@ -11,6 +11,7 @@ const BytesMost = 32
 const (
 	UsedBefore = "used-before" // an earlier room has had the same number
 	Misrouted  = "misrouted"   // the request is not at the prefill server that it names
+	Outage     = "outage"      // the network to a node that lives carries nothing
 )
 
 // Why a pair takes the ring.

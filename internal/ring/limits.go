@@ -132,6 +132,7 @@ type Limits struct {
 	ResendFirst, ResendMost time.Duration // the pause before a message is repeated, which doubles
 	Drain                   time.Duration // how long a slot's grant may stay open before its writer is fenced
 	Patience                time.Duration // how long a pair of engines may land nothing because of an engine
+	Standstill              time.Duration // how long a message may have no answer; at least Patience
 	Reprobe                 time.Duration // the first pause after a failed probe
 	PieceBytes              uint64        // the least mean size of a direct write's pieces
 	NeedsDirect             bool          // the ring is forbidden, so a pair stays direct after a damaged room
@@ -140,6 +141,6 @@ type Limits struct {
 func (l Limits) resolve() Limits {
 	return Limits{
 		cmp.Or(l.ResendFirst, resendFirst), cmp.Or(l.ResendMost, resendMost), cmp.Or(l.Drain, drain), cmp.Or(l.Patience, patience),
-		cmp.Or(l.Reprobe, reprobeFirst), cmp.Or(l.PieceBytes, directBytes), l.NeedsDirect,
+		max(l.Standstill, cmp.Or(l.Patience, patience)), cmp.Or(l.Reprobe, reprobeFirst), cmp.Or(l.PieceBytes, directBytes), l.NeedsDirect,
 	}
 }

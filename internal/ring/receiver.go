@@ -101,6 +101,7 @@ func (rx *receiver) onSender(k *link, r *messages.Ring) {
 	case !in.slot.holds:
 		rx.explainWait(in)
 	case in.filled != nil:
+		rx.tellWait(in, &messages.RingWait{})
 	case r.GetAsk() != nil:
 		rx.offer(in)
 	case in.probe:
@@ -155,7 +156,7 @@ func (rx *receiver) openSlot(in *inlet) {
 }
 
 func (rx *receiver) offer(in *inlet) {
-	r, slot := in.link.message(in.grant.Grant, in.part), &messages.RingSlot{Grant: in.id[:], Offset: in.slot.offset}
+	r, slot := in.link.message(in.grant.Grant, in.part), &messages.RingSlot{Grant: in.id[:], Offset: in.slot.offset, Answers: true}
 	if in.probe {
 		at, region := in.ring.cell(&in.slot)
 		slot.Offset, slot.Probe = at.Offset, region
@@ -229,6 +230,9 @@ func (rx *receiver) scatter(in *inlet) {
 			rx.mappings.answerRecall(in.link.node, g.To, g.Grant, in.part)
 		}
 		switch {
+		case in.ended && err == nil && g.failed == nil && rx.grants[g.Grant] == g:
+			// Without this arrival, the room would ask for all writes of the generation again. The sender has forgotten the part.
+			rx.emit(in.arrival())
 		case in.ended:
 		case err != nil:
 			rx.failGrant(g, err)
@@ -236,12 +240,18 @@ func (rx *receiver) scatter(in *inlet) {
 				rx.mappings.tellUnmapped(in.mapping, err)
 			}
 		default:
-			rx.emit(Arrived{Engine: g.To, Room: g.Room, Grant: g.Grant, Generation: in.link.generation, Stripe: stripeOf(inTwin(in.filled)), Bytes: in.payload})
+			rx.emit(in.arrival())
 			rx.answer(in.link, g.Grant, in.part, nil)
 		}
 		rx.endInlet(in)
 	})
 	rx.closeSlot(in)
+}
+
+// arrival returns what the room counts for a scattered part.
+func (in *inlet) arrival() Arrived {
+	g := in.grant
+	return Arrived{Engine: g.To, Room: g.Room, Grant: g.Grant, Generation: in.link.generation, Stripe: stripeOf(inTwin(in.filled)), Bytes: in.payload}
 }
 
 // failGrant refuses all parts under a grant. Their sender then fails the room.
@@ -328,10 +338,15 @@ func (rx *receiver) tick() {
 
 // explainWait tells a sender why its part has no slot.
 func (rx *receiver) explainWait(in *inlet) {
-	r := in.link.message(in.grant.Grant, in.part)
 	filling := slices.ContainsFunc(rx.inlets, func(other *inlet) bool {
 		return other.ring == in.ring && other.slot.holds && !other.ordered && !other.ended
 	})
-	r.Body = &messages.Ring_Wait{Wait: &messages.RingWait{Text: rx.slotWait(in.ring), Filling: filling}}
+	rx.tellWait(in, &messages.RingWait{Text: rx.slotWait(in.ring), Filling: filling})
+}
+
+// tellWait answers a repeated message, so that the sender can tell a late engine from a silent link.
+func (rx *receiver) tellWait(in *inlet, wait *messages.RingWait) {
+	r := in.link.message(in.grant.Grant, in.part)
+	r.Body = &messages.Ring_Wait{Wait: wait}
 	rx.emit(Send{in.link.node, r})
 }

@@ -267,7 +267,8 @@ func (tx *sender) tick() {
 // watch keeps the rooms of a lane alive while it waits for an engine or a slot, and fails them if an engine stays late.
 //
 // Time that a lane waits for a link does not count, whether the provider has its own part or one that holds a slot that it
-// needs. The room of that part fails if its bytes stand still, which frees the slot.
+// needs. The room of that part fails if its bytes stand still, which frees the slot. Nor does time count in which the link
+// leaves a message unanswered. That has its own limit, because the lane's rooms may have voted.
 func (tx *sender) watch(l *lane) {
 	if tx.now.Before(l.lookAt) {
 		tx.wakeBy(l.lookAt)
@@ -278,9 +279,12 @@ func (tx *sender) watch(l *lane) {
 	if tx.waitsForLink(slowest(l.flows...)) {
 		l.landedAt = tx.now
 	}
+	if slices.ContainsFunc(l.link.lanes, tx.unanswered) { // another lane's parts may hold the twins that this one needs
+		l.landedAt = l.landedAt.Add(min(tx.limits.ResendMost, tx.now.Sub(l.landedAt)))
+	}
 	writes := func(other *lane) bool { return other.from == l.from && slowest(other.flows...).atProvider() }
 	switch {
-	case tx.now.Sub(l.landedAt) >= tx.limits.Patience:
+	case tx.now.Sub(l.landedAt) >= tx.limits.Patience, tx.silence(l) >= tx.limits.Standstill:
 		err := tx.stall(l)
 		tx.ways.blameUnanswered(l)
 		tx.endLanes(l.link, func(other *lane) bool { return other == l }, rdma.Refused, err)

@@ -41,6 +41,8 @@ type part struct {
 	grant  rdma.GrantID // under which the provider writes
 
 	fillingUntil time.Time // while asking: until when the receiver's last RingWait.filling holds
+	askedAt      time.Time // of the first message that lacks an answer; zero if none is owed
+	answers      bool      // see RingSlot.answers
 
 	repeats *messages.Ring // while asking or telling
 	wait    string         // while asking: why the receiver has no slot, if it has said so
@@ -80,6 +82,7 @@ func (tx *sender) askFor(p *part) *messages.Ring {
 // enter moves a part to a state. It sends the message that the state repeats, if there is one.
 func (tx *sender) enter(p *part, s partState, repeats *messages.Ring) {
 	p.state, p.repeats, p.pause, p.dueAt = s, repeats, tx.limits.ResendFirst, time.Time{}
+	p.askedAt = time.Time{}
 	if repeats != nil {
 		tx.repeat(p)
 	}
@@ -88,6 +91,9 @@ func (tx *sender) enter(p *part, s partState, repeats *messages.Ring) {
 func (tx *sender) repeat(p *part) {
 	if p.state == asking { // the receiver takes the outbox of the last RingAsk for the newest
 		p.repeats = tx.askFor(p)
+	}
+	if p.askedAt.IsZero() && (p.state == asking || p.answers) {
+		p.askedAt = tx.now
 	}
 	tx.emit(Send{p.flow.Node, p.repeats})
 	p.dueAt, p.pause = tx.now.Add(p.pause), min(2*p.pause, tx.limits.ResendMost)
@@ -107,10 +113,12 @@ func (tx *sender) tickPart(p *part) {
 
 // onReceiver handles the receiver's answer about a part.
 func (tx *sender) onReceiver(p *part, r *messages.Ring) {
+	p.askedAt = time.Time{}
 	switch slot, why := r.GetSlot(), r.GetScattered().GetError(); {
 	case slot != nil:
 		if p.state == asking && len(slot.GetGrant()) == len(p.grant) {
 			p.grant, p.theirs = rdma.GrantID(slot.GetGrant()), slot.GetOffset()
+			p.answers = slot.GetAnswers()
 			if p.probe != nil {
 				p.probe.target = slot.GetProbe()
 			}

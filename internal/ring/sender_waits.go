@@ -2,6 +2,7 @@ package ring
 
 import (
 	"fmt"
+	"time"
 
 	"kvferry/internal/paths"
 )
@@ -40,8 +41,26 @@ func (tx *sender) waitOf(p *part) string {
 	return ""
 }
 
-// stall returns the error for a lane that has landed nothing for the time Patience.
+// silence returns the longest time for which a message of a lane has had no answer.
+func (tx *sender) silence(l *lane) (longest time.Duration) {
+	for _, f := range l.flows {
+		for _, p := range f.parts {
+			if !p.askedAt.IsZero() {
+				longest = max(longest, tx.now.Sub(p.askedAt))
+			}
+		}
+	}
+	return longest
+}
+
+// unanswered reports whether a message of a lane has had no answer, although it was repeated.
+func (tx *sender) unanswered(l *lane) bool { return tx.silence(l) >= 2*tx.limits.ResendMost }
+
+// stall returns the error for a lane that has had no answer for the time Standstill, or has landed nothing for the time Patience.
 func (tx *sender) stall(l *lane) error {
+	if tx.silence(l) >= tx.limits.Standstill {
+		return paths.Stall(fmt.Sprintf("node %s has not answered for %v: check the network's firewall and MTU", l.link.node, tx.limits.Standstill))
+	}
 	late := l.to
 	switch p := slowest(l.flows...); {
 	case p == nil:
