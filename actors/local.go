@@ -97,6 +97,7 @@ type (
 	DataMoved struct {
 		Node   messages.Node
 		Landed bool // bytes have landed at the node
+		Long   bool // see pairing.Progress
 	}
 )
 

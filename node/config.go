@@ -86,8 +86,8 @@ type Config struct {
 	// Cluster names the cluster. It keeps two clusters apart even if they reuse addresses.
 	Cluster string
 
-	// Timing sets the intervals and timeouts of gossip. Its PeerTimeout is 2 s to an hour, and twice that time is the
-	// default of Rooms.Standstill.
+	// Timing sets the intervals and timeouts of gossip. Its PeerTimeout is 2 s to an hour. Twice that time is the default of
+	// Rooms.Standstill. Above 15 s, it also lengthens the defaults of Rooms.Stall, Rooms.Grace and Links.Outage.
 	Timing GossipTiming
 
 	// Providers lists the data transports in order of preference. Two nodes use the first shared
@@ -304,7 +304,7 @@ func (c Config) resolve() (Config, error) {
 	if err := checkLinks(c.Links); err != nil {
 		return c, err
 	}
-	c.Links = c.Links.Resolve()
+	c.resolveLinks()
 	return c, c.resolveAddresses()
 }
 
@@ -315,9 +315,12 @@ const (
 
 	// standstillPerTimeout lets a silent peer be lost well before its rooms' bytes have stood still for too long.
 	standstillPerTimeout = 2
+
+	// outagePerTimeout leaves a link the time to reconnect after the longest standstill.
+	outagePerTimeout = 3
 )
 
-// resolveRooms resolves the limits of rooms. Unless Rooms.Standstill is given, it follows Timing.PeerTimeout.
+// resolveRooms resolves the limits of rooms. Unless they are given, those that a pause must not reach follow Timing.PeerTimeout.
 func (c *Config) resolveRooms() error {
 	timeout := c.Timing.PeerTimeout
 	if timeout != 0 && (timeout < peerTimeoutLeast || timeout > peerTimeoutMost) {
@@ -327,8 +330,21 @@ func (c *Config) resolveRooms() error {
 	if timeout != 0 && c.Rooms.Standstill == 0 {
 		rooms.Standstill = max(standstillPerTimeout*timeout, rooms.Progress)
 	}
+	if longer := standstillPerTimeout*timeout - rooms.Stall; longer > 0 && c.Rooms.Stall == 0 && c.Rooms.Grace == 0 {
+		rooms.Stall += longer
+		rooms.Grace += longer
+	}
 	c.Rooms = rooms
 	return err
+}
+
+// resolveLinks resolves the limits of links. Unless Links.Outage is given, it grows with Timing.PeerTimeout.
+func (c *Config) resolveLinks() {
+	links := c.Links.Resolve()
+	if c.Links.Outage == 0 {
+		links.Outage = max(links.Outage, outagePerTimeout*c.Timing.PeerTimeout)
+	}
+	c.Links = links
 }
 
 // checkLinks rejects negative limits for on-demand links.
@@ -336,6 +352,7 @@ func checkLinks(l LinkLimits) error {
 	return cmp.Or(
 		notNegative("Links.IdleAfter", l.IdleAfter), notNegative("Links.Handshakes", l.Handshakes),
 		notNegative("Links.HandshakeSpacing", l.HandshakeSpacing), notNegative("Links.ReportDelay", l.ReportDelay),
+		notNegative("Links.Outage", l.Outage),
 	)
 }
 

@@ -84,6 +84,11 @@
 //     doubles the pause before the next one on both nodes.
 //   - G12. If the setting require or paths would refuse a pair over the next provider, its Directory says so (Keep).
 //     The Link then demands its provider as in G11, until it has been down for 30 s. The pair waits meanwhile.
+//   - G13. A provider is sick if two of its generations in a row fall silent under a write before they have lasted, while
+//     pings are answered. It then has the lowest priority as in G8, and again after each further silence. A generation has
+//     lasted after RedialReset. One that follows a silence needs three times as long, unless it carries a long write,
+//     which is one of more than a packet. The provider recovers when a generation has lasted and carried a long write.
+//     Until then a return does not reset the pause of G11. A Link stays with a sick provider that it must keep.
 //
 // # Liveness
 //
@@ -102,6 +107,11 @@
 //     comes up.
 //   - V5. A Link ends immediately and reports Lost when gossip declares the peer dead or the peer sends Bye. It
 //     reports Closed only once all its generations are fenced. Every copy of a Bye is acknowledged.
+//   - V6. A Link fails while it is down or suspect, or while its peer's pings show that it is not heard. If rooms use it,
+//     that begins an outage. The outage ends when caches move, or when a new generation has lasted (G13).
+//     Missed pings are forgiven when the Link has worked for as long as the outage took, or for RedialReset.
+//     A Link that fails after an outage of Limits.Outage reports Lost, as in V4. Each node decides that for itself,
+//     because a verdict might not cross the network either.
 //
 // # States of a link
 //

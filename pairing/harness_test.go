@@ -77,7 +77,7 @@ type node struct {
 	address  string
 	dead     bool
 	onDemand bool
-	released bool                          // its Links know neither G11 nor G12, as in release 0.4.0
+	released bool                          // its Links know none of G11, G12 and V6, as in release 0.4.0
 	engines  []*messages.EngineDescription // as announced by gossip
 	dir      *Directory
 	links    map[messages.Node]*Link

@@ -16,6 +16,9 @@ type Limits struct {
 	SuspectAfter, TrustAfter int
 	// ProbeTimeout is how long a probed node may take to answer.
 	ProbeTimeout time.Duration
+	// Outage is how long a link that rooms use may keep failing and carry nothing. Its peer then counts as
+	// lost, although gossip reaches it.
+	Outage time.Duration
 
 	// ResendMin is the delay before an unacknowledged message is resent. It doubles up to
 	// ResendMax. A Link waits a random 50% to 100% of the delay, and a Directory waits 50%,
@@ -92,6 +95,16 @@ const (
 // rooms go on that soon after a pause of the network.
 const urgentPings = 2
 
+// sickAfter is the number of silent generations that make a provider sick. One may only have met a pause.
+const sickAfter = 2
+
+// trialResets is how long a generation after a silence stays in doubt without a long write, in units of RedialReset. Its first
+// write may come late: if several links are sick, they take turns at the slots of a ring.
+const trialResets = 3
+
+// unheardPings is how long a ping shows that its sender hears nothing, in units of PingEvery. Its next ping comes before then.
+const unheardPings = 2
+
 // firstResendMost limits how much a slow handshake delays the first resend of a catalog. A slow
 // handshake need not mean a slow peer: the peer may have been waiting to learn of this node from gossip,
 // or waiting for a permit to answer (see schedule.go).
@@ -124,6 +137,8 @@ func (l Limits) Resolve() Limits {
 	l.TrustAfter = cmp.Or(l.TrustAfter, 2)
 	// A probe waits as long as a link takes to become suspect.
 	l.ProbeTimeout = cmp.Or(l.ProbeTimeout, 2*time.Second)
+	// The default exceeds keepFor and two attempts to connect, so that a Link tries its other providers first.
+	l.Outage = cmp.Or(l.Outage, 45*time.Second)
 
 	// The minimum is far above a round trip within a site, yet too short for a person to
 	// notice. The maximum keeps resends to a slow peer infrequent.

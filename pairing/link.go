@@ -45,6 +45,8 @@ type Link struct {
 	demand
 	directWish
 	homing
+	sickness
+	outageClock
 
 	// Proposing and redialling.
 	top        uint64          // the highest generation that this side answered or agreed to
@@ -80,6 +82,7 @@ type generation struct {
 	connected bool
 	limitAt   time.Time // deadline of the answering or connecting phase
 	upSince   time.Time
+	carried   bool   // it has had Progress.Long
 	firstPing uint64 // sequence of the first ping in this generation
 	confirmed bool   // a pong shows that the peer has received a ping of this generation
 
@@ -101,6 +104,7 @@ func NewLink(now time.Time, c LinkConfig) *Link {
 		c: c, self: c.Self.Ref(), peer: c.Peer.Ref(), low: c.Self.Compare(c.Peer) < 0, phase: waiting, redialAt: now,
 		numbers: numbers{sent: c.FirstNumber}, top: c.FirstGeneration,
 		homing: homing{home: c.Home}, failed: map[string]time.Time{}, blamed: map[string]string{},
+		sickness: sickness{silences: map[string]int{}},
 	}
 	if c.OnDemand {
 		l.phase = idle
@@ -130,7 +134,7 @@ func (l *Link) Step(now time.Time, ev LinkEvent) []LinkEffect {
 	case FenceWanted:
 		l.onFenceWanted(ev)
 	case Progress:
-		l.heard = l.heard || l.phase == up
+		l.onProgress(ev)
 	case GossipDown:
 		l.lose(ev.Cause, l.now)
 	case Silent:
@@ -159,6 +163,7 @@ func (l *Link) Step(now time.Time, ev LinkEvent) []LinkEffect {
 	default:
 		panic(fmt.Sprintf("pairing: link event %T", ev))
 	}
+	l.watchOutage()
 	l.followWish()
 	l.tryHome()
 	l.proceed()
@@ -270,6 +275,7 @@ func (l *Link) Deadline() time.Time {
 		d = earlier(earlier(d, l.pingAt), l.wakeBy)
 	}
 	d = earlier(earlier(d, l.probeAt), l.renewBy)
+	d = earlier(d, l.lostAt())
 	if l.tryAt.After(l.now) { // a try that is due waits for the Link to work
 		d = earlier(d, l.tryAt)
 	}

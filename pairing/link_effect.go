@@ -77,7 +77,7 @@ type (
 	}
 
 	// Lost reports that the peer's incarnation is gone, according to gossip or its own
-	// Bye. It is emitted at most once.
+	// Bye, or that the network to it carries nothing (see Limits.Outage). It is emitted at most once.
 	Lost struct{ Cause *messages.Cause }
 
 	// Probed answers Probe.
@@ -99,8 +99,8 @@ type (
 		Want  string
 	}
 
-	// ProviderFailed reports that a provider could not connect. It is emitted once per
-	// reason. The Link then tries the next common provider.
+	// ProviderFailed reports that a provider could not connect, or cannot carry writes. It is
+	// emitted once per reason. The Link then tries the next common provider.
 	ProviderFailed struct{ Provider, Reason string }
 
 	// Left answers Leave, once the peer has acknowledged the Bye or the wait has ended.

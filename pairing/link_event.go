@@ -44,7 +44,9 @@ type (
 	}
 
 	// Progress reports traffic on the data path, which proves that the peer is alive.
-	Progress struct{}
+	Progress struct {
+		Long bool // a write, or a part of one, has landed that is longer than any packet
+	}
 
 	// GossipDown reports that, according to gossip, the peer died, left or was replaced.
 	// Its writes may still land, so the Link fences before it closes.

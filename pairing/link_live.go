@@ -16,6 +16,9 @@ type liveness struct {
 	missed     int       // consecutive intervals or Hellos without an answer
 	good       int       // consecutive intervals with an answer, while suspect
 
+	peerSeen     uint64    // number_seen of the peer's last ping
+	unheardUntil time.Time // see noteUnheard
+
 	probeAt   time.Time // deadline of the current probe; zero if there is none
 	probePing uint64    // the lowest pong sequence that answers the probe
 }
@@ -39,6 +42,7 @@ func (l *Link) ping() {
 // onPingDue ends an interval. It pings the peer if no traffic has arrived, if the link is
 // suspect, if rooms have just stopped using it (see expireUse), or if the handshake is unconfirmed.
 func (l *Link) onPingDue() {
+	l.noteLasted()
 	switch {
 	case l.heard:
 		l.missed = 0
@@ -91,6 +95,7 @@ func (l *Link) deaf(p *messages.Ping) bool {
 // onPing sends a Pong. If the ping names another generation, the peer has abandoned the
 // current one. The ping cannot be stale, because envelopes are accepted only in order.
 func (l *Link) onPing(p *messages.Ping) {
+	l.noteUnheard(p)
 	if l.confirms(p) {
 		l.confirm()
 	} else if l.agreed() && p.GetGeneration().Rdma() != l.gen {

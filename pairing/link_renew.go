@@ -46,6 +46,9 @@ func (l *Link) endGeneration(ev FenceWanted) {
 		return
 	}
 	failures := l.failures()
+	if ev.Kind == FenceSilence {
+		l.noteSilence()
+	}
 	if ev.Kind == FenceSilence || ev.Kind == FenceRenewal {
 		l.absolve()
 	}

@@ -15,7 +15,12 @@ type homing struct {
 	tryPause time.Duration // before the next try of home; zero unless the Link has fallen from it
 	tryAt    time.Time     // of that try; zero from its failure until the Link is up again
 
+	// returnPause is the tryPause before the last return, until home has carried writes. Only the writing node can tell that a
+	// provider is sick, but both make tries. So both continue from this pause if they fall again.
+	returnPause time.Duration
+
 	kept      string    // from Keep
+	wasUp     bool      // a generation has been up
 	downSince time.Time // of the first failure since a generation was up; zero if there is none
 }
 
@@ -81,19 +86,24 @@ func (l *Link) failTry() {
 
 // noteProvider plans the next try when a generation comes up, or makes its provider the home.
 func (l *Link) noteProvider() {
+	if l.fallen() && !l.recentlyUp() { // one of the nodes has kept the home, while this provider may have worked
+		l.outageClock = outageClock{}
+	}
+	l.wasUp = true
 	l.downSince = time.Time{}
 	switch {
 	case !l.fallen():
 		l.setHome(l.provider)
 	case l.tryAt.IsZero() || reached(l.now, l.tryAt):
 		retry := l.c.Limits.ProviderRetry
-		l.tryPause = min(max(2*l.tryPause, retry/firstTryPart), retry*tryRetriesMost)
+		l.tryPause = min(max(2*l.tryPause, 2*l.returnPause, retry/firstTryPart), retry*tryRetriesMost)
 		l.tryAt = l.now.Add(l.tryPause)
 	}
 }
 
 func (l *Link) setHome(provider string) {
 	l.home = provider
+	l.returnPause = max(l.returnPause, l.tryPause)
 	l.tryPause = 0
 	l.tryAt = time.Time{}
 }

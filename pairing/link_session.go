@@ -56,6 +56,7 @@ func (l *Link) onDisconnected(ev Disconnected) {
 		text += ": " + ev.Err.Error()
 	}
 	if errors.Is(ev.Err, rdma.ErrSilent) {
+		l.noteSilence()
 		l.absolve()
 	}
 	l.blame(text)
@@ -74,9 +75,13 @@ func (l *Link) onLimit() {
 
 // blame lowers the provider's priority if its session never connected.
 func (l *Link) blame(reason string) {
-	if !l.opened || l.connected {
-		return
+	if l.opened && !l.connected {
+		l.lower(reason)
 	}
+}
+
+// lower gives the current provider the lowest priority for Limits.ProviderRetry.
+func (l *Link) lower(reason string) {
 	l.failed[l.provider] = l.now
 	if l.blamed[l.provider] != reason {
 		l.blamed[l.provider] = reason
@@ -113,6 +118,9 @@ func (l *Link) fail(cause *messages.Cause) {
 		l.whyMissed = cmp.Or(l.blamed[l.provider], cause.GetText())
 	}
 	l.downSince = earlier(l.downSince, l.now)
+	if l.phase == connecting && l.provider == l.home && !l.sick(l.home) { // a try that does not connect costs little
+		l.returnPause = 0
+	}
 	if l.trying() {
 		l.failTry()
 	} else if l.waking() && l.pending == nil { // yielding to the peer's Hello is no failure

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"kvferry/actors"
+	"kvferry/internal/codes"
 	"kvferry/internal/observe"
 	"kvferry/messages"
 	"kvferry/pairing"
@@ -147,7 +148,7 @@ func (p *peer) hold(c actor.Context, id uint64, held bool) {
 // onDataMoved counts moving bytes as a sign of life, and reports them to their writers. Only the receiving node knows that
 // bytes of an unfinished write have crossed the link: those that leave the writer may lie in any buffer on the way.
 func (p *peer) onDataMoved(c actor.Context, m *actors.DataMoved) {
-	p.step(c, pairing.Progress{})
+	p.step(c, pairing.Progress{Long: m.Long})
 	switch now := p.config.Env.Clock.Now(); {
 	case m.Landed && now.Sub(p.landed) >= landEvery:
 		p.landed = now
@@ -315,7 +316,7 @@ func (p *peer) announce(c actor.Context, effect pairing.LinkEffect) {
 		if p.view.opened() {
 			log.Log(p.level(true), "link lost", peer, zap.String("cause", e.Cause.GetText()))
 		}
-		m = &actors.LinkLost{Node: p.node, Cause: e.Cause, Died: !p.parting}
+		m = &actors.LinkLost{Node: p.node, Cause: e.Cause, Died: !p.parting && e.Cause.GetCode() != codes.Outage}
 	default:
 		panic(fmt.Sprintf("peers: link with %s asked for %T", p.node, effect))
 	}

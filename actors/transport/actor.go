@@ -38,9 +38,12 @@ const (
 	// pumpEvents is the most events that one Poll takes. Each batch costs one message.
 	pumpEvents = 256
 
-	// movedEvery is the shortest interval between two DataMoved messages for one session and direction. Like a
+	// movedEvery is the shortest interval between two equal DataMoved messages for one session. Like a
 	// ping, DataMoved only has to show that the link works, so ten messages per ping interval are enough.
 	movedEvery = 50 * time.Millisecond
+
+	// packetBytesMost is the size of a jumbo frame. A network that passes no longer write may still be unable to carry a cache.
+	packetBytesMost = 9 << 10
 )
 
 // Actor owns the providers of a node.
@@ -93,7 +96,7 @@ func New(env *actors.Env, self messages.Node, providers []rdma.Provider) (*actor
 			memory:   map[string]*registration{},
 			endings:  map[*ending]bool{},
 			stale:    map[string]uint64{},
-			rings:    rings{machine: ring.New(ring.Limits{NeedsDirect: env.Paths.RequireDirect}, env.NewGrantID), owners: map[messages.Engine]*registration{}},
+			rings:    rings{machine: ring.New(ring.Limits{Standstill: env.Standstill, NeedsDirect: env.Paths.RequireDirect}, env.NewGrantID), owners: map[messages.Engine]*registration{}},
 		}
 		for _, p := range providers {
 			a.providers = append(a.providers, &provider{Provider: p, writes: map[rdma.WriteID]*write{}})
@@ -215,9 +218,9 @@ func (a *Actor) onPumped(c actor.Context, m *pumped) {
 		case rdma.Arrived:
 			a.arrived(c, ev)
 		case rdma.Receiving:
-			a.moved(c, ev.Session.Peer, false)
+			a.moved(c, ev.Session.Peer, actors.DataMoved{})
 		case rdma.Sending:
-			a.moved(c, ev.Session.Peer, true)
+			a.moved(c, ev.Session.Peer, actors.DataMoved{Landed: true})
 		case rdma.Revoked:
 			a.revoked(c, m.provider, ev)
 		case rdma.Quiesced:
@@ -237,19 +240,23 @@ func (a *Actor) onPumped(c actor.Context, m *pumped) {
 	}
 }
 
-// moved reports to a peer actor that data moves, at most once per movedEvery in each direction.
-func (a *Actor) moved(c actor.Context, peer string, landed bool) {
+// moved reports to a peer actor that data moves, at most once per movedEvery for each kind of report.
+func (a *Actor) moved(c actor.Context, peer string, m actors.DataMoved) {
 	s := a.sessions[peer]
 	if s == nil {
 		return
 	}
-	last := &s.arrivedAt
-	if landed {
-		last = &s.landedAt
+	sent := &s.arrived
+	if m.Landed {
+		sent = &s.landed
+	}
+	last := &sent.shortAt
+	if m.Long {
+		last = &sent.longAt
 	}
 	if now := a.env.Clock.Now(); now.Sub(*last) >= movedEvery {
 		*last = now
-		c.Send(s.reply, &actors.DataMoved{Node: s.node, Landed: landed})
+		c.Send(s.reply, &actors.DataMoved{Node: s.node, Landed: m.Landed, Long: m.Long})
 	}
 }
 

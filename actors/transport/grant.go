@@ -94,7 +94,7 @@ func (a *Actor) arrived(c actor.Context, ev rdma.Arrived) {
 	if g == nil {
 		return // the grant has been closed
 	}
-	a.moved(c, g.writer.String(), false)
+	a.moved(c, g.writer.String(), actors.DataMoved{Long: ev.Bytes > packetBytesMost})
 	if g.slot {
 		a.stepRings(c, ring.SlotArrived{Grant: ev.Grant, Arrival: ev.Arrival, Bytes: ev.Bytes})
 		return

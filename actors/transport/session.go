@@ -28,7 +28,7 @@ type session struct {
 	ranks   ranks
 	widener rdma.Widener // nil unless ranks are being counted
 
-	arrivedAt, landedAt time.Time // when DataMoved was last sent
+	arrived, landed struct{ shortAt, longAt time.Time } // when DataMoved was last sent
 }
 
 func (a *Actor) onConnectSession(c actor.Context, m *actors.ConnectSession) {

@@ -122,7 +122,7 @@ func (a *Actor) completed(c actor.Context, p *provider, ev rdma.Completed) {
 	}
 	delete(p.writes, ev.ID)
 	if ev.Outcome == rdma.Landed {
-		a.moved(c, ev.Session.Peer, true)
+		a.moved(c, ev.Session.Peer, actors.DataMoved{Landed: true, Long: ev.Bytes > packetBytesMost})
 	}
 	if ev.Outcome == rdma.Landed && w.direct != nil {
 		a.env.Recorder.Add(observe.DirectBytes, ev.Bytes)

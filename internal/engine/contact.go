@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/codes"
 	"kvferry/messages"
 )
 
@@ -125,15 +126,18 @@ func (m *Machine) notMet(q *request) *messages.Cause {
 	hopeless := alone && (late || q.unmet != nil && q.from.Instance != "") || late && errors.Is(q.unmet, ErrNoAnswer) && m.Pairs[last] == nil
 	// The paired instances get a moment to say that they have the request all the same.
 	refused := errors.Is(q.unmet, ErrRefused) && (alone || m.now.Sub(q.since) >= routerSkew)
+	cutOff := m.parted[last].GetCode() == codes.Outage && !refused
 	switch {
-	case last != "" && m.prefills[last] == nil && q.from.Contact != "" && (hopeless || refused):
+	case last != "" && m.prefills[last] == nil && !cutOff && q.from.Contact != "" && (hopeless || refused):
 		return m.cause(messages.CauseKind_CAUSE_PEER_LOST, "prefill instance %s is gone, and is not back at %s", last, q.from.Contact)
 	case !hopeless:
 		return nil
 	}
 	if name := m.meant(q.from); m.parted[name] != nil {
 		ended := m.parted[name]
-		return cmp.Or(m.allUnfit(candidates), m.cause(ended.Kind, "the pair with prefill instance %s has ended, and has not formed again: %s", name, ended.Text))
+		cause := m.cause(ended.Kind, "the pair with prefill instance %s has ended, and has not formed again: %s", name, ended.Text)
+		cause.Code = ended.Code
+		return cmp.Or(m.allUnfit(candidates), cause)
 	}
 	why := fmt.Sprintf("no pair has formed within %v", meetWait)
 	if q.unmet != nil {

@@ -108,7 +108,7 @@ func (m *Machine) findAll() {
 // onSeen updates a prefill instance, which may be gone.
 func (m *Machine) onSeen(s *pairing.Seen) {
 	if len(s.Members) == 0 && !m.prefill {
-		m.onPrefillLost(s.Instance, m.cause(messages.CauseKind_CAUSE_PEER_LOST, "prefill instance %s is gone", s.Instance))
+		m.onPrefillLost(s.Instance, m.whyGone(s.Instance))
 	}
 	for _, key := range append([]string{s.Instance}, s.Addresses...) {
 		m.noteServed(key, s.Instance)

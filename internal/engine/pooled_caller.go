@@ -61,6 +61,9 @@ func (p *pooled) onOpen(send bool, q *request) {
 	}
 	q.claim = p.pools.Claim(q.prefix, q.prompt.Length)
 	q.follower = !p.m.prefill && !isFirst(p.m.self.Rank)
+	if p.m.endsUnpaired(p.m.parted[q.from.Instance]) {
+		p.m.beginMeeting(q)
+	}
 	p.enqueue(q)
 }
 

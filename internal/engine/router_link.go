@@ -98,6 +98,7 @@ func (t *Router[R]) Pair(r R) {
 	}
 	if why, paused := t.paused[s.Peer]; paused && !t.prefill {
 		t.deliver(r, transfer.NotPaired{Why: why})
+		t.watchPaused(p)
 		return
 	}
 	r.SetPairing(p)
@@ -129,6 +130,16 @@ func (t *Router[R]) watchReceivers(s State, p *messages.Pairing) {
 	}
 }
 
+// watchPaused tells the links of a pair that a room waits for them. Only a link that is in use gives up; see pairing.Limits.Outage.
+func (t *Router[R]) watchPaused(p *messages.Pairing) {
+	self, _ := Member(p, t.self)
+	for _, m := range slices.Concat(p.PrefillEngine, p.DecodeEngine) {
+		if m.Node != self.Node {
+			t.use(m.Node)
+		}
+	}
+}
+
 func (t *Router[R]) use(node messages.Node) {
 	if !t.used[node] {
 		t.used[node] = true
@@ -136,11 +147,15 @@ func (t *Router[R]) use(node messages.Node) {
 	}
 }
 
-// onLinkUnused keeps a link up if the pairing of an open room includes the node.
+// onLinkUnused keeps a link up if an open room has, or waits for, a pairing that includes the node.
 func (t *Router[R]) onLinkUnused(node messages.Node) {
 	delete(t.used, node)
 	for _, r := range t.Rooms { // iteration order does not matter
-		if len(t.enginesAt(r.View().Pairing, node)) > 0 {
+		s := r.View()
+		if s.Pairing == nil && s.Outcome == nil {
+			s.Pairing = t.Pairs[s.Peer]
+		}
+		if len(t.enginesAt(s.Pairing, node)) > 0 {
 			t.use(node)
 			return
 		}

@@ -247,3 +247,40 @@ func (d draws) runPauses(h *hosts) {
 	}
 	h.checkRecovered()
 }
+
+// RDMA connects, but passes only single packets. Each try of it delays one request, and fails none.
+func TestHostsLeaveSickRDMAAndReturnFromTCP(t *testing.T) {
+	for _, dialer := range []string{"prefill", "decode"} {
+		for _, gap := range []time.Duration{5 * time.Second, 40 * time.Second} {
+			for _, begins := range []string{"at once", "after an outage"} {
+				t.Run(fmt.Sprint(dialer, " dials,", gap, ",", begins), func(t *testing.T) {
+					shortRuns(t, "prefill_dials,5s,after_an_outage")
+					s := twoRanks(verbs.Pod{}, settings{TCP: true})
+					s.DecodeDials = dialer == "decode"
+					onHosts(t, s, func(h *hosts) {
+						h.waitPaired()
+						h.move(2)
+						if begins == "after an outage" {
+							h.set(pauses["rdma"], true)
+							h.moveFor(30*time.Second, gap)
+							h.set(pauses["rdma"], false)
+						}
+						h.site.Swallow(4096)
+						var delays []time.Duration
+						for until := time.Now().Add(5 * time.Minute); time.Now().Before(until); time.Sleep(gap) {
+							if took := h.move(2); took > 2*time.Second {
+								delays = append(delays, took)
+							}
+						}
+						if len(delays) < 2 || len(delays) > 5 || slices.Max(delays) > 20*time.Second {
+							t.Errorf("delays: got %v, want a few of at most 20s", delays)
+						}
+						h.site.Swallow(0)
+						time.Sleep(8 * time.Minute)
+						h.checkRecovered()
+					})
+				})
+			}
+		}
+	}
+}

@@ -241,6 +241,21 @@ func (s *Site) OnNextGPUWrite(f func()) {
 	s.onNext = f
 }
 
+// Swallow makes the fabric lose each request between hosts that has more than so many bytes. 0 ends that.
+func (s *Site) Swallow(above uint32) {
+	defer s.lock()()
+	s.soft.injected = func(q *softQueue) injected {
+		n := uint32(0)
+		for _, p := range q.requests[0].pieces {
+			n += p.length
+		}
+		if above > 0 && n > above && !q.link.Loop {
+			return isLate // it comes after its queue pair has gone
+		}
+		return arrives
+	}
+}
+
 // QueuePairs counts the queue pairs between hosts.
 func (s *Site) QueuePairs() (n int) {
 	defer s.lock()()
