@@ -38,13 +38,15 @@
 // with two rings, prefill has an outbox. Its drivers may refuse or hang, or be unable to replace it, and the ring may be forbidden.
 //
 // Every fifth seed has the default time limits, and ends with pauses of the network of up to 10 s. In the other runs
-// the limits are shorter, and a silent peer is dead after about 2 s.
+// the limits are shorter, and a silent peer is dead after about 2 s. Every fiftieth seed ends with a sick network instead
+// of pauses. Half of those have a second provider, and must lose no request. In the others a request must end within 75 s.
 //
 // # Faults
 //
 //   - messages: lost, delayed, reordered or duplicated; a message arrives again seconds later.
 //   - network: one direction, a link or a host is cut off; partitions; slow receivers.
 //   - pauses: of all networks or only the data's, in both directions or one; a data connection is dropped in silence.
+//   - a sick network: small pieces and messages pass, and large ones vanish.
 //   - processes: crash, pause, orderly exit, clock jump.
 //   - actors: the actor of a room or a peer crashes; link events are late.
 //   - pairing: late announcements; a request arrives as a link goes idle, or after an idle peer lost its state.
@@ -114,8 +116,8 @@
 //
 //   - To the request: a caller has aborted or retried it, made a mistake, named the wrong prefill or an incompatible
 //     instance, or used its number or its pages for another request. One of its writes or orders has failed, one of
-//     its bits is flipped, or the actor of its room has crashed. Or one link has broken Limits.Posts times, each
-//     time after it carried a write of the request.
+//     its bits is flipped, or the actor of its room has crashed. Or one link has broken more often than a write may be
+//     repeated, each time after it carried a write of the request.
 //   - To its two instances, since the cluster last settled: a node, an engine or a link between them has ended, a node
 //     is frozen, an engine is silent, or gossip has declared a node dead. The loss of another instance is no fact.
 //   - Bytes may stand still: the request has a grant and a chunk, and messages, sessions or GPUs have been disturbed.

@@ -1,6 +1,6 @@
 package sim
 
-// pauseMutations make a pause of the network fail a request.
+// pauseMutations make a pause of the network fail a request, or a sick network fail or hold one.
 var pauseMutations = []mutation{
 	{
 		name: "silence-fails-room", rule: "pauses: 5 s without a byte end the room, and not only its connection",
@@ -29,5 +29,21 @@ var pauseMutations = []mutation{
 	{
 		name: "paused-contact-is-a-fact", rule: "pauses: a request with a new address fails because its contact meets a pause",
 		edits: []edit{{"internal/engine/contact.go", "if m.unreachable(name) || deaf {", "if false && deaf {"}},
+	},
+	{
+		name: "sick-provider-kept", rule: "sick networks: a link stays with a provider that connects and carries nothing",
+		edits: []edit{{"pairing/link_sick.go", "if l.sick(l.provider) {", "if false {"}},
+	},
+	{
+		name: "small-write-cures", rule: "sick networks: a probe or a small write that lands clears a provider",
+		edits: []edit{{"pairing/link_outage.go", "\tl.heard = true\n", "l.heard = true\nclear(l.silences)\n"}},
+	},
+	{
+		name: "sick-links-take-turns", rule: "sick networks: one link takes a room's whole window while another reconnects",
+		edits: []edit{{"transfer/sender_write.go", "places++", "continue"}},
+	},
+	{
+		name: "outage-never-ends", rule: "sick networks: a peer that gossip reaches is never lost",
+		edits: []edit{{"pairing/link_outage.go", "l.outageSince = earlier(l.outageSince, l.now)", "l.outageSince = l.now"}},
 	},
 }

@@ -54,7 +54,7 @@ var verdictMutations = []mutation{
 	},
 	{
 		name: "loss-misses-unpaired-room", rule: "waiting: the loss of prefill does not reach a room that waits for its pair",
-		edits: []edit{{"internal/engine/loss.go", "m.naming() && q.unpaired() &&", "m.naming() && q.room == nil &&"}},
+		edits: []edit{{"internal/engine/loss.go", "m.endsUnpaired(loss) && q.unpaired() &&", "m.endsUnpaired(loss) && q.room == nil &&"}},
 	},
 	{
 		name: "loss-needs-all-ranks", rule: "waiting: a request without a pairing waits until all ranks of its prefill are gone",

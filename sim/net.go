@@ -23,6 +23,8 @@ type netPath struct {
 	cuts    []plane       // the planes of each cut in force; cuts may overlap
 	latest  time.Duration // when the last message on its connection arrives
 	pause   pathPause
+
+	jammedUntil time.Duration // see jams
 }
 
 func (sim *simulation) isCut(p plane, from, to *host) bool {
@@ -92,6 +94,8 @@ func (sim *simulation) transmit(from, to *host, e *messages.Envelope) {
 	case sim.isCut(control, from, to):
 		sim.covered.add(coverCutMessage)
 		sim.noteTrouble(delayed, from, to)
+		return
+	case sim.jams(&from.paths[to.index], e):
 		return
 	case sim.loseNext != nil && sim.loseNext(e):
 		sim.loseNext = nil

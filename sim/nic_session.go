@@ -17,6 +17,7 @@ type session struct {
 	nic         *nic
 	peer        messages.Node
 	gen         rdma.Generation
+	provider    string
 	up          bool
 	announced   map[rdma.GrantID]bool // this node's grants that the peer's NIC knows
 	broken      bool                  // disconnected
@@ -56,7 +57,7 @@ func (c *nic) connect(peer messages.Node, e pairing.Connect) {
 		c.sim.fail("connect-before-fence", "%s connects generation %d with %s, and %d is not fenced", c.p.id, e.Generation.Number, peer, old.gen.Number)
 		return
 	}
-	s := &session{nic: c, peer: peer, gen: e.Generation, unsure: map[rdma.GrantID]bool{}}
+	s := &session{nic: c, peer: peer, gen: e.Generation, provider: e.Provider, unsure: map[rdma.GrantID]bool{}}
 	c.sessions = append(c.sessions, s)
 	c.stepRings(ring.Connect{Node: peer, Generation: s.gen, Provider: simProvider})
 	until := c.sim.now + nicDial

@@ -183,7 +183,7 @@ func (s *session) send(q *piece) {
 	if !x.probe {
 		sim.damage(x.room.id, q.bytes, 32, coverDamagedInFlight)
 	}
-	if s.mutesStripe(q.stripe) {
+	if s.mutesStripe(q.stripe) || s.swallows(q) {
 		return
 	}
 	injected, held := sim.drawDelivery(), sim.retransmitsFor(s.nic.p.host, other.host)
@@ -254,6 +254,9 @@ func (s *session) answered(q *piece, o rdma.Outcome) {
 		return
 	}
 	q.landed = o == rdma.Landed
+	if q.landed {
+		s.showProgress(q)
+	}
 	x.refused = x.refused || o == rdma.Refused
 	x.left--
 	if x.left > 0 {

@@ -31,9 +31,9 @@ func (sim *simulation) noteBroken(g rdma.Generation, a, b string) {
 	sim.broken[g] = [2]string{min(a, b), max(a, b)}
 }
 
-// mayLackPosts reports whether broken sessions can have used up a write's posts, although it has landed each time.
+// mayLackRepeats reports whether broken sessions can have used up a write's repeats, although it has landed each time.
 // A session takes with it the arrivals that are not yet reported, and the parts that are not yet scattered.
-func (r *request) mayLackPosts() bool {
+func (r *request) mayLackRepeats() bool {
 	limits, _ := r.sim.plan.limits.Resolve() // the engines have accepted them
 	breaks := map[[2]string]int{}
 	most := 0
@@ -43,7 +43,7 @@ func (r *request) mayLackPosts() bool {
 			most = max(most, breaks[link])
 		}
 	}
-	return most >= limits.Posts
+	return most > max(limits.Posts, int(limits.Standstill/limits.Progress))
 }
 
 // trouble is a set of faults that affect all requests between two instances.
@@ -119,9 +119,9 @@ func (r *request) hasFact(cause *messages.Cause) bool {
 	}
 	switch cause.GetKind() {
 	case messages.CauseKind_CAUSE_NO_PROGRESS: // a ring may have stood still for other rooms before this one came
-		return mayStall || r.mayBlameOtherPrefill()
+		return mayStall || r.mayLackRepeats() || r.mayBlameOtherPrefill()
 	case messages.CauseKind_CAUSE_TRANSPORT: // without the ring, another room's failed probe leaves no path
-		return mayStall && sim.plan.rings.outbox.barred || r.mayLackPosts()
+		return mayStall && sim.plan.rings.outbox.barred
 	case messages.CauseKind_CAUSE_ABORTED: // a receiver says so if the decider's message with the real cause is lost
 		return v.grantedAt > 0 && troubles&delayed != 0
 	case messages.CauseKind_CAUSE_NO_CAPACITY:

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"slices"
 	"testing"
 
 	"kvferry/internal/engine"
@@ -8,30 +9,30 @@ import (
 	"kvferry/transport/rdma"
 )
 
-func TestOnlyBreaksOfOneLinkUseUpPosts(t *testing.T) {
+func TestOnlyBreaksOfOneLinkUseUpRepeats(t *testing.T) {
 	for name, c := range map[string]struct {
 		breaks [][2]string // the node that notices each break, and its peer
 		want   bool
 	}{
-		"too few breaks":         {breaks: [][2]string{{"p", "d"}, {"p", "d"}}},
-		"several receivers":      {breaks: [][2]string{{"p", "d0"}, {"p", "d1"}, {"p", "d0"}}},
-		"several senders":        {breaks: [][2]string{{"p0", "d"}, {"p1", "d"}, {"p0", "d"}}},
-		"one link, at both ends": {breaks: [][2]string{{"p", "d"}, {"d", "p"}, {"p", "d"}}, want: true},
+		"too few breaks":         {breaks: slices.Repeat([][2]string{{"p", "d"}}, 6)},
+		"just enough breaks":     {breaks: slices.Repeat([][2]string{{"p", "d"}}, 7), want: true},
+		"several receivers":      {breaks: slices.Repeat([][2]string{{"p", "d0"}, {"p", "d1"}}, 4)},
+		"several senders":        {breaks: slices.Repeat([][2]string{{"p0", "d"}, {"p1", "d"}}, 4)},
+		"one link, at both ends": {breaks: slices.Repeat([][2]string{{"p", "d"}, {"d", "p"}}, 4), want: true},
 	} {
 		sim := &simulation{outcomes: map[messages.RoomID]*outcomes{}, broken: map[rdma.Generation][2]string{}}
-		sim.plan.limits.Posts = 3
 		r := &request{sim: sim}
 		for i := range c.breaks {
 			sim.noteWritten(&engine.WriteDone{Room: r.room, Generation: rdma.Generation{Number: uint64(i)}, Outcome: rdma.Landed})
 		}
-		if r.mayLackPosts() {
+		if r.mayLackRepeats() {
 			t.Errorf("%s: sessions count before they have broken", name)
 		}
 		for i, link := range c.breaks {
 			sim.noteBroken(rdma.Generation{Number: uint64(i)}, link[0], link[1])
 		}
-		if got := r.mayLackPosts(); got != c.want {
-			t.Errorf("%s: mayLackPosts is %v, want %v", name, got, c.want)
+		if got := r.mayLackRepeats(); got != c.want {
+			t.Errorf("%s: mayLackRepeats is %v, want %v", name, got, c.want)
 		}
 	}
 }

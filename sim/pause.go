@@ -74,20 +74,25 @@ func (sim *simulation) retransmitsFor(from, to *host) time.Duration {
 }
 
 // mutesStripe reports whether the network drops a stripe's pieces in silence. It does so for good, and for one stripe of a session.
-// The provider may notice that. Otherwise only the rooms can.
 func (s *session) mutesStripe(l *stripe) bool {
 	sim := s.nic.sim
 	if sim.mutes == 0 || s.muted {
 		return l.mute
 	}
 	sim.mutes--
-	s.muted, l.mute = true, true
 	sim.covered.add(coverMuteStripe)
+	s.mute(l)
+	return true
+}
+
+// mute makes the network drop a stripe's pieces. The provider may notice that. Otherwise only the rooms can.
+func (s *session) mute(l *stripe) {
+	sim := s.nic.sim
+	s.muted, l.mute = true, true
 	sim.trace(s.nic.p.id.Name, s.peer.Name, "", "session %d loses stripe %d in silence", s.gen.Number, l.number)
 	if sim.chance(2) == 0 {
 		sim.after(silenceMost, func() { s.disconnect(fmt.Errorf("stripe %d: %w", l.number, rdma.ErrSilent)) })
 	}
-	return true
 }
 
 // networkPauses sends requests before, during and just after a pause.

@@ -67,7 +67,7 @@ func (p *process) openLink(peer messages.Node) {
 	l := &link{p: p, peer: peer, host: h, inbox: mailbox{p: p}}
 	l.machine = pairing.NewLink(p.time(), pairing.LinkConfig{
 		Self: p.id, Peer: peer, Cluster: "sim", FirstNumber: uint64(p.time().Sub(p.started)), Unfenced: slices.Clone(p.unfenced[peer]),
-		Endpoints: []*messages.Endpoint{{Provider: "sim", Endpoint: []byte(p.host.address)}},
+		Endpoints: p.endpoints(),
 		Nonce:     func() uint64 { return p.sim.unique() * 0x9E3779B97F4A7C15 },
 		Limits:    p.sim.linkLimits(p.host), OnDemand: p.host.policy != alwaysOn,
 		VersionMin: messages.ProtocolVersionMin, VersionMax: p.protocol,

@@ -21,6 +21,8 @@ type plan struct {
 	bare   bool       // one host has no engines
 
 	pauses      bool          // see addPauses
+	sickens     bool          // see sick.go
+	spare       bool          // the nodes also have spareProvider
 	peerTimeout time.Duration // see cluster.Timing
 
 	verifies bool // all rooms are verified

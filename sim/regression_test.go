@@ -16,6 +16,7 @@ func TestRareSeedsBreakNoRule(t *testing.T) {
 		"three sessions break before a stopped engine scatters a part":    35974218082937,
 		"a mapping is refused just after a false death, without the ring": 731011729,
 		"only decode notices the silence under a probe, without the ring": 731046910,
+		"three fences take the arrivals of a write that has landed":       770022476,
 	} {
 		Many(t.Context(), seed, 1, Options{}, func(r Result) bool {
 			if r.Failed != nil {

@@ -200,6 +200,9 @@ func (c *nic) carryRing(effect ring.Effect) {
 			e.send(&engine.WritesLand{Node: f.Node})
 		}
 	case ring.Send:
+		if c.session(f.Node) == nil { // the transport's actor would panic
+			c.sim.fail("panic", "the ring of %s sends to %s without a session", c.p.id, f.Node)
+		}
 		c.p.toLink(f.Node, pairing.Submit{Body: c.sim.misplace(f.Node, f.Message)})
 	case ring.Fence:
 		c.p.fenceLink(f.Node, f.Generation, f.Reason)

@@ -59,7 +59,8 @@ type simulation struct {
 	faultAt       time.Duration                 // when the injected faults ended, or when random loss last hit a message, whichever is later
 	resting       bool                          // see rest
 
-	mutes int // how many more sessions lose a connection in silence; see mutesStripe
+	mutes int   // how many more sessions lose a connection in silence; see mutesStripe
+	sick  plane // these lose what is large
 
 	scenario string // the name of the running scenario, or ""
 	requests []*request
@@ -92,6 +93,9 @@ func Run(seed uint64, o Options) (r Result) {
 	sim.plan.sheds = !sim.plan.naming || seed%3 != 0
 	if seed%pausesEvery == 0 {
 		sim.plan.addPauses()
+	}
+	if seed%sickEvery == 0 {
+		sim.plan.addSickness(seed)
 	}
 	defer func() {
 		if p := recover(); p != nil { // from runFor, or from a state machine

@@ -11,6 +11,10 @@ func (sim *simulation) finish() {
 	sim.settle("after the faults")
 	sim.loss = pick(sim.rng, 0, 0, 50)
 	switch s := sim.drawScenario(); {
+	case sim.plan.spare:
+		sim.runScenario(scenario{"a provider sickens", providerSickens})
+	case sim.plan.sickens:
+		sim.runScenario(scenario{"the network sickens", networkSickens})
 	case sim.plan.pauses:
 		sim.runScenario(scenario{"the network pauses", networkPauses})
 	case sim.plan.beats && sim.chance(3) == 0:
