@@ -50,7 +50,7 @@ func TestSetupRespectsEachDriversLimits(t *testing.T) {
 		{
 			name: "ionic: two pieces, v2 alone", device: "ionic_0", driver: "ionic", netdev: "benic1p1", rate: "400 Gb/sec (4X NDR)",
 			gids:   []string{v2 + "|fe80::b", "", "", v2 + "|10.4.0.1"},
-			limits: Limits{MaxMR: 1 << 40, MaxMRs: 4096, MaxQP: 1000, MaxQPWR: 32767, MaxSGE: 2, MaxCQE: 65535, MTU: 4096, MaxMTU: 4096, MaxMsg: gib, GIDs: 24},
+			limits: Limits{MaxMR: 1 << 40, MaxMRs: 4096, MaxQP: 1000, MaxQPWR: 32767, MaxSGE: 8, MaxCQE: 65535, MTU: 4096, MaxMTU: 4096, MaxMsg: gib, GIDs: 24},
 			gid:    3, queue: queueSize{2048, 256, 2, 682}, request: gib, regions: []uint64{2 * gib, gib},
 		},
 		{

@@ -63,9 +63,13 @@ const (
 	sendsMin     = 64
 	chainDivisor = 3
 
-	// piecesWanted is the number of scatter/gather entries per request. Some devices allow only
-	// 2, and each entry enlarges every request in the queue.
+	// piecesWanted is the number of scatter/gather entries per request. Some devices allow
+	// fewer, and each entry enlarges every request in the queue.
 	piecesWanted = 8
+
+	// piecesIonic applies to the ionic driver, although its cards report 8. Requests with more entries have
+	// another format, which AMD's own library Mori avoids by default.
+	piecesIonic = 2
 
 	// receivesWanted is how many arrivals may be pending at the receiver. Each chunk uses one
 	// receive. This many are enough for 1 GiB in chunks of the default size, or for 256 small

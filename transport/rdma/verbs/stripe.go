@@ -102,6 +102,9 @@ func (s *session) newStripe(number uint32, c *card, rail int) (*stripe, error) {
 		st.request = min(st.request, m)
 	}
 	want := sizeOf(c.limits)
+	if port.choice.Device.Driver == "ionic" {
+		want.Pieces = min(want.Pieces, piecesIonic)
+	}
 	for {
 		q, err := c.nic.queue(want)
 		if err == nil {
