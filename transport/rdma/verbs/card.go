@@ -184,7 +184,7 @@ func (c *card) check() (usable, error) {
 	}
 	pick := Pick{Device: c.device, Port: c.port, GID: -1}
 	for _, x := range c.provider.config.Devices {
-		if x.Device == c.device && (x.Port == 0 || x.Port == c.port) {
+		if x.covers(c.device, c.port) {
 			pick.GID = x.GID
 		}
 	}
@@ -194,9 +194,9 @@ func (c *card) check() (usable, error) {
 	}
 	p := c.provider
 	p.mu.Lock()
-	spare := !c.wasUsable()
+	mustBeFast := !c.wasUsable() && len(p.config.Devices) == 0 // a named port is used at any rate
 	p.mu.Unlock()
-	if got := chosen[0].Port.Gbps; spare && got > 0 && got < p.gbps {
+	if got := chosen[0].Port.Gbps; mustBeFast && got > 0 && got < p.gbps {
 		return usable{}, fmt.Errorf("it has %g Gb/s, and there are ports of %g Gb/s", got, p.gbps)
 	}
 	u, err := p.config.settle(chosen[0])

@@ -12,8 +12,13 @@ import (
 // Pick names a port and optionally a GID, overriding the automatic choice.
 type Pick struct {
 	Device string
-	Port   int // 0 means all active ports
+	Port   int // 0 means all ports
 	GID    int // index; -1 chooses automatically
+}
+
+// covers reports whether the pick names a port.
+func (p Pick) covers(device string, port int) bool {
+	return p.Device == device && (p.Port == 0 || p.Port == port)
 }
 
 // maxGID is the largest GID index, because a queue pair stores it in 8 bits.
@@ -65,8 +70,11 @@ type Pass struct {
 	Why  string
 }
 
-// Choose selects the ports to use. With picks, it returns those in order, or an error if one is
-// unusable. Without picks, it takes the active ports with the highest rate, because a stripe on
+// Choose selects the ports to use. With picks, it returns those in order, and passes over
+// those that are down or lack their address. It fails if a pick is unknown or can never be used,
+// or if none is usable now.
+//
+// Without picks, it takes the active ports with the highest rate, because a stripe on
 // a slow management port would delay the others. It also takes active ports of unknown rate. It
 // skips a virtual function if its physical function is selected. This automatic choice never
 // fails, but may select nothing.
@@ -109,52 +117,64 @@ func Choose(devices []Device, picks []Pick) (chosen []Choice, passed []Pass, err
 }
 
 func choosePicks(devices []Device, picks []Pick) (chosen []Choice, passed []Pass, err error) {
-	used := map[*Port]bool{}
+	named := map[*Port]bool{}
+	var unusable error // of the first pick with a port that is not usable now
 	for _, p := range picks {
 		i := slices.IndexFunc(devices, func(d Device) bool { return d.Name == p.Device })
 		if i < 0 {
 			return nil, nil, fmt.Errorf("device %s: unknown name; there %s", p.Device, listed(devices))
 		}
-		d, found, why := &devices[i], false, "it has none"
+		d, supported := &devices[i], false
+		refusal := p.refuse(errors.New("it has none"))
+		if p.Port != 0 {
+			refusal = fmt.Errorf("device %s: it has no port %d (port count: %d)", p.Device, p.Port, len(d.Ports))
+		}
 		for j := range d.Ports {
 			port := &d.Ports[j]
-			if p.Port != 0 && port.Number != p.Port {
+			if !p.covers(d.Name, port.Number) {
 				continue
 			}
 			c, err := choosePort(d, port, p.GID)
-			switch {
-			case err != nil && p.Port != 0:
-				return nil, nil, fmt.Errorf("device %s: %w", c.Name(), err)
-			case err != nil:
-				why = err.Error()
-				passed = append(passed, Pass{Name: c.Name(), Why: why})
-				continue
-			case used[port]:
+			if named[port] {
 				return nil, nil, fmt.Errorf("device %s: it is named twice", c.Name())
 			}
+			named[port], supported = true, supported || checkKind(d, port) == nil
+			if err != nil {
+				refusal = p.refuse(err)
+				unusable, passed = cmp.Or(unusable, refusal), append(passed, Pass{Name: c.Name(), Why: err.Error()})
+				continue
+			}
 			c.Why = "it was asked for; " + c.Why
-			used[port], found = true, true
 			chosen = append(chosen, c)
 		}
-		switch {
-		case found:
-		case p.Port != 0:
-			return nil, nil, fmt.Errorf("device %s: it has no port %d (port count: %d)", p.Device, p.Port, len(d.Ports))
-		default:
-			return nil, nil, fmt.Errorf("device %s: none of its ports can be used: %s", p.Device, why)
+		if !supported {
+			return nil, nil, refusal
 		}
+	}
+	switch {
+	case len(chosen) == 0 && len(picks) > 1:
+		return nil, nil, fmt.Errorf("%w; no other named port can be used either", unusable)
+	case len(chosen) == 0:
+		return nil, nil, unusable
 	}
 	for i := range devices {
 		for j := range devices[i].Ports {
 			port := &devices[i].Ports[j]
 			name := Choice{Device: &devices[i], Port: port}.Name()
-			known := slices.ContainsFunc(passed, func(p Pass) bool { return p.Name == name })
-			if !used[port] && !known {
+			if !named[port] {
 				passed = append(passed, Pass{Name: name, Why: "other devices were asked for"})
 			}
 		}
 	}
 	return chosen, passed, nil
+}
+
+// refuse returns the error for a pick whose ports are unusable.
+func (p Pick) refuse(why error) error {
+	if p.Port == 0 {
+		return fmt.Errorf("device %s: none of its ports can be used: %w", p.Device, why)
+	}
+	return fmt.Errorf("device %s:%d: %w", p.Device, p.Port, why)
 }
 
 func listed(devices []Device) string {
@@ -167,17 +187,26 @@ func listed(devices []Device) string {
 // choosePort chooses a port's address, or returns why the port is unusable.
 func choosePort(d *Device, p *Port, index int) (Choice, error) {
 	c := Choice{Device: d, Port: p}
-	switch {
-	case p.State != "ACTIVE":
+	if err := checkKind(d, p); err != nil {
+		return c, err
+	}
+	if p.State != "ACTIVE" {
 		return c, fmt.Errorf("its state is %s, want ACTIVE", p.State)
-	case d.IWARP:
-		return c, errors.New("it is an iWARP device, which connects differently and has no write with immediate data; want InfiniBand or RoCE (irdma: set it to RoCE v2)")
-	case p.Link == Unspecified:
-		return c, errors.New("its link layer is neither InfiniBand nor Ethernet: it has no reliable connections (EFA is such a device)")
 	}
 	g, why, err := ChooseGID(p, index)
 	c.GID, c.Why = g, why
 	return c, err
+}
+
+// checkKind returns an error for a port that cannot be used in any state.
+func checkKind(d *Device, p *Port) error {
+	switch {
+	case d.IWARP:
+		return errors.New("it is an iWARP device, which connects differently and has no write with immediate data; want InfiniBand or RoCE (irdma: set it to RoCE v2)")
+	case p.Link == Unspecified:
+		return errors.New("its link layer is neither InfiniBand nor Ethernet: it has no reliable connections (EFA is such a device)")
+	}
+	return nil
 }
 
 // ChooseGID returns the port's GID at index, or the best one if index is -1, with an

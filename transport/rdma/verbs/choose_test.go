@@ -96,7 +96,7 @@ func TestChooseTheFastPortsThatAreActive(t *testing.T) {
 	}
 }
 
-// Picks override the automatic choice and keep their order. An unusable pick gives an error
+// Picks override the automatic choice and keep their order. An unknown pick gives an error
 // that lists the alternatives.
 func TestPicksOverrideTheAutomaticChoice(t *testing.T) {
 	x := twoSockets(t)

@@ -23,6 +23,7 @@ type Config struct {
 	AdvertisePort int
 
 	// Devices lists the ports to use, in order. If it is empty, Choose selects them.
+	// A port that is down is used once it comes up, but at least one must be usable at the start.
 	Devices []Pick
 
 	// QueuePairs is the number of stripes per pair of ports, 1 to 16. The dialer's value

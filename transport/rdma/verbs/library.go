@@ -54,7 +54,7 @@ func (e *CallError) Error() string {
 	case e.Err == syscall.ENOSYS:
 		text += ": the kernel has no ib_uverbs (modprobe ib_uverbs)"
 	case (e.Call == "ibv_get_device_list" || e.Call == "ibv_open_device") && e.Err == syscall.ENODEV:
-		text += ": the library does not know the device: is its provider (ibverbs-providers, rdma-core) installed?"
+		text += ": the library does not know the device: is its provider (ibverbs-providers, rdma-core) installed, or the vendor's library that matches the host's driver?"
 	}
 	return text
 }

@@ -23,7 +23,7 @@ type openPort struct {
 }
 
 // Survey returns the ports that Listen would use now, and the others with the reason. Unlike Choose it opens them, so it
-// leaves out those that this process may not use. Its errors are those of Listen.
+// leaves out those that this process may not use. Its errors, and its warnings about unused ports, are those of Listen.
 func Survey(c Config) (chosen []Choice, passed []Pass, err error) {
 	c.Bind = "127.0.0.1:0" // nothing listens
 	if err := c.resolve(); err != nil {
@@ -55,7 +55,8 @@ func (c *Config) openPorts() (ports []openPort, passed []Pass, err error) {
 			}
 		}
 	}()
-	var first error // of the first port that could not be opened
+	var failed []Choice // the ports that could not be opened, with the error in Why
+	var first error     // of the first port that could not be opened
 	for {
 		chosen, others, err := Choose(devices, c.Devices)
 		all := slices.Concat(passed, others)
@@ -88,26 +89,58 @@ func (c *Config) openPorts() (ports []openPort, passed []Pass, err error) {
 			case first == nil:
 				first = err
 			}
-			passed, devices = append(passed, Pass{Name: x.Name(), Why: err.Error()}), without(devices, x)
+			x.Why = err.Error()
+			failed, passed, devices = append(failed, x), append(passed, Pass{Name: x.Name(), Why: x.Why}), without(devices, x)
 		}
 		switch {
 		case len(good) < len(chosen):
 			continue
 		case len(good) > cardsMax:
 			return nil, all, fmt.Errorf("verbs: %d ports are active, want at most %d: name those to use", len(good), cardsMax)
-		case len(c.Devices) > 0:
-			return good, all, nil
 		}
-		// Release 0.2.0 pairs rails by position, so these come last.
-		for _, x := range spares(devices, chosen) {
-			if len(good) < cardsMax {
-				if n, err := c.fabric.open(x.Device.Name, x.Port.Number); err == nil {
-					good = append(good, openPort{usable: usable{choice: x}, nic: n, down: x.Why})
-				}
-			}
+		if warning := fasterWarning(failed, chosen); warning != "" {
+			c.Log(Warn, warning)
 		}
-		return good, all, nil
+		// Release 0.2.0 pairs rails by position, so the spares come last.
+		return append(good, c.openSpares(devices, chosen)...), all, nil
 	}
+}
+
+// fasterWarning returns a warning about the failed ports that are faster than all those in use, or "".
+// Ports of the same rate usually belong to another pod.
+func fasterWarning(failed, used []Choice) string {
+	best := 0.0
+	for _, x := range used {
+		best = max(best, x.Port.Gbps)
+	}
+	faster := slices.DeleteFunc(slices.Clone(failed), func(x Choice) bool { return x.Port.Gbps <= best })
+	if len(faster) == 0 || best == 0 { // an unknown rate may be the highest
+		return ""
+	}
+	withRate := func(x Choice) string { return fmt.Sprintf("%s (%g Gb/s)", x.Name(), x.Port.Gbps) }
+	return fmt.Sprintf("caches take %s, because faster ports cannot be opened: %s; %s: %s",
+		joined(used, withRate), joined(faster, withRate), faster[0].Name(), faster[0].Why)
+}
+
+// openSpares opens the ports that may come up later. It warns only of named ones, because the others may just have no cable.
+func (c *Config) openSpares(devices []Device, chosen []Choice) (ports []openPort) {
+	waiting, level := spares(devices, chosen), Debug
+	if len(c.Devices) > 0 {
+		waiting, level = namedSpares(devices, c.Devices), Warn
+	}
+	for _, x := range waiting {
+		if len(chosen)+len(ports) == cardsMax {
+			break
+		}
+		n, err := c.fabric.open(x.Device.Name, x.Port.Number)
+		if err != nil {
+			c.Log(level, fmt.Sprintf("%s is left out until the node restarts: %s; %v", x.Name(), x.Why, err))
+			continue
+		}
+		c.Log(level, fmt.Sprintf("%s is a spare until it is usable: %s", x.Name(), x.Why))
+		ports = append(ports, openPort{usable: usable{choice: x}, nic: n, down: x.Why})
+	}
+	return ports
 }
 
 // settle looks up what stripes need to know of a chosen port.
@@ -143,6 +176,22 @@ func spares(devices []Device, chosen []Choice) (down []Choice) {
 			}
 			if err != nil && !d.IWARP && slices.ContainsFunc(chosen, alike) {
 				down = append(down, Choice{Device: d, Port: x.Port, Why: err.Error()})
+			}
+		}
+	}
+	return down
+}
+
+// namedSpares returns the named ports that are down or lack their address. Why says which.
+func namedSpares(devices []Device, picks []Pick) (down []Choice) {
+	for _, p := range picks {
+		for i := range devices {
+			d := &devices[i]
+			for k := range d.Ports {
+				x, err := choosePort(d, &d.Ports[k], p.GID)
+				if err != nil && p.covers(d.Name, x.Port.Number) && checkKind(d, x.Port) == nil {
+					down = append(down, Choice{Device: d, Port: x.Port, Why: err.Error()})
+				}
 			}
 		}
 	}
