@@ -239,3 +239,60 @@ func TestACardThatComesUpWithoutLoopbackFailsNoRequest(t *testing.T) {
 		})
 	}
 }
+
+// A named card that is down at the start fails no request, and carries its GPU's cache once it is up.
+func TestANamedCardThatIsDownJoinsLater(t *testing.T) {
+	for name, pod := range map[string]verbs.Pod{
+		"list":           {Named: true},
+		"mapping":        {Named: true, Hidden: true, Mapped: true},
+		"list on AMD":    {Named: true, AMD: true},
+		"mapping on AMD": {Named: true, Hidden: true, Mapped: true, AMD: true},
+	} {
+		for _, at := range []string{"prefill", "decode"} {
+			t.Run(name+" at "+at, func(t *testing.T) {
+				shortRuns(t, "mapping_on_AMD_at_decode")
+				s := twins(pod)
+				s.Crossing, s.Prefill.GPUs, s.Decode.GPUs = verbs.Silent, all8[:2], all8[:2]
+				map[string]*server{"prefill": &s.Prefill, "decode": &s.Decode}[at].Down = []int{1}
+				onHosts(t, s, func(h *hosts) {
+					h.waitPaired()
+					if took := h.move(2); took >= verbs.RetryTime {
+						h.t.Errorf("the request took %v, want less than a card's retry time", took)
+					}
+					h.prefill.SetDown(1, false)
+					h.decode.SetDown(1, false)
+					for range 6 { // the link must not become idle, which would connect everything anew
+						time.Sleep(10 * time.Second)
+						h.move(1)
+					}
+					h.site.TakeCarried()
+					h.move(2)
+					h.checkDirect(2)
+				})
+			})
+		}
+	}
+}
+
+// An AMD GPU whose card stays down serves many peers through its ring, while their probes wait for that card.
+func TestAnAMDGPUWhoseCardStaysDownKeepsServing(t *testing.T) {
+	pod := verbs.Pod{Named: true, AMD: true}
+	one, many := server{pod, []int{1}}, server{pod, all8}
+	one.Down = []int{1}
+	for name, servers := range map[string][2]server{"one to many": {one, many}, "many to one": {many, one}} {
+		t.Run(name, func(t *testing.T) {
+			shortRuns(t, "one_to_many")
+			s := twins(pod)
+			s.Prefill, s.Decode = servers[0], servers[1]
+			onHosts(t, s, func(h *hosts) {
+				h.waitPaired()
+				for range 14 { // long enough for the card to be tried again twice
+					if took := h.move(2); took >= 2*verbs.TrackTimeout {
+						h.t.Errorf("room %d took %v, want it to wait at most once for %v", h.rooms, took, verbs.TrackTimeout)
+					}
+					time.Sleep(5 * time.Second)
+				}
+			})
+		})
+	}
+}

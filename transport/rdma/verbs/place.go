@@ -14,7 +14,7 @@ type place struct {
 	refused uint64 // cards that have no key for the memory
 	far     uint64 // cards whose use is reported, because they are far from the memory's GPU
 
-	nearOnly bool // the setting rdma-all-cards would give further cards a key
+	nearOnly bool // only the near cards have a key, and a ring stands in for the others
 	guessed  bool // no card is named, and none shares a switch with the GPU; known only locally
 }
 

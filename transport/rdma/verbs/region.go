@@ -62,6 +62,7 @@ func (p *Provider) newRegion(m *rdma.Memory) (*region, error) {
 	switch others := p.allCards() &^ r.near; {
 	case r.pci != "" && isAMD(p.config.Sysfs, r.pci): // its driver does not refuse a card that cannot reach the GPU, but moves the memory to the host
 		r.unasked, r.scratch = others, m.HasScratch()
+		r.nearOnly = m.Near().Only && others != 0
 	case m.Near().Only && r.near != 0:
 		r.unasked, r.nearOnly = others, others != 0
 	}

@@ -49,6 +49,9 @@ func (p *sitePort) describe() {
 		gpu, function = fmt.Sprintf("devices/pci0000:%02x/%s", bus+3, gpuAddress(p.rail)), fmt.Sprintf("pci0000:%02x/0000:%02[1]x:00.", bus+2)
 	}
 	x.file(fmt.Sprint(numa), gpu, "numa_node")
+	if p.host.AMD {
+		x.file("0x1002", gpu, "vendor")
+	}
 	x.link(filepath.Join(x.root, gpu), "bus/pci/devices", gpuAddress(p.rail))
 
 	number := (p.host.FirstName + p.rail) % HostRails

@@ -70,6 +70,8 @@ type Pod struct {
 
 	Hidden       bool  // a VM: sysfs shows each GPU and each card alone under a root of its own
 	Mapped       bool  // engines name their GPUs' own cards
+	Named        bool  // the node is given the names of all cards
+	AMD          bool  // the GPUs are AMD's
 	RingsOnlyOwn bool  // each card refuses the rings of other GPUs
 	Loopless     []int // cards that do not reach themselves
 	Hopper       bool  // the GPUs need no flush
@@ -142,7 +144,13 @@ func (s *Site) AddHost(number int, p Pod) *Host {
 
 // Listen starts the host's provider.
 func (h *Host) Listen(address string, log func(Level, string)) (*Provider, error) {
-	return Listen(Config{Bind: address + ":7949", Sysfs: h.sysfs.root, ChunkBytes: h.ChunkBytes, Log: log, fabric: h, network: hostPipes{&h.site.pipes, h}})
+	var picks []Pick
+	if h.Named {
+		for _, p := range h.ports {
+			picks = append(picks, Pick{Device: p.device, GID: -1})
+		}
+	}
+	return Listen(Config{Bind: address + ":7949", Devices: picks, Sysfs: h.sysfs.root, ChunkBytes: h.ChunkBytes, Log: log, fabric: h, network: hostPipes{&h.site.pipes, h}})
 }
 
 // Place puts memory on a GPU.

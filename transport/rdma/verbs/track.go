@@ -14,7 +14,7 @@ import (
 var errNoRoute = fmt.Errorf("%w by any pair of cards that works", rdma.ErrDeviceMemory)
 
 // allCardsAdvice follows an error that far cards might have prevented.
-const allCardsAdvice = "a GPU is registered with its nearest cards only, unless its node has the setting rdma-all-cards"
+const allCardsAdvice = "a GPU is registered with its nearest cards only, unless its node has the setting rdma-all-cards and the GPU is not AMD's"
 
 // places holds those of a write's sources and targets.
 type places struct{ source, target place }

@@ -1018,7 +1018,7 @@ type Region struct {
 	Next          uint64 `protobuf:"varint,7,opt,name=next,proto3" json:"next,omitempty"`                          // the nearest after those
 	Refused       uint64 `protobuf:"varint,8,opt,name=refused,proto3" json:"refused,omitempty"`                    // rails that have not registered the memory; their lists of keys are empty
 	Far           uint64 `protobuf:"varint,9,opt,name=far,proto3" json:"far,omitempty"`                            // rails that are far from the GPU to which the memory belongs
-	NearOnly      bool   `protobuf:"varint,10,opt,name=near_only,json=nearOnly,proto3" json:"near_only,omitempty"` // a setting could register the memory with further rails
+	NearOnly      bool   `protobuf:"varint,10,opt,name=near_only,json=nearOnly,proto3" json:"near_only,omitempty"` // only the near rails have keys, and a ring stands in for the others
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
