@@ -33,8 +33,9 @@ func newDoctorCommand() *cobra.Command {
 with its state, link, MTU, traffic class and address. It explains why each port is or is not used.
 
 It reads the rdma-* settings from KVFERRY_* variables and the file in KVFERRY_CONFIG, as a node
-does. It warns where variables of NCCL, UCX, Mooncake or Mori differ from them, and if a GPU
-shares no PCIe switch with a card.
+does, and takes the same traffic class from Mori's, Mooncake's or UCX's variables. It warns where
+their variables or NCCL's differ from the settings, if a named port is down, if a faster port
+cannot be opened, and if a GPU shares no PCIe switch with a card.
 
 By default, KVFerry uses the fastest of the active ports that it can open. On RoCE it picks each
 port's address by these criteria, in order:

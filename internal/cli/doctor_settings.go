@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/spf13/pflag"
 
@@ -13,12 +12,7 @@ import (
 )
 
 func (f *doctorFlags) getenv(name string) string {
-	for _, variable := range f.environ {
-		if value, ok := strings.CutPrefix(variable, name+"="); ok {
-			return value
-		}
-	}
-	return ""
+	return fabricenv.Getenv(f.environ)(name)
 }
 
 // readSettings returns the configuration that a node would have in this environment, with the ports of
@@ -38,11 +32,16 @@ func (r *doctorResult) readSettings(f *doctorFlags) (c verbs.Config, err error) 
 	return c, nil
 }
 
-// survey returns the ports that a node would use, and records how the variables of other libraries differ.
+// survey returns the ports that a node would use, and records its warnings about ports and how the variables of other libraries differ.
 // wanted and unwanted are the choice from sysfs alone, which explains the ports if the survey fails.
 func (r *doctorResult) survey(lib limiter, c verbs.Config, devices []verbs.Device, wanted []verbs.Choice, unwanted []verbs.Pass,
 	getenv func(string) string,
 ) ([]verbs.Choice, []verbs.Pass) {
+	c.Log = func(level verbs.Level, text string) {
+		if level == verbs.Warn {
+			r.Warnings = append(r.Warnings, text)
+		}
+	}
 	used, passed, err := lib.Survey(c)
 	if err != nil {
 		return nil, slices.Concat(unwanted, passAll(wanted, err.Error()), passed)

@@ -75,6 +75,17 @@ func (l podLimits) Survey(c verbs.Config) ([]verbs.Choice, []verbs.Pass, error) 
 	return used, []verbs.Pass{{Name: "mlx5_0:1", Why: "it cannot be opened"}}, err
 }
 
+// warningLimits logs as a survey does.
+type warningLimits struct{ fakeLimits }
+
+func (l warningLimits) Survey(c verbs.Config) ([]verbs.Choice, []verbs.Pass, error) {
+	if c.Log != nil {
+		c.Log(verbs.Debug, "a detail")
+		c.Log(verbs.Warn, "mlx5_2:1 is a spare")
+	}
+	return l.fakeLimits.Survey(c)
+}
+
 func TestDoctorShowsWhatANodeWouldUse(t *testing.T) {
 	root := hostWithNICs(t)
 	for _, c := range []struct {
@@ -84,6 +95,8 @@ func TestDoctorShowsWhatANodeWouldUse(t *testing.T) {
 		{podLimits{}, "", `no +it cannot be opened\nmlx5_1:1 .* 106 +yes (?s:.*)ports used: mlx5_1:1\n$`},
 		{podLimits{}, "KVFERRY_RDMA_DEVICE=mlx5_0", `no +mlx5_0 is not in this pod\n(?s:.*)no port can be used\n$`},
 		{fakeLimits{}, "KVFERRY_RDMA_TRAFFIC_CLASS=0 NCCL_IB_TC=0 NCCL_IB_HCA=mlx5", `4096 +0 +yes (?s:.*)ports used: mlx5_0:1\n$`},
+		{fakeLimits{}, "MORI_RDMA_TC=96 MORI_RDMA_SL=3 MORI_IO_SL=1 NCCL_IB_TC=41", `4096 +96 +yes (?s:.*)ports used: mlx5_0:1\n$`},
+		{warningLimits{}, "KVFERRY_RDMA_DEVICE=mlx5_2,mlx5_0", `ports used: mlx5_0:1\nwarning: mlx5_2:1 is a spare\n$`},
 		{fakeLimits{}, "NCCL_IB_TC=160", `\nwarning: NCCL_IB_TC is "160", but KVFerry uses traffic class 106 on mlx5_0:1: set rdma-traffic-class to 160\n$`},
 		{fakeLimits{}, "KVFERRY_RDMA_DEVICE=mlx5_1 UCX_NET_DEVICES=mlx5_0:1", `uses mlx5_1:1: set rdma-device to mlx5_0:1\n$`},
 		{fakeLimits{}, "KVFERRY_RDMA_TIMEOUT=21", `\nwarning: a node would not start: KVFERRY_RDMA_TIMEOUT: rdma-timeout: got 21`},

@@ -122,6 +122,9 @@ func run(c *cobra.Command, f driveFlags) error {
 	for _, warning := range s.Warnings {
 		log.Warn("variable ignored", zap.String("why", warning))
 	}
+	for _, v := range s.Followed {
+		log.Info("a setting follows the variable of another library", zap.String("setting", v.Key), zap.Any("value", v.Value), zap.String("source", v.Source))
+	}
 	config, err := s.Config()
 	if err == nil {
 		err = Adapt(&config)

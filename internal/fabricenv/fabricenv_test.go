@@ -95,19 +95,51 @@ func TestVariablesThatVLLMSetsForEachGPUAreNotCompared(t *testing.T) {
 	h := hostOf(t, verbs.Ethernet, verbs.Config{})
 	for _, c := range []struct {
 		mapping, variables string
-		want               int
+		want               string // the variable that is compared
 	}{
-		{"0009:00:00.0=0105:00:00.0", "UCX_NET_DEVICES:1, NCCL_IB_HCA:1,MC_TE_FILTERS", 0},
-		{"0009:00:00.0=0105:00:00.0", "UCX_NET_DEVICES:1", 2},
-		{"", "UCX_NET_DEVICES:1", 3},
+		{"0009:00:00.0=0105:00:00.0", "UCX_NET_DEVICES:1, NCCL_IB_HCA:1,MC_TE_FILTERS", ""},
+		{"0009:00:00.0=0105:00:00.0", "UCX_NET_DEVICES:1,MC_TE_FILTERS", "NCCL_IB_HCA"},
+		{"", "UCX_NET_DEVICES:1,MC_TE_FILTERS", "MC_TE_FILTERS"},
 	} {
 		got := h.Differences(func(name string) string {
 			return map[string]string{
 				vllmMapping: c.mapping, vllmVariables: c.variables, "UCX_NET_DEVICES": "mlx5_0:1", "NCCL_IB_HCA": "mlx5_0:1", "MC_TE_FILTERS": "mlx5_0",
 			}[name]
 		})
-		if len(got) != c.want {
+		if compared, _, _ := strings.Cut(strings.Join(got, ""), " "); compared != c.want {
 			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}
+
+// However the variables disagree, the advice names at most one value for each setting.
+func TestAdviceNeverContradictsItself(t *testing.T) {
+	for _, c := range []struct {
+		link          verbs.LinkLayer
+		environ, want string
+	}{
+		{verbs.Ethernet, "MORI_RDMA_TC=104 NCCL_IB_TC=41", ""},
+		{verbs.Ethernet, "MORI_RDMA_TC=96 MC_IB_TC=160 NCCL_IB_TC=41", "rdma-traffic-class to 96"},
+		{verbs.Ethernet, "MC_IB_TC=256 UCX_IB_TRAFFIC_CLASS=auto NCCL_IB_TC=0x29 NCCL_IB_SL=16", "rdma-traffic-class to 41"},
+		{verbs.Ethernet, "MORI_IO_SL=0 MORI_RDMA_SL=3 NCCL_IB_SL=1", ""},
+		{verbs.Ethernet, "MORI_RDMA_DEVICES=^mlx5_2 NCCL_IB_HCA=mlx5_0", ""},
+		{verbs.Ethernet, "MC_GID_INDEX=3 NCCL_IB_GID_INDEX=1", ""},
+		{verbs.Ethernet, "MC_TE_FILTERS=mlx5_1 NCCL_IB_GID_INDEX=1", "rdma-device to mlx5_1:1/1"},
+		{verbs.Ethernet, "MC_TE_FILTERS=mlx5_1 NCCL_IB_GID_INDEX=3", "rdma-device to mlx5_1:1/3"},
+		{verbs.InfiniBand, "UCX_IB_PKEY=0x12 NCCL_IB_PKEY_VALUE=0x13 NCCL_IB_PKEY=2", "rdma-partition-key to 0x12"},
+	} {
+		values := map[string]string{}
+		for _, entry := range strings.Fields(c.environ) {
+			name, value, _ := strings.Cut(entry, "=")
+			values[name] = value
+		}
+		var advised []string
+		for _, text := range hostOf(t, c.link, verbs.Config{}).Differences(func(name string) string { return values[name] }) {
+			_, advice, _ := strings.Cut(text, ": set ")
+			advised = append(advised, advice)
+		}
+		if got := strings.Join(slices.Compact(advised), "; "); got != c.want {
+			t.Errorf("%s: got %q, want %q", c.environ, got, c.want)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package fabricenv
 
 import (
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,23 +29,49 @@ func names(ports []verbs.Choice) (all []string) {
 	return all
 }
 
-// ports makes a rule for a variable that selects ports. Ports that the node could not use do not count, and
-// neither does the order.
-func ports(selects func(value string, c verbs.Choice) bool) rule {
-	return func(h Host, value string) string {
-		if value == "all" { // UCX's default, which says nothing about the fabric
-			return ""
-		}
-		ours := names(h.Used)
-		theirs := names(slices.DeleteFunc(slices.Concat(h.Used, h.Spare), func(c verbs.Choice) bool { return !selects(value, c) }))
-		switch {
-		case slices.Equal(theirs, ours):
-			return ""
-		case len(theirs) == 0:
-			return strings.Join(ours, ",") + ": the variable selects no usable port; set rdma-device if others are meant"
-		}
-		return strings.Join(ours, ",") + ": set rdma-device to " + strings.Join(theirs, ",")
+// selectedBy returns the ports that a variable selects, among those that the node could use.
+func (h Host) selectedBy(devices Value) []verbs.Choice {
+	selects := listSelects
+	if devices.isNCCLs() {
+		selects = ncclSelects
 	}
+	return slices.DeleteFunc(slices.Concat(h.Used, h.Spare), func(c verbs.Choice) bool { return !selects(devices.text, c) })
+}
+
+// ports compares the selected ports with those in use.
+func ports(h Host, selected []verbs.Choice, gid Value) string {
+	ours := names(h.Used)
+	switch {
+	case slices.Equal(names(selected), ours):
+		return ""
+	case len(selected) == 0:
+		return strings.Join(ours, ",") + ": the variable selects no usable port; set rdma-device if others are meant"
+	}
+	return strings.Join(ours, ",") + ": " + deviceAdvice(selected, gid)
+}
+
+// gidIndex compares only RoCE ports, because the index chooses their address and RoCE version.
+func gidIndex(h Host, selected []verbs.Choice, gid Value) string {
+	if len(selected) == 0 {
+		selected = h.Used
+	}
+	for _, c := range h.Used {
+		if c.Port.Link == verbs.Ethernet && c.GID.Index != gid.Number {
+			return fmt.Sprintf("GID %d on %s: %s", c.GID.Index, c.Name(), deviceAdvice(selected, gid))
+		}
+	}
+	return ""
+}
+
+// deviceAdvice names the one value of rdma-device that matches both the ports and the GID index.
+func deviceAdvice(selected []verbs.Choice, gid Value) string {
+	picks := names(selected)
+	for i, c := range selected {
+		if gid.isSet() && c.Port.Link == verbs.Ethernet {
+			picks[i] += "/" + strconv.Itoa(gid.Number)
+		}
+	}
+	return "set rdma-device to " + strings.Join(picks, ",")
 }
 
 // ncclSelects reads [^][=]LIST. The names are prefixes, unless "=" asks for whole names.

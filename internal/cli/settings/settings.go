@@ -9,6 +9,7 @@ import (
 	"os"
 	"reflect"
 	"regexp"
+	"strconv"
 	"strings"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 	"github.com/spf13/pflag"
 	"go.uber.org/zap/zapcore"
 
+	"kvferry/internal/fabricenv"
 	"kvferry/node"
 )
 
@@ -33,6 +35,7 @@ type Settings struct {
 	File     string   // the file that was read, or ""
 	Log      Log      // for the caller's logger
 	Warnings []string // about variables that look like misspelled settings
+	Followed []Value  // the values that come from variables of other libraries
 
 	node               node.Config
 	keyFile, tokenFile string
@@ -97,7 +100,23 @@ func Load(flags *pflag.FlagSet, environ []string) *Settings {
 			s.reject(k.name, k.set(e.Text))
 		}
 	}
+	getenv := fabricenv.Getenv(environ)
+	s.follow(all, "rdma-traffic-class", fabricenv.TrafficClass(getenv))
+	s.follow(all, "rdma-service-level", fabricenv.ServiceLevel(getenv))
 	return s
+}
+
+// follow gives a key the value of another library's variable, unless the key is given. A 0 counts as given, and an
+// empty value does not.
+func (s *Settings) follow(given *koanf.Koanf, name string, theirs fabricenv.Value) {
+	ours, _ := given.Get(name).(entry)
+	if ours.Text != "" || !theirs.Followed() {
+		return
+	}
+	k, _ := s.key(name)
+	s.origins[name] = origin{Source: theirs.Variable}
+	s.reject(name, k.set(strconv.Itoa(theirs.Number)))
+	s.Followed = append(s.Followed, Value{Key: name, Value: theirs.Number, Source: theirs.Variable})
 }
 
 func fromFlag(f *pflag.Flag) (string, any) {
