@@ -12,7 +12,7 @@ import (
 const extrasOfOne = connectionsWidest - connectionsPerRank
 
 func TestTheBudgetIsWellBelowTheLimitOfOpenFiles(t *testing.T) {
-	for files, want := range map[uint64]int{64: 16, 128: 32, 1024: 112, 1 << 20: 112} {
+	for files, want := range map[uint64]int{64: 16, 128: 32, 1024: 256, 4096: 1024, 1 << 20: 64 * extrasOfOne} {
 		if got := budgetFor(files); got != want {
 			t.Errorf("%d files: got %d extras, want %d", files, got, want)
 		}
@@ -113,6 +113,20 @@ func TestBusySessionsShareOneBudgetAndReturnIt(t *testing.T) {
 			awaitExtras(t, p, 0)
 		}
 		awaitExtras(t, h.Provider, 0)
+	})
+}
+
+func TestManyBusySessionsAllGetTheirFullWidth(t *testing.T) {
+	onBothSides(t, func(t *testing.T, dials bool) {
+		const peers, openFiles = 9, 1024
+		h := newHub(t, dials, budgetFor(openFiles))
+		for i := range peers {
+			h.connect(fmt.Sprint(i))
+			h.work(fmt.Sprint(i))
+		}
+		for name := range h.peers {
+			awaitStripes(t, h.Provider, name, connectionsWidest)
+		}
 	})
 }
 

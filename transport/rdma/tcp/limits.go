@@ -14,9 +14,10 @@ const (
 	// connectionsMax bounds the setting. Released listeners refuse a hello with more.
 	connectionsMax = 64
 
-	// extrasMost lets four sessions have their full width. More gain nothing, because all share the host's network.
+	// extrasMost lets 64 sessions have their full width. Peers that take turns all count as busy, and each needs
+	// that width in its turn. The cap bounds the buffers and goroutines of a node that may open a million files.
 	// filesPerExtra leaves three quarters of a low limit of open files to everything else.
-	extrasMost    = 4 * (connectionsWidest - connectionsPerRank)
+	extrasMost    = 64 * (connectionsWidest - connectionsPerRank)
 	filesPerExtra = 4
 
 	// restAfter is how long a session may carry less than widenBytes, and still keep extras that another one needs.
