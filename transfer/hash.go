@@ -13,9 +13,10 @@ const (
 	hashCodeBytes = 4
 	hashCodesEnd  = len(hashWithParts) + len(hashParts)*hashCodeBytes
 	weightsPart   = 1
+	adaptersPart  = 2
 )
 
-var hashParts = [...]string{"tokens", weightsPart: "weights", "adapters", "cache salts", "media"}
+var hashParts = [...]string{"tokens", weightsPart: "weights", adaptersPart: "adapters", "cache salts", "media"}
 
 // hashes are a Prompt's Hash and PortableHash.
 type hashes struct{ plain, portable string }
@@ -58,6 +59,12 @@ func hashDifference(a string, atA any, b string, atB any) string {
 		return fmt.Sprintf("%s between %v and %v", differ, atA, atB)
 	}
 	return fmt.Sprintf("%s: weights %x at %v, %x at %v", differ, codesA[weightsPart], atA, codesB[weightsPart], atB)
+}
+
+// sameWeights reports whether two hashes show equal weights and equal adapters.
+func sameWeights(a, b string) bool {
+	codesA, codesB := hashCodes(a), hashCodes(b)
+	return codesA != nil && codesB != nil && codesA[weightsPart] == codesB[weightsPart] && codesA[adaptersPart] == codesB[adaptersPart]
 }
 
 // hashCodes returns the code of each part, or nil if the hash has no parts.

@@ -3,6 +3,7 @@ package transfer
 import (
 	"time"
 
+	"kvferry/internal/codes"
 	"kvferry/messages"
 )
 
@@ -13,15 +14,19 @@ import (
 // differs returns how a receiver's prompt differs from the caller's, or nil.
 func (s *Sender) differs(receiver messages.Engine, length uint64, theirs hashes) *messages.Cause {
 	own, hash := compared(hashes{s.prompt.Hash, s.prompt.PortableHash}, theirs)
+	var cause *messages.Cause
 	switch {
 	case length != s.prompt.Length:
-		return s.causeOf(messages.CauseKind_CAUSE_PROMPT_DIFFERS,
+		cause = s.causeOf(messages.CauseKind_CAUSE_PROMPT_DIFFERS,
 			"the prompts differ: %d tokens at prefill, %d at decode (%s)", s.prompt.Length, length, receiver)
 	case hash != own:
-		return s.causeOf(messages.CauseKind_CAUSE_PROMPT_DIFFERS,
+		cause = s.causeOf(messages.CauseKind_CAUSE_PROMPT_DIFFERS,
 			"%s (%s), both of %d tokens", hashDifference(own, "prefill", hash, "decode"), receiver, length)
 	}
-	return nil
+	if cause != nil && sameWeights(own, hash) {
+		cause.Code = codes.SameWeights
+	}
+	return cause
 }
 
 // comparePrompts checks the grants and excuses that arrived before the caller opened the room.

@@ -12,6 +12,10 @@ const (
 	UsedBefore = "used-before" // an earlier room has had the same number
 	Misrouted  = "misrouted"   // the request is not at the prefill server that it names
 	Outage     = "outage"      // the network to a node that lives carries nothing
+	// ClientError means that the request itself is wrong, such as its rank of prefill. Engines give this code too.
+	ClientError = "client-error"
+	// SameWeights means that the prompts differ, although both sides have equal weights and adapters.
+	SameWeights = "same-weights"
 )
 
 // Why a pair takes the ring.

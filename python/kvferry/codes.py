@@ -7,6 +7,8 @@ import re
 # Those of the node; see internal/codes.
 USED_BEFORE = "used-before"
 MISROUTED = "misrouted"
+SAME_WEIGHTS = "same-weights"
+CLIENT_ERROR = "client-error"  # also of a server that has refused the request with a status of 4xx
 NO_DEVICE_MEMORY = "no-device-memory"
 UNREGISTERED = "unregistered"
 EXPORT_REFUSED = "export-refused"
@@ -16,8 +18,7 @@ MAP_HANGS = "map-hangs"
 
 # Those of an engine, which the nodes pass on.
 ABORTED = {"prefill": "prefill-aborted", "decode": "decode-aborted"}  # by a client of that server
-CLIENT_ERROR = "client-error"  # a server has refused the request with a status of 4xx
-REFUSED = "refused"  # with another status
+REFUSED = "refused"  # a server has refused the request with another status than 4xx
 NO_GPU_MEMORY = "no-gpu-memory"  # for an outbox
 OTHER_BYTES = "other-bytes"  # the driver has mapped those instead of prefill's outbox
 
