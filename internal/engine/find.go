@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"kvferry/internal/codes"
 	"kvferry/messages"
 	"kvferry/pairing"
 )
@@ -64,14 +65,28 @@ func (m *Machine) dpSize(instance string) int {
 	return 0
 }
 
+// lacksRank reports whether a prefill instance is known, and has no such DP rank.
+func (m *Machine) lacksRank(instance string, dp int) bool {
+	size := m.dpSize(instance)
+	return size > 0 && dp >= size
+}
+
+// noSuchRank returns the cause for a request that names a DP rank that its prefill instance lacks.
+func (m *Machine) noSuchRank(instance string, dp int) *messages.Cause {
+	size := m.dpSize(instance)
+	cause := m.cause(messages.CauseKind_CAUSE_PROTOCOL, "prefill dp rank is %d, instance %s has dp size %d: want 0 to %d", dp, instance, size, size-1)
+	cause.Code = codes.ClientError
+	return cause
+}
+
 // find fails a queued decode request that no instance can serve. In a naming engine find also opens the
 // room as soon as the prefill instance and its DP rank are certain. If either is uncertain, inquiries
 // have to determine the instance and the rank.
 func (m *Machine) find(q *request) {
 	name, candidates := m.prefills.named(q.from), m.candidates(q.from)
 	switch size, unfit := m.dpSize(name), m.allUnfit(candidates); {
-	case size > 0 && q.from.DP >= size:
-		m.abort(q, m.cause(messages.CauseKind_CAUSE_PROTOCOL, "prefill dp rank is %d, instance %s has dp size %d: want 0 to %d", q.from.DP, name, size, size-1))
+	case m.lacksRank(name, q.from.DP):
+		m.abort(q, m.noSuchRank(name, q.from.DP))
 	case unfit != nil && !m.meeting(q):
 		m.abort(q, unfit)
 	case name != "" && (q.from.DP >= 0 || size == 1):

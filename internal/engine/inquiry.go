@@ -52,14 +52,15 @@ func (m *Machine) inquire(q *request, to audience, queue messages.Inquire_Queue)
 	}
 	q.reported = queue
 	candidates := m.candidates(q.from)
-	inGroup := func(e messages.Engine) bool { return q.from.DP < 0 || q.from.DP == e.Rank.DP }
+	// An instance that lacks the request's DP rank is asked too, because the request must fail if it is there.
+	inGroup := func(e messages.Engine) bool {
+		return q.from.DP < 0 || q.from.DP == e.Rank.DP || m.lacksRank(e.Instance, q.from.DP)
+	}
 	for _, name := range slices.Sorted(maps.Keys(m.Pairs)) {
 		switch p, named := m.Pairs[name], slices.Contains(candidates, name); {
 		case named && to&askPrefill != 0:
 			send(p, p.PrefillEngine, body, func(e messages.Engine) bool { return inGroup(e) && (isFirst(e.Rank) || allRanks) })
-			if q.from.DP < m.dpSize(name) {
-				q.noteAsked(name, m.now)
-			}
+			q.noteAsked(name, m.now)
 		case !named && to&askOthers != 0:
 			send(p, p.PrefillEngine, &messages.Inquire{}, func(e messages.Engine) bool { return isFirst(e.Rank) })
 		}

@@ -50,6 +50,8 @@ func (n *naming) onAnswer(q *request, a Arrival, answer *messages.Inquired) {
 	case a.From.Instance == n.m.self.Instance: // another decode rank says nothing about the request's prefill
 	case !slices.Contains(n.m.candidates(q.from), a.From.Instance):
 		n.m.note(q, a.From, answer)
+	case answer.GetKnown() && answer.GetFailed() == nil && n.m.lacksRank(a.From.Instance, q.from.DP):
+		n.m.abort(q, n.m.noSuchRank(a.From.Instance, q.from.DP))
 	case answer.GetKnown():
 		if answer.GetFailed() == nil { // any instance may have heard of a failure
 			n.m.noteAlias(q.from, a.From.Instance)
