@@ -52,6 +52,9 @@ LOOK_SECONDS = 1.0
 # The cause takes about a millisecond. The scheduler waits, so the limit is short.
 CAUSE_SECONDS = 0.05
 
+# The highest rank that the engine socket can carry. A request may name any number.
+RANK_MOST = (1 << 32) - 1
+
 # After this many looks without an answer, an engine fails its rooms. By then the node's peers have given it up too.
 SILENT_LOOKS = 4
 

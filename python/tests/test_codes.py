@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from conftest import TOKENS, until
 from kvferry import Cause, Pages, Prefill, State, codes
+from kvferry.plugin.identity import Inputs
 from kvferry.selftest import verdicts
 from kvferry.sglang import causes
 
@@ -55,7 +57,33 @@ def test_a_number_that_was_used_has_its_code(pair, monkeypatch):
     first, second = (engine.open(number, length=TOKENS, hash=b"h") for _ in range(2))
     engine.abort(first, "the test has ended")
     assert first.wait(30) and second.wait(30)
-    assert causes.is_client_error(second.cause, number) and not causes.is_client_error(first.cause, number)
+    assert [causes.is_client_error(room.cause.code, number, may_differ=False) for room in (first, second)] == [False, True]
+
+
+@pytest.mark.parametrize("more_tokens", [0, 1])
+@pytest.mark.parametrize("part", ["tokens", "salt", "media", "adapter", "weights", "form"])
+def test_both_sides_learn_whether_unlike_prompts_have_equal_weights_and_adapters(pair, part, more_tokens):
+    def hashed(tokens: str = "", weights: str = "", form: str = "", **others: str) -> bytes:
+        return form.encode() + Inputs(tokens.encode(), **others).hash(SimpleNamespace(identity=weights))
+
+    number, is_equal = next(pair.numbers), part in ("tokens", "salt", "media")
+    for room in (
+        pair.prefill.engine.open(number, length=TOKENS + more_tokens, hash=hashed(**{part: "x"})),
+        pair.decode.engine.receive(number, Prefill("prefill"), length=TOKENS, pages=[Pages([0])], hash=hashed()),
+    ):
+        assert room.wait(30) and (room.cause.kind, room.cause.code) == ("prompt-differs", codes.SAME_WEIGHTS if is_equal else "")
+        assert causes.is_client_error(room.cause.code, number, may_differ=True) == is_equal
+        assert not causes.is_client_error(room.cause.code, number, may_differ=False)
+
+
+@pytest.mark.parametrize("prefill", [Prefill("prefill", dp=1), Prefill(address="alias:1", dp=1), Prefill(dp=7)])
+def test_a_rank_that_prefill_lacks_is_a_client_error_on_both_sides(pair, prefill):
+    number = next(pair.numbers)
+    for room in (
+        pair.prefill.engine.open(number, length=TOKENS, hash=b"h"),
+        pair.decode.engine.receive(number, prefill, length=TOKENS, pages=[Pages([0])], hash=b"h", limit=10),
+    ):
+        assert room.wait(30) and (room.cause.kind, room.cause.code) == ("protocol", codes.CLIENT_ERROR)
 
 
 @pytest.mark.parametrize(

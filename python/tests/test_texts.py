@@ -50,7 +50,7 @@ KEY = "this node contacts no address from a request: give all servers the same K
         ("aborted", "prefill at [fd00::1]:80 did not compute its cache again", "prefill did not compute its cache again"),
         ("protocol", "room 7 was used before: a room number is used once", "room 7 was used before: a room number is used once"),
         ("protocol", f"prefill dp rank is 2, instance {P} has dp size 2", "prefill dp rank is 2, prefill has dp size 2"),
-        ("peer-lost", f"node {NODE}: this node leaves", "a server has stopped or restarted"),
+        ("peer-lost", f"node {NODE}: this node leaves", "a server has stopped or restarted, or cannot be reached"),
         ("a-later-kind", f"writer {AT_P} is odd", "the cache was not transferred"),
         (
             "expired",

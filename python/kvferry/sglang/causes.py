@@ -22,7 +22,9 @@ _SUMMARIES = {
     "transport": "the connection between the servers has failed",
     "corrupt": "the cache arrived changed",
     "no-capacity": "a server has no capacity for the request",
-    **dict.fromkeys(("peer-lost", "detached", "roster-changed", "unknown-outcome"), "a server has stopped or restarted"),
+    **dict.fromkeys(
+        ("peer-lost", "detached", "roster-changed", "unknown-outcome"), "a server has stopped or restarted, or cannot be reached"
+    ),
     **dict.fromkeys(("no-node", "node-lost", "node-silent"), "this server has lost its KVFerry node"),
 }
 _ANY_SUMMARY = "the cache was not transferred"
@@ -59,9 +61,14 @@ def for_client(cause: Cause, instance: str, role: str) -> str:
     return f"{text} [{cause.kind}]"
 
 
-def is_client_error(cause: Cause, number: object) -> bool:
-    """Reports whether the other server has refused a request as its client's fault, or the request should not have had its number."""
-    return cause.code in (codes.CLIENT_ERROR, codes.USED_BEFORE) or (isinstance(number, int) and not 0 < number < 1 << 64)
+def is_client_error(code: str, number: object, *, may_differ: bool) -> bool:
+    """Reports whether a room's failure with this code is the client's fault, so that another pair of servers would do no better.
+
+    may_differ: equal servers may make different prompts of the request. Otherwise different prompts show that the servers differ.
+    """
+    if code == codes.SAME_WEIGHTS:
+        return may_differ
+    return code in (codes.CLIENT_ERROR, codes.USED_BEFORE) or (isinstance(number, int) and not 0 < number < 1 << 64)
 
 
 def for_abort(given: Container[str], role: str) -> str:

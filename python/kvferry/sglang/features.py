@@ -409,7 +409,7 @@ REFUSALS = Feature(
         *members(_MESSAGES, "AbortReq", "rid abort_message"),
         *members(_SCHEDULER, "Scheduler", "abort_request"),
         *members(_SCHEDULER, "FINISH_ABORT", "message status_code"),
-        *_request("bootstrap_port to_finish finished_reason"),
+        *_request("bootstrap_port to_finish finished_reason multimodal_inputs session"),
         *takes(_UTILS, "prepare_abort", "error_message status_code"),
     ],
     otherwise="a request that one server refuses waits at the other until its time-out",

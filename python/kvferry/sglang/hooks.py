@@ -16,7 +16,7 @@ from ..plugin.unsupported import UnsupportedError
 from . import adapters, checksums, chunks, features, guard, media, pool, recompute, refusals, registrable, release, stops, updates, versions
 from .manager import BootstrapServer, Manager
 from .names import BACKEND
-from .prompt import describe
+from .prompt import describe, may_differ
 from .receiver import Receiver
 from .sender import Sender
 
@@ -157,6 +157,7 @@ def _bind(queue: Any, request: Any, side: Any) -> None:
         else:
             request.kvferry_blame = side.blame
             received = media.take(request)
+            side.may_differ = may_differ(request, received)
             side.begin(describe(request, adapters.loaded, queue.kv_manager.weights, side.retracted, received), request)
             if isinstance(side, Receiver):
                 media.isolate(request, received)

@@ -62,6 +62,11 @@ def describe(
     return Prompt(length, inputs.hash(weights), Label(request.rid, _traceparent(request)), portable)
 
 
+def may_differ(request: Any, received: media.Received | None) -> bool:
+    """Reports whether equal servers may make different prompts of a request. Each loads the media itself, and has its own sessions."""
+    return received is not None or getattr(request, "multimodal_inputs", None) is not None or getattr(request, "session", None) is not None
+
+
 def _traceparent(request: Any) -> str:
     """Returns the context of the request's root span, or "" if SGLang does not trace it."""
     try:

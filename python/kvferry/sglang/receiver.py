@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any
 
-from .. import limits
+from .. import codes, limits
 from ..room import State
 from . import network, recompute, refusals
 from .checksums import Span
@@ -43,7 +43,11 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
     def begin(self, prompt: Prompt, request: Any) -> None:
         """Binds the receiver to its request. Called by our hook, because SGLang's queue does not pass the request."""
         self._prompt, self._request = prompt, request
-        self._prefill = network.prefill_at(self.address, request.disagg_prefill_dp_rank)
+        rank = request.disagg_prefill_dp_rank
+        if rank is not None and not 0 <= rank <= limits.RANK_MOST:  # the node checks the ranks that it can be sent
+            self.give_up(codes.Coded(f"disagg_prefill_dp_rank: got {rank}, want a data-parallel rank of prefill", codes.CLIENT_ERROR))
+            return
+        self._prefill = network.prefill_at(self.address, rank)
         self.kv_mgr.greet(self.number, self._prefill)
 
     def init(self, prefill_dp_rank: int) -> None:

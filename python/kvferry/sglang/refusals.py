@@ -186,7 +186,7 @@ def abort_request(original: Callable[..., Any], scheduler: Any, recv_req: Any, *
 
 
 def prepare_abort(original: Callable[..., Any], req: Any, error_message: str, status_code: Any = None, **options: Any) -> Any:
-    """Answers with a client error if the other side did, or the room number is bad. Routers treat a 500 as a fault of the server."""
+    """Answers with a client error if a transfer has failed by the client's fault. Routers treat a 500 as a fault of the server."""
     if status_code == HTTPStatus.INTERNAL_SERVER_ERROR and vars(req).get("kvferry_blame", causes.Blame()).client:
         status_code = HTTPStatus.BAD_REQUEST  # the only 4xx that SGLang passes on from its scheduler
     return original(req, error_message, status_code=status_code, **options)

@@ -25,8 +25,8 @@ log = logging.getLogger("kvferry")
 
 _OPEN, _GRANTED, _COMPLETE, _FAILED = State.OPEN, State.GRANTED, State.COMPLETE, State.FAILED
 _ALONE = (
-    "this prefill server has no decode server: if one runs, give all servers the same KVFERRY_GOSSIP_KEY_FILE, "
-    "and look for the reason in its log"
+    "this prefill server has no decode server, or cannot be reached: if one runs, check the network, "
+    "give all servers the same KVFERRY_GOSSIP_KEY_FILE, and look for the reason in its log"
 )
 
 

@@ -41,6 +41,7 @@ class Side:
     """One side of a request, on one rank."""
 
     retracted = False  # prefill computes the request's cache again: see `recompute`
+    may_differ = False  # see `prompt.may_differ`
 
     def __init__(self, mgr: Manager, bootstrap_addr: str, bootstrap_room: int) -> None:
         self.kv_mgr = mgr
@@ -96,7 +97,8 @@ class Side:
             text = causes.for_client(cause, manager.instance, manager.role)
             if not text.startswith(cause.text):  # SGLang logs that text, and no more is known if a client has left
                 log.warning("room %s has failed: %s", self.number, cause)
-        self.blame.client = cause is not None and causes.is_client_error(cause, self.number)
+        code = codes.of(self.given_up) if cause is None else cause.code
+        self.blame.client = causes.is_client_error(code, self.number, may_differ=self.may_differ)
         # If another rank failed, SGLang removes the request from all ranks.
         self.give_up("another rank failed")
         raise TransferError(text or "it failed on another rank", is_from_another_rank=not text)

@@ -47,6 +47,7 @@ from . import engine
 from .crowds import Crowds, LargeServer
 from .endings import Endings
 from .queues import LENGTH, NOTIFIED_S, PAGE, Server, until, wait, why
+from .statuses import Statuses
 from .timeouts import Timeouts
 from .traffic import ABORTED, ABORTED_AT_DECODE
 
@@ -406,7 +407,7 @@ def both_servers(path: str) -> tuple[Server, Server]:
 
 def main(path: str, names: Sequence[str]) -> None:
     calls = Calls(*both_servers(path))
-    timeouts, endings = Timeouts(calls), Endings(calls)
+    timeouts, endings, statuses = Timeouts(calls), Endings(calls), Statuses(calls)
     crowds = Crowds(calls.prefill, calls.decode)
     cases = [
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
@@ -415,7 +416,7 @@ def main(path: str, names: Sequence[str]) -> None:
         calls.cause_comes_late, calls.not_recomputed, calls.gets_no_caches, calls.ib_devices,
         timeouts.as_in_recipes, timeouts.bootstrap, timeouts.waiting, timeouts.aborted_at_decode,
         endings.aborts, endings.refusals, endings.retries, endings.unqueued, endings.batches, endings.greetings,
-        endings.rust_server, crowds.crowd_moves, crowds.crowd_leaves,
+        endings.rust_server, statuses.lacking_rank, statuses.unlike_prompts, crowds.crowd_moves, crowds.crowd_leaves,
         calls.alone, calls.behind_a_proxy, calls.node_dies,
     ]  # fmt: skip
     if unknown := set(names) - {case.__name__ for case in cases}:

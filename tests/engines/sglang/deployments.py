@@ -58,7 +58,8 @@ def with_ranks(lab: Lab, prefill: int, decode: int) -> str:
     """Checks the answers of servers with the given tensor-parallel sizes."""
     model = lab.model(FOUR_LAYERS)
     servers = lab.pair(Deployment(model, Role(prefill), Role(decode, options=(CACHING,))))
-    return f"{ask_all(lab, servers, model)}, {ask_again(lab, servers, model)}; {pauses.twice(lab, servers, model)}"
+    served = f"{ask_all(lab, servers, model)}, {ask_again(lab, servers, model)}; {pauses.twice(lab, servers, model)}"
+    return f"{served}; {refusals.found_in_transfer(servers, prompts(seed=11, lengths=[20])[0])}"
 
 
 def ask_all(lab: Lab, servers: Pair, model: Path) -> str:

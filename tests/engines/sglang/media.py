@@ -68,12 +68,13 @@ def with_image(servers: Pair, image: str) -> dict[str, object]:
 
 
 def _other_image(servers: Pair) -> None:
-    """Two images of one size, under one room number."""
+    """Two images of one size, under one room number. The servers are equal, so both blame the client."""
     body = with_image(servers, vision.inline(1))
     with ThreadPoolExecutor(1) as thread:
-        thread.submit(servers.prefill.generate, body)
-        answer = servers.decode.generate(body | {"image_data": vision.inline(2)})
-    assert answer.status == HTTPStatus.INTERNAL_SERVER_ERROR and "the media differ" in str(answer.content), str(answer)
+        at_prefill = thread.submit(servers.prefill.generate, body)
+        at_decode = servers.decode.generate(body | {"image_data": vision.inline(2)})
+    for answer in at_prefill.result(), at_decode:
+        assert answer.status == HTTPStatus.BAD_REQUEST and "the media differ" in str(answer.content), str(answer)
 
 
 def _chat(servers: Pair) -> None:

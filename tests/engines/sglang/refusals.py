@@ -100,8 +100,28 @@ def client_errors(lab: Lab) -> str:
         for _ in range(REPEATS):
             assert (answer := routed.ask(prompt, n=2)).status == HTTPStatus.BAD_REQUEST, str(answer)
         assert (answer := routed.ask(prompt)).status == HTTPStatus.OK, str(answer)
+    summary = found_in_transfer(servers, prompt)
     check_free(servers)
-    return f"{len(errors)} errors of clients get a 400 from both servers, and the router goes on serving"
+    return f"{len(errors)} errors of clients get a 400 from both servers, and the router goes on serving; {summary}"
+
+
+def found_in_transfer(servers: Pair, prompt: Sequence[int]) -> str:
+    """A rank that prefill lacks gets a 400 from both servers. So does a session's second turn, which has decode's answer only there."""
+    session, turn = secrets.token_hex(), secrets.token_hex()
+    for server in servers.prefill, servers.decode:
+        post(f"{server.url}/open_session", {"capacity_of_str_len": 1000, "session_id": session})
+    for answer in servers.send(servers.body(prompt) | {"rid": turn, "session_params": {"id": session}}):
+        assert answer.status == HTTPStatus.OK, str(answer)
+    for bad, reason in (
+        ({"disagg_prefill_dp_rank": 1}, "prefill dp rank is 1"),
+        ({"disagg_prefill_dp_rank": -1}, "disagg_prefill_dp_rank: got -1"),
+        ({"session_params": {"id": session, "rid": turn}}, "the prompts differ"),
+    ):
+        for answer in servers.send(servers.body(prompt) | bad):
+            assert answer.status == HTTPStatus.BAD_REQUEST and reason in str(answer.content), f"{bad}: {answer}"
+    for server in servers.prefill, servers.decode:
+        post(f"{server.url}/close_session", {"session_id": session})
+    return "wrong ranks and a continued session get a 400"
 
 
 def too_long(lab: Lab, servers: Pair, tokens: int) -> str:
