@@ -3,6 +3,7 @@ package engine
 import (
 	"cmp"
 
+	"kvferry/internal/codes"
 	"kvferry/messages"
 )
 
@@ -53,7 +54,7 @@ const ClassCaller = "caller"
 //	late      one side did not open or compute the request in time
 //	capacity  a pool or a queue was full
 //	stalled   both sides had the request, but its data or votes stopped coming
-//	network   a write failed, or the request expired while a link to the other side did not work
+//	network   a write failed, a link carried nothing, or the request expired while a link to the other side did not work
 //	peer      a node or an engine died or left
 //	mismatch  the deployments or the requests of the two sides differ
 //	corrupt   the bytes at decode were not those at prefill
@@ -61,6 +62,12 @@ const ClassCaller = "caller"
 func (r *Report) Class() string {
 	if r.Outcome == nil || r.Outcome.GetComplete() {
 		return ""
+	}
+	switch r.Outcome.GetCause().GetCode() {
+	case codes.Outage:
+		return "network"
+	case codes.ClientError:
+		return ClassCaller
 	}
 	switch r.Outcome.GetCause().GetKind() {
 	case messages.CauseKind_CAUSE_ABORTED, messages.CauseKind_CAUSE_SUPERSEDED, messages.CauseKind_CAUSE_DECLINED:

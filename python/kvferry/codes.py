@@ -7,6 +7,7 @@ import re
 # Those of the node; see internal/codes.
 USED_BEFORE = "used-before"
 MISROUTED = "misrouted"
+OUTAGE = "outage"
 SAME_WEIGHTS = "same-weights"
 CLIENT_ERROR = "client-error"  # also of a server that has refused the request with a status of 4xx
 NO_DEVICE_MEMORY = "no-device-memory"

@@ -2,6 +2,7 @@ package rooms
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -140,6 +141,10 @@ func TestAnOutageEndsTheRequestsThatNeedThePeer(t *testing.T) {
 					if want := "kvferry_lost_servers_total 0"; !strings.Contains(a.metrics(i), want) {
 						t.Errorf("the metrics of node %d lack %q", i, want)
 					}
+				}
+				time.Sleep(time.Second)
+				if regexp.MustCompile(`class="peer".* [1-9]`).MatchString(a.metrics(1)) {
+					t.Error("decode counts failures in the class peer, want none")
 				}
 				a.mend()
 				time.Sleep(10 * time.Second)
