@@ -125,7 +125,7 @@ func (s *Settings) keys() []key {
 		{name: "silence-timeout", field: &s.silenceTimeout, unit: duration, initial: "30s", zero: "never", reloads: true, subject: "SilenceTimeout",
 			help: "How long a rank's process may give no sign of life before the rooms that need it fail. At least 3s."},
 		{name: "peer-timeout", field: &c.Timing.PeerTimeout, unit: duration, zero: "15s", subject: "timing: peer timeout",
-			help: "How long another node may be silent before it counts as dead. A room's bytes may stand still twice as long. 2s to 1h."},
+			help: "How long another node may be silent before it counts as dead. A room's bytes may stand still twice as long. A link may carry nothing three times as long, and at least 45s. 2s to 1h."},
 		{name: "drain-delay", field: &c.DrainDelay, unit: duration, zero: "2s if a router reads the routes, otherwise none", reloads: true,
 			help: "How long a draining node still accepts rooms, so that routers can react."},
 		{name: "drain-timeout", field: &c.DrainTimeout, unit: duration, zero: "20s", reloads: true,
