@@ -30,6 +30,10 @@ const (
 	// drainPoll is the interval at which a drain checks for requests whose room has not been created yet;
 	// see awaitIdle.
 	drainPoll = 50 * time.Millisecond
+
+	// partingPoll is the interval at which an orphaned node checks for ranks that still work. It is long enough to list
+	// thousands of pairs, and short beside the exit of a server.
+	partingPoll = 250 * time.Millisecond
 )
 
 // departure is the state of a node's drain. A drain cannot be undone.
@@ -69,8 +73,8 @@ func (n *Node) Drain(ctx context.Context) error {
 	}
 }
 
-// Leaving returns a channel that is closed when an operator has asked the node to leave and the node has
-// drained. The program should then call Close.
+// Leaving returns a channel that is closed when the node has drained after Orphan, or after an operator has asked
+// it to leave. The program should then call Close.
 func (n *Node) Leaving() <-chan struct{} { return n.departure.leaving }
 
 // draining reports whether the node has announced a drain.

@@ -8,6 +8,7 @@ import (
 
 	"kvferry/actors/registry"
 	"kvferry/cluster"
+	"kvferry/internal/socket"
 	"kvferry/messages"
 	"kvferry/pairing"
 )
@@ -66,12 +67,42 @@ func (e *endings) gone(now time.Time, id messages.Engine) bool {
 }
 
 // Orphan tells a node that belongs to one server that the process which started it has ended. The engines that have not
-// said goodbye by then count as lost, although the node itself leaves in order. Call Close next.
+// said goodbye by then count as lost, although the node itself leaves in order.
+//
+// Orphan returns at once. The other ranks of a stopping server may still have requests, so the node serves while an engine
+// that has said goodbye is attached and not silent. Then it drains. Wait for Leaving, or call Close to stop it sooner.
 func (n *Node) Orphan() {
-	n.config.Log.Info("the server that started this node has ended, so the node stops")
-	if s := n.sockets.Load(); s != nil {
+	n.config.Log.Info("the process that started this node has ended, so the node stops with its server")
+	s := n.sockets.Load()
+	if s != nil {
 		s.Orphan()
 	}
+	go func() {
+		if s != nil {
+			n.awaitParting(s)
+		}
+		if n.Err() == nil {
+			n.beginDrain(0, true)
+		}
+	}()
+}
+
+// awaitParting waits until each engine that has said goodbye is detached or silent, or until the node stops.
+func (n *Node) awaitParting(s *socket.Server) {
+	var known Status
+	for n.Err() == nil && anyResponsive(s.Parting(), known.Engines) {
+		turn, cancel := context.WithTimeout(context.Background(), partingPoll)
+		known, _ = n.Status(turn) // without an answer, no engine counts as silent in this turn
+		n.pause(turn, partingPoll)
+		cancel()
+	}
+}
+
+// anyResponsive reports whether one of the engines is not known to be silent.
+func anyResponsive(engines []messages.Engine, known []pairing.EngineStatus) bool {
+	return slices.ContainsFunc(engines, func(id messages.Engine) bool {
+		return !slices.ContainsFunc(known, func(e pairing.EngineStatus) bool { return e.Engine == id && e.Silent })
+	})
 }
 
 // End implements socket.Engine.

@@ -105,7 +105,7 @@ func run(c *cobra.Command, f driveFlags) error {
 	}
 	ctx, stop := signal.NotifyContext(c.Context(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	ctx, release := untilOrphaned(ctx)
+	leashed, release := untilOrphaned(ctx)
 	defer release()
 	environ, hangups := os.Environ(), make(chan os.Signal, 1)
 	if f.drive {
@@ -145,13 +145,15 @@ func run(c *cobra.Command, f driveFlags) error {
 		}
 		defer probe.Close()
 	}
-	n, err := node.Start(ctx, config)
+	n, err := node.Start(leashed, config)
 	if err != nil {
 		return s.Explain(err)
 	}
 	if f.drive {
-		return errors.Join(agent.Serve(ctx, agent.NodeHost{Node: n}, probe, c.InOrStdin(), c.OutOrStdout(), log), shutDown(n))
+		return errors.Join(agent.Serve(leashed, agent.NodeHost{Node: n}, probe, c.InOrStdin(), c.OutOrStdout(), log), shutDown(n))
 	}
+	stopPassing := passOrphaning(leashed, n)
+	defer stopPassing()
 	return (&service{node: n, core: core, settings: s, load: load}).run(ctx, hangups)
 }
 

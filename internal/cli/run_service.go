@@ -36,6 +36,15 @@ func untilOrphaned(ctx context.Context) (_ context.Context, release func()) {
 	return ctx, stop
 }
 
+// passOrphaning calls Node.Orphan if SIGUSR1 ends a context of untilOrphaned. The node then decides when to leave.
+func passOrphaning(leashed context.Context, n *node.Node) (stop func() bool) {
+	return context.AfterFunc(leashed, func() {
+		if errors.Is(context.Cause(leashed), errOrphaned) {
+			n.Orphan()
+		}
+	})
+}
+
 // run reloads on every hangup until the node has to stop, and then shuts it down. It returns an error
 // only if the node has failed, so that a supervisor does not restart a node that was asked to leave.
 func (s *service) run(ctx context.Context, hangups <-chan os.Signal) error {
@@ -48,9 +57,6 @@ func (s *service) run(ctx context.Context, hangups <-chan os.Signal) error {
 	for s.awaitHangup(ctx, hangups) {
 		s.notify(daemon.SdNotifyReloading, daemon.SdNotifyMonotonicUsec())
 		s.notify(daemon.SdNotifyReady, "STATUS="+s.reload())
-	}
-	if errors.Is(context.Cause(ctx), errOrphaned) {
-		n.Orphan()
 	}
 	s.notify(daemon.SdNotifyStopping, "STATUS=draining")
 	err := shutDown(n)

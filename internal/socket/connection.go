@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -32,8 +33,8 @@ type connection struct {
 	files []fileID
 	calls *callReader
 
-	reached bool // read has taken a Reach
-	parting bool // read has taken a Goodbye
+	reached bool        // read has taken a Reach
+	parting atomic.Bool // read has taken a Goodbye
 
 	// Guarded by server.mu.
 	before   []inherited             // earlier attachments that are not quiet yet
@@ -263,7 +264,7 @@ func (c *connection) detach(why error) <-chan struct{} {
 		return detached
 	}
 	c.server.log.Info("engine of another process detached", zap.Stringer("engine", c.engine.ID()), zap.String("reason", why.Error()))
-	if c.Goodbye && !c.parting && !errors.Is(why, errStopped) {
+	if c.Goodbye && !c.parting.Load() && !errors.Is(why, errStopped) {
 		c.engine.End(true, nil)
 	}
 	c.engine.Detach(why.Error(), sync.OnceFunc(func() { close(detached) }))

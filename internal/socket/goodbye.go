@@ -8,14 +8,15 @@ import (
 	"golang.org/x/sys/unix"
 
 	"kvferry/internal/socket/api"
+	"kvferry/messages"
 )
 
 // goodbye passes on a connection's first Goodbye, and answers it.
 func (c *connection) goodbye() {
-	if c.parting {
+	if c.parting.Load() {
 		return
 	}
-	c.parting = true
+	c.parting.Store(true)
 	c.engine.End(false, func() {
 		_ = c.outbox.Put(&api.ToEngine{Body: &api.ToEngine_Goodbye{Goodbye: &api.Goodbye{}}}) // the engine need not wait
 	})
@@ -41,4 +42,16 @@ func (s *Server) Orphan() {
 			c.engine.End(true, nil)
 		}
 	}
+}
+
+// Parting returns the engines that have said goodbye and are still attached, in no order.
+func (s *Server) Parting() (engines []messages.Engine) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.connections {
+		if c.parting.Load() && !isClosed(c.ended) {
+			engines = append(engines, c.engine.ID())
+		}
+	}
+	return engines
 }

@@ -34,7 +34,7 @@ MODEL = Model("test", [Component("k", range(LAYERS), HEADS, 4 * ELEMENTS, "f32")
 
 # The slow files that take turns in .ci/run: with KVFERRY_TEST_TURN, only one of these groups runs.
 TURNS = (
-    ("test_node.py",),
+    ("test_node.py", "test_orphan.py"),
     ("test_lost.py", "test_long_prompt.py"),
     ("test_upgrade.py", "test_selftest.py"),
     ("test_build.py", "test_staging_cost.py", "test_staging_failures.py"),

@@ -1,8 +1,8 @@
 """Runs the node of a server, for all ranks of the server on this host.
 
 Each server has a lock file in a per-user directory. The rank that holds the lock runs the node
-and writes the node's PID and join address to the file. When that rank exits, so does the node,
-and another rank acquires the lock.
+and writes the node's PID and join address to the file. When that rank exits, another rank acquires
+the lock, and waits for the node to end. At a planned stop, the node first serves the remaining ranks.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class Keeper:
             with _locked(self._file) as file:  # blocks while another rank holds the lock
                 os.ftruncate(file, 0)
                 self._file.with_suffix(".name").write_text(self._settings.get("name", self._name))  # for the commands
-                while self._listener() is not None:  # the node of an earlier server with this name is shutting down
+                while self._listener() is not None:  # the node of another rank, or of an earlier server with this name
                     time.sleep(0.1)
                 process = self._start(file)
                 if (process.poll() or 0) > 0:  # else it runs, or was killed

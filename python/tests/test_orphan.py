@@ -1,0 +1,137 @@
+"""What a server's node does after the rank that has started it has ended. Each rank is a process and an instance, as in vLLM."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from conftest import TOKENS, Node, Side, freeze, until
+from kvferry import Pages, Prefill, Room, State
+from kvferry.plugin import stopping
+
+# Arguments: role, instance. It executes the lines of its input, and answers each with an empty one.
+RANK = """
+import sys, types
+from conftest import Side
+from kvferry import node
+from kvferry.plugin import stopping
+from test_orphan import begin
+side = Side(types.SimpleNamespace(socket=node.for_server("127.0.0.1", "s")), *sys.argv[1:])
+stopping.listen()
+for line in sys.stdin:
+    exec(line)
+    print(flush=True)
+"""
+DRAIN_S, SILENCE_S = 1, 4
+ENDED_S = 20
+
+
+def begin(side: Side, number: int, prefill: str) -> Room:
+    """Begins one side of a room. Its page has the room's number as its index and in each element."""
+    pages = [Pages([number])]
+    if side.attach["role"] == "decode":
+        return side.engine.receive(number, Prefill(prefill), length=TOKENS, pages=pages)
+    side.cache[0][number] = number
+    room = side.engine.open(number, length=TOKENS)
+    side.engine.chunk(room, TOKENS, pages, last=True)
+    return room
+
+
+def execute(rank: subprocess.Popen[str], line: str) -> None:
+    print(line, file=rank.stdin, flush=True)
+    assert rank.stdout and rank.stdout.readline(), f"the rank has ended at: {line}"
+
+
+def end(rank: subprocess.Popen[str]) -> None:
+    print("sys.exit()", file=rank.stdin, flush=True)
+    rank.wait(ENDED_S)
+
+
+class Server:
+    """Two ranks with a node of their own, which the first has started, and a peer of the other role."""
+
+    def __init__(self, folder: Path, role: str, stack: contextlib.ExitStack) -> None:
+        self.role, self._stack = role, stack
+        other = Node(folder, "peer", [])
+        stack.callback(other.kill)
+        self.peer = Side(other, "decode" if role == "prefill" else "prefill", "peer")
+        stack.callback(self.peer.engine.close)
+        self._variables = os.environ | {
+            "TMPDIR": str(folder),
+            "KVFERRY_JOIN": other.address,
+            "KVFERRY_DRAIN_TIMEOUT": f"{DRAIN_S}s",
+            "KVFERRY_SILENCE_TIMEOUT": f"{SILENCE_S}s",
+        }
+        self.ranks = [self._start(f"s_dp{at}") for at in range(2)]
+        self.node = os.pidfd_open(int(next(folder.glob("kvferry-*/*.node")).read_text().split()[0]))
+        stack.callback(os.close, self.node)
+
+    def _start(self, instance: str) -> subprocess.Popen[str]:
+        rank = subprocess.Popen(
+            [sys.executable, "-c", RANK, self.role, instance],
+            cwd=Path(__file__).parent, env=self._variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+        )  # fmt: skip
+        self._stack.enter_context(rank)
+        self._stack.callback(rank.kill)
+        until(lambda: instance in self.peer.engine.pairs and self.peer.engine.pairs[instance].ready)
+        execute(rank, "pass")
+        return rank
+
+    def node_ends(self, seconds: float) -> bool:
+        return bool(select.select([self.node], [], [], seconds)[0])
+
+
+@pytest.fixture
+def server(short_path: Path, request: pytest.FixtureRequest) -> Iterator[Server]:
+    with contextlib.ExitStack() as stack:
+        yield Server(short_path, getattr(request, "param", "prefill"), stack)
+
+
+@pytest.mark.parametrize("server", ["prefill", "decode"], indirect=True)
+@pytest.mark.parametrize("last", [0, 1])
+def test_the_last_rank_of_a_planned_stop_finishes_its_rooms_and_its_queue(server: Server, last: int) -> None:
+    rank = server.ranks[last]
+    prefill = f"s_dp{last}" if server.role == "prefill" else "peer"
+    execute(rank, f"opened = begin(side, 1, {prefill!r})")
+    stopping.announce()
+    end(server.ranks[1 - last])
+    time.sleep(2 * DRAIN_S)
+    execute(rank, f"queued = begin(side, 2, {prefill!r})")
+    for number, name in enumerate(("opened", "queued"), 1):
+        room = begin(server.peer, number, prefill)
+        assert room.wait(ENDED_S) and room.state is State.COMPLETE, room.cause
+        assert (server.peer.cache[0][number] == number).all()
+        execute(rank, f"assert {name}.wait({ENDED_S}) and not {name}.cause and (side.cache[0][{number}] == {number}).all()")
+    end(rank)
+    assert server.node_ends(ENDED_S)
+    assert "server lost" not in server.peer.node.log.read_text()
+
+
+@pytest.mark.parametrize("event", ["killed rank", "silent rank", "SIGTERM"])
+def test_an_orphaned_node_does_not_wait_for_ever(server: Server, event: str) -> None:
+    stopping.announce()
+    server.ranks[0].kill()
+    assert not server.node_ends(3)  # longer than a stopping node ignores a second signal
+    if event == "killed rank":
+        server.ranks[1].kill()
+    elif event == "silent rank":
+        freeze(server.ranks[1].pid)
+    else:
+        signal.pidfd_send_signal(server.node, signal.SIGTERM)
+    assert server.node_ends(ENDED_S)
+    until(lambda: '"reason": "left"' in server.peer.node.log.read_text())
+
+
+def test_after_a_crash_the_node_waits_for_no_rank(server: Server) -> None:
+    server.ranks[0].kill()
+    assert server.node_ends(ENDED_S)
+    until(lambda: "server lost" in server.peer.node.log.read_text())
