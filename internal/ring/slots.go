@@ -2,8 +2,8 @@ package ring
 
 import (
 	"slices"
-	"strings"
 
+	"kvferry/internal/base/servername"
 	"kvferry/internal/paths"
 	"kvferry/messages"
 )
@@ -43,16 +43,8 @@ type claim struct {
 	holds  bool
 }
 
-// serverOf returns the name of an engine's server, which is usually its instance. vLLM has an instance NAME_dpRANK
-// for each data-parallel rank, and with both roles also NAME_dpRANK.decode.
-func serverOf(e messages.Engine) string {
-	name := strings.TrimSuffix(e.Instance, ".decode")
-	bare := strings.TrimRight(name, "0123456789")
-	if server, ok := strings.CutSuffix(bare, "_dp"); ok && bare != name && server != "" {
-		return server
-	}
-	return e.Instance
-}
+// serverOf returns the name of an engine's server.
+func serverOf(e messages.Engine) string { return servername.Of(e.Instance) }
 
 func newSlots(engine messages.Engine, memory paths.Memory) *slots {
 	s := &slots{engine: engine, memory: memory, held: map[messages.Engine]int{}, servers: map[string]int{}}

@@ -76,17 +76,6 @@ func TestAStoppedServerWithAnInstanceForEachRankDoesNotStopTheOthers(t *testing.
 	}
 }
 
-func TestOnlyVLLMsSuffixJoinsInstancesToAServer(t *testing.T) {
-	for instance, want := range map[string]string{
-		"a_dp0": "a", "a_dp12.decode": "a", "a_dp1_dp2": "a_dp1",
-		"a": "a", "a1": "a1", "a.decode": "a.decode", "a_dp": "a_dp", "a_dp1b": "a_dp1b", "_dp1": "_dp1",
-	} {
-		if got := serverOf(messages.Engine{Instance: instance}); got != want {
-			t.Errorf("%s: got %s, want %s", instance, got, want)
-		}
-	}
-}
-
 // A sender's slot stays taken while the provider has its write, as when the receiver's whole host stands still.
 func TestAServerThatTakesNoWritesLeavesASlotOfTheSender(t *testing.T) {
 	eachShape(t, func(t *testing.T, w *world, ranks int) {

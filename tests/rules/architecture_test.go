@@ -33,6 +33,7 @@ var mayImport = map[string]string{
 	"internal/checksum":             "",
 	"internal/codes":                "",
 	"internal/base/modelname":       "",
+	"internal/base/servername":      "",
 	"transport/rdma/internal/memfd": "internal/base",
 
 	// Deciding.
@@ -40,7 +41,7 @@ var mayImport = map[string]string{
 	"internal/paths":  "messages",
 	"pairing":         "internal/paths",
 	"transfer":        "internal/paths",
-	"internal/ring":   "internal/paths internal/checksum",
+	"internal/ring":   "internal/paths internal/checksum internal/base/servername",
 	"internal/engine": "pairing transfer internal/ring",
 
 	// Acting. No provider imports another, and only the assembly imports any.
