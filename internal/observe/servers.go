@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/base/servername"
 	"kvferry/internal/engine"
 	"kvferry/internal/observe/status"
 	"kvferry/messages"
@@ -40,7 +41,7 @@ func enrolled(node *status.Node, id messages.Engine) *status.Engine {
 	return nil
 }
 
-// JoinRoles removes the pair that the two roles of one server would form. engines lists those that have both roles.
+// JoinRoles removes the pairs that the two roles of one server would form. engines lists those that have both roles.
 func JoinRoles(node *status.Node, engines []messages.Engine) {
 	both := map[string][]string{} // instances, by role
 	for _, id := range engines {
@@ -48,19 +49,33 @@ func JoinRoles(node *status.Node, engines []messages.Engine) {
 			both[e.Role] = append(both[e.Role], e.Instance)
 		}
 	}
-	// More instances than that are two servers, which must not share a node. Their pairs say so.
-	if len(both[status.Prefill]) != 1 || len(both[status.Decode]) != 1 {
-		return
+	prefills, decodes := both[status.Prefill], both[status.Decode]
+	if !isOneServer(prefills, decodes) {
+		return // two servers must not share a node, and their pairs say so
 	}
-	prefill, decode := both[status.Prefill][0], both[status.Decode][0]
-	node.Pairs = slices.DeleteFunc(node.Pairs, func(p status.Pair) bool { return p.Prefill == prefill && p.Decode == decode })
+	node.Pairs = slices.DeleteFunc(node.Pairs, func(p status.Pair) bool {
+		return slices.Contains(prefills, p.Prefill) && slices.Contains(decodes, p.Decode)
+	})
+	slices.Sort(prefills)
+	slices.Sort(decodes)
 	for i := range node.Engines {
-		if e := &node.Engines[i]; e.Instance == prefill {
-			e.SameServer = decode
-		} else if e.Instance == decode {
-			e.SameServer = prefill
+		e := &node.Engines[i]
+		if at := slices.Index(prefills, e.Instance); at >= 0 {
+			e.SameServer = decodes[min(at, len(decodes)-1)] // a rank attaches as prefill first
+		} else if at := slices.Index(decodes, e.Instance); at >= 0 {
+			e.SameServer = prefills[at]
 		}
 	}
+}
+
+// isOneServer reports whether instances that have both roles are the data-parallel ranks of one server. Only prefill's
+// names tell that, because a hash replaces the end of a decode name that is too long.
+func isOneServer(prefills, decodes []string) bool {
+	if len(decodes) == 0 || len(decodes) > len(prefills) {
+		return false
+	}
+	server := servername.Of(prefills[0])
+	return !slices.ContainsFunc(prefills, func(instance string) bool { return servername.Of(instance) != server })
 }
 
 // markPairs gives a state to the pairs of an instance. A mismatch stays, because it would outlast the state.

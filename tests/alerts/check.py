@@ -13,7 +13,7 @@ from pathlib import Path
 
 from cluster import Cluster, processes, start, until
 from faults import FAULTS
-from fleets import FLEETS, engines
+from fleets import FLEETS, engines, ranks_with_both_roles
 
 RULES = Path(__file__).parents[2] / "examples/monitoring/alerts.yml"
 # What every window and every `for` of the rules is divided by. A window must still span several reconnections of a link.
@@ -107,6 +107,8 @@ def check_fleets(folder):
     print(f"{len(FLEETS)} healthy fleets stay idle for {HEALTHY_S} s", flush=True)
     time.sleep(HEALTHY_S)
     assert not firing("critical"), f"healthy fleets raise {firing('critical')}"
+    warnings = [alert for alert, job in firing() if job == ranks_with_both_roles.__name__]
+    assert not warnings, f"healthy ranks with both roles raise {warnings}"
     for engine in engines:
         engine.close()
     stop_all()

@@ -53,4 +53,15 @@ def replaced_while_idle(folder):
     return [c.p, *_host(folder, "replaced-new", "decode", servers=1)]
 
 
-FLEETS = [only_prefill, only_decode, roles_that_have_not_met, starting, idle_after_a_request, replaced_while_idle]
+def ranks_with_both_roles(folder):
+    """Two servers of vLLM with data parallelism and kv_both. Not even a warning may fire for them."""
+    nodes = []
+    for server in ("both-a", "both-b"):
+        nodes.append(Node(folder, server, nodes[0] if nodes else None))
+        for rank in range(2):
+            engines.append(attach(nodes[-1].socket, "prefill", f"{server}_dp{rank}", both_roles=True))
+            engines.append(attach(nodes[-1].socket, "decode", f"{server}_dp{rank}.decode", both_roles=True))
+    return nodes
+
+
+FLEETS = [only_prefill, only_decode, roles_that_have_not_met, starting, idle_after_a_request, replaced_while_idle, ranks_with_both_roles]

@@ -50,7 +50,7 @@ type Engine struct {
 	State         string    `json:"state"`              // a pairing.EngineState, Silent or Lost
 	Why           string    `json:"why,omitempty"`      // why it is not in service
 	LostAt        time.Time `json:"lost_at,omitzero"`
-	// SameServer is the instance of the other role, if the server has both. The two form no pair.
+	// SameServer is an instance of the other role, if the server has both. Its instances on one node form no pairs.
 	SameServer string `json:"same_server,omitempty"`
 	// Addresses are the host:port pairs by which requests name the instance, if the engine gave any.
 	Addresses []string `json:"addresses,omitempty"`

@@ -120,13 +120,20 @@ func judgePairs(all []result, instances []status.Instance) []status.Route {
 		}
 	}
 	maps.DeleteFunc(views, func(n pairName, _ []view) bool {
-		return omitted[n.prefill] || omitted[n.decode] || byName[n.prefill].SameServer == n.decode
+		return omitted[n.prefill] || omitted[n.decode] || withinServer(byName[n.prefill], byName[n.decode])
 	})
 	routes := make([]status.Route, 0, len(views))
 	for _, n := range slices.SortedFunc(maps.Keys(views), pairName.compare) {
 		routes = append(routes, judge(n, byName[n.prefill], byName[n.decode], views[n], draining))
 	}
 	return routes
+}
+
+// withinServer reports whether two instances are roles of one server on one node. A node sets SameServer only if all its
+// instances with both roles belong to one server.
+func withinServer(prefill, decode status.Instance) bool {
+	shareNode := slices.ContainsFunc(prefill.Nodes, func(node string) bool { return slices.Contains(decode.Nodes, node) })
+	return shareNode && prefill.SameServer != "" && decode.SameServer != ""
 }
 
 func (a pairName) compare(b pairName) int {
