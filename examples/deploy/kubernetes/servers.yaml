@@ -8,8 +8,6 @@ data:
   KVFERRY_GOSSIP_KEY_FILE: /etc/kvferry/gossip.key
   KVFERRY_BIND: 0.0.0.0:7946 # fixed ports for the NetworkPolicy; on IPv6 "[::]:7946"
   KVFERRY_HTTP: 0.0.0.0:7950 # for Prometheus; other pods can only read
-  KVFERRY_DRAIN_DELAY: 5s # until the Service has dropped the pod
-  KVFERRY_DRAIN_TIMEOUT: 20s
   # The image may have no account for the pod's user.
   USER: engine
   HOME: /home/engine
@@ -30,7 +28,7 @@ spec:
       securityContext: {runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000, runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
       automountServiceAccountToken: false
       enableServiceLinks: false # a Service named vllm would set VLLM_PORT
-      terminationGracePeriodSeconds: 80 # the drain, --shutdown-timeout, and 15 s to exit
+      terminationGracePeriodSeconds: 65 # the hook, --shutdown-timeout, and 15 s to exit
       tolerations:
         - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}
       containers:
@@ -57,7 +55,7 @@ spec:
           livenessProbe: {httpGet: {path: /health, port: http}, timeoutSeconds: 5}
           readinessProbe: {httpGet: {path: /readyz, port: kvferry-http}, periodSeconds: 2, timeoutSeconds: 3} # fails during a drain
           lifecycle:
-            preStop: {exec: {command: [kvferry, drain]}} # open transfers end before the server gets SIGTERM
+            preStop: {exec: {command: [sleep, "5"]}} # until the Service has dropped the pod; then vLLM finishes its requests
           resources: # no CPU limit: over TCP the node copies the data, and throttling delays every request
             requests: {cpu: "6", memory: 24Gi, ephemeral-storage: 10Gi}
             limits: {memory: 24Gi, nvidia.com/gpu: 1}
@@ -100,7 +98,7 @@ spec:
       securityContext: {runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000, runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 80
+      terminationGracePeriodSeconds: 65
       tolerations:
         - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}
       containers:
@@ -127,7 +125,7 @@ spec:
           livenessProbe: {httpGet: {path: /health, port: http}, timeoutSeconds: 5}
           readinessProbe: {httpGet: {path: /readyz, port: kvferry-http}, periodSeconds: 2, timeoutSeconds: 3}
           lifecycle:
-            preStop: {exec: {command: [kvferry, drain]}}
+            preStop: {exec: {command: [sleep, "5"]}}
           resources:
             requests: {cpu: "6", memory: 24Gi, ephemeral-storage: 10Gi}
             limits: {memory: 24Gi, nvidia.com/gpu: 1}

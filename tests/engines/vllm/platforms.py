@@ -90,7 +90,10 @@ def times(lab: Lab) -> str:
 
 
 def kubernetes(lab: Lab) -> str:
-    """The example's containers serve with their own commands and variables, pass their probes, can be scraped, and drain."""
+    """The example's containers serve with their own commands and variables, pass their probes, and can be scraped.
+
+    Their hooks leave the nodes in service, because the servers may still have a queue.
+    """
     lab.stop()
     objects = {(one["kind"], one["metadata"]["name"]): one for file in EXAMPLE.iterdir() for one in yaml.safe_load_all(file.read_text())}
     with pods.pods(lab, lab.model(WIDE_HEADS), _variables(lab)) as cluster:
@@ -105,7 +108,7 @@ def kubernetes(lab: Lab) -> str:
                 cluster.wait(other, f"{IP[side]}:{scraped['metadata']['annotations']['prometheus.io/port']}/metrics", f"(?m)^{metric}")
         for side in IP:
             cluster.hosts[side].run(shlex.join(kubelet.container(side)["lifecycle"]["preStop"]["exec"]["command"]), [])
-            cluster.hosts[side].run("curl -sS 127.0.0.1:7950/readyz", ["drain"])
+            kubelet.probe(side)
     return summary
 
 

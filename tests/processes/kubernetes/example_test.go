@@ -12,7 +12,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"gopkg.in/yaml.v3"
 )
@@ -59,12 +58,17 @@ func TestTheServersDifferOnlyInNameAndRole(t *testing.T) {
 	}
 }
 
-func TestAPodOutlastsItsDrainAndItsServersShutdown(t *testing.T) {
+// A hook that drains the node would refuse the requests in the server's queue.
+func TestAPodOnlySleepsBeforeItsServersShutdownAndOutlastsBoth(t *testing.T) {
+	hook := regexp.MustCompile(`preStop: {exec: {command: \[sleep, "(\d+)"]}}`).FindStringSubmatch(read(t, "examples/deploy/kubernetes/servers.yaml"))
+	if hook == nil {
+		t.Fatal("servers.yaml has no preStop hook that only sleeps")
+	}
 	grace, err1 := strconv.Atoi(setting(t, "terminationGracePeriodSeconds"))
 	shutdown, err2 := strconv.Atoi(setting(t, "- --shutdown-timeout"))
-	drain, err3 := time.ParseDuration(setting(t, "KVFERRY_DRAIN_TIMEOUT"))
-	if err := errors.Join(err1, err2, err3); err != nil || time.Duration(grace-shutdown)*time.Second <= drain {
-		t.Errorf("%d s do not cover a drain of %v and a shutdown of %d s: %v", grace, drain, shutdown, err)
+	sleep, err3 := strconv.Atoi(hook[1])
+	if err := errors.Join(err1, err2, err3); err != nil || grace <= sleep+shutdown {
+		t.Errorf("%d s do not cover a sleep of %d s and a shutdown of %d s: %v", grace, sleep, shutdown, err)
 	}
 }
 
