@@ -1,6 +1,7 @@
 """Tests what faults cost the clients of a router under load, with KVFerry and with the engine's own backend.
 
 The check pauses the network, drops one connection in silence, kills a server of each side, fills a decode server, and makes one hang.
+It also stops a server of each side that has a queue.
 It fails if a request is lost that no faulty server had, if an answer is wrong, or if an answer's cache has not arrived.
 It needs root and nft. docs/failures.md has its figures.
 
@@ -72,7 +73,7 @@ def _prepare(fleet: Fleet, row: Row) -> list[str]:
     if broken:
         print(f"  the servers have not recovered, and start again: {broken[0]}", flush=True)
         fleet.stop()
-    if not fleet.side("decode"):
+    if any(len(fleet.side(side)) < count for side, count in counts.items()):
         began = time.monotonic()
         fleet.start(counts)
         failed = fleet.meet()
@@ -106,6 +107,7 @@ def _complaints(engine: Engine, row: Row, outcome: Outcome, decodes: Sequence[An
         "have wrong tokens": outcome.wrong,
         "have reached no faulty server, and are lost": outcome.lost,
         "have had no response": [answer for answer in outcome.misdirected if row.all_end and answer.status == NO_ANSWER],
+        "have failed at a stopping server, and were sent again": outcome.repeated,
         "were answered without a cache": _without_cache(engine, outcome.right, decodes),
     }
     return [f"{len(answers)} requests {what}, such as {answers[0]}" for what, answers in kinds.items() if answers]

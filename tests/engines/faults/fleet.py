@@ -7,6 +7,7 @@ import contextlib
 import functools
 import itertools
 import os
+import signal
 import time
 import urllib.parse
 from collections.abc import Iterator, Mapping, Sequence
@@ -17,6 +18,7 @@ from typing import Any, Protocol
 from .. import pace, servers, tiny
 from ..lab import Workplace
 from ..requests import Answer, get
+from ..stops import GONE_S
 
 KVFERRY = "KVFerry"
 # The tokens that a server's cache holds. A decode server that takes nothing makes prefill's full within a row.
@@ -87,6 +89,15 @@ class Fleet:
         nodes = [server.node()] if self.backend == KVFERRY else []
         for process in (*nodes, server.process):
             process.kill()
+        self._running.pop(self._name(server)).process.stop()
+
+    def retire(self, server: Any) -> None:
+        """Sends a server SIGTERM, as Kubernetes does, and waits until it has exited."""
+        os.kill(server.process.pid, signal.SIGTERM)
+        until = time.monotonic() + GONE_S
+        while server.process.alive():
+            assert time.monotonic() < until, f"{self._name(server)} still runs {GONE_S} s after SIGTERM"
+            time.sleep(0.2)
         self._running.pop(self._name(server)).process.stop()
 
     @contextlib.contextmanager

@@ -54,6 +54,10 @@ class Load:
         self.wait_until_sent()
         self._threads.shutdown()
 
+    def pending(self) -> set[int]:
+        """Returns the marks of the requests whose clients still wait."""
+        return {request.mark for request in self.requests if not request.answer.done()}
+
     def seen_by(self, server: Any) -> set[int]:
         """Returns the marks of the requests that have reached a server."""
         log = log_of(server)

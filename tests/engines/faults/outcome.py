@@ -24,6 +24,7 @@ class Outcome:
     lost: Sequence[Answer]  # not complete, although no faulty server had the request
     misdirected: Sequence[Answer]  # not complete, and sent to the faulty server
     gap_s: float | None  # the longest time without a right answer since the fault. None: the answers have not come back
+    repeated: Sequence[Answer] = ()  # see `Fault.repeated`
 
     def cells(self) -> list[str]:
         """Returns the figures for the columns of `HEADINGS`."""
@@ -47,7 +48,8 @@ def judge(model: tiny.Tiny, requests: Sequence[Request], fault: Fault) -> Outcom
         else:
             (right if model.allows(request.prompt, tokens, TIE) else wrong).append(request)
     answers = ([request.answer.result() for request in kind] for kind in (right, wrong, lost, misdirected))
-    return Outcome(*answers, _gap(requests, right, fault))
+    repeated = [request.answer.result() for request in requests if request.mark in fault.repeated]
+    return Outcome(*answers, _gap(requests, right, fault), repeated)
 
 
 def _gap(requests: Sequence[Request], right: Sequence[Request], fault: Fault) -> float | None:

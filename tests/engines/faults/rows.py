@@ -23,6 +23,8 @@ FILLER_PROMPT, FILLER_ANSWER, FILLERS = 800, 210, 2
 QUEUE_S = 5
 # Longer than the 30 s for which vLLM's prefill keeps a cache if it lacks blocks.
 HANG_S = 35
+# A request that a server has logged reaches its scheduler within this time. vLLM refuses it if SIGTERM comes first.
+ACCEPTED_S = 1
 
 
 @dataclass(frozen=True)
@@ -47,6 +49,8 @@ class Fault:
     misdirected: frozenset[int] = frozenset()
     # The marks of the requests that have had to wait at a healthy server.
     delayed: frozenset[int] = frozenset()
+    # The marks of the requests that a stopping server has accepted, and that the router has had to send to another.
+    repeated: frozenset[int] = frozenset()
 
 
 def pause(setup: Setup, seconds: float) -> Fault:
@@ -85,12 +89,31 @@ def killed(setup: Setup, side: str) -> Fault:
     return Fault(began, frozenset(early - setup.load.seen_by(healthy)))
 
 
+def stopped(setup: Setup, side: str) -> Fault:
+    """One of a side's two servers gets SIGTERM after its last request, while full decode servers keep its queue waiting."""
+    healthy, victim = setup.fleet.side(side)
+    load = setup.load
+    full = [victim] if side == "decode" else setup.fleet.side("decode")
+    fillers = [filler for decode in full for filler in _fill(setup.fleet, decode)]
+    load.wait_until_sent()
+    while load.pending() - load.seen_by(healthy) - load.seen_by(victim):
+        time.sleep(0.1)
+    time.sleep(ACCEPTED_S)
+    queued = load.pending() & load.seen_by(victim)
+    assert queued, "the server has no queue at its stop"
+    print(f"  {len(queued)} requests wait for the {side} server that stops", flush=True)
+    began = time.monotonic()
+    setup.fleet.retire(victim)
+    _await_fillers(fillers)
+    load.wait_until_ended()
+    return Fault(began, repeated=frozenset(queued & load.seen_by(healthy)))
+
+
 def behind(setup: Setup) -> Fault:
     """Long answers fill one of two decode servers, so that its other requests wait. It is healthy."""
     slow = setup.fleet.side("decode")[-1]
     began = time.monotonic()
-    for filler in _fill(setup.fleet, slow):
-        assert filler.result().status == HTTPStatus.OK, f"a long answer has failed: {filler.result()}"
+    _await_fillers(_fill(setup.fleet, slow))
     setup.load.wait_until_ended()
     return Fault(began, delayed=frozenset(setup.load.seen_by(slow)))
 
@@ -105,7 +128,7 @@ def hung(setup: Setup) -> Fault:
         time.sleep(HANG_S)
         assert not any(filler.done() and filler.result().tokens for filler in fillers), "the server has answered, so it does not hang"
         setup.load.wait_until_sent()
-        while {request.mark for request in setup.load.requests if not request.answer.done()} - setup.load.seen_by(victim):
+        while setup.load.pending() - setup.load.seen_by(victim):
             time.sleep(0.5)
     futures.wait(fillers)
     setup.load.wait_until_ended()
@@ -121,6 +144,11 @@ def _fill(fleet: Fleet, decode: Any) -> list[futures.Future[Any]]:
     return fillers
 
 
+def _await_fillers(fillers: list[futures.Future[Any]]) -> None:
+    for filler in fillers:
+        assert filler.result().status == HTTPStatus.OK, f"a long answer has failed: {filler.result()}"
+
+
 @dataclass(frozen=True)
 class Row:
     """A fault, and the load around it."""
@@ -134,8 +162,10 @@ class Row:
     all_end: bool = False
 
 
-# In this order, no server has to start twice.
+# In this order, only the two servers that are stopped have to start again.
 ROWS = (
+    # The prompts that wait are more than prefill's cache holds, so some have no room yet.
+    Row("stopped-prefill", "a prefill server with a queue is stopped", functools.partial(stopped, side="prefill"), 13, prefills=2),
     Row("killed-prefill", "a prefill server is killed", functools.partial(killed, side="prefill"), 10, prefills=2, all_end=True),
     Row("pause-4", "the network pauses for 4 s", functools.partial(pause, seconds=4), 12),
     Row("pause-10", "the network pauses for 10 s", functools.partial(pause, seconds=10), 18),
@@ -143,5 +173,7 @@ ROWS = (
     # The hung server's prompts fill prefill's cache once. If they filled it twice, others would wait for 60 s, as long as their clients do.
     Row("hung", "a decode server hangs", hung, 11),
     Row("silent", "one connection is dropped in silence", silent_connection, 18),
+    # The prompts that wait fit into prefill's cache, so all reach decode before its stop.
+    Row("stopped-decode", "a decode server with a queue is stopped", functools.partial(stopped, side="decode"), 8),
     Row("killed-decode", "a decode server is killed", functools.partial(killed, side="decode"), 10),
 )

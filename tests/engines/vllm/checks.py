@@ -15,6 +15,7 @@ from . import NEWEST, burst, deployments, faults, fleet, media, mixed, multi, pl
 from .compare import compare
 from .getting_started import one_host, walk
 from .lab import Lab
+from .ranks import data_parallel
 from .servers import Pair
 
 # The package's tests that are skipped without torch.
@@ -120,6 +121,7 @@ CHECKS = (
     Check("tp-1-to-2", deployments.one_to_two),
     Check("tp-2-to-1", deployments.two_to_one),
     Check("stages", deployments.stages),
+    Check("data-parallel", data_parallel),
     Check("small-cache", traffic.small_cache),
     Check("refused", reliances.refused),
     Check("store", lambda lab: multi.beside_store(lab, with_store(lab))),

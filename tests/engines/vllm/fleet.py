@@ -19,7 +19,7 @@ CONNECTORS = {
     "NIXL": {"kv_connector": "NixlConnector", "kv_connector_module_path": f"{__package__}.nixl", "kv_buffer_device": "cpu"},
 }
 FLAGS = (
-    "--skip-tokenizer-init --max-num-batched-tokens 512 --max-num-seqs 32 --kv-cache-memory-bytes 16M"
+    "--skip-tokenizer-init --max-num-batched-tokens 512 --max-num-seqs 32 --kv-cache-memory-bytes 16M --shutdown-timeout 120"
     f" --worker-cls {__package__}.paced.Worker --enable-log-requests --disable-uvicorn-access-log"
 )
 VARIABLES = {
