@@ -131,6 +131,20 @@ def test_an_orphaned_node_does_not_wait_for_ever(server: Server, event: str) -> 
     until(lambda: '"reason": "left"' in server.peer.node.log.read_text())
 
 
+@pytest.mark.parametrize("is_done", [True, False])
+def test_a_stopping_rank_starts_a_new_node_only_if_it_needs_one(server: Server, is_done: bool) -> None:
+    stopping.announce()
+    end(server.ranks[0])
+    if is_done:
+        execute(server.ranks[1], "side.engine.close()")
+    else:
+        signal.pidfd_send_signal(server.node, signal.SIGKILL)
+    assert server.node_ends(ENDED_S)
+    time.sleep(1)  # the keeper looks ten times
+    children = [file.read_text() for file in Path(f"/proc/{server.ranks[1].pid}/task").glob("*/children")]
+    assert any(children) != is_done
+
+
 def test_after_a_crash_the_node_waits_for_no_rank(server: Server) -> None:
     server.ranks[0].kill()
     assert server.node_ends(ENDED_S)

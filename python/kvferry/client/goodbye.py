@@ -10,6 +10,7 @@ from collections.abc import Callable
 from .. import exits
 
 _all: weakref.WeakSet[Goodbye] = weakref.WeakSet()
+_ending = threading.Event()  # this process has said goodbye for all its engines
 
 
 class Goodbye:
@@ -19,6 +20,7 @@ class Goodbye:
         """send: a method that sends the message, and reports whether a node will answer."""
         self.said = False
         self.withheld = False  # the engine has crashed
+        self.closed = False  # the engine is detached for good
         self.heard = threading.Event()  # the other nodes know, or there is nothing to wait for
         self._send = weakref.WeakMethod(send)
         _all.add(self)
@@ -30,13 +32,25 @@ class Goodbye:
             if not (self.said and (send := self._send()) and send()):
                 self.heard.set()
 
+    def close(self) -> None:
+        """Says goodbye for an engine that closes."""
+        self.say()
+        self.closed = True
+        self.heard.set()  # a closed link reads no answer
+
 
 def say_all() -> list[threading.Event]:
     """Says goodbye for all engines of this process, and returns their `heard`."""
+    _ending.set()
     every = list(_all)
     for one in every:
         one.say()
     return [one.heard for one in every]
+
+
+def has_left() -> bool:
+    """Reports whether this process is in a planned stop, and has closed all its engines."""
+    return _ending.is_set() and all(one.closed for one in list(_all))
 
 
 @atexit.register

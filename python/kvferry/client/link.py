@@ -163,8 +163,7 @@ class Link:
 
     def close(self) -> None:
         """Ends the attachment permanently."""
-        self.goodbye.say()
-        self.goodbye.heard.set()  # a closed link reads no answer
+        self.goodbye.close()
         with self._lock:
             if not self.closed:
                 self.closed = True

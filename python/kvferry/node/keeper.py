@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from .. import limits
+from ..client import goodbye
 from ..pulse import Pulse
 from . import program
 
@@ -71,6 +72,8 @@ class Keeper:
                 self._file.with_suffix(".name").write_text(self._settings.get("name", self._name))  # for the commands
                 while self._listener() is not None:  # the node of another rank, or of an earlier server with this name
                     time.sleep(0.1)
+                if goodbye.has_left():  # a new node would hear no goodbye, and so count as dead if it ended with its container
+                    return
                 process = self._start(file)
                 if (process.poll() or 0) > 0:  # else it runs, or was killed
                     raise NodeError(f"it ended with exit code {process.returncode}; see its log above")

@@ -49,6 +49,7 @@ def data_parallel(lab: Lab) -> str:
     arrived, sent = len(request_ids(pair.decode.log(), "decode")), RANKS**2 + QUEUED
     assert arrived == sent, f"{arrived} of {sent} caches have arrived"
     assert "server lost" not in pair.prefill.log() + pair.decode.log(), "a planned stop is shown as a loss"
+    assert all(server.log().count("node started") == 1 for server in (pair.prefill, pair.decode)), "a rank has started a second node"
     lab.stop()
     return f"{arrived} of {sent} caches have arrived, {QUEUED} of them for ranks that were stopping"
 
