@@ -139,6 +139,8 @@ func (e *Engine) carryShared(c actor.Context, effect engine.Effect) {
 	switch f := effect.(type) {
 	case *ToPeer:
 		e.Env.sendToNode(c, f, e.Node, e.Peer, e.supervisor)
+	case *engine.LinkServed:
+		c.Send(e.Peer(f.Node), f)
 	case *UseLink:
 		c.Send(e.Peer(f.Node), f)
 	case *FenceLink:

@@ -42,6 +42,7 @@ type Directory struct {
 	forgotten map[string]uint64
 
 	failedProbes map[enginePair]failure // see PathProbed
+	downAt       time.Time              // the earliest pair.downAt
 	changeBy     time.Time              // until then a link may still be changing to the provider of a PreferProvider; zero afterwards
 	rechosen     bool                   // the current step has changed a directChoice
 
@@ -201,7 +202,7 @@ func (d *Directory) emit(e DirectoryEffect) { d.out = append(d.out, e) }
 
 // Deadline returns when the next Tick is due, or the zero time if none is.
 func (d *Directory) Deadline() time.Time {
-	t := earlier(d.heardBy, d.changeBy)
+	t := earlier(earlier(d.heardBy, d.changeBy), d.downAt)
 	if len(d.deadlines) > 0 {
 		t = earlier(t, d.deadlines[0].deadline)
 	}

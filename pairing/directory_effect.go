@@ -58,7 +58,7 @@ type (
 	}
 
 	// PairDown reports that a pairing has ended because an engine died, was detached or
-	// was replaced, or because the link to its node was lost. A later PairUp has a new
+	// was replaced, or because a link between its nodes was lost. A later PairUp has a new
 	// Pairing. Its rosters may be the same if the lost node has returned.
 	PairDown struct {
 		Prefill, Decode string

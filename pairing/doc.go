@@ -108,7 +108,7 @@
 //   - V5. A Link ends immediately and reports Lost when gossip declares the peer dead or the peer sends Bye. It
 //     reports Closed only once all its generations are fenced. Every copy of a Bye is acknowledged.
 //   - V6. A Link fails while it is down or suspect, or while its peer's pings show that it is not heard. If rooms use it,
-//     that begins an outage. The outage ends when caches move, or when a new generation has lasted (G13).
+//     that begins an outage. The outage ends when caches move or a room completes, or when a new generation has lasted (G13).
 //     Missed pings are forgiven when the Link has worked for as long as the outage took, or for RedialReset.
 //     A Link that fails after an outage of Limits.Outage reports Lost, as in V4. Each node decides that for itself,
 //     because a verdict might not cross the network either.
@@ -215,7 +215,7 @@
 //   - R5. A pair is up when this node and all those nodes report ready for the same two hashes.
 //   - R6. While one of them is not ready, new rooms wait (PairWaiting) and open rooms continue. A roster change
 //     ends the pairing (PairDown). Incompatible rosters are reported immediately (PairUnfit), so that their rooms
-//     do not wait.
+//     do not wait. A decode node that is ready also ends a pairing that has waited for Limits.Outage.
 //   - R7. The Directory sends the event Seen to its node's engines whenever a prefill instance changes, paired or
 //     not. Seen lists the instance's addresses and engines. Decode uses it to find the instance that a request
 //     names, and to send Dropped. A node sets DirectoryConfig.SeeAll, so Seen covers every prefill instance.

@@ -135,6 +135,8 @@ func (l *Link) Step(now time.Time, ev LinkEvent) []LinkEffect {
 		l.onFenceWanted(ev)
 	case Progress:
 		l.onProgress(ev)
+	case Served:
+		l.outageClock = outageClock{}
 	case GossipDown:
 		l.lose(ev.Cause, l.now)
 	case Silent:

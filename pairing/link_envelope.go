@@ -122,7 +122,7 @@ func (l *Link) onSubmit(body any) {
 		l.emit(NotSent{Body: body, Reason: "no hello was exchanged yet"})
 	default:
 		l.submitAt = l.now
-		l.noteSubmitted(body)
+		l.noteMessage(body)
 		l.useFor(body)
 		l.proceed() // a waking Link sends its Hello first, so that the peer need not send one too
 		l.transmit(l.c.Peer, body)
@@ -187,7 +187,7 @@ func (l *Link) onGreeted(e *messages.Envelope) {
 			l.notFit(e.GetNumber(), "body", fmt.Sprintf("%T", e.GetBody()), "a message type of this protocol version")
 			return
 		}
-		l.noteDelivered(body)
+		l.noteMessage(body)
 		l.useFor(body)
 		l.emit(Deliver{Body: body})
 	}

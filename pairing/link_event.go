@@ -48,6 +48,9 @@ type (
 		Long bool // a write, or a part of one, has landed that is longer than any packet
 	}
 
+	// Served reports that a room of a pair which needs the Link has completed, whether or not its bytes have crossed the Link.
+	Served struct{}
+
 	// GossipDown reports that, according to gossip, the peer died, left or was replaced.
 	// Its writes may still land, so the Link fences before it closes.
 	GossipDown struct{ Cause *messages.Cause }
@@ -98,6 +101,7 @@ func (Disconnected) linkEvent()     {}
 func (Fenced) linkEvent()           {}
 func (FenceWanted) linkEvent()      {}
 func (Progress) linkEvent()         {}
+func (Served) linkEvent()           {}
 func (GossipDown) linkEvent()       {}
 func (Silent) linkEvent()           {}
 func (Probe) linkEvent()            {}

@@ -10,9 +10,8 @@ import (
 
 // outageClock measures an outage: a time in which a Link keeps failing, although gossip reaches its peer; see rule V6.
 type outageClock struct {
-	outageSince time.Time       // zero if there is none
-	mendedAt    time.Time       // it is over if the Link does not fail again before then
-	completed   messages.RoomID // the last room that this node has reported as complete
+	outageSince time.Time // zero if there is none
+	mendedAt    time.Time // it is over if the Link does not fail again before then
 }
 
 // failing reports whether the Link is down, or one of the two nodes does not hear the other.
@@ -71,24 +70,12 @@ func (l *Link) onProgress(ev Progress) {
 	}
 }
 
-// noteDelivered ends an outage if a message shows progress that this node's provider does not report: that of a slow write, of a
-// copy between GPUs, or of a whole room.
-func (l *Link) noteDelivered(body any) {
-	room, _ := body.(*messages.Room)
+// noteMessage ends an outage if a message shows progress that this node's provider does not report: that of a slow write, or of a
+// copy between GPUs. While the Link fails, the message may be a resend.
+func (l *Link) noteMessage(body any) {
 	ring, _ := body.(*messages.Ring)
-	complete := room.GetOutcome().GetComplete() || room.GetOutcomeAck() != nil && room.ID() == l.completed
-	moves := ring.GetReceiving() != nil || ring.GetScattered() != nil
-	if complete || moves && l.lasted() {
-		l.outageClock = outageClock{}
-	}
-}
-
-// noteSubmitted does the same for this node's messages. They prove less, because they are repeated while the peer does not get them.
-func (l *Link) noteSubmitted(body any) {
-	if room, _ := body.(*messages.Room); room.GetOutcome().GetComplete() {
-		l.completed = room.ID()
-	}
-	if ring, _ := body.(*messages.Ring); ring.GetScattered() != nil && l.lasted() && !l.failing() {
+	moves := ring.GetReceiving() != nil || ring.GetScattered() != nil && !l.failing()
+	if moves && l.lasted() {
 		l.outageClock = outageClock{}
 	}
 }

@@ -1,10 +1,12 @@
 package pairing
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"time"
 
+	"kvferry/internal/codes"
 	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -42,7 +44,8 @@ type pair struct {
 	pairing *messages.Pairing
 	lastUp  PairUp
 	waiting bool
-	unfit   bool // PairUnfit has been emitted and not retracted
+	downAt  time.Time // see watchOthers; zero if the pair does not wait for other nodes
+	unfit   bool      // PairUnfit has been emitted and not retracted
 }
 
 // touch makes the current step review the pairs of an instance.
@@ -54,14 +57,37 @@ func (d *Directory) touch(instance string) {
 
 // review updates the pairs that the current step has affected.
 func (d *Directory) review() {
+	d.downAt = time.Time{}
 	for _, p := range d.byName {
 		if p.touched || slices.Contains(d.touched, p.name.prefill) || slices.Contains(d.touched, p.name.decode) {
 			p.touched = false
 			d.consider(p, d.rosters[p.name.prefill], d.rosters[p.name.decode])
 		}
+		d.watchOthers(p)
+		d.downAt = earlier(d.downAt, p.downAt)
 	}
 	d.touched = d.touched[:0]
 	d.unsettled = slices.DeleteFunc(d.unsettled, (*position).settled)
+}
+
+// watchOthers ends a pairing at decode that has waited for Limits.Outage, although this node is ready. A link between two other
+// nodes is then dead. Their engines cannot tell this node's, because the rooms of a waiting pair do not know their ranks.
+func (d *Directory) watchOthers(p *pair) {
+	if !p.waiting || p.unfit || !p.report.GetReady() || !p.rosters[1].local {
+		p.downAt = time.Time{}
+		return
+	}
+	p.downAt = earlier(p.downAt, d.now.Add(d.c.Limits.Outage))
+	if !reached(d.now, p.downAt) {
+		return
+	}
+	text := fmt.Sprintf("the pair has waited %v for the network between its other nodes", d.c.Limits.Outage)
+	if why := d.waitReasons(p); len(why) > 0 {
+		text += ": " + why[0].GetText()
+	}
+	cause := d.cause(messages.CauseKind_CAUSE_PEER_LOST, text)
+	cause.Code = codes.Outage
+	d.unpair(p, cause)
 }
 
 // formPairs removes obsolete pairs and adds the missing ones.
@@ -122,6 +148,11 @@ func (d *Directory) down(p *pair, prefill *roster) {
 	if cause == nil {
 		cause = d.cause(messages.CauseKind_CAUSE_ROSTER_CHANGED, "the roster of instance "+instance+" changed")
 	}
+	d.unpair(p, cause)
+}
+
+func (d *Directory) unpair(p *pair, cause *messages.Cause) {
+	p.downAt = time.Time{}
 	d.emit(PairDown{Prefill: p.name.prefill, Decode: p.name.decode, Cause: cause})
 	p.pairing, p.waiting = nil, false
 }

@@ -87,6 +87,8 @@ func (e *attachment) carry(effect engine.Effect) {
 		p.toDirectory(*f)
 	case *engine.ToPeer:
 		p.sendToNode(f)
+	case *engine.LinkServed:
+		p.toLink(f.Node, pairing.Served{})
 	case *engine.UseLink:
 		p.toLink(f.Node, pairing.Use{})
 	case *engine.FenceLink:

@@ -14,6 +14,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/internal/codes"
+	"kvferry/internal/engine"
 	"kvferry/internal/observe"
 	"kvferry/messages"
 	"kvferry/pairing"
@@ -104,6 +105,8 @@ func (p *peer) Receive(c actor.Context) {
 		p.step(c, pairing.Prefer{Provider: m.Provider})
 	case *pairing.KeepProvider:
 		p.step(c, pairing.Keep{Provider: m.Provider})
+	case *engine.LinkServed:
+		p.step(c, pairing.Served{})
 	case *actors.UseLink:
 		p.step(c, pairing.Use{})
 	case *observe.HoldLink:

@@ -10,7 +10,7 @@ import (
 
 // Effect is one thing to do after a step: a type declared in this file, *Report or *pairing.EngineSilent. A Room may also
 // return *RoomEffects, transfer.ReadMeta, and ring.Sum and ring.Damaged for the transport. Effects are carried out in order. Effects that are forwarded
-// as messages (ToPeer, UseLink, FenceLink, Deliver, Drop) are pointers.
+// as messages (ToPeer, UseLink, LinkServed, FenceLink, Deliver, Drop) are pointers.
 type Effect any
 
 // Effects for the peer actors and the transport.
@@ -20,6 +20,8 @@ type (
 	ToPeer = pairing.SendTo
 	// UseLink reports that a room depends on a node, so the link must be up until the next LinkUnused.
 	UseLink struct{ Node messages.Node }
+	// LinkServed reports that a pair which needs the link to a node has completed a room again; see pairing.Served.
+	LinkServed struct{ Node messages.Node }
 
 	// FenceLink asks to end a generation. The zero Generation means the current generation.
 	FenceLink struct {

@@ -96,6 +96,17 @@ func TestARequestIsFoundByTheIDThatItsClientGot(t *testing.T) {
 	}
 }
 
+func TestACodeMayChangeTheClass(t *testing.T) {
+	for want, cause := range map[string]*messages.Cause{
+		"network":   {Kind: messages.CauseKind_CAUSE_PEER_LOST, Code: "outage"},
+		ClassCaller: {Kind: messages.CauseKind_CAUSE_PROTOCOL, Code: "client-error"},
+	} {
+		if got := (&Report{Outcome: &messages.Outcome{Cause: cause}}).Class(); got != want {
+			t.Errorf("%v: got the class %q, want %q", cause, got, want)
+		}
+	}
+}
+
 // A new kind of cause must get a class, or it would be reported to operators as a bug.
 func TestOnlyProtocolViolationsAreClassedAsBugs(t *testing.T) {
 	bugs := map[string]bool{"unspecified": true, "bad-chunk": true, "actor-died": true, "meta-mismatch": true, "protocol": true}

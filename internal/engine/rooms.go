@@ -158,6 +158,9 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 			if cause := e.Outcome.GetCause(); cause != nil && !r.cleanup {
 				m.drop(r.ID, r.from, cause, m.reachedBy(r, ev.elected, cause))
 			}
+			if e.Outcome.GetComplete() && !(e.Excused && m.unreachable(r.Peer)) { // an excused sender needs no network to complete
+				m.tellServed(r.Peer)
+			}
 			m.finish(r.request, &Ended{Outcome: e.Outcome, Excused: e.Excused, Bytes: ev.bytes, Copies: ev.copies, Value: e.Value})
 		case transfer.UnpinSources, transfer.ReleasePages:
 			r.released = true

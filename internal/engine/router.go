@@ -43,6 +43,7 @@ type Router[R Entry] struct {
 	prefill  bool
 	attempts map[uint64]uint32              // the newest open attempt of each room number
 	paused   map[string]string              // peer instances whose new rooms wait, with the reason
+	unproven map[string]bool                // peer instances that have been paused since their last complete room
 	lost     map[string][]transfer.PeerLost // by peer instance: lost engines that the pairing with the peer still lists
 	sameHost map[string]*paths.Nodes        // by peer instance; see pairing.PairUp
 	suspects map[messages.Node]bool
@@ -58,6 +59,7 @@ func NewRouter[R Entry](self messages.Engine, role messages.Role, l Limits) *Rou
 		self: self, prefill: role == messages.Role_ROLE_PREFILL,
 		attempts: map[uint64]uint32{}, paused: map[string]string{}, suspects: map[messages.Node]bool{},
 		lost: map[string][]transfer.PeerLost{}, used: map[messages.Node]bool{}, sameHost: map[string]*paths.Nodes{},
+		unproven: map[string]bool{},
 	}
 }
 

@@ -18,6 +18,7 @@ func (t *Router[R]) OnLink(ev Event) bool {
 	case *PairWaiting:
 		if peer, ok := t.peerIn(ev.Prefill, ev.Decode); ok {
 			t.paused[peer] = ev.Why
+			t.unproven[peer] = true
 		}
 	case *PairUnfit:
 		t.onPairUnfit(ev)
@@ -132,12 +133,30 @@ func (t *Router[R]) watchReceivers(s State, p *messages.Pairing) {
 
 // watchPaused tells the links of a pair that a room waits for them. Only a link that is in use gives up; see pairing.Limits.Outage.
 func (t *Router[R]) watchPaused(p *messages.Pairing) {
-	self, _ := Member(p, t.self)
-	for _, m := range slices.Concat(p.PrefillEngine, p.DecodeEngine) {
-		if m.Node != self.Node {
-			t.use(m.Node)
+	for _, node := range t.otherNodes(p) {
+		t.use(node)
+	}
+}
+
+// tellServed tells the links of a pair that it works again. Between servers with several hosts, some links never see a cache.
+func (t *Router[R]) tellServed(peer string) {
+	if p := t.Pairs[peer]; p != nil && t.unproven[peer] {
+		delete(t.unproven, peer)
+		for _, node := range t.otherNodes(p) {
+			t.emit(&LinkServed{node})
 		}
 	}
+}
+
+// otherNodes returns the nodes of a pairing, apart from this one.
+func (t *Router[R]) otherNodes(p *messages.Pairing) (nodes []messages.Node) {
+	self, _ := Member(p, t.self)
+	for _, m := range slices.Concat(p.PrefillEngine, p.DecodeEngine) {
+		if m.Node != self.Node && !slices.Contains(nodes, m.Node) {
+			nodes = append(nodes, m.Node)
+		}
+	}
+	return nodes
 }
 
 func (t *Router[R]) use(node messages.Node) {
@@ -204,6 +223,7 @@ func (t *Router[R]) onPairDown(ev *pairing.PairDown) {
 	}
 	delete(t.Pairs, peer)
 	delete(t.sameHost, peer)
+	delete(t.unproven, peer)
 	delete(t.paused, peer)
 	delete(t.lost, peer)
 	for r := range t.Each {

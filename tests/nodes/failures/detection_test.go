@@ -251,8 +251,10 @@ func TestCutMessagesMakeRoomsTimeOut(t *testing.T) {
 		w.Net.CutMessages(f.nodes["p0"].Host, f.nodes["d"].Host)
 		for _, l := range f.expectFailures(ended, 65*time.Second, func() { w.Net.HealAll() }) {
 			want := messages.CauseKind_CAUSE_NO_PROGRESS // decode's Stall limit, which decode reports to p1
-			if l.name == "p0" || w.Mode != harness.Pooled {
-				want = messages.CauseKind_CAUSE_EXPIRED // the Grace limit, or the engine's own limit, which replaces both
+			if w.Mode != harness.Pooled {
+				want = messages.CauseKind_CAUSE_EXPIRED // the engine's own limit, which replaces Stall
+			} else if l.name == "p0" {
+				want = messages.CauseKind_CAUSE_PEER_LOST // the link's Outage
 			}
 			if l.Kind != want {
 				t.Errorf("%s: %s, want %s", l.name, l.Kind, want)

@@ -104,11 +104,11 @@ func (a *ailing) completes(h openRoom) {
 }
 
 // blamesNetwork requires that a request ends in time, and for the right reason.
-func (a *ailing) blamesNetwork(which string, wait func() node.Result) {
+func blamesNetwork(t *testing.T, which string, wait func() node.Result) {
 	began := time.Now()
 	got := wait()
 	if took := time.Since(began); took > 75*time.Second || !strings.Contains(got.Cause, "network") || strings.Contains(got.Cause, "busy") {
-		a.t.Errorf("%s: got %+v after %v, want a failure that names the network within 75s", which, got, took)
+		t.Errorf("%s: got %+v after %v, want a failure that names the network within 75s", which, got, took)
 	}
 }
 
@@ -129,8 +129,8 @@ func TestAnOutageEndsTheRequestsThatNeedThePeer(t *testing.T) {
 				begin(a)
 				var all sync.WaitGroup
 				for name, h := range rooms {
-					all.Go(func() { a.blamesNetwork(name+", at prefill", func() node.Result { return a.result(h.send) }) })
-					all.Go(func() { a.blamesNetwork(name+", at decode", func() node.Result { return a.result(h.receive) }) })
+					all.Go(func() { blamesNetwork(t, name+", at prefill", func() node.Result { return a.result(h.send) }) })
+					all.Go(func() { blamesNetwork(t, name+", at decode", func() node.Result { return a.result(h.receive) }) })
 				}
 				for _, h := range []openRoom{rooms["computed at once"], rooms["computed later"]} {
 					h.send.Chunk(h.Length)
@@ -166,7 +166,7 @@ func TestRequestsThatComeDuringAnOutageEndToo(t *testing.T) {
 				var all sync.WaitGroup
 				for i := range 5 {
 					q := a.patient()
-					all.Go(func() { a.blamesNetwork(fmt.Sprint("request ", i), func() node.Result { return a.Receive(q) }) })
+					all.Go(func() { blamesNetwork(t, fmt.Sprint("request ", i), func() node.Result { return a.Receive(q) }) })
 					time.Sleep(20 * time.Second)
 				}
 				all.Wait()
@@ -183,7 +183,7 @@ func TestAnOutageLeavesACacheToAnotherDecodeServer(t *testing.T) {
 		sent := make(chan []node.Result)
 		go func() { sent <- a.Send(unclaimed) }()
 		outages["no data connection"](a)
-		a.blamesNetwork("the granted request", func() node.Result { return a.result(needy.send) })
+		blamesNetwork(t, "the granted request", func() node.Result { return a.result(needy.send) })
 		a.result(needy.receive)
 		received := other.Receive(unclaimed)
 		a.Complete(<-sent, received)

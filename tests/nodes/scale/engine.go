@@ -70,6 +70,8 @@ func (p *process) carryEngine(effect engine.Effect) {
 		e()
 	case *engine.ToPeer:
 		p.toLink(e.Node, pairing.Submit{Body: e.Body})
+	case *engine.LinkServed:
+		p.toLink(e.Node, pairing.Served{})
 	case *engine.UseLink:
 		p.toLink(e.Node, pairing.Use{})
 	case engine.Quiesce:

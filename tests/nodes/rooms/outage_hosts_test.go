@@ -1,0 +1,80 @@
+package rooms
+
+import (
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"kvferry/node"
+	"kvferry/tests/support/harness"
+)
+
+// fourHosts has two hosts for each server. Each prefill rank writes to only one of decode's.
+type fourHosts struct {
+	harness.Instances
+	hosts map[string]string
+	rooms uint64
+}
+
+func newFourHosts(w *harness.Cluster) *fourHosts {
+	w.Mode = harness.Named
+	layout := harness.Layout(w.T, harness.SmallModel(), 2, 1, 21, interleaved, 64)
+	prefill, p := w.AttachAll("p", layout, 1, true)
+	decode, d := w.AttachAll("d", layout, 11, false)
+	f := &fourHosts{
+		Instances: harness.Instances{Cluster: w, Prefill: prefill, Decode: decode},
+		hosts:     map[string]string{"p0": p[0].Host, "p1": p[1].Host, "d0": d[0].Host, "d1": d[1].Host},
+	}
+	f.Completes(f.ask())
+	return f
+}
+
+func (f *fourHosts) ask() harness.Ask {
+	f.rooms++
+	return harness.Ask{Room: f.rooms, Length: 105, Wait: engineLimit}
+}
+
+func TestLinksThatSeeNoCacheOutlastPausesToo(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		w.Config = func(_ string, c *node.Config) { c.Links.KeepOpen = true } // as steady load does
+		f := newFourHosts(w)
+		for range 6 {
+			time.AfterFunc(300*time.Microsecond, func() { // the next room's grants have just arrived
+				w.Net.Split([]string{f.hosts["p0"], f.hosts["p1"]}, []string{f.hosts["d0"], f.hosts["d1"]})
+			})
+			time.AfterFunc(10*time.Second, w.Net.HealAll)
+			for until := time.Now().Add(15 * time.Second); time.Now().Before(until); time.Sleep(time.Second) {
+				f.Completes(f.ask())
+			}
+		}
+	})
+}
+
+func TestOneDeadLinkEndsARequestOnAllOfDecodesHosts(t *testing.T) {
+	for _, link := range [][2]string{{"p0", "d1"}, {"p1", "d1"}, {"p1", "d0"}, {"d0", "d1"}} {
+		for _, what := range []string{"data", "messages"} {
+			t.Run(fmt.Sprint(link, what), func(t *testing.T) {
+				harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+					f := newFourHosts(w)
+					a, b := f.hosts[link[0]], f.hosts[link[1]]
+					map[string]func(a, b string){"data": w.Data.Cut, "messages": w.Net.CutMessages}[what](a, b)
+					time.Sleep(5 * time.Second)
+					for range 2 {
+						q := f.ask()
+						var all sync.WaitGroup
+						for _, e := range f.Decode {
+							rank := &harness.Pair{Cluster: w, Decode: e}
+							all.Go(func() { blamesNetwork(t, e.Rank.String(), func() node.Result { return rank.Receive(q) }) })
+						}
+						all.Wait()
+					}
+					w.Net.HealAll()
+					w.Data.Heal(a, b)
+					time.Sleep(15 * time.Second)
+					f.Completes(f.ask())
+				})
+			})
+		}
+	}
+}
