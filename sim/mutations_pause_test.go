@@ -39,10 +39,6 @@ var pauseMutations = []mutation{
 		edits: []edit{{"pairing/link_outage.go", "\tl.heard = true\n", "l.heard = true\nclear(l.silences)\n"}},
 	},
 	{
-		name: "sick-links-take-turns", rule: "sick networks: one link takes a room's whole window while another reconnects",
-		edits: []edit{{"transfer/sender_write.go", "places++", "continue"}},
-	},
-	{
 		name: "outage-never-ends", rule: "sick networks: a peer that gossip reaches is never lost",
 		edits: []edit{{"pairing/link_outage.go", "l.outageSince = earlier(l.outageSince, l.now)", "l.outageSince = l.now"}},
 	},

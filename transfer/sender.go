@@ -45,6 +45,7 @@ type Sender struct {
 	turn      int  // round-robin cursor over targets
 	posted    bool // at least one write has been posted
 	summed    bool // at least one sum has been ordered
+	silenced  bool // a connection has fallen silent under a write
 	unpinned  bool
 
 	// See SenderConfig.Own.

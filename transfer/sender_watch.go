@@ -63,6 +63,7 @@ func (s *Sender) expireWrites() {
 		}
 		if t.silentBy.passed(s.now) {
 			t.silentBy.set(s.now.Add(s.limits.Progress))
+			s.silenced = true
 			s.emit(Fence{Peer: t.receiver, Silent: true})
 		}
 	}

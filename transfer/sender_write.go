@@ -122,11 +122,14 @@ func (s *Sender) post() {
 	}
 }
 
-// reserved returns the places in the window that are kept for targets which wait to post again. Only a write shows that a link is
+// reserved returns the places in the window that are kept, after a silence, for targets which wait to post. Only a write shows that a link is
 // sick. Several sick links would otherwise take turns at the window, and reach Limits.Standstill before any has changed its provider.
 func (s *Sender) reserved() (places int) {
+	if !s.silenced {
+		return 0
+	}
 	for _, t := range s.targets {
-		if t.flying == 0 && t.pending() && len(t.unknown) > 0 {
+		if t.flying == 0 && t.pending() {
 			places++
 		}
 	}
@@ -190,6 +193,7 @@ func (s *Sender) onWritten(ev Written) {
 	}
 	t := w.target
 	w.generation = ev.Generation
+	s.silenced = s.silenced || errors.Is(ev.Err, rdma.ErrSilent)
 	switch ev.Outcome {
 	case rdma.Landed:
 		w.state, w.arrivals = writeLanded, ev.Arrivals

@@ -2,12 +2,16 @@ package rooms
 
 import (
 	"fmt"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"kvferry/node"
 	"kvferry/tests/support/harness"
+	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/mem"
 )
 
 // fourHosts has two hosts for each server. Each prefill rank writes to only one of decode's.
@@ -77,4 +81,38 @@ func TestOneDeadLinkEndsARequestOnAllOfDecodesHosts(t *testing.T) {
 			})
 		}
 	}
+}
+
+// spareWay is a second provider.
+type spareWay struct{ rdma.Provider }
+
+func (spareWay) Name() string { return "tcp" }
+
+// The room has more writes for each of decode's hosts than fit in its window.
+func TestTheSickLinksOfOneRoomFallBackTogether(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		var sick atomic.Bool
+		w.Mode = harness.Named
+		w.Config = func(host string, c *node.Config) {
+			c.Rooms.WriteBytes = 512
+			c.Embed.Providers = append(c.Embed.Providers, spareWay{w.Data.Provider(host + "-tcp")})
+		}
+		w.Fate = func(from, _ string, _ *rdma.Write) mem.Fate {
+			if sick.Load() && !strings.HasSuffix(from, "-tcp") {
+				return mem.Fate{Delay: time.Minute}
+			}
+			return mem.Fate{}
+		}
+		pair := harness.Instances{Cluster: w}
+		pair.Prefill, _ = w.AttachAll("p", harness.Layout(t, harness.SmallModel(), 1, 1, 21, interleaved, 64), 1, true)
+		pair.Decode, _ = w.AttachAll("d", harness.Layout(t, harness.SmallModel(), 4, 1, 21, interleaved, 64), 11, false)
+		pair.Completes(harness.Ask{Room: 1, Length: 105})
+		time.Sleep(15 * time.Second)
+		sick.Store(true)
+		began := time.Now()
+		pair.Completes(harness.Ask{Room: 2, Length: 105, Wait: engineLimit})
+		if took := time.Since(began); took > 22*time.Second {
+			t.Errorf("the room took %v, want at most four silences of 5s", took)
+		}
+	})
 }
