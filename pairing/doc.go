@@ -66,7 +66,8 @@
 //   - G7. Concurrent fence requests share one fence. For a generation that is already fenced, the Link only asks
 //     the provider which grants are still open.
 //   - G8. The redial delay grows from RedialMin to RedialMax, with jitter, and is reset once a generation has been
-//     up for RedialReset. A provider that fails to connect has the lowest priority until ProviderRetry has passed.
+//     up for RedialReset. A provider that fails to connect has the lowest priority until ProviderRetry has passed,
+//     or a better one has come up.
 //     Each reason for such a failure is reported once. A mismatch of cluster label, version or providers is
 //     reported once on both sides and retried at the longest delay. For 30 s after a link that rooms use has failed, a
 //     failed attempt is repeated within two PingEvery. If the best provider that has worked fails in that time,

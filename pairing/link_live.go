@@ -25,6 +25,7 @@ type liveness struct {
 
 // restartWatch forgets earlier answers and misses, and begins an interval.
 func (l *Link) restartWatch() {
+	l.unheardUntil = time.Time{}
 	l.missed, l.good, l.heard, l.asked, l.sentBefore = 0, 0, false, false, [2]uint64{}
 	l.pingAt = l.now.Add(l.c.Limits.PingEvery)
 }

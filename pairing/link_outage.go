@@ -16,7 +16,8 @@ type outageClock struct {
 
 // failing reports whether the Link is down, or one of the two nodes does not hear the other.
 func (l *Link) failing() bool {
-	return !l.downSince.IsZero() || l.suspect || l.now.Before(l.unheardUntil)
+	down := !l.downSince.IsZero() && !l.waking() // a waking Link may only have yielded to the peer's Hello
+	return down || l.suspect || l.now.Before(l.unheardUntil)
 }
 
 // watchOutage ends a Link whose outage has lasted for Limits.Outage.

@@ -114,6 +114,11 @@ func (l *Link) fallen() bool {
 	return l.provider != l.direct && precedes(l.c.Endpoints, l.home, l.provider) && !precedes(l.peerOrder, l.provider, l.home)
 }
 
+// fallsTo reports whether another provider is a fallback of the current one.
+func (l *Link) fallsTo(other string) bool {
+	return other != l.direct && precedes(l.c.Endpoints, l.provider, other) && !precedes(l.peerOrder, other, l.provider)
+}
+
 // precedes reports whether both providers are listed, and a comes first.
 func precedes(es []*messages.Endpoint, a, b string) bool {
 	i := slices.Index(es, find(es, a))

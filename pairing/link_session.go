@@ -3,6 +3,7 @@ package pairing
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -38,6 +39,8 @@ func (l *Link) goUp() {
 		l.whyMissed = ""
 	}
 	delete(l.failed, l.provider)
+	// The slower providers may have failed in the same outage, and must be at hand if this one has come back sick.
+	maps.DeleteFunc(l.failed, func(other string, _ time.Time) bool { return l.fallsTo(other) })
 	l.noteProvider()
 	l.setSuspect(false)
 	l.emit(Up{Generation: l.gen, Provider: l.provider, Preferred: l.wished, WhyIndirect: l.whyMissed, Blameless: l.blameless})

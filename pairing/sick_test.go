@@ -161,3 +161,16 @@ func TestALinkThatIsUnusedOrCarriesBytesIsNotGivenUp(t *testing.T) {
 		t.Errorf("a link that carries writes between its breaks was given up after %v", lost)
 	}
 }
+
+func TestAProviderThatComesBackSickIsLeftForOneThatFailedWithIt(t *testing.T) {
+	eachSilence(t, func(x *twoProviders, fallSilent func()) {
+		x.p.links[x.d.id].failed["mem"] = x.now
+		x.d.links[x.p.id].failed["mem"] = x.now
+		x.mute = true // the writer proposes, and the other node chooses
+		for range sickAfter {
+			x.wants(x.fast)
+			fallSilent()
+		}
+		x.wants("mem")
+	})
+}

@@ -30,7 +30,7 @@ const (
 func (p *plan) addSickness(seed uint64) {
 	p.sickens = true
 	p.spare = seed/sickEvery%2 == 0
-	p.limits.Window = max(p.limits.Window, p.decode.tp*p.decode.pp)
+	p.limits.Window = max(p.limits.Window, p.decode.tp*p.decode.pp, p.prefill.tp*p.prefill.pp) // with both roles, prefill receives too
 }
 
 // endpoints returns the providers of a process, in order of preference.
