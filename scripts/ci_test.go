@@ -27,7 +27,7 @@ func fakeCI(t *testing.T) func() project {
 		p.fake(`case $* in
 			build*testsummary) ln -s `+testsummary+` "$3" ;;
 			"list -e ./...") printf "kvferry/%s\n" p starts actors actors/decode ;;
-			test*) echo "turn=$KVFERRY_TEST_TURN go $*" >>"$PROJECT/turns"
+			test*) echo "turn=$KVFERRY_TEST_TURN rapid=$RAPID_SEED go $*" >>"$PROJECT/turns"
 				echo "$GOFLAGS $*" >>"$PROJECT/flags"
 				echo '{"Action":"pass","Package":"kvferry/p","Test":"T","Output":"a.go:1: -short: less"}'
 				if [[ $* == *-race* ]]; then echo '{"Package":"kvferry/p","Test":"T","Output":"a.go:1: -race: less"}'; fi ;;
@@ -124,6 +124,24 @@ func TestThePrintedCommandRepeatsTheTurnsAndFullTakesNone(t *testing.T) {
 	for _, command := range []string{".ci/run --full", ".ci/run chaos"} {
 		if calls, _ := turns("KVFERRY_TEST_TURN=7 " + command); strings.Count(calls, "turn= ") != strings.Count(calls, "\n") {
 			t.Errorf("%s: want no turn in\n%s", command, calls)
+		}
+	}
+}
+
+func TestOnlyFullDrawsNewSeeds(t *testing.T) {
+	create := fakeCI(t)
+	for _, c := range []struct{ option, tree, goTest, sim string }{
+		{"", "000000ff12", "turn=255 rapid=1 ", "sim --seed 1 "},
+		{"", "0000010012", "turn=256 rapid=1 ", "sim --seed 1 "},
+		{"", "", "turn=0 rapid=1 ", "sim --seed 1 "},
+		{"--full", "000000ff12", "turn= rapid= ", "sim --seed 140000 "},
+	} {
+		p := create()
+		p.fake("echo "+c.tree, "scripts/passed")
+		p.fake("echo 7", "date")
+		out, ok := p.run("", ".ci/run "+c.option+" simulation race")
+		if !ok || !strings.HasPrefix(p.read("turns"), c.goTest) || !strings.Contains(p.read("calls"), c.sim) {
+			t.Errorf("%+v: got success %v and\n%s%s%s", c, ok, p.read("turns"), p.read("calls"), out)
 		}
 	}
 }
