@@ -10,7 +10,7 @@ import (
 
 	"kvferry/internal/base/textfile"
 
-	"gopkg.in/yaml.v3"
+	"go.yaml.in/yaml/v3"
 )
 
 // parseYAML returns the root node of the only document in text.

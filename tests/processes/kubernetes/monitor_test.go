@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"gopkg.in/yaml.v3"
+	"go.yaml.in/yaml/v3"
 )
 
 // relabelings returns the rules that the Prometheus Operator makes of the component's PodMonitor. See its generatePodMonitorConfig.
