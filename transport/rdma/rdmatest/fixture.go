@@ -17,6 +17,9 @@ import (
 // machines.
 const eventTimeout = 90 * time.Second
 
+// closeTimeout is how long a provider may take to close a connection that has ended. It is too short for a time-out to do that.
+const closeTimeout = time.Second
+
 // World is a test fixture of two nodes. Its methods fail the test if an expected event is
 // missing.
 type World struct {
@@ -58,7 +61,12 @@ func watchLeaks(t *testing.T) (check func()) {
 	return func() {
 		t.Helper()
 		goleak.VerifyNone(t, ignore)
-		if after := openFiles(t); after > fds {
+		// A listener may only now accept a connection whose dialer has given up.
+		after := openFiles(t)
+		for end := time.Now().Add(closeTimeout); after > fds && time.Now().Before(end); after = openFiles(t) {
+			time.Sleep(time.Millisecond)
+		}
+		if after > fds {
 			t.Errorf("%d file descriptors are open, want at most the initial %d", after, fds)
 		}
 	}
