@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"kvferry/tests/support/extent"
 )
 
 var largeCluster = flag.Int("nodes", 40, "the size of the large cluster in tests of gossip's cost")
@@ -62,6 +64,7 @@ func TestExchangesBackOffWhileDigestsDiffer(t *testing.T) {
 }
 
 func TestALargePartitionCostsLittleAndHeals(t *testing.T) {
+	extent.Rare(t, "a large cluster")
 	for _, length := range []time.Duration{10 * time.Second, 90 * time.Second} {
 		withCluster(t, *largeCluster, func(h *harness) {
 			half := len(h.nodes) / 2

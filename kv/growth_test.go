@@ -3,10 +3,13 @@ package kv
 import (
 	"testing"
 	"time"
+
+	testextent "kvferry/tests/support/extent"
 )
 
 // Finding the boxes of one rank must not scan all other ranks.
 func TestTenTimesTheRanksTakeTenTimesTheTime(t *testing.T) {
+	testextent.Rare(t, "plans for many ranks")
 	for _, tc := range []struct {
 		name string
 		of   func(n int) *Deployment

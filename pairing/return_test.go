@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvferry/tests/support/extent"
 )
 
 // twoProviders is a pair of nodes that prefer a provider which fails while harness.mended is false. Their other one is mem.
@@ -185,6 +187,7 @@ func TestNodesThatPreferDifferentProvidersDoNotTakeTurns(t *testing.T) {
 }
 
 func TestAKeptProviderIsRedialledFor30Seconds(t *testing.T) {
+	extent.Slow(t)
 	for _, keeper := range []string{"p", "d"} {
 		eachTwoProviders(t, func(x *twoProviders) {
 			n := x.nodes[keeper]

@@ -13,6 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"kvferry/messages"
+	"kvferry/tests/support/extent"
 )
 
 const (
@@ -98,6 +99,7 @@ func (w *harness) compareStates(before, after map[string]string, ev DirectoryEve
 // transitionsFile and the link diagram in docs/protocol.md show exactly the transitions made by the
 // scenarios and by 150 random fault-injection runs.
 func TestTransitionsMatchTheListAndTheDiagram(t *testing.T) {
+	extent.Slow(t)
 	seen := map[string]bool{}
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil {

@@ -17,8 +17,6 @@ func fakeCI(t *testing.T) func() project {
 	}
 	return func() project {
 		p := newProject(t, ".ci/run", ".ci/raced", "Makefile", "scripts/results.sh", "scripts/goflags.sh", "scripts/test", "scripts/passed")
-		p.write("starts/a_test.go", `exec.CommandContext(ctx, "go", "build")`)
-		p.write("p/a_test.go", `exec.Command(os.Args[0], "child")`)
 		p.fake(`mkdir -p "$5/bin"`, "micromamba")
 		p.fake("", "apt-get", "cc", "gofmt", "npm", "python3", "scripts/protoc.sh", "scripts/rules.sh", "scripts/engines", "scripts/compare-libraries", "scripts/fuzz.sh", "scripts/c-checks", "scripts/time-rooms", "tests/native/fuzz", "scripts/vulncheck", "tests/processes/softroce/run", "tests/wheels/run", "tests/alerts/run")
 		p.fake("exit 1", "dpkg")
@@ -26,11 +24,10 @@ func fakeCI(t *testing.T) func() project {
 		p.fake(`if [[ $2 == --junitxml=* ]]; then echo '<testsuites/>' >"${2#*=}"; fi`, "scripts/python-checks")
 		p.fake(`case $* in
 			build*testsummary) ln -s `+testsummary+` "$3" ;;
-			"list -e ./...") printf "kvferry/%s\n" p starts actors actors/decode ;;
-			test*) echo "turn=$KVFERRY_TEST_TURN rapid=$RAPID_SEED go $*" >>"$PROJECT/turns"
+			"list -e ./...") echo kvferry/p ;;
+			test*) echo "turn=$KVFERRY_TEST_TURN rapid=$RAPID_SEED all=$KVFERRY_TEST_ALL go $*" >>"$PROJECT/turns"
 				echo "$GOFLAGS $*" >>"$PROJECT/flags"
-				echo '{"Action":"pass","Package":"kvferry/p","Test":"T","Output":"a.go:1: -short: less"}'
-				if [[ $* == *-race* ]]; then echo '{"Package":"kvferry/p","Test":"T","Output":"a.go:1: -race: less"}'; fi ;;
+				echo '{"Action":"pass","Package":"kvferry/p","Test":"T"}' ;;
 			esac`, "go")
 		return p
 	}
@@ -43,15 +40,14 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 		arguments  string
 		runs, omit []string
 	}{
-		{"", []string{"-short -count=1 ./p ./starts", "-run=^(T)$ kvferry/p", "gofmt -l", "go vet ./...", "staticcheck", "--lint", "--tests", "go test -json -race",
+		{"", []string{"-json -short -count=1", "gofmt -l", "go vet ./...", "staticcheck", "--lint", "--tests", "go test -json -race",
 			engines + "vllm --install --device simulated", "go list -race", "sim --seed", engines + "sglang --quick", engines + "vllm --quick", "sglang --device simulated --quick", "vllm --device simulated --quick"},
 			[]string{"TestChaos", "TestMakeServe", "softroce", "./sim ", "--version", "--peer", "go vet ./transport"}},
-		{"--full", []string{"-short -count=1 ./p ./starts ./actors ./actors/decode\n", "TestMakeServe -v -count=1 -serve", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",
+		{"--full", []string{"-json -count=1", "TestMakeServe -v -count=1 -serve", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",
 			"staticcheck", "--lint", "go vet ./transport", "-all -v -count=1", "FindsMutations -count=1",
-			"sglang --device simulated\n", "vllm --device simulated\n", "--version 0.5.23\n", "--version 0.5.21 --resume calls pair"}, []string{"--quick"}},
+			"sglang --device simulated\n", "vllm --device simulated\n", "--version 0.5.23 --resume reliances", "--version 0.5.21 --resume calls pair"}, []string{"--quick"}},
 		{"chaos vllm", []string{"TestChaos", "vllm --quick"}, []string{"sglang", "simulated", "-short"}},
 		{"--full chaos sglang", []string{"TestChaos", engines + "sglang\n"}, []string{"--quick", "vllm", "--version"}},
-		{"long", []string{"-short ./...", "-run=^(T)$"}, []string{"-race"}},
 	} {
 		p := create()
 		if out, ok := p.run("", ".ci/run "+c.arguments); !ok || !strings.HasSuffix(out, "\n1 passed, 0 failed, 0 skipped\n") {
@@ -70,7 +66,7 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 
 func TestEveryGoTestHasTheSameTimeLimit(t *testing.T) {
 	create := fakeCI(t)
-	for _, command := range []string{"make test", ".ci/run", ".ci/run long", ".ci/run --full"} {
+	for _, command := range []string{"make test", ".ci/run", ".ci/run --full"} {
 		p := create()
 		p.run("", command)
 		for flags := range strings.SplitSeq(strings.TrimSpace(p.read("flags")), "\n") {
@@ -108,7 +104,7 @@ func TestThePrintedCommandRepeatsTheTurnsAndFullTakesNone(t *testing.T) {
 		out, _ = p.run("", command)
 		return p.read("turns"), out
 	}
-	first, out := turns(".ci/run long race")
+	first, out := turns(".ci/run test race")
 	_, command, _ := strings.Cut(out, "to repeat this run: ")
 	command, _, _ = strings.Cut(command, "\n")
 	if again, _ := turns(command); again != first || strings.Contains(first, "turn= ") {
@@ -171,7 +167,7 @@ func TestAFailedCommandFailsCIAndIsNotRepeated(t *testing.T) {
 		"^go test -json -race":       "race",
 		"^go mod tidy":               "verify",
 		"--tests":                    "test",
-		"^go test -json -short":      "test",
+		"^go test -json -count":      "test",
 		"TestChaos":                  "chaos",
 		"0\\.5\\.23":                 "sglang-older",
 	} {
@@ -189,12 +185,12 @@ func TestAFailedCommandFailsCIAndIsNotRepeated(t *testing.T) {
 
 func TestMakeTestRunsEachHalfOnceAndHasOneSummary(t *testing.T) {
 	create := fakeCI(t)
-	for _, command := range []string{"KVFERRY_TEST_RESULTS= make test", ".ci/run test long"} {
-		for _, fails := range []string{"", "^go test -json -short", "^go test.*/starts", "--tests"} {
+	for _, command := range []string{"KVFERRY_TEST_RESULTS= make test", ".ci/run test"} {
+		for _, fails := range []string{"", "^go test -json -short", "--tests"} {
 			p := create()
 			out, ok := p.run(fails, command)
 			calls := p.read("calls")
-			if ok != (fails == "") || strings.Count(out, " skipped\n\n") != 1 || strings.Count(calls, " ./p ") != 1 || strings.Count(calls, " ./starts") != 1 || strings.Count(calls, "--tests") != 1 {
+			if ok != (fails == "") || len(regexp.MustCompile(`(?m)^\d+ passed`).FindAllString(out, -1)) != 1 || strings.Count(calls, "go test") != 1 || strings.Count(calls, "--tests") != 1 {
 				t.Errorf("%s, where %q fails: got success %v, the calls\n%s\nand\n%s", command, fails, ok, calls, out)
 			}
 		}

@@ -68,8 +68,8 @@ func TestAPassCountsOnlyForAWholeStepOnTheSameTree(t *testing.T) {
 		{command: pass, counts: true},
 		{command: pass + "mkdir docs; echo new | tee docs/a.md README.md", counts: true},
 		{command: pass + "git add .", counts: true},
-		{command: pass + "echo new >p/new.go"},
-		{command: pass + "echo new >p/data.md"},
+		{command: pass + "echo new >scripts/new.go"},
+		{command: pass + "echo new >scripts/data.md"},
 		{command: pass + "echo >>Makefile"},
 		{command: pass + "chmod -x Makefile"},
 		{command: pass + "rm Makefile"},
@@ -102,28 +102,11 @@ func TestTestsHaveNotPassedWithoutTheirPackages(t *testing.T) {
 	}
 }
 
-func TestOnlyATestThatDiffersUnderTheDetectorRunsTwice(t *testing.T) {
+func TestFullSelectsNoTests(t *testing.T) {
 	p := fakeCI(t)()
-	for _, command := range []string{"KVFERRY_TEST_TURN=0 .ci/run test race", "KVFERRY_TEST_TURN=4 .ci/run test race", ".ci/run test"} {
-		calls := strings.ReplaceAll(p.must(command), "\n", " \n")
-		for _, name := range []string{" ./p ", " ./actors ", " ./actors/decode "} {
-			if strings.Count(calls, name) != 1 {
-				t.Errorf("%s: want%sonce in\n%s", command, name, calls)
-			}
-		}
-		if strings.Contains(calls, "-json -short -count=1 -run=^(T)$ kvferry/p") != strings.HasSuffix(command, "race") {
-			t.Errorf("%s: want T again after the detector in\n%s", command, calls)
-		}
-	}
-}
-
-func TestOnlyMakeTestUsesGosCacheAndLeavesOutTheLongTests(t *testing.T) {
-	p := fakeCI(t)()
-	alone := p.must("KVFERRY_TEST_RESULTS= make test")
-	inCI := p.must(".ci/run test")
-	for _, part := range []string{"-short ./p ./actors ./actors/decode\n", "-short -count=1 ./starts\n", "-m not long\n"} {
-		if !strings.Contains(alone, part) || strings.Contains(inCI, part) {
-			t.Errorf("want %q in\n%sand not in\n%s", part, alone, inCI)
-		}
+	p.fake("echo 2", "nproc")
+	calls := p.must(".ci/run --full test")
+	if got := p.read("turns"); got != "turn= rapid= all=1 go test -json -count=1 -p=4 ./...\n" || !strings.Contains(calls, ".xml -q -n 2 --dist loadfile\n") {
+		t.Errorf("got %sand the calls\n%s", got, calls)
 	}
 }

@@ -17,6 +17,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"kvferry/tests/support/extent"
 )
 
 var serve = flag.Bool("serve", false, "run make serve, which installs SGLang and downloads a model")
@@ -128,7 +130,7 @@ func freePortPair(t *testing.T) int {
 
 func TestMakeServeAnswersFromATransferredCacheAndLeavesNoProcess(t *testing.T) {
 	if !*serve {
-		t.Skip("needs -serve, as in .ci/run serve")
+		extent.Skip(t, "needs -serve, as in .ci/run serve")
 	}
 	port := freePortPair(t)
 	first := makeServe(t, port)

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"kvferry/tests/support/extent"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write the results and seeds of the mutation tests to testdata")
@@ -67,7 +69,7 @@ func variants() []mutation {
 // results for the subtests that ran.
 func TestSimulationFindsMutations(t *testing.T) {
 	if os.Getenv("KVFERRY_MUTATIONS") == "" {
-		t.Skip("takes minutes: KVFERRY_MUTATIONS=1")
+		extent.Skip(t, "takes minutes: KVFERRY_MUTATIONS=1")
 	}
 	binary := buildMutations(t, variants(), "build", "./sim/testdata/mutated")
 	results := readFindings(t)
@@ -96,9 +98,7 @@ func TestSimulationFindsMutations(t *testing.T) {
 
 // Each mutation breaks the rule that resultsFile names. The test tries the recorded seed first.
 func TestMutationsBreakTheirRules(t *testing.T) {
-	if testing.Short() {
-		t.Skip("-short: builds the simulator once more")
-	}
+	extent.Long(t, "builds the simulator once more")
 	binary := buildMutations(t, variants(), "build", "./sim/testdata/mutated")
 	results := readFindings(t)
 	results.check(t)

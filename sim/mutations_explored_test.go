@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvferry/tests/support/extent"
 )
 
 // exploredMutations lists the subtest and the fault with which transfer.TestAllInterleavings finds each
@@ -47,7 +49,7 @@ var exploredFailure = regexp.MustCompile(`explore_test\.go:\d+: broken in (.*?):
 func TestExhaustiveSearchFindsMutations(t *testing.T) {
 	mode := os.Getenv("KVFERRY_MUTATIONS")
 	if mode == "" {
-		t.Skip("builds package transfer once more: KVFERRY_MUTATIONS=1")
+		extent.Skip(t, "builds package transfer once more: KVFERRY_MUTATIONS=1")
 	}
 	outside := func(e edit) bool { return !strings.HasPrefix(e.file, "transfer/") }
 	all := slices.DeleteFunc(mutations(), func(m mutation) bool { return m.bug != "" || slices.ContainsFunc(m.edits, outside) })

@@ -4,6 +4,8 @@ import (
 	"context"
 	"flag"
 	"testing"
+
+	"kvferry/tests/support/extent"
 )
 
 var (
@@ -48,6 +50,7 @@ func TestRunsResembleRealDeployments(t *testing.T) {
 
 // Nearly all requests of naming engines are concurrent, or come after prefill's answer.
 func TestRequestsResembleThoseOfEngines(t *testing.T) {
+	extent.Rare(t, "runs many seeds")
 	var all Coverage
 	Many(t.Context(), 1, 200, Options{}, func(r Result) bool {
 		all.Add(&r.Covered)
@@ -64,7 +67,7 @@ var replay = flag.Uint64("replay", 0, "print the trace of this seed")
 
 func TestReplay(t *testing.T) {
 	if *replay == 0 {
-		t.Skip("no seed: -replay N")
+		extent.Skip(t, "no seed: -replay N")
 	}
 	r := Run(*replay, Options{Story: func(l Line) { t.Logf("%9.3f ms %-12s %-4s %-6s %s", l.Ms, l.Who, l.Peer, l.Room, l.What) }})
 	t.Log(r.Failed)
@@ -72,6 +75,7 @@ func TestReplay(t *testing.T) {
 
 // A seed always gives the same run, with or without a trace.
 func TestSameSeedSameRun(t *testing.T) {
+	extent.Slow(t)
 	for s := uint64(1); s <= 60; s++ {
 		var lines [2][]Line
 		var runs [2]Result
@@ -94,6 +98,7 @@ func TestSameSeedSameRun(t *testing.T) {
 
 // After an interruption the digest covers exactly the runs that were reported.
 func TestDigestOfInterruptedManyCoversReportedRuns(t *testing.T) {
+	extent.Slow(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	reported := uint64(0)
 	got := Many(ctx, 1, 1000, Options{}, func(Result) bool {

@@ -6,11 +6,13 @@ import (
 	"testing"
 
 	"kvferry/messages"
+	"kvferry/tests/support/extent"
 )
 
 // The search merges states that canon encodes equally. If canon omitted a relevant field,
 // two merged states would react differently to some event.
 func TestEqualStatesHaveEqualFutures(t *testing.T) {
+	extent.Slow(t)
 	for _, tr := range setups {
 		t.Run(tr.name, func(t *testing.T) {
 			c, sample := newFixture(t, tr), 300

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvferry/tests/support/extent"
 )
 
 var (
@@ -97,6 +99,7 @@ func (b bound) String() string {
 // messages, chunks submitted layer by layer, grants that a fence cannot close, retries, crashed actors, or
 // reordered messages and writes.
 func TestAllInterleavings(t *testing.T) {
+	extent.Slow(t)
 	for _, tr := range setups {
 		for _, closes := range []bool{true, false} {
 			name := tr.name + ", revoke closes the grant"

@@ -8,11 +8,13 @@ import (
 
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/tests/support/extent"
 )
 
 // A grant of two million scattered pages is split into parts that fit a 256 KiB message,
 // envelope included, with any valid limits. It lists each page once, not once per tensor.
 func TestAGrantOfScatteredPagesFitsTheMessageLimit(t *testing.T) {
+	extent.Slow(t)
 	const pages, most = 2 << 20, 252 << 10
 	for _, perPart := range []int{0, 1 << 13} {
 		limits, err := Limits{GrantRuns: perPart}.Resolve()

@@ -8,6 +8,7 @@ import (
 
 	"kvferry/internal/paths"
 	"kvferry/kv"
+	"kvferry/tests/support/extent"
 )
 
 const growthPool = 1 << 18 // pages
@@ -56,6 +57,7 @@ func allocatedByPlans(t *testing.T, fit *kv.Fit, length, chunk uint64, run int) 
 }
 
 func TestAllocatedBytesGrowWithTheTokens(t *testing.T) {
+	extent.Rare(t, "long prompts")
 	for seed := range uint64(40) {
 		rng := rand.New(rand.NewPCG(seed, 7))
 		model, _ := kv.LookupModel([]string{"llama-3.1-8b", "deepseek-v3", "gpt-oss-120b", "qwen3.5-35b-a3b"}[rng.IntN(4)])

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvferry/messages"
+	"kvferry/tests/support/extent"
 )
 
 var (
@@ -35,6 +36,7 @@ var modes = []mode{
 // reordered messages, lost writes, fences, aborts and crashes. The harness checks every
 // step. Once the faults stop, every machine must close.
 func TestRandomRooms(t *testing.T) {
+	extent.Slow(t)
 	for _, m := range modes {
 		t.Run(m.name, func(t *testing.T) {
 			complete, first, last := 0, uint64(1), uint64(*seeds)

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"kvferry/internal/lab/roombench"
+	"kvferry/tests/support/extent"
 )
 
 // benchRooms runs a short "bench rooms".
@@ -55,6 +56,7 @@ func TestBenchRoomsComparesSmallRoomsWithRemoting(t *testing.T) {
 }
 
 func TestBenchRoomsPlotsManyRoomsOverSharedMemory(t *testing.T) {
+	extent.Rare(t, "runs a benchmark")
 	measures(t)
 	picture := filepath.Join(t.TempDir(), "rooms.svg")
 	r := benchRooms(t, "--provider", "shm", "--in-flight", "1,1024", "--plot", picture)
@@ -69,6 +71,7 @@ func TestBenchRoomsPlotsManyRoomsOverSharedMemory(t *testing.T) {
 }
 
 func TestBenchMonitoringMeasuresEveryCase(t *testing.T) {
+	extent.Rare(t, "runs a benchmark")
 	measures(t)
 	out, err := runBench(t, "monitoring", "--seconds", "0.1", "--rounds", "1", "-o", "json")
 	if err != nil {

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"kvferry/tests/support/extent"
 )
 
 func runBench(t *testing.T, args ...string) (out string, err error) {
@@ -26,9 +28,7 @@ func runBench(t *testing.T, args ...string) (out string, err error) {
 // measures skips a test that runs a benchmark under -short.
 func measures(t *testing.T) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("-short: runs a benchmark")
-	}
+	extent.Long(t, "runs a benchmark")
 }
 
 // benchSmall holds the flags for a minimal measurement.
@@ -122,6 +122,7 @@ func TestBenchLimits(t *testing.T) {
 }
 
 func TestBenchPlan(t *testing.T) {
+	extent.Rare(t, "runs a benchmark")
 	out, err := runBench(t, "plan", "--tokens", "4096", "-o", "json")
 	if err != nil {
 		t.Fatal(err)

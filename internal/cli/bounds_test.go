@@ -7,18 +7,20 @@ import (
 	"strings"
 	"testing"
 
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/virtual"
 )
 
 // limited returns this program as a command that may use 1 GB of memory.
 func limited(t *testing.T, args ...string) *exec.Cmd {
-	if virtual.DiffersUnderRace(t) {
+	if virtual.RaceDetector {
 		t.Skip("the race detector does not start under a limit on memory")
 	}
 	return exec.Command("sh", append([]string{"-c", `ulimit -d 1000000; GOMAXPROCS=2 exec "$@"`, "sh", os.Args[0]}, args...)...)
 }
 
 func TestThePlansMemoryFollowsItsOutput(t *testing.T) {
+	extent.Slow(t)
 	for _, flags := range []string{
 		"--model llama-3.1-70b --prefill tp=8,page=16 --decode tp=4,page=64 --tokens 1000000",
 		"--model llama-3.1-70b --prefill tp=2,page=1 --decode tp=2,page=1 --tokens 1000000 -o json",

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"kvferry/tests/support/extent"
 )
 
 func checkServers(engine, model, prefill, decode string, more ...string) (code int, stdout, stderr string) {
@@ -14,6 +16,7 @@ func checkServers(engine, model, prefill, decode string, more ...string) (code i
 }
 
 func TestThePublicRecipesWorkTogether(t *testing.T) {
+	extent.Slow(t)
 	f, err := os.Open("../../../shared/data/recipes.csv")
 	if err != nil {
 		t.Skip("the collected recipes are not here: ", err)

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"kvferry/tests/support/extent"
 )
 
 // engine=NAME names the server software, sglang or vllm. Sizes such as tp and cp then have the same meaning
@@ -75,6 +77,7 @@ func TestCollectedDeploymentsAreAccepted(t *testing.T) {
 	}
 	for _, row := range rows[1:] {
 		t.Run(row[0], func(t *testing.T) {
+			extent.OneIn(t, 4)
 			field := func(name string) string { return row[slices.Index(rows[0], name)] }
 			model, odd := models[field("model")]
 			if !odd {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kvferry/internal/observe/status"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/freeze"
 )
 
@@ -45,6 +46,7 @@ func link(t *testing.T, a, b *supervised) {
 
 // Each node runs in its own process, so that the test also sees what libraries write to standard error.
 func TestAFailedPeerCausesOneWarningAndALeavingPeerNone(t *testing.T) {
+	extent.Rare(t, "waits for peers to time out")
 	for _, tc := range []struct {
 		signal           os.Signal // nil freezes the peer
 		keepOpen         bool

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"kvferry/sim"
+	"kvferry/tests/support/extent"
 )
 
 func runSim(t *testing.T, args ...string) (string, error) {
@@ -56,6 +57,7 @@ func TestSim(t *testing.T) {
 // An injected bug gives exit code 1, the seed, the violated rule and a trace. Shrinking keeps the same
 // violation.
 func TestSimReportsAFailingRun(t *testing.T) {
+	extent.Rare(t, "searches for a failing seed")
 	trace := filepath.Join(t.TempDir(), "trace.jsonl")
 	seed := 1
 	for ; seed < 10000; seed++ {

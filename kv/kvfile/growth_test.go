@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"kvferry/tests/support/extent"
 )
 
 // threadTime returns the CPU time of the calling thread. On a busy machine, wall time would favour a run that fits in one time slice.
@@ -22,6 +24,7 @@ func threadTime(t *testing.T) time.Duration {
 // Rejecting a file with too many components, layers, stages or unknown fields takes linear time, and
 // the error stays short. A quadratic parser would take a hundred times as long for ten times the input.
 func TestTenTimesTheFileTakesTenTimesTheTime(t *testing.T) {
+	extent.Rare(t, "reads large files")
 	const head = "model:\n  id: m\n  components:\n"
 	component := func(name, layers string) string {
 		return "    - {name: " + name + ", kind: paged, layers: " + layers + ", heads: 4, head_bytes: 8, dtype: bf16}\n"

@@ -14,9 +14,10 @@ import subprocess
 import sys
 import tempfile
 import time
+import zlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 import numpy as np
 import pytest
@@ -25,22 +26,13 @@ from kvferry import Component, Engine, Model, Region, Tensor, limits, native
 from kvferry.node import program
 
 sys.path.append(str(Path(__file__).parents[2] / "tests"))  # for the package engines
-from engines import inputs
+from engines import inputs, turns
 
 native.PATH = Path(os.environ.get("KVFERRY_TEST_LIBRARY", native.PATH))  # see test_sanitizers.py
 
 LAYERS, PAGES, TOKENS, HEADS, ELEMENTS = 2, 32, 4, 2, 8
 MODEL = Model("test", [Component("k", range(LAYERS), HEADS, 4 * ELEMENTS, "f32")])
 
-# The slow files that take turns in .ci/run: with KVFERRY_TEST_TURN, only one of these groups runs.
-TURNS = (
-    ("test_node.py", "test_orphan.py"),
-    ("test_lost.py", "test_long_prompt.py"),
-    ("test_upgrade.py", "test_selftest.py"),
-    ("test_build.py", "test_staging_cost.py", "test_staging_failures.py"),
-)
-if _turn := os.environ.get("KVFERRY_TEST_TURN"):
-    collect_ignore = [name for at, group in enumerate(TURNS) if at != int(_turn) % len(TURNS) for name in group]
 FEW_INPUTS = {
     "test_sanitizers.py": inputs.SANITIZERS,
     "test_build.py": inputs.BUILD,
@@ -49,20 +41,30 @@ FEW_INPUTS = {
 }
 
 
-class _LeftToFull(pytest.Module):
-    def collect(self) -> NoReturn:
-        pytest.skip(inputs.REASON, allow_module_level=True)
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--short", action="store_true", help="leave out the slow tests and most cases of the matrices")
 
 
-def pytest_pycollect_makemodule(module_path: Path, parent: pytest.Collector) -> pytest.Module | None:
-    """Skips a whole file if CI leaves it to --full."""
-    can_wait = any(module_path.match(pattern) and inputs.can_wait(files) for pattern, files in FEW_INPUTS.items())
-    return _LeftToFull.from_parent(parent, path=module_path) if can_wait else None
+def pytest_runtest_setup(item: pytest.Function) -> None:
+    if item.config.getoption("short") and not _runs_if_short(item):
+        pytest.skip("left out: KVFERRY_TEST_ALL=1 make test runs it")
 
 
-def pytest_itemcollected(item: pytest.Function) -> None:
-    if "built" in item.fixturenames:
-        item.add_marker(pytest.mark.long)
+def _runs_if_short(item: pytest.Function) -> bool:
+    """In CI, the cases of a matrix take turns, and so do the long tests, file by file. Those with few inputs run if these have changed."""
+    turn = os.environ.get(turns.VARIABLE)
+    for pattern, files in FEW_INPUTS.items():
+        if turn and item.path.match(pattern):
+            return not inputs.can_wait(files)
+    if item.get_closest_marker("long") or "built" in item.fixturenames:
+        return bool(turn) and (zlib.crc32(item.path.name.encode()) + int(turn)) % turns.TURNS == 0
+    if item.get_closest_marker("slow") and not turn:
+        return False
+    matrix = item.get_closest_marker("one_in")
+    if not matrix:
+        return True
+    cases = [other for other in item.session.items if other.function is item.function]
+    return (cases.index(item) + int(turn or 0)) % matrix.args[0] == 0
 
 
 # Servers choose their nodes' ports below these, and the kernel above. Each of pytest's workers has its own share,

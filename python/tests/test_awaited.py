@@ -46,6 +46,7 @@ ORDERS = ["kill, close, start", "freeze, close, kill, start", "kill, start, reat
 
 @pytest.mark.parametrize("then", [signal.SIGCONT, signal.SIGKILL])
 @pytest.mark.parametrize("order", ORDERS)
+@pytest.mark.one_in(5)
 def test_memory_is_not_attached_while_a_peer_of_a_dead_node_may_write_into_it(own_pair, order, then):
     room, socket = close_beside_a_dead_node(own_pair, order), own_pair.decode.node.socket
     with pytest.raises(AttachError, match=r"memory that 1 rooms of an earlier Engine may still touch.* p#"):

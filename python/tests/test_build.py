@@ -109,7 +109,7 @@ def test_the_setting_decides_on_rdma(clone, how, cgo):
     assert program_says(clone, **how)[-1] == cgo
 
 
-@pytest.mark.skipif("KVFERRY_TEST_TURN" in os.environ, reason="runs with --full, because it fetches Zig")
+@pytest.mark.skipif("KVFERRY_TEST_TURN" in os.environ, reason="left out: runs with --full, because it fetches Zig")
 def test_pip_builds_the_library_without_a_c_compiler(clone):
     done = build(clone, compiler=False, front=["pip", "wheel", "--no-deps", "--wheel-dir", "dist", "."], **{SETTING: "1"})
     assert done.returncode == 0, done.stderr

@@ -65,6 +65,7 @@ def attach(node, **options):
 
 
 @pytest.mark.usefixtures("driver")
+@pytest.mark.slow
 def test_attaching_and_waking_wait_while_the_node_registers(short_path, caplog, monkeypatch):
     caplog.set_level(logging.INFO, "kvferry")
     monkeypatch.setattr(drivers, "compute_capability", lambda device: 90)

@@ -304,14 +304,16 @@ def test_a_forked_child_detaches_without_affecting_its_parent(pair: Pair) -> Non
     assert engine.connected
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
 def test_a_link_whose_thread_dies_leaves_its_node(own_pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    died = []
+    monkeypatch.setattr("threading.excepthook", died.append)
     engine = own_pair.prefill.engine
     room = engine.open(7, length=1)
     for name in "_handle_room", "_step":
         monkeypatch.setattr(engine._link, name, lambda *given: 1 / 0)
     engine.abort(room, "trigger a message from the node")
     until(lambda: not any(pair.ready for pair in own_pair.decode.engine.pairs.values()))
+    until(lambda: died)
 
 
 def test_an_unexpected_exception_fails_open_rooms(own_pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -53,6 +53,7 @@ def stack():
 
 @pytest.mark.parametrize("step", [1, -1], ids=["prefill dials", "decode dials"])
 @pytest.mark.parametrize(("ranks", "order"), [((4, 1), "mapped"), ((1, 4), "rows first")])
+@pytest.mark.one_in(4)
 def test_a_link_grows_with_the_side_that_has_more_ranks_as_they_attach(stack, short_path, ranks, order, step):
     first = over_tcp(stack, short_path, "a")
     nodes = (first, over_tcp(stack, short_path, "b", first))[::step]
@@ -65,6 +66,7 @@ def test_a_link_grows_with_the_side_that_has_more_ranks_as_they_attach(stack, sh
 
 
 @pytest.mark.parametrize("step", [1, -1], ids=["prefill dials", "decode dials"])
+@pytest.mark.slow
 def test_an_idle_link_has_no_connection_and_grows_again_when_it_wakes(stack, short_path, step):
     first = over_tcp(stack, short_path, "a", LINK_IDLE_AFTER="200ms")
     nodes = (first, over_tcp(stack, short_path, "b", first, LINK_IDLE_AFTER="200ms"))[::step]
@@ -75,6 +77,7 @@ def test_an_idle_link_has_no_connection_and_grows_again_when_it_wakes(stack, sho
 
 
 @pytest.mark.parametrize(("dialer", "listener", "want"), [("2", "2", 2), ("0", "6", 6)])
+@pytest.mark.slow
 def test_the_setting_fixes_the_number(stack, short_path, dialer, listener, want):
     first = over_tcp(stack, short_path, "a", TCP_CONNECTIONS=dialer)
     nodes = first, over_tcp(stack, short_path, "b", first, TCP_CONNECTIONS=listener)

@@ -126,6 +126,7 @@ def test_a_request_for_a_lost_server_fails_when_its_port_refuses(start, by):
 
 
 @pytest.mark.parametrize(("role", "age"), [("prefill", 0), ("decode", 0), ("prefill", 10), ("decode", 10)])
+@pytest.mark.one_in(4)
 def test_two_servers_with_one_name_are_told_so(start, caplog, role, age):
     """In its first 10 s, the second engine gives its place up. Later it stays attached, and its pair does not fit."""
     sides = {name: start(name, "a") for name in ("prefill", "decode")}

@@ -40,6 +40,7 @@ def completes(pair, number):
 
 @pytest.mark.parametrize("then", ["resumes", "is killed"])
 @pytest.mark.parametrize("side", [0, 1])
+@pytest.mark.one_in(3)
 def test_rooms_fail_while_the_own_node_is_frozen_and_keep_their_pages(quick, own_pair, side, then):
     node, engine = own_pair.nodes[side], (own_pair.prefill, own_pair.decode)[side].engine
     room = granted(own_pair)[side]
@@ -91,6 +92,8 @@ print(room.state.name, flush=True)
 
 
 @pytest.mark.parametrize("pause", ["keep the GIL", "stop"])
+@pytest.mark.one_in(2)
+@pytest.mark.slow
 def test_an_engine_that_was_paused_with_its_node_does_not_blame_it(short_path, pause):
     node = Node(short_path, "n", [])
     path = os.pathsep.join([str(Path(__file__).parent), *sys.path])
@@ -126,6 +129,7 @@ def test_a_slow_node_is_not_given_up(quick, short_path):
         node.kill()
 
 
+@pytest.mark.slow
 def test_a_node_without_free_descriptors_is_not_given_up(short_path):
     node = Node(short_path, "n", [])
     try:

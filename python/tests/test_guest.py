@@ -87,6 +87,7 @@ class Mallinfo(ctypes.Structure):
 
 
 @unsanitized
+@pytest.mark.slow
 def test_connections_leave_nothing_behind(own, made):
     def use():
         node = LocalNode(made.ring.cache)
@@ -176,6 +177,7 @@ made.node.give(*[made.order()] * 2000)
 
 
 @pytest.mark.parametrize("state", ["works", "hangs", "calls Python"])
+@pytest.mark.slow
 def test_the_interpreter_exits_cleanly_whatever_the_thread_does(state):
     done = subprocess.run([sys.executable, "-c", EXITS, state], cwd=Path(__file__).parent, capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stderr) == (0, "")
@@ -205,6 +207,7 @@ made.node.run(made.scatter(b"ab"))
 
 @unsanitized
 @pytest.mark.parametrize("fault", ["Segmentation fault", "Bus error", "Aborted"])
+@pytest.mark.slow
 def test_a_fault_on_a_native_thread_reaches_the_handler_of_the_process(fault):
     done = subprocess.run([sys.executable, "-c", CRASHES, fault], cwd=Path(__file__).parent, capture_output=True, text=True, timeout=60)
     assert done.returncode < 0 and f"Fatal Python error: {fault}" in done.stderr, done

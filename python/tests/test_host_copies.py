@@ -60,6 +60,7 @@ def some_heads(chance, rows, heads, size):
 
 
 @pytest.mark.parametrize("kind", ["gather", "scatter", "sum"])
+@pytest.mark.slow
 def test_any_piece_of_any_array_is_read_or_written_exactly(kind):
     for seed in range(150 if kind == "sum" else 1000):
         chance = random.Random(seed)

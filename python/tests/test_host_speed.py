@@ -19,7 +19,7 @@ from kvferry.device import Cache
 from kvferry.device.layout import describe
 from test_host_copies import local_node
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif("KVFERRY_TEST_TURN" in os.environ, reason="runs with --full")]
+pytestmark = [pytest.mark.long, pytest.mark.skipif("KVFERRY_TEST_TURN" in os.environ, reason="left out: runs with --full")]
 
 POOL_BYTES, SLOTS, ROUNDS = 512 << 20, 8, 5
 # The rows, heads and elements of a page, the bytes of an element, and whether its rows are the innermost.

@@ -20,6 +20,7 @@ def run(*command: str | Path, **environment: str) -> str:
     return done.stdout
 
 
+@pytest.mark.long
 def test_installing_changes_no_package(tmp_path: Path) -> None:
     run(sys.executable, "-m", "venv", "--without-pip", tmp_path)
     pip = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", tmp_path / "bin" / "python")
@@ -39,6 +40,7 @@ def test_installing_changes_no_package(tmp_path: Path) -> None:
     assert "Every byte is where it belongs." in report
 
 
+@pytest.mark.long
 def test_the_selftest_passes_with_a_ring(short_path: Path) -> None:
     report = run(sys.executable, "-m", "kvferry.selftest", "--device", "cpu", TMPDIR=str(short_path), KVFERRY_RING_MIB="32")
     assert "ring by shm: every byte is right; " in report and "ring by tcp: every byte is right; " in report
@@ -68,5 +70,6 @@ print(google.protobuf.__version__)
 
 
 @pytest.mark.parametrize("version", sorted(path.name for path in protobufs.glob("*")))
+@pytest.mark.slow
 def test_messages_work_with_each_protobuf_version(version: str) -> None:
     assert run(sys.executable, "-c", MESSAGES, PYTHONPATH=str(protobufs / version)).strip() == version

@@ -255,6 +255,7 @@ REQUESTS = [
 
 @pytest.mark.parametrize("mapped", [(True, True), (False, False), (True, False)], ids=["shared memory", "rings", "one ring"])
 @pytest.mark.parametrize("case", CASES)
+@pytest.mark.one_in(11)
 def test_decode_gets_exactly_its_rows(attach, case, mapped):
     prefill, decode = map(attach, ("prefill", "decode"), CASES[case], mapped)
     for request in REQUESTS:
@@ -291,6 +292,7 @@ def test_the_8_bit_type_of_amd_pairs_with_itself(attach):
         (Server([K], cp=2, split="tokens/8"), "want pages of whole turns"),
     ],
 )
+@pytest.mark.slow
 def test_a_description_that_makes_no_sense_is_refused(attach, server, why):
     with pytest.raises(AttachError, match=why):
         attach("decode", server, True)

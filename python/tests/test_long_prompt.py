@@ -13,7 +13,7 @@ TOKENS = 1 << 20
 SHAPE = {"rows": 1, "pages": TOKENS, "model": Model("long", [Component(name, range(LAYERS), HEADS, 2, "f16") for name in "kv"])}
 
 
-@pytest.mark.skipif("KVFERRY_TEST_ALONE" not in os.environ, reason="needs both cores for itself: .ci/run plans")
+@pytest.mark.skipif("KVFERRY_TEST_ALONE" not in os.environ, reason="left out: needs both cores for itself: .ci/run plans")
 @pytest.mark.parametrize("order", ["mapped", "rows first"], ids=["mapped", "ring"])
 def test_a_million_tokens_in_shuffled_pages_of_one_arrive(short_path, monkeypatch, order):
     monkeypatch.setenv("KVFERRY_VERIFY", "all")

@@ -135,12 +135,14 @@ def test_a_killed_engine_is_lost_everywhere_until_it_is_back(cluster):
     assert "kvferry_engine_lost_ranks" not in cluster.get("/metrics") and cluster.command("preflight").returncode == 0
 
 
+@pytest.mark.slow
 def test_one_rank_of_two(cluster):
     cluster.start("d", ranks=2)[1].kill()
     cluster.expect({"members": [], "engines": ["enrolled", "lost"], "pairs": ["lost"]}, 1)
     assert [pair["ready"] for pair in json.loads(cluster.get("/v1/routes"))["pairs"]] == [False]
 
 
+@pytest.mark.slow
 def test_a_killed_server_with_its_own_node_is_lost_until_a_new_pod_comes(cluster):
     cluster.start("d", own=True)[0].kill()
     cluster.expect({"members": ["dead"], "engines": ["lost"], "pairs": ["lost"]}, 1)
@@ -151,6 +153,7 @@ def test_a_killed_server_with_its_own_node_is_lost_until_a_new_pod_comes(cluster
 
 
 @pytest.mark.parametrize("victim", ["engine", "server", "node"])
+@pytest.mark.long
 def test_prefill_knows_that_it_has_no_decode_left(cluster, victim):
     """SGLang's prefill fails its requests early for that reason."""
     engine = cluster.prefill.engine
@@ -163,6 +166,7 @@ def test_prefill_knows_that_it_has_no_decode_left(cluster, victim):
     until(lambda: "a decode engine to ask for the request" in cluster.get("/v1/rooms"))
 
 
+@pytest.mark.slow
 def test_a_killed_node(cluster):
     cluster.start("d")
     cluster.host.kill()
@@ -170,12 +174,14 @@ def test_a_killed_node(cluster):
     assert "FAIL  node  host: it is dead" in cluster.command("preflight").stdout
 
 
+@pytest.mark.long
 def test_an_exception_is_a_loss(cluster):
     for warnings, crash in enumerate(("1 / 0", "with engine: 1 / 0"), 1):
         execute(cluster.start("d")[0], crash)
         cluster.expect({"members": [], "engines": ["lost"], "pairs": ["lost"]}, warnings)
 
 
+@pytest.mark.long
 def test_planned_ends_leave_no_trace(cluster):
     for own, end in ((False, "engine.close()"), (False, "raise KeyboardInterrupt"), (True, "sys.exit()")):
         execute(cluster.start("d", own)[0], end)
@@ -187,6 +193,7 @@ def test_planned_ends_leave_no_trace(cluster):
     cluster.expect(CLEAN, 0)
 
 
+@pytest.mark.long
 def test_a_server_may_kill_its_ranks_and_their_node_after_it_has_announced_its_end(cluster):
     [rank] = cluster.start("d", own=True)
     [node] = children(rank)
@@ -196,6 +203,7 @@ def test_a_server_may_kill_its_ranks_and_their_node_after_it_has_announced_its_e
     cluster.expect(CLEAN, 0)
 
 
+@pytest.mark.long
 def test_a_drained_node_may_be_switched_off(cluster):
     cluster.start("d")
     http = re.search(r'serving HTTP.*"address": ?"([^"]+)"', cluster.host.log.read_text())[1]

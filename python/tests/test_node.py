@@ -112,6 +112,7 @@ def test_a_node_that_dies_comes_back_on_its_ports(start: Start, tmp_path: Path) 
     assert "ended with exit code -9; starting it again" in rank.output()
 
 
+@pytest.mark.long
 def test_a_failed_node_restart_is_retried(start: Start, tmp_path: Path) -> None:
     rank = start("127.0.0.1", 30000)
     rank.socket()
@@ -127,6 +128,7 @@ def test_a_failed_node_restart_is_retried(start: Start, tmp_path: Path) -> None:
     rank.await_starts(2)
 
 
+@pytest.mark.long
 def test_the_lock_file_is_touched_periodically(start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys.modules[__name__], "RANK", "from kvferry import limits\nlimits.TOUCH_SECONDS = 0.1\n" + RANK)
     start("127.0.0.1", 30000).socket()
@@ -142,6 +144,7 @@ def test_servers_of_one_host_find_each_other(start: Start) -> None:
     until(lambda: all("member up" in rank.output() for rank in ranks), 10)
 
 
+@pytest.mark.long
 def test_a_server_that_starts_again_at_once_has_a_node_of_its_own(start: Start) -> None:
     first = start("127.0.0.1", 30000)
     first.socket()
@@ -215,6 +218,7 @@ def test_a_wildcard_bind_keeps_the_servers_address(
     assert node._keeper("n", host, {"advertise": advertise} if advertise else {}) == {"advertise": want}
 
 
+@pytest.mark.slow
 def test_the_users_settings_override_the_servers(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys.modules[__name__], "RANK", RANK.replace("[2])", '[2]), {"name": "its", "log-json": "true", "cluster": ""}'))
     rank = start("127.0.0.1", 30000, KVFERRY_NAME="mine")
@@ -226,6 +230,7 @@ def test_the_users_settings_override_the_servers(start: Start, monkeypatch: pyte
     [("", "only loopback"), ("10.1.0.1", '"gossip": "10.1.0.1:'), ("fd00::1", '"gossip": "[fd00::1]:'), ("10.1.0.1 10.2.0.1", "ADVERTISE")],
 )
 @pytest.mark.parametrize("host", ["", "0.0.0.0"])
+@pytest.mark.long
 def test_a_server_on_all_addresses_gets_a_node_on_any_machine(host: str, addresses: str, says: str, short_path: Path) -> None:
     if not shutil.which("ip") or subprocess.run(["unshare", "--net", "true"], check=False).returncode:
         pytest.skip("network namespaces need root and the program ip")
@@ -248,6 +253,7 @@ def test_a_host_without_a_temporary_folder_is_told_the_variable(monkeypatch: pyt
 
 
 @pytest.mark.parametrize("length", [70, 100])
+@pytest.mark.slow
 def test_a_long_temporary_folder_works_or_is_named(length: int, start: Start, short_path: Path) -> None:
     (folder := short_path / ("d" * (length - len(str(short_path))))).mkdir()
     rank = start("127.0.0.1", 10**40, TMPDIR=str(folder))
@@ -255,6 +261,7 @@ def test_a_long_temporary_folder_works_or_is_named(length: int, start: Start, sh
 
 
 @pytest.mark.parametrize("choice", [(), ("--node", "mine")])
+@pytest.mark.long
 def test_commands_find_a_node_that_the_user_has_named(choice: tuple[str, ...], start: Start, tmp_path: Path) -> None:
     start("127.0.0.1", 30000, KVFERRY_NAME="mine").await_starts(1)
     assert "mine" in subprocess.check_output([program.path(), "drain", *choice], env=os.environ | {"TMPDIR": str(tmp_path)}, text=True)
@@ -265,6 +272,7 @@ def test_an_existing_node_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     assert node.for_server("127.0.0.1", 1) == "/run/kvferry.sock"
 
 
+@pytest.mark.slow
 def test_listening_beyond_loopback_without_a_key_warns_once(start: Start) -> None:
     ranks = [start("0.0.0.0", 30000, KVFERRY_ADVERTISE="127.0.0.1") for _ in range(2)]
     for rank in ranks:
@@ -278,6 +286,7 @@ def test_node_names_are_valid_and_distinct() -> None:
     assert all(re.fullmatch("[A-Za-z0-9._-]{1,64}", name) for name in [*long, node.name_of("::1", 30000)])
 
 
+@pytest.mark.long
 def test_a_node_that_stays_frozen_is_replaced(start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys.modules[__name__], "RANK", "from kvferry import limits\nlimits.LOOK_SECONDS = 0.1\n" + RANK)
     rank = start("127.0.0.1", 30000)

@@ -37,6 +37,7 @@ def watched(made, see=lambda orders: None):
 
 
 @pytest.mark.parametrize("case", CASES)
+@pytest.mark.one_in(4)
 def test_sums_follow_the_formula(bench, case):
     made = bench(CASES[case])
     made.check(made.order())
@@ -290,6 +291,7 @@ CALLS = {
 
 @pytest.mark.parametrize("failing", [None, *range(7)])
 @pytest.mark.parametrize("kind", CALLS)
+@pytest.mark.slow
 def test_a_gpu_is_waited_for_whichever_call_fails(bench, kind, failing):
     made, want = bench(), CALLS[kind]
     runtime = Runtime(made.ring.cache, failing)

@@ -98,6 +98,7 @@ def server(short_path: Path, request: pytest.FixtureRequest) -> Iterator[Server]
 
 @pytest.mark.parametrize("server", ["prefill", "decode"], indirect=True)
 @pytest.mark.parametrize("last", [0, 1])
+@pytest.mark.one_in(4)
 def test_the_last_rank_of_a_planned_stop_finishes_its_rooms_and_its_queue(server: Server, last: int) -> None:
     rank = server.ranks[last]
     prefill = f"s_dp{last}" if server.role == "prefill" else "peer"
@@ -117,6 +118,7 @@ def test_the_last_rank_of_a_planned_stop_finishes_its_rooms_and_its_queue(server
 
 
 @pytest.mark.parametrize("event", ["killed rank", "silent rank", "SIGTERM"])
+@pytest.mark.long
 def test_an_orphaned_node_does_not_wait_for_ever(server: Server, event: str) -> None:
     stopping.announce()
     server.ranks[0].kill()
@@ -132,6 +134,8 @@ def test_an_orphaned_node_does_not_wait_for_ever(server: Server, event: str) -> 
 
 
 @pytest.mark.parametrize("is_done", [True, False])
+@pytest.mark.one_in(2)
+@pytest.mark.slow
 def test_a_stopping_rank_starts_a_new_node_only_if_it_needs_one(server: Server, is_done: bool) -> None:
     stopping.announce()
     end(server.ranks[0])
@@ -145,6 +149,7 @@ def test_a_stopping_rank_starts_a_new_node_only_if_it_needs_one(server: Server, 
     assert any(children) != is_done
 
 
+@pytest.mark.slow
 def test_after_a_crash_the_node_waits_for_no_rank(server: Server) -> None:
     server.ranks[0].kill()
     assert server.node_ends(ENDED_S)

@@ -109,6 +109,7 @@ def first_difference(read):
     return ""
 
 
+@pytest.mark.long
 def test_the_library_reads_orders_as_protobuf_does(tmp_path):
     assert not first_difference(compiled(tmp_path, (SOURCES / "wire.c").read_text()))
 

@@ -50,6 +50,7 @@ def preflight(address: str) -> subprocess.CompletedProcess[str]:
     [("a", "b"), ("a" * limits.NAME_BYTES, "b" * limits.NAME_BYTES), ("a", "a")],
     ids=["two servers", "long names", "one server on two hosts"],
 )
+@pytest.mark.slow
 def test_only_ranks_on_different_nodes_form_pairs(short_path: Path, first: str, second: str) -> None:
     with hosts(short_path, [f"{first}_dp0", f"{first}_dp1"], [f"{second}_dp{rank}" for rank in (9, 10, 11)]) as addresses:
         pairs = 2 * 2 * 3

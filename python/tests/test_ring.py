@@ -129,12 +129,14 @@ def sides(nodes):
 
 @pytest.mark.parametrize(("ours", "theirs"), [*((order, "rows first") for order in ORDERS), *(("pages first", order) for order in ORDERS)])
 @pytest.mark.parametrize("ranks", [(1, 2), (2, 1)])
+@pytest.mark.one_in(3)
 def test_any_order_reaches_any_other(sides, ours, theirs, ranks):
     prefill, decode = sides({"order": ours, "ranks": ranks[0], "rows": 8}, {"order": theirs, "ranks": ranks[1]})
     move(prefill, decode, 101, prefix=7)
 
 
 @pytest.mark.parametrize("order", ["rows first", "elements first", "mapped"])
+@pytest.mark.slow
 def test_pages_that_are_larger_than_a_slot_arrive(sides, order):
     options = {"model": Model("large", [Component(name, range(LAYERS), HEADS, 70_002, "f16") for name in "kv"]), "pages": 3}
     move(*sides(options, options | {"order": order}), 10, prefix=1)

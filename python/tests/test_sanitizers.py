@@ -56,7 +56,7 @@ def test_a_sanitizer_finds_nothing(tmp_path, sanitizer):
     assert code == 0 and "Sanitizer" not in output, output
 
 
-@pytest.mark.skipif("KVFERRY_TEST_TURN" in os.environ, reason="runs with --full")
+@pytest.mark.skipif("KVFERRY_TEST_TURN" in os.environ, reason="left out: runs with --full")
 @pytest.mark.parametrize("sanitizer", SANITIZERS)
 def test_a_sanitizer_finds_a_planted_fault(tmp_path, sanitizer):
     code, output = run(tmp_path, sanitizer, "test_orders.py", "-k", "keeps_its_pages", planted=True)

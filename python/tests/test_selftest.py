@@ -106,11 +106,13 @@ def test_it_passes_without_numpy_and_joins_no_cluster(short_path):
 @pytest.mark.parametrize(
     ("device", "module", "code", "words"), [("cpu", "numpy", 2, "pip install numpy"), ("cuda", "torch", 1, "torch is missing")]
 )
+@pytest.mark.long
 def test_a_missing_library_is_named(short_path, device, module, code, words):
     assert words in Selftest(short_path, "--device", device, fault=f"sys.modules['{module}'] = None").end(code)[0]
 
 
 @pytest.mark.parametrize("path", ["/srv/models/kvferry", "/bin/false", "/dev/null"])
+@pytest.mark.slow
 def test_a_program_that_does_not_run_is_named(short_path, path):
     report = Selftest(short_path, fault=f"from kvferry.node import program; program.path = lambda: '{path}'").end(1)[1]
     assert re.search("FAILED: (the program kvferry does not run|kvferry version has ended)", report)
@@ -131,16 +133,19 @@ def test_a_program_that_does_not_run_is_named(short_path, path):
     ],
     ids=["raises", "dies", "room"],
 )
+@pytest.mark.long
 def test_a_cause_is_printed_but_stays_out_of_the_report(short_path, fault, text):
     output, report = Selftest(short_path, in_ranks=fault).end(1)
     assert text in report and CAUSE in output
 
 
+@pytest.mark.slow
 def test_a_node_that_refuses_the_users_settings_is_reported(short_path):
     output, report = Selftest(short_path, KVFERRY_PROVIDERS="alice").end(1)
     assert "FAILED: " in report and "alice" in output
 
 
+@pytest.mark.long
 def test_a_rank_that_hangs_is_given_up(short_path):
     # The limit shrinks only once the ranks hang, so that no busy machine misses it earlier.
     fault = """
@@ -158,6 +163,7 @@ def test_a_rank_that_hangs_is_given_up(short_path):
     assert re.search("waited in vain for .*-0 to allocate", Selftest(short_path, fault=fault, in_ranks=hang).end(1)[1])
 
 
+@pytest.mark.slow
 def test_a_node_that_dies_is_reported(short_path):
     test = Selftest(short_path, in_ranks=stalled())
     test.wait_for("moving")
@@ -167,6 +173,7 @@ def test_a_node_that_dies_is_reported(short_path):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.long
 def test_it_listens_only_on_loopback_and_ends_on_a_signal(short_path, number):
     test = Selftest(short_path, in_ranks=stalled(), KVFERRY_BIND="0.0.0.0:0", KVFERRY_HTTP="0.0.0.0:0", KVFERRY_RDMA_RETRIES="3")
     test.wait_for("moving")
@@ -182,6 +189,7 @@ def test_it_listens_only_on_loopback_and_ends_on_a_signal(short_path, number):
     assert informed == [True] * 5  # the command, two ranks and two nodes
 
 
+@pytest.mark.long
 def test_output_that_nobody_reads_ends_it_quietly(short_path):
     reader, writer = os.pipe()
     os.close(reader)
@@ -201,6 +209,7 @@ def test_a_wrong_byte_in_a_complete_room_is_found(short_path):
     assert "complete rooms have wrong bytes in words_of_1\n" in Selftest(short_path, in_ranks=fault).end(1)[1]
 
 
+@pytest.mark.long
 def test_a_way_whose_node_refuses_the_cache_is_only_reported(short_path):
     fault = """
         import itertools, kvferry
@@ -214,6 +223,7 @@ def test_a_way_whose_node_refuses_the_cache_is_only_reported(short_path):
     assert "not available: this process may lock" in output and f"ring by tcp: {RIGHT}" in report
 
 
+@pytest.mark.long
 def test_a_cache_of_a_real_size_is_attached_and_given_back(short_path):
     fault = """
         if "kvferry.selftest" in sys.orig_argv:
@@ -247,6 +257,7 @@ def test_a_cache_of_a_real_size_is_attached_and_given_back(short_path):
     assert "that time leaves out the cards" in report
 
 
+@pytest.mark.long
 def test_a_planted_byte_that_is_written_again_is_no_alarm(short_path):
     fault = """
         def write(self, offset, content, write=cache.Memory.write, lost=[]):
@@ -256,6 +267,7 @@ def test_a_planted_byte_that_is_written_again_is_no_alarm(short_path):
     assert RIGHT in Selftest(short_path, in_ranks=fault).end(0)[1]
 
 
+@pytest.mark.long
 def test_sums_that_miss_the_planted_byte_fail_it(short_path):
     fault = """
         import ctypes
@@ -272,6 +284,7 @@ def test_sums_that_miss_the_planted_byte_fail_it(short_path):
     assert "ring by tcp: the sums have missed a planted wrong byte" in report and "and views: every byte is right" in report
 
 
+@pytest.mark.slow
 def test_two_hosts_with_a_key_and_certificates_print_the_same_report(short_path, tmp_path):
     subprocess.run([program.path(), "keygen", tmp_path / "keys", "--node", "any"], check=True)
     files = {"GOSSIP_KEY_FILE": "gossip.key", "TLS_CA": "ca.crt", "TLS_CERT": "tls.crt", "TLS_KEY": "tls.key"}
@@ -284,6 +297,7 @@ def test_two_hosts_with_a_key_and_certificates_print_the_same_report(short_path,
 
 
 @pytest.mark.parametrize("in_file", [False, True])
+@pytest.mark.long
 def test_hosts_with_different_keys_do_not_meet(short_path, in_file):
     def credentials(name):
         if not in_file:
@@ -297,6 +311,7 @@ def test_hosts_with_different_keys_do_not_meet(short_path, in_file):
         assert "waited in vain for the other host" in report and "the same key" in output
 
 
+@pytest.mark.long
 def test_a_failure_on_the_listening_host_reaches_both_reports(short_path):
     for test in two_hosts(short_path, decode={"in_ranks": f"cache.Memory.attach = lambda *args, **options: open('{CAUSE}')"}):
         output, report = test.end(1)
@@ -304,6 +319,7 @@ def test_a_failure_on_the_listening_host_reaches_both_reports(short_path):
 
 
 @pytest.mark.parametrize("killed", [0, 1], ids=["prefill", "decode"])
+@pytest.mark.long
 def test_a_host_notices_that_the_other_is_killed(short_path, killed):
     hosts = two_hosts(short_path, **{("prefill", "decode")[killed]: {"in_ranks": stalled()}})
     hosts[killed].wait_for("moving")
@@ -330,5 +346,7 @@ def test_a_port_in_use_is_reported(short_path):
         ("--listen 127.0.0.1 --engine vllm", "--engine runs on one host"),
     ],
 )
+@pytest.mark.one_in(3)
+@pytest.mark.slow
 def test_a_wrong_command_line_exits_with_2(short_path, arguments, text):
     assert text in Selftest(short_path, *arguments.split()).end(2)[0]

@@ -105,6 +105,8 @@ def end(process, code):
         ("-- --dtype float32", "want --engine"),
     ],
 )
+@pytest.mark.one_in(2)
+@pytest.mark.slow
 def test_a_wrong_command_line_or_a_missing_engine_exits_with_2(tmp_path, arguments, text):
     assert text in end(start(tmp_path, *arguments.split()), 2)
 
@@ -127,6 +129,7 @@ def check_nothing_is_left(folder, output):
     assert [str(path) for path in folder.glob("kvferry-*")] == re.findall("logs: +(.*)", output)
 
 
+@pytest.mark.slow
 def test_a_server_that_ends_is_reported_with_its_log(tmp_path):
     output = end(start(tmp_path, "--engine", "sglang", "--device", "cpu", "--", "--crash", server=SERVER), 1)
     assert "start FAILED: prefill has ended with exit code 1" in output and "no memory; KVFERRY_JOIN is None, KVFERRY_VERIFY all" in output
@@ -134,6 +137,8 @@ def test_a_server_that_ends_is_reported_with_its_log(tmp_path):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.one_in(2)
+@pytest.mark.slow
 def test_a_signal_ends_every_descendant(tmp_path, number):
     process = start(tmp_path, "--engine", "sglang", "--device", "cpu", server=SERVER)
     until(lambda: all((tmp_path / role).exists() and (tmp_path / role).read_text() for role in ("prefill", "decode")))

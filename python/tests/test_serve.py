@@ -289,6 +289,7 @@ sys.exit(run.main())
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.slow
 def test_a_signal_ends_every_descendant(tmp_path, number):
     command = [sys.executable, "-c", STUBBORN, "--model=", "--port=", "--device="]
     serve, file = subprocess.Popen(command, cwd=tmp_path, env=os.environ | {"PYTHONPATH": str(ROOT / "scripts")}), tmp_path / "pid"

@@ -7,6 +7,8 @@ import sys
 import time
 from pathlib import Path
 
+import pytest
+
 from conftest import Node, Side, freeze, until
 from kvferry import Pages, Prefill, State, limits
 
@@ -75,6 +77,7 @@ if ending == "crashes":
 """
 
 
+@pytest.mark.long
 def test_a_server_that_hangs_in_its_exit_falls_silent(short_path, monkeypatch):
     """A program whose main thread has returned may still work in another thread."""
     works = "returns-thread"

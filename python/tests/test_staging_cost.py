@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import pytest
 
 from conftest import Node, until
 from kvferry import Component, Engine, Model, Pages, Prefill, Region, Tensor
@@ -31,6 +32,7 @@ def attach(node: Node, role: Any, model: Model, staged: bool) -> Engine:
     return StagedEngine(engine, pool) if pool else engine
 
 
+@pytest.mark.long
 def test_the_cost_of_staging_is_bounded(tmp_path: Path) -> None:
     """Measures the time from prefill's only chunk to completion at decode, alternating shared and staged caches."""
     nodes = [Node(tmp_path, "p", [])]

@@ -197,6 +197,7 @@ def test_a_stopped_node_does_not_block_a_scheduler(own_pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("way", ["abort", "limit", "silence"])
+@pytest.mark.slow
 def test_decode_goes_on_while_its_node_is_stopped(own_pair: Pair, way: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The engine's own pages are free at once, and the staging pages when the node runs again."""
     if way != "silence":

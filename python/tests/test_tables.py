@@ -49,6 +49,7 @@ def clone(tmp_path, monkeypatch):
     """A repository whose last commit is its second release."""
     for name in [name for name in os.environ if name.startswith("KVFERRY_")]:
         monkeypatch.delenv(name)
+    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     root = tmp_path / "clone"
     (root / "scripts").mkdir(parents=True)

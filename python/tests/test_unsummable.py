@@ -40,6 +40,7 @@ def attach(short_path, monkeypatch):
 
 
 @pytest.mark.parametrize(("field", "component"), [("page_tokens", {}), ("slot_rows", {"slot": True, "slot_rows": ROWS + 1})])
+@pytest.mark.one_in(2)
 def test_a_node_that_would_verify_it_refuses_the_engine(attach, field, component):
     with pytest.raises(AttachError, match=rf"verify=off.*k\.{field} is .*{(ROWS + 1) * ROW} bytes.*want at most {limits.SUM_BYTES} bytes"):
         attach("all", ROWS + 1, **component)
@@ -50,6 +51,8 @@ def test_a_node_that_would_verify_it_refuses_the_engine(attach, field, component
     [("off", ROWS + 1, True, False), ("auto", ROWS + 1, True, False), ("all", ROWS, True, True), ("all", ROWS + 1, False, True)],
     ids=["off", "host memory", "the largest page", "mapped"],
 )
+@pytest.mark.one_in(4)
+@pytest.mark.slow
 def test_any_other_cache_moves(attach, verify, rows, ring, verified):
     (prefill, source), (decode, target) = attach(verify, rows, ring)
     until(lambda: any(pair.ready for pair in decode.pairs.values()))

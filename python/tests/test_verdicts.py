@@ -120,6 +120,7 @@ def test_the_two_roles_of_a_server_form_no_pair(start):
         assert pod.command("preflight").returncode == 0
 
 
+@pytest.mark.long
 def test_a_frozen_node_and_a_stop_that_it_has_missed_leave_no_loss_after_a_restart(start):
     p1, p2, d1, d2 = start("p1", "prefill"), start("p2", "prefill"), start("d1", "decode"), start("d2", "decode")
     until(lambda: is_green(p2, 4, 4), 30)
@@ -136,6 +137,7 @@ def test_a_frozen_node_and_a_stop_that_it_has_missed_leave_no_loss_after_a_resta
     assert p2.command("preflight").returncode == 0 and (p1.counted(), d2.counted()) == (0, 1)
 
 
+@pytest.mark.slow
 def test_a_witness_counts_a_crash_and_shows_it_until_it_is_forgotten(start):
     p1, d1, d2 = start("p1", "prefill"), start("d1", "decode"), start("d2", "decode")
     until(lambda: is_green(p1, 3, 2), 30)
@@ -155,6 +157,7 @@ def test_a_witness_counts_a_crash_and_shows_it_until_it_is_forgotten(start):
     assert p1.counted() == 1
 
 
+@pytest.mark.long
 def test_a_frozen_server_is_silent_until_it_thaws(start):
     p, d = start("p", "prefill"), start("d", "decode")
     until(lambda: is_green(p, 2, 1), 30)

@@ -72,6 +72,8 @@ def spoil_sums(patch):
         ({"order": "mapped", "rows": 1}, {"order": "pages first", "rows": 1}),
     ],
 )
+@pytest.mark.one_in(3)
+@pytest.mark.slow
 def test_a_long_prompt_in_pages_of_one_token_raises_no_alarm(sides, prefill, decode):
     model = Model("long", [Component(name, range(LAYERS), HEADS, 12, "f16") for name in "kv"])
     both = sides(*(options | {"model": model, "pages": LONG // options["rows"] + 9} for options in (prefill, decode)))
@@ -83,6 +85,7 @@ def test_a_long_prompt_in_pages_of_one_token_raises_no_alarm(sides, prefill, dec
 
 @pytest.mark.parametrize("order", ["rows first", "elements first"])
 @pytest.mark.parametrize(("token", "changes"), [(6, False), (7, True), (100, True), (101, False)])
+@pytest.mark.one_in(3)
 def test_a_bit_that_changes_after_landing_fails_the_room_if_it_is_the_rooms(sides, order, token, changes):
     prefill, decode = sides({"ranks": 2}, {"order": order})
     (target,), place = decode, (1, LAYERS - 1, decode[0].pages(101)[token // 4], token % 4, HEADS - 1, -1)
@@ -117,6 +120,7 @@ def test_an_engine_whose_sums_are_wrong_works_unchecked(sides, nodes, monkeypatc
 
 
 @pytest.mark.parametrize("result", ["different", "unchecked"])
+@pytest.mark.slow
 def test_the_checks_of_real_engines_notice_a_room_that_is_not_equal(sides, monkeypatch, short_path, result):
     """They look at logs and at metrics, and each must be enough."""
 

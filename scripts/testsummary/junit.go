@@ -4,8 +4,12 @@ import (
 	"encoding/xml"
 	"fmt"
 	"os"
+	"regexp"
 	"strings"
 )
+
+// pytestsPlace matches what pytest puts around the reason for a skip, of a test or of a whole file.
+var pytestsPlace = regexp.MustCompile(`^\S+:\d+: |^\(.*?Skipped: |["']\)$`)
 
 // readJUnit returns the results in a file that pytest --junitxml has written.
 func readJUnit(path string) (all []result, err error) {
@@ -33,7 +37,7 @@ func readJUnit(path string) (all []result, err error) {
 		if len(c.Failures)+len(c.Errors) > 0 {
 			r.outcome = failed
 		} else if c.Skipped != nil {
-			r.outcome, r.detail = skipped, c.Skipped.Text
+			r.outcome, r.detail = skipped, pytestsPlace.ReplaceAllString(c.Skipped.Text, "")
 		}
 		all = append(all, r)
 	}

@@ -2,9 +2,8 @@
 //
 //	testsummary go test ARGUMENT...   runs Go tests, retries those that may be retried, and records the results
 //	testsummary junit FILE            records the results in a report of pytest
-//	testsummary left-out              prints the go test arguments for the tests that -short has skipped or shortened
-//	testsummary differing             prints them for the tests that have taken another mode under the race detector
 //	testsummary summary               prints all results; the exit code is 1 if a test or a step has failed
+//	testsummary brief                 the same, but it prints only the totals, failures and what this machine lacks
 package main
 
 import (
@@ -18,10 +17,7 @@ import (
 	"strings"
 )
 
-const (
-	resultsVariable = "KVFERRY_TEST_RESULTS"
-	turnVariable    = "KVFERRY_TEST_TURN" // makes left-out print only a part of the tests
-)
+const resultsVariable = "KVFERRY_TEST_RESULTS"
 
 func main() {
 	if err := command(os.Args[1:]); err != nil {
@@ -48,18 +44,14 @@ func command(args []string) error {
 	case len(args) == 2 && args[0] == "junit":
 		results, err := readJUnit(args[1])
 		return errors.Join(err, writeResults(file, results))
-	case slices.Equal(args, []string{"left-out"}):
-		arguments, err := leftOut(earlier, os.Getenv(turnVariable))
-		fmt.Println(arguments)
-		return err
-	case slices.Equal(args, []string{"differing"}):
-		fmt.Println(selecting(testsWith(earlier, differing)))
-		return nil
+	case slices.Equal(args, []string{"brief"}):
+		fmt.Print(brief(earlier))
+		return failure(earlier)
 	case slices.Equal(args, []string{"summary"}):
 		fmt.Print(summary(earlier))
 		return failure(earlier)
 	}
-	return fmt.Errorf("got the arguments %q, want go test, junit, left-out, differing or summary", args)
+	return fmt.Errorf("got the arguments %q, want go test, junit, summary or brief", args)
 }
 
 // goTest runs go test with some arguments, and prints each package as soon as it has passed.

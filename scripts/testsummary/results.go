@@ -1,11 +1,9 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
 )
 
@@ -34,8 +32,6 @@ const (
 	retried outcome = "retried" // passed only on a retry
 	failed  outcome = "failed"
 
-	shortened  outcome = "shortened" // -short has skipped the test or a part of it
-	differing  outcome = "differing" // the test has taken another mode under the race detector
 	stepPassed outcome = "step-passed"
 	stepFailed outcome = "step-failed"
 	stepLeft   outcome = "step-left" // the step has not run
@@ -44,7 +40,7 @@ const (
 var (
 	// ofTests lists the outcomes of tests. If a test runs several times, the one that is listed last counts.
 	ofTests = []outcome{skipped, passed, retried, failed}
-	others  = []outcome{shortened, differing, stepPassed, stepFailed, stepLeft}
+	others  = []outcome{stepPassed, stepFailed, stepLeft}
 )
 
 // result is one line of the results file: outcome, suite, test and detail, separated by tabs.
@@ -83,55 +79,4 @@ func failure(results []result) error {
 		return fmt.Errorf("%s failed", results[i].id)
 	}
 	return nil
-}
-
-// turns is the number of parts into which a turn divides the slow tests.
-const turns = 4
-
-// leftOut returns the go test arguments that run the tests which -short has skipped or shortened.
-// If turn is not empty, it is a number that chooses one part of them.
-func leftOut(results []result, turn string) (string, error) {
-	all := testsWith(results, shortened)
-	if len(all) == 0 {
-		return "", errors.New("-short has skipped nothing")
-	}
-	first, step := 0, 1
-	if turn != "" {
-		number, err := strconv.ParseUint(turn, 10, 63)
-		if err != nil {
-			return "", fmt.Errorf("%s: got %q, want a whole number", turnVariable, turn)
-		}
-		// The number's remainder chooses the modes of a test. The part must not depend on it, or a test would always get one mode.
-		step = min(turns, len(all))
-		first = int(number / turns % uint64(step))
-	}
-	var part []id
-	for i := first; i < len(all); i += step {
-		part = append(part, all[i])
-	}
-	return selecting(part), nil
-}
-
-// testsWith returns the tests that have an outcome, sorted and each once.
-func testsWith(results []result, o outcome) (all []id) {
-	for _, r := range results {
-		if r.outcome == o {
-			all = append(all, r.id)
-		}
-	}
-	slices.SortFunc(all, func(a, b id) int { return strings.Compare(a.String(), b.String()) })
-	return slices.Compact(all)
-}
-
-// selecting returns the go test arguments that run some sorted tests, or "" if there are none.
-func selecting(all []id) string {
-	if len(all) == 0 {
-		return ""
-	}
-	var tests, packages []string
-	for _, i := range all {
-		tests = append(tests, i.test)
-		packages = append(packages, i.suite)
-	}
-	return fmt.Sprintf("-run=^(%s)$ %s", strings.Join(tests, "|"), strings.Join(slices.Compact(packages), " "))
 }

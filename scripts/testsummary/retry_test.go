@@ -129,7 +129,7 @@ func TestARunWithoutAFailedTestCanFail(t *testing.T) {
 // sample misses its limit in the first run, and then does what MORE says.
 const sample = `package processes
 import ("os"; "testing")
-func TestOther(t *testing.T) { t.Skip("-short: slow") }
+func TestOther(t *testing.T) { t.Skip("needs root") }
 func ` + signals + `(t *testing.T) {
 	t.Run("first", func(t *testing.T) {
 		if os.Mkdir("ran", 0o777) == nil { t.Error("the node exited after 5.2s"); MORE }
@@ -149,11 +149,8 @@ func TestTheOutputOfARealGoTestIsUnderstood(t *testing.T) {
 			t.Fatal(err)
 		}
 		results := test([]string{"-vet=off", "-run=^Test(Other|ASignal)", "./..."}, goTest, io.Discard)
-		if got := summary(results); !strings.HasSuffix(got, want) || !strings.Contains(got, "skipped "+processes+" TestOther: -short: slow\n") {
+		if got := summary(results); !strings.HasSuffix(got, want) || !strings.Contains(got, "skipped "+processes+" TestOther: needs root\n") {
 			t.Errorf("%s: got\n%swant %s", more, got, want)
-		}
-		if got, err := leftOut(results, ""); got != "-run=^(TestOther)$ "+processes {
-			t.Errorf("%s: got the left-out tests %q and error %v", more, got, err)
 		}
 	}
 }

@@ -84,12 +84,6 @@ func (r run) explained(e *entry) bool {
 	return slices.ContainsFunc(r.entries, func(below *entry) bool { return below != e && below.within(e.id) && below.failed() })
 }
 
-// shortSkip matches the log line of a test that -short skips or shortens.
-var shortSkip = regexp.MustCompile(`: -short: `)
-
-// raceDiffers matches the log line of virtual.DiffersUnderRace.
-var raceDiffers = regexp.MustCompile(`: -race: `)
-
 // results returns a result for each test, and a failure for each package or command that fails by itself.
 func (r run) results() (all []result) {
 	for _, e := range r.entries {
@@ -103,12 +97,6 @@ func (r run) results() (all []result) {
 			all = append(all, result{skipped, e.id, strings.Join(messages(e.output), "; ")})
 		default:
 			all = append(all, result{passed, e.id, ""})
-		}
-		if e.test != "" && shortSkip.Match(e.output) {
-			all = append(all, result{shortened, e.top(), ""})
-		}
-		if e.test != "" && raceDiffers.Match(e.output) {
-			all = append(all, result{differing, e.top(), ""})
 		}
 	}
 	if failure(all) == nil && (r.err != nil || len(all) == 0) {

@@ -8,18 +8,10 @@ import (
 	"strings"
 )
 
-// summary formats the counts of each suite, the steps, every test that did not simply pass, and the totals.
+// summary formats the steps, every test that has neither passed nor was left out, and the totals.
 func summary(results []result) string {
 	var text strings.Builder
 	tests := merged(results)
-	bySuite := map[string][]result{}
-	for _, r := range tests {
-		bySuite[r.suite] = append(bySuite[r.suite], r)
-	}
-	for _, suite := range slices.Sorted(maps.Keys(bySuite)) {
-		fmt.Fprintf(&text, "%-56s %s\n", suite, counts(bySuite[suite]))
-	}
-	text.WriteString("\n")
 	failedSteps := ""
 	for _, r := range results {
 		switch r.outcome {
@@ -33,7 +25,7 @@ func summary(results []result) string {
 	text.WriteString("\n")
 	for _, o := range []outcome{skipped, retried, failed} {
 		for _, r := range tests {
-			if r.outcome == o {
+			if r.outcome == o && !r.isLeftOut() {
 				fmt.Fprintln(&text, strings.TrimSuffix(fmt.Sprintf("%s %s: %s", o, r.id, r.detail), ": "))
 			}
 		}
@@ -43,6 +35,33 @@ func summary(results []result) string {
 		text.WriteString("; FAILED steps:" + failedSteps)
 	}
 	return text.String() + "\n"
+}
+
+// isLeftOut reports whether a test was skipped because another command runs it; see tests/support/extent.
+func (r result) isLeftOut() bool {
+	return r.outcome == skipped && strings.Contains(r.detail, "left out: ")
+}
+
+// briefLinesMost leaves three of ten lines to the totals and to pytest.
+const briefLinesMost = 7
+
+// brief formats the failed tests, each reason for which this machine cannot run a test, and the totals.
+func brief(results []result) string {
+	var lines []string
+	tests := merged(results)
+	for _, r := range tests {
+		if r.outcome == skipped && !r.isLeftOut() {
+			lines = append(lines, "skipped here: "+r.detail)
+		} else if r.outcome == failed || r.outcome == retried {
+			lines = append(lines, fmt.Sprint(r.outcome, " ", r.id))
+		}
+	}
+	slices.Sort(lines)
+	lines = slices.Compact(lines)
+	if len(lines) > briefLinesMost {
+		lines = append(lines[:briefLinesMost-1], fmt.Sprintf("and %d more, which .ci/run test lists", len(lines)-briefLinesMost+1))
+	}
+	return strings.Join(append(lines, counts(tests)), "\n") + "\n"
 }
 
 // merged returns one result for each test, sorted by name. A test that is skipped in one run and passes in

@@ -13,7 +13,6 @@ func TestSummaryCountsEachTestOnceAndHidesNoFailure(t *testing.T) {
 		"passed passed":      "\n1 passed, 0 failed, 0 skipped\n",
 		"passed skipped":     "\n1 passed, 0 failed, 0 skipped\n",
 		"skipped passed":     "\n1 passed, 0 failed, 0 skipped\n",
-		"shortened passed":   "\n1 passed, 0 failed, 0 skipped\n",
 		"skipped skipped":    "skipped p T: why\n\n0 passed, 0 failed, 1 skipped\n",
 		"failed passed":      "failed p T: why\n\n0 passed, 1 failed, 0 skipped\n",
 		"retried passed":     "retried p T: why\n\n0 passed, 0 failed, 0 skipped, 1 passed only on a retry\n",
@@ -30,6 +29,19 @@ func TestSummaryCountsEachTestOnceAndHidesNoFailure(t *testing.T) {
 	}
 }
 
+func TestBriefNamesEachLackOnceAndStaysShort(t *testing.T) {
+	results := []result{{skipped, id{"p", "A"}, "left out: slow"}, {skipped, id{"p", "B"}, "needs root"}, {skipped, id{"p", "C"}, "needs root"}}
+	if got := brief(results); got != "skipped here: needs root\n0 passed, 0 failed, 3 skipped\n" {
+		t.Errorf("got %q", got)
+	}
+	for name := range strings.SplitSeq("abcdefghij", "") {
+		results = append(results, result{skipped, id{"p", name}, name})
+	}
+	if got := brief(append(results, result{failed, id{"z", "Z"}, ""})); strings.Count(got, "\n") != 8 || !strings.HasPrefix(got, "failed z Z\n") {
+		t.Errorf("got %q, want 8 lines with the failure first", got)
+	}
+}
+
 func TestAMalformedResultIsAnError(t *testing.T) {
 	for _, line := range []string{"faild\tp\tT\t\n", "failed p T\n"} {
 		if _, err := readResults(strings.NewReader(line)); err == nil {
@@ -41,7 +53,7 @@ func TestAMalformedResultIsAnError(t *testing.T) {
 func TestPytestsFailuresAndSkipsAreRead(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "junit.xml")
 	const report = `<testsuites><testsuite><testcase classname="m" name="a"/><testcase classname="m" name="b"><failure/></testcase>
-		<testcase classname="m" name="c"><error/></testcase><testcase classname="m" name="d"><skipped message="collection skipped">no torch</skipped></testcase></testsuite></testsuites>`
+		<testcase classname="m" name="c"><error/></testcase><testcase classname="m" name="d"><skipped message="collection skipped">('a.py', 1, "Skipped: no torch")</skipped></testcase></testsuite></testsuites>`
 	if err := os.WriteFile(file, []byte(report), 0o666); err != nil {
 		t.Fatal(err)
 	}

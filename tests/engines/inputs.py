@@ -12,7 +12,7 @@ from .report import Skip
 from .turns import VARIABLE
 
 ROOT = Path(__file__).parents[2]
-REASON = "runs with --full, because its inputs equal the last release's"
+REASON = "left out: runs with --full, because its inputs equal the last release's"
 # The last release is the commit that has set the number in this file.
 NUMBERED = "internal/base/release/release.go"
 

@@ -7,11 +7,13 @@ import (
 	"time"
 
 	"kvferry/internal/lab/agent"
+	"kvferry/tests/support/extent"
 )
 
 // One node advertises the actor address of another. The real owner of the address stays the member, in
 // either start order and after a restart. The logs name the wrong setting.
 func TestAdvertisingAnotherNodesActorAddressDoesNotLockItOut(t *testing.T) {
+	extent.Slow(t)
 	t.Parallel()
 	for _, first := range []string{"m", "wrong"} {
 		t.Run(first+" first", func(t *testing.T) {

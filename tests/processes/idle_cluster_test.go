@@ -5,10 +5,12 @@ import (
 	"time"
 
 	"kvferry/internal/lab/clusterbench"
+	"kvferry/tests/support/extent"
 )
 
 // The limits are five times those of docs/performance.md.
 func TestEightNodesGoIdleAndWakeForARoom(t *testing.T) {
+	extent.Slow(t)
 	path, err := program()
 	if err != nil {
 		t.Fatal(err)

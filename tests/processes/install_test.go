@@ -7,11 +7,11 @@ import (
 	"strings"
 	"testing"
 
-	"kvferry/tests/support/harness"
+	"kvferry/tests/support/extent"
 )
 
 func TestBothCommandsInstallTheSameProgram(t *testing.T) {
-	harness.Long(t, "links the program twice")
+	extent.Rare(t, "links the program twice")
 	bin := t.TempDir()
 	install := exec.Command("go", "install", "-ldflags", "-X main.version=1.2.3", "kvferry/cmd/kvferry", "kvferry/cmd/node")
 	install.Env = append(os.Environ(), "GOBIN="+bin)

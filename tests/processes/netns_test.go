@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"kvferry/internal/lab/agent"
-	"kvferry/tests/support/harness"
+	"kvferry/tests/support/extent"
 )
 
 // namespaces creates two linked network namespaces, like two containers on a host. It skips the test
@@ -132,7 +132,7 @@ func TestNodesThatCannotShareMemoryUseTCP(t *testing.T) {
 // When a host's packets stop without notice, its link times out. When the host is reachable again, the
 // same incarnation reconnects.
 func TestAnUnreachableHostLosesItsLinkAndReconnects(t *testing.T) {
-	harness.Long(t, "waits for a link to time out")
+	extent.Long(t, "waits for a link to time out")
 	names, addresses := namespaces(t)
 	a := serve(t, inside(names[0]), agent.Prefill, "a", "--bind", addresses[0]+":7946", "--providers", "tcp").logged
 	serve(t, inside(names[1]), agent.Decode, "b", "--bind", addresses[1]+":7946", "--providers", "tcp", "--join", addresses[0]+":7946")

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kvferry/kv"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )
 
@@ -108,7 +109,7 @@ func (s *segment) drive(i int, name string, prefill bool) *driven {
 // Packets between one prefill host and one decode host are lost for three seconds. Only that
 // pair's rooms wait, and the pair recovers by itself.
 func TestOneFaultDoesNotBlacklistAPair(t *testing.T) {
-	harness.Long(t, "waits for links to time out")
+	extent.Long(t, "waits for links to time out")
 	t.Parallel()
 	s := newSegment(t, 4)
 	p1, p2, d1, d2 := s.drive(0, "p1", true), s.drive(1, "p2", true), s.drive(2, "d1", false), s.drive(3, "d2", false)
@@ -159,7 +160,7 @@ func TestOneFaultDoesNotBlacklistAPair(t *testing.T) {
 // A partition lasts longer than gossip remembers dead nodes (30 s). It splits the cluster in
 // half, or isolates one host. Afterwards the cluster merges, and rooms cross the former cut.
 func TestTheClusterMergesAfterALongPartition(t *testing.T) {
-	harness.Long(t, "waits for 50 s")
+	extent.Rare(t, "waits for 50 s")
 	for name, apart := range map[string][]int{"halves": {1, 3}, "one alone": {3}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"kvferry/kv"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )
 
@@ -107,7 +108,7 @@ func (s *segment) dataConnection() string {
 }
 
 func TestAPauseOfTheNetworkFailsNoRoom(t *testing.T) {
-	harness.Long(t, "waits for pauses of 10 s")
+	extent.Rare(t, "waits for pauses of 10 s")
 	for name, rule := range map[string]func(*segment) string{
 		"all packets":    func(*segment) string { return "meta protocol ip" },
 		"from prefill":   func(s *segment) string { return "ip saddr " + s.addresses[0] },
@@ -153,7 +154,7 @@ func TestAPauseOfTheNetworkFailsNoRoom(t *testing.T) {
 
 // A node that gives up sooner fails its rooms. The other learns that once the network is back, and the pair goes on.
 func TestAPauseBesideAnImpatientRelease(t *testing.T) {
-	harness.Long(t, "builds release 0.4.0, and waits for pauses of 10 s")
+	extent.Rare(t, "builds release 0.4.0, and waits for pauses of 10 s")
 	t.Parallel()
 	old := buildRelease(t, impatientRelease)
 	current, err := program()

@@ -9,6 +9,7 @@ import (
 	"kvferry/internal/lab/agent"
 	"kvferry/internal/lab/pattern"
 	"kvferry/kv"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )
 
@@ -17,7 +18,7 @@ const rotatingRelease = "0f5e46c9"
 
 // Each rank of two instances has its own node. One after the other goes back to the old release, and is updated again.
 func TestOneOldNodeMakesAllRanksRotateTheirWriters(t *testing.T) {
-	harness.Long(t, "builds release 0.5.0")
+	extent.Long(t, "builds release 0.5.0")
 	t.Parallel()
 	old := buildRelease(t, rotatingRelease)
 	current, err := program()

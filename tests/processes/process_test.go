@@ -19,8 +19,8 @@ import (
 	"time"
 
 	"kvferry/internal/lab/agent"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/freeze"
-	"kvferry/tests/support/harness"
 )
 
 // program builds kvferry once for all tests and returns its path.
@@ -31,7 +31,7 @@ var program = sync.OnceValues(func() (string, error) {
 	}
 	programDir = dir
 	path := filepath.Join(dir, "kvferry")
-	out, err := exec.Command("go", "build", "-o", path, "kvferry/cmd/kvferry").CombinedOutput()
+	out, err := exec.Command("go", "build", "-ldflags=-w", "-o", path, "kvferry/cmd/kvferry").CombinedOutput()
 	if err != nil {
 		return "", errors.New(string(out))
 	}
@@ -114,7 +114,7 @@ func demo(t *testing.T, onLine func(line string), args ...string) (demoResult, i
 }
 
 func TestDemoMovesEveryByteBetweenProcesses(t *testing.T) {
-	harness.Long(t, "seven demos in each of three modes")
+	extent.Long(t, "seven demos in each of three modes")
 	for name, args := range map[string][]string{
 		"gqa":             {"--rooms", "12", "--layers", "4"},
 		"gqa, layouts":    {"--rooms", "8", "--layers", "4", "--prefill", "tp=2,pp=2,page=16", "--decode", "tp=4,page=64,layout=hnd"},
@@ -126,6 +126,7 @@ func TestDemoMovesEveryByteBetweenProcesses(t *testing.T) {
 	} {
 		for _, mode := range []string{"--own-pages=false", "--own-pages", "--ring"} {
 			t.Run(name+" "+mode, func(t *testing.T) {
+				extent.OneIn(t, 5)
 				r, code := demo(t, nil, append(args, mode)...)
 				if code != 0 || r.Failed != 0 || r.WrongBytes != 0 || r.Bytes == 0 || len(r.Failures) != 0 {
 					t.Errorf("exit code %d, %+v", code, r)
@@ -163,7 +164,7 @@ layout: nhd
 }
 
 func TestDemoDetectsACorruptedByte(t *testing.T) {
-	harness.Long(t, "runs a demo")
+	extent.Long(t, "runs a demo")
 	r, code := demo(t, nil, "--rooms", "8", "--layers", "4", "--flip-byte")
 	if code != 1 || r.WrongBytes == 0 {
 		t.Errorf("exit code %d and %d wrong bytes, want 1 and more than 0", code, r.WrongBytes)
@@ -171,7 +172,7 @@ func TestDemoDetectsACorruptedByte(t *testing.T) {
 }
 
 func TestKilledDecodeProcessEndsItsRoomsAndTheOthersFinish(t *testing.T) {
-	harness.Long(t, "300 rooms of a demo")
+	extent.Long(t, "300 rooms of a demo")
 	nodePID := regexp.MustCompile(`(decode\S*) \(pid (\d+)\)`)
 	var killed string
 	var gone atomic.Bool

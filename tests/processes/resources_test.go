@@ -12,6 +12,7 @@ import (
 	"kvferry/internal/lab/agent"
 	"kvferry/kv"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/freeze"
 	"kvferry/tests/support/harness"
 )
@@ -51,7 +52,7 @@ func TestANodeHasOneSessionForAllItsRanks(t *testing.T) {
 // it logs why it cannot reach new nodes and keeps its existing peer. It reaches the new nodes once
 // descriptors are available again.
 func TestANodeLeaksNoDescriptorsAndSurvivesRunningOut(t *testing.T) {
-	harness.Long(t, "waits for descriptors")
+	extent.Long(t, "waits for descriptors")
 	a := serve(t, nil, agent.Prefill, "a", "--bind", "127.0.0.1:0", "--providers", "tcp", "--link-keep-open")
 	peer := func(name string) *running {
 		t.Helper()
@@ -101,7 +102,7 @@ func TestANodeLeaksNoDescriptorsAndSurvivesRunningOut(t *testing.T) {
 // A node exits within five seconds of a signal: when alone, when its peer is frozen, and when signaled
 // twice. Restarted with the same name and port, it rejoins within two seconds.
 func TestASignalEndsAProcessInTime(t *testing.T) {
-	harness.Long(t, "waits for four processes")
+	extent.Long(t, "waits for four processes")
 	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0", "--link-keep-open")
 	// Node b restarts on its gossip port, and then also needs the three ports above it. On 127.0.0.1,
 	// outgoing connections may hold those ports, so b binds to another loopback address.

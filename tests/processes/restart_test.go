@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvferry/kv"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )
 
@@ -17,7 +18,7 @@ import (
 // and then at prefill. The other nodes keep working, and all pairs recover. With two nodes per role,
 // there are pairs that include the restarted node and pairs that do not.
 func TestAProcessRestartedInPlacePairsAgain(t *testing.T) {
-	harness.Long(t, "waits for processes to be replaced")
+	extent.Long(t, "waits for processes to be replaced")
 	for _, provider := range []string{"tcp", "shm"} {
 		t.Run(provider, func(t *testing.T) {
 			// Loopback addresses that are unique to this test process.

@@ -3,11 +3,14 @@ package processes
 import (
 	"testing"
 	"time"
+
+	"kvferry/tests/support/extent"
 )
 
 // One node advertises the address of another. The other two nodes lose no room, and their logs name
 // the setting.
 func TestAWrongAdvertiseDisturbsNoOtherNode(t *testing.T) {
+	extent.Slow(t)
 	t.Parallel()
 	s := newSegment(t, 3)
 	p, d := s.drive(0, "p", true), s.drive(1, "d", false)

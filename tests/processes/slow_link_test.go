@@ -7,13 +7,14 @@ import (
 	"time"
 
 	"kvferry/kv"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )
 
 // Two prefill hosts saturate the link of one decode host. Pings, gossip and the rooms' messages queue behind the data,
 // and some are dropped. No frame crosses within Progress.
 func TestASaturatedLinkFailsNothing(t *testing.T) {
-	harness.Long(t, "moves 24 MiB at 8 Mbit/s")
+	extent.Rare(t, "moves 24 MiB at 8 Mbit/s")
 	t.Parallel()
 	s := newSegment(t, 3)
 	start := func(i int, name string, prefill bool) *driven {

@@ -16,12 +16,15 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"kvferry/tests/support/extent"
 )
 
 const module = "kvferry/"
 
 // Every exported name of an importable package keeps its signature.
 func TestReleasedGoNamesStay(t *testing.T) {
+	extent.Slow(t)
 	a, paths := compiled(t)
 	var now []Name
 	for _, path := range paths {

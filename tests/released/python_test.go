@@ -7,9 +7,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"kvferry/tests/support/extent"
 )
 
 func TestReleasedPythonNamesStay(t *testing.T) {
+	extent.Slow(t)
 	Check(t, "python.txt", pythonNames(t, Root(t)), nil)
 }
 
@@ -106,6 +109,7 @@ func sampleNames(t *testing.T, old, replacement string) []Name {
 }
 
 func TestChangesOfPythonNamesAreJudged(t *testing.T) {
+	extent.Rare(t, "starts Python for each change")
 	was := sampleNames(t, "", "")
 	for _, c := range []struct{ old, replacement, want string }{
 		{`, "State"]`, `]`, "kvferry: State is gone"},

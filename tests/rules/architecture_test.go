@@ -16,6 +16,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -268,25 +269,31 @@ func eachSelector(t *testing.T, visit func(file string, s *ast.SelectorExpr, at 
 	})
 }
 
-// eachFile parses and visits every Go file. File names are relative to the repository's root.
+// eachFile visits every Go file. File names are relative to the repository's root.
 func eachFile(t *testing.T, visit func(file string, parsed *ast.File, set *token.FileSet)) {
 	t.Helper()
-	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() || !strings.HasSuffix(path, ".go") {
-			return err
-		}
-		set := token.NewFileSet()
-		parsed, err := parser.ParseFile(set, path, nil, parser.ParseComments)
-		if err != nil {
-			return err
-		}
-		visit(strings.TrimPrefix(filepath.ToSlash(path), "../../"), parsed, set)
-		return nil
-	})
+	files, err := parsedFiles()
 	if err != nil {
 		t.Fatal(err)
 	}
+	for _, parsed := range files {
+		visit(strings.TrimPrefix(positions.File(parsed.Pos()).Name(), "../../"), parsed, positions)
+	}
 }
+
+var positions = token.NewFileSet()
+
+var parsedFiles = sync.OnceValues(func() (files []*ast.File, err error) {
+	err = filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() || !strings.HasSuffix(path, ".go") {
+			return err
+		}
+		parsed, err := parser.ParseFile(positions, path, nil, parser.ParseComments)
+		files = append(files, parsed)
+		return err
+	})
+	return files, err
+})
 
 // topLevel lists the files and folders allowed in the repository's root. It keeps out catch-all
 // packages such as common, utils, types or pkg.

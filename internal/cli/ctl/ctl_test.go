@@ -19,8 +19,8 @@ import (
 
 	"kvferry/internal/base/release"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/freeze"
-	"kvferry/tests/support/harness"
 	"kvferry/tests/support/incident"
 )
 
@@ -192,7 +192,7 @@ func TestControlCharactersNeverReachTheTerminal(t *testing.T) {
 }
 
 func TestCommandsNameAFrozenNode(t *testing.T) {
-	harness.Long(t, "it waits for a node that does not answer")
+	extent.Long(t, "it waits for a node that does not answer")
 	c, _, d, s := twoNodes(t, 1)
 	process, p := c.StartProcess("gpu-3", "prefill-b")
 	c.Pair(p, d)

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"kvferry/internal/cli/settings"
+	"kvferry/tests/support/extent"
 )
 
 func judgeVariables(e *engine, prefill, decode string) (*Verdict, error) {
@@ -16,6 +17,7 @@ func judgeVariables(e *engine, prefill, decode string) (*Verdict, error) {
 }
 
 func TestEachSettingThatTheNodeRefusesIsRefusedOrListed(t *testing.T) {
+	extent.Slow(t)
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	refused := 0
 	for _, setting := range settings.Load(flags, nil).Values() {

@@ -7,10 +7,12 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma/verbs"
 )
 
 func TestTransport(t *testing.T) {
+	extent.Rare(t, "runs a benchmark")
 	for _, provider := range Providers {
 		for _, rows := range []Rows{Scattered, Strided} {
 			c := TransportConfig{

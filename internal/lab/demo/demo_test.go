@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvferry/kv"
+	"kvferry/tests/support/extent"
 )
 
 const testModel = "qwen3-30b-a3b"
@@ -85,6 +86,7 @@ func TestOneFlippedByteIsOneWrongByte(t *testing.T) {
 }
 
 func TestTheFlippedByteOfALatentIsAtTheElectedWriter(t *testing.T) {
+	extent.Rare(t, "runs demos")
 	for seed := range uint64(6) {
 		s := testDemo(t, "deepseek-v2-lite", "tp=4", "tp=1,dp=4", func(f *Config) { f.FlipByte, f.Seed, f.Rooms = true, seed, 12 })
 		r, err := runFake(t, s, newFakeCluster())

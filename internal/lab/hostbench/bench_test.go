@@ -12,6 +12,7 @@ import (
 	"kvferry/internal/base/nullcard"
 	"kvferry/internal/paths"
 	"kvferry/kv"
+	"kvferry/tests/support/extent"
 )
 
 func needsCards(t *testing.T) {
@@ -45,7 +46,7 @@ func measure(t *testing.T, c Case) (rows []Row) {
 
 func TestEachCaseMovesItsCacheByItsPath(t *testing.T) {
 	for _, c := range Cases() {
-		if testing.Short() && c.Name != "llama-vllm-16" {
+		if !extent.All() && c.Name != "llama-vllm-16" {
 			continue
 		}
 		row := measure(t, c)[0]

@@ -14,6 +14,7 @@ import (
 
 	"kvferry/internal/observe/metrics"
 	"kvferry/internal/observe/status"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )
 
@@ -180,6 +181,7 @@ func TestEachAlertHasAParagraphAndARuleTest(t *testing.T) {
 }
 
 func TestPromtoolAcceptsMetricsRulesAndDashboard(t *testing.T) {
+	extent.Slow(t)
 	if _, err := exec.LookPath("promtool"); err != nil {
 		t.Skip("promtool is not installed: it comes with Prometheus")
 	}

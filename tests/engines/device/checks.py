@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 
-from .. import inputs
+from .. import inputs, turns
 from ..lab import TESTS, Workplace
 from . import HERE, environment
 
@@ -23,9 +23,10 @@ def itself(lab: Workplace) -> str:
 
 
 def rooms(lab: Workplace) -> str:
-    """Runs the tests of KVFerry's GPU code on the simulated GPU."""
+    """Runs the tests of KVFerry's GPU code on the simulated GPU. In CI they take turns."""
     lab.verdicts.expect("different", "unchecked")  # some of them damage a cache, or lack Triton
-    return _pytest(lab, str(HERE / "tests"), *(f"--ignore={file}" for file in SLOW + OF_THE_DEVICE))
+    turn = {turns.VARIABLE: os.environ.get(turns.VARIABLE, "")}
+    return _pytest(lab, str(HERE / "tests"), *(f"--ignore={file}" for file in SLOW + OF_THE_DEVICE), **turn)
 
 
 def outboxes(lab: Workplace) -> str:
@@ -52,8 +53,8 @@ def waits(lab: Workplace) -> str:
     return _run(lab, "engines.device.survivors", str(lab.site))[-1]
 
 
-def _pytest(lab: Workplace, *arguments: str) -> str:
-    return _run(lab, "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={lab.scratch()}", *arguments)[-1]
+def _pytest(lab: Workplace, *arguments: str, **settings: str) -> str:
+    return _run(lab, "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={lab.scratch()}", *arguments, **settings)[-1]
 
 
 def _run(lab: Workplace, module: str, *arguments: str, **settings: str) -> list[str]:

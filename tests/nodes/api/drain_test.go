@@ -11,6 +11,7 @@ import (
 
 	"kvferry/internal/observe/status"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 )
 
 func TestDrainOutlivesItsClientAndWaitsForRooms(t *testing.T) {
@@ -86,6 +87,7 @@ func TestLeaveAbortsAtItsLimitAndNotifiesPeers(t *testing.T) {
 }
 
 func TestRollingRestart(t *testing.T) {
+	extent.Rare(t, "thousands of requests")
 	t.Run("a router that follows the routes loses nothing", func(t *testing.T) {
 		if lost := rollingRestart(t, true, "p0", "d0", "p1", "d1"); len(lost) > 0 {
 			t.Errorf("lost %d requests, the first by: %v", len(lost), lost[0])

@@ -10,6 +10,7 @@ import (
 
 	"kvferry/internal/observe/status"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 )
 
 // awaitLinks waits until a node has count links, all in one state.
@@ -59,6 +60,7 @@ func TestAllEnginesShowsEnginesToANodeWithoutAny(t *testing.T) {
 
 // The preflights run back to back, so one may start while the links of the previous one are going idle.
 func TestPreflightHoldsLinksOnlyWhileItChecksThem(t *testing.T) {
+	extent.Slow(t)
 	c := newCluster(t)
 	for _, name := range []string{"a", "b", "c", "d"} {
 		c.start(name, func(c *node.Config) { c.Links.IdleAfter = time.Hour })

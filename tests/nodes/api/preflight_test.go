@@ -12,6 +12,7 @@ import (
 
 	"kvferry/internal/observe/status"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/tcp"
@@ -178,6 +179,7 @@ func TestPreflightFindsFaults(t *testing.T) {
 }
 
 func TestPreflightReportsSlowWritesAsTheCause(t *testing.T) {
+	extent.Rare(t, "waits for slow writes")
 	c := newCluster(t)
 	c.faultyPair("slow", 0)
 	if data := c.preflight(`{"bytes":1}`)["data"]; len(data) != 1 || !strings.Contains(data[0].Why, "the writes to land") {

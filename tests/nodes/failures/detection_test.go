@@ -9,6 +9,7 @@ import (
 
 	"kvferry/messages"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/fabric"
 	"kvferry/tests/support/harness"
 	"kvferry/tests/support/virtual"
@@ -43,11 +44,8 @@ var deaths = map[string]func(f *five, name string){
 // is virtual, so the bound is exact.
 func TestADeadNodeIsNoticedAndOthersAreNotDisturbed(t *testing.T) {
 	phases := 9 // offsets within gossip's probe interval
-	if virtual.DiffersUnderRace(t) {
+	if virtual.RaceDetector || !extent.All() {
 		phases = 1 // every phase runs the same code
-	} else if testing.Short() {
-		t.Log("-short: one phase of nine")
-		phases = 1
 	}
 	for how, die := range deaths {
 		for _, victim := range []string{"d", "p0", "p1"} {
@@ -99,6 +97,7 @@ func TestADeadNodeIsNoticedAndOthersAreNotDisturbed(t *testing.T) {
 
 // A stop that is shorter than three pings fails nothing: the room waits, and completes.
 func TestAShortStopFailsNoRoom(t *testing.T) {
+	extent.Slow(t)
 	for _, victim := range []string{"d", "p0"} {
 		t.Run(victim, func(t *testing.T) {
 			for phase := range 8 {
@@ -117,6 +116,7 @@ func TestAShortStopFailsNoRoom(t *testing.T) {
 // A process is stopped until its peers consider it lost, and resumes as the same incarnation. Its rooms
 // fail on both sides, the pair recovers by itself, and the next room completes.
 func TestALongStopFailsItsRoomsAndHeals(t *testing.T) {
+	extent.Slow(t)
 	for _, victim := range []string{"d", "p1"} {
 		for _, stop := range []time.Duration{2700 * time.Millisecond, 20 * time.Second} {
 			t.Run(fmt.Sprint(victim, " ", stop), func(t *testing.T) {
@@ -265,6 +265,7 @@ func TestCutMessagesMakeRoomsTimeOut(t *testing.T) {
 
 // Only the writes of one node stall; its messages and gossip still work.
 func TestStalledDataFailsRoomsAtTheProgressLimit(t *testing.T) {
+	extent.Rare(t, "keeps five nodes busy")
 	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		f := newFive(w)
 		at := &atomic.Int64{}

@@ -7,6 +7,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/fabric"
 	"kvferry/tests/support/harness"
 )
@@ -18,6 +19,7 @@ func TestSilentIdlePeersDoNotDelayAHealthyPair(t *testing.T) {
 	for _, fault := range []string{"none", "crashed", "cut"} {
 		for healthy := range 7 {
 			t.Run(fmt.Sprint(fault, " ", healthy), func(t *testing.T) {
+				extent.OneIn(t, 4)
 				harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 					layout := harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 16)
 					at := w.Start("d", "10.0.0.1")
@@ -66,6 +68,7 @@ func TestAForgottenNodeLearnsOfChangedEngines(t *testing.T) {
 	for _, a := range []string{"observer", "former prefill"} {
 		for lasts := time.Duration(0); lasts <= 12*time.Second; lasts += 2 * time.Second {
 			t.Run(fmt.Sprint(a, " ", lasts), func(t *testing.T) {
+				extent.OneIn(t, 4)
 				harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 					w.Config = func(_ string, c *node.Config) { c.Links.AllEngines = a == "observer" && c.Name == "a" }
 					o := harness.NewOne(w)

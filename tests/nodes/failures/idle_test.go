@@ -11,6 +11,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/fabric"
 	"kvferry/tests/support/harness"
 	"kvferry/tests/support/virtual"
@@ -81,14 +82,14 @@ func slowGossip(_ *five, c *node.Config) { c.Timing.ProbeInterval = time.Minute 
 func TestADeathAroundAWakeEndsTheRoomInTime(t *testing.T) {
 	const µs = time.Microsecond // a message takes 200 µs
 	delays := []time.Duration{-time.Second, 300 * µs, time.Second, 100 * µs, 500 * µs, 700 * µs}
-	if testing.Short() || virtual.DiffersUnderRace(t) {
-		t.Log("-short: one of four handshake steps")
+	if virtual.RaceDetector {
 		delays = delays[:3]
 	}
 	for how, die := range deaths {
 		for _, victim := range []string{"p1", "d0", "d1"} {
 			for _, delay := range delays {
 				t.Run(fmt.Sprint(victim, " ", how, " at ", delay), func(t *testing.T) {
+					extent.OneIn(t, 6)
 					harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 						f, _ := newIdleRanks(w, slowGossip)
 						if delay < 0 {
@@ -144,6 +145,7 @@ func TestAShortStopDuringAWakeFailsNoRoom(t *testing.T) {
 	for _, victim := range []string{"p1", "d0", "d1"} {
 		for delay := 100 * time.Microsecond; delay < time.Millisecond; delay += 200 * time.Microsecond {
 			t.Run(fmt.Sprint(victim, " at ", delay), func(t *testing.T) {
+				extent.OneIn(t, 3)
 				harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 					f, o := newIdleRanks(w, func(f *five, c *node.Config) {
 						c.Embed.Gossip = bufferedGossip{c.Embed.Gossip.(*fabric.Transport), f}
@@ -241,6 +243,7 @@ func TestALastEngineThatDetachesInAPartitionIsForgotten(t *testing.T) {
 }
 
 func TestACutOfAnIdlePairEndsItsFirstRoomAndHeals(t *testing.T) {
+	extent.Slow(t)
 	for _, c := range []struct {
 		name   string
 		within time.Duration

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvferry/kv"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/fabric"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
@@ -18,6 +19,7 @@ import (
 // writes to one of them take a hundred times as long. Rooms to the other one are as fast as
 // before: each peer has its own window, the limit on writes in flight.
 func TestOneSlowPeerDoesNotSlowOthers(t *testing.T) {
+	extent.Rare(t, "keeps five nodes busy")
 	const fast, slow = 100 * time.Microsecond, 10 * time.Millisecond
 	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		var takes atomic.Int64 // duration of a write to the peer that becomes slow

@@ -11,6 +11,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )
 
@@ -18,14 +19,14 @@ import (
 // with jitter between the two sides. Rooms keep completing, the only cause of failure is lack of
 // capacity, and every request ends.
 func TestABurstIsServedOrRefusedAndDrains(t *testing.T) {
-	harness.Long(t, "640 rooms")
+	extent.Long(t, "640 rooms")
 	burst(t, 640, time.Second/64, time.Second)
 }
 
 // Rooms complete in waves, as decode frees their pages.
 func TestTwoThousandRoomsAtOnceAreServedOrRefused(t *testing.T) {
-	harness.Long(t, "2,000 rooms")
-	burst(t, int(harness.Fewer(t, 2000)), 0, 2*time.Second)
+	extent.Long(t, "2,000 rooms")
+	burst(t, int(harness.Fewer(2000)), 0, 2*time.Second)
 }
 
 // held is the heap limit for a burst: 16 KiB for each of 2,000 queued rooms, including both sides and

@@ -9,6 +9,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )
 
@@ -16,13 +17,13 @@ import (
 // different delays, and their pools hold few rooms. Ranks that allocated pages to different rooms would
 // deadlock until the rooms time out.
 func TestRanksOfAnInstanceDoNotWaitForEachOther(t *testing.T) {
-	harness.Long(t, "hundreds of rooms of up to 8 ranks")
+	extent.Long(t, "hundreds of rooms of up to 8 ranks")
 	cases := []struct {
 		prefill, decode           int    // ranks
 		prefillRooms, decodeRooms uint32 // rooms that fit a rank's pool
 		seed                      uint64
 	}{{1, 2, 8, 8, 1}, {2, 2, 8, 8, 5}, {2, 2, 16, 2, 1}, {4, 1, 1, 16, 3}, {4, 1, 1, 16, 6}, {8, 1, 2, 16, 8}}
-	for _, c := range cases[:harness.Fewer(t, uint64(len(cases)))] {
+	for _, c := range cases[:harness.Fewer(uint64(len(cases)))] {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
 			withFixture(t, func(f *fixture) {
 				const requests, tokens, wait = 96, 64, 20 * time.Second

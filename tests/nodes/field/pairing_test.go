@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvferry/kv"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )
 
@@ -50,6 +51,7 @@ func TestDifferentElementTypesAreRefused(t *testing.T) {
 // During a rolling model upgrade, instances pair only if they have the same revision. A refusal names
 // both revisions. No request is lost.
 func TestARollingUpgradePairsOnlyEqualRevisions(t *testing.T) {
+	extent.Rare(t, "many nodes")
 	withFixture(t, func(f *fixture) {
 		of := func(change func(*kv.Model)) kv.Deployment {
 			m := harness.ModelOf(2, 2, 16)

@@ -9,6 +9,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
@@ -17,8 +18,8 @@ import (
 // 600 engines attach in batches, pair with an engine on another node, and detach. The numbers of file
 // descriptors and goroutines must return to their earlier values.
 func TestSixHundredEnginesLeakNothing(t *testing.T) {
-	harness.Long(t, "600 engines")
-	if virtual.DiffersUnderRace(t) {
+	extent.Long(t, "600 engines")
+	if virtual.RaceDetector {
 		t.Skip("the remoting library sets a global logger for each node, which is a race with two nodes in one process; .ci/run runs this test without the race detector")
 	}
 	const batch, batches = 20, 30

@@ -8,6 +8,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 )
@@ -30,6 +31,7 @@ func (p *pinning) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 // While one prefill node and the decode node each register another engine's memory, 64 rooms a second use
 // the message and data paths. No room may take more than a second, and no session may be replaced.
 func TestRoomsGoOnWhileALargePoolIsRegistered(t *testing.T) {
+	extent.Rare(t, "allocates a large pool")
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		var on atomic.Bool
 		begun := make(chan struct{}, 2)

@@ -11,6 +11,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
@@ -19,8 +20,8 @@ import (
 // A room needs memory for messages and plans, but not for its data. Apart from their pools, two nodes
 // with different TP and page sizes use about as much for 128k tokens as for 1k, also after 1,000 rooms.
 func TestMemoryGrowsNeitherWithPromptsNorWithRooms(t *testing.T) {
-	harness.Long(t, "prompts of 128k tokens and a thousand rooms")
-	if virtual.DiffersUnderRace(t) {
+	extent.Long(t, "prompts of 128k tokens and a thousand rooms")
+	if virtual.RaceDetector {
 		t.Skip("the race detector's own memory grows with what is touched")
 	}
 	const (

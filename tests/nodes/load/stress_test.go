@@ -14,6 +14,7 @@ import (
 	"kvferry/actors"
 	"kvferry/kv"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/fabric"
 	"kvferry/tests/support/harness"
 	"kvferry/tests/support/virtual"
@@ -27,8 +28,8 @@ import (
 // known cause. Bytes must be right at completion and at Free, and nothing may be held after the faults.
 // KVFERRY_SEEDS=first-last selects seeds.
 func TestStress(t *testing.T) {
-	harness.Long(t, "thousands of rooms")
-	first, last := harness.Seeds(t, 1, harness.Fewer(t, 6))
+	extent.Long(t, "thousands of rooms")
+	first, last := harness.Seeds(t, 1, harness.Fewer(6))
 	for seed := first; seed <= last; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) { stress(t, seed) })

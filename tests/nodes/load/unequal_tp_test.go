@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"kvferry/kv"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
@@ -122,10 +123,10 @@ func threadTime() time.Duration {
 // strided record per tensor and writer. Rows are shorter, but copying must reach a quarter of the speed
 // that it has when the TP sizes are equal.
 func TestUnequalTPNeedsNoRecordPerToken(t *testing.T) {
-	harness.Long(t, "measures how fast bytes are copied")
+	extent.Long(t, "measures how fast bytes are copied")
 	equal := planTransfer(t, 2, 2)
 	others := map[string]*plannedTransfer{"2 to 1": planTransfer(t, 2, 1), "4 to 2": planTransfer(t, 4, 2), "2 to 4": planTransfer(t, 2, 4)}
-	isTimed := !virtual.DiffersUnderRace(t)
+	isTimed := !virtual.RaceDetector
 	slow := func(x *plannedTransfer) bool { return isTimed && x.best > 4*equal.best }
 	for round := 0; round < 8 || round < 100 && slices.ContainsFunc([]*plannedTransfer{others["2 to 1"], others["4 to 2"], others["2 to 4"]}, slow); round++ {
 		equal.run() // alternate and keep the best times, to reduce noise from other processes

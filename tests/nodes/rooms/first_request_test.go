@@ -12,6 +12,7 @@ import (
 	"kvferry/messages"
 	"kvferry/node"
 	"kvferry/tests/support/harness"
+	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 )
 
@@ -97,7 +98,9 @@ func TestLayerMismatchesAreReportedBeforeTheFirstRequest(t *testing.T) {
 		}, "layers", "decode holds nothing of `k`, prefill stage 0 (tp 0) sends layers 0-2: start decode with all 3 layers"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			virtual.Test(t, func(t *testing.T) { // unlike with harness.Test, make test runs every case
+				w := harness.NewCluster(t)
+				defer w.Close()
 				given := counted(w)
 				p, d := tc.spoil(t)
 				senders, on := w.AttachAll("p", p, 1, true)

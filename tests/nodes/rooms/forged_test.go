@@ -9,12 +9,14 @@ import (
 	"kvferry/actors/peers"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )
 
 // One forged envelope carries an extreme sequence number, acknowledged number or generation. Messages
 // may be lost until the nodes resynchronize, but no room fails, and a node that joins later still pairs.
 func TestAForgedNumberDoesNotExhaustALink(t *testing.T) {
+	extent.Slow(t)
 	hello := func(generation uint64) *messages.Envelope_Hello {
 		return &messages.Envelope_Hello{Hello: &messages.Hello{
 			Cluster: "kvferry", VersionMin: 1, VersionMax: 1, Generation: generation, Nonce: 1, Endpoints: []*messages.Endpoint{{Provider: "mem"}},

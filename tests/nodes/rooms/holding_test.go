@@ -13,6 +13,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 )
@@ -144,6 +145,7 @@ func TestAFullDecodeInstanceDoesNotStopPrefillForOthers(t *testing.T) {
 	for _, tp := range []int{1, 2} {
 		for _, in := range [][2]order{{together, together}, {prefillFirst, prefillFirst}, {together, decodeFirst}, {prefillOnly, together}} {
 			t.Run(fmt.Sprint("tp ", tp, in), func(t *testing.T) {
+				extent.OneIn(t, 3)
 				harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 					both := deploy(w, tp, "full", "other")
 					if err := move(both[0], 1, 1024, together, forever); err != nil {

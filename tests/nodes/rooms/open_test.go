@@ -7,6 +7,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )
 
@@ -31,6 +32,7 @@ func TestOpenWhoseContextEndsLeaksNothing(t *testing.T) {
 // Two kinds of caller must not affect an open room with the same ID: a duplicate caller that stops
 // waiting, and a caller whose room ended long ago.
 func TestACallerAffectsOnlyItsOwnRoom(t *testing.T) {
+	extent.Slow(t)
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
 		const room, tokens = 1, 512

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
@@ -59,6 +60,7 @@ func TestOneDeadLinkEndsARequestOnAllOfDecodesHosts(t *testing.T) {
 	for _, link := range [][2]string{{"p0", "d1"}, {"p1", "d1"}, {"p1", "d0"}, {"d0", "d1"}} {
 		for _, what := range []string{"data", "messages"} {
 			t.Run(fmt.Sprint(link, what), func(t *testing.T) {
+				extent.OneIn(t, 3)
 				harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 					f := newFourHosts(w)
 					a, b := f.hosts[link[0]], f.hosts[link[1]]

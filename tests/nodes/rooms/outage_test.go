@@ -11,6 +11,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
@@ -157,6 +158,7 @@ func TestAnOutageEndsTheRequestsThatNeedThePeer(t *testing.T) {
 
 // The link is down, and its last use is long ago, when the first request comes.
 func TestRequestsThatComeDuringAnOutageEndToo(t *testing.T) {
+	extent.Slow(t)
 	for _, name := range []string{"no data connection", "no messages"} {
 		t.Run(name, func(t *testing.T) {
 			eachAiling(t, 0, func(t *testing.T, a *ailing) {
@@ -192,6 +194,7 @@ func TestAnOutageLeavesACacheToAnotherDecodeServer(t *testing.T) {
 
 // The pause meets one room between two chunks, one whose parts wait for decode's engine, and one that has sent nothing.
 func TestALongPeerTimeoutOutlastsALongPause(t *testing.T) {
+	extent.Rare(t, "long pauses in virtual time")
 	for name, cut := range map[string]func(*ailing){
 		"everything":   func(a *ailing) { a.pause() },
 		"from prefill": func(a *ailing) { a.Cluster.Net.CutOneWay(prefillHost, decodeHost) },
@@ -232,6 +235,7 @@ func (a *ailing) stopDecodeFor(d time.Duration) {
 }
 
 func TestPausesWithTrafficBetweenThemAreNoOutage(t *testing.T) {
+	extent.Slow(t)
 	eachAiling(t, 0, func(t *testing.T, a *ailing) {
 		slow := a.open()
 		for range 8 {

@@ -16,6 +16,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )
 
@@ -106,6 +107,7 @@ func (d faultyDriver) call(engine.Map) error {
 }
 
 func TestADriverThatRefusesOrHangsLeavesThePairOnItsOtherPathForAPause(t *testing.T) {
+	extent.Slow(t)
 	for _, c := range []struct {
 		prefill, hangs bool
 		why, code      string

@@ -8,6 +8,7 @@ import (
 
 	"kvferry/node"
 	"kvferry/tests/support/device"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
@@ -120,6 +121,7 @@ func TestAPairReturnsFromTCPAfterItsNodesHaveLostEachOther(t *testing.T) {
 }
 
 func TestAPairThatMayNotFallBackWaitsForItsProvider(t *testing.T) {
+	extent.Slow(t)
 	for why, config := range map[string]func(*node.Config){
 		"got tcp, want shm or verbs (setting require)": func(c *node.Config) { c.Require = []string{"verbs"} },
 		"got ring, want direct (setting require)":      func(c *node.Config) { c.Require = []string{"direct"} },

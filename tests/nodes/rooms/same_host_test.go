@@ -8,6 +8,7 @@ import (
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/tests/support/device"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
@@ -104,6 +105,7 @@ func TestTwoGPUsOfOneHostGoDirect(t *testing.T) {
 }
 
 func TestOneHostKeepsSharedMemoryIfEitherSideRulesOutTheCards(t *testing.T) {
+	extent.Slow(t)
 	for why, config := range map[string]func(*node.Config){
 		"the setting paths does not allow":    func(c *node.Config) { c.Paths = []string{"ring"} },
 		"verbs is not in use":                 func(c *node.Config) { c.Require = []string{"shm"} },
@@ -123,6 +125,7 @@ func TestOneHostKeepsSharedMemoryIfEitherSideRulesOutTheCards(t *testing.T) {
 }
 
 func TestOneHostFollowsTheEnginesThatAttach(t *testing.T) {
+	extent.Slow(t)
 	onEitherSide(t, nil, func(w *harness.Cluster, h *oneHost, host string) {
 		g := h.start(w, host, harness.Named, harness.Named)
 		g.uses("shm", "ready", "mapped", "")
@@ -164,6 +167,7 @@ func TestOneHostReturnsToSharedMemoryWhileItsProbesFail(t *testing.T) {
 }
 
 func TestOneHostReturnsToSharedMemoryIfItsCardsDoNotConnect(t *testing.T) {
+	extent.Rare(t, "many retries")
 	for _, silent := range []bool{false, true} {
 		onEitherSide(t, nil, func(w *harness.Cluster, h *oneHost, host string) {
 			h.silent.Store(silent)

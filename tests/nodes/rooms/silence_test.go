@@ -10,6 +10,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )
 
@@ -155,6 +156,7 @@ func TestASilentRankFailsItsRoomsOnBothSidesUntilItThaws(t *testing.T) {
 }
 
 func TestAPauseOrASlowModelFailsNothing(t *testing.T) {
+	extent.Rare(t, "long pauses in virtual time")
 	onEachPath(t, func(t *testing.T, g *gpus) {
 		w, prefill, decode := g.Cluster, run(g.Cluster, g.Prefill[0]), run(g.Cluster, g.Decode)
 		defer prefill.end()

@@ -13,6 +13,7 @@ import (
 	"kvferry/internal/base/certs"
 	"kvferry/kv"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/tcp"
@@ -150,7 +151,7 @@ func carryThrottled(t *testing.T, mode harness.Mode, security *tcp.TLS, stops bo
 }
 
 func TestAThrottledTCPLinkFailsItsRoomsOnlyIfItStops(t *testing.T) {
-	harness.Long(t, "waits for a slow link in real time")
+	extent.Long(t, "waits for a slow link in real time")
 	var cases sync.WaitGroup // they only wait, so they all run at once
 	for name, c := range map[string]struct {
 		mode     harness.Mode

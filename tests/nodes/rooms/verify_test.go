@@ -10,6 +10,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
@@ -155,6 +156,7 @@ func TestAnUncheckedPairSaysWhyAndCanBeRefused(t *testing.T) {
 }
 
 func TestADamagingCardIsLeftForEverLongerPausesUntilItHasWorkedForAnHour(t *testing.T) {
+	extent.Rare(t, "hours of virtual time")
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		w.Config = func(_ string, c *node.Config) { c.Links.KeepOpen = true }
 		d := newDamaging(w, harness.Direct)

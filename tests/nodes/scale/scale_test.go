@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"kvferry/pairing"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/virtual"
 )
 
@@ -29,7 +30,7 @@ func measure(t *testing.T, nodes int, rates []int, progress func(string, ...any)
 // TestTable is the program behind scripts/scale-table.sh. Only a test can run in virtual time.
 func TestTable(t *testing.T) {
 	if *table == "" {
-		t.Skip("needs -table")
+		extent.Skip(t, "needs -table")
 	}
 	var results []Result
 	defer func() { fmt.Print(Tables(results)) }() // also if a later size fails

@@ -17,6 +17,7 @@ import (
 	"kvferry/messages"
 	"kvferry/node"
 	"kvferry/node/remoting"
+	"kvferry/tests/support/extent"
 )
 
 const (
@@ -144,6 +145,7 @@ func TestPortsAdmitOnlyValidCertificates(t *testing.T) {
 }
 
 func TestANodeWithPlainDataGetsNoSession(t *testing.T) {
+	extent.Slow(t)
 	f := secured(t)
 	// The node with the smaller name dials, so this one dials b and is dialed by a.
 	c := f.start(f.config("keys/c", func(c *node.Config) { c.Name, c.TLS, c.Certificates = "ab", c.Certificates, nil }))

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"kvferry/tests/support/extent"
 )
 
 // rotate changes the files of one node after the other. Rooms move until the node has reloaded, and for
@@ -46,6 +48,7 @@ func TestGossipKeysRotateUnderRunningRooms(t *testing.T) {
 }
 
 func TestANewCAShutsOutTheOldCertificates(t *testing.T) {
+	extent.Rare(t, "waits for new files to be read")
 	data := &dataPort{}
 	f := secured(t, data.record)
 	old, next := f.read("keys/ca.crt"), f.read("other/ca.crt")

@@ -6,15 +6,15 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
-	"kvferry/tests/support/harness"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/virtual"
 )
 
 // The runs must detect wiring faults between actors: lost local messages, and a supervisor that restarts
 // an actor without its state instead of stopping it.
 func TestSeededRunsDetectInjectedFaults(t *testing.T) {
-	harness.Long(t, "hundreds of seeds")
-	if virtual.DiffersUnderRace(t) {
+	extent.Long(t, "hundreds of seeds")
+	if virtual.RaceDetector {
 		t.Skip("slow under the race detector, and uses only one goroutine; .ci/run runs this test without the detector")
 	}
 	const within = 60 // seeds

@@ -20,6 +20,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/tests/nodes/seeded"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/fabric"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
@@ -30,7 +31,7 @@ import (
 // mailboxes and supervision, run on one goroutine in an order determined by the seed.
 // KVFERRY_SEEDS=first-last selects seeds; with -v, a single seed prints a trace.
 func TestSeededActors(t *testing.T) {
-	first, last := harness.Seeds(t, 1, harness.Fewer(t, 30))
+	first, last := harness.Seeds(t, 1, harness.Fewer(30))
 	began, failed, seen := time.Now(), 0, map[string]int{}
 	for seed := first; seed <= last; seed++ {
 		d := &run{t: t, tracing: testing.Verbose() && first == last, seen: seen}
@@ -47,6 +48,7 @@ func TestSeededActors(t *testing.T) {
 
 // A seed gives the same sequence of messages on any number of processors.
 func TestSeededRunsAreDeterministic(t *testing.T) {
+	extent.Slow(t)
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
 	seen := map[uint64]uint64{}
 	for seed := range uint64(3) {

@@ -32,6 +32,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvferry/tests/support/extent"
 )
 
 var (
@@ -67,7 +69,7 @@ func asked() bool {
 
 func TestChaos(t *testing.T) {
 	if !asked() {
-		t.Skip("needs several minutes on an idle machine: run it with -run TestChaos")
+		extent.Skip(t, "needs several minutes on an idle machine: run it with -run TestChaos")
 	}
 	if len(chosenFor(linked)) == 0 {
 		t.Fatalf("-fault is %q, want a part of a fault's name, such as %q", *only, faults[0].name)

@@ -132,7 +132,7 @@ func (d deployment) environment(c container) map[string]string {
 // kustomized returns the test's servers with a prefix for their names, as llm-d's guides have one.
 func kustomized(t *testing.T, client, components string) string {
 	if _, err := exec.LookPath(client); err != nil {
-		t.Skipf("%s is not installed: \".ci/run kubernetes\" installs it", client)
+		t.Skip("not every kubectl is installed: \".ci/run kubernetes\" installs them")
 	}
 	dir := t.TempDir()
 	if err := errors.Join(

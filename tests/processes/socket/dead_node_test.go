@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/freeze"
-	"kvferry/tests/support/harness"
 )
 
 // restart starts a new node with the same name and socket, as a supervisor would.
@@ -20,7 +20,7 @@ func (n *nodeProcess) restart(join *nodeProcess) *nodeProcess {
 }
 
 func TestDecodeHasItsPagesBackWhenPrefillsNodeDies(t *testing.T) {
-	harness.Long(t, "4 nodes die")
+	extent.Long(t, "4 nodes die")
 	p := startNode(t, "p")
 	d := startNode(t, "d", p)
 	a, b := startEngine(t, p, prefill, "p0"), startEngine(t, d, decode, "d0")
@@ -55,7 +55,7 @@ func TestDecodeHasItsPagesBackWhenPrefillsNodeDies(t *testing.T) {
 // rounds also suspend prefill's node. Decode's new node announces prefill's node to the engine
 // only after the copies have ended. From then on nothing writes to the pages.
 func TestPagesAreQuietWhenTheCopyingProcessIsAnnouncedAgain(t *testing.T) {
-	harness.Long(t, "5 nodes die, each at another moment of a copy")
+	extent.Long(t, "5 nodes die, each at another moment of a copy")
 	p := startNode(t, "p")
 	d := startNode(t, "d", p)
 	a, b := startEngine(t, p, prefill, "p0"), startEngine(t, d, decode, "d0")

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"kvferry/messages"
-	"kvferry/tests/support/harness"
+	"kvferry/tests/support/extent"
 )
 
 const (
@@ -50,7 +50,7 @@ var faults = []fault{
 // Whenever an engine fails, the other side's room ends and its pages are released. The failed
 // engine can use all its pages after it recovers. Other engines on the same nodes keep working.
 func TestAnEngineMayFailAtAnyMoment(t *testing.T) {
-	harness.Long(t, "30 engines fail, and some rooms wait for their limit")
+	extent.Long(t, "30 engines fail, and some rooms wait for their limit")
 	p := startNode(t, "p")
 	d := startNode(t, "d", p)
 	undisturbed := runBystanders(t, p, d)
@@ -61,6 +61,7 @@ func TestAnEngineMayFailAtAnyMoment(t *testing.T) {
 			t.Run(sides[side]+" "+fault.name, func(t *testing.T) {
 				for i := range stages {
 					t.Run(stages[i].name, func(t *testing.T) {
+						extent.OneIn(t, 3)
 						t.Parallel()
 						a := startEngine(t, p, prefill, fmt.Sprintf("p-%.3s-%d-%d", fault.name, side, i))
 						b := startEngine(t, d, decode, fmt.Sprintf("d-%.3s-%d-%d", fault.name, side, i))

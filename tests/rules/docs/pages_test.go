@@ -163,7 +163,7 @@ func TestDefectsOfAPageAreDetected(t *testing.T) {
 	r := load(t)
 	for text, want := range map[string]string{
 		"# A `b`: c\n# A b c\n[x](#a-b-c-1) [y](../sim)": "",
-		"```sh\ngo test -short ./...\n```":               "",
+		"```sh\ngo test ./transfer\n```":                 "",
 		"```sh\nkvferry sim && unknown\n```":             "has no rule",
 		"```sh\ngo test ./gone\n```":                     "does not run",
 		"```sh\nscripts/engines vllm router\n```":        "",

@@ -10,15 +10,15 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"kvferry/tests/support/extent"
 )
 
 // commandLimit stops a command that hangs. It allows for compiling on a busy machine.
 const commandLimit = 5 * time.Minute
 
 func TestCommandsSucceed(t *testing.T) {
-	if testing.Short() {
-		t.Skip("-short: builds the program and runs the documented commands")
-	}
+	extent.Rare(t, "builds the program and runs the documented commands")
 	program := filepath.Join(t.TempDir(), "kvferry")
 	shell(t, root, program, `go build -o "$KVFERRY" ./cmd/kvferry`)
 	for _, p := range load(t).pages {
@@ -33,7 +33,7 @@ func TestCommandsSucceed(t *testing.T) {
 			}
 			t.Run(filepath.Base(p.path)+" "+command, func(t *testing.T) {
 				if r.serves {
-					command = isolated(t, command)
+					command = isolated(t, strings.Replace(command, "go run ./cmd/node", "kvferry", 1)) // go run passes no signal on
 				}
 				shell(t, dir, program, withArguments(command, r.with))
 			})

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"kvferry/tests/support/extent"
 )
 
 // disposableHost prepares a new mount and network namespace, so that an installation leaves no trace on
@@ -34,9 +36,7 @@ wait $!
 `
 
 func TestTheServiceInstallsAndStartsAsDocumented(t *testing.T) {
-	if testing.Short() {
-		t.Skip("-short: builds the program")
-	}
+	extent.Long(t, "builds the program")
 	if out, err := exec.Command("unshare", "-mn", "sh", "-ec", disposableHost+"systemctl --version").CombinedOutput(); err != nil {
 		t.Skipf("needs root, namespaces and systemctl: %v: %s", err, out)
 	}

@@ -15,6 +15,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"kvferry/tests/support/extent"
 )
 
 // patience limits every wait. It is generous even for a busy machine.
@@ -30,9 +32,7 @@ type Page struct {
 // Find returns the path of the browser. It skips the test with -short, or if there is no browser.
 func Find(t testing.TB) string {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("-short: it starts a browser")
-	}
+	extent.Long(t, "it starts a browser")
 	if path := os.Getenv("CHROMIUM"); path != "" {
 		return path
 	}

@@ -21,6 +21,7 @@ import (
 	"kvferry/messages"
 	"kvferry/node"
 	"kvferry/tests/support/device"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/fabric"
 	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
@@ -30,6 +31,7 @@ import (
 // Test runs f in virtual time, with a cluster that is closed afterwards.
 func Test(t *testing.T, f func(t *testing.T, w *Cluster)) {
 	t.Helper()
+	extent.Few(t)
 	virtual.Test(t, func(t *testing.T) {
 		w := NewCluster(t)
 		f(t, w)

@@ -2,14 +2,12 @@ package harness
 
 import (
 	"context"
-	"hash/crc32"
-	"os"
-	"strconv"
 	"testing"
 
 	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/virtual"
 )
 
@@ -27,29 +25,18 @@ const (
 // Modes lists all modes.
 var Modes = []Mode{Pooled, Named, Ring, Direct}
 
-// turnVariable makes each case run in only one mode. The cases are spread over the modes by their names, and the
-// variable's number rotates them: four consecutive numbers run everything. Under the race detector, a case takes the next mode.
-const turnVariable = "KVFERRY_TEST_TURN"
-
+// modesOf returns all modes, or only the one that the case's name picks.
 func modesOf(t *testing.T) []Mode {
-	t.Helper()
-	text := os.Getenv(turnVariable)
-	if text == "" {
+	if extent.All() {
 		return Modes
 	}
-	turn, err := strconv.ParseUint(text, 10, 63)
-	if err != nil {
-		t.Fatalf("%s: got %q, want a whole number", turnVariable, text)
-	}
-	if virtual.DiffersUnderRace(t) {
-		turn++
-	}
-	return []Mode{Modes[(uint64(crc32.ChecksumIEEE([]byte(t.Name())))+turn)%uint64(len(Modes))]}
+	return []Mode{Modes[extent.Pick(t, "mode", len(Modes))]}
 }
 
 // TestModes is like Test, with a subtest for each Mode. f must reach its engines through the methods of Engine.
 func TestModes(t *testing.T, f func(t *testing.T, w *Cluster)) {
 	t.Helper()
+	extent.Few(t)
 	for _, mode := range modesOf(t) {
 		t.Run(string(mode), func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) {

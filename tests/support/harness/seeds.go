@@ -7,12 +7,13 @@ import (
 	"strings"
 	"testing"
 
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/virtual"
 )
 
-// Fewer returns n, or a third of n under the race detector. .ci/run covers all n without the detector.
-func Fewer(t testing.TB, n uint64) uint64 {
-	if virtual.DiffersUnderRace(t) {
+// Fewer returns a third of n, or n if everything runs without the race detector.
+func Fewer(n uint64) uint64 {
+	if virtual.RaceDetector || !extent.All() {
 		return n / 3
 	}
 	return n

@@ -2,4 +2,5 @@
 
 package virtual
 
-const raceDetector = false
+// RaceDetector reports whether the race detector is enabled.
+const RaceDetector = false

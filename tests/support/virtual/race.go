@@ -2,6 +2,6 @@
 
 package virtual
 
-// raceDetector reports whether the race detector is enabled. It slows down Go code many times over, but
+// RaceDetector reports whether the race detector is enabled. It slows down Go code many times over, but
 // not memory copies.
-const raceDetector = true
+const RaceDetector = true

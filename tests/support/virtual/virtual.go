@@ -20,7 +20,7 @@ var one struct {
 // relies on happens-before order and not on parallelism.
 func Test(t *testing.T, f func(*testing.T)) {
 	t.Helper()
-	if raceDetector {
+	if RaceDetector {
 		one.Lock()
 		if one.bubbles == 0 {
 			one.before = runtime.GOMAXPROCS(1)

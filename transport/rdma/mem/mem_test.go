@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
 )
@@ -25,6 +26,7 @@ func TestContract(t *testing.T) {
 }
 
 func TestContractWithUnorderedWrites(t *testing.T) {
+	extent.Rare(t, "repeats the contract")
 	// Delays of 0 to 6 ms keep some writes pending until the suite calls Quiesce, Revoke or Fence.
 	staggered := func(_, _ string, w *rdma.Write) Fate {
 		return Fate{Delay: time.Duration((w.ID+3)%4) * 2 * time.Millisecond}
@@ -40,6 +42,7 @@ func TestContractWithUnorderedWrites(t *testing.T) {
 }
 
 func TestContractThroughFaultsThatDoNothing(t *testing.T) {
+	extent.Rare(t, "repeats the contract")
 	rdmatest.Run(t, func(t *testing.T) (a, b rdma.Provider) {
 		n := newNetwork(t, Config{})
 		return NewFaults(n.Provider("a"), FaultsConfig{}), NewFaults(n.Provider("b"), FaultsConfig{})

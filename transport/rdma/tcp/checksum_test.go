@@ -10,6 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma"
 )
 
@@ -69,6 +70,7 @@ func TestChecksumsMatchThePayloadAndThePolicy(t *testing.T) {
 		"":              func(number uint64) bool { return number == 1 || number == 17 },
 	} {
 		t.Run(string(policy), func(t *testing.T) {
+			extent.OneIn(t, 2)
 			p := listen(t, Config{Connections: 1, FrameBytes: frameBytesMin, Checksum: policy})
 			x := newFakePeer(t, p, "b")
 			rng := rand.New(rand.NewPCG(1, 1))

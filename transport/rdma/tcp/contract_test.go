@@ -3,6 +3,7 @@ package tcp
 import (
 	"testing"
 
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
 )
@@ -26,6 +27,7 @@ func TestContract(t *testing.T) {
 
 // Small frames split rows and units, and many are in flight when one is refused.
 func TestContractWithSmallFrames(t *testing.T) {
+	extent.Rare(t, "repeats the contract")
 	rdmatest.Run(t, func(t *testing.T) (a, b rdma.Provider) {
 		c := Config{FrameBytes: 100_000, Connections: 3, Checksum: ChecksumFull}
 		return listen(t, c), listen(t, c)
@@ -33,12 +35,14 @@ func TestContractWithSmallFrames(t *testing.T) {
 }
 
 func TestContractWithTLS(t *testing.T) {
+	extent.Rare(t, "repeats the contract")
 	rdmatest.Run(t, func(t *testing.T) (a, b rdma.Provider) {
 		return listen(t, Config{Checksum: ChecksumOff, TLS: fixed(member())}), listen(t, Config{TLS: fixed(member())})
 	})
 }
 
 func TestContractWithTLSAndSmallFrames(t *testing.T) {
+	extent.Rare(t, "repeats the contract")
 	rdmatest.Run(t, func(t *testing.T) (a, b rdma.Provider) {
 		c := Config{FrameBytes: 100_000, Connections: 3, Checksum: ChecksumFull, TLS: fixed(member())}
 		return listen(t, c), listen(t, c)

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
 )
@@ -98,6 +99,7 @@ func (w widening) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 }
 
 func TestContractWhileSessionsWiden(t *testing.T) {
+	extent.Rare(t, "repeats the contract")
 	rdmatest.Run(t, func(t *testing.T) (rdma.Provider, rdma.Provider) {
 		c := Config{FrameBytes: 100_000}
 		a, b := listen(t, c), listen(t, c)

@@ -7,6 +7,7 @@ import (
 	"os"
 	"testing"
 
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
 )
@@ -14,7 +15,7 @@ import (
 // TestSoftRoCEContract runs the conformance suite between two soft-RoCE devices.
 func TestSoftRoCEContract(t *testing.T) {
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
-		t.Skip("runs only in the guest of tests/processes/softroce/run")
+		extent.Skip(t, "runs only in the guest of tests/processes/softroce/run")
 	}
 	if err := loadFrom(libraryName); err != nil {
 		t.Fatal(err)

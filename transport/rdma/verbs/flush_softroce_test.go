@@ -7,6 +7,7 @@ import (
 	"os"
 	"testing"
 
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma"
 )
 
@@ -14,7 +15,7 @@ import (
 // soft-RoCE supports no other.
 func TestSoftRoCELoopbackReadsMemory(t *testing.T) {
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
-		t.Skip("runs only in the guest of tests/processes/softroce/run")
+		extent.Skip(t, "runs only in the guest of tests/processes/softroce/run")
 	}
 	if err := loadFrom(libraryName); err != nil {
 		t.Fatal(err)

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
 )
@@ -54,7 +55,7 @@ func guestConfig(name string, devices ...string) Config {
 func inGuest(t *testing.T) {
 	t.Helper()
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
-		t.Skip("runs only in the guest of tests/processes/softroce/run")
+		extent.Skip(t, "runs only in the guest of tests/processes/softroce/run")
 	}
 	if err := loadFrom(libraryName); err != nil { // another test may have loaded a fake
 		t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvferry/internal/ring"
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma/verbs"
 )
 
@@ -17,10 +18,11 @@ func twins(p verbs.Pod) setup {
 	return setup{Wiring: verbs.Wiring{Plan: verbs.SubnetPerRail, Crossing: verbs.Routed}, Prefill: server{p, all8}, Decode: server{p, all8}}
 }
 
-// shortRuns skips a case under -short, unless it is one of those named.
+// shortRuns names the cases of a matrix that always run. The others take turns, and are too slow for the race detector.
 func shortRuns(t *testing.T, names ...string) {
-	if testing.Short() && !slices.Contains(names, path.Base(t.Name())) {
-		t.Skip("-short")
+	if !slices.Contains(names, path.Base(t.Name())) {
+		extent.Rare(t, "a matrix of simulated hosts")
+		extent.Long(t, "a matrix of simulated hosts")
 	}
 }
 
@@ -78,7 +80,7 @@ func TestAGPUIsRegisteredWithItsNearCardsOnly(t *testing.T) {
 		{verbs.Pod{}, settings{Paths: []string{"direct"}}, 8},
 		{verbs.Pod{}, settings{Require: []string{"direct"}}, 8},
 	} {
-		if testing.Short() && i > 0 {
+		if !extent.All() && i > 0 {
 			break
 		}
 		if got := count(c.pod, c.settings); got == 0 || got*verbs.HostRails != all*c.cards {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/fabric"
 	"kvferry/transport/rdma/verbs"
 )
@@ -196,6 +197,7 @@ func TestPausesUseUpNoPosts(t *testing.T) {
 }
 
 func TestHostsReturnFromTCP(t *testing.T) {
+	extent.Slow(t)
 	for name, every := range map[string]time.Duration{"busy": 3 * time.Second, "idle": 2 * time.Minute} {
 		t.Run(name, func(t *testing.T) {
 			onHosts(t, twoRanks(verbs.Pod{}, settings{TCP: true}), func(h *hosts) {

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma/verbs"
 )
@@ -17,9 +18,10 @@ import (
 // Every fourth seed draws pauses of the network instead, which may fail none either.
 // The seed does not fix the order of goroutines, so a failure may need several runs to come again.
 func TestSeededHosts(t *testing.T) {
-	first, last := harness.Seeds(t, 1, harness.Fewer(t, 24))
+	first, last := harness.Seeds(t, 1, harness.Fewer(24))
 	for seed := first; seed <= last; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			extent.Few(t)
 			t.Cleanup(func() {
 				if t.Failed() {
 					t.Logf("to repeat: KVFERRY_SEEDS=%d go test ./transport/rdma/verbs -run TestSeededHosts -count 20", seed)
@@ -133,7 +135,8 @@ func (x *side) uses(rail int) bool {
 // The only cards with keys for the memory fail in a pause, and are tried again later than other cards. That order of events
 // comes in about one run of three.
 func TestAPauseDelaysTheOnlyCardsWithKeys(t *testing.T) {
-	for range harness.Fewer(t, 12) {
+	extent.Slow(t)
+	for range harness.Fewer(12) {
 		d := draws{rand.New(rand.NewPCG(84, 0))}
 		onHosts(t, d.pausedSetup(), d.runPauses)
 	}

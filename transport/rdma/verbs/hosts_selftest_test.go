@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/verbs"
 )
@@ -23,7 +24,7 @@ import (
 func TestHostNodesOfTheSelftest(t *testing.T) {
 	folder := os.Getenv("KVFERRY_TEST_SOCKETS")
 	if folder == "" {
-		t.Skip("only the tests of the simulated GPU run this")
+		extent.Skip(t, "only the tests of the simulated GPU run this")
 	}
 	var faults map[string]struct{ Dropping, Crawling []int }
 	if err := json.Unmarshal([]byte(os.Getenv("KVFERRY_TEST_FAULTS")), &faults); err != nil {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kvferry/pairing"
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma/verbs"
 )
 
@@ -23,7 +24,7 @@ func TestUnlikeHostsGoDirectByTheNearestCards(t *testing.T) {
 		return server{pod{Virtual: true, Lacks: append(all8[:rail:rail], all8[rail+1:]...)}, []int{rail}}
 	}
 	lowPod, highPod := server{pod{Lacks: all8[4:]}, all8[:4]}, server{pod{Lacks: all8[:4]}, all8[4:]}
-	for i, c := range []struct {
+	for _, c := range []struct {
 		name            string
 		wiring          verbs.Wiring
 		prefill, decode server
@@ -52,16 +53,15 @@ func TestUnlikeHostsGoDirectByTheNearestCards(t *testing.T) {
 		{"far-cards-refuse", routed, server{pod{OnlyNear: true}, all8[:4]}, server{pod{OnlyNear: true}, all8[4:]}, 8, false},
 	} {
 		for dialer, decodeDials := range map[string]bool{"prefill-dials": false, "decode-dials": true} {
-			if testing.Short() && decodeDials == (i%2 == 0) {
-				continue
-			}
 			needsFar := c.far && c.name != "port-slow-silent" // a slow port is not in use, so it is not the nearest
-			if needsFar && (!testing.Short() || c.name == "other-gpus-silent") {
+			if needsFar {
 				t.Run(c.name+"/"+dialer+"/ring", func(t *testing.T) {
+					extent.OneIn(t, 4)
 					onHosts(t, setup{c.wiring, c.prefill, c.decode, decodeDials, settings{}, cache{}}, takesTheRing)
 				})
 			}
 			t.Run(c.name+"/"+dialer, func(t *testing.T) {
+				extent.OneIn(t, 6)
 				onHosts(t, setup{c.wiring, c.prefill, c.decode, decodeDials, settings{AllCards: c.far}, cache{}}, func(h *hosts) {
 					h.waitPaired()
 					for range 14 { // long enough for lost stripes to be offered again several times
@@ -171,6 +171,7 @@ func TestARailThatHasFailedIsTriedWhenAllOthersFail(t *testing.T) {
 // With -v, this prints how long the first request of 8 ranks takes after a pause, if queue pairs take a card's
 // set-up times. The time is virtual, so it leaves out the CPU's work.
 func TestAnIdleLinkWakes(t *testing.T) {
+	extent.Slow(t)
 	for name, gpus := range map[string][]int{"same GPUs": all8, "other GPUs": {4, 5, 6, 7, 0, 1, 2, 3}} {
 		for _, setUp := range []bool{true, false} {
 			s := setup{Wiring: verbs.Wiring{Plan: verbs.SubnetPerRail, Crossing: verbs.Routed, SetUp: setUp}, Prefill: server{GPUs: all8}, Decode: server{GPUs: gpus}}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/verbs/control"
 )
@@ -223,6 +224,7 @@ func TestSessionEndingDuringStripeSetupLeaksNothing(t *testing.T) {
 
 // One message can make another invalid, so try all pairs.
 func TestAnyTwoPeerMessagesAffectOnlyTheirSession(t *testing.T) {
+	extent.Rare(t, "every pair of messages")
 	kinds := slices.DeleteFunc(frameKinds(), func(f *control.Frame) bool { return proto.Size(f) > textMost })
 	for _, dial := range []bool{false, true} {
 		for i, a := range kinds {

@@ -13,6 +13,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"kvferry/tests/support/extent"
 )
 
 // end is one side of a connection in the guest.
@@ -37,7 +39,7 @@ const (
 func ends(t *testing.T) (a, b *end) {
 	t.Helper()
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
-		t.Skip("runs only in the guest of tests/processes/softroce/run")
+		extent.Skip(t, "runs only in the guest of tests/processes/softroce/run")
 	}
 	devices, err := Devices("/sys")
 	if err != nil {
@@ -213,7 +215,7 @@ func TestSoftRoCEFailedQueuePairReceivesNothing(t *testing.T) {
 // guest runs this test as an unprivileged user.
 func TestSoftRoCEMemoryLimit(t *testing.T) {
 	if os.Getenv("KVFERRY_SOFTROCE") != "nobody" {
-		t.Skip("runs only as the user nobody in the guest of tests/processes/softroce/run")
+		extent.Skip(t, "runs only as the user nobody in the guest of tests/processes/softroce/run")
 	}
 	if err := loadFrom(libraryName); err != nil {
 		t.Fatal(err)

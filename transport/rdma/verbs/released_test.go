@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"kvferry/tests/support/extent"
 )
 
 // releases lists the commits whose nodes must pair with those of this source.
@@ -20,9 +22,8 @@ var releases = []struct{ number, commit string }{{"0.2.0", "6aff6d24"}, {"0.3.0"
 // A released node and a new one move right bytes over RDMA, whichever of them dials and whichever sends. Both are
 // processes, on a stand-in for libibverbs.
 func TestAReleasedNodePairsWithANewOne(t *testing.T) {
-	if testing.Short() {
-		t.Skip("-short: it builds programs")
-	}
+	extent.Rare(t, "it builds earlier releases")
+	extent.Long(t, "it builds programs")
 	for _, r := range releases {
 		t.Run(r.number, func(t *testing.T) { pairWithRelease(t, r.commit) })
 	}

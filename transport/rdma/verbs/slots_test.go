@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"kvferry/tests/support/extent"
 )
 
 // An immediate maps to its grant until it is released, and to none afterwards, even when slots
@@ -91,6 +93,7 @@ func TestSlotReuseIsDelayed(t *testing.T) {
 
 // An immediate repeats only after its slot has used every epoch.
 func TestImmediateRepeatsOnlyAfterAllEpochs(t *testing.T) {
+	extent.Slow(t)
 	var s slots
 	first, _ := s.take(&grant{})
 	s.release(first)

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
 )
@@ -73,6 +74,9 @@ func TestContract(t *testing.T) {
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			if c.name != "two rails and one" {
+				extent.Rare(t, "repeats the contract")
+			}
 			rdmatest.Run(t, func(t *testing.T) (a, b rdma.Provider) {
 				f := newSoft()
 				c.with(f)

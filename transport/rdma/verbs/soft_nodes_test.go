@@ -18,6 +18,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/verbs"
 )
@@ -96,7 +97,7 @@ func TestNodesMoveDeviceMemoryOverTheSoftwareFabric(t *testing.T) {
 func TestHostNodesOnTheSoftwareFabric(t *testing.T) {
 	folder := os.Getenv("KVFERRY_TEST_SOCKETS")
 	if folder == "" {
-		t.Skip("only the tests of the simulated GPU run this")
+		extent.Skip(t, "only the tests of the simulated GPU run this")
 	}
 	var join []string
 	for n, card := range verbs.SoftCards(t, false) {

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
 )
@@ -18,6 +19,7 @@ import (
 // write completes once, and nothing hangs. It does not check the source of a write that completes
 // as Unknown. KVFERRY_SEEDS=FIRST-LAST selects other seeds.
 func TestSwarm(t *testing.T) {
+	extent.Slow(t)
 	first, last := 1, 12
 	if s := os.Getenv("KVFERRY_SEEDS"); s != "" {
 		if _, err := fmt.Sscanf(s, "%d-%d", &first, &last); err != nil {

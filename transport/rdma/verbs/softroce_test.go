@@ -5,13 +5,15 @@ package verbs
 import (
 	"os"
 	"testing"
+
+	"kvferry/tests/support/extent"
 )
 
 // TestSoftRoCE runs in the guest of tests/processes/softroce: two devices in software, with the
 // real library and the real kernel.
 func TestSoftRoCE(t *testing.T) {
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
-		t.Skip("runs only in the guest of tests/processes/softroce/run")
+		extent.Skip(t, "runs only in the guest of tests/processes/softroce/run")
 	}
 	devices, err := Devices("/sys")
 	if err != nil {

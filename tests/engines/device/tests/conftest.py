@@ -9,8 +9,13 @@ from collections.abc import Iterator
 import pytest
 import torch._dynamo  # noqa: F401 - each fork would import it at its first operator, which takes seconds
 
+from ...turns import in_turn
 from ..forks import forked
 from .nodes import Nodes, on_the_software_fabric, started, with_paths
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    items[:] = in_turn(items)
 
 
 @pytest.hookimpl(tryfirst=True)
