@@ -1,6 +1,7 @@
 package remoting
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -11,8 +12,8 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// NewSystem returns an actor system that writes its warnings to log. Other actor systems in the process
-// keep their own loggers.
+// NewSystem returns an actor system that writes its warnings to log, which may be nil. Other actor systems
+// in the process keep their own loggers.
 func NewSystem(log *zap.Logger, options ...actor.ConfigOption) *actor.ActorSystem {
 	factory := actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(Handler(log)) })
 	system := actor.NewActorSystem(append([]actor.ConfigOption{factory}, options...)...)
@@ -36,6 +37,7 @@ func shrink(table *actor.SliceMap) {
 // Handler forwards the actor framework's log to zap. It drops Info, which lists each connection and whole
 // messages. It lowers errors to Warn, because they only mean that a peer is gone.
 func Handler(log *zap.Logger) slog.Handler {
+	log = cmp.Or(log, zap.NewNop())
 	core, err := zapcore.NewIncreaseLevelCore(log.Core(), zapcore.WarnLevel)
 	if err != nil {
 		core = log.Core() // its level is already above Warn

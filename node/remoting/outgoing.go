@@ -23,11 +23,15 @@ type outgoing struct {
 	messageMax int // bytes
 	queueMax   int // bytes
 	idleAfter  time.Duration
+	peerPrefix string
 	writers    sync.WaitGroup
 
 	mu     sync.Mutex
 	queues map[string]*queue // nil after close
 }
+
+// PeerPrefix returns Config.PeerPrefix. A node has only the actor system, and finds this method through its resolvers.
+func (o *outgoing) PeerPrefix() string { return o.peerPrefix }
 
 // queue holds the unsent letters and the watches for one address. It is removed when its connection ends,
 // unless letters arrive while an unused connection closes; see write.

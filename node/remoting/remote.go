@@ -1,6 +1,7 @@
 package remoting
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -40,8 +41,9 @@ type Remote struct {
 
 // Start listens and gives system its address. Call it before spawning any actor, because earlier PIDs lack
 // that address. Start refuses a system that already has remoting. To get the effect of PeerDown on such a
-// system, publish a remote.EndpointTerminatedEvent on its event stream.
+// system, publish a remote.EndpointTerminatedEvent on its event stream. log may be nil.
 func Start(system *actor.ActorSystem, config Config, log *zap.Logger) (*Remote, error) {
+	log = cmp.Or(log, zap.NewNop())
 	c, err := config.resolve()
 	if err != nil {
 		return nil, err
@@ -105,7 +107,7 @@ func (r *Remote) options(c Config) ([]grpc.ServerOption, error) {
 // attach gives the system its address, and routes messages for other addresses to outgoing.
 func (r *Remote) attach(c Config) {
 	r.outgoing = &outgoing{
-		system: r.system, log: r.log, queues: map[string]*queue{},
+		system: r.system, log: r.log, queues: map[string]*queue{}, peerPrefix: c.PeerPrefix,
 		messageMax: c.MessageMax, queueMax: max(queuedMost, c.frameMax()), idleAfter: actorIdle,
 		dial: func(address string) (*grpc.ClientConn, error) { return r.dial(address, actorOptions(c)...) },
 	}
