@@ -22,7 +22,7 @@ func (e *Conflict) Error() string {
 
 // namesakes ends the texts about a rank that two live engines claim. namesakeField marks such a reason in a readiness report.
 const (
-	namesakes     = "two servers have one name, which in vLLM is the engine_id, and each needs its own"
+	namesakes     = "two servers have one name, which in vLLM is the engine_id and in Go EngineConfig.Instance, and each needs its own"
 	namesakeField = "namesake"
 )
 
@@ -31,16 +31,16 @@ type Occupied struct {
 	Engine  messages.Engine
 	Holder  messages.Engine
 	Node    messages.Node // the holder's node
-	Address string        // that node's address; empty for the local node
+	Address string        // that node's address; empty for the local node, or if it is not known yet
 }
 
 func (e *Occupied) Error() string {
-	at := e.Address
-	if at == "" {
-		at = "this node"
+	node := e.Node.String()
+	if e.Address != "" {
+		node += " (" + e.Address + ")"
 	}
-	return fmt.Sprintf("engine %s: its place is held by %s on node %s (%s), which is still alive: stop that engine first; %s",
-		e.Engine, e.Holder, e.Node, at, namesakes)
+	return fmt.Sprintf("engine %s: its place is held by %s on node %s, which is still alive: stop that engine first; %s",
+		e.Engine, e.Holder, node, namesakes)
 }
 
 // FieldError is the error for an out-of-range value in an engine description.
