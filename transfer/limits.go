@@ -54,6 +54,7 @@ type Limits struct {
 	// The decider must time out first, so that the others get its outcome. But its writing
 	// time starts only when it receives its first byte. It can therefore lag behind another
 	// participant by as much as Wait. To cover this lag, Vote exceeds Decide + Wait.
+	// Unless it is given, it grows as far as that needs.
 	Decide, Vote time.Duration
 
 	// Drain is how long the grants of a failed room may stay open before the receiver
@@ -101,20 +102,28 @@ type Limits struct {
 
 	// EarlyVotes is how many votes a decider stores for rooms that are not open yet.
 	// EarlyShare is how many of them may come from one instance. EarlyKeep is how long
-	// they are stored; it is at least Vote, the time that a voter waits.
+	// they are stored; it is at least Vote, the time that a voter waits. Unless it is
+	// given, it grows with Vote.
 	EarlyVotes, EarlyShare int
 	EarlyKeep              time.Duration
 }
 
 // Resolve returns l with defaults in its zero fields, or an error if a limit is invalid.
 func (l Limits) Resolve() (Limits, error) {
+	given := l
 	for _, f := range l.durations() {
 		if *f.value == 0 {
 			*f.value = f.def
 		}
-		if *f.value < time.Millisecond || *f.value > 24*time.Hour {
+		if *f.value < time.Millisecond || *f.value > EngineLimitMost {
 			return l, fmt.Errorf("room limits: %s is %v, want 1ms to 24h", f.name, *f.value)
 		}
+	}
+	if given.Vote == 0 {
+		l.Vote = min(max(l.Vote, l.voteLeast()), EngineLimitMost)
+	}
+	if given.EarlyKeep == 0 {
+		l.EarlyKeep = max(l.EarlyKeep, l.Vote)
 	}
 	for _, f := range l.counts() {
 		if *f.value == 0 {
@@ -183,6 +192,8 @@ func (l *Limits) counts() []countLimit {
 	}
 }
 
+func (l *Limits) voteLeast() time.Duration { return l.Wait + l.Decide + 2*l.ResendMost }
+
 // relations checks the constraints between limits.
 func (l *Limits) relations() error {
 	for _, r := range []struct {
@@ -194,7 +205,7 @@ func (l *Limits) relations() error {
 		{2*l.ResendMost <= l.Word, fmt.Sprintf("Word is %v, want at least two ResendMost (%v): a lost outcome must have time to be resent", l.Word, l.ResendMost)},
 		{2*l.Progress <= l.Stall, fmt.Sprintf("Stall is %v, want at least two Progress (%v): the sender knows the cause and must fail first", l.Stall, l.Progress)},
 		{l.Stall < l.Grace, fmt.Sprintf("Grace is %v, want more than Stall (%v): otherwise a stall is never detected", l.Grace, l.Stall)},
-		{l.Wait+l.Decide+2*l.ResendMost <= l.Vote, fmt.Sprintf("Vote is %v, want at least Wait (%v), Decide (%v) and two ResendMost (%v) together, so that the decider times out first", l.Vote, l.Wait, l.Decide, l.ResendMost)},
+		{l.voteLeast() <= l.Vote, fmt.Sprintf("Vote is %v, want at least Wait (%v), Decide (%v) and two ResendMost (%v) together, so that the decider times out first", l.Vote, l.Wait, l.Decide, l.ResendMost)},
 		{l.Word <= l.Linger, fmt.Sprintf("Linger is %v, want at least Word (%v)", l.Linger, l.Word)},
 		{l.Vote <= l.EarlyKeep, fmt.Sprintf("EarlyKeep is %v, want at least Vote (%v)", l.EarlyKeep, l.Vote)},
 		{l.EarlyShare <= l.EarlyVotes, fmt.Sprintf("EarlyShare is %d, want at most EarlyVotes (%d)", l.EarlyShare, l.EarlyVotes)},

@@ -230,7 +230,7 @@ func TestLimitsFitTogether(t *testing.T) {
 		"Word":       {Word: time.Second},
 		"Stall":      {Progress: 20 * time.Second},
 		"Grace":      {Grace: 10 * time.Second},
-		"Vote":       {Decide: 20 * time.Second},
+		"Vote":       {Decide: 20 * time.Second, Vote: 45 * time.Second},
 		"Linger":     {Linger: 2 * time.Second},
 		"EarlyKeep":  {EarlyKeep: time.Second},
 		"EarlyShare": {EarlyShare: 5000},
