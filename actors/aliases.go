@@ -8,7 +8,8 @@ import (
 	"kvferry/pairing"
 )
 
-// Calls to an engine and their results. Run "go doc kvferry/internal/engine NAME" for the fields.
+// Calls to an engine and their results. For the fields, ask go doc for the name on the right, as in
+// "go doc kvferry/internal/engine.Limits".
 type (
 	Handle       = engine.Handle // take one from Env.NextID for each request
 	OpenSend     = engine.OpenSend

@@ -14,7 +14,8 @@ import (
 // of calling Serve. They share their routing with Serve: both use engine.Router.
 // They are deprecated: they keep working, and gain no features.
 
-// RoomBase is what a custom engine actor keeps of a room.
+// RoomBase is what a custom engine actor keeps of a room. An actor that sends PostWrite must also handle
+// WriteNotTaken, which is routine while a link wakes: pass it to the room's sender as transfer.NotTaken.
 //
 // Deprecated: Give the engine node.OwnPages, which leaves the pages to the host and the rooms to KVFerry.
 type RoomBase struct {

@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -89,10 +90,11 @@ func NewEngine(c EngineConfig, role messages.Role) (_ *Engine, err error) {
 	if c.Own != nil {
 		resolve = engine.ResolveNaming
 	}
-	if c.Limits, err = resolve(c.Limits); err != nil {
+	if c.Rooms, err = c.Rooms.Resolve(); err != nil {
 		return nil, err
 	}
-	if c.Rooms, err = c.Rooms.Resolve(); err != nil {
+	c.Limits.Wait = cmp.Or(c.Limits.Wait, c.Rooms.Wait)
+	if c.Limits, err = resolve(c.Limits); err != nil {
 		return nil, err
 	}
 	i := slices.IndexFunc(c.Layout.Engines, func(e kv.Engine) bool { return e.Rank == c.Self.Rank })

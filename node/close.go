@@ -21,7 +21,12 @@ import (
 // after it returns. If a provider cannot ensure that, the error matches [ErrUnfenced]. The node has
 // stopped even if Close returns an error. Further calls wait for the first call and return its result.
 func (n *Node) Close(ctx context.Context) error {
-	n.closing.Do(func() { n.closed = n.close(ctx) })
+	isFirst := n.closing.CompareAndSwap(false, true)
+	if isFirst {
+		n.closed = n.close(ctx)
+		close(n.hasClosed)
+	}
+	<-n.hasClosed // virtual time would stand still during a wait for a sync.Once
 	return n.closed
 }
 
@@ -83,6 +88,7 @@ func (n *Node) release(ctx context.Context) error {
 		errs = append(errs, n.relay.Close())
 	}
 	if n.root != nil {
+		rootsProviders.Delete(n.rootKey())
 		n.stopActors()
 		// Release the memory only if all providers closed cleanly. Otherwise it may still be registered.
 		if errs = append(errs, n.unfenced); n.unfenced == nil {
@@ -111,23 +117,23 @@ func (n *Node) release(ctx context.Context) error {
 // was suspended in the middle of a copy, or an RDMA device hangs. Do not use that memory again.
 var ErrUnfenced = errors.New("node: a peer may still write the engines' memory")
 
-// watchClose returns providers that record the errors of their Close in n.unfenced.
-func (n *Node) watchClose(providers []rdma.Provider) (watched []rdma.Provider) {
+// watchClose returns providers that record the errors of their Close in t.unfenced.
+func (t *tree) watchClose(providers []rdma.Provider) (watched []rdma.Provider) {
 	for _, p := range providers {
-		watched = append(watched, watchedProvider{p, n})
+		watched = append(watched, watchedProvider{p, t})
 	}
 	return watched
 }
 
 type watchedProvider struct {
 	rdma.Provider
-	node *Node
+	tree *tree
 }
 
 func (p watchedProvider) Close() error {
 	err := p.Provider.Close()
 	if err != nil {
-		p.node.unfenced = fmt.Errorf("%w: %w", cmp.Or(p.node.unfenced, ErrUnfenced), err)
+		p.tree.unfenced = fmt.Errorf("%w: %w", cmp.Or(p.tree.unfenced, ErrUnfenced), err)
 	}
 	return err
 }

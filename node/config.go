@@ -205,7 +205,7 @@ type Embed struct {
 	PeerDown func(address string)
 
 	// Prefix is the name of the root actor. All nodes of a cluster must use the same prefix. The default
-	// is kvferry.
+	// is kvferry. A System that runs package remoting needs the PeerPrefix Prefix + "/peers/".
 	Prefix string
 
 	// Providers overrides Config.Providers with running providers, in order of preference. The node

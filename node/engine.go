@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -45,8 +46,8 @@ type SendRequest struct {
 	// Tokens is the length of the request.
 	Tokens uint64
 	// Wait limits the total time spent waiting for pages and for the decode side. It is one limit for
-	// both, counted from the call to Open. Zero selects EngineConfig.Limits.Wait. Config.Rooms.WaitMax
-	// caps the value.
+	// both, counted from the call to Open. Zero selects EngineConfig.Limits.Wait, whose default is
+	// Config.Rooms.Wait. Config.Rooms.WaitMax caps the value.
 	Wait time.Duration
 	// RequestID is the caller's own ID for the request. Logs, traces and "kvferry room" show it.
 	RequestID string
@@ -68,7 +69,8 @@ type ReceiveRequest struct {
 	// The room transfers tokens [Prefix, Length). The decode engine already has the earlier tokens.
 	Prefix, Length uint64
 	// Wait limits the total time spent waiting for pages and for the prefill side. It is one limit
-	// for both, counted from the call to Receive. Its default and cap are those of SendRequest.Wait.
+	// for both, counted from the call to Receive until the first byte, so it also covers the computing of
+	// the first chunk. Its default and cap are those of SendRequest.Wait.
 	Wait time.Duration
 	// RequestID, Place and Hash work as in SendRequest.
 	RequestID string
@@ -191,7 +193,9 @@ func startWith[E any](ctx context.Context, c Config, e EngineConfig, attach func
 	}
 	attached, err := attach(n, ctx, e)
 	if err != nil {
-		return nil, errors.Join(err, n.Close(ctx))
+		err = errors.Join(err, n.Close(ctx))
+		n.ports.GiveBack()
+		return nil, err
 	}
 	return attached, nil
 }
@@ -211,10 +215,13 @@ func (n *Node) attach(ctx context.Context, c EngineConfig, role messages.Role) (
 	if err != nil {
 		return nil, err
 	}
-	s.pin() // keeps a concurrent Close from unmapping the memory
+	pinned := s.pin() // keeps a concurrent Close from unmapping the memory
+	if !pinned {
+		return nil, errClosedMeanwhile
+	}
 	defer s.unpin()
 	n.storages.Store(s, nil)
-	c.Memory, how.unmaps = s.regions, c.Memory == nil
+	c.Memory = s.regions
 	e, err := n.spawnAndAttach(ctx, c, role, how)
 	if err != nil {
 		n.closeStorage(s)
@@ -228,13 +235,15 @@ func (n *Node) attach(ctx context.Context, c EngineConfig, role messages.Role) (
 type attachment struct {
 	own      *actors.Own // set if the engine allocates its own pages
 	external bool        // the engine runs in another process
-	unmaps   bool        // the node unmaps the memory if attaching fails
 
 	bothRoles bool // see socket.Attachment
 }
 
 // spawnAndAttach attaches an engine whose config is already validated.
 func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages.Role, how attachment) (*engine, error) {
+	if err := checkPeerPrefix(n.env.System, n.env.Names); err != nil {
+		return nil, err
+	}
 	if c.Near.PCI != "" || c.Near.NUMA != nil || len(c.Near.Devices) > 0 {
 		for _, m := range c.Memory {
 			m.SetNear(c.Near)
@@ -246,17 +255,15 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 	if err != nil {
 		return nil, err
 	}
-	release := func() { unclaim(m.Memory) }
+	quiet := make(chan struct{})
+	release := sync.OnceFunc(func() { close(quiet) })
 	if !how.external {
-		if err := n.claim(m.Memory, c.Memory); err != nil {
+		release, err = n.occupy(m.Memory, c.Memory, quiet)
+		if err != nil {
 			return nil, err
 		}
 	}
-	quiet := make(chan struct{})
-	m.Quiet = func() {
-		release()
-		close(quiet)
-	}
+	m.Quiet = release
 	type spawned struct {
 		pid *actor.PID
 		err error
@@ -279,12 +286,14 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 	})
 	if err != nil { // the actor may still be spawned
 		if n.Err() != nil {
+			<-n.stopped
 			release()
 		}
-		n.stopEngine(id, how.unmaps)
+		n.stopEngine(ctx, id, how, quiet)
 		return nil, err
 	}
 	if s.err != nil {
+		<-quiet
 		return nil, s.err
 	}
 	select {
@@ -298,7 +307,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		err = n.awaitKnown(ctx, id, gone)
 	}
 	if err != nil {
-		n.stopEngine(id, how.unmaps)
+		n.stopEngine(ctx, id, how, quiet)
 		return nil, err
 	}
 	return &engine{node: n, id: id, pid: s.pid, gone: gone, quiet: quiet}, nil
@@ -318,16 +327,16 @@ func (n *Node) awaitKnown(ctx context.Context, id messages.Engine, gone <-chan s
 	return cmp.Or(err, lost)
 }
 
-// stopEngine stops an engine that failed to attach. If wait is set, it blocks until the engine or
-// the node has stopped. Callers that go on to unmap the engine's memory must set wait.
-func (n *Node) stopEngine(id messages.Engine, wait bool) {
-	stopped := make(chan struct{})
-	n.env.System.Root.Send(n.engines, &actors.StopEngine{Engine: id, Done: func(int) { close(stopped) }})
-	if !wait {
-		return
+// stopEngine stops an engine that failed to attach, and waits until its memory is free or ctx ends. Nothing holds
+// the memory of an external engine, so the wait for that ignores ctx.
+func (n *Node) stopEngine(ctx context.Context, id messages.Engine, how attachment, quiet <-chan struct{}) {
+	if how.external {
+		ctx = context.WithoutCancel(ctx)
 	}
+	n.env.System.Root.Send(n.engines, &actors.StopEngine{Engine: id, Done: func(int) {}})
 	select {
-	case <-stopped:
+	case <-quiet:
+	case <-ctx.Done():
 	case <-n.stopped:
 	}
 }

@@ -16,6 +16,7 @@ import (
 // other fields have defaults.
 type EngineConfig struct {
 	// Instance names the instance that the engine belongs to. The default is "prefill" or "decode".
+	// Each replica needs its own name.
 	Instance string
 
 	// Rank is the engine's position in its instance. The default is the first rank.
@@ -25,10 +26,10 @@ type EngineConfig struct {
 	// Unless OwnPages is set, each room needs one metadata row of at least MetaHeader bytes.
 	Layout *Layout
 
-	// Memory lists the engine's regions. The shards in Layout refer to them by index. Keep the regions
-	// mapped until Detach returns nil or Node.Close returns. Also keep them mapped until every Transfer has
-	// returned, because Detach and Close do not wait for callbacks. If Memory is nil, the node allocates
-	// host memory and keeps it mapped by the same rules.
+	// Memory lists the engine's regions. The shards in Layout refer to them by index. The engine uses them
+	// until Detach returns nil or Node.Close returns, and until every Transfer has returned, because Detach
+	// and Close do not wait for callbacks. An earlier Memory.Close returns an error and takes effect then.
+	// If Memory is nil, the node allocates host memory, also with OwnPages, and closes it by the same rules.
 	//
 	// Each byte belongs to at most one engine. An engine owns its metadata rows, and each of its
 	// tensors from the first byte to the last. The node refuses a second engine that uses any of these
@@ -104,7 +105,10 @@ func (c EngineConfig) resolve(role messages.Role) (_ EngineConfig, err error) {
 	if c.Layout, err = c.layout(); err != nil {
 		return c, err
 	}
-	if c.Limits, err = c.Limits.Resolve(); err != nil {
+	if _, err := c.Limits.Resolve(); err != nil { // the engine's actor fills in the defaults of its kind
+		return c, err
+	}
+	if err := checkOpen(c.Memory); err != nil {
 		return c, err
 	}
 	return c, c.check()

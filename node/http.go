@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -44,12 +45,17 @@ func (c *Config) requiredPorts() (all []string) {
 	if c.Embed.System == nil {
 		all = append(all, net.JoinHostPort(c.bindHost, strconv.Itoa(c.ActorPort)))
 	}
-	if len(c.Embed.Providers) == 0 {
-		all = append(all, net.JoinHostPort(c.dataHost, strconv.Itoa(c.DataPort)), net.JoinHostPort(c.bindHost, strconv.Itoa(c.VerbsPort)))
-	}
 	if c.HTTP != "" && !c.HTTPOptional {
 		all = append(all, c.HTTP)
 	}
+	if len(c.Embed.Providers) > 0 {
+		return all
+	}
+	if slices.Contains(c.Providers, "tcp") {
+		all = append(all, net.JoinHostPort(c.dataHost, strconv.Itoa(c.DataPort)))
+	}
+	// This one is last, because a node without RDMA starts even if it is taken.
+	all = append(all, net.JoinHostPort(c.bindHost, strconv.Itoa(c.VerbsPort)))
 	return all
 }
 

@@ -35,7 +35,7 @@ type OwnPages struct {
 // namedRooms passes the notices of an engine with OwnPages to its rooms.
 type namedRooms struct {
 	metaBytes uint32
-	wait      time.Duration // for requests without a limit
+	wait      time.Duration // for requests without a limit; 0 leaves them to Config.Rooms
 	rooms     sync.Map      // *room by actors.Handle
 }
 
@@ -104,14 +104,14 @@ func (d *Decode) receiveNamed(ctx context.Context, q ReceiveRequest) (*Receive, 
 	return r, nil
 }
 
-// register checks a request, subscribes the room to its notices, and returns its time limit.
+// register checks a request, subscribes the room to its notices, and returns its own time limit or 0.
 func (r *room) register(at *Placement, hash string, wait time.Duration) (time.Duration, error) {
 	e := r.engine
 	limit := min(cmp.Or(max(wait, 0), e.named.wait), e.node.config.Rooms.WaitMax)
 	if r.id.Attempt != 0 {
 		return 0, invalid("attempt: got %d, want 0: with OwnPages, a retry takes a new room number", r.id.Attempt)
 	}
-	if err := socket.CheckRoom(r.id.Room, hash, limit); err != nil {
+	if err := socket.CheckRoom(r.id.Room, hash, cmp.Or(limit, e.node.config.Rooms.Wait)); err != nil {
 		return 0, invalid("%v", err)
 	}
 	if err := r.cache.setPlace(at); err != nil {

@@ -44,6 +44,7 @@ type Node struct {
 	remote  *remoting.Remote               // nil if Embed.System is set
 	sockets atomic.Pointer[socket.Server]  // nil without Config.EngineSocket
 	web     *web.Server                    // nil without Config.HTTP
+	ports   *web.Reservation
 
 	events        *observe.Events
 	metrics       http.Handler
@@ -61,7 +62,6 @@ type Node struct {
 		endings endings
 	}
 
-	unfenced error    // matches ErrUnfenced, or is nil; read it only after stopped is closed
 	storages sync.Map // its keys are the open *storage of all engines
 
 	contacts     *contact.Contacts
@@ -74,9 +74,10 @@ type Node struct {
 	incarnations atomic.Uint64
 	end          sync.Once
 	done         chan struct{} // closed when the node has stopped or failed
-	closing      sync.Once
-	closed       error // result of the first Close
-	err          error // set before done is closed
+	closing      atomic.Bool
+	hasClosed    chan struct{} // closed when the first Close has its result
+	closed       error         // result of the first Close
+	err          error         // set before done is closed
 }
 
 // ErrStopped is returned by calls on a closed node.
@@ -93,6 +94,7 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 	lossy, _ := c.Log.Core().(lossyLog)
 	c.Log = events.Tee(c.Log).With(zap.String("node", c.Name))
 	n := &Node{config: c, events: events, departure: newDeparture(), joined: make(chan struct{}), done: make(chan struct{})}
+	n.hasClosed = make(chan struct{})
 	n.contacts = n.newContacts()
 	n.lossyLog = lossy
 	n.serving.engines = map[messages.Engine]*engine{}
@@ -101,8 +103,13 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 	_ = n.Reload(c) // resolve has validated c
 	n.started = c.Embed.Clock.Now()
 	n.self = messages.Node{Name: c.Name, Incarnation: n.newIncarnation()}
-	if err := n.start(ctx); err != nil {
-		return nil, fmt.Errorf("node %s: %w", c.Name, errors.Join(err, n.release(ctx)))
+	n.ports = web.Reserve(c.requiredPorts())
+	err = n.start(ctx)
+	n.ports.Release()
+	if err != nil {
+		err = errors.Join(err, n.release(ctx))
+		n.ports.GiveBack()
+		return nil, fmt.Errorf("node %s: %w", c.Name, err)
 	}
 	c.Log.Info("node started", zap.Stringer("member", n.self), zap.String("gossip", n.GossipAddress()),
 		zap.String("actors", n.env.System.Address()), zap.String("release", n.build.Release), zap.String("commit", n.build.Commit),
@@ -111,9 +118,6 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 }
 
 func (n *Node) start(ctx context.Context) error {
-	for _, address := range n.config.requiredPorts() {
-		defer web.Reserve(address)()
-	}
 	if n.config.offline {
 		n.config.Log.Warn("this machine has only loopback, so only its own nodes can join: restart the node once it has a network")
 	}
@@ -123,6 +127,9 @@ func (n *Node) start(ctx context.Context) error {
 	system, err := n.system(n.config.names)
 	if err != nil {
 		return err
+	}
+	if err := checkPeerPrefix(system, n.config.names); err != nil {
+		n.config.Log.Error("no peer can reach this node's actors", zap.Error(err))
 	}
 	n.workers = actors.NewLanes(n.config.Embed.Clock)
 	n.env = &actors.Env{
@@ -160,7 +167,7 @@ func (n *Node) start(ctx context.Context) error {
 func (n *Node) system(names actors.Names) (*actor.ActorSystem, error) {
 	if n.config.Embed.System != nil {
 		n.peerDown = n.config.Embed.PeerDown
-		return n.config.Embed.System, nil
+		return n.config.Embed.System, checkRemoting(n.config.Embed.System)
 	}
 	host := n.config.bindHost
 	system := remoting.NewSystem(n.config.Log)
@@ -197,10 +204,15 @@ func (n *Node) spawnActors(ctx context.Context) error {
 		Env: n.env, Self: n.self, Started: n.started, Cluster: n.config.Cluster, Rooms: n.config.Rooms, Links: n.config.Links,
 		Providers: n.watchClose(providers), PeerDown: n.peerDown, Doubt: n.onSuspect, Unreached: n.onConnectFailed, OnDemand: true,
 	}, func(err error) { started <- err }, n.fail)
+	if errors.Is(err, actor.ErrNameExists) {
+		err = fmt.Errorf("Embed.System: got a system that already has a node or an actor named %q (Embed.Prefix), want one system for each node: %w",
+			n.config.names.Root(), err)
+	}
 	if err != nil {
-		closeUnused(providers)
+		closeUnused(n.withoutShared(providers))
 		return err
 	}
+	rootsProviders.Store(n.rootKey(), providers)
 	n.watchRails(providers)
 	select {
 	case err := <-started:

@@ -29,6 +29,25 @@ type lockedFile struct {
 	spans int      // how many claimed spans lie in it
 }
 
+// occupy claims and holds the memory of an engine. release undoes both, and then closes quiet.
+func (n *Node) occupy(m *decide.Memory, regions []*rdma.Memory, quiet chan<- struct{}) (release func(), err error) {
+	unhold, err := n.holdMemory(regions)
+	if err != nil {
+		return nil, err
+	}
+	if err := n.claim(m, regions); err != nil {
+		unhold()
+		return nil, err
+	}
+	return sync.OnceFunc(func() {
+		unclaim(m)
+		go func() { // actors call release, and unmapping a cache can take seconds
+			unhold()
+			close(quiet)
+		}()
+	}), nil
+}
+
 // claim reserves memory for this node, unless another node has some of it.
 func (n *Node) claim(m *decide.Memory, regions []*rdma.Memory) (err error) {
 	claims.Lock()

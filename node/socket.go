@@ -76,7 +76,7 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 			Addresses: a.Addresses, Software: a.Software, Tell: notify, SlotBytes: a.SlotBytes, Unexported: a.Unexported,
 			Unsummed: a.Unsummed, HostMemory: a.HostMemory, Links: a.Links, Moved: func(why string) { a.Moved = why },
 		},
-		external: true, unmaps: true, bothRoles: a.BothRoles,
+		external: true, bothRoles: a.BothRoles,
 	})
 	if err != nil {
 		return nil, err

@@ -3,6 +3,8 @@ package node
 import (
 	"errors"
 	"fmt"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -77,16 +79,30 @@ func (t *Tree) Silent(m cluster.Member) { t.onUnreachable(m) }
 // Attach starts attaching an engine and reports progress through callbacks. spawned receives the
 // engine's actor, or an error such as a conflict over rank or memory. attached receives nil once the
 // engine is in its instance's roster, or the reason it was refused. gone is called when the actor
-// has stopped. c must have Layout and Memory, and no OwnPages.
+// has stopped. c must have Layout and Memory, and no OwnPages. The memory stays open until the engine is quiet or the
+// tree has stopped. A tree only logs that a provider has failed to close, and has no ErrUnfenced.
 func (t *Tree) Attach(id messages.Engine, role messages.Role, c EngineConfig, spawned func(*actor.PID, error), attached func(error), gone func()) error {
 	if c.Layout == nil || c.OwnPages != nil {
 		return errors.New("engine config: got OwnPages or no Layout, want Layout and Memory for a Tree")
+	}
+	if err := checkOpen(c.Memory); err != nil {
+		return err
 	}
 	m, err := t.spawnMessage(id, c, role, attachment{}, attached)
 	if err != nil {
 		return err
 	}
-	m.Reply, m.Gone = spawned, gone
+	release, err := t.holdMemory(c.Memory)
+	if err != nil {
+		return err
+	}
+	m.Gone, m.Quiet = gone, release
+	m.Reply = func(pid *actor.PID, err error) {
+		if err != nil {
+			release()
+		}
+		spawned(pid, err)
+	}
 	t.env.System.Root.Send(t.engines, m)
 	return nil
 }
@@ -96,15 +112,18 @@ func (t *Tree) Stop() { t.env.System.Root.Stop(t.root) }
 
 // tree holds a node's actors and forwards events to them. Node and Tree both embed it.
 type tree struct {
-	config    TreeConfig
-	self      messages.Node
-	env       *actors.Env
-	root      *actor.PID // nil until spawn succeeds
-	engines   *actor.PID
-	registry  *actor.PID
-	peers     *actor.PID
-	transport *actor.PID
-	stopped   chan struct{} // closed when all actors and providers have stopped
+	config     TreeConfig
+	self       messages.Node
+	env        *actors.Env
+	root       *actor.PID // nil until spawn succeeds
+	engines    *actor.PID
+	registry   *actor.PID
+	peers      *actor.PID
+	transport  *actor.PID
+	stopped    chan struct{} // closed when all actors and providers have stopped
+	unfenced   error         // matches ErrUnfenced, or is nil; read it only after stopped is closed
+	releases   sync.Map      // see holdMemory
+	hasStopped atomic.Bool   // set before the releases are called
 
 	onServing   func(messages.Engine, messages.Role) // see registry.Config.Serving; may be nil
 	ownRemoting bool                                 // only the node's actors use its connections
@@ -137,12 +156,22 @@ func (t *tree) spawn(c TreeConfig, started, failed func(error)) error {
 		{actors.RegistryName, registryProps},
 		{actors.PeersName, peerProps},
 		{actors.EnginesName, actors.NewEngines(c.Env, c.Self, t.transport, t.registry, t.peer)},
-	}, started, failed, func() { close(t.stopped) }), names.Root())
+	}, started, failed, t.onStopped), names.Root())
 	if err != nil {
 		return fmt.Errorf("spawn %s: %w", names.Root(), err) // leave t.root nil: the PID may belong to another node
 	}
 	t.root = root
 	return nil
+}
+
+func (t *tree) onStopped() {
+	t.hasStopped.Store(true)
+	if t.unfenced == nil {
+		for _, release := range t.releases.Range {
+			release.(func())()
+		}
+	}
+	close(t.stopped)
 }
 
 // spawnMessage builds the message that spawns an engine's actor. The caller sets Reply and Gone.

@@ -19,7 +19,7 @@ type (
 		Room   uint64
 		Length uint64        // number of tokens in the prompt
 		Hash   string        // hash of the prompt; empty if the engine gives no hash
-		Limit  time.Duration // time limit of the room; the limit restarts at the last chunk
+		Limit  time.Duration // time limit of the room, which restarts at the last chunk; 0 means those of Config.Rooms
 		Lease  time.Duration // how long the computed request is kept while no decode engine expects it; 0 means Limit
 		Label  Label
 

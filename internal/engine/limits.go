@@ -51,7 +51,7 @@ type Limits struct {
 	Records     int
 	RecordsKeep time.Duration
 
-	// Wait is the time limit of a request that specifies no limit of its own.
+	// Wait is the time limit of a request that specifies no limit of its own. In a node, the default is Config.Rooms.Wait.
 	Wait time.Duration
 }
 

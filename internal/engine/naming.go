@@ -31,6 +31,7 @@ func (n *naming) onCall(ev Event) {
 			id: messages.RoomID{Room: c.Room}, handle: c.Handle, label: c.Label, wait: c.Limit,
 			prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, PortableHash: c.PortableHash, Limit: cmp.Or(c.GrantedLimit, c.Limit)},
 		}
+		n.defaultLimit(q)
 		if c.Queued != nil {
 			q.times.Queued, q.times.Stalled, q.times.Begun = *c.Queued, c.Stalled, n.m.now
 		}
@@ -56,6 +57,7 @@ func (n *naming) onCall(ev Event) {
 		if c.Limit < q.prompt.Limit {
 			q.unknownLimit = c.Limit
 		}
+		n.defaultLimit(q)
 		q.allRanksAfter = inquiryEvery
 		n.m.endExpectation(q.id)
 		if n.admitNaming(false, q) && n.place(q, c) {
@@ -155,6 +157,12 @@ func (n *naming) admitNaming(send bool, q *request) bool {
 		return false
 	}
 	return true
+}
+
+// defaultLimit gives the node's limits to a request that has none.
+func (n *naming) defaultLimit(q *request) {
+	q.hasNodeLimits = q.prompt.Limit == 0
+	q.prompt.Limit = cmp.Or(q.prompt.Limit, n.m.config.Rooms.Wait)
 }
 
 // remembered returns how long a request's room is remembered after its end. The other side's caller may come as late as the end of

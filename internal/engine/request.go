@@ -20,6 +20,7 @@ type request struct {
 
 	ended, failed bool // the caller has the result
 	released      bool // the room no longer touches the pages
+	hasNodeLimits bool // prompt.Limit is only the default wait, and replaces no limit of the room
 
 	// For reports only.
 	label   Label

@@ -59,21 +59,25 @@ func (m *Machine) spent(id messages.RoomID) bool {
 func (m *Machine) open(q *request) {
 	m.dequeue(q)
 	wait := cmp.Or(q.wait, q.prompt.Limit)
+	prompt := q.prompt
+	if q.hasNodeLimits {
+		prompt.Limit = 0
+	}
 	q.room = m.Rooms[q.id]
 	switch {
 	case !m.prefill:
 		q.room = m.addRoom(q.id, q)
 		m.startReceiver(q.room, q.since, transfer.ReceiverConfig{
 			Prefix: q.prefix, Length: q.prompt.Length, Hash: q.prompt.Hash, PortableHash: q.prompt.PortableHash,
-			At: q.at, Wait: wait, Limit: q.prompt.Limit, Recomputes: q.recomputes,
+			At: q.at, Wait: wait, Limit: prompt.Limit, Recomputes: q.recomputes,
 		})
 	case q.room == nil:
 		q.room = m.addRoom(q.id, q)
-		m.startSender(q.room, q.since, transfer.SenderConfig{Announced: true, Wait: wait, Prompt: q.prompt})
+		m.startSender(q.room, q.since, transfer.SenderConfig{Announced: true, Wait: wait, Prompt: prompt})
 	default:
 		m.unopened--
 		q.room.request, q.released = q, q.room.released
-		if d := m.deliver(q.room, transfer.Open{Wait: wait, Waited: m.now.Sub(q.since), Prompt: q.prompt}); d != nil {
+		if d := m.deliver(q.room, transfer.Open{Wait: wait, Waited: m.now.Sub(q.since), Prompt: prompt}); d != nil {
 			d.traceparent = q.label.Traceparent
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -19,12 +20,15 @@ import (
 // An optional listener (Config.Optional) can move to another port. It holds the claim for as long as it holds
 // the port. A starting node holds the claims on its ports until it has bound them. If a claim is taken, the
 // starting node connects to the claim's socket and sends the host part of the address that it wants to bind.
-// The holder closes the connection once its listener no longer blocks that address.
+// The holder closes the connection once its listener no longer blocks that address. If it has moved, it first
+// answers with its new port. A node that then fails to start sends comeBack to the claim on that port.
+
+const comeBack = "come back"
 
 func claimName(port string) string { return "@kvferry/port/" + port }
 
-// claim takes the claim on a port, and calls wanted for each node that asks for it.
-func claim(port string, wanted func(host string)) (release func(), err error) {
+// claim takes the claim on a port, and calls answer for each node that asks for it.
+func claim(port string, answer func(request string) string) (release func(), err error) {
 	l, err := net.Listen("unix", claimName(port))
 	if err != nil {
 		return func() {}, fmt.Errorf("another node uses port %s: %w", port, err)
@@ -36,8 +40,8 @@ func claim(port string, wanted func(host string)) (release func(), err error) {
 				return
 			}
 			_ = c.SetDeadline(time.Now().Add(moveWait))
-			if host, err := bufio.NewReader(c).ReadSlice('\n'); err == nil {
-				wanted(strings.TrimSpace(string(host)))
+			if request, err := bufio.NewReader(c).ReadSlice('\n'); err == nil {
+				_, _ = io.WriteString(c, answer(strings.TrimSpace(string(request))))
 			}
 			_ = c.Close()
 		}
@@ -45,30 +49,74 @@ func claim(port string, wanted func(host string)) (release func(), err error) {
 	return func() { _ = l.Close() }, nil
 }
 
-// Reserve keeps the optional listeners of all local nodes off a host:port until release is called. It
-// reports no error, because binding the port shows whether it is free.
-func Reserve(address string) (release func()) {
-	host, port, err := net.SplitHostPort(address)
-	if err != nil || port == "0" {
-		return func() {}
+// ask sends a request to the holder of the claim on a port, and returns its answer or "".
+func ask(port, request string) string {
+	c, err := net.DialTimeout("unix", claimName(port), moveWait)
+	if err != nil {
+		return ""
 	}
-	if release, err = claim(port, func(string) {}); err == nil {
-		return release
+	defer c.Close()
+	_ = c.SetDeadline(time.Now().Add(moveWait))
+	_, _ = io.WriteString(c, request+"\n")
+	answer, _ := bufio.NewReader(c).ReadSlice('\n')
+	return string(answer)
+}
+
+// Reservation keeps the optional listeners of all local nodes off the ports of a starting node.
+type Reservation struct {
+	releases []func()
+	movedTo  []string // the new ports of the listeners that have yielded
+}
+
+// Reserve reserves each host:port in order. It moves no listener for one if an earlier one cannot be bound. It
+// reports no error, because binding the ports shows whether they are free.
+func Reserve(addresses []string) *Reservation {
+	r := &Reservation{}
+	keep := func(string) string { return "" }
+	for i, address := range addresses {
+		host, port, err := net.SplitHostPort(address)
+		if err != nil || port == "0" {
+			continue
+		}
+		release, err := claim(port, keep)
+		if err != nil && !slices.ContainsFunc(addresses[:i], cannotBind) {
+			movedTo := ask(port, host)
+			if movedTo != "" {
+				r.movedTo = append(r.movedTo, movedTo)
+			}
+			release, _ = claim(port, keep)
+		}
+		r.releases = append(r.releases, release)
 	}
-	if c, err := net.DialTimeout("unix", claimName(port), moveWait); err == nil {
-		_ = c.SetDeadline(time.Now().Add(moveWait))
-		_, _ = io.WriteString(c, host+"\n")
-		_, _ = io.Copy(io.Discard, c)
-		_ = c.Close()
+	return r
+}
+
+func cannotBind(address string) bool {
+	l, err := net.Listen("tcp", address)
+	if err == nil {
+		_ = l.Close()
 	}
-	release, _ = claim(port, func(string) {})
-	return release
+	return err != nil
+}
+
+// Release ends the reservation.
+func (r *Reservation) Release() {
+	for _, release := range r.releases {
+		release()
+	}
+}
+
+// GiveBack lets the listeners that have yielded return. Call it after Release, when a node has failed to start and closed its ports.
+func (r *Reservation) GiveBack() {
+	for _, port := range r.movedTo {
+		ask(port, comeBack)
+	}
 }
 
 // listen opens the configured address. The caller holds s.mu.
 func (s *Server) listen() (err error) {
 	if _, port, _ := net.SplitHostPort(s.config.Address); s.config.Optional && port != "0" {
-		s.unclaim, err = claim(port, s.yield)
+		s.unclaim, err = claim(port, s.onRequest)
 	}
 	if err == nil {
 		s.listener, err = net.Listen("tcp", s.config.Address)
@@ -80,18 +128,54 @@ func (s *Server) listen() (err error) {
 	return err
 }
 
-// yield moves the listener if it keeps another node from binding the same port on host.
-func (s *Server) yield(host string) {
+// onRequest answers a starting node.
+func (s *Server) onRequest(request string) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	switch {
+	case s.listener == nil:
+	case request == comeBack:
+		s.moveBack()
+	default:
+		return s.yield(request)
+	}
+	return ""
+}
+
+// yield moves the listener if it keeps another node from binding the same port on host. It returns the new
+// port, or "". The caller holds s.mu.
+func (s *Server) yield(host string) string {
+	own, other := s.listener.Addr().(*net.TCPAddr).IP, net.ParseIP(host)
+	if other != nil && !other.IsUnspecified() && !own.IsUnspecified() && !own.Equal(other) {
+		return ""
+	}
+	s.yielded = portOf(s.listener)
+	s.move("another node of this host needs the port")
 	if s.listener == nil {
+		return ""
+	}
+	return portOf(s.listener)
+}
+
+// moveBack returns to the port that the listener has yielded, if that is free. The caller holds s.mu.
+func (s *Server) moveBack() {
+	unclaim, err := claim(s.yielded, s.onRequest)
+	if err != nil {
 		return
 	}
-	own, other := s.listener.Addr().(*net.TCPAddr).IP, net.ParseIP(host)
-	if other == nil || other.IsUnspecified() || own.IsUnspecified() || own.Equal(other) {
-		s.move("another node of this host needs the port")
+	host, _, _ := net.SplitHostPort(s.config.Address)
+	l, err := net.Listen("tcp", net.JoinHostPort(host, s.yielded))
+	if err != nil {
+		unclaim()
+		return
 	}
+	s.closeListener()
+	s.listener, s.unclaim = l, unclaim
+	s.config.Log.Info("HTTP is back on its port, because the other node has not started", zap.String("address", l.Addr().String()))
+	s.accept()
 }
+
+func portOf(l net.Listener) string { return strconv.Itoa(l.Addr().(*net.TCPAddr).Port) }
 
 // move replaces the listener with one on a free port. Open connections continue. The caller holds s.mu.
 func (s *Server) move(why string) {
@@ -103,7 +187,7 @@ func (s *Server) move(why string) {
 		return
 	}
 	s.listener = l
-	s.unclaim, _ = claim(strconv.Itoa(l.Addr().(*net.TCPAddr).Port), s.yield) // the port works without it
+	s.unclaim, _ = claim(portOf(l), s.onRequest) // the port works without it
 	s.config.Log.Info("the default HTTP port is taken, so a free one is used; set --http to choose one",
 		zap.String("default", s.config.Address), zap.String("address", l.Addr().String()), zap.String("why", why))
 	s.accept()

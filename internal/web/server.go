@@ -59,6 +59,7 @@ type Server struct {
 	mu       sync.Mutex
 	listener net.Listener // nil after Close, or if an optional server found no port
 	unclaim  func()       // releases the claim on an optional listener's port
+	yielded  string       // the port that it has last left to another node
 	serving  bool
 }
 

@@ -12,6 +12,8 @@
 //		})
 //	}
 //
+// [Cluster.Cut] and [Cluster.Kill] cause faults. docs/go.md has an example that kills a node and starts it again.
+//
 // The rules of [testing/synctest] apply: the test's goroutines must end, and must not wait for real I/O.
 package nodetest
 
@@ -42,6 +44,7 @@ type Cluster struct {
 	data    *mem.Network
 	seeds   []string
 	nodes   []*node.Node
+	configs map[*node.Node]node.Config // of the nodes that Restart can start again
 }
 
 // Run calls test in virtual time with an empty cluster, and closes all nodes afterwards.
@@ -49,7 +52,7 @@ func Run(t *testing.T, test func(*testing.T, *Cluster)) {
 	t.Helper()
 	virtual.Test(t, func(t *testing.T) {
 		data, err := mem.NewNetwork(mem.Config{})
-		c := &Cluster{t: t, control: fabric.New(1), data: data}
+		c := &Cluster{t: t, control: fabric.New(1), data: data, configs: map[*node.Node]node.Config{}}
 		c.check(err)
 		t.Cleanup(c.close)
 		test(t, c)
@@ -77,20 +80,25 @@ func (c *Cluster) check(err error) {
 
 // Config returns the config for one more node, on a host of its own. The test may change its limits, and
 // spawn actors in its Embed.System. Pass it to Start, or to code that starts and closes the node itself.
+// A config starts one node; see Restart.
 func (c *Cluster) Config() node.Config {
 	number := len(c.seeds) + 1
 	host := fmt.Sprintf("10.0.%d.%d", number/256, number%256)
-	system := remoting.NewSystem(zap.NewNop())
 	config := node.Config{
 		Name: fmt.Sprintf("node-%d", number), Bind: host + ":7946", Join: slices.Clone(c.seeds),
 		Log: zaptest.NewLogger(c.t, zaptest.Level(zap.WarnLevel)),
-		Embed: node.Embed{
-			System: system, PeerDown: c.control.Attach(system, host+":7947").PeerDown,
-			Providers: []rdma.Provider{c.data.Provider(host)}, Gossip: c.control.Transport(host, 7946),
-		},
 	}
+	c.connect(&config.Embed, host)
 	c.seeds = append(c.seeds, config.Bind)
 	return config
+}
+
+// connect puts a new process of a host on the network.
+func (c *Cluster) connect(e *node.Embed, host string) {
+	e.System = remoting.NewSystem(nil)
+	e.PeerDown = c.control.Attach(e.System, host+":7947").PeerDown
+	e.Providers = []rdma.Provider{c.data.Provider(host)}
+	e.Gossip = c.control.Transport(host, 7946)
 }
 
 // Start starts a node from a result of Config.
@@ -102,7 +110,35 @@ func (c *Cluster) Start(config node.Config) *node.Node {
 	n, err := node.Start(c.t.Context(), config)
 	c.check(err)
 	c.nodes = append(c.nodes, n)
+	c.configs[n] = config
 	return n
+}
+
+// Kill ends a node as if its process had died: its connections break, and it tells no peer. Calls on it and on
+// its engines fail. Kill does nothing to a node that has stopped. If the node is closing, its peers lose it at once,
+// and Kill waits for that Close. Any goroutine may call it.
+func (c *Cluster) Kill(n *node.Node) {
+	if n.Err() == nil {
+		c.control.Kill(hostOf(n))
+	}
+	ended, cancel := context.WithCancel(context.Background())
+	cancel()
+	_ = n.Close(ended) // reports that there was no time to drain
+}
+
+// Restart kills a node if it still runs, and starts one with the same name, address and settings. That one has
+// no engines, and a new actor system and provider. A Cut of the old node also applies to it.
+func (c *Cluster) Restart(n *node.Node) *node.Node {
+	c.t.Helper()
+	config, ok := c.configs[n]
+	if !ok {
+		c.t.Fatalf("restart: got node %s, want one that this cluster has started and not yet replaced", n.Self())
+	}
+	delete(c.configs, n)
+	c.Kill(n)
+	c.connect(&config.Embed, hostOf(n))
+	config.Join = slices.DeleteFunc(slices.Clone(c.seeds), func(seed string) bool { return seed == config.Bind })
+	return c.Start(config)
 }
 
 // Prefill starts a node with one prefill engine.

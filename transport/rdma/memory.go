@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"kvferry/internal/base/hold"
 	"kvferry/internal/base/hostmem"
 	"kvferry/transport/rdma/internal/memfd"
 )
@@ -31,7 +32,11 @@ type Memory struct {
 	ownsFile bool     // Close closes the dma-bufs
 
 	progress atomic.Pointer[uint64] // nil until a registration begins
+
+	holds // of engines and their callbacks
 }
+
+type holds = hold.Count
 
 // Near describes where memory is, so that a provider can choose the nearest devices. The zero
 // value states no preference.
@@ -333,8 +338,19 @@ func (m *Memory) Len() uint64 {
 // File returns the memfd or the first dma-buf. Close closes it, unless m came from NewDeviceMemory.
 func (m *Memory) File() *os.File { return m.file }
 
-// Close unmaps the memory. The caller must first deregister it from every provider.
+// Close unmaps the memory. While an engine of package node has it attached, Close returns an error. It then
+// takes effect once every such engine is detached and quiet, and its callbacks have returned. Closing again is
+// harmless. A caller that has itself registered the memory with a provider must first deregister it.
 func (m *Memory) Close() error {
+	err := hold.Close(&m.holds, m.free)
+	if errors.Is(err, hold.ErrHeld) {
+		return fmt.Errorf("memory %q: got Close while an engine uses it, want Detach first: "+
+			"it stays open until the engine is detached and its callbacks have returned", m.name)
+	}
+	return err
+}
+
+func (m *Memory) free() error {
 	var err error
 	if m.exports != nil {
 		if m.ownsFile {

@@ -5,8 +5,13 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"kvferry/internal/observe/status"
 	"kvferry/node"
@@ -70,4 +75,33 @@ func TestListenerMovesOnlyIfItIsOptionalAndItsPortIsNeeded(t *testing.T) {
 	if n := c.start("last", func(c *node.Config) { c.HTTP, c.HTTPOptional = address(65536), true }); c.code(n, "/healthz") != 200 {
 		t.Error("the node did not replace an out-of-range default port (65536) with a free port")
 	}
+}
+
+func TestANodeThatFailsToStartTakesNoOthersPort(t *testing.T) {
+	c, first := newCluster(t), freePorts(t, 9)
+	core, logs := observer.New(zap.InfoLevel)
+	a := c.start("a", func(c *node.Config) {
+		c.Bind = address(first)
+		c.HTTP, c.HTTPOptional = address(first+4), true
+		c.Log = zap.New(core)
+	})
+	fails := func(why string, config node.Config, model string) {
+		t.Helper()
+		_, err := node.StartDecode(c.ctx, config, node.EngineConfig{Model: model, Pages: 1})
+		if !strings.Contains(fmt.Sprint(err), why) {
+			t.Fatalf("got %v, want %s", err, why)
+		}
+		if a.HTTPAddress() != address(first+4) || c.code(a, "/healthz") != 200 {
+			t.Fatalf("after %v: the running node is at %s, want an answer at %s", err, a.HTTPAddress(), address(first+4))
+		}
+	}
+	const model = "llama-3.1-8b"
+	fails("in use", node.Config{Bind: address(first + 1)}, model)
+	fails("in use", node.Config{Bind: address(first + 2)}, model)
+	if logs.FilterMessageSnippet("HTTP port is taken").Len() > 0 {
+		t.Error("the listener has moved for a node whose first port is taken")
+	}
+	fails("in use", node.Config{Bind: address(first + 4), DataPort: first}, model)
+	fails("missing", node.Config{Bind: address(first + 3), GossipKeyFile: filepath.Join(t.TempDir(), "missing")}, model)
+	fails("unknown-model", node.Config{Bind: address(first + 4)}, "unknown-model")
 }

@@ -1,6 +1,7 @@
 package embedding
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"net/http"
@@ -16,7 +17,7 @@ import (
 	"kvferry/node/remoting"
 )
 
-// The framework's Start replaces gRPC's global logger, so no other test of this package may use gRPC.
+// The framework's Start replaces gRPC's global logger, so no test before this one may use gRPC.
 func TestNodeWorksOverTheFrameworksOwnRemoting(t *testing.T) {
 	ctx, system := within(t, time.Minute), remoting.NewSystem(zap.NewNop())
 	host := remote.NewRemote(system, remote.Configure("127.0.0.1", 0))
@@ -56,5 +57,33 @@ func TestNodeWorksOverTheFrameworksOwnRemoting(t *testing.T) {
 	time.Sleep(100 * time.Millisecond) // gossip's events follow its list
 	if n := downs.Load(); n > 0 {
 		t.Errorf("got %d calls of PeerDown for a node that has left in order", n)
+	}
+}
+
+// New mappings take the addresses of closed ones, and real providers keep addresses.
+func TestAnEarlyCloseChangesNoByte(t *testing.T) {
+	for _, provider := range []string{"tcp", "shm"} {
+		t.Run(provider, func(t *testing.T) {
+			ctx := within(t, time.Minute)
+			config := node.Config{Bind: "127.0.0.1:0", Providers: []string{provider}}
+			p, err := node.StartPrefill(ctx, config, withMemory(t, true))
+			check(t, err)
+			defer p.Node().Close(ctx)
+			config.Join = []string{p.Node().GossipAddress()}
+			d, err := node.StartDecode(ctx, config, small(true))
+			check(t, err)
+			defer d.Node().Close(ctx)
+			x := pair{p: p, d: d, own: true}
+			sent := x.send(ctx, 1, func(ctx context.Context, s *node.Source) error {
+				err := fill(ctx, s)
+				wantOpen(t, p.Memory()[0])
+				wantOpen(t, d.Memory()[0])
+				for range 8 {
+					withMemory(t, true)
+				}
+				return err
+			})
+			check(t, errors.Join(<-x.receive(ctx, 1, verify), <-sent))
+		})
 	}
 }

@@ -78,3 +78,17 @@ func TestReadTokenMatchesWriteTokenOutsideAWindow(t *testing.T) {
 		}))
 	})
 }
+
+func TestTwoReplicasWithOneNameAreToldTheField(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
+		first := c.Decode(small(false)).Node()
+		for _, n := range []*node.Node{first, c.Start(c.Config())} {
+			time.Sleep(time.Second)
+			_, err := n.AttachDecode(t.Context(), small(false))
+			wantText(t, err, "EngineConfig.Instance")
+			if n != first && strings.Contains(err.Error(), "this node") {
+				t.Errorf("got %v, although the holder is on another node", err)
+			}
+		}
+	})
+}

@@ -99,6 +99,7 @@ func TestCloseReportsMemoryThatMayStillBeWritten(t *testing.T) {
 		time.Sleep(time.Second)
 		want(t, x.d.Node().Close(within(t, 0)), node.ErrUnfenced)
 		want(t, <-received, node.ErrUnfenced)
+		wantText(t, x.d.Memory()[0].Close(), "stays open")
 		if x.d.Memory()[0].Bytes() == nil {
 			t.Error("memory that may still be written was unmapped")
 		}

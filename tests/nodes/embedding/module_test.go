@@ -12,6 +12,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"kvferry/tests/support/extent"
 )
 
 func check(t *testing.T, err error) {
@@ -76,9 +78,7 @@ func TestFirstExampleHasAtMost15Statements(t *testing.T) {
 // The test builds another module from only the code in the package comments. It therefore fails if that
 // code needs a helper that the comments do not show.
 func TestAnotherModuleCanImportThisOneAsDocumented(t *testing.T) {
-	if testing.Short() {
-		t.Skip("-short: builds two modules")
-	}
+	extent.Long(t, "builds two modules")
 	root, err := filepath.Abs("../../..")
 	check(t, err)
 	_, section, _ := strings.Cut(read(t, "docs/go.md"), "\n## Import the module\n")
@@ -117,9 +117,8 @@ func TestGoDocShowsACompleteProgram(t *testing.T) {
 
 // Git takes the documented address for a folder, and the other modules come from this machine's cache.
 func TestTheReplaceDirectiveCanNameARepository(t *testing.T) {
-	if testing.Short() {
-		t.Skip("-short: fills a cache of modules")
-	}
+	extent.Rare(t, "copies the repository")
+	extent.Long(t, "fills a cache of modules")
 	root, err := filepath.Abs("../../..")
 	check(t, err)
 	directive := regexp.MustCompile(`replace kvferry => (\S+)\.git COMMIT`).FindStringSubmatch(read(t, "docs/go.md"))
@@ -142,5 +141,18 @@ func TestTheReplaceDirectiveCanNameARepository(t *testing.T) {
 	out, err := cmd.CombinedOutput()
 	if err != nil || !strings.Contains(string(out), directive[1]+".git@v") {
 		t.Errorf("%v\n%s", err, out)
+	}
+}
+
+func TestThePageShowsOnlyCodeThatRuns(t *testing.T) {
+	words := func(code string) string { return strings.Join(strings.Fields(code), " ") }
+	examples := regexp.MustCompile("(?s)\\]\\(\\.\\./(\\S+_test\\.go)\\):\n\n```go\n(.*?)```").FindAllStringSubmatch(read(t, "docs/go.md"), -1)
+	if len(examples) != 4 {
+		t.Errorf("got %d examples, want memory, shutdown, a supervised restart and a killed node", len(examples))
+	}
+	for _, m := range examples {
+		if !strings.Contains(words(read(t, m[1])), words(m[2])) {
+			t.Errorf("%s lacks this code of the page:\n%s", m[1], m[2])
+		}
 	}
 }

@@ -133,6 +133,8 @@ func (d *run) end() {
 		}
 	}
 	for _, m := range d.memory {
-		m.Close()
+		if err := m.Close(); err != nil {
+			d.fail("after all trees have stopped: %v", err)
+		}
 	}
 }

@@ -1,0 +1,97 @@
+package embedding
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"kvferry/node"
+	"kvferry/node/nodetest"
+)
+
+// docs/go.md shows this test.
+func TestPrefillComesBack(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
+		engine := node.EngineConfig{Model: "llama-3.1-8b", Pages: 4, OwnPages: &node.OwnPages{}}
+		prefill, decode := c.Prefill(engine), c.Decode(engine)
+		request := node.ReceiveRequest{Room: 1, Prefill: "prefill", Length: 10, Place: node.Place(0)}
+
+		time.AfterFunc(time.Second, func() { c.Kill(prefill.Node()) })
+		_, err := decode.Transfer(t.Context(), request, nil)
+		if !errors.Is(err, node.ErrPeerLost) {
+			t.Fatalf("got %v, want a lost peer", err)
+		}
+
+		again, err := c.Restart(prefill.Node()).AttachPrefill(t.Context(), engine)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := decode.Node().WaitPaired(t.Context(), "prefill", "decode"); err != nil {
+			t.Fatal(err)
+		}
+		request.Room = 2
+		go again.Transfer(t.Context(), node.SendRequest{Room: 2, Tokens: 10, Place: node.Place(0)}, nil)
+		if _, err := decode.Transfer(t.Context(), request, nil); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestEitherNodeCanBeKilledAndRestartedRepeatedly(t *testing.T) {
+	bothKinds(t, "", func(t *testing.T, x *pair) {
+		for round, away := range []time.Duration{0, 0, time.Minute, time.Minute} {
+			room := uint64(2*round + 1)
+			isPrefill := round%2 == 0
+			own, other := x.send(t.Context(), room, untilCancelled), x.receive(t.Context(), room, verify)
+			old := x.p.Node()
+			if !isPrefill {
+				own, other = other, own
+				old = x.d.Node()
+			}
+			time.Sleep(time.Second)
+			x.Kill(old)
+			if took := failsAfter(t, other, node.ErrPeerLost); took > 3*time.Second || <-own == nil {
+				t.Errorf("round %d: the peer has noticed after %v, want both sides to fail within 3s", round, took)
+			}
+			time.Sleep(away)
+			n := x.Restart(old)
+			x.Kill(old) // must not hit its successor
+			if n.Self() == old.Self() || n.Self().Name != old.Self().Name || n.GossipAddress() != old.GossipAddress() {
+				t.Errorf("got %s at %s in place of %s at %s", n.Self(), n.GossipAddress(), old.Self(), old.GossipAddress())
+			}
+			var err error
+			if isPrefill {
+				x.p, err = n.AttachPrefill(t.Context(), small(x.own))
+			} else {
+				x.d, err = n.AttachDecode(t.Context(), small(x.own))
+			}
+			check(t, err)
+			check(t, x.d.Node().WaitPaired(within(t, 10*time.Second), "prefill", "decode"))
+			sent := x.send(t.Context(), room+1, fill)
+			check(t, errors.Join(<-x.receive(t.Context(), room+1, verify), <-sent))
+		}
+	})
+}
+
+func TestANodeCanBeKilledWhileItDrains(t *testing.T) {
+	bothKinds(t, "", func(t *testing.T, x *pair) {
+		x.send(t.Context(), 1, untilCancelled)
+		received := x.receive(t.Context(), 1, verify)
+		time.Sleep(time.Second)
+		go x.p.Node().Close(t.Context())
+		time.Sleep(time.Second)
+		x.Kill(x.p.Node())
+		want(t, <-received, node.ErrPeerLost)
+	})
+}
+
+func TestASecondStartOfAConfigLeavesTheFirstNodeItsProviders(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
+		config := c.Config()
+		first := c.Start(config)
+		_, err := node.Start(t.Context(), config)
+		wantText(t, err, "Embed.System")
+		_, err = first.AttachDecode(t.Context(), small(false))
+		check(t, err)
+	})
+}
