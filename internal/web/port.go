@@ -159,6 +159,9 @@ func (s *Server) yield(host string) string {
 
 // moveBack returns to the port that the listener has yielded, if that is free. The caller holds s.mu.
 func (s *Server) moveBack() {
+	if s.yielded == "" {
+		return
+	}
 	unclaim, err := claim(s.yielded, s.onRequest)
 	if err != nil {
 		return

@@ -30,3 +30,23 @@ func TestAHandlersPanicIsLoggedButAClientsMistakeIsNot(t *testing.T) {
 		t.Errorf("got %v, want one entry with the panic", all)
 	}
 }
+
+func TestOnlyAListenerThatHasYieldedComesBack(t *testing.T) {
+	server, err := Listen(Config{Address: "127.0.0.1:65536", Optional: true, Log: zap.NewNop()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Close()
+	first := server.Address()
+	_, port, _ := strings.Cut(first, ":")
+	ask(port, comeBack)
+	if got := server.Address(); got != first {
+		t.Fatalf("before it has yielded: got %s, want %s", got, first)
+	}
+	movedTo := ask(port, "127.0.0.1")
+	ask(movedTo, comeBack)
+	ask(port, comeBack)
+	if got := server.Address(); movedTo == "" || got != first {
+		t.Errorf("after a move to port %q: got %s, want %s", movedTo, got, first)
+	}
+}
