@@ -40,7 +40,7 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 		arguments  string
 		runs, omit []string
 	}{
-		{"", []string{"-json -short -count=1", "gofmt -l", "go vet ./...", "staticcheck", "--lint", "--tests", "go test -json -race",
+		{"", []string{"-json -short -count=1", "gofmt -l", "go vet -gcflags", "staticcheck", "--lint", "--tests", "go test -json -race",
 			engines + "vllm --install --device simulated", "go list -race", "sim --seed", engines + "sglang --quick", engines + "vllm --quick", "sglang --device simulated --quick", "vllm --device simulated --quick"},
 			[]string{"TestChaos", "TestMakeServe", "softroce", "./sim ", "--version", "--peer", "go vet ./transport"}},
 		{"--full", []string{"-json -count=1", "TestMakeServe -v -count=1 -serve", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",
@@ -61,6 +61,17 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 	}
 	if out, ok := create().run("", ".ci/run chaso"); ok || !strings.Contains(out, "got chaso, want one of: packages") {
 		t.Errorf("a misspelled step: got success %v and %s", ok, out)
+	}
+}
+
+func TestLintNeedsNoCloneThatHasFilledTheCache(t *testing.T) {
+	p := fakeCI(t)()
+	p.write("go.mod", "module kvferry\ngo 1.26\n")
+	p.write("transport/rdma/verbs/c.go", "package verbs // not yet cached: "+p.dir+"\n\nimport \"C\"\n")
+	out, ok := p.run("", `mkdir other && cp -r go.mod transport other && PATH=${PATH#*:} go -C other build -trimpath ./... && rm -r other &&
+		echo 'if [ "$1" = vet ]; then PATH=${PATH#*:} exec go "$@"; fi' >>bin/go && .ci/run lint`)
+	if !ok {
+		t.Error(out)
 	}
 }
 
@@ -163,7 +174,7 @@ func TestAFailedCommandFailsCIAndIsNotRepeated(t *testing.T) {
 		"^apt-get install.*nftables": "packages",
 		"^npm install":               "packages",
 		"^gofmt":                     "lint",
-		"^go vet ./\\.\\.":           "lint",
+		"^go vet -gcflags":           "lint",
 		"^go test -json -race":       "race",
 		"^go mod tidy":               "verify",
 		"--tests":                    "test",
