@@ -116,8 +116,17 @@ func (d *run) leaks() (open []string) {
 	return open
 }
 
-// end stops every node and requires all actors to exit.
+// end stops every node and requires all actors to exit. The trees must hold their engines' memory until then.
 func (d *run) end() {
+	for _, s := range d.slots {
+		if s.engine == nil || !s.engine.serving {
+			continue
+		}
+		err := s.engine.Memory[0].Close()
+		if err == nil {
+			d.fail("%s: its memory was closed while it serves", s.engine.id)
+		}
+	}
 	for _, h := range d.hosts {
 		if h.process != nil {
 			h.process.tree.Stop()
