@@ -29,7 +29,7 @@ import (
 // KVFERRY_SEEDS=first-last selects seeds.
 func TestStress(t *testing.T) {
 	extent.Long(t, "thousands of rooms")
-	first, last := harness.Seeds(t, 1, harness.Fewer(6))
+	first, last := harness.Seeds(t, 6)
 	for seed := first; seed <= last; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) { stress(t, seed) })

@@ -31,7 +31,7 @@ import (
 // mailboxes and supervision, run on one goroutine in an order determined by the seed.
 // KVFERRY_SEEDS=first-last selects seeds; with -v, a single seed prints a trace.
 func TestSeededActors(t *testing.T) {
-	first, last := harness.Seeds(t, 1, harness.Fewer(30))
+	first, last := harness.Seeds(t, 30)
 	began, failed, seen := time.Now(), 0, map[string]int{}
 	for seed := first; seed <= last; seed++ {
 		d := &run{t: t, tracing: testing.Verbose() && first == last, seen: seen}

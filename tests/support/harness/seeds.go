@@ -19,8 +19,10 @@ func Fewer(n uint64) uint64 {
 	return n
 }
 
-// Seeds returns the range of seeds to run. KVFERRY_SEEDS=FIRST-LAST overrides the arguments.
-func Seeds(t *testing.T, first, last uint64) (uint64, uint64) {
+// Seeds returns the Fewer(n) of the seeds 1 to n whose turn it is. KVFERRY_SEEDS=FIRST-LAST overrides that.
+func Seeds(t *testing.T, n uint64) (first, last uint64) {
+	first = 1 + Fewer(n)*uint64(extent.Pick(t, "seeds", int(n/Fewer(n))))
+	last = first + Fewer(n) - 1
 	if s := os.Getenv("KVFERRY_SEEDS"); s != "" {
 		a, b, _ := strings.Cut(s, "-")
 		var firstErr, lastErr error

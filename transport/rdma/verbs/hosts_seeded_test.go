@@ -18,7 +18,7 @@ import (
 // Every fourth seed draws pauses of the network instead, which may fail none either.
 // The seed does not fix the order of goroutines, so a failure may need several runs to come again.
 func TestSeededHosts(t *testing.T) {
-	first, last := harness.Seeds(t, 1, harness.Fewer(24))
+	first, last := harness.Seeds(t, 24)
 	for seed := first; seed <= last; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			extent.Few(t)
