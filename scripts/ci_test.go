@@ -123,9 +123,9 @@ func TestThePrintedCommandRepeatsTheTurnsAndFullTakesNone(t *testing.T) {
 	}
 	one, _ := turns("KVFERRY_TEST_TURN=0 .ci/run race")
 	other, _ := turns("KVFERRY_TEST_TURN=4 .ci/run race")
-	for _, name := range []string{" ./actors ", " ./actors/decode ", " ./node ", " ./tests/nodes/failures "} {
-		if strings.Contains(one, name) == strings.Contains(other, name) {
-			t.Errorf("want%sin exactly one of\n%s%s", name, one, other)
+	for _, name := range []string{"./actors", "./actors/decode", "./node", "./tests/nodes/failures"} {
+		if slices.Contains(strings.Fields(one), name) == slices.Contains(strings.Fields(other), name) {
+			t.Errorf("want %s in exactly one of\n%s%s", name, one, other)
 		}
 	}
 	for _, command := range []string{".ci/run --full", ".ci/run chaos"} {

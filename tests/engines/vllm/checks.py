@@ -29,13 +29,13 @@ def tensors(lab: Lab) -> str:
 
 
 def scheduler(lab: Lab) -> str:
-    """Runs the connector in vLLM's scheduler, with a fake model."""
+    """Runs the connector in vLLM's scheduler, with a fake model. In CI the scenarios take turns."""
     return lab.program("engines.vllm.scheduling", str(lab.model(WIDE_HEADS)))
 
 
 def newest(lab: Lab) -> str:
-    """Runs the scheduler test against the Python files of the newest vLLM."""
-    return lab.program("engines.vllm.scheduling", str(lab.model(WIDE_HEADS)), path=environment.overlay(NEWEST))
+    """Runs all scenarios of the scheduler test against the Python files of the newest vLLM."""
+    return lab.program("engines.vllm.scheduling", str(lab.model(WIDE_HEADS)), path=environment.overlay(NEWEST), KVFERRY_TEST_TURN="")
 
 
 def disturbed(lab: Lab) -> str:

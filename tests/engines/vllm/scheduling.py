@@ -20,6 +20,7 @@ from kvferry import Engine, limits
 from kvferry.vllm import setup
 from kvferry.vllm.calls import Drop, Fill
 
+from ..turns import in_turn
 from . import crowds, leases, withheld
 from .bare import CHUNK, LONGEST, EngineArgs, KVTransferConfig, start_alone  # vLLM's, imported after the platform is set
 from .both import FROM_PREFILL, TO_PREFILL, Both
@@ -371,7 +372,7 @@ def main(model: str, names: Sequence[str]) -> None:
         cases.failed_loads, cases.failed_loads_by_priority, cases.kept_caches, cases.fault_tolerance, cases.node_suspended,
         cases.node_killed, cases.moves, cases.withheld_tokens, cases.crowded, cases.named,
     ]  # fmt: skip
-    asked = [getattr(cases, name) for name in names] or every
+    asked = [getattr(cases, name) for name in names] or in_turn(every)
     failed = []
     for case in asked:
         print(case.__name__, time.strftime("%T"), file=sys.stderr, flush=True)
