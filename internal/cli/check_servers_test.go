@@ -100,6 +100,7 @@ func TestTheTwoFormsOfCheckDoNotMix(t *testing.T) {
 
 // A file with components that are chunked, unsplit and in groups can be planned, and its cache arrives.
 func TestAFileMayHaveChunksAndUnsplitGroups(t *testing.T) {
+	extent.Slow(t)
 	const model = `model:
   id: m
   components:

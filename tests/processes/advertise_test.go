@@ -103,6 +103,7 @@ func TestAWrongAdvertisedPortIsLogged(t *testing.T) {
 
 // Nodes without engines try each other's data port only in a preflight.
 func TestPreflightFindsAWrongDataPortBeforeEnginesAttach(t *testing.T) {
+	extent.Slow(t)
 	t.Parallel()
 	host := newSegment(t, 1)
 	at, in := host.addresses[0], inside(host.names[0])

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"kvferry/tests/support/extent"
 )
 
 // isAction reports whether a statement calls, sends, counts or stores, other than to get an error or an ok.
@@ -46,6 +48,7 @@ func hiddenActions(in ast.Node) (at []token.Pos) {
 
 // A reader who skips a branch would miss an action in its first clause.
 func TestNoConditionHidesAnAction(t *testing.T) {
+	extent.Slow(t)
 	eachFile(t, func(file string, parsed *ast.File, set *token.FileSet) {
 		if strings.HasSuffix(file, "_test.go") || strings.HasPrefix(file, "tests/") || ast.IsGenerated(parsed) {
 			return

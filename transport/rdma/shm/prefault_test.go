@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/memcopy"
 )
@@ -117,6 +118,7 @@ func TestTheRestOfALargeGrantIsPrefaultedInTheBackground(t *testing.T) {
 }
 
 func TestThePoolCanBeUnmappedDuringAPrefault(t *testing.T) {
+	extent.Slow(t)
 	for _, deregister := range []bool{false, true} {
 		l := link(t, Config{}, 128<<20)
 		m := startPrefault(t, l)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
 )
@@ -186,6 +187,7 @@ func TestGrantsToOnePeerAreBounded(t *testing.T) {
 
 // Allocations per write do not depend on the number of rows.
 func TestAllocationsDoNotGrowWithTheRowsOfAWrite(t *testing.T) {
+	extent.Slow(t)
 	const poolBytes, rowBytes = 16 << 20, 1024
 	l := link(t, Config{}, poolBytes)
 	rng := rand.New(rand.NewPCG(1, 2))

@@ -102,6 +102,7 @@ func takesTheRing(h *hosts) {
 
 // A rail carries its GPU's bytes again once it works, whether it failed before the start or later.
 func TestARailThatComesBackIsUsedAgain(t *testing.T) {
+	extent.Slow(t)
 	for name, set := range map[string]func(*verbs.Host, int, bool){"down": (*verbs.Host).SetDown, "dropping": (*verbs.Host).SetDropping} {
 		for _, plan := range []verbs.Plan{verbs.OneInfiniBand, verbs.SubnetPerRail} {
 			t.Run(name+"/"+string(plan), func(t *testing.T) {
