@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"context"
 	"os"
 	"os/exec"
 	"regexp"
@@ -75,10 +74,11 @@ func TestExhaustiveSearchFindsMutations(t *testing.T) {
 func exploreMutation(t *testing.T, binary mutationBinary, name, subtest string) (where, what string, took time.Duration) {
 	t.Helper()
 	began := time.Now()
-	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute) // fence-not-heard takes two on a busy machine
-	defer cancel()
 	test := "TestAllInterleavings/" + strings.ReplaceAll(subtest, " ", "_")
-	run := exec.CommandContext(ctx, string(binary), "-test.run="+test, "-test.failfast", "-snapshots=20000")
+	run := exec.Command(string(binary), "-test.run="+test, "-test.failfast", "-snapshots=20000")
+	if deadline, ok := t.Deadline(); ok {
+		run.Args = append(run.Args, "-test.timeout="+time.Until(deadline).String()) // or a search that hangs would outlive this test
+	}
 	run.Dir = "../transfer"
 	run.Env = append(os.Environ(), mutationEnv+"="+name)
 	out, err := run.CombinedOutput()
