@@ -174,7 +174,7 @@ func TestAFailedCommandFailsCIAndIsNotRepeated(t *testing.T) {
 		"^apt-get install.*nftables": "packages",
 		"^npm install":               "packages",
 		"^gofmt":                     "lint",
-		"^go vet -gcflags":           "lint",
+		`^go vet .* \./\.\.\.$`:      "lint",
 		"^go test -json -race":       "race",
 		"^go mod tidy":               "verify",
 		"--tests":                    "test",
