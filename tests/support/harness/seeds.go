@@ -14,7 +14,7 @@ import (
 // Fewer returns a third of n, or n if everything runs without the race detector.
 func Fewer(n uint64) uint64 {
 	if virtual.RaceDetector || !extent.All() {
-		return n / 3
+		return max(1, n/3)
 	}
 	return n
 }
