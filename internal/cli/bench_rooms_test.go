@@ -11,6 +11,7 @@ import (
 
 	"kvferry/internal/lab/roombench"
 	"kvferry/tests/support/extent"
+	"kvferry/tests/support/virtual"
 )
 
 // benchRooms runs a short "bench rooms".
@@ -59,7 +60,11 @@ func TestBenchRoomsPlotsManyRoomsOverSharedMemory(t *testing.T) {
 	extent.Rare(t, "runs a benchmark")
 	measures(t)
 	picture := filepath.Join(t.TempDir(), "rooms.svg")
-	r := benchRooms(t, "--provider", "shm", "--in-flight", "1,1024", "--plot", picture)
+	inFlight := "1,1024"
+	if virtual.RaceDetector {
+		inFlight = "1,64" // a room costs over ten times the CPU, and 1,024 would overload the nodes
+	}
+	r := benchRooms(t, "--provider", "shm", "--in-flight", inFlight, "--plot", picture)
 	if r.Provider != "shm" || len(r.InFlight) != 2 || r.InFlight[1].RoomsPerS <= 0 || r.InFlight[1].P99US <= 0 {
 		t.Errorf("%+v", r)
 	}
