@@ -124,7 +124,10 @@ func TestAnOutageEndsTheRequestsThatNeedThePeer(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			eachAiling(t, 0, func(t *testing.T, a *ailing) {
 				if a.linked() && name == "large writes vanish" {
-					return // these paths write nothing
+					begin(a) // these paths write nothing, so it is no outage for them
+					a.Complete(a.Carry(a.patient(), true))
+					a.AtRest()
+					return
 				}
 				rooms := map[string]openRoom{"computed at once": a.open(), "computed later": a.open(), "never computed": a.open()}
 				begin(a)
