@@ -13,6 +13,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/actors/registry"
+	decide "kvferry/internal/engine"
 	"kvferry/messages"
 )
 
@@ -85,6 +86,7 @@ type engine struct {
 	pid   *actor.PID
 	gone  chan struct{} // closed when the engine's actor has stopped
 	quiet chan struct{} // closed when no transfer can access the engine's memory any more
+	owned *decide.Memory
 
 	storage *storage    // nil for an engine in another process
 	named   *namedRooms // nil without OwnPages
@@ -152,7 +154,8 @@ type Decode struct{ engine }
 //
 // AttachPrefill fails if another engine on this node has the same instance and rank, or owns any of
 // the same bytes (see EngineConfig.Memory). If that engine is being detached, AttachPrefill waits
-// for it to stop first.
+// for it to stop first. It also waits for the callbacks of a stopped engine of this process that had
+// any of these bytes, unless both engines have OwnPages.
 //
 // AttachPrefill also fails if another node attached the same instance and rank first. If the two
 // nodes are not connected yet, both engines attach. When the nodes connect, the newer engine is
@@ -224,6 +227,12 @@ func (n *Node) attach(ctx context.Context, c EngineConfig, role messages.Role) (
 	c.Memory = s.regions
 	e, err := n.spawnAndAttach(ctx, c, role, how)
 	if err != nil {
+		n.closeStorage(s)
+		return nil, err
+	}
+	err = n.takeOver(ctx, s, e.owned)
+	if err != nil {
+		n.stopEngine(ctx, e.id, how, e.quiet)
 		n.closeStorage(s)
 		return nil, err
 	}
@@ -310,7 +319,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		n.stopEngine(ctx, id, how, quiet)
 		return nil, err
 	}
-	return &engine{node: n, id: id, pid: s.pid, gone: gone, quiet: quiet}, nil
+	return &engine{node: n, id: id, pid: s.pid, gone: gone, quiet: quiet, owned: m.Memory}, nil
 }
 
 // announceWait is how long an attach waits in case another node attaches the same rank at the same moment.

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"kvferry/actors"
+	"kvferry/internal/base/hold"
 	"kvferry/internal/socket"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -111,6 +112,12 @@ func (c EngineConfig) resolve(role messages.Role) (_ EngineConfig, err error) {
 	if err := checkOpen(c.Memory); err != nil {
 		return c, err
 	}
+	given := slices.DeleteFunc(slices.Clone(c.Memory), func(m *Memory) bool { return m == nil })
+	isHeld := hold.Take(given) // check reads the regions, so a concurrent Close must not unmap them
+	if !isHeld {
+		return c, errClosedMeanwhile
+	}
+	defer hold.Release(given)
 	return c, c.check()
 }
 

@@ -1,12 +1,16 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"sync"
 
+	"go.uber.org/zap"
+
 	"kvferry/internal/base/hold"
+	decide "kvferry/internal/engine"
 	"kvferry/kv"
 )
 
@@ -16,15 +20,26 @@ type storage struct {
 	own       *kv.Engine
 	regions   []*Memory
 	allocated bool // by the node
+	ownPages  bool
 
 	mu     sync.Mutex
+	owned  *decide.Memory // nil until the engine is attached
 	users  int
 	closed bool
 }
 
+// uses has the *use of each *storage of this process that is pinned, also after its engine has stopped.
+var uses sync.Map
+
+// use is a time for which a storage stays pinned.
+type use struct {
+	owned *decide.Memory // nil during the attach
+	ended chan struct{}
+}
+
 // newStorage returns the storage for a resolved config, and allocates memory if the config has none.
 func newStorage(c *EngineConfig) (*storage, error) {
-	s := &storage{layout: c.Layout, own: c.own(), regions: slices.Clone(c.Memory), allocated: c.Memory == nil}
+	s := &storage{layout: c.Layout, own: c.own(), regions: slices.Clone(c.Memory), allocated: c.Memory == nil, ownPages: c.OwnPages != nil}
 	for i, size := range s.own.RegionBytes[len(c.Memory):] {
 		m, err := NewMemory(fmt.Sprintf("%s-%d", c.Instance, i), size)
 		if err != nil {
@@ -44,10 +59,14 @@ func (s *storage) pin() bool {
 	if !isHeld && !s.closed {
 		isHeld = hold.Take(s.regions)
 	}
-	if isHeld {
-		s.users++
+	if !isHeld {
+		return false
 	}
-	return isHeld
+	if s.users == 0 {
+		uses.Store(s, &use{owned: s.owned, ended: make(chan struct{})})
+	}
+	s.users++
+	return true
 }
 
 func (s *storage) unpin() {
@@ -56,7 +75,36 @@ func (s *storage) unpin() {
 	s.users--
 	if s.users == 0 {
 		hold.Release(s.regions)
+		last, _ := uses.LoadAndDelete(s)
+		close(last.(*use).ended)
 	}
+}
+
+// takeOver waits until no callback of an earlier engine uses the bytes that s has just been given. Otherwise
+// the new engine would give out that callback's pages. Between engines with OwnPages, the host's allocator prevents that.
+func (n *Node) takeOver(ctx context.Context, s *storage, owned *decide.Memory) error {
+	for key, value := range uses.Range {
+		earlier, callbacks := key.(*storage), value.(*use)
+		if callbacks.owned == nil || s.ownPages && earlier.ownPages {
+			continue
+		}
+		conflict := owned.Conflict(callbacks.owned)
+		if conflict == nil {
+			continue
+		}
+		n.env.Log.Warn("an attach waits until the calls of Transfer on a stopped engine have returned", zap.Error(conflict))
+		select {
+		case <-callbacks.ended:
+		case <-ctx.Done():
+			return fmt.Errorf("%w: a call of Transfer on that engine has not returned: %w", conflict, context.Cause(ctx))
+		case <-n.done:
+			return n.Err()
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.owned = owned
+	return nil
 }
 
 // close ends the storage, and closes the memory if the node has allocated it. It may be called again.

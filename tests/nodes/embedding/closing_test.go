@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -165,4 +166,97 @@ func TestAFailedAttachHoldsNoMemory(t *testing.T) {
 			wantClosed(t, config.Memory[0])
 		})
 	}
+}
+
+func TestMemoryIsAttachedAgainOnlyAfterItsCallbacks(t *testing.T) {
+	const generates = time.Minute
+	for name, again := range map[string]func(*nodetest.Cluster, *node.Decode) *node.Node{
+		"same node": func(_ *nodetest.Cluster, d *node.Decode) *node.Node {
+			_ = d.Detach(context.Background())
+			return d.Node()
+		},
+		"while detaching": func(_ *nodetest.Cluster, d *node.Decode) *node.Node {
+			ended, cancel := context.WithCancel(context.Background())
+			cancel()
+			_ = d.Detach(ended)
+			return d.Node()
+		},
+		"other node": func(c *nodetest.Cluster, d *node.Decode) *node.Node {
+			_ = d.Detach(context.Background())
+			return c.Start(c.Config())
+		},
+		"restarted node": func(c *nodetest.Cluster, d *node.Decode) *node.Node { return c.Restart(d.Node()) },
+	} {
+		for _, ownAfter := range []bool{false, true} {
+			forBothKinds(t, fmt.Sprint(name, " then own=", ownAfter), func(t *testing.T, c *nodetest.Cluster, own bool) {
+				config := withMemory(t, own)
+				x := &pair{c, c.Prefill(small(own)), c.Decode(config), own}
+				x.send(t.Context(), 1, fill)
+				began := time.Now()
+				received := x.receive(t.Context(), 1, func(ctx context.Context, cache *node.Cache) error {
+					time.Sleep(generates)
+					return verify(ctx, cache)
+				})
+				time.Sleep(10 * time.Second)
+				config.OwnPages = small(ownAfter).OwnPages
+				_, err := again(c, x.d).AttachDecode(t.Context(), config)
+				check(t, err)
+				hasWaited, needsWait := time.Since(began) >= generates, !own || !ownAfter
+				if hasWaited != needsWait {
+					t.Errorf("the attach has waited for the callback: got %v, want %v", hasWaited, needsWait)
+				}
+				check(t, <-received)
+			})
+		}
+	}
+}
+
+func TestALateCallbackAtPrefillSpoilsNoLaterRoom(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
+		config := withMemory(t, false)
+		x := &pair{c, c.Prefill(config), c.Decode(small(false)), false}
+		x.send(t.Context(), 1, func(_ context.Context, s *node.Source) error {
+			time.Sleep(10 * time.Second)
+			return s.WriteToken(0, []byte("late"))
+		})
+		time.Sleep(time.Second)
+		check(t, x.p.Detach(t.Context()))
+
+		n := x.p.Node()
+		_, err := n.AttachPrefill(within(t, time.Second), config)
+		want(t, err, context.DeadlineExceeded)
+		wantText(t, err, "a call of Transfer on that engine has not returned")
+		other := small(false)
+		other.Instance = "other"
+		_, err = n.AttachPrefill(within(t, time.Second), other)
+		check(t, err)
+
+		x.p, err = n.AttachPrefill(t.Context(), config)
+		check(t, err)
+		sent := x.send(t.Context(), 2, fill)
+		time.Sleep(15 * time.Second)
+		check(t, errors.Join(<-x.receive(t.Context(), 2, verify), <-sent))
+	})
+}
+
+// The race detector sees whether an attach reads a region that is being unmapped. The second region has a wrong
+// length, so the attach fails before it takes any lock that would hide the race.
+func TestMemoryMayBeClosedDuringAnAttach(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
+		n := c.Start(c.Config())
+		config := small(false)
+		layout, err := node.NewLayout(*config.Deployment, config.Pages)
+		check(t, err)
+		layout.Engines[0].RegionBytes = append(layout.Engines[0].RegionBytes, 1)
+		wrong := withMemory(t, false).Memory[0]
+		for range 20 {
+			m := withMemory(t, false).Memory[0]
+			var closing sync.WaitGroup
+			closing.Go(func() { _ = m.Close() })
+			_, err := n.AttachDecode(t.Context(), node.EngineConfig{Layout: layout, Memory: []*node.Memory{m, wrong}})
+			wantText(t, err, "memory")
+			closing.Wait()
+			wantClosed(t, m)
+		}
+	})
 }
