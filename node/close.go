@@ -88,7 +88,6 @@ func (n *Node) release(ctx context.Context) error {
 		errs = append(errs, n.relay.Close())
 	}
 	if n.root != nil {
-		rootsProviders.Delete(n.rootKey())
 		n.stopActors()
 		// Release the memory only if all providers closed cleanly. Otherwise it may still be registered.
 		if errs = append(errs, n.unfenced); n.unfenced == nil {
@@ -98,6 +97,7 @@ func (n *Node) release(ctx context.Context) error {
 			}
 		}
 	}
+	n.disownProviders()
 	if n.stopObserving != nil {
 		n.stopObserving()
 	}

@@ -210,6 +210,7 @@ type Embed struct {
 
 	// Providers overrides Config.Providers with running providers, in order of preference. The node
 	// closes them when it stops. If Start fails, they may still be open, so the caller should close them.
+	// Start refuses those of a running node, and leaves them open.
 	Providers []rdma.Provider
 
 	// Gossip replaces the UDP and TCP transport of gossip.

@@ -1,10 +1,9 @@
 package node
 
 import (
-	"bytes"
 	"fmt"
 	"net"
-	"slices"
+	"reflect"
 	"strings"
 	"sync"
 
@@ -34,22 +33,27 @@ func checkPeerPrefix(system *actor.ActorSystem, names actors.Names) error {
 	return nil
 }
 
-// rootsProviders has the []rdma.Provider of each running node, by its rootKey.
-var rootsProviders sync.Map
+// providerOwners has the running *Node of each rdma.Provider. A copy of a config has the providers of the original.
+var providerOwners sync.Map
 
-type rootKey struct {
-	system *actor.ActorSystem
-	name   string
+// ownProviders makes the node the owner of its providers, or fails if another node has one. A node that took such a
+// provider would steal the other's events, and close it.
+func (n *Node) ownProviders(providers []rdma.Provider) error {
+	for i, p := range providers {
+		if !reflect.ValueOf(p).Comparable() { // such a value has no identity
+			continue
+		}
+		owner, _ := providerOwners.LoadOrStore(p, n)
+		if owner != n {
+			return fmt.Errorf("Embed.Providers[%d]: got a provider of the running node %s, want new providers for each node, and a new Embed.System if it is set",
+				i, owner.(*Node).self.Name)
+		}
+	}
+	return nil
 }
 
-func (n *Node) rootKey() rootKey { return rootKey{n.env.System, n.env.Names.Root()} }
-
-// withoutShared leaves out the providers of the node that already has this one's root. A program that
-// starts one config twice gives both nodes the same.
-func (n *Node) withoutShared(providers []rdma.Provider) []rdma.Provider {
-	found, _ := rootsProviders.Load(n.rootKey())
-	running, _ := found.([]rdma.Provider)
-	return slices.DeleteFunc(slices.Clone(providers), func(p rdma.Provider) bool {
-		return slices.ContainsFunc(running, func(r rdma.Provider) bool { return bytes.Equal(r.Endpoint(), p.Endpoint()) })
-	})
+func (n *Node) disownProviders() {
+	for p := range providerOwners.Range {
+		providerOwners.CompareAndDelete(p, n)
+	}
 }

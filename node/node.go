@@ -195,6 +195,10 @@ func (n *Node) spawnActors(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	err = n.ownProviders(providers)
+	if err != nil {
+		return err
+	}
 	n.build = buildWith(providers)
 	for _, warning := range n.config.unprotected(providers) {
 		n.env.Log.Warn(warning)
@@ -209,10 +213,9 @@ func (n *Node) spawnActors(ctx context.Context) error {
 			n.config.names.Root(), err)
 	}
 	if err != nil {
-		closeUnused(n.withoutShared(providers))
+		closeUnused(providers)
 		return err
 	}
-	rootsProviders.Store(n.rootKey(), providers)
 	n.watchRails(providers)
 	select {
 	case err := <-started:

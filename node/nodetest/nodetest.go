@@ -80,7 +80,7 @@ func (c *Cluster) check(err error) {
 
 // Config returns the config for one more node, on a host of its own. The test may change its limits, and
 // spawn actors in its Embed.System. Pass it to Start, or to code that starts and closes the node itself.
-// A config starts one node; see Restart.
+// A config starts one node, and Restart takes only the nodes of Start, Prefill and Decode.
 func (c *Cluster) Config() node.Config {
 	number := len(c.seeds) + 1
 	host := fmt.Sprintf("10.0.%d.%d", number/256, number%256)
@@ -116,7 +116,7 @@ func (c *Cluster) Start(config node.Config) *node.Node {
 
 // Kill ends a node as if its process had died: its connections break, and it tells no peer. Calls on it and on
 // its engines fail. Kill does nothing to a node that has stopped. If the node is closing, its peers lose it at once,
-// and Kill waits for that Close. Any goroutine may call it.
+// and Kill waits for that Close. The test's own actors in its Embed.System keep running. Any goroutine may call Kill.
 func (c *Cluster) Kill(n *node.Node) {
 	if n.Err() == nil {
 		c.control.Kill(hostOf(n))

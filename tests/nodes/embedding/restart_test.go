@@ -1,6 +1,7 @@
 package embedding
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"time"
@@ -86,12 +87,57 @@ func TestANodeCanBeKilledWhileItDrains(t *testing.T) {
 }
 
 func TestASecondStartOfAConfigLeavesTheFirstNodeItsProviders(t *testing.T) {
-	nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
-		config := c.Config()
-		first := c.Start(config)
-		_, err := node.Start(t.Context(), config)
-		wantText(t, err, "Embed.System")
-		_, err = first.AttachDecode(t.Context(), small(false))
-		check(t, err)
-	})
+	for name, change := range map[string]func(*nodetest.Cluster, *node.Config){
+		"same system":  func(*nodetest.Cluster, *node.Config) {},
+		"other system": func(c *nodetest.Cluster, config *node.Config) { config.Embed.System = c.Config().Embed.System },
+		"other prefix": func(_ *nodetest.Cluster, config *node.Config) { config.Embed.Prefix = "other" },
+	} {
+		t.Run(name, func(t *testing.T) {
+			nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
+				config := c.Config()
+				first := c.Start(config)
+				change(c, &config)
+				for range 2 { // a refusal must not end the first node's ownership
+					_, err := node.Start(t.Context(), config)
+					wantText(t, err, "Embed.Providers[0]: got a provider of the running node node-1")
+					wantText(t, err, "Embed.System")
+				}
+				d, err := first.AttachDecode(t.Context(), small(false))
+				check(t, err)
+				x := &pair{c, c.Prefill(small(false)), d, false}
+				sent := x.send(t.Context(), 1, fill)
+				check(t, errors.Join(<-x.receive(t.Context(), 1, verify), <-sent))
+			})
+		})
+	}
+}
+
+func TestAConfigThatStartsNoNodeHoldsUpNoOther(t *testing.T) {
+	for name, use := range map[string]func(*testing.T, node.Config){
+		"unused": func(*testing.T, node.Config) {},
+		"refused": func(t *testing.T, config node.Config) {
+			config.Rooms.Wait = -1
+			_, err := node.Start(t.Context(), config)
+			wantText(t, err, "Wait")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
+				config := c.Config()
+				defer config.Embed.Gossip.Shutdown() // ends the wait if the test fails
+				use(t, config)
+				x := &pair{c, c.Prefill(small(false)), c.Decode(small(false)), false}
+				sent := x.send(t.Context(), 1, fill)
+				check(t, errors.Join(<-x.receive(t.Context(), 1, verify), <-sent))
+				closed := make(chan error, 1)
+				go func() { closed <- x.d.Node().Close(context.Background()) }()
+				select {
+				case err := <-closed:
+					check(t, err)
+				case <-time.After(time.Minute):
+					t.Error("Close has not returned within a minute")
+				}
+			})
+		})
+	}
 }

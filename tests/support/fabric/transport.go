@@ -127,6 +127,9 @@ func (t *Transport) DialTimeout(to string, timeout time.Duration) (net.Conn, err
 		return nil, fmt.Errorf("fabric: dial %s: %w", to, syscall.ECONNREFUSED)
 	}
 	near, far := net.Pipe()
+	// A pipe has no buffer, and memberlist writes its label before it sets a deadline. If no node has started on
+	// the other transport, that write would never return.
+	_ = near.SetWriteDeadline(time.Now().Add(timeout))
 	s := &stream{Conn: near, other: far, net: n, between: direction{t.host, d.host}}
 	d.mu.Lock()
 	defer d.mu.Unlock()
