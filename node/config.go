@@ -209,8 +209,8 @@ type Embed struct {
 	Prefix string
 
 	// Providers overrides Config.Providers with running providers, in order of preference. The node
-	// closes them when it stops. If Start fails, they may still be open, so the caller should close them.
-	// Start refuses those of a running node, and leaves them open.
+	// closes them when it stops, so each node needs its own. If Start fails, they may still be open, so the
+	// caller should close them, unless the error says that a running node has them.
 	Providers []rdma.Provider
 
 	// Gossip replaces the UDP and TCP transport of gossip.

@@ -33,23 +33,32 @@ func checkPeerPrefix(system *actor.ActorSystem, names actors.Names) error {
 	return nil
 }
 
-// providerOwners has the running *Node of each rdma.Provider. A copy of a config has the providers of the original.
+// providerOwners has the running *Node of each provider, by its identity. A copy of a config has the providers of the original.
 var providerOwners sync.Map
 
 // ownProviders makes the node the owner of its providers, or fails if another node has one. A node that took such a
 // provider would steal the other's events, and close it.
 func (n *Node) ownProviders(providers []rdma.Provider) error {
 	for i, p := range providers {
-		if !reflect.ValueOf(p).Comparable() { // such a value has no identity
-			continue
-		}
-		owner, _ := providerOwners.LoadOrStore(p, n)
+		owner, _ := providerOwners.LoadOrStore(identity(p, n.env.System), n)
 		if owner != n {
 			return fmt.Errorf("Embed.Providers[%d]: got a provider of the running node %s, want new providers for each node, and a new Embed.System if it is set",
 				i, owner.(*Node).self.Name)
 		}
 	}
 	return nil
+}
+
+// identity returns a map key for a provider. If == cannot compare the provider, its endpoint stands for it. That is
+// unique only within one system, because simulated networks reuse their addresses.
+func identity(p rdma.Provider, system *actor.ActorSystem) any {
+	if reflect.ValueOf(p).Comparable() {
+		return p
+	}
+	return struct {
+		system   *actor.ActorSystem
+		endpoint string
+	}{system, string(p.Endpoint())}
 }
 
 func (n *Node) disownProviders() {

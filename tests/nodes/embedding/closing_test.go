@@ -216,7 +216,7 @@ func TestALateCallbackAtPrefillSpoilsNoLaterRoom(t *testing.T) {
 		config := withMemory(t, false)
 		x := &pair{c, c.Prefill(config), c.Decode(small(false)), false}
 		x.send(t.Context(), 1, func(_ context.Context, s *node.Source) error {
-			time.Sleep(10 * time.Second)
+			time.Sleep(20 * time.Second)
 			return s.WriteToken(0, []byte("late"))
 		})
 		time.Sleep(time.Second)
@@ -230,11 +230,15 @@ func TestALateCallbackAtPrefillSpoilsNoLaterRoom(t *testing.T) {
 		other.Instance = "other"
 		_, err = n.AttachPrefill(within(t, time.Second), other)
 		check(t, err)
+		closing := c.Start(c.Config())
+		time.AfterFunc(time.Second, func() { c.Kill(closing) })
+		_, err = closing.AttachPrefill(t.Context(), config)
+		want(t, err, node.ErrStopped)
 
 		x.p, err = n.AttachPrefill(t.Context(), config)
 		check(t, err)
 		sent := x.send(t.Context(), 2, fill)
-		time.Sleep(15 * time.Second)
+		time.Sleep(25 * time.Second)
 		check(t, errors.Join(<-x.receive(t.Context(), 2, verify), <-sent))
 	})
 }

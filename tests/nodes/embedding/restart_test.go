@@ -8,6 +8,7 @@ import (
 
 	"kvferry/node"
 	"kvferry/node/nodetest"
+	"kvferry/transport/rdma"
 )
 
 // docs/go.md shows this test.
@@ -86,15 +87,25 @@ func TestANodeCanBeKilledWhileItDrains(t *testing.T) {
 	})
 }
 
+// tagged is a provider that == cannot compare.
+type tagged struct {
+	rdma.Provider
+	tags []string
+}
+
 func TestASecondStartOfAConfigLeavesTheFirstNodeItsProviders(t *testing.T) {
 	for name, change := range map[string]func(*nodetest.Cluster, *node.Config){
 		"same system":  func(*nodetest.Cluster, *node.Config) {},
+		"incomparable": func(*nodetest.Cluster, *node.Config) {},
 		"other system": func(c *nodetest.Cluster, config *node.Config) { config.Embed.System = c.Config().Embed.System },
 		"other prefix": func(_ *nodetest.Cluster, config *node.Config) { config.Embed.Prefix = "other" },
 	} {
 		t.Run(name, func(t *testing.T) {
 			nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
 				config := c.Config()
+				if name == "incomparable" {
+					config.Embed.Providers[0] = tagged{config.Embed.Providers[0], nil}
+				}
 				first := c.Start(config)
 				change(c, &config)
 				for range 2 { // a refusal must not end the first node's ownership
@@ -107,6 +118,11 @@ func TestASecondStartOfAConfigLeavesTheFirstNodeItsProviders(t *testing.T) {
 				x := &pair{c, c.Prefill(small(false)), d, false}
 				sent := x.send(t.Context(), 1, fill)
 				check(t, errors.Join(<-x.receive(t.Context(), 1, verify), <-sent))
+
+				check(t, first.Close(t.Context()))
+				config.EngineSocket = "/dev/null/socket" // fails after the node has taken its providers
+				_, err = node.Start(t.Context(), config)
+				wantText(t, err, "/dev/null")
 			})
 		})
 	}
