@@ -13,6 +13,8 @@ from kvferry.device import paths
         ({"PATHS": " , "}, True, False),
         ({"PATHS": "ring"}, False, False),
         ({"PATHS": "ring,peer,fabric"}, False, False),
+        ({"PATHS": "default,fabric"}, True, False),
+        ({"PATHS": "default,direct"}, True, True),
         ({"PATHS": "direct"}, True, True),
         ({"PATHS": "ring, direct ,"}, True, True),
         ({"REQUIRE": "verbs,verified"}, True, False),
