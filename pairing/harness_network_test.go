@@ -66,7 +66,7 @@ func (n *node) connect(peer messages.Node, c Connect) {
 	if s := n.sessions[peer]; s != nil {
 		n.w.violate("%s: connects generation %s with %s before %s is fenced", n.id, c.Generation, peer, s.gen)
 	}
-	if c.Provider == "stalls" && !n.w.mended {
+	if n.w.kindOf(c.Provider) == "stalls" && !n.w.mended {
 		c.Dial = false // neither side dials
 	}
 	n.opened[peer] = append(n.opened[peer], c.Generation)
@@ -81,7 +81,7 @@ func (n *node) connect(peer messages.Node, c Connect) {
 			return
 		}
 		theirs := p.sessions[n.id]
-		if c.Provider == "unreachable" || c.Provider == "broken" && !n.w.mended || p.id != peer || p.dead || theirs == nil || theirs.gen != c.Generation || theirs.fencing || n.w.cut[[2]string{n.id.Name, peer.Name}] {
+		if c.Provider == "unreachable" || n.w.kindOf(c.Provider) == "broken" && !n.w.mended || p.id != peer || p.dead || theirs == nil || theirs.gen != c.Generation || theirs.fencing || n.w.cut[[2]string{n.id.Name, peer.Name}] {
 			n.step(peer, Disconnected{Generation: c.Generation, Err: errors.New("refused")})
 			return
 		}
@@ -201,4 +201,12 @@ func (n *node) use(m messages.Member) {
 	if _, up := n.up[m.Node]; up && !slices.Contains(n.used[m.Node], m.Engine) {
 		n.used[m.Node] = append(n.used[m.Node], m.Engine)
 	}
+}
+
+// kindOf returns the provider whose faults another one has.
+func (w *harness) kindOf(provider string) string {
+	if provider == "verbs" {
+		return w.cards
+	}
+	return provider
 }

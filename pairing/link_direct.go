@@ -16,8 +16,11 @@ type directWish struct {
 // onPrefer changes the wish. A Link that uses the wished provider has nothing to return to.
 func (l *Link) onPrefer(provider string) {
 	l.direct = provider
-	if provider != "" && provider == l.provider {
+	switch {
+	case provider != "" && provider == l.provider:
 		l.setHome(provider)
+	case l.phase == up:
+		l.planTry()
 	}
 }
 

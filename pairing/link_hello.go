@@ -106,12 +106,12 @@ func (l *Link) answer(h *messages.Hello) {
 	if !l.greeted { // later Hellos list failed providers last
 		l.peerOrder = h.GetEndpoints()
 	}
-	wished := l.chooseDirect(h)
-	e := cmp.Or(wished, l.demandedOf(h.GetEndpoints()), l.choose(h.GetEndpoints()))
+	e := cmp.Or(l.chooseDirect(h), l.demandedOf(h.GetEndpoints()), l.choose(h.GetEndpoints()))
 	number := max(h.GetGeneration(), l.top+1)
 	l.top = number
 	l.generation = generation{gen: l.join(number, l.c.Nonce(), h.GetNonce()), provider: e.GetProvider(), endpoint: e.GetEndpoint()}
-	l.offered, l.wished = l.direct, wished != nil
+	l.offered = l.direct
+	l.wished = l.provider == l.offered
 	l.version = min(h.GetVersionMax(), l.c.VersionMax)
 	l.phase = answering
 	l.limitAt = l.now.Add(l.c.Limits.ConnectTimeout)
@@ -187,7 +187,7 @@ func (l *Link) agree(number uint64, g rdma.Generation, a *messages.HelloAck) {
 	l.version = a.GetVersion()
 	l.peerOrder = a.GetEndpoints()
 	l.generation = generation{gen: g, proposer: true, provider: e.GetProvider(), endpoint: e.GetEndpoint()}
-	l.wished = l.provider == l.offerDirect()
+	l.wished = l.provider == l.offered
 	l.open()
 	l.finishHandshake()
 }
