@@ -64,6 +64,7 @@ type settings struct {
 	Paths, Require []string
 	Verify         string
 	TCP            bool // a provider of that name follows verbs
+	OneHost        bool // a provider with the name shm precedes verbs
 }
 
 // hosts is a setup that runs: two whole nodes with the verbs provider.
@@ -93,7 +94,10 @@ type rank struct {
 }
 
 // onHosts runs a test in virtual time. It prints the nodes' log only if the test fails.
-func onHosts(t *testing.T, s setup, test func(*hosts)) {
+func onHosts(t *testing.T, s setup, test func(*hosts)) { onPreparedHosts(t, s, func(*hosts) {}, test) }
+
+// onPreparedHosts also calls prepare when only prefill has started.
+func onPreparedHosts(t *testing.T, s setup, prepare, test func(*hosts)) {
 	virtual.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		out, began := zapcore.Lock(zapcore.AddSync(&log)), time.Now()
@@ -112,6 +116,7 @@ func onHosts(t *testing.T, s setup, test func(*hosts)) {
 			slices.Reverse(names)
 		}
 		h.prefill = h.start(names[0], 1, "p", messages.Role_ROLE_PREFILL, s.Prefill)
+		prepare(h)
 		h.decode = h.start(names[1], 2, "d", messages.Role_ROLE_DECODE, s.Decode)
 		test(h)
 		time.Sleep(2 * verbs.RetryTime) // a packet that is still repeated must not land
@@ -132,7 +137,10 @@ func (h *hosts) start(name string, number int, instance string, role messages.Ro
 	h.cluster.Config = func(_ string, c *node.Config) {
 		c.Embed.Providers = []rdma.Provider{card}
 		if h.settings.TCP {
-			c.Embed.Providers = append(c.Embed.Providers, asTCP{h.cluster.Data.Provider(address + "-tcp")})
+			c.Embed.Providers = append(c.Embed.Providers, standIn{h.cluster.Data.Provider(address + "-tcp"), "tcp"})
+		}
+		if h.settings.OneHost {
+			c.Embed.Providers = append([]rdma.Provider{standIn{h.cluster.Data.Provider(address + "-shm"), "shm"}}, c.Embed.Providers...)
 		}
 		c.AllCards, c.Paths, c.Require, c.Verify = h.settings.AllCards, h.settings.Paths, h.settings.Require, h.settings.Verify
 	}
@@ -179,10 +187,13 @@ func (h *hosts) layout(role messages.Role, ranks int) *kv.Instance {
 	return layout
 }
 
-// asTCP is a provider in memory that stands in for tcp, which needs real time.
-type asTCP struct{ rdma.Provider }
+// standIn is a provider in memory that takes the place of tcp or shm, which need real time.
+type standIn struct {
+	rdma.Provider
+	name string
+}
 
-func (asTCP) Name() string { return "tcp" }
+func (s standIn) Name() string { return s.name }
 
 // waitPaired waits until both nodes have paired the instances.
 func (h *hosts) waitPaired() {
