@@ -40,9 +40,16 @@ func TestThePublicRecipesWorkTogether(t *testing.T) {
 	}
 }
 
+func TestSmallPagesAreOnlyAWarning(t *testing.T) {
+	code, stdout, _ := checkServers("sglang", "llama-3.1-70b", "--tp 8", "--tp 8 --page-size 64")
+	if code != 0 || !strings.Contains(stdout, "Warnings:\n  - prefill: pages below 4 KiB") {
+		t.Errorf("got exit code %d, want 0 and a warning:\n%s", code, stdout)
+	}
+}
+
 func TestServersGetTheOutputOfDeployments(t *testing.T) {
 	var got checkJSON
-	code, stdout, _ := checkServers("sglang", "deepseek-r1", "--tp 2", "--tp 4 --speculative-algorithm EAGLE", "-o", "json")
+	code, stdout, _ := checkServers("sglang", "deepseek-r1", "--tp 2 --page-size 64", "--tp 4 --page-size 64 --speculative-algorithm EAGLE", "-o", "json")
 	if err := json.Unmarshal([]byte(stdout), &got); err != nil || code != 0 || !got.Compatible || len(got.Receivers) != 4 || len(got.Warnings) != 1 {
 		t.Errorf("got exit code %d and %s, want 0, 4 receivers and a warning about the draft", code, stdout)
 	}
