@@ -37,8 +37,10 @@ does, and takes the same traffic class from Mori's, Mooncake's or UCX's variable
 their variables or NCCL's differ from the settings, if a named port is down, if a faster port
 cannot be opened, and if a GPU shares no PCIe switch with a card.
 
-By default, KVFerry uses the fastest of the active ports that it can open. On RoCE it picks each
-port's address by these criteria, in order:
+By default, KVFerry uses the fastest of the active ports that it can open. It also uses those of a
+lower rate if there are at least four, and together they are as fast as the fastest together.
+On InfiniBand it takes the first partition key with full membership, or else the one at index 0.
+On RoCE it picks each port's address by these criteria, in order:
   1. The interface is up.
   2. The address is RoCE v2, which can be routed.
   3. The interface does not belong to a container or a bridge.
@@ -98,6 +100,8 @@ type doctorPort struct {
 	GIDs     []gidJSON   `json:"gids"`
 
 	TrafficClass *int `json:"traffic_class,omitempty"` // of a RoCE port that is used
+
+	NoGIDTable bool `json:"no_gid_table,omitempty"` // the entry stands for all such ports of its device
 }
 
 type limitsJSON struct {
@@ -173,8 +177,8 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 		chosen, passed = r.survey(lib, config, devices, chosen, passed, f.getenv)
 	}
 	for i := range devices {
-		for j := range devices[i].Ports {
-			r.Ports = append(r.Ports, examinePort(&devices[i], &devices[i].Ports[j], config, chosen, passed, lib, r.Loaded))
+		for _, p := range portsToShow(&devices[i]) {
+			r.Ports = append(r.Ports, examinePort(&devices[i], &p, config, chosen, passed, lib, r.Loaded))
 		}
 	}
 	for _, c := range chosen {
@@ -189,6 +193,18 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 		}
 	}
 	return r, nil
+}
+
+// portsToShow returns a device's ports, with only the first of those without a GID table. A card in switchdev mode has dozens.
+func portsToShow(d *verbs.Device) (ports []verbs.Port) {
+	shown := false
+	for _, p := range d.Ports {
+		if !p.NoGIDTable || !shown {
+			ports = append(ports, p)
+		}
+		shown = shown || p.NoGIDTable
+	}
+	return ports
 }
 
 func parsePicks(devices []string) (picks []verbs.Pick, err error) {
@@ -237,7 +253,7 @@ func memlock() (*uint64, error) {
 func examinePort(d *verbs.Device, p *verbs.Port, config verbs.Config, chosen []verbs.Choice, passed []verbs.Pass, lib limiter, loaded bool) doctorPort {
 	r := doctorPort{
 		Name: fmt.Sprintf("%s:%d", d.Name, p.Number), Driver: d.Driver, PCI: d.PCI, NUMA: d.NUMA,
-		State: p.State, Link: p.Link.String(), Gbps: p.Gbps, GIDs: []gidJSON{},
+		State: p.State, Link: p.Link.String(), Gbps: p.Gbps, GIDs: []gidJSON{}, NoGIDTable: p.NoGIDTable,
 	}
 	for _, g := range p.GIDs {
 		r.GIDs = append(r.GIDs, gidOf(g))
@@ -256,7 +272,7 @@ func examinePort(d *verbs.Device, p *verbs.Port, config verbs.Config, chosen []v
 			r.Why = x.Why
 		}
 	}
-	if !loaded {
+	if !loaded || p.NoGIDTable {
 		return r
 	}
 	l, err := lib.Limits(d.Name, p.Number)

@@ -199,3 +199,25 @@ func TestDoctorRejectsInvalidFlags(t *testing.T) {
 		}
 	}
 }
+
+func TestDoctorGivesADeviceWithoutGIDTablesOneRow(t *testing.T) {
+	root := hostWithNICs(t)
+	for _, port := range []string{"1", "2", "10"} {
+		dir := filepath.Join(root, "class/infiniband/pf/ports", port)
+		err := errors.Join(
+			os.MkdirAll(filepath.Join(dir, "gids"), 0o755),
+			os.WriteFile(filepath.Join(dir, "state"), []byte("1: DOWN"), 0o644),
+			os.WriteFile(filepath.Join(dir, "link_layer"), []byte("Ethernet"), 0o644),
+		)
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for format, want := range map[output]string{"text": "it has no GID table", "json": `"no_gid_table"`} {
+		var out bytes.Buffer
+		err := doctor(&out, &doctorFlags{output: format, sysfs: root}, func() (limiter, error) { return fakeLimits{}, nil })
+		if err != nil || strings.Count(out.String(), "pf:") != 1 || !strings.Contains(out.String(), want) {
+			t.Errorf("error %v, want one row for pf with %s in\n%s", err, want, &out)
+		}
+	}
+}

@@ -3,9 +3,11 @@
 package fabricenv
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
+	"kvferry/internal/base/partition"
 	"kvferry/transport/rdma/verbs"
 )
 
@@ -45,7 +47,7 @@ func (h Host) Differences(getenv func(string) string) (all []string) {
 	add(class, trafficClass(h, class.Number))
 	add(level, serviceLevel(h, level.Number))
 	add(gid, gidIndex(h, selected, gid))
-	add(key, partition(h, key))
+	add(key, partitionKey(h, key))
 	return all
 }
 
@@ -68,38 +70,57 @@ func serviceLevel(h Host, theirs int) string {
 	return fmt.Sprintf("service level %d: set rdma-service-level to %d", h.Config.ServiceLevel, theirs)
 }
 
-// partitionBits masks the bit of a key that says whether a member is full or limited. It is also the
-// default partition, which subnet managers put at index 0.
-const partitionBits = 0x7fff
-
-func (h Host) hasPartitions() bool {
-	return slices.ContainsFunc(h.Used, func(c verbs.Choice) bool { return c.Port.Link == verbs.InfiniBand })
+// partitionKey compares a variable that holds either a partition key or its index with the key of each InfiniBand port.
+func partitionKey(h Host, theirs Value) string {
+	for _, c := range h.Used {
+		if !theirs.isSet() || c.Port.Link != verbs.InfiniBand {
+			continue
+		}
+		keys := partition.Read(cmp.Or(h.Config.Sysfs, "/sys"), c.Device.Name, c.Port.Number)
+		if ours := partitionOfPort(c, keys, partition.Key(h.Config.PartitionKey), theirs); ours != "" {
+			return ours
+		}
+	}
+	return ""
 }
 
-// partition compares a variable that holds either a partition key or its index.
-func partition(h Host, theirs Value) string {
-	if theirs.Variable == "MC_PKEY_INDEX" || theirs.Variable == "NCCL_IB_PKEY" {
-		return partitionIndex(h, theirs.Number)
+func partitionOfPort(c verbs.Choice, keys partition.Table, setting partition.Key, theirs Value) string {
+	index, err := keys.Choose(setting)
+	if err != nil || len(keys) == 0 {
+		return partitionWithoutTable(c, setting, theirs)
 	}
-	return partitionKey(h, theirs.Number)
+	wanted := partition.Key(theirs.Number)
+	if theirs.isPartitionIndex() {
+		wanted = keys.At(theirs.Number)
+	}
+	ours := fmt.Sprintf("partition key %s on %s", keys[index], c.Name())
+	switch advised, err := keys.Choose(wanted); {
+	case !wanted.Valid() || err != nil:
+		return ours + ": the variable selects none of that port's keys"
+	case keys[index].Matches(wanted):
+		return ""
+	case !keys[advised].Full():
+		return fmt.Sprintf("%s: the port is a limited member of the variable's partition, %s, and would reach only full members there", ours, keys[advised])
+	}
+	return fmt.Sprintf("%s: set rdma-partition-key to %#x", ours, uint16(wanted))
 }
 
-func partitionKey(h Host, theirs int) string {
-	key, ours := h.Config.PartitionKey, fmt.Sprintf("partition key %#x", h.Config.PartitionKey)
-	if key == 0 {
-		key, ours = partitionBits, "the partition key at index 0"
+// partitionWithoutTable handles a port whose keys cannot be read. It assumes that index 0 holds the default partition, and
+// that a key that is set is at the variable's index.
+func partitionWithoutTable(c verbs.Choice, setting partition.Key, theirs Value) string {
+	ours := "the partition key at index 0"
+	if setting != 0 {
+		ours = fmt.Sprintf("partition key %s", setting)
 	}
-	if !h.hasPartitions() || key&partitionBits == theirs&partitionBits {
+	switch {
+	case theirs.isPartitionIndex() && theirs.Number != 0 && setting == 0:
+		return fmt.Sprintf("%s: set rdma-partition-key to the key in /sys/class/infiniband/%s/ports/%d/pkeys/%d", ours, c.Device.Name, c.Port.Number, theirs.Number)
+	case theirs.isPartitionIndex() || cmp.Or(setting, partition.Default).Matches(partition.Key(theirs.Number)):
 		return ""
 	}
-	return fmt.Sprintf("%s: set rdma-partition-key to %#x", ours, theirs)
+	return fmt.Sprintf("%s: set rdma-partition-key to %#x", ours, theirs.Number)
 }
 
-// partitionIndex does not know the ports' tables, so it assumes that a key that is set is the right one.
-func partitionIndex(h Host, theirs int) string {
-	if !h.hasPartitions() || theirs == 0 || h.Config.PartitionKey != 0 {
-		return ""
-	}
-	return fmt.Sprintf("the partition key at index 0: set rdma-partition-key to the key in /sys/class/infiniband/%s/ports/%d/pkeys/%d",
-		h.Used[0].Device.Name, h.Used[0].Port.Number, theirs)
+func (v Value) isPartitionIndex() bool {
+	return v.Variable == "MC_PKEY_INDEX" || v.Variable == "NCCL_IB_PKEY"
 }

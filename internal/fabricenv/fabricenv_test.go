@@ -1,7 +1,10 @@
 package fabricenv
 
 import (
+	"os"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -21,6 +24,7 @@ func hostOf(t *testing.T, link verbs.LinkLayer, c verbs.Config) Host {
 	if err != nil {
 		t.Fatal(err)
 	}
+	c.Sysfs = t.TempDir()
 	return Host{c, used, Spare(devices, used, func(c verbs.Choice) bool { return c.Device.Name != "mlx5_4" })}
 }
 
@@ -82,6 +86,31 @@ func TestNumbersAreComparedWithWhatThePortsUse(t *testing.T) {
 	check(t, hostOf(t, verbs.InfiniBand, verbs.Config{PartitionKey: 0x8012}), map[string]string{
 		"UCX_IB_PKEY=0x12": "", "NCCL_IB_PKEY=2": "", "NCCL_IB_PKEY_VALUE=0x13": "partition key 0x8012: set rdma-partition-key to 0x13",
 	})
+}
+
+func TestPartitionsAreComparedWithTheKeyThatTheNodeChooses(t *testing.T) {
+	h := hostOf(t, verbs.InfiniBand, verbs.Config{})
+	for _, c := range h.Used {
+		dir := filepath.Join(h.Config.Sysfs, "class/infiniband", c.Device.Name, "ports/1/pkeys")
+		if err := os.MkdirAll(dir, 0o755); err != nil {
+			t.Fatal(err)
+		}
+		for i, key := range []string{"0x7fff", "0x8003", "0x8004", "0x0000"} {
+			if err := os.WriteFile(filepath.Join(dir, strconv.Itoa(i)), []byte(key), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	const none, limited = "selects none of that port's keys", "0x7fff, and would reach only full members there"
+	check(t, h, map[string]string{
+		"UCX_IB_PKEY=0x3": "", "NCCL_IB_PKEY_VALUE=0x8003": "", "MC_PKEY_INDEX=1": "", "NCCL_IB_PKEY=1": "",
+		"MC_PKEY_INDEX=3": none, "MC_PKEY_INDEX=9": none, "UCX_IB_PKEY=0x5": none,
+		"NCCL_IB_PKEY=0": limited, "UCX_IB_PKEY=0xffff": limited,
+		"MC_PKEY_INDEX=2": "partition key 0x8003 on mlx5_0:1: set rdma-partition-key to 0x8004",
+		"UCX_IB_PKEY=0x4": "set rdma-partition-key to 0x4",
+	})
+	h.Config.PartitionKey = 0x4
+	check(t, h, map[string]string{"MC_PKEY_INDEX=2": "", "MC_PKEY_INDEX=1": "partition key 0x8004 on mlx5_0:1: set rdma-partition-key to 0x8003"})
 }
 
 func TestAHostWithoutRDMAGetsNoWarning(t *testing.T) {

@@ -141,7 +141,7 @@ class Side:
                     )
         near = [port for port in doctor["ports"] if port["name"] in ranks[0]["near"] and port["used"]]
         self._near = ",".join(port["name"] + (f"/{port['gid']['index']}" if "gid" in port else "") for port in near)
-        fields = "name", "driver", "firmware", "link", "gbps", "numa", "state", "used", "why"
+        fields = "name", "driver", "firmware", "link", "gbps", "numa", "state", "used", "why", "no_gid_table"
         cards = [{field: port.get(field, "") for field in fields} for port in doctor["ports"]]
         return {"versions": versions.line(), "program": program, "cards": cards, "warnings": doctor.get("warnings", []), "ranks": ranks}
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"kvferry/internal/base/partition"
 	"kvferry/transport/rdma/internal/provider"
 )
 
@@ -42,7 +43,8 @@ type Config struct {
 	// RoCE v2, as in UCX.
 	TrafficClass int
 
-	// PartitionKey is the InfiniBand partition to use, such as 0x8001. 0 means the key at index 0.
+	// PartitionKey is the InfiniBand partition to use, such as 0x8001. 0 means each port's first key with full
+	// membership, or else its key at index 0.
 	PartitionKey int
 
 	// ServiceLevel is the packets' service level: 0 to 15 on InfiniBand, 0 to 7 on RoCE.
@@ -146,7 +148,7 @@ func (c *Config) resolve() error {
 	if c.TrafficClass != TrafficClassZero {
 		s.Int("traffic class", &c.TrafficClass, 0, 0, 255)
 	}
-	if c.PartitionKey != 0 && (c.PartitionKey>>16 != 0 || c.PartitionKey&partitionBits == 0) {
+	if c.PartitionKey != 0 && (c.PartitionKey>>16 != 0 || !partition.Key(c.PartitionKey).Valid()) {
 		s.Check(fmt.Errorf("partition key: got %#x, want 0x1 to 0x7fff, or 0x8001 to 0xffff", c.PartitionKey))
 	}
 	s.Int("service level", &c.ServiceLevel, 0, 0, 15)

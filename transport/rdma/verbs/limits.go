@@ -44,8 +44,9 @@ const (
 	// trafficClassDefault is DSCP 26 with ECN, which switches commonly map to their lossless queue. UCX uses it too.
 	trafficClassDefault = 106
 
-	// partitionBits are the bits of a partition key that name the partition.
-	partitionBits = 0x7fff
+	// slowPortsMin is the fewest ports of a lower rate that count as rails. A management card has one or two ports, and a
+	// card with four planes shows four ports, each with a quarter of its rate.
+	slowPortsMin = 4
 
 	// chunkBytesDefault makes the cost of the record negligible, yet lets tags take turns,
 	// spreads a write across stripes, and keeps Quiesce quick.

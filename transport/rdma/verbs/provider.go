@@ -24,7 +24,8 @@ type Provider struct {
 	config   Config
 	endpoint []byte
 	cards    []*card
-	gbps     float64 // the rate of the fastest port at the start
+	rates    []float64 // in Gb/s, of each card that was usable at the start
+	spares   []*card   // the other cards
 
 	devices atomic.Int64 // number of regions in device memory
 
