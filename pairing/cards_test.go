@@ -111,3 +111,23 @@ func TestOneHostKeepsSharedMemoryOnceANodeWithdrawsItsWish(t *testing.T) {
 		}
 	}
 }
+
+func TestOneHostDoesNotSinkToTCPWhenAWishForBrokenCardsEnds(t *testing.T) {
+	for _, names := range []string{"p", "d", "p d"} {
+		for _, idleAfter := range []string{"100h", "3s"} {
+			for _, wait := range []time.Duration{10 * time.Second, 16 * time.Second} { // before a try, and during it
+				t.Run(fmt.Sprintf("%s/idle after %s/%v", names, idleAfter, wait), func(t *testing.T) {
+					x := meetWithFault(t, []string{"mem", "verbs", "tcp"}, "stalls", idleAfter)
+					x.run(wait)
+					for name := range strings.FieldsSeq(names) {
+						for peer := range x.nodes[name].links {
+							x.nodes[name].step(peer, Prefer{})
+						}
+					}
+					x.run(3 * time.Minute)
+					x.wants("mem")
+				})
+			}
+		}
+	}
+}
