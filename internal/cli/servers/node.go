@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"kvferry/internal/cli/settings"
+	"kvferry/internal/fabricenv"
 	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -60,6 +61,9 @@ func (s *server) readNode() error {
 		default:
 			environ = append(environ, key[1:]+"="+s.values[key])
 		}
+	}
+	if name := fabricenv.NVLink(func(name string) string { return s.values["$"+name] }); name != "" {
+		environ = append(environ, name+"="+s.values["$"+name])
 	}
 	checked, err := settings.CheckElsewhere(environ, partial)
 	if err != nil {
