@@ -35,7 +35,7 @@ class Workplace:
         self.verdicts = Verdicts(folder)
         self.named: Sequence[str] = ()  # the tests that the command line names. Only those run their whole benchmark
         self.path = ""  # that of the running `Check`
-        self._paths: dict[object, str] = {}  # by server, that of the check for which its node was started
+        self._paths: dict[object, str | None] = {}  # by server, that of the check for which its node was started; None fits no check
 
     @property
     def program_path(self) -> Path:
@@ -57,6 +57,10 @@ class Workplace:
             server.node().kill()
         self._paths |= dict.fromkeys(servers, self.path)
         return bool(others)
+
+    def outdate_node(self, server: Any) -> None:
+        """Makes the next `renew_nodes` kill a server's node, whatever its path."""
+        self._paths[server] = None
 
     def scratch(self) -> Path:
         """Returns a new folder, which lives as long as the run."""

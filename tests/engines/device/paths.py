@@ -9,7 +9,8 @@ import re
 import shlex
 import shutil
 import sys
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ import psutil
 from ..fault import in_place_of
 from ..lab import PATHS, Workplace
 from ..requests import get
+from ..servers import START_S
 from . import direct
 
 _ADDRESS = re.compile(r'serving HTTP.*"address": ?"([^"]+)"')
@@ -33,15 +35,35 @@ def run(path: str, test: Callable[[Any], str], lab: Any) -> str:
 @contextlib.contextmanager
 def _nodes(lab: Workplace, path: str) -> Iterator[None]:
     program = direct.program(lab) if path == "direct" else shutil.copy2(lab.program_path, lab.scratch())
-    script = lab.scratch() / "kvferry"
-    script.write_text(f'#!/bin/sh\nKVFERRY_PATHS={path} exec {shlex.quote(str(program))} "$@"\n')
-    script.chmod(0o700)
+    script = _script(lab, program, {"KVFERRY_PATHS": path})
     lab.path = path
     try:
         with in_place_of(lab.program_path, script):
             yield
     finally:
         lab.path = ""
+
+
+def _script(lab: Workplace, program: Path | str, variables: Mapping[str, str]) -> Path:
+    """Returns a script that runs a program with further variables."""
+    script = lab.scratch() / "kvferry"
+    assignments = " ".join(f"{name}={shlex.quote(value)}" for name, value in variables.items())
+    script.write_text(f'#!/bin/sh\n{assignments} exec {shlex.quote(str(program))} "$@"\n')
+    script.chmod(0o700)
+    return script
+
+
+def replace_node(lab: Workplace, server: Any, variables: Mapping[str, str]) -> None:
+    """Gives a running server a node with further variables, until a check next asks the lab for that server."""
+    program = shutil.copy2(lab.program_path, lab.scratch())
+    earlier = _addresses(server)
+    lab.outdate_node(server)
+    with in_place_of(lab.program_path, _script(lab, program, variables)):
+        server.node().kill()
+        until = time.monotonic() + START_S
+        while _addresses(server) == earlier:
+            assert time.monotonic() < until, f"{server.process.name} has no new node after {START_S} s"
+            time.sleep(0.1)
 
 
 def alone(test: Callable[[Any], str], lab: Any) -> str:
@@ -66,8 +88,23 @@ def report() -> None:
 
 def _of_servers(lab: Any) -> dict[tuple[Path, int], collections.Counter[str]]:
     """Returns the bytes that each running server's node has sent, by the server's log and the number of the node in it."""
-    found = {server.process.log: _ADDRESS.findall(server.process.log.read_text(errors="replace")) for server in lab.running()}
+    found = {server.process.log: _addresses(server) for server in lab.running()}
     return {(log, len(addresses)): _sent(addresses[-1]) for log, addresses in found.items()}
+
+
+def status_of(server: Any) -> Any:
+    """Returns the status of a server's current node."""
+    return get(f"http://{_addresses(server)[-1]}/v1/node").content
+
+
+def sent_by(server: Any) -> collections.Counter[str]:
+    """Returns the bytes that a server's current node has sent, by path."""
+    return _sent(_addresses(server)[-1])
+
+
+def _addresses(server: Any) -> list[str]:
+    """Returns the HTTP address of each node that a server has had."""
+    return _ADDRESS.findall(server.process.log.read_text(errors="replace"))
 
 
 def _sent(address: str) -> collections.Counter[str]:

@@ -15,7 +15,6 @@ from .paths import alone
 
 # For each server or node. A pair that would need the ring is not ready.
 ONLY_PEER = {"KVFERRY_PATHS": "peer"}
-ONLY_FABRIC = {"KVFERRY_PATHS": "fabric", "SIMULATED_GPU_LINKS": "fabric"}
 
 
 def is_chosen() -> bool:

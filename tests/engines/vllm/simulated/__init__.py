@@ -10,7 +10,7 @@ from serve import environment
 
 from ... import inputs
 from ...device import checks as device
-from ...device import direct
+from ...device import direct, mnnvl
 from ...table import Check, also_by, by
 from .. import GPU_OF_DYNAMO, corrupt, reliances, strays, updates
 from ..checks import SEEDED
@@ -91,12 +91,14 @@ CHECKS = (
     Check("refused-in-a-pause", lambda lab: strays.refused_in_a_pause(lab, lab.tiny_pair())),
     Check("control", answers.control),
     *_UPDATES,
+    Check("mnnvl-without-imex", lambda lab: mnnvl.without_imex(lab, lab.tiny_pair(), answers.serve_new)),
     *by("direct", *_OF_USUAL_SERVERS, *_UPDATES),
     Check("peer", lambda lab: answers.serve_new(lab, lab.tiny_pair()), quick=True, path="peer"),
     *by("peer", *_OF_USUAL_SERVERS, Check("restarted", faults.restarted)),
     Check("stopped", faults.stopped),
     Check("bad-card", faults.behind_a_bad_card),
     *also_by(OTHER_PATHS, Check("tp-2-to-1", answers.two_to_one)),
+    Check("mnnvl", lambda lab: mnnvl.with_imex(lab, answers.in_a_rack(lab), answers.serve_new)),
     Check("fabric", answers.by_fabric, path="fabric"),
     *also_by(["direct"], Check("disturbed", early.disturbed)),
     Check("steps", early.steps),

@@ -6,7 +6,7 @@ import secrets
 from functools import partial
 
 from ... import tiny
-from ...device import peer
+from ...device import mnnvl, peer
 from ...fault import build_without_copying, in_place_of
 from ...lab import ROOT
 from .. import multi, routers
@@ -84,8 +84,13 @@ def control(lab: Lab) -> str:
 
 def by_fabric(lab: Lab) -> str:
     """Two ranks map the outbox of one by its fabric handle."""
-    role = partial(lab.roomy_role, "llama", environment=peer.ONLY_FABRIC)
-    return _through_router(lab, "llama", lab.pair(role(), role(tensor_parallel=2, options=("--disable-custom-all-reduce",))))
+    return _through_router(lab, "llama", in_a_rack(lab))
+
+
+def in_a_rack(lab: Lab) -> Pair:
+    """Returns servers that have an IMEX channel and ask for NVLink. The outbox lies beside the cache that is vLLM's default there."""
+    role = partial(lab.roomy_role, "llama", environment=mnnvl.WITH_IMEX)
+    return lab.pair(role(options=EXTENSIBLE), role(tensor_parallel=2, options=("--disable-custom-all-reduce",)))
 
 
 def strided(lab: Lab) -> str:
