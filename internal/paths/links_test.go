@@ -41,6 +41,8 @@ func TestOnlyLinkedAndVerifiedGPUsThatBothNodesAllowReadEachOther(t *testing.T) 
 		{gpu("a", "ab", "", ""), gpu("b", "ab", "", "peer"), "", "peer is not in the setting paths of prefill's node"},
 		{gpu("a", "ab", "x", "peer"), gpu("c", "cd", "x", "peer"), "", "fabric is not in the setting paths of both nodes"},
 		{gpu("a", "ab", "x", both), gpu("b", "ab", "x", "peer"), "", "fabric is not in the setting paths of decode's node"},
+		{gpu("a", "ab", "x", "fabric"), gpu("b", "ab", "x", ""), "", "fabric is not in the setting paths of decode's node"},
+		{gpu("a", "ab", "x", ""), gpu("b", "ab", "x", "fabric"), "", "fabric is not in the setting paths of prefill's node"},
 		{onlyFabric, onlyFabric, "", "the path fabric is not possible: at prefill, no IMEX"},
 		{gpu("a", "ab", "x", both), noChannel, "", "prefill exports for the path fabric, and at decode, no IMEX"},
 		{gpu("a", "ab", "x", both), gpu("c", "cd", "y", both), "", "no NVLink or xGMI between them"},
