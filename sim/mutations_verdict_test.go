@@ -42,7 +42,7 @@ var verdictMutations = []mutation{
 	},
 	{
 		name: "forgotten-waited-for", rule: "waiting: a request waits although prefill has answered it and does not know it",
-		edits: []edit{{"internal/engine/verdict.go", "a.at.Sub(q.since) >= confirmAfter", "a.at.Sub(q.since) >= time.Hour"}},
+		edits: []edit{{"internal/engine/verdict.go", "a.at.Sub(a.since) >= deniedFor", "a.at.Sub(a.since) >= time.Hour"}},
 	},
 	{
 		name: "unknown-limit-ignored", rule: "waiting: a request that prefill never opens gets the limit of an opened one",

@@ -34,10 +34,10 @@ func (m *Machine) onMessageAtPrefill(a Arrival, r *entry) {
 		return
 	}
 	if r == nil {
-		if m.unopened >= m.config.Limits.UnopenedRooms || len(m.Rooms) >= m.config.Limits.Rooms {
+		if !m.takesUnopened() {
 			return // not acknowledged, so decode sends the message again
 		}
-		r = m.addRoom(a.ID, nil)
+		r = m.addUnopened(a)
 		m.startSender(r, m.now, transfer.SenderConfig{})
 	}
 	if r.Peer == "" && a.From.Instance != m.self.Instance {

@@ -2907,7 +2907,7 @@ type Receive struct {
 	LimitMs     uint32                 `protobuf:"varint,9,opt,name=limit_ms,json=limitMs,proto3" json:"limit_ms,omitempty"`
 	RequestId   []byte                 `protobuf:"bytes,10,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"` // as in Open
 	Traceparent []byte                 `protobuf:"bytes,11,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
-	// Prefill has already opened the room. If the named instance does not know it, the room fails within a
+	// Prefill has already opened the room. If the named instance does not know it, the room fails in about a
 	// second instead of at its limit. A node from before this field waits for the limit.
 	Opened       bool   `protobuf:"varint,12,opt,name=opened,proto3" json:"opened,omitempty"`
 	PortableHash []byte `protobuf:"bytes,13,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"` // as in Open
