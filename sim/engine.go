@@ -19,7 +19,8 @@ type attachment struct {
 	machine  *engine.Machine
 	inbox    mailbox
 	alarm    alarm
-	rooms    map[messages.RoomID]*room // rooms with a running actor
+	rooms    map[messages.RoomID]*room   // rooms with a running actor
+	landed   map[messages.Node]time.Time // see engine.Config.LandedAt
 	detached bool
 
 	// The socket of a naming engine.
@@ -47,6 +48,9 @@ func (e *attachment) send(ev engine.Event) { e.inbox.put(func() { e.step(ev) }) 
 func (e *attachment) step(ev engine.Event) {
 	if e.detached {
 		return
+	}
+	if land, ok := ev.(*engine.WritesLand); ok {
+		e.landed[land.Node] = e.p.time()
 	}
 	effects := e.stepWithBug(ev)
 	e.noteDoomed(ev)

@@ -49,7 +49,7 @@ func TestAnUnansweredGrantIsResentAtABoundedRate(t *testing.T) {
 	}
 	for _, parts := range []int{1, partsPerPause, 324, limits.GrantParts} {
 		box, start := newResender(&limits), time.Unix(0, 0)
-		box.put(start, outKey{topic: topicGrant}, func(time.Time) []any { return make([]any, parts) })
+		box.put(start, outKey{topic: topicGrant}, pace{most: pauseMost}, func(time.Time) []any { return make([]any, parts) })
 		resent := 0
 		for box.next().Sub(start) <= time.Minute {
 			resent += len(box.resend(box.next()))
@@ -80,7 +80,7 @@ func TestALongGrantWaitsForThoseOfAllPairsWithinACap(t *testing.T) {
 	} {
 		box, start := newResender(&limits), time.Unix(0, 0)
 		box.roomParts = c.parts * c.pairs
-		box.put(start, outKey{topic: topicGrant}, func(time.Time) []any { return make([]any, c.parts) })
+		box.put(start, outKey{topic: topicGrant}, pace{most: pauseMost}, func(time.Time) []any { return make([]any, c.parts) })
 		if got := box.next().Sub(start); got != c.want {
 			t.Errorf("%d parts, %d pairs: got a pause of %v, want %v", c.parts, c.pairs, got, c.want)
 		}

@@ -20,6 +20,7 @@ type harness struct {
 	t       testing.TB
 	now     time.Time
 	limits  Limits
+	landed  map[messages.Node]time.Time // for SenderConfig.LandedAt
 	setting setting
 	room    messages.RoomID
 	pairing *messages.Pairing

@@ -30,6 +30,8 @@ type party struct {
 	out []Effect  // effects of the current step
 	box resender
 
+	hurry time.Duration // the longest pause within decode's wait for this room; zero while that is unknown
+
 	watch func(from, to fmt.Stringer) // lets tests observe transitions
 
 	pairing   *messages.Pairing
@@ -64,7 +66,23 @@ func (p *party) send(to messages.Engine, body any) { p.emit(Send{To: to, Body: b
 
 // repeat sends a message and resends it until it is acknowledged.
 func (p *party) repeat(to messages.Engine, t topic, grant rdma.GrantID, body any) {
-	p.emit(p.box.put(p.now, outKey{to, t, grant}, one(body))...)
+	p.emit(p.box.put(p.now, outKey{to, t, grant}, p.paceOf(t), one(body))...)
+}
+
+// paceOf fits the pauses of a message to the limits that wait for it. The peer's limits are taken to equal this side's.
+func (p *party) paceOf(t topic) pace {
+	l := &p.limits
+	open := pace{most: l.pauseWithin(min(l.Wait, l.Stall))}
+	ended := pace{most: l.pauseWithin(l.Linger)}
+	switch {
+	case t == topicQuiet:
+		return ended.withHurry(l.pauseWithin(l.Drain))
+	case t == topicOutcome && p.outcome.GetComplete():
+		return ended.withHurry(l.pauseWithin(l.Vote))
+	case t == topicOutcome, t == topicFailed, t == topicDeclined:
+		return ended.withHurry(l.pauseWithin(l.Word))
+	}
+	return open.withHurry(p.hurry)
 }
 
 // acked stops resending a message that does not concern a grant.

@@ -151,6 +151,10 @@ func (p *player) harness(args []string) {
 			s.limits.WriteBytes = p.number(value)
 		case key == "chunks":
 			s.limits.Chunks = int(p.number(value))
+		case key == "local":
+			s.limits.Local = p.duration(value)
+		case key == "resendmost":
+			s.limits.ResendMost = p.duration(value)
 		case key == "verbs":
 			s.verbs = true
 		case key == "unpaired":

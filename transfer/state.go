@@ -109,3 +109,10 @@ func earliest(times ...time.Time) time.Time {
 func illegal(machine string, from, to fmt.Stringer) string {
 	return fmt.Sprintf("transfer: %s: no transition from %s to %s", machine, from, to)
 }
+
+// postpone moves a deadline that is set to a later time.
+func (d *deadline) postpone(to time.Time) {
+	if d.isSet() && to.After(d.at) {
+		d.set(to)
+	}
+}

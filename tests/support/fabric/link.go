@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 	"time"
+
+	"github.com/asynkron/protoactor-go/remote"
 )
 
 // refusedAfter is how long remoting retries an address without a listener before it reports a
@@ -15,6 +17,7 @@ type link struct {
 	queue   []parcel
 	pumping bool // a goroutine is delivering messages
 	refused bool // the address has no listener, and the sender's PeerDown is scheduled
+	broken  bool // a message could not be delivered, so the next one needs a new connection
 }
 
 // parcel is an actor message in flight.
@@ -74,13 +77,26 @@ func (n *Net) pump(r direction) {
 		l.queue = l.queue[1:]
 		d := n.nodes[r.to]
 		if d == nil || !passes {
+			l.broken = true
 			n.lostLocked(r, l, passes)
 			continue
 		}
+		from := n.nodes[r.from]
+		reconnects := l.broken && from != nil
+		l.broken = false
 		n.mu.Unlock()
+		if reconnects {
+			reportConnection(from, d)
+		}
 		p.deliver(d)
 		n.mu.Lock()
 	}
+}
+
+// reportConnection tells both ends of a new connection, as package remoting does.
+func reportConnection(a, b *Node) {
+	a.System().EventStream.Publish(&remote.EndpointConnectedEvent{Address: b.address})
+	b.System().EventStream.Publish(&remote.EndpointConnectedEvent{Address: a.address})
 }
 
 // lostLocked handles an undeliverable message. If the host is reachable but has no listener, the
