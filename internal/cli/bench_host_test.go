@@ -16,7 +16,7 @@ func TestBenchHostPrintsItsKeysAndKeepsProfiles(t *testing.T) {
 		t.Skip("built without cgo")
 	}
 	dir := t.TempDir()
-	code, out, text := kvferry(strings.Fields("bench host --cases llama-vllm-16 --seconds 1 -o json --profile " + dir)...)
+	code, out, text := kvferry(strings.Fields("bench host --cases llama-vllm-16 --queued 3 --seconds 1 -o json --profile " + dir)...)
 	if code != 0 || !strings.Contains(text, "1 of 1: measuring llama-vllm-16") {
 		t.Fatalf("got exit code %d and %s", code, text)
 	}
@@ -25,8 +25,8 @@ func TestBenchHostPrintsItsKeysAndKeepsProfiles(t *testing.T) {
 	if err := json.Unmarshal([]byte(out), &r); err != nil || len(r.Cases) != 1 {
 		t.Fatalf("got %s and error %v, want one case", out, err)
 	}
-	if c := r.Cases[0]; min(c.SenderNS, c.SerialNS, c.GBPerS) <= 0 {
-		t.Errorf("got %+v, want figures above 0", c)
+	if c := r.Cases[0]; min(c.SenderNS, c.SerialNS, c.GBPerS, c.PrefillMS) <= 0 || c.Queued != 3 {
+		t.Errorf("got %+v, want figures above 0, and 3 queued requests", c)
 	}
 	if _, err := os.Stat(filepath.Join(dir, "llama-vllm-16.pprof")); err != nil {
 		t.Error(err)
@@ -41,7 +41,7 @@ func TestBenchHostCutsADeploymentDownAndSaysSo(t *testing.T) {
 	if code != 0 || !strings.Contains(text, "2 of 2: measuring dynamo-glm5 with 3333 tokens") {
 		t.Fatalf("got exit code %d and %s", code, text)
 	}
-	for _, want := range []string{"SERIAL MS", "WIRE MS", "HEAP", "peer   3,333", "Decode spans several hosts, and was cut down to one: tp 1, pp 1, dp 8"} {
+	for _, want := range []string{"SERIAL MS", "WIRE MS", "HEAP", "PREFILL MS", "DECODE MS", "peer   3,333", "Decode spans several hosts, and was cut down to one: tp 1, pp 1, dp 8"} {
 		if !strings.Contains(out, want) || strings.Contains(out, "Prefill spans") {
 			t.Errorf("got %s, want %q, and prefill as it is", out, want)
 		}
@@ -56,6 +56,7 @@ func TestBenchHostExplainsInvalidFlags(t *testing.T) {
 		"--path tcp":                            "want direct, ring or peer",
 		"--tokens 5,0":                          "--tokens is 0, want 1 to",
 		"--chunk -1":                            "--chunk is -1",
+		"--queued -1":                           "--queued is -1",
 		"--together 0":                          "--together is 0",
 		"--example none":                        `there is no example "none"`,
 		"--model qwen3-8b":                      "--prefill is missing",

@@ -78,13 +78,22 @@ func TestAnOddPromptTakesThePathThatIsAskedFor(t *testing.T) {
 	}
 }
 
+func TestQueuedRequestsWaitAndMoveNothing(t *testing.T) {
+	d := sglang("deepseek-v3", 64)
+	d.TP, d.DP = 1, 2
+	row := measure(t, Case{Prefill: d, Decode: d, Path: paths.Direct, Pages: Scatter{Run: 1}, Lengths: []int{301}, AtOnce: 1, Queued: 5})[0]
+	if want := row.Requests * 301 * 62 * 1152; row.Queued != 5 || row.Bytes != want {
+		t.Errorf("got %+v, want 5 queued requests and %d bytes", row, want)
+	}
+}
+
 func TestEveryExampleFitsOneHost(t *testing.T) {
 	for _, e := range kv.Examples() {
 		var sides []*kv.Instance
 		for _, d := range []kv.Deployment{e.Prefill, e.Decode} {
 			whole, _ := d.Instance(1)
 			small, cut := OneHost(d)
-			layout, err := layOut(small)
+			layout, err := layOut(small, 0)
 			if err != nil {
 				t.Fatalf("%s: %v", e.ID, err)
 			}

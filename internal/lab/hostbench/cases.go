@@ -18,6 +18,7 @@ type Case struct {
 	Lengths         []int // of the prompts, in tokens; each gives a Row
 	Chunk           int   // tokens; 0 sends a prompt at once
 	AtOnce          int   // requests; together they must fit the pool
+	Queued          int   // further requests, which have their grants and wait in prefill's queue
 }
 
 // Cases returns the named cases. Their prompts have a round length, which fills the slots of a ring exactly.
@@ -87,10 +88,16 @@ func dividesHeads(m *kv.Model, tp int) bool {
 
 func poolPages(d *kv.Deployment) uint32 { return PoolTokens/d.PageTokens + 1 }
 
+// queuePages returns how many pages a pool needs in addition for so many queued requests.
+func queuePages(d *kv.Deployment, queued int) uint32 {
+	return uint32(queued) * (QueuedTokens/d.PageTokens + 1)
+}
+
 // layOut returns the instance of a deployment, as the plug-ins would describe it.
-func layOut(d kv.Deployment) (*kv.Instance, error) {
-	d.Slots, d.MetaRows = stateSlots, 0
-	layout, reasons := d.Instance(poolPages(&d))
+func layOut(d kv.Deployment, queued int) (*kv.Instance, error) {
+	d.Slots = stateSlots + uint32(queued)
+	d.MetaRows = 0
+	layout, reasons := d.Instance(poolPages(&d) + queuePages(&d, queued))
 	if len(reasons) > 0 {
 		return nil, fmt.Errorf("lay out %s: %w", d.Model.ID, reasons[0])
 	}

@@ -19,6 +19,7 @@ type Result struct {
 type Row struct {
 	Case     string `json:"case"`
 	Tokens   int    `json:"tokens"`
+	Queued   int    `json:"queued"`
 	Path     string `json:"path"` // of most bytes
 	Requests uint64 `json:"requests"`
 	Bytes    uint64 `json:"bytes"`
@@ -35,6 +36,8 @@ type Row struct {
 	Ratio      float64 `json:"sender_to_posting"` // 0 unless shuffled pages go direct
 
 	// For each request.
+	PrefillMS      float64 `json:"prefill_ms"` // of the whole node
+	DecodeMS       float64 `json:"decode_ms"`
 	SerialMS       float64 `json:"serial_ms"`
 	WireMS         float64 `json:"wire_ms"` // estimated, with a card for each rank of the narrower side
 	AllocatedBytes uint64  `json:"allocated_bytes"`
@@ -52,7 +55,8 @@ func (p *Pair) newRow(n counts, s shares) Row {
 		PostingNS: report.Ratio(float64(s.posting), pieces), SerialNS: report.Ratio(float64(s.serial), pieces),
 		Busiest: s.busiest, GBPerS: report.Ratio(float64(n.bytes), float64(s.serial)),
 		SerialMS: report.Millis(s.serial) / requests, WireMS: 1e3 * float64(n.bytes) / requests / (cards * cardRate),
-		AllocatedBytes: n.allocated / n.requests,
+		AllocatedBytes: n.allocated / n.requests, Queued: len(p.queue),
+		PrefillMS: report.Millis(s.sender) / requests, DecodeMS: report.Millis(s.receiver) / requests,
 	}
 	if n.path() == paths.Direct && p.of.Pages.Run == 1 {
 		r.Ratio = report.Ratio(r.SenderNS, r.PostingNS)
@@ -89,12 +93,12 @@ func (r *Result) WriteText(w io.Writer) {
 		return report.Digits(v)
 	}
 	pieces := report.Table{{"CASE", "PATH", "PIECE", "SENDER", "RECEIVER", "SERIAL", "GB/S", "BUSIEST", "SENDER/POSTING", "TOKENS"}}
-	requests := report.Table{{"CASE", "PATH", "TOKENS", "CACHE", "SERIAL MS", "WIRE MS", "SERIAL/WIRE", "ALLOCATED", "HEAP"}}
+	requests := report.Table{{"CASE", "PATH", "TOKENS", "CACHE", "SERIAL MS", "WIRE MS", "SERIAL/WIRE", "ALLOCATED", "HEAP", "QUEUED", "PREFILL MS", "DECODE MS"}}
 	for _, c := range r.Cases {
 		tokens := report.Grouped(uint64(c.Tokens))
 		pieces.Add(c.Case, c.Path, report.Bytes(c.PieceBytes), figure(c.SenderNS), figure(c.ReceiverNS), figure(c.SerialNS), figure(c.GBPerS), c.Busiest, figure(c.Ratio), tokens)
 		requests.Add(c.Case, c.Path, tokens, report.Bytes(c.Bytes/c.Requests), figure(c.SerialMS), figure(c.WireMS), figure(report.Ratio(c.SerialMS, c.WireMS)),
-			report.Bytes(c.AllocatedBytes), report.Bytes(c.HeapBytes))
+			report.Bytes(c.AllocatedBytes), report.Bytes(c.HeapBytes), report.Grouped(uint64(c.Queued)), figure(c.PrefillMS), figure(c.DecodeMS))
 	}
 	fmt.Fprintf(w, `%s
 SENDER, RECEIVER and SERIAL are nanoseconds of CPU time for each piece.
@@ -103,7 +107,7 @@ GB/S is derived: a piece's bytes over SERIAL. Eight cards of 400 Gb/s carry abou
 %s
 These figures are for one request. The node keeps up with its cards while SERIAL/WIRE is below 1.
 WIRE MS is an estimate: %g GB/s for each of the request's ranks, on the side that has fewer.
-HEAP is the peak of both nodes' live heap.
+HEAP is the peak of both nodes' live heap. PREFILL MS and DECODE MS are each node's whole CPU time.
 `, pieces.Text(""), ranks*cardRate/1e9, requests.Text(""), cardRate/1e9)
 	for _, note := range r.Notes {
 		fmt.Fprintln(w, note)
