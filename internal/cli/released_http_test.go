@@ -25,6 +25,7 @@ var responses = map[string]reflect.Type{
 	"POST /v1/join":      reflect.TypeFor[status.Joined](),
 	"POST /v1/forget":    reflect.TypeFor[status.Forgotten](),
 	"POST /v1/preflight": reflect.TypeFor[status.Check](),
+	"POST /v1/profile":   reflect.TypeFor[struct{}](), // not JSON
 
 	"GET /v1/routes, event load": reflect.TypeFor[status.Loads](),
 	"errors":                     reflect.TypeFor[status.Error](),

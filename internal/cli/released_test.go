@@ -55,6 +55,7 @@ var outputs = map[string]reflect.Type{
 	"kvferry join -o json":      reflect.TypeFor[status.Joined](),
 	"kvferry forget -o json":    reflect.TypeFor[status.Forgotten](),
 	"kvferry preflight -o json": reflect.TypeFor[status.Check](),
+	"kvferry profile -o json":   reflect.TypeFor[ctl.SavedProfile](),
 }
 
 func TestReleasedFlagsStay(t *testing.T) {

@@ -22,6 +22,11 @@ const (
 	// drainMost is the longest time limit that a request may set for a drain.
 	drainMost = 24 * time.Hour
 
+	// profileDefault gives a CPU profile 1,000 samples of a busy core. profileMost bounds how long one client keeps
+	// the profiler, of which a process has only one.
+	profileDefault = 10 * time.Second
+	profileMost    = 5 * time.Minute
+
 	// moveWait is how long a starting node waits for another node to give up a port.
 	moveWait = 2 * time.Second
 

@@ -15,6 +15,7 @@ const (
 	typeJSON   = "application/json"
 	typeLines  = "application/x-ndjson"
 	typeEvents = "text/event-stream"
+	typeBytes  = "application/octet-stream"
 )
 
 // refusal is an error with an HTTP status code. Other errors give 503.

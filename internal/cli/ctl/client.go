@@ -147,18 +147,23 @@ func get[T any](ctx context.Context, c *client, path string, query url.Values) (
 	return answer, nil
 }
 
-// post requests a change, and calls the function `each` for every value of the response as it arrives.
-func post[T any](ctx context.Context, c *client, path string, arguments map[string]any, each func(T) error) error {
+// command sends a POST request, and returns the body of a successful response.
+func (c *client) command(ctx context.Context, path string, arguments map[string]any) (io.ReadCloser, error) {
 	if c.token == "" { // queries ignore tokenVariable, because it may name the node's own file, which not every user can read
 		if err := c.readToken(tokenVariable, os.Getenv(tokenVariable)); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	request, err := json.Marshal(arguments)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	body, err := c.do(ctx, http.MethodPost, c.url(path, nil), http.Header{"Content-Type": {"application/json"}}, request)
+	return c.do(ctx, http.MethodPost, c.url(path, nil), http.Header{"Content-Type": {"application/json"}}, request)
+}
+
+// post requests a change, and calls the function `each` for every value of the response as it arrives.
+func post[T any](ctx context.Context, c *client, path string, arguments map[string]any, each func(T) error) error {
+	body, err := c.command(ctx, path, arguments)
 	if err != nil {
 		return err
 	}

@@ -36,7 +36,7 @@ func addCommands(root *cobra.Command, h host) {
 		}
 	}
 	group(inspectGroup, "Inspect a running cluster:", membersCommand, enginesCommand, pairsCommand, roomsCommand, roomCommand, pagesCommand, eventsCommand)
-	group("operate", "Operate a running node:", preflightCommand, joinCommand, forgetCommand, drainCommand, leaveCommand)
+	group("operate", "Operate a running node:", preflightCommand, profileCommand, joinCommand, forgetCommand, drainCommand, leaveCommand)
 }
 
 const inspectGroup = "inspect"

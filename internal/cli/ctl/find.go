@@ -108,14 +108,19 @@ func (o *options) anyNode() (*client, error) {
 	return nil, o.host.errNoNode()
 }
 
+// target returns the node that the flags choose.
+func (o *options) target() (localNode, error) {
+	if address := o.givenAddress(); address != "" {
+		return localNode{address: address}, nil
+	}
+	return o.host.choose(o.node)
+}
+
 // oneNode returns a client for a change. It fails if the choice of node is ambiguous.
 func (o *options) oneNode(ctx context.Context) (*client, error) {
-	target := localNode{address: o.givenAddress()}
-	var err error
-	if target.address == "" {
-		if target, err = o.host.choose(o.node); err != nil {
-			return nil, err
-		}
+	target, err := o.target()
+	if err != nil {
+		return nil, err
 	}
 	c, err := o.newClient(target.address)
 	if err != nil {

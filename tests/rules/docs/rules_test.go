@@ -33,6 +33,7 @@ var commandRules = []rule{
 	{page: "docs/kv.md", test: "TestTheCommandsOfTheCacheLayoutPageSucceed"},
 	{page: "docs/security.md", test: "TestTheCommandsOfThePageMakeASecuredCluster"},
 	{page: "docs/go.md", match: `go (mod|work)`, test: "TestAnotherModuleCanImportThisOneAsDocumented"},
+	{match: `kvferry profile`, test: "TestProfileSavesEachKindWithoutAskingAnActor"},
 	{match: `useradd|install |systemctl`, test: "TestTheServiceInstallsAndStartsAsDocumented"},
 
 	{match: `(kvferry|go run ./cmd/node) run`, run: true, serves: true},
