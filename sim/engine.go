@@ -19,8 +19,8 @@ type attachment struct {
 	machine  *engine.Machine
 	inbox    mailbox
 	alarm    alarm
-	rooms    map[messages.RoomID]*room   // rooms with a running actor
-	landed   map[messages.Node]time.Time // see engine.Config.LandedAt
+	rooms    map[messages.RoomID]*room // rooms with a running actor
+	landed   landings
 	detached bool
 
 	// The socket of a naming engine.
@@ -124,3 +124,8 @@ func (e *attachment) answer(id messages.RoomID, ev engine.Event) {
 		e.send(ev)
 	}
 }
+
+// landings holds the time of the last WritesLand of each node.
+type landings map[messages.Node]time.Time
+
+func (l landings) LandedAt(node messages.Node) time.Time { return l[node] }

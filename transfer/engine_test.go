@@ -23,7 +23,7 @@ func (e *engine) send(wait time.Duration) {
 
 func (e *engine) beginSender(announced bool, wait time.Duration) {
 	c := SenderConfig{Self: e.id, Room: e.w.room, Limits: e.w.limits, Announced: announced, Wait: wait, Own: e.w.setting.own}
-	c.LandedAt = func(n messages.Node) time.Time { return e.w.landed[n] }
+	c.Landings = e.w
 	if announced {
 		c.Prompt = e.prompt(wait)
 	}

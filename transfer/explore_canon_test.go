@@ -75,9 +75,8 @@ func init() {
 		},
 		reflect.TypeFor[protoimpl.MessageState](): func(*canon, unsafe.Pointer) {}, // protobuf internals
 		// There is one pairing.
-		reflect.TypeFor[messages.Pairing]():              func(*canon, unsafe.Pointer) {},
-		reflect.TypeFor[kv.Pair]():                       func(*canon, unsafe.Pointer) {},
-		reflect.TypeFor[func(messages.Node) time.Time](): func(*canon, unsafe.Pointer) {}, // there is no other room to land
+		reflect.TypeFor[messages.Pairing](): func(*canon, unsafe.Pointer) {},
+		reflect.TypeFor[kv.Pair]():          func(*canon, unsafe.Pointer) {},
 		// For pending.bodies, encode the messages that a resend would send. This covers
 		// later resends too: only a grant changes between resends, and a grant is built from
 		// the fields of its Receiver, which canon also encodes.

@@ -20,7 +20,7 @@ type harness struct {
 	t       testing.TB
 	now     time.Time
 	limits  Limits
-	landed  map[messages.Node]time.Time // for SenderConfig.LandedAt
+	landed  map[messages.Node]time.Time // for LandedAt
 	setting setting
 	room    messages.RoomID
 	pairing *messages.Pairing
@@ -367,3 +367,5 @@ func (w *harness) tick(d time.Duration) {
 	}
 	w.now = until
 }
+
+func (w *harness) LandedAt(n messages.Node) time.Time { return w.landed[n] }
