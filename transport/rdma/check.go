@@ -111,6 +111,36 @@ func (r *Range) Check(field string, length uint64) error {
 	return c.fits(r, s, length)
 }
 
+// Check returns the error that Compile would, and builds no Permit.
+func (g *Grant) Check(length func(RegionID) (uint64, bool)) (err error) {
+	sums := map[runsID]runsSum{} // ranges of one grant share their runs, which are checked once
+	var sum runsSum
+	for i := range g.Ranges {
+		r := &g.Ranges[i]
+		n, ok := length(r.Region)
+		if !ok {
+			return at("ranges", i, &RangeError{Region: r.Region, Text: "the region is not registered"})
+		}
+		c := checker{"", r.Region}
+		if err := c.pattern(r.Bytes, r.Count, len(r.Runs)); err != nil {
+			return at("ranges", i, err)
+		}
+		if i == 0 || r.runsID() != g.Ranges[i-1].runsID() {
+			sum = sums[r.runsID()]
+		}
+		if sum.units == 0 { // the list is new
+			if sum, err = c.sum(r.Runs, true); err != nil {
+				return at("ranges", i, err)
+			}
+			sums[r.runsID()] = sum
+		}
+		if err := c.fits(r, sum, n); err != nil {
+			return at("ranges", i, err)
+		}
+	}
+	return nil
+}
+
 // fits checks the bounds and the nesting of a range whose pattern and runs are valid.
 func (c *checker) fits(r *Range, s runsSum, length uint64) error {
 	if err := c.rows(r, s, length); err != nil {

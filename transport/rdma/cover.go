@@ -99,9 +99,10 @@ func (p *Permit) blocks(region RegionID, a uint64, r *rows, n, step uint64, hint
 			return m, hint
 		}
 	}
-	first := sort.Search(len(p.families), func(i int) bool { return p.families[i].region >= region })
-	for i := first; i < len(p.families) && p.families[i].region == region; i++ {
-		f := &p.families[i]
+	families := p.families()
+	first := sort.Search(len(families), func(i int) bool { return families[i].region >= region })
+	for i := first; i < len(families) && families[i].region == region; i++ {
+		f := &families[i]
 		if !f.residue {
 			if m, at := f.blocks(a, a, r, n, step); m > 0 {
 				return m, at

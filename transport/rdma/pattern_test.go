@@ -372,7 +372,7 @@ func TestPermitFindsInterleavedUnitsAcrossTheStride(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !p.families[0].residue {
+	if !p.families()[0].residue {
 		t.Fatal("interleaved ranges are not searched as such")
 	}
 	for _, r := range g.Ranges {

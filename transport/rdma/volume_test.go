@@ -49,7 +49,7 @@ func TestRunsThatAreSharedAreCheckedOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	checks := map[*unitSet]bool{} // each check of a list makes one set
-	for _, f := range p.families {
+	for _, f := range p.families() {
 		for _, part := range f.parts {
 			checks[part.units] = true
 		}

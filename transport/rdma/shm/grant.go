@@ -30,16 +30,8 @@ func (p *Provider) Grant(g rdma.Grant) error {
 	if err := p.core.CheckGrantLocked(g.ID, p.grants[g.ID] != nil); err != nil {
 		return err
 	}
-	for i := range g.Ranges {
-		r := &g.Ranges[i]
-		field := fmt.Sprintf("ranges[%d]", i)
-		n, ok := p.core.Regions.Length(r.Region)
-		if !ok {
-			return &rdma.RangeError{Field: field, Region: r.Region, Text: "the region is not registered"}
-		}
-		if err := r.Check(field, n); err != nil {
-			return err
-		}
+	if err := g.Check(p.core.Regions.Length); err != nil {
+		return err
 	}
 	e := &grant{Grant: g, lists: listsOf(&g)}
 	sum := p.granted[g.Peer]

@@ -1,6 +1,7 @@
 package verbs
 
 import (
+	"bytes"
 	"errors"
 	"reflect"
 	"strings"
@@ -14,7 +15,28 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// A grant survives encoding, and shared runs are encoded once.
+// wireGrant converts a grant to its protobuf form.
+func wireGrant(g *rdma.Grant, immediate uint32) *control.Grant {
+	w := &control.Grant{Id: g.ID[:], Immediate: immediate, Ranges: make([]*control.Range, 0, len(g.Ranges))}
+	lists, index := provider.RunLists(g)
+	for _, list := range lists {
+		runs := &control.Runs{Numbers: make([]uint32, 0, 3*len(list))}
+		for _, x := range list {
+			runs.Numbers = append(runs.Numbers, x.First, x.Count, x.Step)
+		}
+		w.Runs = append(w.Runs, runs)
+	}
+	for i := range g.Ranges {
+		r := &g.Ranges[i]
+		w.Ranges = append(w.Ranges, &control.Range{
+			Region: uint64(r.Region), Offset: r.Offset, UnitStride: r.UnitStride, Bytes: r.Bytes,
+			Outer: r.Count[0], Inner: r.Count[1], OuterStride: r.Stride[0], InnerStride: r.Stride[1], Runs: index[i],
+		})
+	}
+	return w
+}
+
+// A grant is encoded exactly as protobuf would. It survives that, and shared runs are encoded once.
 func TestGrantSurvivesEncoding(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := rdma.Grant{ID: rdma.GrantID(rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "id"))}
@@ -23,7 +45,7 @@ func TestGrantSurvivesEncoding(t *testing.T) {
 		var runs [][]rdma.Run
 		for range rapid.IntRange(1, 3).Draw(t, "runs") {
 			var rs []rdma.Run
-			for range rapid.IntRange(1, 4).Draw(t, "length") {
+			for range rapid.IntRange(1, 40).Draw(t, "length") {
 				rs = append(rs, rdma.Run{First: number.Draw(t, "first"), Count: number.Draw(t, "count"), Step: number.Draw(t, "step")})
 			}
 			runs = append(runs, rs)
@@ -39,12 +61,15 @@ func TestGrantSurvivesEncoding(t *testing.T) {
 				Runs: runs[k][:n],
 			})
 		}
-		raw, err := proto.Marshal(wireGrant(&g, 77))
-		w := &control.Grant{}
-		if err := errors.Join(err, proto.Unmarshal(raw, w)); err != nil {
-			t.Fatal(err)
+		immediate := number.Draw(t, "immediate")
+		raw := encodeGrant(&g, immediate)
+		want, err := proto.Marshal(&control.Frame{Body: &control.Frame_Grant{Grant: wireGrant(&g, immediate)}})
+		f := &control.Frame{}
+		if err := errors.Join(err, proto.Unmarshal(raw, f)); err != nil || !bytes.Equal(raw, want) {
+			t.Fatalf("got %x, error %v; want %x", raw, err, want)
 		}
-		if len(w.Runs) != len(used) || w.Immediate != 77 {
+		w := f.GetGrant()
+		if len(w.Runs) != len(used) || w.Immediate != immediate {
 			t.Fatalf("%d runs were encoded with immediate %d, want %d runs", len(w.Runs), w.Immediate, len(used))
 		}
 		got, err := readGrant(w)
