@@ -126,3 +126,66 @@ func TestPartialPagesLeaveOnlyTheEndsOfAListToEachLayer(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
+
+// Each piece is a granted range with up to two fields changed.
+func TestAPermitJudgesNearMissesAsACompiledGrantDoes(t *testing.T) {
+	verdicts := map[bool]int{}
+	for seed := range uint64(20000) {
+		rng := rand.New(rand.NewPCG(seed, 5))
+		r := kv.Range{
+			Region: 1, Offset: 8, UnitStride: 256, Bytes: 4 + rng.Uint64N(5), Count: [2]uint32{1 + rng.Uint32N(2), 1 + rng.Uint32N(2)},
+			Stride: [2]uint64{16 + rng.Uint64N(2), 8}, Runs: []kv.Run{{First: 1, Count: 1}},
+		}
+		piece := pieceOf(&r)
+		fields := []*uint64{&piece.Region, &piece.Offset, &piece.UnitStride, &piece.Bytes, &piece.Count[0], &piece.Count[1], &piece.Stride[0], &piece.Stride[1]}
+		for range rng.IntN(3) {
+			field := fields[rng.IntN(len(fields))]
+			*field = max(1, *field+rng.Uint64N(3)-1)
+		}
+		p, err := newPermit([]kv.Range{r})
+		if err != nil {
+			t.Fatal(err)
+		}
+		whole, err := compile(p.ranges()...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		table, want := Table{Pieces: piece.append(nil), Units: []byte{1, 0, 0, 0}}, true
+		table.EachRow(func(region, offset, _, bytes uint64) {
+			row := rdma.Range{Region: rdma.RegionID(region), Offset: offset, Bytes: bytes, Count: [2]uint32{1, 1}, Runs: unitZero}
+			want = want && whole.CoversRange("", &row) == nil
+		})
+		verdicts[want]++
+		if err := p.covers(table); (err == nil) != want {
+			t.Fatalf("seed %d: piece %+v under %+v: got %v, want accepted to be %v", seed, piece, r, err, want)
+		}
+	}
+	if min(verdicts[true], verdicts[false]) < 2000 {
+		t.Errorf("got the verdicts %v, want thousands of each", verdicts)
+	}
+}
+
+// pieceOf returns the rows of a range in a table's first unit.
+func pieceOf(r *kv.Range) Piece {
+	return Piece{
+		Region: uint64(r.Region), Offset: r.Offset, UnitStride: r.UnitStride, Bytes: r.Bytes,
+		Count: [2]uint64{uint64(r.Count[0]), uint64(r.Count[1])}, Stride: r.Stride, Units: 1,
+	}
+}
+
+func TestPiecesAsGrantedNeedNoCompiledRows(t *testing.T) {
+	ranges := partialGrant([]uint32{20, 3, 17, 9}, 3, 2)
+	p, err := newPermit(ranges)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, r := range slices.Concat(ranges, ranges) {
+		piece := pieceOf(&r)
+		if err := p.covers(Table{piece.append(nil), binary.LittleEndian.AppendUint32(nil, r.Runs[0].First)}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if p.whole != nil || slices.ContainsFunc(p.groups, func(g *group) bool { return g.shape != nil }) {
+		t.Error("the permit has compiled rows")
+	}
+}
