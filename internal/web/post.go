@@ -36,6 +36,8 @@ func (s *Server) readCommand(w *response, r *http.Request, body any) error {
 	return nil
 }
 
+func duration(seconds float64) time.Duration { return time.Duration(seconds * float64(time.Second)) }
+
 func (s *Server) drain(leave bool) handler {
 	return func(w *response, r *http.Request) error {
 		var body struct {
@@ -47,7 +49,7 @@ func (s *Server) drain(leave bool) handler {
 		if body.Timeout < 0 || body.Timeout > drainMost.Seconds() {
 			return refuse(http.StatusBadRequest, "timeout_seconds: got %v, want 0 to %v", body.Timeout, drainMost.Seconds())
 		}
-		drained := s.config.Node.Drain(time.Duration(body.Timeout*float64(time.Second)), leave)
+		drained := s.config.Node.Drain(duration(body.Timeout), leave)
 		for {
 			// A leave closes the server, which ends the request's context. The last line must still be sent.
 			over := r.Context().Err() != nil
