@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"kvferry/kv"
+	"kvferry/messages"
 	"kvferry/transfer"
 )
 
@@ -44,8 +45,12 @@ func (m *Machine) grantBytes(a Arrival) (bytes int) {
 			continue
 		}
 		bytes += tensorBytes * tensorCount(m.config.Layout, m.self.Rank)
+		var prefix uint64 // each rank has its own
+		if grant, ok := a.Body.(*messages.Grant); ok && receiver == a.From.Rank {
+			prefix = grant.GetPrefix()
+		}
 		for _, pool := range p.Fit.Decode().Pools(receiver) {
-			_, pages := pool.Need(0, min(prompt.GetLength(), transfer.LengthMost))
+			_, pages := pool.Need(prefix, min(prompt.GetLength(), transfer.LengthMost))
 			bytes += pageBytes * pages
 		}
 	}

@@ -18,6 +18,7 @@ func TestUnopenedRoomsAreBoundedInNumberAndMemory(t *testing.T) {
 		"short grants":          {"", &messages.Grant{Length: 8}, RoomsMost},
 		"long grants":           {"", &messages.Grant{Length: long}, 22},
 		"an excuse comes first": {"", &messages.Excused{Length: long}, 22},
+		"decode has a prefix":   {"unopened=2000", &messages.Grant{Prefix: long - 8, Length: long}, 2000},
 		"UnopenedRooms is set":  {"unopened=5", &messages.Grant{Length: 8}, 5},
 		"Rooms is set":          {"rooms=7", &messages.Grant{Length: 8}, 7},
 		"the engine has a pool": {"pooled", &messages.Grant{Length: long}, 1024},
