@@ -140,7 +140,7 @@ var receiverMutations = []mutation{
 	},
 	{
 		name: "grant-before-install", rule: "transport: a grant is sent before it is installed",
-		edits: []edit{{"transfer/receiver_open.go", "\t\tr.emit(InstallGrant{Grant: w.grant, Writer: w.engine, Ranges: w.ranges})\n", "\t\tw.sent = true\n\t\tr.emit(r.box.put(r.now, outKey{w.engine, topicGrant, w.grant}, func(now time.Time) []any { return r.grantParts(w, now) })...)\n\t\tr.emit(InstallGrant{Grant: w.grant, Writer: w.engine, Ranges: w.ranges})\n"}},
+		edits: []edit{{"transfer/receiver_open.go", "\t\tr.emit(InstallGrant{Grant: w.grant, Writer: w.engine, Ranges: w.ranges})\n", "\t\tw.sent = true\n\t\tr.emit(r.box.put(r.now, outKey{w.engine, topicGrant, w.grant}, r.paceOf(topicGrant), func(now time.Time) []any { return r.grantParts(w, now) })...)\n\t\tr.emit(InstallGrant{Grant: w.grant, Writer: w.engine, Ranges: w.ranges})\n"}},
 	},
 	{
 		name: "grants-not-revoked", rule: "draining: a receiver whose room has failed elsewhere does not revoke what it granted",
