@@ -13,7 +13,8 @@ import (
 
 // takesUnopened reports whether the limits allow another unopened room.
 func (m *Machine) takesUnopened() bool {
-	return m.unopened < m.config.Limits.UnopenedRooms && len(m.Rooms) < m.config.Limits.Rooms && m.reserved < unopenedBytesMost
+	hasMemory := m.unopened < unopenedLeast || m.reserved < unopenedBytesMost
+	return m.unopened < m.config.Limits.UnopenedRooms && len(m.Rooms) < m.config.Limits.Rooms && hasMemory
 }
 
 // addUnopened adds the room for a first message.

@@ -9,15 +9,16 @@ import (
 )
 
 func TestUnopenedRoomsAreBoundedInNumberAndMemory(t *testing.T) {
-	const long = 1 << 21 // a million pages, which reserve 48 MiB
+	const long = 1 << 15 // 16,384 pages, which reserve 768 KiB
 	for name, c := range map[string]struct {
 		engine string
 		first  any
 		want   int
 	}{
 		"short grants":          {"", &messages.Grant{Length: 8}, RoomsMost},
-		"long grants":           {"", &messages.Grant{Length: long}, 22},
-		"an excuse comes first": {"", &messages.Excused{Length: long}, 22},
+		"long grants":           {"", &messages.Grant{Length: long}, 1344},
+		"the longest grants":    {"", &messages.Grant{Length: 1 << 21}, 1024},
+		"an excuse comes first": {"", &messages.Excused{Length: long}, 1344},
 		"decode has a prefix":   {"unopened=2000", &messages.Grant{Prefix: long - 8, Length: long}, 2000},
 		"UnopenedRooms is set":  {"unopened=5", &messages.Grant{Length: 8}, 5},
 		"Rooms is set":          {"rooms=7", &messages.Grant{Length: 8}, 7},
