@@ -20,6 +20,7 @@ func TestRareSeedsBreakNoRule(t *testing.T) {
 		"a provider sickens just after its fallback has failed to connect":  35975270049500,
 		"a link that was not heard comes up just before its outage ends it": 35975270244150,
 		"a try of a sick provider meets crossing hellos":                    35975270438900,
+		"the supervisor stalls between a loss and the end of its pair":      841099800,
 	} {
 		Many(t.Context(), seed, 1, Options{}, func(r Result) bool {
 			if r.Failed != nil {
