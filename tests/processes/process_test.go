@@ -345,3 +345,39 @@ func (l *lineLog) find(t *testing.T, want *regexp.Regexp) string {
 		}
 	}
 }
+
+// The log goes to a pipe, as in "server 2>&1 | tee log".
+func TestANodeServesOnWhenTheReaderOfItsLogHasGone(t *testing.T) {
+	path, err := program()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, when := range []string{"before the start", "after the start"} {
+		t.Run(when, func(t *testing.T) {
+			first := run(t, nil, "--name", "first", "--bind", "127.0.0.1:0", "--link-keep-open")
+			reader, writer, err := os.Pipe()
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer writer.Close()
+			if when == "before the start" {
+				reader.Close()
+			}
+			unread := exec.CommandContext(t.Context(), path, "run", "--name", "unread", "--bind", "127.0.0.1:0", "--join", first.address)
+			unread.Stdout = writer
+			unread.Stderr = writer
+			if err := unread.Start(); err != nil {
+				t.Fatal(err)
+			}
+			awaitLog(t, first.logged, "member up", "unread#")
+			reader.Close()
+			link(t, nil, first.logged, 1) // both nodes log it
+			if err := unread.Process.Signal(syscall.SIGTERM); err != nil {
+				t.Fatal(err)
+			}
+			if err := unread.Wait(); err != nil {
+				t.Errorf("the node ended with %v", err)
+			}
+		})
+	}
+}
