@@ -174,3 +174,40 @@ func TestAProviderThatComesBackSickIsLeftForOneThatFailedWithIt(t *testing.T) {
 		x.wants("mem")
 	})
 }
+
+// Both nodes begin a try at the same time, so one must yield to the other's Hello.
+func TestCrossingHellosOfATryBeginNoOutage(t *testing.T) {
+	eachSilence(t, func(x *twoProviders, fallSilent func()) {
+		for range sickAfter {
+			x.wants(x.fast)
+			fallSilent()
+		}
+		x.wants("mem")
+		x.progress(Progress{Long: true})
+		x.untilFast()
+		x.run(8 * time.Second)
+		lost := x.lostAfter(func() {
+			x.p.step(x.d.id, Disconnected{Generation: x.p.up[x.d.id]})
+			x.d.step(x.p.id, Disconnected{Generation: x.d.up[x.p.id]})
+		})
+		for _, node := range x.order {
+			if lost[node] < 45*time.Second {
+				x.t.Errorf("%s gave up %v after the first break, want 45s or more", node, lost[node])
+			}
+		}
+	})
+}
+
+func TestCrossingHellosOfRenewalsAddUpToNoOutage(t *testing.T) {
+	x := newTwoProviders(t, "100h", "stalls")
+	lost := x.lostAfter(func() {
+		x.p.submit(x.d.id)
+		x.d.submit(x.p.id)
+		x.p.step(x.d.id, FenceWanted{Kind: FenceRenewal})
+		x.d.step(x.p.id, FenceWanted{Kind: FenceRenewal})
+		x.run(5 * time.Second)
+	})
+	if len(lost) > 0 {
+		t.Errorf("a working link was given up after %v", lost)
+	}
+}

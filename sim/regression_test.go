@@ -15,11 +15,9 @@ func TestRareSeedsBreakNoRule(t *testing.T) {
 		"a stopped rank holds twins for longer than its link is used":       35973756766546,
 		"three sessions break before a stopped engine scatters a part":      35974218082937,
 		"a mapping is refused just after a false death, without the ring":   731011729,
-		"only decode notices the silence under a probe, without the ring":   731046910,
 		"three fences take the arrivals of a write that has landed":         770022476,
 		"a provider sickens just after its fallback has failed to connect":  35975270049500,
 		"a link that was not heard comes up just before its outage ends it": 35975270244150,
-		"a try of a sick provider meets crossing hellos":                    35975270438900,
 		"the supervisor stalls between a loss and the end of its pair":      841099800,
 	} {
 		Many(t.Context(), seed, 1, Options{}, func(r Result) bool {

@@ -268,7 +268,13 @@ func TestWithoutTheRingOnlyASecondBreakUnderAProbeFailsItsRoom(t *testing.T) {
 		for breaks := int32(1); breaks <= 2; breaks++ {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 				var probes atomic.Int32
-				w.Config = on(host, func(c *node.Config) { c.Paths = []string{"direct"} })
+				forbidRing := on(host, func(c *node.Config) { c.Paths = []string{"direct"} })
+				w.Config = func(name string, c *node.Config) {
+					forbidRing(name, c)
+					if name == decodeHost {
+						c.Embed.Providers[0] = fallsSilent{c.Embed.Providers[0]}
+					}
+				}
 				w.Fate = func(_, _ string, write *rdma.Write) mem.Fate {
 					return mem.Fate{Tear: isProbe(write) && probes.Add(1) <= breaks}
 				}
