@@ -5,7 +5,7 @@ kind: ConfigMap
 metadata:
   name: kvferry
 data:
-  KVFERRY_GOSSIP_KEY_FILE: /etc/kvferry/gossip.key
+  KVFERRY_GOSSIP_KEY_FILE: /etc/kvferry/gossip.key # each deployment needs its own key, or its own KVFERRY_CLUSTER
   KVFERRY_BIND: 0.0.0.0:7946 # fixed ports for the NetworkPolicy; on IPv6 "[::]:7946"
   KVFERRY_HTTP: 0.0.0.0:7950 # for Prometheus; other pods can only read
   # The image may have no account for the pod's user.
