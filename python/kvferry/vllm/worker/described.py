@@ -15,6 +15,8 @@ from ..cache import layout, listed, share
 from ..cache.part import Server
 from ..setup import Setup
 
+_AUTO = -1  # as --max-model-len
+
 
 @dataclass(frozen=True)
 class Described:
@@ -52,7 +54,7 @@ def read(config: Any, setup: Setup, tensors: Mapping[str, Any], cache: Any) -> D
         listed.check(layers, held, setup.blocks)
         entries += [one.entry for one in held]
     found = layout.describe(held, entries, setup.groups, setup.blocks, parallel.cp_kv_cache_interleave_size if cp > 1 else 1)
-    facts = {**identity.facts(model.hf_text_config), **found.facts}
+    facts = {**identity.facts(model.hf_text_config), **long_rope(model), **found.facts}
     if setup.left:
         facts["last prompt tokens that prefill leaves to decode"] = str(setup.left)
     if setup.checksums:  # at prefill alone, vLLM would check nothing and say nothing
@@ -66,6 +68,33 @@ def read(config: Any, setup: Setup, tensors: Mapping[str, Any], cache: Any) -> D
         found,
         drafts=any(one.entry.kind.is_draft for one in held),
     )
+
+
+def long_rope(model: Any) -> dict[str, str]:
+    """Returns what decides the rotation of keys with LongRoPE, beyond the RoPE parameters. model: ModelConfig.
+
+    vLLM takes the long factors for all positions if the server's limit exceeds the model's original length. Unless the parameters
+    have scales, it derives one from max_position_embeddings. A fact that decides nothing is left out, because 0.6.0 states neither.
+    """
+    parameters = getattr(model.hf_text_config, "rope_parameters", None) or {}
+    by_layer_type = {f" in {name}": one for name, one in parameters.items() if isinstance(one, dict)}
+    facts = {}
+    for where, rope in {"": parameters, **by_layer_type}.items():
+        if rope.get("rope_type") != "longrope":
+            continue
+        original, extended = rope["original_max_position_embeddings"], model.hf_text_config.max_position_embeddings
+        short_scale, long_scale = rope.get("short_mscale"), rope.get("long_mscale")
+        if rope["short_factor"] != rope["long_factor"] or short_scale != long_scale:
+            side = "above" if _limit_at_load(model) > original else "at most"
+            facts[f"--max-model-len for LongRoPE's factors{where}"] = f"{side} {original}"
+        if extended > original and None in (short_scale, long_scale):
+            facts["max_position_embeddings (--hf-overrides) for LongRoPE's scale"] = str(extended)
+    return facts
+
+
+def _limit_at_load(model: Any) -> int:
+    """Returns the --max-model-len with which vLLM has built the model. With auto, it lowers the limit afterwards."""
+    return int(model.get_and_verify_max_len(_AUTO) if model.original_max_model_len == _AUTO else model.max_model_len)
 
 
 @contextlib.contextmanager
