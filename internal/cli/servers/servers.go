@@ -27,6 +27,8 @@ type engine struct {
 	facts     []fact
 	doubts    []doubt
 
+	judgeMore func(prefill, decode *server) (reasons []kv.Reason, open []string) // what no fact of one side can say; may be nil
+
 	backend     func(*server) string // that moves the cache: own, another, or "" if the command names none
 	backendFlag string
 
@@ -207,6 +209,10 @@ func (e *engine) judge(p, d *server) (reasons []kv.Reason, open []string) {
 		default:
 			reasons = append(reasons, kv.Reason{Field: f.name, Prefill: ours, Decode: theirs, Text: "both sides must " + text})
 		}
+	}
+	if e.judgeMore != nil {
+		moreReasons, moreOpen := e.judgeMore(p, d)
+		reasons, open = append(reasons, moreReasons...), append(open, moreOpen...)
 	}
 	return reasons, open
 }

@@ -20,6 +20,7 @@ var vllm = engine{
 		{names: "model"},
 		{names: "served-model-name", kind: list},
 		{names: "revision"},
+		{names: "max-model-len"},
 		{names: "overrides hf-overrides", kind: object},
 		{names: "kv-transfer-config", kind: object},
 		{names: "kv-transfer-config.kv-role"},
@@ -89,6 +90,8 @@ var vllm = engine{
 			"it off: Dynamo's vLLM 0.31 lacks the experts of loaded tokens"},
 	},
 	facts: []fact{
+		{"--max-model-len, for LongRoPE's factors", longRoPEFactors},
+		{"max_position_embeddings (--hf-overrides), for LongRoPE's scale", longRoPEScale},
 		{"--kv-cache-dtype-skip-layers", func(s *server) string { return s.given("kv-cache-dtype-skip-layers", "none") }},
 		{"enable_kv_checksum of --kv-transfer-config", func(s *server) string { return strconv.FormatBool(s.on("kv-transfer-config.enable-kv-checksum")) }},
 		{"--mamba-cache-dtype", func(s *server) string { return only(s.state, plainType(s.given("mamba-cache-dtype", s.weightsType()))) }},

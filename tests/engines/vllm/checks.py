@@ -58,6 +58,14 @@ def nans(lab: Lab) -> str:
     return lab.program("engines.vllm.nans", str(lab.model(WIDE_HEADS)))
 
 
+def longrope(lab: Lab) -> str:
+    """Servers with LongRoPE pair exactly if vLLM rotates their keys alike, in this vLLM and in the newest."""
+    return "; ".join(
+        lab.program("engines.vllm.longrope", str(lab.program_path), str(lab.scratch()), path=path).splitlines()[-1]
+        for path in ((), environment.overlay(NEWEST))
+    )
+
+
 def offline(lab: Lab) -> str:
     """Runs two engines without HTTP servers. If their nodes copy nothing, every answer must be wrong."""
     faulty = build_without_copying(ROOT, lab.scratch())
@@ -95,6 +103,7 @@ CHECKS = (
     Check("seeds-mutants", lambda lab: seeded(lab, "2000", "--mutants")),
     Check("disturbed", disturbed),
     Check("nans", nans),
+    Check("longrope", longrope),
     Check("offline", offline),
     Check("getting-started", walk),
     Check("quick-start", one_host),
