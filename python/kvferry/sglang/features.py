@@ -193,7 +193,8 @@ _SIGNS = [
     *_flags("ExecFeatures", "enable_memory_saver"),
     *_flags("ExecMoe", "elastic_ep_backend"),
     *_flags("Lora", "enable_lora lora_paths"),
-    *_flags("Model", "kv_cache_dtype"),
+    *_flags("Model", "kv_cache_dtype quantization_param_path"),
+    *members("sglang.srt.model_executor.model_runner", "ModelRunner", "kv_cache_dtype"),
     *_flags("Spec", "speculative_algorithm"),
     *defines(_MODEL, "is_deepseek_dsa is_deepseek_v4 AttentionArch.MLA ModelConfig.attention_arch ModelConfig.is_hybrid_swa"),
     *defines(f"{_CONFIGS}.hybrid_arch", "mambaish_config"),
@@ -268,6 +269,10 @@ QUANTIZED = Feature(
         *uses("sglang.srt.layers.quantization.fp4_kv_cache_quant_method", "NVFP4KVCacheMethod", "nvfp4 is_sm100"),
         *defines(_CONTEXT, "get_platform"),
         *_states("block_scale block_scale_swa"),
+        *members("sglang.srt.layers.radix_attention", "RadixAttention", "layer_id k_scale v_scale quant_method"),
+        *members("sglang.srt.model_executor.model_runner", "ModelRunner", "model"),
+        *_flags("Parallel", "pp_group attn_tp_group"),
+        *members("sglang.srt.distributed.parallel_state", "GroupCoordinator", "all_gather_object"),
     ],
 )
 WINDOWS = Feature(

@@ -24,7 +24,7 @@ from ..plugin.drought import Drought
 from ..plugin.unsupported import UnsupportedError
 from ..room import Prefill
 from . import checksums, features, flags, network, reach, recompute, usage, versions
-from .cache import kinds, layout, listed
+from .cache import kinds, layout, listed, scales
 from .cache.pages import Places
 from .cache.part import Part, Pools
 from .cache.place import Place
@@ -165,6 +165,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
                 checksums.check_alike(self._states)
             rows = queue.metadata_buffers.kv_checksum.numpy()
             self.sums = checksums.Checksums(rows, held, self._states, followers, self.places.page_tokens, features.installed())
+        facts |= scales.facts(self.server_args, scheduler.tp_worker.model_runner, get_parallel())
         facts["value_bytes"] = f"{self.rows.common} bytes of metadata, and any hidden states"
         name = identity.model_name(self.server_args.served_model_name, self.server_args.model_path)
         model = Model(name, [part.component for part in parts], config.revision or "", identity.facts(config.hf_text_config) | facts)

@@ -45,11 +45,11 @@ class Server:
         server = SimpleNamespace(
             host="127.0.0.1", port=port, served_model_name=None, model_path=path, nnodes=1, disaggregation_decode_enable_radix_cache=False,
             revision=None, download_dir=None, weight_version="default", enable_memory_saver=False, disaggregation_enable_kv_checksum=False,
-            elastic_ep_backend=None,
+            elastic_ep_backend=None, quantization_param_path=None,
         )  # fmt: skip
         self.manager = Manager(arguments, mode, server)
         self.bootstrap_port = bootstrap_port
-        runner = SimpleNamespace(model_config=model)
+        runner = SimpleNamespace(model_config=model, kv_cache_dtype=self.pool.dtype)
         drafts = SimpleNamespace(_draft_model_runners=lambda: [runner])
         self.scheduler = SimpleNamespace(
             model_config=model, sliding_window_size=None, req_to_token_pool=self.requests, draft_worker=drafts,
