@@ -1,16 +1,19 @@
-"""The hooks on SGLang's updates of the weights, where updates fail or come in parts."""
+"""The hooks on SGLang's updates of the weights, where updates fail, come in parts or come during a pause."""
 
 from types import SimpleNamespace
 
 import pytest
 
 from kvferry.plugin.weights import Weights
-from kvferry.sglang import updates
+from kvferry.sglang import guard, updates
 
 
 class Server:
     def __init__(self):
-        self.manager = SimpleNamespace(weights=Weights("files a", "default"), session=None, fail_all=lambda reason: None)
+        self.failures = []
+        self.manager = SimpleNamespace(
+            weights=Weights("files a", "default"), session=None, is_paused_in_place=False, fail_all=self.failures.append
+        )
         self.scheduler = SimpleNamespace(kvferry=self.manager)
 
     def part(self, ok, version):
@@ -22,6 +25,14 @@ class Server:
         for ok in parts:
             self.part(ok, version)
         updates.end_session(lambda *_: SimpleNamespace(success=ends), self, None)
+
+    def unknown(self, ok):
+        guard._count(lambda _: SimpleNamespace(success=ok), self.scheduler, None)
+
+    def control(self, calls):
+        for call in calls.split():
+            hook = updates.resume if call == "continue" else updates.pause
+            hook(lambda *_: None, self.scheduler, SimpleNamespace(mode=call))
 
     def key(self, key, adapter):
         request = SimpleNamespace(extra_key=key, lora_id=adapter)
@@ -46,6 +57,32 @@ def test_a_failed_part_sets_a_server_apart_until_a_whole_update(parts, version):
     for server in (good, bad):
         server.series([True, True], version)
     assert same(good, bad)
+
+
+SUCCESSES = {
+    "whole": lambda server: server.part(ok=True, version=None),
+    "series": lambda server: server.series([True, True]),
+    "by RDMA": lambda server: server.series([]),
+    "version": lambda server: updates.relabel(lambda *_: None, server.scheduler, SimpleNamespace(new_version="v2")),
+    "unknown": lambda server: server.unknown(ok=True),
+}
+FAILURES = {
+    "failed whole": lambda server: server.part(ok=False, version=None),
+    "failed part": lambda server: server.series([False, True]),
+    "failed end": lambda server: server.series([True], ends=False),
+    "failed unknown": lambda server: server.unknown(ok=False),
+}
+
+
+@pytest.mark.parametrize("calls", ["", "in_place", "retract", "in_place continue", "in_place retract", "retract continue in_place"])
+@pytest.mark.parametrize("update", SUCCESSES | FAILURES)
+def test_the_queue_outlives_only_an_update_that_succeeds_in_place(calls, update):
+    server = Server()
+    server.control(calls)
+    (SUCCESSES | FAILURES)[update](server)
+    assert (not server.failures) == (calls.endswith("in_place") and update in SUCCESSES)
+    assert not same(server, Server())
+    assert server.key("tenant", None) != "tenant"
 
 
 def test_a_series_whose_end_fails_is_a_failure():

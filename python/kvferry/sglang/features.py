@@ -383,6 +383,14 @@ WEIGHTS = Feature(
     ],
     otherwise="the server refuses them, and after one that it cannot refuse no cache moves until it restarts",
 )
+PAUSES = Feature(
+    "keeping the queue across an update",
+    [
+        *members(_SCHEDULER, "Scheduler", "pause_generation continue_generation"),
+        *uses(_SCHEDULER, "Scheduler.pause_generation", "mode in_place"),
+    ],
+    otherwise="an update of the weights fails the waiting requests, also in a pause with `in_place`",
+)
 RECOMPUTING = Feature(
     "recomputing retracted requests",
     [
@@ -523,7 +531,8 @@ CONTRACT = Contract(
     core=CORE,
     features=(
         STAGES, HOSTS, DEVICES, COPIES, TURNS, LATENTS, QUANTIZED, WINDOWS, STATE, INDEXERS, WHOLE_PAGES, COMPRESSED, DRAFTS, ADAPTERS,
-        CHECKSUMS, WEIGHTS, RECOMPUTING, CHUNKS, REFUSALS, MEDIA, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED, SLEEP, ARENAS, GOODBYE,
+        CHECKSUMS, WEIGHTS, PAUSES, RECOMPUTING, CHUNKS, REFUSALS, MEDIA, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED, SLEEP, ARENAS,
+        GOODBYE,
     ),
     counterparts=news.COUNTERPARTS,
     unknown=messages.unknown,

@@ -49,11 +49,16 @@ def _count(handler: Handler, scheduler: Any, message: Any) -> Any:
     """Treats an unknown message as an update without files or a version."""
     manager = scheduler.kvferry
     log.warning("KVFerry does not know SGLang's %s, and counts it as an update of the weights", type(message).__name__)
-    manager.fail_all(updates.REASON)
-    before, manager.weights = manager.weights, manager.weights.failed(secrets.token_hex())  # stays if the handler raises
-    answer = handler(message)
+    updates.interrupt(manager)
+    try:
+        answer = handler(message)
+    except Exception:
+        updates.failed(manager)
+        raise
     if getattr(answer, "success", True):
-        manager.weights = before.updated()
+        manager.weights = manager.weights.updated()
+    else:
+        updates.failed(manager)
     return answer
 
 

@@ -64,6 +64,7 @@ def table() -> dict[str, Hook]:
             "Scheduler._maybe_namespace_elastic_radix_cache": updates.name_request,
             "Scheduler._add_request_to_queue": updates.queue_request,
         },
+        features.PAUSES: {"Scheduler.pause_generation": updates.pause, "Scheduler.continue_generation": updates.resume},
         features.MEDIA: {"TokenizerManager._tokenize_one_request": media.tokenize},
         features.RECOMPUTING: {f"{decode}._create_receiver_and_enqueue": recompute.create_receiver},
         features.CHUNKS: {

@@ -75,6 +75,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         self._greeted, self._greeted_until = set[str](), 0.0  # the addresses of recent requests
         self.caller = recompute.Caller(self.limit)
         self.http = recompute.pack(network.http_address(server_args) if self.prefill else "")  # the end of each room's value
+        self.is_paused_in_place = False
         self.update_succeeded = False  # whether the running update of the weights has loaded them
         self.session: weights.Weights | None = None  # the weights when the open series of updates began
 

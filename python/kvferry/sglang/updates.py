@@ -1,6 +1,7 @@
-"""Follows updates of the weights, so that no request continues a cache that other weights computed.
+"""Follows updates of the weights, so that no later request continues a cache that other weights computed.
 
-An update fails every request that is in transfer or waits for one. Later requests carry the new weights in their hash.
+A request gets its hash and its key in the prefix cache from the weights under which it is queued.
+An update fails every request that is in transfer or waits for one, unless it succeeds during a pause `in_place`.
 """
 
 from __future__ import annotations
@@ -18,6 +19,30 @@ REASON = "the weights were updated while the request waited for its cache to mov
 _NAMESPACE = re.compile(r"\|kvferry_weights=[0-9a-f.]+\|")
 
 
+def pause(original: Callable[..., Any], scheduler: Any, recv_req: Any) -> Any:
+    """Wraps the start of a pause, whose mode SGLang does not keep."""
+    scheduler.kvferry.is_paused_in_place = recv_req.mode == "in_place"
+    return original(scheduler, recv_req)
+
+
+def resume(original: Callable[..., Any], scheduler: Any, recv_req: Any) -> Any:
+    """Wraps the end of a pause."""
+    scheduler.kvferry.is_paused_in_place = False
+    return original(scheduler, recv_req)
+
+
+def interrupt(manager: Any) -> None:
+    """Fails the waiting requests for an update, except in a pause `in_place`. That mode asks for old caches to go on."""
+    if not manager.is_paused_in_place:
+        manager.fail_all(REASON)
+
+
+def failed(manager: Any) -> None:
+    """Sets the weights apart after an update that has failed, and fails the waiting requests in any mode."""
+    manager.fail_all(REASON)
+    manager.weights = manager.weights.failed(secrets.token_hex())
+
+
 def from_disk(original: Callable[..., Any], updater: Any, recv_req: Any) -> Any:
     """Wraps an update that loads a checkpoint."""
     return _update(original, updater, recv_req, recv_req.model_path)
@@ -32,7 +57,7 @@ def from_memory(original: Callable[..., Any], updater: Any, recv_req: Any) -> An
 
 def _update(original: Callable[..., Any], updater: Any, request: Any, path: str | None) -> Any:
     manager = updater.scheduler.kvferry
-    manager.fail_all(REASON)
+    interrupt(manager)
     manager.update_succeeded = False
     try:
         return original(updater, request)
@@ -43,7 +68,7 @@ def _update(original: Callable[..., Any], updater: Any, request: Any, path: str 
             if manager.session is None:  # the update is whole
                 manager.weights = replace(manager.weights, doubt="")
         else:
-            manager.weights = manager.weights.failed(secrets.token_hex())
+            failed(manager)
         if manager.session is None:  # a series has hundreds of parts
             manager.weights.log()
 
@@ -60,7 +85,7 @@ def begin_session(original: Callable[..., Any], updater: Any, recv_req: Any) -> 
     if result.success and recv_req.selector != "draft":
         manager = updater.scheduler.kvferry
         manager.session = manager.weights
-        manager.fail_all(REASON)
+        interrupt(manager)
     return result
 
 
@@ -69,8 +94,11 @@ def end_session(original: Callable[..., Any], updater: Any, recv_req: Any) -> An
     result, manager = original(updater, recv_req), updater.scheduler.kvferry
     began, manager.session = manager.session, None
     if began is not None:
-        manager.fail_all(REASON)
-        manager.weights = after_session(began, manager.weights) if result.success else manager.weights.failed(secrets.token_hex())
+        if result.success:
+            interrupt(manager)
+            manager.weights = after_session(began, manager.weights)
+        else:
+            failed(manager)
         manager.weights.log()
     return result
 
@@ -89,7 +117,7 @@ def relabel(original: Callable[..., Any], scheduler: Any, recv_req: Any) -> Any:
     manager = scheduler.kvferry
     labelled = manager.weights.labelled(recv_req.new_version)
     if labelled.identity != manager.weights.identity:
-        manager.fail_all(REASON)
+        interrupt(manager)
         manager.weights = replace(labelled, epoch=labelled.epoch + 1)
         manager.weights.log()
     return original(scheduler, recv_req)

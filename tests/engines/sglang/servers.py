@@ -120,6 +120,10 @@ class Server:
         """Returns the number of tokens whose pages are in use, excluding the prefix cache."""
         return sum(rank["num_used_tokens"] for rank in get(f"{self.url}/v1/loads").content["loads"])
 
+    def waiting(self) -> int:
+        """Returns the number of requests in the scheduler's queues."""
+        return sum(rank["num_waiting_reqs"] for rank in get(f"{self.url}/v1/loads").content["loads"])
+
     def forget(self) -> None:
         """Flushes the server's prefix cache as soon as no request is open."""
         until = time.monotonic() + IDLE_S

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from http import HTTPStatus
 from pathlib import Path
 
-from ..lab import wrong
+from ..lab import request_ids, wrong
+from . import router
 from .lab import Lab
 from .servers import Pair, Server
-from .traffic import check_free, wait_for_room
+from .traffic import check_free, wait, wait_for_room
 
 BACK_TO_THE_START = {"weight_version": "default"}
+# The lengths of queued prompts. Each fills a page, and so leaves a prefix.
+QUEUE = 17, 20, 24, 33
+# So many long prompts are more than decode's cache holds.
+FILLERS = 12
 
 
 def from_disk(lab: Lab) -> str:
@@ -25,29 +32,77 @@ def from_disk(lab: Lab) -> str:
     load(servers.prefill, new, flush_cache=False)
     _expect_answer(lab, servers, new, prompt)  # the prefix caches still hold the prompt, from the old weights
     for waiting, other in ((servers.decode, servers.prefill), (servers.prefill, servers.decode)):
-        _update_while_waiting(servers, waiting, other, old, prompt)
-        load(waiting, new, flush_cache=False)
+        with _between_halves(servers, waiting, other, prompt, "the weights were updated"), _paused([waiting], "retract"):
+            load(waiting, old, flush_cache=False)
+        with _between_halves(servers, waiting, other, prompt, "the weights differ"), _paused([waiting], "in_place"):
+            load(waiting, new, flush_cache=False)  # the servers are equal again, but the first half keeps its hash
     _count_updates_without_files(lab, servers, new, prompt)
+    _update_with_a_queue(lab, servers, old)
     for server in (servers.prefill, servers.decode):
         server.forget()
         load(server, old, **BACK_TO_THE_START)
     _expect_answer(lab, servers, old, prompt)
     check_free(servers)
-    return "no cache crossed an update, and each refusal names the weights"
+    return f"the caches of {len(QUEUE)} queued requests arrived after an update in place, and each refusal names the weights"
 
 
-def _update_while_waiting(servers: Pair, waiting: Server, other: Server, model: Path, prompt: list[int]) -> None:
-    """A request waits at one server while that server is updated. It reaches the other, which has the earlier weights, afterwards."""
+@contextmanager
+def _between_halves(servers: Pair, waiting: Server, other: Server, prompt: list[int], reason: str) -> Iterator[None]:
+    """Runs a block while a request waits at one server. It reaches the other afterwards, and must fail at both with the reason."""
     body = servers.body(prompt)
     with ThreadPoolExecutor(1) as thread:
         answer = thread.submit(waiting.generate, body)
         wait_for_room(waiting, body)
-        call(waiting, "pause_generation", mode="in_place")
-        load(waiting, model, flush_cache=False)
-        call(waiting, "continue_generation")
+        yield
         answers = [other.generate(body), answer.result()]
     for answer in answers:
-        assert answer.tokens is None and "the weights were updated" in str(answer.content), f"{waiting.process.name} was updated: {answer}"
+        assert answer.tokens is None and reason in str(answer.content), f"{waiting.process.name} was updated: {answer}"
+
+
+@contextmanager
+def _paused(servers: Sequence[Server], mode: str) -> Iterator[None]:
+    for server in servers:
+        call(server, "pause_generation", mode=mode)
+    yield
+    for server in servers:
+        call(server, "continue_generation")
+
+
+def _update_with_a_queue(lab: Lab, servers: Pair, model: Path) -> None:
+    """Requests from the router wait at both servers during updates in place. Their caches arrive, and no later request uses them."""
+    prompts, both = lab.prompts(seed=8, lengths=QUEUE), (servers.prefill, servers.decode)
+    with router.running(lab, servers) as routed, ThreadPoolExecutor(1) as thread:
+        with _full_decode(lab, servers):
+            queued = thread.submit(routed.ask_all, prompts)
+            wait(lambda: servers.prefill.waiting() >= len(prompts), "prefill does not queue the requests")
+            wait(lambda: servers.decode.waiting() >= FILLERS + len(prompts), "decode does not queue the requests")
+            with _paused(both, "in_place"):
+                for server in both:
+                    load(server, model, flush_cache=False)
+                    call(server, "begin_weight_update")
+                    call(server, "update_weight_version", new_version="v3", abort_all_requests=False)
+                    call(server, "end_weight_update")
+        answers = queued.result()
+        later = routed.ask(prompts[0])
+    errors = wrong(lab.oracle(model), [*prompts, prompts[0]], [*answers, later])
+    assert not errors, "\n".join(errors)
+    ids = {answer.content["meta_info"]["id"] for answer in answers}
+    wait(lambda: ids <= set(request_ids(servers.decode.process.log.read_text(), "decode")), "not all caches of the queue have arrived")
+    assert later.content["meta_info"]["cached_tokens"] == 0, f"a later request uses the prefix of a queued one: {later.content}"
+
+
+@contextmanager
+def _full_decode(lab: Lab, servers: Pair) -> Iterator[None]:
+    """Fills decode's cache with requests that prefill never gets, so that later ones wait at both servers."""
+    with ThreadPoolExecutor(FILLERS) as threads:
+        for number, prompt in enumerate(lab.prompts(seed=9, lengths=[lab.chunked_tokens] * FILLERS)):
+            threads.submit(servers.decode.generate, servers.body(prompt) | {"rid": f"filler-{number:02}"}, servers.patience)
+        try:
+            wait(lambda: servers.decode.waiting() >= FILLERS, "decode does not queue the requests that fill its cache")
+            yield
+        finally:
+            for number in range(FILLERS):
+                call(servers.decode, "abort_request", rid=f"filler-{number:02}")
 
 
 def _count_updates_without_files(lab: Lab, servers: Pair, model: Path, prompt: list[int]) -> None:
