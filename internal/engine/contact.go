@@ -49,9 +49,9 @@ func (m *Machine) contact(from Prefill) error {
 	return m.config.Naming.Contacts.Meet(from.Contact)
 }
 
-// meeting reports whether a contact may still reveal the instance of a request.
+// meeting reports whether a contact or a mended link may still reveal the instance of a request.
 func (m *Machine) meeting(q *request) bool {
-	return m.now.Before(q.meetBy) && q.unmet == nil && m.prefills.unknown(q.from)
+	return m.now.Before(q.meetBy) && (q.unmet == nil || m.cutOff(q.from)) && m.prefills.unknown(q.from)
 }
 
 // beginMeeting starts the wait of a request, unless the instance that it names is paired. Without a contact address, a
@@ -119,6 +119,10 @@ func (m *Machine) notMet(q *request) *messages.Cause {
 		return nil
 	}
 	candidates, late := m.candidates(q.from), !m.now.Before(q.meetBy)
+	cutOff := m.cutOff(q.from) && !errors.Is(q.unmet, ErrRefused)
+	if cutOff { // its node may well answer the contact, because gossip passes
+		candidates = []string{m.aliased(q.from)}
+	}
 	alone := !slices.ContainsFunc(candidates, func(c string) bool { return m.Pairs[c] != nil })
 	// A request that names its instance can do without the cache. For any other, the nodes may yet meet through their seeds.
 	// An address that may not be dialed can be another name of a paired instance.
@@ -126,7 +130,6 @@ func (m *Machine) notMet(q *request) *messages.Cause {
 	hopeless := alone && (late || q.unmet != nil && q.from.Instance != "") || late && errors.Is(q.unmet, ErrNoAnswer) && m.Pairs[last] == nil
 	// The paired instances get a moment to say that they have the request all the same.
 	refused := errors.Is(q.unmet, ErrRefused) && (alone || m.now.Sub(q.since) >= routerSkew)
-	cutOff := m.parted[last].GetCode() == codes.Outage && !refused
 	switch {
 	case last != "" && m.prefills[last] == nil && !cutOff && q.from.Contact != "" && (hopeless || refused):
 		return m.cause(messages.CauseKind_CAUSE_PEER_LOST, "prefill instance %s is gone, and is not back at %s", last, q.from.Contact)
@@ -150,11 +153,39 @@ func (m *Machine) notMet(q *request) *messages.Cause {
 	return cmp.Or(m.allUnfit(candidates), m.cause(messages.CauseKind_CAUSE_NOT_PAIRED, "decode is not paired with %s at %s: %s", server, q.from.Contact, why))
 }
 
-func (m *Machine) noteServed(key, instance string) {
+// cutOff reports whether the link was given up to the instance that was last behind a request's name or address.
+func (m *Machine) cutOff(from Prefill) bool {
+	return m.parted[m.aliased(from)].GetCode() == codes.Outage && !m.mayHaveMoved(from)
+}
+
+// mayHaveMoved reports whether a request's address is an alias that a newer instance may have taken over. Only a request
+// shows which address leads to that instance, and the first one may be late.
+func (m *Machine) mayHaveMoved(from Prefill) bool {
+	last := m.served[cmp.Or(from.Instance, from.Address)]
+	if !last.alias {
+		return false
+	}
+	for name := range m.prefills {
+		newer := name != last.instance && m.served[name].at.After(last.at)
+		if newer && m.foundAt[name] == "" && m.Unfit[name] == nil {
+			return true
+		}
+	}
+	return false
+}
+
+// sighting says which prefill instance was last behind a name or an address, and when.
+type sighting struct {
+	instance string
+	at       time.Time
+	alias    bool // the instance does not list the address
+}
+
+func (m *Machine) noteServed(key string, s sighting) {
 	if len(m.served) >= servedMost {
 		clear(m.served)
 	}
-	m.served[key] = instance
+	m.served[key] = s
 }
 
 // noteAlias notes the instance that has a request whose address no instance lists, such as a DNS name. If two running instances have
@@ -164,10 +195,10 @@ func (m *Machine) noteAlias(from Prefill, instance string) {
 		return
 	}
 	last, noted := m.served[from.Address]
-	if noted && last != instance && (last == "" || m.prefills[last] != nil) {
+	if noted && last.instance != instance && (last.instance == "" || m.prefills[last.instance] != nil) {
 		instance = ""
 	}
-	m.noteServed(from.Address, instance)
+	m.noteServed(from.Address, sighting{instance: instance, at: m.now, alias: true})
 }
 
 // aliased returns the instance that was last behind a name or address that no instance lists now, or "".
@@ -175,7 +206,7 @@ func (m *Machine) aliased(from Prefill) string {
 	if !m.prefills.unknown(from) {
 		return ""
 	}
-	return m.served[cmp.Or(from.Instance, from.Address)]
+	return m.served[cmp.Or(from.Instance, from.Address)].instance
 }
 
 // A second server with the name of a known instance, its namesake, would never be contacted. So if a request gives a new

@@ -126,7 +126,7 @@ func (m *Machine) onSeen(s *pairing.Seen) {
 		m.onPrefillLost(s.Instance, m.whyGone(s.Instance))
 	}
 	for _, key := range append([]string{s.Instance}, s.Addresses...) {
-		m.noteServed(key, s.Instance)
+		m.noteServed(key, sighting{instance: s.Instance, at: m.now})
 	}
 	delete(m.foundAt, s.Instance)
 	m.prefills.update(s)
