@@ -115,7 +115,7 @@ func pairDetail(p status.Pair) string {
 		if !l.Healthy() {
 			notes = append(notes, fmt.Sprintf("link from %s to %s is %s", l.Node, l.Peer, l.State))
 		}
-		notes = append(notes, prefixed(l.Provider+": ", l.Why), prefixed("last link error: ", l.LastError))
+		notes = append(notes, prefixed(cmp.Or(l.Provider, "no provider")+": ", l.Why), prefixed("last link error: ", l.LastError))
 		notes = append(notes, railNotes(l)...)
 	}
 	for _, path := range p.Paths {

@@ -18,7 +18,7 @@ type Kind string
 // The kinds of queries.
 const (
 	KindNode   Kind = "node"
-	KindPairs  Kind = "pairs"  // like KindNode, but without Node.Links; Query.Limit limits the pairs
+	KindPairs  Kind = "pairs"  // like KindNode, but Node.Links has only the broken links; Query.Limit limits the pairs
 	KindRoutes Kind = "routes" // like KindNode, with only what decides readiness, and the engines' load
 	KindRooms  Kind = "rooms"
 	KindPages  Kind = "pages"
@@ -119,16 +119,18 @@ func (s *Survey) answerNow(ctx context.Context, q Query) (a Answer, changed <-ch
 	return a, changed, err
 }
 
-// withinLimit leaves out a node's pairs if they and their links are more than limit.
+// withinLimit leaves out a node's pairs if they and their links are more than limit. Of Node.Links it keeps the broken ones
+// that still fit.
 func withinLimit(n status.Node, limit int) Answer {
 	a := Answer{Node: n}
-	a.Node.Links = nil
+	a.Node.Links = slices.DeleteFunc(slices.Clone(n.Links), status.Link.Healthy)
 	for _, p := range n.Pairs {
 		limit -= 1 + len(p.Links)
 	}
 	if limit < 0 {
 		a.Node.Pairs, a.OmittedPairs = nil, len(n.Pairs)
 	}
+	a.Node.Links = lastOf(a.Node.Links, max(limit, 0))
 	return a
 }
 

@@ -117,13 +117,46 @@ func mergePairs(all []result) []status.Pair {
 		}
 	}
 	pairs := []status.Pair{}
+	broken := brokenLinks(all)
 	for _, r := range judgePairs(all, instancesOf(all)) {
-		p := sums[pairName{r.Prefill, r.Decode}].figures()
+		name := pairName{r.Prefill, r.Decode}
+		s := sums[name]
+		s.addLinks(broken[name])
+		p := s.figures()
 		p.Prefill, p.Decode, p.Ready, p.State, p.Why = r.Prefill, r.Decode, r.Ready, r.State, r.Why
 		p.PrefillEngines, p.DecodeEngines, p.Rosters = r.PrefillEngines, r.DecodeEngines, r.Rosters
 		pairs = append(pairs, p)
 	}
 	return pairs
+}
+
+// brokenLinks returns the links that do not work, by the pairs whose instances they join. A node that has given up a link
+// forgets the engines behind it, so none of its own pairs lists that link.
+func brokenLinks(all []result) map[pairName][]status.Link {
+	onNode := map[string][]status.Instance{}
+	for _, in := range instancesOf(all) {
+		for _, node := range in.Nodes {
+			onNode[node] = append(onNode[node], in)
+		}
+	}
+	broken := map[pairName][]status.Link{}
+	for _, r := range all {
+		for _, l := range r.Node.Links {
+			for _, name := range slices.Concat(pairsOf(onNode[l.Node], onNode[l.Peer]), pairsOf(onNode[l.Peer], onNode[l.Node])) {
+				broken[name] = append(broken[name], l)
+			}
+		}
+	}
+	return broken
+}
+
+// addLinks adds the reports on links that s lacks.
+func (s *sides) addLinks(more []status.Link) {
+	for _, l := range more {
+		if !slices.ContainsFunc(s.links, func(known status.Link) bool { return known.Node == l.Node && known.Peer == l.Peer }) {
+			s.links = append(s.links, l)
+		}
+	}
 }
 
 func addFigures(sum *status.Pair, p status.Pair) {

@@ -214,3 +214,24 @@ func TestThePathsOfANodeFromBeforeSumsAreUnchecked(t *testing.T) {
 		}
 	}
 }
+
+func TestAPairListsItsBrokenLinksOnce(t *testing.T) {
+	link := func(node, peer, state string) status.Link { return status.Link{Node: node, Peer: peer, State: state} }
+	broken := []status.Link{link("a", "b", "connecting")}
+	for name, change := range map[string]func([]result){
+		"the nodes have forgotten the pair": func(r []result) { r[0].Node.Pairs, r[1].Node.Pairs = nil, nil },
+		"the pair lists the link too":       func(r []result) { r[0].pair().Links = broken },
+		"one node does not report it":       func(r []result) { r[1].Node.Links = nil },
+	} {
+		all := healthy()
+		all[0].Node.Links = []status.Link{broken[0], link("a", "c", "idle"), link("a", "another", "down")}
+		all[1].Node.Links = []status.Link{link("b", "a", "connecting")}
+		change(all)
+		for i := range all {
+			all[i].Answer = withinLimit(all[i].Node, pairsMost)
+		}
+		if got := mergePairs(all)[0].Links; !reflect.DeepEqual(got, broken) {
+			t.Errorf("%s: got %+v, want %+v", name, got, broken)
+		}
+	}
+}

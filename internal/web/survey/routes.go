@@ -101,13 +101,11 @@ type view struct {
 func judgePairs(all []result, instances []status.Instance) []status.Route {
 	views, omitted, draining := map[pairName][]view{}, map[string]bool{}, map[string]bool{}
 	byName := map[string]status.Instance{}
-	for _, p := range instances {
-		byName[p.Name] = p
-		for _, d := range instances {
-			if p.Role == status.Prefill && d.Role == status.Decode {
-				views[pairName{p.Name, d.Name}] = nil
-			}
-		}
+	for _, in := range instances {
+		byName[in.Name] = in
+	}
+	for _, name := range pairsOf(instances, instances) {
+		views[name] = nil
 	}
 	for _, r := range all {
 		draining[r.member.Name] = draining[r.member.Name] || r.Node.Draining
@@ -127,6 +125,18 @@ func judgePairs(all []result, instances []status.Instance) []status.Route {
 		routes = append(routes, judge(n, byName[n.prefill], byName[n.decode], views[n], draining))
 	}
 	return routes
+}
+
+// pairsOf returns the pairs of each prefill instance in from with each decode instance in to.
+func pairsOf(from, to []status.Instance) (names []pairName) {
+	for _, p := range from {
+		for _, d := range to {
+			if p.Role == status.Prefill && d.Role == status.Decode {
+				names = append(names, pairName{p.Name, d.Name})
+			}
+		}
+	}
+	return names
 }
 
 // withinServer reports whether two instances are roles of one server on one node. A node sets SameServer only if all its
@@ -149,7 +159,7 @@ func judge(name pairName, prefill, decode status.Instance, views []view, drainin
 			markNotReady(&r, "draining", "node "+node+" is draining")
 		}
 		if !slices.ContainsFunc(views, func(v view) bool { return v.node == node }) {
-			markNotReady(&r, "gathering", "node "+node+" does not know the other instance yet")
+			markNotReady(&r, "gathering", "node "+node+" does not know the other instance yet, or has no working link to it")
 		}
 	}
 	for _, v := range views {
