@@ -112,7 +112,7 @@ tests:
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
-        exp_samples: [{labels: '{alertname="KVFerryTransfersFailing",job="kvferry"}', value: 1}]
+        exp_samples: [{labels: '{alertname="KVFerryTransfersFailing",job="kvferry"}', value: 1}, {labels: '{alertname="KVFerryLinkDead",job="kvferry"}', value: 1}]
 
   - name: KVFerryRequestsLate
     interval: 1m
@@ -169,6 +169,21 @@ tests:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples: [{labels: '{alertname="KVFerryPairNotReady",job="kvferry"}', value: 1}]
+
+  - name: KVFerryLinkDead
+    interval: 1m
+    input_series:
+      - {series: 'kvferry_links{job="kvferry",instance="firewall",state="connecting"}', values: 1x40}
+      - {series: 'kvferry_room_failures_total{job="kvferry",instance="mtu",class="network"}', values: 0+1x40}
+      - {series: 'kvferry_links{job="healthy",instance="idle",state="idle"}', values: 9x40}
+      - {series: 'kvferry_links{job="healthy",instance="rollout",state="connecting"}', values: 1x9 0 1x9 0 1x9}
+      - {series: 'kvferry_links{job="healthy",instance="rollout",state="down"}', values: 1x40}
+      - {series: 'kvferry_room_failures_total{job="healthy",instance="rollout",class="peer"}', values: 0+1x40}
+      - {series: 'kvferry_room_failures_total{job="healthy",instance="mended",class="network"}', values: 0x14 0+9x5 45x20}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryLinkDead",job="kvferry"}', value: 2}]
 
   - name: KVFerryPagesQuarantined
     interval: 1m

@@ -11,7 +11,7 @@ import traceback
 import urllib.request
 from pathlib import Path
 
-from cluster import Cluster, processes, start, until
+from cluster import Cluster, Node, processes, start, until
 from faults import FAULTS
 from fleets import FLEETS, engines, ranks_with_both_roles
 
@@ -24,7 +24,7 @@ SCRAPE_S = 3
 HEALTHY_S = 15 * 60 // FASTER["for: "] + 2 * SCRAPE_S
 FIRING_S = 180
 PROMETHEUS = "127.0.0.1:9090"
-# The job of a cluster whose only event is that a server starts and stops.
+# The job of a cluster whose only event is that a server starts and stops, with its node.
 ROLLOUT = "rollout"
 
 
@@ -89,9 +89,12 @@ def repeat(action, cluster, once, over):
 
 
 def rollout(c):
-    server = c.server(f"pod-{time.monotonic_ns()}")
+    name = f"pod-{time.monotonic_ns()}"
+    node = Node(c.folder, name, c.p)
+    server = c.server(name, node)
     c.request()
     server.communicate()
+    node.process.terminate()
     time.sleep(5)
 
 
@@ -107,6 +110,8 @@ def check_fleets(folder):
     print(f"{len(FLEETS)} healthy fleets stay idle for {HEALTHY_S} s", flush=True)
     time.sleep(HEALTHY_S)
     assert not firing("critical"), f"healthy fleets raise {firing('critical')}"
+    dead = [job for alert, job in firing() if alert == "KVFerryLinkDead"]
+    assert not dead, f"healthy fleets have dead links: {dead}"
     warnings = [alert for alert, job in firing() if job == ranks_with_both_roles.__name__]
     assert not warnings, f"healthy ranks with both roles raise {warnings}"
     for engine in engines:

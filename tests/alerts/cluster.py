@@ -58,6 +58,7 @@ class Node:
 
 class Cluster:
     def __init__(self, folder, name, flags=(), embedded=False, cards=False, head_bytes=256):
+        self.folder = folder
         self.p = Node(folder, f"{name}-p", flags=flags, cards=cards)
         self.d = Node(folder, f"{name}-d", self.p, flags, embedded, cards)
         self.prefill = attach(self.p.socket, "prefill", "p", head_bytes)
@@ -67,9 +68,9 @@ class Cluster:
     def await_pair(self, decode):
         until(lambda: (pair := self.prefill.pairs.get(decode)) and pair.ready)
 
-    def server(self, instance):
+    def server(self, instance, node=None):
         """Starts a further decode server in a process of its own. It exits at the end of its input."""
-        command = [sys.executable, "-B", Path(__file__), self.d.socket, instance]
+        command = [sys.executable, "-B", Path(__file__), (node or self.d).socket, instance]
         process = start(command, stdin=subprocess.PIPE)
         self.await_pair(instance)
         return process
@@ -80,8 +81,8 @@ class Cluster:
             self.prefill.chunk(room, TOKENS * len(pages), [Pages(pages)], last=True)
         return room
 
-    def receive(self, sent, pages=(0,), hash=b"a"):
-        return self.decode.receive(sent.number, Prefill("p"), length=TOKENS * len(pages), pages=[Pages(pages)], hash=hash, limit=30)
+    def receive(self, sent, pages=(0,), hash=b"a", limit=30.0):
+        return self.decode.receive(sent.number, Prefill("p"), length=TOKENS * len(pages), pages=[Pages(pages)], hash=hash, limit=limit)
 
     def request(self, **more):
         """Runs one request to its end."""

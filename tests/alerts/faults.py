@@ -121,6 +121,13 @@ def rank_never_starts(c):
     c.half = attach(c.d.socket, "decode", "half", size=Size(dp=2))
 
 
+@fault("KVFerryLinkDead", once=True, flags=["--providers=tcp"])
+def data_port_closed(c):
+    """A request keeps the link in use until the nodes give it up. No further one comes."""
+    _filter("data", f"tcp dport {{ {c.p.port + 2}, {c.d.port + 2} }} drop")
+    c.receive(c.send(limit=300), limit=300)
+
+
 @fault("KVFerryPagesQuarantined", once=True, head_bytes=128 << 10)
 def sender_stopped_in_a_copy(c):
     """Prefill's node gets SIGSTOP while it copies 64 MiB through shared memory, and decode aborts. A miss is tried again."""

@@ -134,6 +134,18 @@ spec:
             runbook: docs/reference.md#kvferrypairnotready
             runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrypairnotready
 
+        # Nodes that give up a link forget its pairs. If it loses only large packets, it even connects again, and only its requests show the fault.
+        - alert: KVFerryLinkDead
+          expr: |
+            sum by (job, instance) (kvferry_links{state="connecting"}) > 0
+              or sum by (job, instance) (increase(kvferry_room_failures_total{class="network"}[5m])) > 0
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: "A link of {{ $labels.instance }} does not connect, or keeps failing requests."
+            runbook: docs/reference.md#kvferrylinkdead
+            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrylinkdead
+
         - alert: KVFerrySlowPath
           expr: max by (job, prefill, decode) (kvferry_pair_fell_back) == 1
           for: 5m
