@@ -26,6 +26,10 @@ const attemptShift = 48
 // Engine is one rank of such a server. It keeps each request's value in the metadata rows of its layout,
 // which the node never sees.
 type Engine struct {
+	// Locate, unless nil, returns the addresses that requests give instead of a prefill instance's name, as SGLang's do.
+	// Set it before the first request.
+	Locate func(instance string) (address, contact string)
+
 	node     *node.Node
 	attached socket.Engine
 	role     messages.Role
@@ -43,7 +47,7 @@ type Engine struct {
 }
 
 // Attach attaches a rank. c needs its Instance, Layout and Memory. Of c.Limits only Wait applies; the
-// others are the node's SocketLimits.
+// others are the node's SocketLimits. Of c.OwnPages only Addresses applies.
 //
 // Unless r is zero, the node cannot reach the cache, as on a GPU.
 func Attach(ctx context.Context, n *node.Node, role messages.Role, c node.EngineConfig, r Ring) (*Engine, error) {
@@ -63,6 +67,9 @@ func Attach(ctx context.Context, n *node.Node, role messages.Role, c node.Engine
 	own.Meta = kv.MetaRows{}
 	layout.Engines = []kv.Engine{own}
 	a := &socket.Attachment{Role: role, Instance: c.Instance, Rank: c.Rank, Layout: &layout, Memory: c.Memory, ValueBytes: len(e.value(0))}
+	if c.OwnPages != nil {
+		a.Addresses = c.OwnPages.Addresses
+	}
 	notify := e.notify
 	if r != (Ring{}) {
 		// It is stopped, because the first Map comes before e.attached is set.
@@ -110,6 +117,10 @@ func (e *Engine) Open(ctx context.Context, q node.ReceiveRequest) (*Room, error)
 		q.Prefix = 0
 	}
 	number, from := q.Room|uint64(q.Attempt)<<attemptShift, engine.Prefill{Instance: q.Prefill, DP: q.PrefillDP}
+	if e.Locate != nil {
+		from.Instance = ""
+		from.Address, from.Contact = e.Locate(q.Prefill)
+	}
 	r, err := e.allocate(ctx, q.Prefix, q.Length)
 	switch {
 	case err != nil:

@@ -20,7 +20,7 @@ import (
 // Five nodes are idle for two minutes, longer than any periodic timer, and neither log nor send
 // catalogs. Then one dies. The others still send no catalog, and the next room completes.
 func TestNoCatalogIsResentWhenANodeDies(t *testing.T) {
-	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 		var catalogs atomic.Int64
 		core, logs := observer.New(zap.InfoLevel)
 		f := newFiveWith(w, func(_ string, c *node.Config) {

@@ -53,7 +53,7 @@ func TestADeadNodeIsNoticedAndOthersAreNotDisturbed(t *testing.T) {
 				t.Parallel()
 				var slowest time.Duration
 				for phase := range phases {
-					harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+					harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 						f := newFive(w)
 						at := &atomic.Int64{}
 						ended := f.openHalfSent(7, []string{"p0", "p1"}, "d", at)
@@ -101,7 +101,7 @@ func TestAShortStopFailsNoRoom(t *testing.T) {
 	for _, victim := range []string{"d", "p0"} {
 		t.Run(victim, func(t *testing.T) {
 			for phase := range 8 {
-				harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+				harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 					f := newFive(w)
 					o := &harness.Pair{Cluster: w, Decode: f.engines["d"], Prefill: []*harness.Engine{f.engines["p0"], f.engines["p1"]}}
 					time.Sleep(2*time.Second + time.Duration(phase)*63*time.Millisecond)
@@ -120,7 +120,7 @@ func TestALongStopFailsItsRoomsAndHeals(t *testing.T) {
 	for _, victim := range []string{"d", "p1"} {
 		for _, stop := range []time.Duration{2700 * time.Millisecond, 20 * time.Second} {
 			t.Run(fmt.Sprint(victim, " ", stop), func(t *testing.T) {
-				harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+				harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 					f := newFive(w)
 					at := &atomic.Int64{}
 					ended := f.openHalfSent(7, []string{"p0", "p1"}, "d", at)
@@ -155,7 +155,7 @@ func TestALongStopFailsItsRoomsAndHeals(t *testing.T) {
 // The rooms on that link fail as fast as those of a dead node, other rooms of the two nodes continue,
 // and the link recovers once healed.
 func TestACutLinkFailsOnlyItsOwnRooms(t *testing.T) {
-	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 		f := newFive(w)
 		at := &atomic.Int64{}
 		ended := f.openHalfSent(7, []string{"p0", "p1"}, "d", at)
@@ -188,7 +188,7 @@ func TestACutLinkFailsOnlyItsOwnRooms(t *testing.T) {
 
 // Only gossip is cut. The link works, so rooms are unaffected until gossip declares the node dead.
 func TestCutGossipFailsRoomsOnceTheNodeIsDeclaredDead(t *testing.T) {
-	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 		f := newFive(w)
 		at := &atomic.Int64{}
 		ended := f.openHalfSent(7, []string{"p0", "p1"}, "d", at)
@@ -241,7 +241,7 @@ func (f *five) expectFailures(ended chan rankResult, within time.Duration, heal 
 // Only the messages of one link are cut. Gossip reports the peer alive, so the link stays suspect, new
 // rooms wait, and open rooms time out.
 func TestCutMessagesMakeRoomsTimeOut(t *testing.T) {
-	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 		f := newFive(w)
 		w.Net.SetFaults(fabric.DefaultFaults) // a cut drops messages instead of holding them
 		at := &atomic.Int64{}
@@ -266,7 +266,7 @@ func TestCutMessagesMakeRoomsTimeOut(t *testing.T) {
 // Only the writes of one node stall; its messages and gossip still work.
 func TestStalledDataFailsRoomsAtTheProgressLimit(t *testing.T) {
 	extent.Rare(t, "keeps five nodes busy")
-	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 		f := newFive(w)
 		at := &atomic.Int64{}
 		at.Store(time.Now().UnixNano())
@@ -287,7 +287,7 @@ func TestStalledDataFailsRoomsAtTheProgressLimit(t *testing.T) {
 // When a peer actor dies, its rooms fail locally at once, the link restarts, and the next room
 // completes. The remote node counts as lost and is not notified, so its side times out.
 func TestADeadPeerActorIsRestarted(t *testing.T) {
-	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 		arm := &atomic.Bool{}
 		inject, killed := harness.PanicOnce(func(id string) bool { return strings.HasPrefix(id, "kvferry/peers/d-") }, func(any) bool { return arm.Load() })
 		f := newFiveWith(w, func(host string, c *node.Config) {

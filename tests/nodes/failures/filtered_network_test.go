@@ -21,7 +21,7 @@ import (
 // once.
 func TestBlockedStreamsOrPacketsAreReportedWithoutFlapping(t *testing.T) {
 	t.Run("no streams", func(t *testing.T) {
-		harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+		harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 			f := newFive(w)
 			d := f.nodes["d"]
 			used := &harness.Pair{Cluster: w, Decode: f.engines["d"], Prefill: []*harness.Engine{f.engines["q"]}}
@@ -67,7 +67,7 @@ func TestBlockedStreamsOrPacketsAreReportedWithoutFlapping(t *testing.T) {
 		})
 	})
 	t.Run("no packets", func(t *testing.T) {
-		harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+		harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 			core, logs := observer.New(zap.InfoLevel)
 			f := newFiveWith(w, func(_ string, c *node.Config) { c.Log = zap.New(core) })
 			logs.TakeAll()

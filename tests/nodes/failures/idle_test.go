@@ -90,7 +90,7 @@ func TestADeathAroundAWakeEndsTheRoomInTime(t *testing.T) {
 			for _, delay := range delays {
 				t.Run(fmt.Sprint(victim, " ", how, " at ", delay), func(t *testing.T) {
 					extent.OneIn(t, 6)
-					harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+					harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 						f, _ := newIdleRanks(w, slowGossip)
 						if delay < 0 {
 							die(f, victim)
@@ -112,7 +112,7 @@ func TestADeathAroundAWakeEndsTheRoomInTime(t *testing.T) {
 func TestARoomWithoutTrafficKeepsItsLinksWatched(t *testing.T) {
 	for _, victim := range []string{"p1", "d0", "d1"} {
 		t.Run(victim, func(t *testing.T) {
-			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 				f, _ := newIdleRanks(w, slowGossip)
 				expectLost := f.openWithout(victim)
 				time.Sleep(140 * time.Second)
@@ -146,7 +146,7 @@ func TestAShortStopDuringAWakeFailsNoRoom(t *testing.T) {
 		for delay := 100 * time.Microsecond; delay < time.Millisecond; delay += 200 * time.Microsecond {
 			t.Run(fmt.Sprint(victim, " at ", delay), func(t *testing.T) {
 				extent.OneIn(t, 3)
-				harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+				harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 					f, o := newIdleRanks(w, func(f *five, c *node.Config) {
 						c.Embed.Gossip = bufferedGossip{c.Embed.Gossip.(*fabric.Transport), f}
 					})
@@ -189,7 +189,7 @@ func TestGossipRemovesADeadNodeWhoseLinksAreIdle(t *testing.T) {
 func TestARestartInPlaceWhileIdleIsNoticedAtOnce(t *testing.T) {
 	for _, victim := range []string{"p1", "d1"} {
 		t.Run(victim, func(t *testing.T) {
-			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 				f, o := newIdleRanks(w, defaults)
 				old, side := f.engines[victim], map[string][]*harness.Engine{"p1": o.Prefill, "d1": o.Decode}[victim]
 				w.Crash(f.nodes[victim])
@@ -217,7 +217,7 @@ func TestALastEngineThatDetachesInAPartitionIsForgotten(t *testing.T) {
 		{"one pair, given up by one side", []string{"p1"}, time.Second, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 				f, _ := newIdleRanks(w, defaults)
 				w.Net.SetFaults(fabric.DefaultFaults) // a cut drops messages instead of holding them
 				for _, name := range c.from {
@@ -254,7 +254,7 @@ func TestACutOfAnIdlePairEndsItsFirstRoomAndHeals(t *testing.T) {
 		{"messages", 31 * time.Second, func(w *harness.Cluster, a, b string) { w.Net.CutMessages(a, b) }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 				f := newFive(w)
 				w.Net.SetFaults(fabric.DefaultFaults)
 				w.WaitIdle()

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/internal/codes"
 	"kvferry/messages"
 	"kvferry/node"
 	"kvferry/tests/support/harness"
@@ -14,8 +15,7 @@ import (
 func TestNoRequestForAKilledPrefillWaitsForItsLimit(t *testing.T) {
 	for _, killed := range []int{1, 2} {
 		t.Run(fmt.Sprintf("%d of 2 ranks", killed), func(t *testing.T) {
-			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-				w.Mode = harness.Named
+			harness.TestLossIn(t, []harness.Mode{harness.Named}, func(t *testing.T, w *harness.Cluster) {
 				p := harness.NewPair(w)
 				p.Wait()
 				p.Complete(p.Carry(harness.Ask{Room: 1, Length: 8}, true))
@@ -42,4 +42,30 @@ func TestNoRequestForAKilledPrefillWaitsForItsLimit(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestARequestFailsAfterSixSecondsOnceItsLinkIsGivenUp(t *testing.T) {
+	harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
+		f := newPatientFive(w)
+		cut := &harness.Pair{Cluster: w, Decode: f.engines["d"], Prefill: []*harness.Engine{f.engines["q"]}}
+		ask := func(room uint64) harness.Ask {
+			return harness.Ask{Room: room, Length: 8, From: "q", Wait: 4 * time.Minute}
+		}
+		cut.Complete(cut.Carry(ask(1), true))
+		w.Data.Cut(f.nodes["q"].Host, f.nodes["d"].Host)
+		cut.Receive(ask(2)) // it ends with the link
+		time.Sleep(time.Second)
+
+		stop := f.keepBusy([]string{"p0", "p1"}, "d", 1<<20)
+		began := time.Now()
+		got := cut.Receive(ask(3))
+		if took := time.Since(began); got.Code != codes.Outage || took.Round(time.Second) != 6*time.Second {
+			t.Errorf("got %+v after %v, want the code %s after 6s", got, took, codes.Outage)
+		}
+		stop()
+
+		w.Data.Heal(f.nodes["q"].Host, f.nodes["d"].Host)
+		f.paired()
+		cut.Complete(cut.Carry(ask(4), false))
+	})
 }

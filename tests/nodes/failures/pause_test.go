@@ -35,7 +35,7 @@ func TestAPauseOfTheNetworkFailsNoRoom(t *testing.T) {
 		for victim, rest := range map[string]time.Duration{"d": 0, "p1": 35 * time.Second} {
 			t.Run(fmt.Sprint(how, " at ", victim), func(t *testing.T) {
 				t.Parallel()
-				harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+				harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 					f := newPatientFive(w)
 					w.Net.SetFaults(fabric.DefaultFaults) // a cut drops messages instead of holding them
 					o := &harness.Pair{Cluster: w, Decode: f.engines["d"], Prefill: []*harness.Engine{f.engines["p0"], f.engines["p1"]}}
@@ -70,7 +70,7 @@ func TestASilentNodeIsLostAfterPeerTimeoutAndAKilledOneAtOnce(t *testing.T) {
 			if how == "killed" {
 				least, most = 0, harness.NoticedWithin
 			}
-			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 				f := newPatientFive(w)
 				at := &atomic.Int64{}
 				ended := f.openHalfSent(7, []string{"p0", "p1"}, "d", at)

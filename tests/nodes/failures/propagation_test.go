@@ -62,7 +62,7 @@ func TestStalledTransfersFailWithoutDelayingOthers(t *testing.T) {
 // The path from prefill to one of four decode ranks breaks during a room. All five engines fail within a
 // second of each other, with the same cause.
 func TestAFailureOfOneReceiverReachesAll(t *testing.T) {
-	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 		w.Fate = func(string, string, *rdma.Write) mem.Fate { return mem.Fate{Delay: 5 * time.Millisecond} }
 		w.Config = func(_ string, c *node.Config) { c.Rooms.WriteBytes = 512 }
 		from, to := harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 64), harness.Layout(t, harness.SmallModel(), 4, 1, 16, kv.NHD, 64)
@@ -112,7 +112,7 @@ func TestAFailureOfOneReceiverReachesAll(t *testing.T) {
 // A node with 16 engines crashes, and the paired engine gets one EngineLost for each. After the node
 // restarts, no report about its previous incarnation fails a room.
 func TestEachEngineOfADeadNodeIsReportedLostOnce(t *testing.T) {
-	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 		lost := &tally{}
 		w.Config = func(host string, c *node.Config) {
 			if host != "10.0.0.1" {
@@ -120,7 +120,7 @@ func TestEachEngineOfADeadNodeIsReportedLostOnce(t *testing.T) {
 			}
 			c.Embed.Base = append(c.Embed.Base, actor.WithReceiverMiddleware(func(next actor.ReceiverFunc) actor.ReceiverFunc {
 				return func(ctx actor.ReceiverContext, e *actor.MessageEnvelope) {
-					if m, ok := e.Message.(*actors.EngineLost); ok && harness.EngineActor("p")(ctx.Self().GetId()) {
+					if m, ok := e.Message.(*actors.EngineLost); ok && m.Engine.Instance == "d" && harness.EngineActor("p")(ctx.Self().GetId()) {
 						lost.add(m.Engine.String())
 					}
 					next(ctx, e)

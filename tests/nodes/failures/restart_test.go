@@ -106,7 +106,7 @@ func TestCloseEndsInTimeInAnyState(t *testing.T) {
 func TestANameMayMoveOnceItsHolderIsDead(t *testing.T) {
 	for _, gap := range []time.Duration{0, 5 * time.Second, time.Minute} {
 		t.Run(gap.String(), func(t *testing.T) {
-			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 				var to sync.Map
 				w.Fate = func(_, host string, _ *rdma.Write) mem.Fate { to.Store(host, true); return mem.Fate{} }
 				o := harness.NewOne(w)
@@ -130,7 +130,7 @@ func TestANameMayMoveOnceItsHolderIsDead(t *testing.T) {
 		})
 	}
 	t.Run("both live", func(t *testing.T) {
-		harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
+		harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 			o := harness.NewOne(w)
 			core, logs := observer.New(zap.WarnLevel)
 			w.Config = func(_ string, c *node.Config) { c.Log = zap.New(core) }

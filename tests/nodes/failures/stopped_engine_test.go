@@ -12,8 +12,7 @@ import (
 // a pause of several times Progress. After a longer one it fails, and the cause names the engine.
 func TestARoomWaitsForAStoppedEngineButNotForEver(t *testing.T) {
 	for _, prefill := range []bool{true, false} {
-		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-			w.Mode = harness.Ring
+		harness.TestLossIn(t, []harness.Mode{harness.Ring}, func(t *testing.T, w *harness.Cluster) {
 			p := harness.NewPair(w)
 			p.Wait()
 			stopped := p.Decode

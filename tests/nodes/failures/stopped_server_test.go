@@ -16,8 +16,7 @@ import (
 
 // A prefill server with more ranks than decode's ring has slots stands still. Another server's rooms go on.
 func TestAStoppedServerDoesNotBlockThePeersOfItsDecodeEngine(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-		w.Mode = harness.Ring
+	harness.TestLossIn(t, []harness.Mode{harness.Ring}, func(t *testing.T, w *harness.Cluster) {
 		layout := func(tp int) *kv.Instance { return harness.Layout(t, harness.ModelOf(2, 8, 64), tp, 1, 16, kv.NHD, 64) }
 		nodes := []*harness.Member{w.Start("a", "10.0.0.1"), w.Start("b", "10.0.0.2"), w.Start("c", "10.0.0.3")}
 		healthy := &harness.Pair{Cluster: w, Nodes: nodes[1:], Prefill: w.AttachInstance("p", layout(1), true, nodes[1])}

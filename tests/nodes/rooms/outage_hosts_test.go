@@ -23,7 +23,6 @@ type fourHosts struct {
 }
 
 func newFourHosts(w *harness.Cluster) *fourHosts {
-	w.Mode = harness.Named
 	layout := harness.Layout(w.T, harness.SmallModel(), 2, 1, 21, interleaved, 64)
 	prefill, p := w.AttachAll("p", layout, 1, true)
 	decode, d := w.AttachAll("d", layout, 11, false)
@@ -41,7 +40,7 @@ func (f *fourHosts) ask() harness.Ask {
 }
 
 func TestLinksThatSeeNoCacheOutlastPausesToo(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestLossIn(t, []harness.Mode{harness.Named}, func(t *testing.T, w *harness.Cluster) {
 		w.Config = func(_ string, c *node.Config) { c.Links.KeepOpen = true } // as steady load does
 		f := newFourHosts(w)
 		for range 6 {
@@ -61,7 +60,7 @@ func TestOneDeadLinkEndsARequestOnAllOfDecodesHosts(t *testing.T) {
 		for _, what := range []string{"data", "messages"} {
 			t.Run(fmt.Sprint(link, what), func(t *testing.T) {
 				extent.OneIn(t, 3)
-				harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+				harness.TestLossIn(t, []harness.Mode{harness.Named}, func(t *testing.T, w *harness.Cluster) {
 					f := newFourHosts(w)
 					a, b := f.hosts[link[0]], f.hosts[link[1]]
 					map[string]func(a, b string){"data": w.Data.Cut, "messages": w.Net.CutMessages}[what](a, b)

@@ -33,7 +33,7 @@ func eachAiling(t *testing.T, peerTimeout time.Duration, test func(*testing.T, *
 		"pooled": harness.Pooled, "mapped": harness.Named, "ring": harness.Ring, "direct": harness.Direct, "peer": harness.Ring, "fabric": harness.Ring,
 	} {
 		t.Run(path, func(t *testing.T) {
-			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestLossIn(t, []harness.Mode{mode}, func(t *testing.T, w *harness.Cluster) {
 				a := &ailing{path: path}
 				w.PeerTimeout = peerTimeout
 				w.Fate = a.fate

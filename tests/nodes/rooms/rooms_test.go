@@ -59,12 +59,12 @@ func TestManyRoomsShareTwoSmallPools(t *testing.T) {
 }
 
 func TestDeadDecodeNodeEndsItsRoomsWithThatReason(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 		p := harness.NewPair(w)
 		p.Wait()
 		ended := make(chan node.Result)
 		for _, e := range p.Prefill {
-			s, err := e.Prefill.Open(w.Ctx(time.Minute), node.SendRequest{Room: 5, Tokens: 100})
+			s, err := e.Open(w.Ctx(time.Minute), node.SendRequest{Room: 5, Tokens: 100})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -76,7 +76,7 @@ func TestDeadDecodeNodeEndsItsRoomsWithThatReason(t *testing.T) {
 			e.Fill(5, s.Place(), 0, 50)
 			s.Chunk(50)
 		}
-		if _, err := p.Decode.Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: 5, Prefill: "p", Length: 100}); err != nil {
+		if _, err := p.Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: 5, Prefill: "p", Length: 100}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Second)
@@ -97,14 +97,14 @@ func TestDeadDecodeNodeEndsItsRoomsWithThatReason(t *testing.T) {
 }
 
 func TestDeadPrefillRankFailsItsRoomsAndTheOthersGoOn(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 		p := harness.NewPair(w)
 		p.Wait()
-		r, err := p.Decode.Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: 5, Prefill: "p", Length: 100})
+		r, err := p.Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: 5, Prefill: "p", Length: 100})
 		if err != nil {
 			t.Fatal(err)
 		}
-		s, err := p.Prefill[0].Prefill.Open(w.Ctx(time.Minute), node.SendRequest{Room: 5, Tokens: 100})
+		s, err := p.Prefill[0].Open(w.Ctx(time.Minute), node.SendRequest{Room: 5, Tokens: 100})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -134,7 +134,7 @@ func TestDeadPrefillRankFailsItsRoomsAndTheOthersGoOn(t *testing.T) {
 }
 
 func TestPartitionFailsRoomsAndHeals(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestLoss(t, func(t *testing.T, w *harness.Cluster) {
 		p := harness.NewPair(w)
 		p.Wait()
 		p.Complete(p.Carry(harness.Ask{Room: 1, Length: 64}, true))

@@ -51,7 +51,7 @@ func (p *process) end() {
 func onEachPath(t *testing.T, f func(t *testing.T, g *gpus)) {
 	for path, mode := range map[string]harness.Mode{"mapped": harness.Named, "ring": harness.Ring, "direct": harness.Direct, "peer": harness.Ring} {
 		t.Run(path, func(t *testing.T) {
-			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestLossIn(t, []harness.Mode{mode}, func(t *testing.T, w *harness.Cluster) {
 				var g *gpus
 				if path == "peer" {
 					g = newLinked(w, path).attach(w, mode).gpus

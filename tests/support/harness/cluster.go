@@ -64,6 +64,8 @@ type Cluster struct {
 
 	// GPU, unless nil, returns the GPU of each engine with a ring that is attached.
 	GPU func(prefill bool) *named.GPU
+
+	fleet *fleet // nil outside TestLoss
 }
 
 // Member is one node of a cluster.
@@ -115,6 +117,9 @@ func (w *Cluster) Start(name, host string) *Member {
 	}
 	if w.Mode == Direct { // most tests have short pieces
 		c.Paths = []string{"direct"}
+	}
+	if w.ByAddress() {
+		c.ContactNetworks = []string{"10.0.0.0/24"}
 	}
 	if w.Config != nil {
 		w.Config(host, &c)
@@ -196,6 +201,9 @@ func (w *Cluster) Attach(m *Member, instance string, l *kv.Instance, rank kv.Ran
 		if w.Mode == Direct {
 			ring.Probe = w.memory(instance+"-probe", ringSlots*probeBytes)
 		}
+		if w.ByAddress() && prefill {
+			c.OwnPages = &node.OwnPages{Addresses: []string{addressOf(instance)}}
+		}
 		e.named, err = named.Attach(ctx, m.Node, role, c, ring)
 		e.attached = e.named
 	case prefill:
@@ -207,6 +215,9 @@ func (w *Cluster) Attach(m *Member, instance string, l *kv.Instance, rank kv.Ran
 	}
 	if err != nil {
 		w.T.Fatalf("attach %s %s: %v", instance, rank, err)
+	}
+	if w.fleet != nil {
+		w.joinFleet(m, instance, e)
 	}
 	return e
 }

@@ -25,19 +25,19 @@ const (
 // Modes lists all modes.
 var Modes = []Mode{Pooled, Named, Ring, Direct}
 
-// modesOf returns all modes, or only the one that the case's name picks.
-func modesOf(t *testing.T) []Mode {
+// modesOf returns all the given modes, or only the one that the case's name picks.
+func modesOf(t *testing.T, modes []Mode) []Mode {
 	if extent.All() {
-		return Modes
+		return modes
 	}
-	return []Mode{Modes[extent.Pick(t, "mode", len(Modes))]}
+	return []Mode{modes[extent.Pick(t, "mode", len(modes))]}
 }
 
 // TestModes is like Test, with a subtest for each Mode. f must reach its engines through the methods of Engine.
 func TestModes(t *testing.T, f func(t *testing.T, w *Cluster)) {
 	t.Helper()
 	extent.Few(t)
-	for _, mode := range modesOf(t) {
+	for _, mode := range modesOf(t, Modes) {
 		t.Run(string(mode), func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) {
 				w := NewCluster(t)
