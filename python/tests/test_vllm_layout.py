@@ -122,6 +122,26 @@ def test_a_block_whose_rows_are_evenly_spaced_is_one_strip() -> None:
     assert found.caches[0].sample.any(-1).nonzero().tolist() == [[3, 0, ROWS + 5, 1]]
 
 
+@pytest.mark.parametrize(
+    ("other", "owners", "impl", "is_compared"),
+    [
+        (Group(ROWS, None), [["draft"]], Interleaved(), False),
+        (Group(ROWS, None), [["draft"]], Packed(), True),
+        (Group(ROWS, None), [["model"]], Interleaved(), True),
+        (Group(ROWS, None), [["model", "draft"]], Interleaved(), True),
+        (Group(ROWS, None), [["model"], ["draft"]], Interleaved(), True),
+        (Group(ROWS, None, is_ring=True), [["draft"]], Interleaved(), True),
+        (Group(ROWS), [["draft"]], Interleaved(), True),
+    ],
+)
+def test_only_a_drafts_window_beside_state_may_have_unlike_blocks(other: Group, owners: Any, impl: Any, is_compared: bool) -> None:
+    def of(owner: str) -> Layer:
+        return Layer(f"{owner}.0.attn", layer(impl), spec(tensor()), tensor(), HEADS, is_draft=owner == "draft")
+
+    found = joined([(other, []), *((Group(ROWS, 7), [of(owner) for owner in some]) for some in owners)])
+    assert found.facts.get("block_size") == (str(ROWS) if is_compared else None)
+
+
 def test_with_windows_a_page_is_a_whole_block() -> None:
     """Otherwise the window's first block would be partly filled, but decode's prefix cache would treat it as full."""
     names = ["layers.0.attn", "layers.1.attn"]

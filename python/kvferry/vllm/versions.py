@@ -85,7 +85,7 @@ def group(given: Any, ranks: int) -> Group:
     if "Mamba" in kinds:
         return Group(blocks.block_size, None, scratch=rule.num_speculative_blocks)
     if kinds & {"CircularBuffer", "KpoolTail"}:  # 0.31 derives the second, also a ring, from a sliding window
-        return Group(blocks.block_size, None)
+        return Group(blocks.block_size, None, is_ring=True)
     if "SlidingWindow" in kinds:  # decode computes the last token of the window itself
         return replace(found, window=max(1, rule.sliding_window - 1 + rule.extra_retained_tokens), replayed=not blocks.prefix_cacheable)
     if "ChunkedLocalAttention" in kinds:

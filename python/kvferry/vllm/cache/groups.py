@@ -15,11 +15,17 @@ class Group:
     ranks: int = 1  # that take turns in keeping the tokens
     scratch: int = 0  # blocks after that of the state, for draft tokens
     replayed: bool = False  # the prefix cache leaves the window out, and vLLM computes it again after a hit
+    is_ring: bool = False  # its one block has the last rows of attention, and not the state of a Mamba layer
 
     @property
     def stripe(self) -> int:
         """The tokens of a request that one block number stands for."""
         return self.block_tokens * self.ranks
+
+    @property
+    def is_mamba(self) -> bool:
+        """Whether it has the state of Mamba or linear attention."""
+        return self.window is None and not self.is_ring
 
     def first(self, length: int) -> int:
         """Returns the first token of a prompt that decode needs."""

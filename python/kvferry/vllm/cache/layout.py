@@ -46,8 +46,7 @@ def describe(held: Sequence[Held], entries: Sequence[Entry], groups: Sequence[Gr
         caches, pages = [_by_block(cache, blocks) for cache in caches], {1}
     tables = Tables({at: groups[at] for at in sorted({one.entry.kind.component.group - 1 for one in held})}, pages.pop())
     facts = {f"layout of {component.name}": kind.layout for kind, component in components.items() if kind.layout}
-    if sizes := sorted({group.block_tokens for group in groups if group.window and not group.chunked}):
-        facts["block_size"] = ", ".join(map(str, sizes))
+    facts |= _block_sizes(list(components), groups)
     facts |= _scales(entries, components)
     return Layout(list(components.values()), caches, tables, facts, _split(list(components.values()), groups, turn))
 
@@ -62,6 +61,20 @@ def _components(entries: Sequence[Entry]) -> dict[Kind, Component]:
         uses = Counter(names.values())
         names = {kind: name + endings[kind] * (uses[name] > 1) for kind, name in names.items()}
     return {kind: replace(kind.component, name=name, layers=tuple(sorted(layers[kind]))) for kind, name in names.items()}
+
+
+def _block_sizes(kinds: Sequence[Kind], groups: Sequence[Group]) -> dict[str, str]:
+    """Returns a fact for sliding windows. With unlike blocks, the first one may lack rows before the window, which a prefix hit reads.
+
+    The rows of a draft model beside Mamba layers need none: vLLM zeroes new blocks there, and zeros only worsen the draft's guesses.
+    Such servers could not agree on a size either, because vLLM derives it from a rank's share of the state.
+    """
+    sliding = {at + 1: group.block_tokens for at, group in enumerate(groups) if group.window and not group.chunked}
+    has_mamba = any(group.is_mamba for group in groups)
+    are_draft_rows = all(kind.is_draft and not kind.layout for kind in kinds if kind.component.group in sliding)
+    if not sliding or (has_mamba and are_draft_rows):
+        return {}
+    return {"block_size": ", ".join(map(str, sorted(set(sliding.values()))))}
 
 
 def _scales(entries: Sequence[Entry], components: Mapping[Kind, Component]) -> dict[str, str]:
