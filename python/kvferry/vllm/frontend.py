@@ -1,4 +1,4 @@
-"""Tells the scheduler what only vLLM's HTTP process knows: the media as the client has sent them, and the requests that it refuses."""
+"""Tells the scheduler what only vLLM's HTTP process knows: the media as sent, which requests may call tools, and which it refuses."""
 
 from __future__ import annotations
 
@@ -31,8 +31,10 @@ def install() -> None:
             await _add_media(wish, raw_request)
             return await awaitable
 
-        for name in (params.SENT_MEDIA, params.REFUSAL, params.WATCHED):
+        for name in (params.SENT_MEDIA, params.REFUSAL, params.WATCHED, params.ROUNDS):
             wish.pop(name, None)
+        if wish and hasattr(serving, "_generate_with_builtin_tools"):
+            wish[params.ROUNDS] = True
         if (half := refusals.Half.of(wish, serving.engine_client, raw_request)) is None:
             return await original(serving, described(), request, raw_request)
         if not request.stream:

@@ -29,6 +29,8 @@ NO_MEDIA = "none"
 SENT_MEDIA, REFUSAL = "kvferry_media", "kvferry_refusal"
 # Also from there: if vLLM's core refuses the request, the HTTP process sees the status and reports it.
 WATCHED = "kvferry_watched"
+# Also from there: vLLM may call a tool for the request, and then generate another round with the same parameters.
+ROUNDS = "kvferry_rounds"
 
 
 class ParamsError(ValueError):

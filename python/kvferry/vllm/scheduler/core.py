@@ -105,7 +105,7 @@ class Scheduler:
         description = prompt.describe(request, hashed.digest, self._setup.left, portable)
         self._requests[name] = _Request(description, request.lora_request, own)
         found = description.prompt(self._weights, adapter)
-        place = names.place(name, self._setup.numbers_prompts)
+        place = names.place(name, self._setup.numbers_prompts, has_rounds=params.ROUNDS in request.kv_transfer_params)
         if isinstance(wish, params.Receive):
             self._sends.decodes = True
             self._report_lost_step("a load begins only when decode's running step has ended", decode.obstacle(self._setup))
