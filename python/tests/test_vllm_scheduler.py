@@ -15,6 +15,7 @@ from kvferry.plugin.weights import Weights
 from kvferry.vllm.cache.groups import Group
 from kvferry.vllm.calls import Clone, Decline, Drop, Expect, Open, Receive, Refuse
 from kvferry.vllm.params import room_of
+from kvferry.vllm.scheduler import prefixes
 from kvferry.vllm.scheduler.core import Scheduler
 from kvferry.vllm.setup import Setup
 
@@ -212,13 +213,25 @@ def test_another_prompt_does_not_copy_a_load() -> None:
         ([0, None, None], {}, True, True),
         ([0, None], {"checksums": True}, True, False),
         ([0, None], {"moves_all_groups": False}, False, True),
-        ([0, 0, None], {}, False, True),
-        ([0, 8, None], {}, False, True),
+        ([0, 0, None], {}, True, True),
+        ([0, 8, None], {}, True, True),
     ],
 )
 def test_what_decode_may_reuse_depends_on_its_groups(windows: list[Any], more: dict[str, Any], completes: bool, copies: bool) -> None:
     setup = dataclasses.replace(SETUP, groups=[Group(SIZE, window) for window in windows], **more)
     assert (setup.completes_prefixes, setup.copies_samples) == (completes, copies)
+
+
+def test_a_replayed_window_needs_a_prefix_with_state() -> None:
+    assert not dataclasses.replace(SETUP, groups=[Group(SIZE), Group(SIZE, 8, replayed=True), Group(SIZE, None)]).completes_prefixes
+
+
+@pytest.mark.parametrize("group", [Group(SIZE), Group(2, ranks=2), Group(SIZE, 7), Group(SIZE, 8, chunked=True)])
+def test_a_prefix_ends_before_the_first_needed_block_that_decode_lacks(group: Group) -> None:
+    for blocks, hit, length in itertools.product(itertools.product((0, 9), repeat=4), range(17), range(17, 30)):
+        cached = {token for token in range(hit) if blocks[token // SIZE]}
+        gap = min(set(range(group.first(length), length + 1)) - cached)
+        assert prefixes.longest(group, blocks[: -(-hit // SIZE)], hit, length) == gap - gap % SIZE
 
 
 def test_a_refusal_reaches_decode_unless_the_room_is_here() -> None:

@@ -16,7 +16,7 @@ from .. import exits
 from . import ahead, features, setup, stats, usage, versions
 from .callers import caller
 from .calls import Call, Lack, News
-from .scheduler import owners, zeroing
+from .scheduler import owners, prefixes, zeroing
 from .scheduler.core import Scheduler
 from .scheduler.decode import touches_blocks
 from .scheduler.prefill import Plan
@@ -91,6 +91,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
         self._config, self._cache = vllm_config, kv_cache_config
         self._setup = setup.read(vllm_config, kv_cache_config, self._is_nested)
         self._makes_fills = False  # they need vLLM's KVCacheManager, which an outer connector has to pass on
+        self._completes_prefixes = False  # this needs it too
         self._tensors: dict[str, Any] = {}
         self._worker: Worker | None = None  # once the cache is ready
         if role.name == "SCHEDULER":
@@ -134,12 +135,15 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
     @property
     def supports_divergent_local_hybrid_hits(self) -> bool:
         """Whether decode may count a prefix for which it has the rows of attention, but no state."""
-        return self._setup.completes_prefixes and VLLM.has(features.PREFIXES)
+        return self._completes_prefixes
 
     def bind_kv_cache_manager(self, kv_cache_manager: Any) -> None:
         super().bind_kv_cache_manager(kv_cache_manager)
         self._owner.manager = kv_cache_manager
         self._makes_fills = self._setup.sends and not ahead.obstacle(self._setup)
+        self._completes_prefixes = self._setup.completes_prefixes and VLLM.has(features.PREFIXES)
+        if self._completes_prefixes:
+            prefixes.require_all_rows(kv_cache_manager, self._setup)
         if self._cache.needs_kv_cache_zeroing and not versions.asks_for_loaded_groups():
             zeroing.include_loads(kv_cache_manager, self._scheduler.is_loading)
 

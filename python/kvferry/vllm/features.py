@@ -20,6 +20,7 @@ _REQUEST = "vllm.v1.request"
 _CORE = "vllm.v1.engine.core"
 _CACHE = "vllm.v1.kv_cache_interface"
 _MANAGERS = "vllm.v1.core.single_type_kv_cache_manager"
+_COORDINATORS = "vllm.v1.core.kv_cache_coordinator"
 _WORKERS = "vllm.v1.worker"
 _WORKER = f"{_WORKERS}.gpu_worker"
 _ATTENTION = "vllm.model_executor.layers.attention"
@@ -363,8 +364,14 @@ DIRECT = Feature(
 PREFIXES = Feature(
     "prefixes of models with state",
     [
-        *calls(_SCHEDULING, _base("supports_divergent_local_hybrid_hits")),
+        *calls(_SCHEDULING, _base("supports_divergent_local_hybrid_hits bind_kv_cache_manager")),
         *calls(_SCHEDULING, members("vllm.v1.core.kv_cache_manager", "KVCacheManager", "get_computed_blocks_for_connector")),
+        *members("vllm.v1.core.kv_cache_manager", "KVCacheManager", "coordinator create_kv_cache_blocks prefix_cache_lookup_enabled"),
+        *members(_COORDINATORS, "KVCacheCoordinator", "scheduler_block_size"),
+        *members(_COORDINATORS, "HybridKVCacheCoordinator", "full_attention_group_id"),
+        *takes(_COORDINATORS, "HybridKVCacheCoordinator.find_longest_cache_hit_per_group", "block_hashes max_cache_hit_length"),
+        *members("vllm.v1.core.kv_cache_utils", "KVCacheBlock", "block_id"),
+        *members(_REQUEST, "Request", "block_hashes"),
     ],
     otherwise="with state, each turn of a conversation moves its whole cache",
 )
@@ -382,7 +389,12 @@ FRONTEND = Feature(
         *members("vllm.multimodal.media.base", "MediaIO", "load_bytes load_file"),
     ],
     otherwise="media need the same path of the model on both sides, decode waits for a request that prefill has refused, "
-    "and a retry after decode's refusal gets no cache",
+    "a retry after decode's refusal gets no cache, and tools on the server need the policy recompute",
+)
+TOOLS = Feature(
+    "tools on the server",
+    members("vllm.entrypoints.openai.responses.serving", "OpenAIServingResponses", "_generate_with_builtin_tools"),
+    otherwise="after such a tool, a response goes on only with the policy recompute",
 )
 SCHEMA_HANDLERS = "validation_exception_handler vllm_error_handler"
 SCHEMA = Feature(
@@ -468,7 +480,7 @@ CONTRACT = Contract(
     core=CORE,
     features=(
         RANKS, LATENTS, QUANTIZED, LOADED, WINDOWS, STATE, WHOLE_PAGES, DRAFTS, TURNS, MEDIA, ADAPTERS, WEIGHTS, RESETS, MULTI, CHECKSUMS,
-        ROWS, DIRECT, PREFIXES, FRONTEND, SCHEMA, POLLING, EARLY, FRESH, RESERVATIONS, CONTACT, METRICS, GOODBYE,
+        ROWS, DIRECT, PREFIXES, FRONTEND, TOOLS, SCHEMA, POLLING, EARLY, FRESH, RESERVATIONS, CONTACT, METRICS, GOODBYE,
     ),
     counterparts=[news.CONNECTOR],
     unknown=news.unknown_calls,

@@ -55,11 +55,8 @@ class Setup:
 
     @property
     def completes_prefixes(self) -> bool:
-        """Whether decode can use a prefix of which only full attention has the rows, because a load always brings the state.
-
-        A second group of rows could lack a part of that prefix, and no load would fill it.
-        """
-        return self.moves_all_groups and [group.window for group in self.groups if group.window is not None] == [0]
+        """Whether decode can use a prefix of which it has only the rows, because a load always brings the state."""
+        return self.moves_all_groups and not self.replayed
 
     @property
     def copies_samples(self) -> bool:

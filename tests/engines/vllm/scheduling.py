@@ -5,6 +5,7 @@ It runs as a separate program for each vLLM version. The engines check every cac
 
 from __future__ import annotations
 
+import itertools
 import logging
 import secrets
 import sys
@@ -19,6 +20,7 @@ import vllm
 from kvferry import Engine, limits
 from kvferry.vllm import setup
 from kvferry.vllm.calls import Drop, Fill
+from kvferry.vllm.params import ROUNDS
 
 from ..turns import in_turn
 from . import crowds, leases, withheld
@@ -201,8 +203,9 @@ class Cases(Both):
             both.check_free()
 
     def conversations(self) -> None:
-        """With state, a later turn loads only its new rows. Beside windows it loads all, because the prefix may lack their rows."""
-        for places, kept in ((STATE, 5 * BLOCK), (STATE_AND_WINDOWS, 0)):
+        """With state, a later turn loads only its new rows."""
+        kept = 5 * BLOCK
+        for places in (STATE, STATE_AND_WINDOWS):
             both = Both(self._model, places, ahead=1)
             both.go(history := both.prompt(5 * BLOCK + 9))
             with mock.patch.object(Engine, "receive", autospec=True, side_effect=Engine.receive) as receive:
@@ -211,6 +214,31 @@ class Cases(Both):
             gone = FROM_PREFILL | {"remote_engine_id": "gone", "remote_request_id": "r"}  # without a load, that prefix has no state
             both.until(both.decode, both.ask(both.decode, [*history, *both.prompt(70)], gone))
             both.check_free()
+
+    def evicted_windows(self) -> None:
+        """With state, a later turn loads the window again if decode has lost a block of it, and keeps the rows before it."""
+        both = Both(self._model, STATE_AND_WINDOWS, ahead=1)
+        for lost, added in itertools.product((0, 1), (5, 40, WINDOW, 4 * BLOCK)):
+            with mock.patch.object(Engine, "receive", autospec=True, side_effect=Engine.receive) as receive:
+                both.go(history := both.prompt(5 * BLOCK + 9))
+                *_, window = receive.call_args.kwargs["pages"]
+                both.decode.scheduler.kv_cache_manager.evict_blocks({window.numbers[lost]})
+                both.go([*history, *both.prompt(added)])
+            kept = min(len(history), len(history) + added - WINDOW) // BLOCK * BLOCK
+            assert (got := receive.call_args.kwargs["prefix"]) == kept, f"{added} tokens later: got a prefix of {got} tokens, want {kept}"
+        both.check_free()
+
+    def rounds(self) -> None:
+        """A response goes on after each tool on the server, although decode fails the requests whose loads fail."""
+        both = Both(self._model, policy="fail")
+        prompt = both.prompt(3 * BLOCK)
+        params = both.until(both.prefill, both.ask(both.prefill, prompt, TO_PREFILL))
+        for number, computed in enumerate((1, BLOCK, BLOCK)):
+            both.decode.ask(name := f"resp_a_{number}-0123abcd", prompt, params | {ROUNDS: True})
+            both.until(both.decode, name)
+            assert (got := both.decode.computed.get(name)) == computed, f"round {number}: got {got} computed tokens, want {computed}"
+            prompt += both.prompt(BLOCK)
+        both.check_free()
 
     def two_prompts(self) -> None:
         """A router gives two prompts of one request the same parameters. Decode itself computes the prompt that does not match."""
@@ -366,7 +394,7 @@ def main(model: str, names: Sequence[str]) -> None:
     cases = Cases(Path(model))
     every: list[Callable[[], None]] = [
         cases.moves, cases.short, cases.both_at_once, cases.in_turn_with_an_id, cases.prefill_preempted, cases.decode_preempted,
-        cases.prefix, cases.poisoned, cases.samples, cases.conversations,
+        cases.prefix, cases.poisoned, cases.samples, cases.conversations, cases.evicted_windows, cases.rounds,
         cases.windows, cases.several_groups, cases.state, cases.planned_ahead, cases.at_random, cases.two_answers, cases.two_prompts,
         cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_cache, cases.full_caches,
         cases.failed_loads, cases.failed_loads_by_priority, cases.kept_caches, cases.fault_tolerance, cases.node_suspended,

@@ -23,11 +23,26 @@ def _windows(tokens: int, *kinds: int) -> dict[str, Any]:
     return {"sliding_window": tokens, "layer_types": types, "num_hidden_layers": len(kinds)}
 
 
+def _kimi(heads: int, layers: int) -> dict[str, Any]:
+    linear = {"kda_layers": list(range(1, layers)), "full_attn_layers": [layers], "num_heads": heads}
+    linear |= {"head_dim": 128, "short_conv_kernel_size": 4}
+    latents = {"num_attention_heads": 96, "kv_lora_rank": 512, "qk_nope_head_dim": 128, "qk_rope_head_dim": 64, "v_head_dim": 128}
+    return latents | {"num_hidden_layers": layers, "max_position_embeddings": 32768, "mla_use_nope": True, "linear_attn_config": linear}
+
+
 _LINEAR = {"layer_types": ["linear_attention"] * 3 + ["full_attention"], "num_hidden_layers": 4}
 _LINEAR |= {"linear_num_key_heads": 4, "linear_num_value_heads": 4, "linear_key_head_dim": 128, "linear_value_head_dim": 128}
+_DRAFT = {"num_hidden_layers": 1, "max_position_embeddings": 32768, "markov_rank": 16, "num_target_layers": 1, "block_size": 8}
+_DRAFT |= {"mask_token_id": 7, "target_layer_ids": [0], "dflash_config": {"mask_token_id": 7, "target_layer_ids": [0]}}
+_DSPARK = _DRAFT | _windows(2048, 1) | {"use_sliding_window": True}
 # By a pattern for the model's name: its class, its type, and what differs from that type's defaults. The first match counts.
 MODELS: dict[str, tuple[str, str, dict[str, Any]]] = {
     "eagle3": ("Eagle3LlamaForCausalLM", "llama", _heads(64, 16) | {"num_hidden_layers": 1, "draft_vocab_size": 1024}),
+    "dspark-k3": ("Qwen3DSparkModel", "qwen3", _heads(96, 16, 64) | _DSPARK),  # its head counts are assumed
+    "dspark-small": ("Qwen3DSparkModel", "qwen3", _heads(16, 2, 64) | _DSPARK),
+    "dflash": ("DFlashDraftModel", "qwen3", _heads(32, 8) | _DRAFT),
+    "kimi-k3": ("KimiLinearForCausalLM", "kimi_linear", _kimi(heads=96, layers=2)),
+    "kimi-small": ("KimiLinearForCausalLM", "kimi_linear", _kimi(heads=4, layers=4)),
     "llama-4": (
         "Llama4ForCausalLM",
         "llama4_text",

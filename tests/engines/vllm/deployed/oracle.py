@@ -37,7 +37,7 @@ def others(side: Side) -> list[torch.Tensor]:
     """Returns a copy of all blocks that are not the request's."""
     own = {block for group in side.blocks for block in group} - {0}
     rest = [block for block in range(side.server.ranks[0].plan.num_blocks) if block not in own]
-    return [_by_block(rank, name)[rest] for rank in side.server.ranks for name in rank.tensors]
+    return [by_block(rank, name)[rest] for rank in side.server.ranks for name in rank.tensors]
 
 
 def compare(prefill: Side, decode: Side, prefix: int, length: int) -> tuple[int, list[str]]:
@@ -59,8 +59,13 @@ def _pieces(
     prefill: Side, holders: Sequence[Rank], decode: Side, rank: Rank, name: str, prefix: int, length: int
 ) -> Iterator[tuple[torch.Tensor, list[torch.Tensor]]]:
     """Yields bytes that a rank of decode has, each time with the bytes of those ranks of prefill that have the same."""
-    at, group = _group(rank, name)
+    at, group = group_of(rank, name)
     spec, layer, manager = group.kv_cache_specs[name], rank.layers[name], decode.server.scheduler.kv_cache_manager
+    if name in rank.states and len(holders) != decode.server.config.parallel_config.tensor_parallel_size:
+        peers = [one for one in decode.server.ranks if name in one.tensors]
+        for got, want in zip(_whole_state(decode, peers, name), _whole_state(prefill, holders, name), strict=True):
+            yield got, [want]
+        return
     if name in rank.states or issubclass(group.manager_cls, CircularBufferManager):
         is_copy = getattr(spec, "max_tp_shards", None) == 1
         wanted = [_state(prefill, one, name) for one in holders if is_copy or one.number == rank.number]
@@ -75,7 +80,7 @@ def _pieces(
     tokens = tokens[_holds(decode, rank, name, tokens)]
     if not len(tokens):
         return
-    ranks, there = len({one.number for one in decode.server.ranks}), _group(holders[0], name)[1].kv_cache_specs[name]
+    ranks, there = len({one.number for one in decode.server.ranks}), group_of(holders[0], name)[1].kv_cache_specs[name]
     here, per_holder = spec.num_kv_heads, there.num_kv_heads
     # Heads are placed on a line from 0 to 1. Where a rank has one head, its neighbors may have the same.
     total = 1 if isinstance(spec, MLAAttentionSpec) else _heads(decode.server, layer, here, ranks, per_holder, len(holders))
@@ -99,14 +104,15 @@ def _heads(server: Server, layer: Any, here: int, ranks: int, there: int, holder
     return int(text.num_global_key_value_heads if getattr(layer, "head_size", 0) == 512 else text.num_key_value_heads)
 
 
-def _group(rank: Rank, name: str) -> tuple[int, Any]:
+def group_of(rank: Rank, name: str) -> tuple[int, Any]:
+    """Returns the number of a layer's cache group, and the group."""
     return next((at, group) for at, group in enumerate(rank.plan.kv_cache_groups) if name in group.kv_cache_specs)
 
 
 def _turns(side: Side, rank: Rank, name: str) -> tuple[int, int]:
     """Returns the ranks that take turns in keeping a layer's tokens, and the tokens of a turn."""
     parallel = side.server.config.parallel_config
-    return parallel.decode_context_parallel_size if _group(rank, name)[1].dcp_sharded else 1, parallel.cp_kv_cache_interleave_size
+    return parallel.decode_context_parallel_size if group_of(rank, name)[1].dcp_sharded else 1, parallel.cp_kv_cache_interleave_size
 
 
 def _holds(side: Side, rank: Rank, name: str, tokens: torch.Tensor) -> torch.Tensor:
@@ -116,10 +122,10 @@ def _holds(side: Side, rank: Rank, name: str, tokens: torch.Tensor) -> torch.Ten
 
 def _read(side: Side, rank: Rank, name: str, tokens: torch.Tensor, head: int, in_rows: bool) -> torch.Tensor:
     """Returns a head's bytes for each token: its row, or a digest of the kernel's page that has it."""
-    (at, group), (ranks, turn) = _group(rank, name), _turns(side, rank, name)
+    (at, group), (ranks, turn) = group_of(rank, name), _turns(side, rank, name)
     local = tokens // (turn * ranks) * turn + tokens % turn
     blocks = torch.tensor(side.blocks[at])[local // group.block_size]
-    cache = _by_block(rank, name)  # by block, page, head, row and byte
+    cache = by_block(rank, name)
     page, row = local % group.block_size // (group.block_size // cache.shape[1]), local % (group.block_size // cache.shape[1])
     if in_rows:
         return cache[blocks, page, head, row]
@@ -130,16 +136,24 @@ def _read(side: Side, rank: Rank, name: str, tokens: torch.Tensor, head: int, in
 
 def _state(side: Side, rank: Rank, name: str) -> list[torch.Tensor]:
     """Returns the bytes of each tensor of a layer's state, without the convolution's rows for draft tokens."""
-    at, group = _group(rank, name)
+    at, group = group_of(rank, name)
     if name not in rank.states:
-        return [_by_block(rank, name)[side.blocks[at]].flatten(1)]
+        return [by_block(rank, name)[side.blocks[at]].flatten(1)]
     (block,) = clip_ssm_state_blocks(list(side.blocks[at]), group.manager_config.params.num_speculative_blocks)
     inputs, *rest = (tensor[block] for tensor in rank.states[name])
     inputs = inputs[: len(inputs) - side.server.config.num_speculative_tokens]
     return [tensor.contiguous().view(torch.uint8).view(1, -1) for tensor in (inputs, *rest)]
 
 
-def _by_block(rank: Rank, name: str) -> torch.Tensor:
+def _whole_state(side: Side, ranks: Sequence[Rank], name: str) -> list[torch.Tensor]:
+    """Returns the bytes of a layer of Kimi's linear attention, joined over its ranks. Its queries, keys and values are equally wide."""
+    rows = ranks[0].states[name][0].shape[1] - side.server.config.num_speculative_tokens
+    inputs, matrices = zip(*(_state(side, rank, name) for rank in ranks), strict=True)
+    return [torch.cat([one.view(rows, 3, -1) for one in inputs], 2), torch.cat(matrices, 1)]
+
+
+def by_block(rank: Rank, name: str) -> torch.Tensor:
+    """Returns a view of a layer's bytes by block, page, head, row and byte."""
     return rank.tensors[name].view(torch.uint8).unflatten(0, (rank.plan.num_blocks, -1))
 
 

@@ -13,7 +13,7 @@ from unittest import mock
 
 import torch
 from vllm import SamplingParams
-from vllm.config import KVTransferConfig, set_current_vllm_config
+from vllm.config import KVTransferConfig, replace, set_current_vllm_config
 from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
 from vllm.distributed.kv_transfer.kv_connector.utils import KVOutputAggregator
 from vllm.distributed.kv_transfer.kv_connector.v1 import KVConnectorRole
@@ -184,6 +184,8 @@ def _config(name: str, role: str, model: str, flags: str, folder: Path) -> Any:
     given.model = models.write(model, folder)
     if (given.speculative_config or {}).get("method") == "eagle3":
         given.speculative_config["model"] = models.write("eagle3", folder)
+    elif (draft := (given.speculative_config or {}).get("model")) in models.MODELS:
+        given.speculative_config["model"] = models.write(draft, folder)
     transfer = KVTransferConfig(
         kv_connector="KVFerryConnector", kv_connector_module_path="kvferry.vllm", engine_id=name, kv_load_failure_policy="fail",
         kv_role=given.kv_transfer_config.kv_role if given.kv_transfer_config else role,
@@ -207,11 +209,23 @@ def _build(config: Any, stage: int) -> dict[str, Any]:
             initialize_model(config)
             if speculation and speculation.uses_target_hidden_states and stage == config.parallel_config.pipeline_parallel_size - 1:
                 before = set(layers)
-                initialize_model(config, model_config=speculation.draft_model_config)
+                initialize_model(_of_draft(config), model_config=speculation.draft_model_config)
                 for name in set(layers) - before:  # as vLLM's speculator does
                     layers[name].is_draft_layer = True
         current_platform.update_block_size_for_backend(config)
         return dict(attn_utils.get_kv_cache_layer_configs(config))
+
+
+def _of_draft(config: Any) -> Any:
+    """Returns the configuration with which vLLM builds a draft model. DSpark and DFlash have their own attention backend."""
+    speculation = config.speculative_config
+    if speculation.method not in ("dspark", "dflash"):
+        return config
+    from vllm.model_executor.models.qwen3_dflash import dflash_has_any_non_causal
+
+    looks_ahead = dflash_has_any_non_causal(speculation.draft_model_config.hf_config)
+    attention = replace(config.attention_config, use_non_causal=looks_ahead, backend=speculation.attention_backend)
+    return replace(config, attention_config=attention)
 
 
 @contextlib.contextmanager

@@ -34,6 +34,12 @@ def deployed_by_dynamo(lab: Lab) -> str:
     return lab.program("engines.vllm.deployed.dynamo", str(lab.program_path), path=path, base=lab.host_environment(), **settings)
 
 
+def drafts_with_state(lab: Lab) -> str:
+    """With state and a DSpark or DFlash draft, later turns move little, and bytes are right across unlike TP. No server runs."""
+    settings = {"KVFERRY_RING_MIB": "16", "HF_HUB_OFFLINE": "1", "PRETENDED_MAKER": "nvidia"}
+    return lab.program("engines.vllm.deployed.drafts", str(lab.program_path), base=lab.host_environment(), **settings)
+
+
 def stale(lab: Lab) -> str:
     """On the vLLM that Dynamo pins, loads into blocks full of NaNs leave none."""
     lab.stop()
@@ -76,6 +82,7 @@ CHECKS = (
     Check("refused", reliances.refused),
     Check("deployed", deployed, quick=True),
     Check("deployed-by-dynamo", deployed_by_dynamo),
+    Check("drafts-with-state", drafts_with_state),
     *SEEDED,
     Check("stale", stale),
     Check("device", device.itself),
