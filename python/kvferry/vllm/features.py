@@ -188,6 +188,7 @@ QUANTIZED = Feature(
         *members("vllm.platforms.interface", "Platform", "fp8_dtype"),
     ],
 )
+LONG_ROPE = Feature("LongRoPE", members(_CONFIG, "ModelConfig", "original_max_model_len get_and_verify_max_len"))
 LOADED = Feature("mixed precision and replayed windows", [_LOADED])
 WINDOWS = Feature(
     "sliding windows and chunked attention",
@@ -480,7 +481,7 @@ CONTRACT = Contract(
     core=CORE,
     features=(
         RANKS, LATENTS, QUANTIZED, LOADED, WINDOWS, STATE, WHOLE_PAGES, DRAFTS, TURNS, MEDIA, ADAPTERS, WEIGHTS, RESETS, MULTI, CHECKSUMS,
-        ROWS, DIRECT, PREFIXES, FRONTEND, TOOLS, SCHEMA, POLLING, EARLY, FRESH, RESERVATIONS, CONTACT, METRICS, GOODBYE,
+        LONG_ROPE, ROWS, DIRECT, PREFIXES, FRONTEND, TOOLS, SCHEMA, POLLING, EARLY, FRESH, RESERVATIONS, CONTACT, METRICS, GOODBYE,
     ),
     counterparts=[news.CONNECTOR],
     unknown=news.unknown_calls,

@@ -94,6 +94,7 @@ def long_rope(model: Any) -> dict[str, str]:
 
 def _limit_at_load(model: Any) -> int:
     """Returns the --max-model-len with which vLLM has built the model. With auto, it lowers the limit afterwards."""
+    features.verdict().require(features.LONG_ROPE, "such a model")
     return int(model.get_and_verify_max_len(_AUTO) if model.original_max_model_len == _AUTO else model.max_model_len)
 
 
