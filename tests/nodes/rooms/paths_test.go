@@ -290,6 +290,32 @@ func TestWithoutTheRingOnlyASecondBreakUnderAProbeFailsItsRoom(t *testing.T) {
 	}
 }
 
+func TestWithoutTheRingAnEarlierFailureTakesNoPatienceFromAProbe(t *testing.T) {
+	for host, silences := range map[string]int32{decodeHost: 1, prefillHost: 3} { // the host that notices them
+		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			var tears atomic.Int32
+			w.Config = func(name string, c *node.Config) {
+				c.Paths = []string{"direct"}
+				if name == host {
+					c.Embed.Providers[0] = fallsSilent{c.Embed.Providers[0]}
+				}
+			}
+			w.Fate = func(_, _ string, write *rdma.Write) mem.Fate {
+				return mem.Fate{Tear: isProbe(write) && tears.Add(-1) >= 0}
+			}
+			g := newGPUs(w, harness.Direct, harness.Direct, interleaved)
+			tears.Store(1000)
+			_, received := g.Carry(g.ask(), true)
+			if !strings.Contains(received.Cause, "the link broke under the probe") {
+				t.Fatalf("got %+v, want a failed probe", received)
+			}
+			time.Sleep(40 * time.Second)
+			tears.Store(silences)
+			g.carries("direct")
+		})
+	}
+}
+
 func TestWritesThatWaitForAProbeSurviveItsGeneration(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		g := newGPUs(w, harness.Direct, harness.Direct, interleaved)
