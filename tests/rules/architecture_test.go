@@ -50,20 +50,22 @@ var mayImport = map[string]string{
 	"transport/rdma/memcopy":  "",
 	"transport/rdma/mem":      "transport/rdma/internal",
 	"transport/rdma/shm":      "transport/rdma/internal transport/rdma/memcopy",
-	"transport/rdma/tcp":      "transport/rdma/internal",
+	"transport/rdma/tcp":      "transport/rdma/internal internal/reads",
+	"internal/reads":          "transport/rdma",
+	"internal/efa":            "internal/reads transport/rdma/verbs", // for sysfs
 	"transport/rdma/verbs":    "transport/rdma/internal",
 	"transport/rdma/rdmatest": "transport/rdma",
 	"cluster":                 "gossip internal/base",
 	"node/remoting":           "framework internal/base",
 	"internal/observe":        "internal/engine internal/observe/status",
 	"internal/socket":         "internal/engine",
-	"actors":                  "framework internal/observe",
+	"actors":                  "framework internal/observe internal/reads",
 	"sim":                     "internal/engine cluster",
 
 	// Assembly.
 	"internal/fabricenv": "transport/rdma/verbs",
 	"internal/web":       "actors cluster",
-	"node":               "internal/web internal/fabricenv internal/socket node/remoting kv/kvfile transport/rdma/shm transport/rdma/tcp transport/rdma/verbs",
+	"node":               "internal/web internal/efa internal/fabricenv internal/socket node/remoting kv/kvfile transport/rdma/shm transport/rdma/tcp transport/rdma/verbs",
 
 	// Programs. The commands and the released aliases of the benchmarks are the only way into lab.
 	"internal/lab":          "node transport/rdma/mem",
