@@ -16,6 +16,9 @@
 //     Fenced comes within a bounded time, even if the peer never answers.
 //  6. Arrived counts only bytes that are visible in the receiver's memory.
 //
+// With the provider efa, the receiver reads the source, and the sender cannot stop that. So in 4 and 5, its source may
+// still be read. Such bytes land only inside an open grant, and never count as arrived.
+//
 // Only Register, Deregister, Poll and Close block. The first two wait while a device pins or
 // releases pages, and other methods may be called meanwhile. Everything else that takes time
 // reports its result as an Event. A provider never calls back: one goroutine calls Poll.

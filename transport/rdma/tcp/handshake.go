@@ -98,12 +98,12 @@ func (s *session) open(stripe, stripes int, joins bool, attachLocked func(stream
 	}
 	err := s.DialTCP(string(s.Endpoint), s.provider.config.DialTimeout, greet, attach)
 	if err != nil {
-		return fmt.Errorf("tcp: stripe %d: connect to %s: %w", stripe, s.Endpoint, err)
+		return fmt.Errorf("%s: stripe %d: connect to %s: %w", s.provider.name, stripe, s.Endpoint, err)
 	}
 	return nil
 }
 
-// attachLocked adds a connection to the session. The last one brings the session up.
+// attachLocked adds a connection to the session. The last one ends the handshake of tcp.
 func (s *session) attachLocked(stripe uint32, st stream) error {
 	if s.conns[stripe] != nil {
 		return provider.ErrUnexpected
@@ -120,14 +120,23 @@ func (s *session) attachLocked(stripe uint32, st stream) error {
 	if !s.Dial {
 		for _, c := range s.conns {
 			if err := writeWelcome(c.plaintext(), s.provider.width); err != nil { // cannot block: the send buffer is empty
-				s.FailLocked(fmt.Errorf("tcp: welcome: %w", err))
+				s.FailLocked(fmt.Errorf("%s: welcome: %w", s.provider.name, err))
 				return nil
 			}
 		}
 	}
+	if s.provider.cards != nil {
+		s.meetLocked()
+		return nil
+	}
+	s.beginLocked()
+	return nil
+}
+
+// beginLocked brings the session up.
+func (s *session) beginLocked() {
 	s.UpLocked()
 	for _, c := range s.conns {
 		c.start()
 	}
-	return nil
 }

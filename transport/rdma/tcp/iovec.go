@@ -44,6 +44,11 @@ func (v *iovecs) addRows(memory []byte, p *rdma.Place, count [2]uint32, bytes, f
 	}
 }
 
+// offsetIn returns where an entry begins in the memory that contains it.
+func offsetIn(memory []byte, entry unix.Iovec) uint64 {
+	return uint64(uintptr(unsafe.Pointer(entry.Base)) - uintptr(unsafe.Pointer(unsafe.SliceData(memory))))
+}
+
 // advance takes n bytes off the front.
 func (v *iovecs) advance(n uint64) {
 	s := *v

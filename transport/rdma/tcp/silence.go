@@ -44,7 +44,7 @@ func (s *session) watch() {
 		}
 		for _, c := range s.carrying() {
 			if c.silentFor(time.Now()) >= silenceMost {
-				s.Fail(fmt.Errorf("tcp: stripe %d: %w for %v", c.stripe, rdma.ErrSilent, silenceMost))
+				c.fail(fmt.Errorf("%w for %v", rdma.ErrSilent, silenceMost))
 			}
 		}
 	}
