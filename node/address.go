@@ -172,7 +172,7 @@ func explainPort(err error) error {
 		return err
 	}
 	return fmt.Errorf("%w: a node takes four ports in a row, for gossip (--bind), actors (--actor-port), data (--data-port) "+
-		"and RDMA (--verbs-port): choose a --bind port that starts a range of four free ports", err)
+		"and RDMA (--verbs-port), and the next one for HTTP: choose a --bind port that starts a range of five free ports", err)
 }
 
 // isAddrInUse reports whether err is EADDRINUSE. It also compares the text, because memberlist does

@@ -6,6 +6,7 @@ import (
 
 	"kvferry/internal/base/release"
 	"kvferry/internal/observe/status"
+	"kvferry/internal/paths"
 	"kvferry/internal/socket"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -17,7 +18,7 @@ func buildWith(providers []rdma.Provider) status.Build {
 		Release: release.Number, Commit: release.Commit(), RDMA: status.RDMAOff,
 		Protocols: fmt.Sprintf("%d-%d", messages.ProtocolVersionMin, messages.ProtocolVersion), EngineProtocol: socket.Version,
 	}
-	if slices.ContainsFunc(providers, func(p rdma.Provider) bool { return p.Name() == "verbs" }) {
+	if slices.ContainsFunc(providers, func(p rdma.Provider) bool { return paths.IsCard(p.Name()) }) {
 		b.RDMA = status.RDMAOn
 	} else if !release.RDMA {
 		b.RDMA = status.RDMANotBuilt

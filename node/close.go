@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/actors"
+	"kvferry/internal/reads"
 	"kvferry/transport/rdma"
 )
 
@@ -141,6 +142,12 @@ func (p watchedProvider) Close() error {
 func (p watchedProvider) Widen(s rdma.SessionID, ranks int) bool {
 	w, ok := p.Provider.(rdma.Widener)
 	return ok && w.Widen(s, ranks)
+}
+
+func (p watchedProvider) Forget(peer string) {
+	if f, ok := p.Provider.(reads.Forgetter); ok {
+		f.Forget(peer)
+	}
 }
 
 // stopNotice is the interval between warnings while Close waits for the providers. Providers stop

@@ -37,7 +37,7 @@ func TestConfigErrorsNameTheInvalidSetting(t *testing.T) {
 		"data address":   {Config{Name: "a", Bind: "127.0.0.1:0", DataAddress: "ib0"}, []string{"data address", "ib0", "IP address"}},
 		"loopback data":  {Config{Name: "a", Bind: "10.0.0.1:0", DataAddress: "127.0.0.1"}, []string{"advertise data", "127.0.0.1", "10.0.0.1"}},
 		"cluster":        {Config{Name: "a", Cluster: "ä"}, []string{"cluster", "ä"}},
-		"provider":       {Config{Name: "a", Bind: "127.0.0.1:0", Providers: []string{"tcp", "ucx"}}, []string{"providers", "ucx", "shm, verbs, tcp"}},
+		"provider":       {Config{Name: "a", Bind: "127.0.0.1:0", Providers: []string{"tcp", "ucx"}}, []string{"providers", "ucx", "shm, verbs, efa, tcp"}},
 		"provider twice": {Config{Name: "a", Bind: "127.0.0.1:0", Providers: []string{"tcp", "tcp"}}, []string{"providers", "tcp twice"}},
 		"checksum":       {Config{Name: "a", Bind: "127.0.0.1:0", Checksum: "md5"}, []string{"checksum", "md5", "sampled"}},
 		"valid":          {Config{Name: "a", Bind: "127.0.0.1:0"}, nil},

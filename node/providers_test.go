@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"kvferry/actors"
 	"kvferry/transport/rdma/verbs"
 )
 
@@ -54,6 +55,7 @@ func TestProvidersDependOnTheHostsDevices(t *testing.T) {
 		"a device that cannot be used":  {true, nil, nil, []string{"shm", "tcp"}, "verbs: ", ""},
 		"no device, verbs among others": {false, []string{"verbs", "tcp"}, nil, []string{"tcp"}, "no RDMA device", ""},
 		"no device, verbs alone":        {false, []string{"verbs"}, nil, nil, "no RDMA device", "provider verbs: verbs: there is no RDMA device on this host"},
+		"no device, efa among others":   {false, []string{"tcp", "efa", "shm"}, nil, []string{"tcp", "shm"}, "EFA", ""},
 		"a named device is missing":     {true, nil, absent, nil, "", "device mlx5_9: unknown name; there are mlx5_0"},
 		"a named device, no devices":    {false, nil, absent, nil, "", "device mlx5_9: unknown name; there is no RDMA device on this host"},
 	} {
@@ -65,7 +67,7 @@ func TestProvidersDependOnTheHostsDevices(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			providers, err := (&Node{config: resolved}).providers()
+			providers, err := (&Node{config: resolved, tree: tree{env: &actors.Env{}}}).providers()
 			var got []string
 			for _, p := range providers {
 				got = append(got, p.Name())

@@ -8,6 +8,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/internal/base/certs"
+	"kvferry/internal/paths"
 	"kvferry/node/remoting"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/tcp"
@@ -63,8 +64,8 @@ func (c *Config) unprotected(providers []rdma.Provider) (warnings []string) {
 	}
 	for _, p := range providers {
 		switch {
-		case p.Name() == "verbs":
-			warnings = append(warnings, "data sent by verbs is not encrypted; isolate the RDMA network, or set --providers shm,tcp")
+		case paths.IsCard(p.Name()):
+			warnings = append(warnings, "data sent by "+p.Name()+" is not encrypted; isolate the RDMA network, or set --providers shm,tcp")
 		case p.Name() == "tcp" && len(c.Embed.Providers) > 0:
 			warnings = append(warnings, "the certificates do not apply to Embed.Providers; set tcp.Config.TLS")
 		case p.Name() == "tcp" && c.Certificates == nil:

@@ -33,7 +33,7 @@ func meetWithFault(t *testing.T, order []string, fault, idleAfter string) *twoPr
 	x.offers["p"] = order
 	x.offers["d"] = order
 	x.start(idleAfter)
-	if order[0] != "verbs" {
+	if order[0] == "mem" {
 		x.p.step(x.d.id, Prefer{Provider: "verbs"})
 		x.d.step(x.p.id, Prefer{Provider: "verbs"})
 		x.run(time.Second)
@@ -62,6 +62,16 @@ func TestCardsThatFailAtTheFirstMeetingAreUsedAfterTheRepair(t *testing.T) {
 			x.run(min(length, 16*time.Minute) + time.Minute)
 			x.wants("verbs")
 		})
+	}
+}
+
+func TestEFAIsTriedLikeOtherCards(t *testing.T) {
+	for length, want := range map[time.Duration]string{time.Minute: "efa", 50 * time.Minute: "mem"} {
+		x := meetWithFault(t, []string{"efa", "mem"}, "broken", "100h")
+		x.run(length)
+		x.mended = true
+		x.run(min(length, 16*time.Minute) + time.Minute)
+		x.wants(want)
 	}
 }
 

@@ -205,7 +205,7 @@ func (n *node) use(m messages.Member) {
 
 // kindOf returns the provider whose faults another one has.
 func (w *harness) kindOf(provider string) string {
-	if provider == "verbs" {
+	if provider == "verbs" || provider == "efa" {
 		return w.cards
 	}
 	return provider

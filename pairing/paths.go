@@ -220,8 +220,11 @@ func (d *Directory) chooseKept(n *remoteNode) {
 // forbidsFallback reports whether a way is accepted over its provider, and would not be over the next one. Nodes of one
 // host fall back to paths.SameHost.
 func (d *Directory) forbidsFallback(n *remoteNode, w way) bool {
-	accepted := d.c.Paths.Providers
-	slowest := len(accepted) > 0 && w.Provider == accepted[len(accepted)-1] && !n.sameHost
+	required := d.c.Paths.Slowest()
+	if required == paths.EFA && w.Provider == paths.Card { // a node with verbs has no efa to fall back to
+		required = paths.Card
+	}
+	slowest := w.Provider == required && !n.sameHost
 	return slowest || w.reached && (w.noRing || d.c.Paths.RequireDirect) && d.accepts(w.Provider)
 }
 

@@ -128,6 +128,8 @@ func (a *Actor) Receive(c actor.Context) {
 		a.onConnectSession(c, m)
 	case *actors.FenceSession:
 		a.onFenceSession(c, m)
+	case *actors.LinkLost: // sent only if no new link follows
+		a.forget(m.Node)
 	case *actors.PostWrite:
 		a.onPostWrite(c, m)
 	case *actors.QuiesceRoom:

@@ -9,6 +9,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/internal/observe"
+	"kvferry/internal/reads"
 	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -21,6 +22,7 @@ type session struct {
 	id         rdma.SessionID
 	up         bool
 	connected  bool                    // it has been up
+	last       bool                    // the node is gone
 	reply      *actor.PID              // the peer actor
 	queue      rdma.RoundRobin[*write] // writes that wait for space in the window
 	generation rdma.Generation
@@ -97,7 +99,23 @@ func (a *Actor) fenced(c actor.Context, ev rdma.Fenced) {
 	a.stepRings(c, ring.Fenced{Node: s.node})
 	open := a.fencedGrants(c, s.provider, s.node, ev.Open)
 	delete(a.sessions, s.id.Peer)
+	if s.last {
+		a.forget(s.node)
+	}
 	c.Send(s.reply, &actors.SessionFenced{Node: s.node, Generation: s.generation, Open: open})
+}
+
+// forget frees what the providers keep for a node that is gone, once its last session is fenced.
+func (a *Actor) forget(node messages.Node) {
+	if s := a.sessions[node.String()]; s != nil {
+		s.last = true
+		return
+	}
+	for _, p := range a.providers {
+		if f, ok := p.Provider.(reads.Forgetter); ok {
+			f.Forget(node.String())
+		}
+	}
 }
 
 // sessionOf returns the session with an ID, or nil if that generation is over.

@@ -3,8 +3,10 @@ package observe
 import (
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 
+	"kvferry/internal/codes"
 	"kvferry/internal/observe/status"
 	"kvferry/messages"
 )
@@ -23,6 +25,28 @@ type ReleaseLink struct{ ID uint64 }
 type links struct {
 	mu sync.Mutex
 	to map[messages.Node]status.Link
+
+	unstarted string // see SetUnstarted
+}
+
+// SetUnstarted records why the provider for the host's cards has not started. Links over TCP then say so.
+func (r *Recorder) SetUnstarted(provider, why string) {
+	if r == nil {
+		return
+	}
+	r.links.mu.Lock()
+	defer r.links.mu.Unlock()
+	why, _, _ = strings.Cut(why, "\n") // further lines repeat it for other cards
+	r.links.unstarted = "not " + provider + ": at " + r.node + ", " + strings.TrimPrefix(why, provider+": ")
+}
+
+// withReason returns a link with one more reason for its provider.
+func withReason(link status.Link, why string) status.Link {
+	if link.WhyCode != codes.FirstChoice {
+		why = link.Why + "; " + why
+	}
+	link.Why, link.WhyCode = why, codes.PassedOver
+	return link
 }
 
 // SetLink records the state of the link to a node. The link keeps its rails until it goes down or changes
@@ -37,6 +61,9 @@ func (r *Recorder) SetLink(peer messages.Node, link status.Link) {
 		r.links.to = map[messages.Node]status.Link{}
 	}
 	link.Node, link.Peer = r.node, peer.Name
+	if link.Provider == "tcp" && r.links.unstarted != "" {
+		link = withReason(link, r.links.unstarted)
+	}
 	if old := r.links.to[peer]; link.State != "down" && link.Provider == old.Provider {
 		link.Rails = old.Rails
 	}

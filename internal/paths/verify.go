@@ -7,9 +7,6 @@ import (
 	"kvferry/messages"
 )
 
-// Card is the provider for RDMA cards.
-const Card = "verbs"
-
 // HostMemory is why the setting auto leaves a pair unchecked. Tests can run such a pair, so it needs no proof.
 const HostMemory = "host memory without a card needs verify=all"
 
@@ -37,7 +34,7 @@ func Unchecked(source, target Memory, sameHost bool) string {
 		return "decode: " + decode
 	case source.Verify == messages.Verify_VERIFY_ALL, target.Verify == messages.Verify_VERIFY_ALL:
 		return ""
-	case !sameHost && source.hasCard() && target.hasCard():
+	case !sameHost && shareCards(source, target):
 		return ""
 	}
 	return HostMemory
@@ -55,15 +52,6 @@ func (m Memory) WhyUnchecked() string {
 	default:
 		return messages.CutText(m.Unsummed, WhyBytesMost)
 	}
-}
-
-// MissesCards reports whether two engines use TCP although both nodes have RDMA cards.
-func MissesCards(source, target Memory, provider string) bool {
-	return provider == "tcp" && source.hasCard() && target.hasCard()
-}
-
-func (m Memory) hasCard() bool {
-	return slices.ContainsFunc(m.last().GetKeys(), func(k *messages.RegionKey) bool { return k.GetProvider() == Card })
 }
 
 // Verifies returns what an engine's description says of the setting verify.

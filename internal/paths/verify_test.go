@@ -25,6 +25,8 @@ func TestWhichPairsAreVerified(t *testing.T) {
 		{host, card, false, HostMemory},
 		{card, card, true, HostMemory},
 		{card, card, false, ""},
+		{engine("", false, EFA), engine("", false, EFA), false, ""},
+		{card, engine("", false, EFA), false, HostMemory}, // as a node of 0.6.0 decides
 		{gpu, host, true, ""},
 		{host, gpu, false, ""},
 		{host, engine("all", false, "tcp"), true, ""},

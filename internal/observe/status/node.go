@@ -28,7 +28,7 @@ type Build struct {
 // Values of Build.RDMA.
 const (
 	RDMAOn       = "on"
-	RDMAOff      = "off" // the host has no usable device, or the providers leave verbs out
+	RDMAOff      = "off" // the host has no usable device, or the settings leave its provider out
 	RDMANotBuilt = "not-built"
 )
 

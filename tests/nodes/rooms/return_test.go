@@ -124,6 +124,7 @@ func TestAPairThatMayNotFallBackWaitsForItsProvider(t *testing.T) {
 	extent.Slow(t)
 	for why, config := range map[string]func(*node.Config){
 		"got tcp, want shm or verbs (setting require)": func(c *node.Config) { c.Require = []string{"verbs"} },
+		"got tcp, want shm or verbs or efa":            func(c *node.Config) { c.Require = []string{"efa"} },
 		"got ring, want direct (setting require)":      func(c *node.Config) { c.Require = []string{"direct"} },
 		"got ring, want direct (setting paths)":        func(c *node.Config) { c.Paths = []string{"direct"} },
 	} {
