@@ -17,6 +17,7 @@ import (
 
 const (
 	fabricVariable    = "EFATEST_FABRIC" // the fabric's folder
+	earlyVariable     = "EFATEST_EARLY"  // starts the stand-in with the process, instead of with its first device
 	librariesVariable = "KVFERRY_TEST_RDMA_CORE"
 )
 

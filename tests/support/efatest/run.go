@@ -21,10 +21,14 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 )
 
 // inherited returns the fabric of a child process.
-var inherited = sync.OnceValues(func() (*Fabric, error) { return Open(os.Getenv(fabricVariable)) })
+var inherited = sync.OnceValues(func() (*Fabric, error) {
+	must(os.Unsetenv(earlyVariable))
+	return Open(os.Getenv(fabricVariable))
+})
 
 // Run runs the calling test or benchmark again in a child process that has the stand-in, and calls test there.
 // Code before and after Run runs in both processes. Run skips without libefa or a compiler.
@@ -56,7 +60,12 @@ func runChild(t testing.TB) {
 	if isBenchmark {
 		selection = []string{"-test.run=^$", "-test.bench=" + only(t.Name(), "test.bench")}
 	}
-	words := slices.Concat(asRoot(), os.Args[:1], inheritedFlags(), selection)
+	if test, ok := t.(*testing.T); ok {
+		if deadline, ok := test.Deadline(); ok { // a hanging child prints its stacks before this process ends
+			selection = append(selection, fmt.Sprint("-test.timeout=", time.Until(deadline)*9/10))
+		}
+	}
+	words := slices.Concat(asRoot(), []string{"env", earlyVariable + "=1", os.Args[0]}, inheritedFlags(), selection)
 	child := exec.Command(words[0], words[1:]...)
 	child.Env = append(os.Environ(), variables(dir, commonSysfs(dir))...)
 	child.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

@@ -79,7 +79,8 @@ func (t tree) addEFA(m model, at slot, name string, number int64) []string {
 	const nullDevice = "1:3" // which the stand-in reports for the card's file
 	pci := t.addPCI(at, "efa", files{
 		"vendor": "0x1d0f", "device": fmt.Sprintf("%#x", m.device), "class": "0x020000",
-		"modalias": fmt.Sprintf("pci:v00001D0Fd%08Xsv00001D0Fsd%08Xbc02sc00i00", m.device, m.device),
+		// A kernel names the driver by netlink. Here libibverbs goes by this file, and every release knows the first card.
+		"modalias": "pci:v00001D0Fd0000EFA0sv00001D0Fsd0000EFA0bc02sc00i00",
 	})
 	device := t.addToClass(pci, "infiniband/"+name, files{
 		"node_type": "7: unspecified", "ports/1/state": "4: ACTIVE", "ports/1/link_layer": "Unknown", "ports/1/rate": m.rate,

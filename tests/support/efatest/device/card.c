@@ -242,9 +242,9 @@ static bool advance(struct queue *q, struct read *r)
 // Advances a random read that is not held, and reports whether there was one.
 static bool serve(struct queue *q)
 {
-	static unsigned seed;
+	static unsigned short seed[3];
 	take_requests(q);
-	int64_t first = rand_r(&seed);
+	int64_t first = nrand48(seed);
 	bool advanced = false;
 	for (int i = 0; !advanced && i < q->pair->open_reads; i++)
 		advanced = advance(q, &q->reads[(first + i) % q->pair->open_reads]);

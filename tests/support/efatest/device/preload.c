@@ -11,6 +11,7 @@
 #include <pthread.h>
 #include <stdarg.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -25,6 +26,7 @@
 
 enum { FILES_MOST = 1 << 16 };
 static _Atomic int cards[FILES_MOST]; // by descriptor
+static pthread_once_t once = PTHREAD_ONCE_INIT;
 static int queues_file;
 static pid_t opener; // a forked child has the descriptors, but not the cards
 
@@ -50,9 +52,15 @@ static void start(void)
 	queues_file = start_cards();
 }
 
+// A test would count the stand-in's own descriptors as leaked if they came with its first device.
+__attribute__((constructor)) static void start_early(void)
+{
+	if (getenv("EFATEST_EARLY"))
+		pthread_once(&once, start);
+}
+
 static int open_device(int card)
 {
-	static pthread_once_t once = PTHREAD_ONCE_INIT;
 	pthread_once(&once, start);
 	if (card > fabric->card_count)
 		return fail(ENOENT);
