@@ -47,8 +47,7 @@ struct kv_efa_qp_init_attr { // struct efadv_qp_init_attr
 
 struct kv_efa_device_attr { // struct efadv_device_attr
 	uint64_t comp_mask;
-	uint32_t max_sq_wr;
-	uint32_t unused[3];
+	uint32_t unused[4];
 	uint32_t device_caps;
 	uint32_t max_rdma_size;
 };

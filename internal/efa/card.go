@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"kvferry/transport/rdma/verbs"
 )
@@ -45,28 +46,33 @@ func (c *card) take(ctx context.Context) (queue, error) {
 		return q, nil
 	default:
 	}
+	for {
+		q, err := c.grow()
+		if err == nil {
+			return q, nil
+		}
+		// Other processes may have all the card's remaining queue pairs, so a refusal only means that the pool is full.
+		select {
+		case q := <-c.idle:
+			return q, nil
+		case <-ctx.Done():
+			return nil, fmt.Errorf("%w: %w", err, ctx.Err())
+		case <-time.After(growAgainAfter):
+		}
+	}
+}
+
+func (c *card) grow() (queue, error) {
 	select {
-	case q := <-c.idle:
-		return q, nil
-	case <-ctx.Done():
-		return nil, ctx.Err()
 	case c.made <- struct{}{}:
+	default:
+		return nil, fmt.Errorf("all %d queue pairs of %s are in use", queuesPerCard, c.Name)
 	}
 	q, err := c.newQueue()
-	if err == nil {
-		return q, nil
+	if err != nil {
+		<-c.made
 	}
-	<-c.made
-	if len(c.made) == 0 {
-		return nil, err
-	}
-	// Other processes may have all the card's remaining queue pairs, so make do with the pool as it is.
-	select {
-	case q := <-c.idle:
-		return q, nil
-	case <-ctx.Done():
-		return nil, fmt.Errorf("%w: %w", err, ctx.Err())
-	}
+	return q, err
 }
 
 func (c *card) put(q queue) { c.idle <- q }

@@ -8,6 +8,7 @@ package efa
 import "C"
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -160,8 +161,7 @@ func (q *queuePair) post(requests []request) error {
 			bytes: C.uint32_t(r.bytes),
 		}
 	}
-	reads := q.reads[:len(requests):len(requests)] // cgo checks the pointers of a slice's whole capacity
-	return q.adapter.call("ibv_wr_complete", C.kv_efa_post(q.qp, &reads[0], C.size_t(len(reads))))
+	return q.adapter.call("ibv_wr_complete", C.kv_efa_post(q.qp, &q.reads[0], C.size_t(len(requests))))
 }
 
 func (q *queuePair) poll() (int, error) {
@@ -171,10 +171,24 @@ func (q *queuePair) poll() (int, error) {
 	}
 	for _, c := range q.done[:n] {
 		if c.status != 0 {
-			return 0, fmt.Errorf("a read of %s has failed: %v (the card's status is %d)", q.adapter.name, verbs.Status(c.status), c.vendor_err)
+			return 0, q.failure(c)
 		}
 	}
 	return int(n), nil
+}
+
+// causes explains the card's own statuses. libefa reports several of them as a general error.
+var causes = map[C.uint32_t]string{
+	7:  "the peer's memory is not registered",
+	9:  "the peer's queue pair is gone",
+	13: "the peer's card has stopped answering",
+	14: "the peer has no address handle for this card",
+	15: "the peer's card has never answered",
+}
+
+func (q *queuePair) failure(c C.struct_kv_wc) error {
+	cause := cmp.Or(causes[c.vendor_err], verbs.Status(c.status).String())
+	return fmt.Errorf("a read of %s has failed with status %d: %s", q.adapter.name, c.vendor_err, cause)
 }
 
 func (q *queuePair) destroy() error {

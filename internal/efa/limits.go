@@ -12,6 +12,10 @@ const (
 	// queuesPerPeer is one peer's share of a pool: enough to keep the card busy while some reads wait for their next poll.
 	queuesPerPeer = 4
 
+	// growAgainAfter is how long a read waits at a full pool before it asks for a new queue pair again. Healthy reads return
+	// theirs sooner, but cancelled ones destroy them.
+	growAgainAfter = 10 * time.Millisecond
+
 	// queueDepth bounds the open requests of a queue pair. With spans of 8 KiB, they outlast pauseShort at 100 Gbit/s.
 	queueDepth = 128
 

@@ -18,6 +18,7 @@ var errClosed = errors.New("efa: the peer or the region is closed")
 type remote struct {
 	gid     gid
 	handles []atomic.Pointer[handle] // by local card
+	making  []sync.Mutex             // by local card; delays only those that need the same missing handle
 	peers   int                      // guarded by Cards.mu
 }
 
@@ -47,7 +48,7 @@ func (c *Cards) Meet(greeting []byte) (reads.Peer, error) {
 	for _, row := range g.cards {
 		r := c.remotes[row.GID]
 		if r == nil {
-			r = &remote{gid: row.GID, handles: make([]atomic.Pointer[handle], len(c.cards))}
+			r = &remote{gid: row.GID, handles: make([]atomic.Pointer[handle], len(c.cards)), making: make([]sync.Mutex, len(c.cards))}
 			c.remotes[r.gid] = r
 		}
 		r.peers++
@@ -75,6 +76,8 @@ func (p *peer) Prepare(ctx context.Context) error {
 }
 
 func (r *remote) prepare(ctx context.Context, x *card) error {
+	r.making[x.index].Lock()
+	defer r.making[x.index].Unlock()
 	if r.handles[x.index].Load() != nil {
 		return nil
 	}
@@ -85,10 +88,7 @@ func (r *remote) prepare(ctx context.Context, x *card) error {
 	if err != nil {
 		return err
 	}
-	first := r.handles[x.index].CompareAndSwap(nil, h)
-	if !first {
-		return x.destroyHandle(h)
-	}
+	r.handles[x.index].Store(h)
 	return nil
 }
 
