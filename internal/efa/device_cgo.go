@@ -47,7 +47,7 @@ type adapter struct {
 	pd      *C.struct_kv_pd
 	attr    C.struct_kv_efa_device_attr
 
-	// numbers is held while a queue pair is created or destroyed. libefa clears a number's entry in its table after the
+	// numbers is held while a queue pair is created or destroyed. Recent versions of libefa clear a number in their table after the
 	// card has freed the number, and would so erase a new queue pair that has got it meanwhile.
 	numbers sync.Mutex
 }
