@@ -3,8 +3,11 @@ package tcp
 import (
 	"fmt"
 	"math/rand/v2"
+	"syscall"
 	"testing"
+	"time"
 
+	"kvferry/tests/support/efatest"
 	"kvferry/transport/rdma"
 )
 
@@ -20,7 +23,13 @@ type linked struct {
 
 func link(t testing.TB, c Config, poolBytes uint64) *linked {
 	t.Helper()
-	l := &linked{a: listen(t, c), b: listen(t, c), grant: rdma.GrantID{1}}
+	return linkOf(t, listen(t, c), listen(t, c), poolBytes, rdma.Near{})
+}
+
+// linkOf registers the pools as rings.
+func linkOf(t testing.TB, a, b *Provider, poolBytes uint64, near rdma.Near) *linked {
+	t.Helper()
+	l := &linked{a: a, b: b, grant: rdma.GrantID{1}}
 	l.session = rdma.SessionID{Peer: "b", Generation: rdma.Generation{Number: 1}}
 	for _, x := range []struct {
 		p  *Provider
@@ -31,6 +40,8 @@ func link(t testing.TB, c Config, poolBytes uint64) *linked {
 		if err != nil {
 			t.Fatal(err)
 		}
+		m.SetPinned()
+		m.SetNear(near)
 		d, err := x.p.Register(m)
 		if err != nil {
 			t.Fatal(err)
@@ -94,41 +105,73 @@ func BenchmarkWrite(b *testing.B) { benchmarkWrite(b, Config{}) }
 func BenchmarkWriteTLS(b *testing.B) { benchmarkWrite(b, Config{TLS: fixed(member())}) }
 
 func benchmarkWrite(b *testing.B, c Config) {
-	const writeBytes, poolBytes, inFlight = 8 << 20, 512 << 20, 8
 	for _, rowBytes := range []uint64{1 << 20, 64 << 10, 4 << 10, 1 << 10} {
 		b.Run(fmt.Sprintf("row=%dK", rowBytes>>10), func(b *testing.B) {
-			l := link(b, c, poolBytes)
-			rng := rand.New(rand.NewPCG(1, 2))
-			var ws [64]*rdma.Write
-			for i := range ws {
-				ws[i] = l.scattered(rng, rowBytes, int(writeBytes/rowBytes))
-			}
-			b.SetBytes(writeBytes)
-			b.ReportAllocs()
-			b.ResetTimer()
-			evs := make([]rdma.Event, 64)
-			for posted, done := 0, 0; done < b.N; {
-				for posted < b.N && posted-done < inFlight {
-					w := ws[posted%len(ws)]
-					w.ID = rdma.WriteID(posted)
-					if err := l.a.Post(l.session, []*rdma.Write{w}); err != nil {
-						b.Fatal(err)
-					}
-					posted++
-				}
-				n, err := l.a.Poll(b.Context(), evs)
-				if err != nil {
-					b.Fatal(err)
-				}
-				for _, ev := range evs[:n] {
-					if c, ok := ev.(rdma.Completed); ok {
-						if c.Outcome != rdma.Landed {
-							b.Fatal(c.Err)
-						}
-						done++
-					}
-				}
-			}
+			link(b, c, benchPoolBytes).stream(b, rowBytes)
 		})
+	}
+}
+
+// BenchmarkCPU gives the CPU time of both ends for a GB between two rings. That of efa is without the stand-in's threads.
+// It includes the polling, which lasts as long as the stand-in copies.
+func BenchmarkCPU(b *testing.B) {
+	efatest.Run(b, func(b *testing.B, f *efatest.Fabric) {
+		measure := func(b *testing.B, l *linked) {
+			all, standIn := cpuTime(), f.CPUTime()
+			l.stream(b, benchWriteBytes)
+			standIn = f.CPUTime() - standIn
+			gigabytes := float64(b.N) * benchWriteBytes / 1e9
+			b.ReportMetric((cpuTime()-all-standIn).Seconds()*1e3/gigabytes, "cpu-ms/GB")
+			b.ReportMetric(standIn.Seconds()*1e3/gigabytes, "stand-in-ms/GB")
+		}
+		b.Run("tcp", func(b *testing.B) { measure(b, link(b, Config{}, benchPoolBytes)) })
+		b.Run("efa", func(b *testing.B) {
+			from, to := f.P5(), f.P5()
+			measure(b, linkOf(b, listenEFA(b, from.Sysfs, Config{}), listenEFA(b, to.Sysfs, Config{}), benchPoolBytes, rdma.Near{PCI: from.GPUs[0]}))
+		})
+	})
+}
+
+func cpuTime() time.Duration {
+	var usage syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage)
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
+
+const benchWriteBytes, benchPoolBytes = 8 << 20, 512 << 20
+
+// stream carries b.N writes.
+func (l *linked) stream(b *testing.B, rowBytes uint64) {
+	const inFlight = 8
+	rng := rand.New(rand.NewPCG(1, 2))
+	var ws [64]*rdma.Write
+	for i := range ws {
+		ws[i] = l.scattered(rng, rowBytes, int(benchWriteBytes/rowBytes))
+	}
+	b.SetBytes(benchWriteBytes)
+	b.ReportAllocs()
+	b.ResetTimer()
+	evs := make([]rdma.Event, 64)
+	for posted, done := 0, 0; done < b.N; {
+		for posted < b.N && posted-done < inFlight {
+			w := ws[posted%len(ws)]
+			w.ID = rdma.WriteID(posted)
+			if err := l.a.Post(l.session, []*rdma.Write{w}); err != nil {
+				b.Fatal(err)
+			}
+			posted++
+		}
+		n, err := l.a.Poll(b.Context(), evs)
+		if err != nil {
+			b.Fatal(err)
+		}
+		for _, ev := range evs[:n] {
+			if c, ok := ev.(rdma.Completed); ok {
+				if c.Outcome != rdma.Landed {
+					b.Fatal(c.Err)
+				}
+				done++
+			}
+		}
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"kvferry/transport/rdma/internal/provider"
 )
 
-// efa is what the provider of that name has beyond TCP. It is zero for tcp.
-type efa struct {
+// efaState is what the provider efa has beyond TCP. It is zero for tcp.
+type efaState struct {
 	cards reads.Cards
 
 	// Guarded by Provider.mu.
@@ -21,7 +21,7 @@ type efa struct {
 // ListenEFA starts the provider efa, and takes over the cards. Only KVFerry's own packages can open those: programs
 // ask for the provider in node.Config.
 func ListenEFA(c Config, cards reads.Cards) (*Provider, error) {
-	p, err := start("efa", c, efa{cards: cards, rings: map[rdma.RegionID]reads.Region{}, met: map[string]reads.Peer{}})
+	p, err := start("efa", c, efaState{cards: cards, rings: map[rdma.RegionID]reads.Region{}, met: map[string]reads.Peer{}})
 	if err != nil {
 		return nil, errors.Join(err, cards.Close())
 	}
