@@ -75,7 +75,7 @@ func wantNoLanding(t *testing.T, source *efatest.Host, to rdmatest.Region) {
 	source.Heal()
 	time.Sleep(mistakeTime)
 	if n := bytes.Count(to.Memory.Bytes(), []byte{reused}); n != heldBytes {
-		t.Errorf("%d bytes have landed in memory that was given back", heldBytes-n)
+		t.Fatalf("%d bytes have landed in memory that was given back", heldBytes-n)
 	}
 }
 
