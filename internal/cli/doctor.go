@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"io"
 	"math"
@@ -22,6 +23,8 @@ type doctorFlags struct {
 	output  output
 	sysfs   string
 	environ []string
+
+	cancelRead bool
 }
 
 func newDoctorCommand() *cobra.Command {
@@ -46,6 +49,9 @@ On RoCE it picks each port's address by these criteria, in order:
   3. The interface does not belong to a container or a bridge.
   4. IPv4 comes before IPv6, and IPv6 before link-local.
 
+On AWS, the provider efa takes the place of verbs, and uses all EFA cards that can read. The
+settings providers, require, paths and tls-cert can rule it out.
+
 --device overrides this choice. --near shows the ports that an engine would use if its memory
 were close to a PCI device, such as a GPU, or on a NUMA node.
 
@@ -64,6 +70,8 @@ docs/rdma.md explains how to set up a host and what RDMA errors mean.`,
 	f.output.add(c)
 	flags.StringVar(&f.sysfs, "sysfs", "/sys", "mount point of sysfs")
 	_ = flags.MarkHidden("sysfs")
+	flags.BoolVar(&f.cancelRead, "cancel-read", false, "for the selftest: cancel a read of an EFA card, and print only the verdict")
+	_ = flags.MarkHidden("cancel-read")
 	return c
 }
 
@@ -132,6 +140,8 @@ type doctorResult struct {
 	Near      []string     `json:"near,omitempty"`
 	NearWhy   string       `json:"near_why,omitempty"`
 	Warnings  []string     `json:"warnings,omitempty"`
+
+	ofEFA []verbs.Choice // the ports that efa uses
 }
 
 func doctor(w io.Writer, f *doctorFlags, open func() (limiter, error)) error {
@@ -139,12 +149,15 @@ func doctor(w io.Writer, f *doctorFlags, open func() (limiter, error)) error {
 	if err != nil {
 		return err
 	}
+	if f.cancelRead {
+		return json.NewEncoder(w).Encode(tryCancel(f.sysfs, r.ofEFA))
+	}
 	return f.output.print(w, jsonLines(r), r.write)
 }
 
 func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error) {
 	r := &doctorResult{Ports: []doctorPort{}, Used: []string{}}
-	config, err := r.readSettings(f)
+	config, cards, err := r.readSettings(f)
 	if err != nil {
 		return nil, err
 	}
@@ -156,11 +169,11 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 	if err != nil {
 		return nil, err
 	}
-	chosen, passed, err := verbs.Choose(devices, config.Devices)
+	ports, err := choosePorts(devices, config.Devices, cards)
 	if err != nil && len(f.devices) == 0 { // whoever has set rdma-device needs to see the ports to correct it
 		r.Warnings = append(r.Warnings, fmt.Sprintf("a node would not start: rdma-%v; the ports are shown without this setting", err))
 		config.Devices = nil
-		chosen, passed, err = verbs.Choose(devices, nil)
+		ports, err = choosePorts(devices, nil, cards)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("--%w", err)
@@ -168,14 +181,16 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 	if r.Memlock, err = memlock(); err != nil {
 		return nil, err
 	}
+	chosen, passed := ports.chosen, ports.passed
 	lib, err := open()
 	r.Loaded = err == nil
 	if err != nil {
 		r.LoadError = err.Error()
 		chosen, passed = nil, append(passed, passAll(chosen, "it would be used, but libibverbs cannot be loaded")...)
-	} else {
+	} else if !ports.byEFA {
 		chosen, passed = r.survey(lib, config, devices, chosen, passed, f.getenv)
 	}
+	passed = append(passed, ports.whyNoEFA...)
 	for i := range devices {
 		for _, p := range portsToShow(&devices[i]) {
 			r.Ports = append(r.Ports, examinePort(&devices[i], &p, config, chosen, passed, lib, r.Loaded))
@@ -184,7 +199,11 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 	for _, c := range chosen {
 		r.Used = append(r.Used, c.Name())
 	}
-	r.checkSwitches(f, devices)
+	if ports.byEFA {
+		r.ofEFA = chosen
+	} else { // switches matter only to the direct path
+		r.checkSwitches(f, devices)
+	}
 	if f.near != "" && r.Loaded {
 		near, why := verbs.Near(chosen, place)
 		r.NearWhy = why

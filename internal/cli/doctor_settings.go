@@ -8,6 +8,7 @@ import (
 
 	"kvferry/internal/cli/settings"
 	"kvferry/internal/fabricenv"
+	"kvferry/internal/paths"
 	"kvferry/transport/rdma/verbs"
 )
 
@@ -17,19 +18,21 @@ func (f *doctorFlags) getenv(name string) string {
 
 // readSettings returns the configuration that a node would have in this environment, with the ports of
 // --device.
-func (r *doctorResult) readSettings(f *doctorFlags) (c verbs.Config, err error) {
-	c, err = settings.Load(pflag.NewFlagSet("", pflag.ContinueOnError), f.environ).RDMA()
+func (r *doctorResult) readSettings(f *doctorFlags) (c verbs.Config, cards paths.CardSettings, err error) {
+	loaded := settings.Load(pflag.NewFlagSet("", pflag.ContinueOnError), f.environ)
+	cards = loaded.Cards()
+	c, err = loaded.RDMA()
 	if err != nil {
 		r.Warnings = append(r.Warnings, "a node would not start: "+err.Error())
 	}
 	c.Sysfs = f.sysfs
 	if len(f.devices) == 0 {
-		return c, nil
+		return c, cards, nil
 	}
 	if c.Devices, err = parsePicks(f.devices); err != nil {
-		return c, fmt.Errorf("--%w", err)
+		return c, cards, fmt.Errorf("--%w", err)
 	}
-	return c, nil
+	return c, cards, nil
 }
 
 // survey returns the ports that a node would use, and records its warnings about ports and how the variables of other libraries differ.

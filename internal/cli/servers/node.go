@@ -22,7 +22,7 @@ type node struct {
 }
 
 // providers lists all providers, fastest first.
-var providers = []string{paths.SameHost, paths.Card, "tcp"}
+var providers = []string{paths.SameHost, paths.Card, paths.EFA, "tcp"}
 
 // ofNodes holds the settings that two nodes must share. Files may lie elsewhere on each host.
 var ofNodes = []fact{
@@ -83,6 +83,12 @@ func (s *server) readNode() error {
 	s.node = &node{allowed: c.Providers, text: cmp.Or(strings.Join(given, " "), "the defaults")}
 	if len(c.Providers) == 0 {
 		s.node.allowed = providers
+	}
+	if checked.Cards.WhyNotEFA() != "" {
+		s.node.allowed = slices.DeleteFunc(slices.Clone(s.node.allowed), func(name string) bool { return name == paths.EFA })
+	}
+	if checked.Cards.Certificates && len(c.Providers) == 0 {
+		s.node.text += " (with certificates, efa must be named)"
 	}
 	s.node.Policy, err = paths.Parse(c.Paths, c.Require, c.Verify, providers)
 	return err

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"kvferry/internal/paths"
 	"kvferry/node"
 )
 
@@ -22,6 +23,7 @@ var ofHost = []string{
 type Elsewhere struct {
 	Config node.Config // without what the files hold
 	Unseen []string    // the variables that only the node's host can check in full
+	Cards  paths.CardSettings
 }
 
 // CheckElsewhere checks the variables of a node on another host as Config does, but asks this host nothing.
@@ -45,7 +47,7 @@ func CheckElsewhere(environ []string, partial bool) (Elsewhere, error) {
 		s.node.Bind = net.JoinHostPort("127.0.0.1", port)
 	}
 	s.checkValues()
-	return Elsewhere{s.derived().node, unseen}, s.Err()
+	return Elsewhere{s.derived().node, unseen, s.Cards()}, s.Err()
 }
 
 func isWildcard(bind string) bool {

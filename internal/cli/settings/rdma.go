@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strconv"
 
+	"kvferry/internal/paths"
+	"kvferry/node"
 	"kvferry/transport/rdma/verbs"
 )
 
@@ -54,6 +56,13 @@ func (s *Settings) parseDevices() {
 			s.node.Verbs.Devices = append(s.node.Verbs.Devices, pick)
 		}
 	}
+}
+
+// Cards returns the settings that decide between verbs and efa, except rdma-device. It reads no further file.
+func (s *Settings) Cards() paths.CardSettings {
+	c := &s.node
+	policy, _ := paths.Parse(c.Paths, c.Require, c.Verify, node.Providers()) // Config reports the error
+	return paths.CardSettings{Policy: policy, Providers: c.Providers, Certificates: s.tls.CertFile != ""}
 }
 
 // RDMA returns the configuration of the verbs provider, and the problems found so far. Unlike Config, it
