@@ -38,6 +38,8 @@ func (c *Checker) newScratch(ctx context.Context, slots *semaphore.Weighted, p p
 		slots.Release(1)
 		return nil, err
 	}
+	memory.SetPinned() // like a ring, or efa would send it through its socket
+
 	_, _ = p.noise(stride).Read(memory.Bytes()) // never fails
 	s := &scratch{node: c, slots: slots, memory: memory, wake: make(chan struct{}, 1)}
 	s.owner = c.Env.System.Root.SpawnPrefix(actor.PropsFromFunc(s.receive), "preflight")

@@ -12,6 +12,7 @@ import (
 
 	"kvferry/internal/observe/status"
 	"kvferry/node"
+	"kvferry/tests/support/efatest"
 	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
@@ -36,6 +37,30 @@ func (c *cluster) preflight(body string) map[string][]status.Check {
 	}
 	c.eventually("scratch memory to be freed", func() bool { return !c.scratchMapped() })
 	return byKind
+}
+
+func TestPreflightOverEFAUsesEveryCard(t *testing.T) {
+	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
+		c := newCluster(t)
+		hosts := map[string]*efatest.Host{"a": f.Small(), "b": f.Small()}
+		for name, host := range hosts {
+			c.start(name, func(c *node.Config) {
+				c.Providers = []string{"efa"}
+				c.Verbs.Sysfs = host.Sysfs
+			})
+		}
+		data := c.preflight("")["data"]
+		if len(data) != 2 || slices.ContainsFunc(data, func(c status.Check) bool { return !c.OK || c.Provider != "efa" }) {
+			t.Fatalf("got %+v, want a check over efa in each direction", data)
+		}
+		for _, host := range hosts {
+			for _, card := range host.Cards {
+				if read := host.Card(card).Counters().BytesInto; uint64(read) < data[0].Bytes/4 {
+					t.Errorf("%s has read %d bytes, want about half of %d", card, read, data[0].Bytes)
+				}
+			}
+		}
+	})
 }
 
 func TestPreflightOfANewCluster(t *testing.T) {
