@@ -143,7 +143,10 @@ class Side:
         self._near = ",".join(port["name"] + (f"/{port['gid']['index']}" if "gid" in port else "") for port in near)
         fields = "name", "driver", "firmware", "link", "gbps", "numa", "state", "used", "why", "no_gid_table"
         cards = [{field: port.get(field, "") for field in fields} for port in doctor["ports"]]
-        return {"versions": versions.line(), "program": program, "cards": cards, "warnings": doctor.get("warnings", []), "ranks": ranks}
+        of_doctor = {"cards": cards, "warnings": doctor.get("warnings", [])}
+        if any(card["used"] and card["driver"] == "efa" for card in cards):
+            of_doctor["cancel_read"] = json.loads(nodes.output(self._environment, "doctor", "--cancel-read"))
+        return {"versions": versions.line(), "program": program, "ranks": ranks, **of_doctor}
 
     def _start(self, way: Sequence[Any], join: str = "") -> None:
         path, provider, verify, near = way

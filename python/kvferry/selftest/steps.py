@@ -12,15 +12,18 @@ from .side import Asked, Way
 from .trial import Sides, Wrong
 from .verdicts import RIGHT
 
-# The paths and providers that a cache can take if its node cannot map it, fastest between hosts first.
-WAYS = (("direct", "verbs"), ("ring", "verbs"), ("ring", "shm"), ("ring", "tcp"))
+# The paths and providers that a cache can take if its node cannot map it, fastest between hosts first, by the kind of cards.
+WAYS = {
+    "verbs": (("direct", "verbs"), ("ring", "verbs"), ("ring", "shm"), ("ring", "tcp")),
+    "efa": (("ring", "efa"), ("ring", "shm"), ("ring", "tcp")),
+}
 
 
 def on_one_host(report: Report, prefill: Asked, decode: Asked, timed: bool) -> None:
     """Tries the user's settings, each width of the kernel, each way, and the GPUs' link."""
     sides = Sides(report, prefill, decode)
     device = sides.hosts[0]["ranks"][0]["device"]
-    report.add(*verdicts.topology(sides.hosts, one_host=True))
+    report.add(*verdicts.topology(sides.hosts, one_host=True), *verdicts.fences(sides.hosts, one_host=True))
     with _step(report, "with your settings"), sides.trial(Way(verify="all"), "check"):
         sides.move()
         way = verdicts.way(sides.both("status"))
@@ -32,7 +35,9 @@ def on_one_host(report: Report, prefill: Asked, decode: Asked, timed: bool) -> N
         sides.move()
         report.add(Finding("words of 16, 4 and 1 bytes, and views: every byte is right"))
     clock = _Clock(report, sides, device == "cuda") if timed else None
-    for path, provider in WAYS[device == "cpu" :]:
+    for path, provider in WAYS[verdicts.provider(sides.hosts[0])]:
+        if path == "direct" and device == "cpu":
+            continue
         name = f"{path} by {provider}"
         with _step(report, name):
             try:
@@ -55,7 +60,7 @@ def between_hosts(report: Report, prefill: Asked, decode: Asked, timed: bool) ->
     """Tries the user's settings between each rank of prefill and each of decode, and then the GPUs' link."""
     sides = Sides(report, prefill, decode)
     hosts = sides.hosts
-    report.add(*verdicts.topology(hosts, one_host=False))
+    report.add(*verdicts.topology(hosts, one_host=False), *verdicts.fences(hosts, one_host=False))
     if fault := verdicts.of_hosts(hosts):
         raise Failure(fault.text, fault.detail)
     timed = timed and hosts[1]["timed"]
@@ -66,7 +71,7 @@ def between_hosts(report: Report, prefill: Asked, decode: Asked, timed: bool) ->
             except Wrong:
                 report.add(*verdicts.dead_rails(hosts, sides.rails(settled=True)))
                 raise
-            report.add(*verdicts.dead_rails(hosts, sides.rails(settled=True)))
+            report.add(*verdicts.dead_rails(hosts, sides.rails(settled=True)), *verdicts.unused_efa(hosts, sides.both("status")))
             if not timed:
                 report.add(*verdicts.far_rails(hosts, sides.move_each("looking for far cards with")))
             way = verdicts.way(sides.both("status"))
@@ -82,7 +87,7 @@ def between_hosts(report: Report, prefill: Asked, decode: Asked, timed: bool) ->
 
 def _time_registration(report: Report, sides: Sides, sharers: int) -> None:
     """Attaches most of each rank's GPU, all at once, as a server does. sharers: the ranks on one GPU."""
-    if not all(any(card["used"] for card in host["cards"]) for host in sides.hosts):
+    if not all(verdicts.provider(host) == "verbs" and any(card["used"] for card in host["cards"]) for host in sides.hosts):
         return
     with _step(report, "a cache of a real size"):
         sizes = sides.both("fill", sharers=sharers)
@@ -143,6 +148,8 @@ class _Clock:
 
     def _provider(self, name: str) -> float:
         """Returns the GB/s of the same rooms without a GPU, a ring or sums, by the cards of the same GPUs. It is 0 if they cannot run."""
+        if name == "efa":  # without a ring, its payload takes the socket
+            return 0
         if name not in self._providers:
             self._providers[name] = 0
             try:

@@ -88,7 +88,7 @@ if "kvferry.selftest.rank" in sys.orig_argv:
         rank.Rank.survive = lambda self, survive=rank.Rank.survive: (act(self), survive(self))[1]
 elif "kvferry.selftest" in sys.orig_argv:
     from kvferry.selftest import links, steps
-    steps.WAYS = ()
+    steps.WAYS = dict.fromkeys(steps.WAYS, ())
     def check(self, check=links._Link.check):
         note.write_text(self._path)
         if lines[self._path] == "# by the ring":
