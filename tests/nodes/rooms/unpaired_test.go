@@ -35,7 +35,7 @@ func TestARoomThatNeverPairsGivesTheRegistrysReasonOnce(t *testing.T) {
 			named := pipelined(t, 4, 1)
 			named.Instance = "prefill-a"
 			return c.Prefill(named), c.Decode(pipelined(t, 4, 1))
-		}, "no receiver granted", "no prefill instance of that name, but prefill-a"},
+		}, "decode did not ask for this cache", "no prefill instance of that name, but prefill-a"},
 		"both share a node": {func(t *testing.T, c *nodetest.Cluster) (*node.Prefill, *node.Decode) {
 			n := c.Start(c.Config())
 			p, errP := n.AttachPrefill(t.Context(), pipelined(t, 4, 1))
