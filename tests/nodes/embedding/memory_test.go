@@ -239,3 +239,20 @@ func TestNoTransferBeginsAfterMemoryIsHandedBack(t *testing.T) {
 		})
 	}
 }
+
+func TestOwnPagesOnOneSideIsTheOnlyReason(t *testing.T) {
+	for _, side := range []string{"prefill", "decode"} {
+		nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
+			p := c.Prefill(small(side == "prefill"))
+			d := c.Decode(small(side == "decode"))
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			want := "only " + side + " allocates its own pages: set OwnPages"
+			for _, err := range []error{p.Node().WaitPaired(ctx, "prefill", "decode"), d.Node().WaitPaired(ctx, "prefill", "decode")} {
+				if got := fmt.Sprint(err); !strings.Contains(got, want) || strings.Contains(got, "differ") {
+					t.Errorf("got %s, want only %q", got, want)
+				}
+			}
+		})
+	}
+}
