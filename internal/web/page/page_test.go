@@ -305,3 +305,38 @@ func TestPageFromEmptyToLargeToGone(t *testing.T) {
 	p.WaitText("header", "seen from gpu-9", "Updating")
 	p.check(`!$("#notices").innerText`)
 }
+
+func TestRoomsShowLongNamesInOneLineAndTheirChecksums(t *testing.T) {
+	const prefillPod, decodePod = "llama-70b-prefill-7d9f8b6c5-x2x4z", "llama-70b-decode-5c6b8f9d7-q7k2m"
+	c, prefill, decode := twoNodes(t, 1)
+	verify := func(c *node.Config) { c.Verify = "all" }
+	longPrefill := c.Attach(c.Start(prefillPod, verify), "prefill", prefillPod+"_8100_d3976104", 1)
+	longDecode := c.Attach(c.Start(decodePod, verify), "decode", decodePod+"_8200_510cbfff", 2)
+	c.Pair(longPrefill, longDecode)
+	c.Abort(prefill, decode, 7001, "", "the client disconnected")
+	c.Abort(longPrefill, longDecode, 7002, "", "the client disconnected")
+	p := open(t, urlOf(decode.Node))
+	p.WaitText("#ended", "7001", "7002", "prefill-a", "decode-a", prefillPod, decodePod)
+	p.Resize(1360, 950)
+	p.check(`new Set([...$$("#ended .side-row > :first-child")].map(name => name.offsetHeight)).size == 1`)
+	p.check(`$("#ended [title^=` + prefillPod + `_8100_d3976104]")`)
+
+	for room := uint64(7003); room <= 7008; room++ {
+		c.Complete(longPrefill, longDecode, room, "chatcmpl-8f14e45fceea167a5a36dedd4bea2543").Free()
+	}
+	c.Receive(longPrefill, longDecode, 7009, "")
+	p.WaitText("#ended", "7008")
+	p.WaitText("#live", "7009")
+	p.audit("pods")
+	p.Visit(p.base + "#room=7008")
+	p.WaitText("#room", prefillPod+"_8100_d3976104")
+	p.WaitText("#room .facts", "Checksums", "equal")
+	p.audit("verified")
+
+	c.Complete(prefill, decode, 7010, "").Free()
+	p.Visit(p.base + "#room=7010")
+	p.WaitText("#room .facts", "7010", "Checksums", "unchecked")
+	p.Visit(p.base + "#room=7009")
+	p.WaitText("#room .facts", "7009", "live")
+	p.check(`!$("#room .facts").innerText.includes("Checksums")`)
+}

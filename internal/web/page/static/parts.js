@@ -34,8 +34,8 @@ export function duration(seconds) {
 // Each tone has a symbol, so that colour is never the only signal.
 export const symbols = {good: '✓', busy: '●', warn: '!', bad: '✕'};
 const tones = {
-  ready: 'good', alive: 'good', complete: 'good', live: 'busy', room: 'busy',
-  failed: 'bad', dead: 'bad', lost: 'bad', silent: 'bad', unreachable: 'bad', mismatched: 'bad', quarantine: 'bad',
+  ready: 'good', alive: 'good', complete: 'good', equal: 'good', live: 'busy', room: 'busy',
+  failed: 'bad', dead: 'bad', lost: 'bad', silent: 'bad', unreachable: 'bad', mismatched: 'bad', different: 'bad', quarantine: 'bad',
 };
 export const toneOf = state => tones[state] ?? 'warn';
 export const badge = (text, tone = toneOf(text)) => h('span.badge', {class: tone}, h('span', {'aria-hidden': true}, symbols[tone]), text);

@@ -1,6 +1,6 @@
 // One room on both sides.
 import {h} from './dom.js';
-import {badge, bytes, clock, count, duration, empty, engineOf, groups, missingNotices, most, number, roomID, sum} from './parts.js';
+import {badge, bytes, clock, count, distinct, duration, empty, engineOf, groups, missingNotices, most, number, roomID, sum} from './parts.js';
 import {bar, explain, groupRooms, roles, stages, stateBadge, summary} from './rooms.js';
 
 const advice = {
@@ -27,12 +27,13 @@ export function roomDetail({entries, pools, omitted, missing}) {
 function oneRoom(room, pools) {
   const fact = (name, value) => value && h('div', h('dt', name), h('dd', value));
   const cached = most(room.all, r => r.prefix ?? 0);
+  const checksums = distinct(room.all.map(r => r.checksums));
   const failed = groups(room.sides.map(side => side.lead).filter(r => r.cause), r => r.cause.text);
   return h('article', {key: room.id},
     h('dl.facts',
       fact('Room', h('span.id', room.id)), fact('State', badge(room.lead.outcome ?? 'live')), fact('Time', duration(room.seconds)),
       fact('Opened', clock(room.start * 1000)), fact('Tokens', [number(most(room.all, r => r.tokens)), cached > 0 && ` (${number(cached)} cached)`]),
-      fact('Request', room.requests)),
+      fact('Checksums', checksums.length > 0 && checksums.map(verdict => badge(verdict))), fact('Request', room.requests)),
     summary(room.all) && h('p.lead', summary(room.all)),
     failed.map(([{cause}]) => h('div.notice.bad',
       h('strong', cause.text), h('p', advice[cause.class]),

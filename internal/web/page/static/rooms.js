@@ -64,7 +64,7 @@ export function summary(ranks) {
 function waterfall(rooms) {
   const seconds = most(rooms, room => room.seconds);
   const sideRow = ({lead, ranks, bytes: moved}) => h('div.side-row',
-    h('span', h('span.role', lead.role), ' ', engineOf(lead)), bar(lead, seconds),
+    h('span.engine', h('span.role', lead.role), h('span.tail', {title: engineOf(lead)}, h('bdi', engineOf(lead)))), bar(lead, seconds),
     h('span.figure', duration(lead.seconds)), h('span.figure.muted', bytes(moved)), h('span', stateBadge(lead), ' ', summary(ranks) ?? explain(lead)));
   return h('ul.rows.waterfall', rooms.map(room =>
     h('li', {key: room.id}, h('div', roomLink(room.lead), h('small', room.requests)), h('div', room.sides.map(sideRow)))));
