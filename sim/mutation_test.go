@@ -25,6 +25,7 @@ type mutation struct {
 
 	// The "why" field explains why this mutation alone breaks no rule. If a second safeguard hides the
 	// mistake, the "with" field names the mutation that removes that safeguard.
+	// An edit that no search finds has no mutation, and is only described in resultsFile.
 	with, why string
 }
 

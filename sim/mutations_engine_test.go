@@ -174,11 +174,6 @@ var engineMutations = []mutation{
 		edits: []edit{{"internal/engine/rooms.go", "if r.exited.unsettled > 0 {", "if false {"}},
 	},
 	{
-		name: "crash-after-excuse-fails", rule: "crashes: a sender's final ExcusedAck does not count as its vote",
-		why:   "it shows only if the excuse comes after the last Done, just before a crash; TestRoomNotesTheVoteOfASender covers it",
-		edits: []edit{{"internal/engine/room.go", ", *messages.ExcusedAck:", ":"}},
-	},
-	{
 		name: "decode-ranks-choose", rule: "order: each decode rank chooses among its queued requests by itself",
 		edits: []edit{
 			{"internal/engine/pooled_queue.go", "case head.follows:", "case false:"},

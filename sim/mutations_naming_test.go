@@ -8,11 +8,6 @@ var namingMutations = []mutation{
 		edits: []edit{{"internal/engine/pages.go", "if by := owner[page]; by != 0 {", "if by := owner[page]; by != 0 && by == h {"}},
 	},
 	{
-		name: "page-named-twice", rule: "pages: a room may name a page twice",
-		why:   "the plan of a room refuses such pages too",
-		edits: []edit{{"internal/engine/pages.go", "if by := owner[page]; by != 0 {", "if by := owner[page]; by != 0 && by != h {"}},
-	},
-	{
 		name: "slot-of-two", rule: "pages: a slot is given to a room although another one may write it",
 		edits: []edit{{"internal/engine/pages.go", "return tables, append(slices.Clone(tables), kv.PoolTable{Window: SlotsWindow, PageTable: kv.PageTable{Pages: []uint32{q.Slot}}}), nil", "return tables, tables, nil"}},
 	},
@@ -31,11 +26,6 @@ var namingMutations = []mutation{
 	{
 		name: "held-forgotten", rule: "pages: an engine that attaches again may name pages that its earlier rooms may write",
 		edits: []edit{{"internal/engine/machine.go", "n.inherit(c.Naming.Held)", "n.inherit(nil)"}},
-	},
-	{
-		name: "number-again", rule: "rooms: a room number may be used again when its room has ended",
-		why:   "the record of the room's outcome refuses the number too",
-		edits: []edit{{"internal/engine/naming.go", " || m.numbers.used(m.now, number, limit)", ""}},
 	},
 	{
 		name: "number-of-open-room", rule: "rooms: the number of an open room may be used again",
@@ -78,22 +68,12 @@ var namingMutations = []mutation{
 		edits: []edit{{"internal/engine/chunk.go", "if t.First < have.First || t.First > end {", "if t.First < have.First {\n\t\treturn nil\n\t}\n\tif t.First = min(t.First, end); t.First > end {"}},
 	},
 	{
-		name: "value-of-any-size", rule: "writing: prefill does not check the size of the value",
-		why:   "the receiver checks it too",
-		edits: []edit{{"internal/engine/chunk.go", "len(c.Value) != n.m.config.Naming.ValueBytes:", "len(c.Value) > 1<<20:"}},
-	},
-	{
 		name: "windows-with-each", rule: "writing: every chunk must name the window's pages, not only the last",
 		edits: []edit{{"internal/engine/chunk.go", "Last: c.Last, WindowsLast: true,", "Last: c.Last,"}},
 	},
 	{
 		name: "windows-of-last-chunk", rule: "writing: only the last chunk's tokens of a window are sent",
 		edits: []edit{{"kv/plan.go", "\t\treturn 0, c.To\n", "\t\treturn c.From, c.To\n"}},
-	},
-	{
-		name: "length-not-compared", rule: "opening: a writer does not compare the length of its prompt with decode's",
-		why:   "the last chunk has to end where decode's prompt does",
-		edits: []edit{{"transfer/sender_own.go", "case length != s.prompt.Length:", "case length != s.prompt.Length && s.unpinned:"}},
 	},
 	{
 		name: "hash-not-compared", rule: "opening: a writer does not compare the hash of its prompt with decode's",
@@ -137,10 +117,5 @@ var namingMutations = []mutation{
 	{
 		name: "value-not-sent", rule: "outcome: Done does not carry the value",
 		edits: []edit{{"transfer/sender_write.go", "\t\t\t\tdone.Value = []byte(s.chunks[len(s.chunks)-1].Value)\n", ""}},
-	},
-	{
-		name: "granted-by-one", rule: "opening: Granted is sent after the first of several grants",
-		why:   "chunks wait for the other grants, so it only holds pages longer",
-		edits: []edit{{"transfer/sender_own.go", "len(s.unanswered()) > 0 {", "len(s.unanswered()) == len(s.targets) {"}},
 	},
 }

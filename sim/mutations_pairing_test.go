@@ -15,17 +15,7 @@ var linkMutations = []mutation{
 		name: "numbers-reset-on-reconnect", rule: "messages: sequence numbers restart with each generation",
 		edits: []edit{{"pairing/link_hello.go", "\tl.resend.reset()\n\tl.sendHello()", "\tl.resend.reset()\n\tl.sent = 0\n\tl.sendHello()"}},
 	},
-	{
-		name: "highest-seen-ignored", rule: "messages: a Link ignores the highest sequence number that its peer has seen",
-		why:   "a new Link starts above all earlier numbers",
-		edits: []edit{{"pairing/link_envelope.go", "\tl.sent = latest(l.sent, e.GetPing().GetNumberSeen(), e.GetHello().GetNumberSeen(), e.GetHelloAck().GetNumberSeen())\n", ""}},
-	},
 
-	{
-		name: "taken-before-hello", rule: "messages: envelopes are accepted before a hello",
-		why:   "envelopes of an earlier Link have lower numbers",
-		edits: []edit{{"pairing/link_envelope.go", "if !l.greeted && !l.confirms(e.GetPing()) {", "if !l.greeted && l.phase == 0 {"}},
-	},
 	{
 		name: "other-life-taken", rule: "messages: an envelope from or for another incarnation is accepted",
 		edits: []edit{{"pairing/link_envelope.go", "if from != l.c.Peer || to != l.c.Self {", "if from.Name != l.c.Peer.Name || to.Name != l.c.Self.Name {"}},
@@ -55,11 +45,6 @@ var linkMutations = []mutation{
 		},
 	},
 	{
-		name: "old-answer-taken", rule: "pairing: the answer to another hello is accepted",
-		why:   "the next ping shows that the generations differ",
-		edits: []edit{{"pairing/link_hello.go", "case l.phase == proposing && l.oursIn(g) == l.nonce && g.Number > l.top:", "case l.phase == proposing && g.Number > l.top:"}},
-	},
-	{
 		name: "moved-on-unnoticed", rule: "pairing: a ping with another generation is ignored",
 		edits: []edit{
 			{"pairing/link_live.go", "} else if l.agreed() && p.GetGeneration().Rdma() != l.gen {", "} else if l.agreed() && l.closed {"},
@@ -69,16 +54,6 @@ var linkMutations = []mutation{
 	{
 		name: "up-by-answer", rule: "pairing: a Link goes up before it knows that its answer arrived",
 		edits: []edit{{"pairing/link_session.go", "\tif l.phase == connecting {\n\t\tl.goUp()\n\t}\n}", "\tif l.phase == connecting || l.phase == answering {\n\t\tl.greeted = true\n\t\tl.goUp()\n\t}\n}"}},
-	},
-	{
-		name: "loss-is-fence", rule: "pairing: a Link does not fence a peer that is declared dead",
-		why:   "the supervisor of the links fences the remaining generations",
-		edits: []edit{{"pairing/link_live.go", "\tl.fail(cause)\n\tl.phase = ended", "\tl.opened = false\n\tl.fail(cause)\n\tl.phase = ended"}},
-	},
-	{
-		name: "closed-before-fence", rule: "pairing: a Link closes before its fences have returned",
-		why:   "the next Link fences those generations before it sends anything",
-		edits: []edit{{"pairing/link.go", "\tif len(l.fences) > 0 {\n\t\treturn\n\t}\n\tswitch {", "\tif len(l.fences) > 0 && l.phase != ended {\n\t\treturn\n\t}\n\tswitch {"}},
 	},
 	{
 		name: "fence-leaves-nothing-open", rule: "transport: a Link does not report the grants that a fence left open",
@@ -97,11 +72,6 @@ var linkMutations = []mutation{
 		edits: []edit{{"pairing/link_session.go", "if n := slices.Index(l.fences, ev.Generation); n >= 0 {\n\t\tl.fences = slices.Delete(l.fences, n, n+1)", "if n := slices.Index(l.fences, ev.Generation); n >= 0 {\n\t\tl.fences = nil"}},
 	},
 	{
-		name: "redial-undamped", rule: "pairing: redials do not back off",
-		why:   "it costs messages",
-		edits: []edit{{"pairing/link_session.go", "wait := min(l.c.Limits.RedialMin<<min(l.attempts, 16), l.c.Limits.RedialMax)", "wait := l.c.Limits.RedialMin / 50"}},
-	},
-	{
 		name: "hello-once", rule: "messages: a hello is not repeated",
 		edits: []edit{
 			{"pairing/link.go", "l.sendHello()", "l.resend.next(l.now, l.c.Limits.ResendMin, l.c.Limits.ResendMax, 0)"},
@@ -110,14 +80,6 @@ var linkMutations = []mutation{
 	{
 		name: "answer-not-repeated", rule: "messages: a repeated hello is not answered",
 		edits: []edit{{"pairing/link_hello.go", "l.theirs():\n\t\tl.sendAck()", "l.theirs():"}},
-	},
-	{
-		name: "no-connect-limit", rule: "deadlines: connecting a generation has no time limit",
-		why: "a lost answer is repeated",
-		edits: []edit{
-			{"pairing/link.go", "\tcase answering, connecting:\n\t\tif due(l.limitAt) {\n\t\t\tl.onLimit()\n\t\t}\n", ""},
-			{"pairing/link.go", "\tcase answering, connecting:\n\t\td = earlier(d, l.limitAt)\n", ""},
-		},
 	},
 	{
 		name: "never-suspect", rule: "pairing: a link that misses pings does not become suspect",
@@ -131,16 +93,6 @@ var linkMutations = []mutation{
 		},
 	},
 	{
-		name: "deaf-is-well", rule: "pairing: a ping counts as an answer although it shows that the peer receives nothing",
-		why:   "the session breaks too, or gossip declares the peer dead",
-		edits: []edit{{"pairing/link_live.go", "return p != nil && later(l.sentBefore[1], p.GetNumberSeen())", "return p != nil && l.closed"}},
-	},
-	{
-		name: "probe-without-limit", rule: "pairing: a probe has no limit",
-		why:   "gossip declares the peer dead too",
-		edits: []edit{{"pairing/link_live.go", "\tl.probeAt = l.now.Add(l.c.Limits.ProbeTimeout)\n", "\tl.probeAt = l.now.Add(1000 * l.c.Limits.ProbeTimeout)\n"}},
-	},
-	{
 		name: "disconnect-unnoticed", rule: "pairing: a broken session is not replaced",
 		edits: []edit{{"pairing/link_session.go", "if !l.opened || ev.Generation != l.gen {\n\t\treturn\n\t}\n\ttext := \"session lost\"", "if !l.opened || ev.Generation != l.gen || l.phase == up {\n\t\treturn\n\t}\n\ttext := \"session lost\""}},
 	},
@@ -149,65 +101,12 @@ var linkMutations = []mutation{
 // directoryMutations are mutations of pairing.Directory, and of cluster.View below it.
 var directoryMutations = []mutation{
 	{
-		name: "former-holder-not-fenced", rule: "pairing: a new incarnation is paired before the old one is fenced",
-		why:   "a Link first fences what an earlier incarnation left",
-		edits: []edit{{"pairing/roster.go", "for _, u := range s.unfenced {", "for _, u := range s.unfenced[:0] {"}},
-	},
-	{
-		name: "replaced-though-alive", rule: "pairing: a contender replaces a live engine",
-		why:   "no two live nodes claim one rank in the simulator",
-		edits: []edit{{"pairing/position.go", "case ev.Alive:\n\t\t\td.rejectContenders(s)", "case ev.Alive && len(s.contenders) == 0:\n\t\t\td.rejectContenders(s)"}},
-	},
-	{
-		name: "contender-never-reconsidered", rule: "pairing: a rejected contender is never reconsidered",
-		why:   "no two live nodes claim one rank in the simulator",
-		edits: []edit{{"pairing/position.go", "\t\t\ts.asked, s.retryAt = false, time.Time{}\n\t\t\td.settle(s)\n", "\t\t\ts.retryAt = time.Time{}\n"}},
-	},
-	{
-		name: "superseded-heard", rule: "pairing: messages of a replaced incarnation are accepted",
-		why: "gossip lists one incarnation of a node at a time",
-		edits: []edit{
-			{"pairing/catalog.go", "\tif n.superseded {", "\tif n.superseded && n.up {"},
-			{"pairing/readiness.go", "if n.superseded {", "if n.superseded && n.up {"},
-		},
-	},
-	{
-		name: "same-address-not-replaced", rule: "pairing: another incarnation at the same address does not replace the old one",
-		why:   "gossip declares the old incarnation dead",
-		edits: []edit{{"pairing/position.go", "if c.node == s.holder.node || d.supersedes(c.node, s.holder.node) {", "if c.node == s.holder.node {"}},
-	},
-	{
 		name: "loss-not-reported", rule: "draining: engines do not learn that another engine is lost",
 		edits: []edit{{"pairing/position.go", "\td.emit(EngineLost{Engine: old.Engine, Cause: cause})\n", ""}},
 	},
 	{
 		name: "pairing-kept", rule: "pairing: a pairing survives a change of its rosters",
 		edits: []edit{{"pairing/pair.go", "if p.pairing != nil && (!whole || p.pairing.PrefillRoster != prefill.hash || p.pairing.DecodeRoster != decode.hash) {", "if p.pairing != nil && p.name.prefill == \"\" {"}},
-	},
-	{
-		name: "roster-served-in-part", rule: "pairing: a pairing is kept while a roster is incomplete",
-		why:   "open rooms learn of the lost engine, and new rooms time out",
-		edits: []edit{{"pairing/pair.go", "if p.pairing != nil && (!whole || p.pairing.PrefillRoster", "if p.pairing != nil && whole && (p.pairing.PrefillRoster"}},
-	},
-	{
-		name: "ready-alone", rule: "pairing: a pair is ready without the readiness reports of the other nodes",
-		why:   "early rooms repeat their messages until the others are ready",
-		edits: []edit{{"pairing/pair.go", "case p.report.GetReady() && !d.waits(p):", "case p.report.GetReady():"}},
-	},
-	{
-		name: "ready-for-other-rosters", rule: "pairing: a readiness report for other rosters counts",
-		why:   "early rooms repeat their messages until the others are ready",
-		edits: []edit{{"pairing/readiness.go", "return !w.GetReady() || !p.sameRosters(w)", "return !w.GetReady()"}},
-	},
-	{
-		name: "siblings-not-asked", rule: "pairing: an instance is ready although its decider does not reach all its receivers",
-		why:   "votes are repeated until they come through",
-		edits: []edit{{"pairing/pair.go", "nodes = append(append(nodes, prefill.nodes...), decode.nodes...)", "nodes = append(nodes, prefill.nodes...)"}},
-	},
-	{
-		name: "suspects-served", rule: "pairing: new rooms do not wait for a suspect peer",
-		why:   "the room then waits for the suspect peer's messages instead of its pairing, with the same result",
-		edits: []edit{{"pairing/readiness.go", "case r.suspect:", "case r.suspect && !r.up:"}},
 	},
 	{
 		name: "waiting-for-ever", rule: "pairing: waiting rooms do not learn that a suspect peer has recovered",
@@ -245,11 +144,6 @@ var directoryMutations = []mutation{
 	{
 		name: "newest-incarnation-wins", rule: "pairing: of two nodes at one address the higher incarnation always wins",
 		edits: []edit{{"cluster/view.go", "\tfor j, c := range v.claims {\n\t\tif !c.up || !clash(m, c.Member) {", "\tfor j, c := range v.claims {\n\t\tif clash(m, c.Member) && c.Incarnation > m.Incarnation {\n\t\t\treturn nil, false\n\t\t}\n\t\tif !c.up || !clash(m, c.Member) {"}},
-	},
-	{
-		name: "both-at-one-address", rule: "pairing: two incarnations of a node are members at once",
-		why:   "the link with the old incarnation ends by itself",
-		edits: []edit{{"cluster/view.go", "func clash(a, b Member) bool { return a.Name == b.Name || samePlace(a, b) }", "func clash(a, b Member) bool { return key(a) == key(b) }"}},
 	},
 	{
 		name: "held-for-ever", rule: "pairing: a claimant is not admitted when the holder of its address dies",

@@ -40,32 +40,12 @@ var receiverMutations = []mutation{
 		edits: []edit{{"transfer/receiver_land.go", "all = all && (w.acked || !w.gates)\n", ""}},
 	},
 	{
-		name: "excused-lost-ignored", rule: "opening: a receiver ignores the loss of a writer that has not acknowledged its excuse",
-		why:   "the timing is rare; transfer/testdata/96_excused_and_lost.txt covers it",
-		edits: []edit{{"transfer/receiver_decide.go", "needed := w.named && !w.isDone || w.gates && !w.acked && len(r.receivers) > 1", "needed := w.named && !w.isDone"}},
-	},
-	{
 		name: "writer-death-ignored", rule: "draining: a receiver ignores the loss of a writer that is not done",
 		edits: []edit{{"transfer/receiver_decide.go", "if (needed || w.unscattered()) && r.open() {", "if needed && r.state < 0 {"}},
 	},
 	{
-		name: "receiver-death-ignored-by-receiver", rule: "draining: a receiver does not fail when another one dies",
-		why:   "the decider fails the room, or a limit does: it costs time",
-		edits: []edit{{"transfer/receiver_decide.go", "\tif !r.isReceiver(ev.Engine) {\n\t\treturn\n\t}\n\tdecider :=", "\tif r.state >= 0 {\n\t\treturn\n\t}\n\tdecider :="}},
-	},
-	{
 		name: "vote-before-revoke", rule: "outcome: a receiver votes without revoking its grants",
 		edits: []edit{{"transfer/receiver_land.go", "if w.named && w.state == grantLive {\n\t\t\tr.revoke(w)", "if w.named && w.state == grantInstalling {\n\t\t\tr.revoke(w)"}},
-	},
-	{
-		name: "vote-while-revoking", rule: "outcome: a receiver votes before its revokes have returned",
-		why:   "all writes have landed or are fenced by then",
-		edits: []edit{{"transfer/receiver_decide.go", "\t\tif w.named && w.state == grantRevoking {\n\t\t\treturn\n\t\t}\n\t}\n\tlimit", "\t\tif w.named && w.state == grantInstalling {\n\t\t\treturn\n\t\t}\n\t}\n\tlimit"}},
-	},
-	{
-		name: "meta-not-checked", rule: "opening: a receiver does not check the metadata row",
-		why:   "only writers of the room have a grant for its row",
-		edits: []edit{{"transfer/receiver_land.go", "case ev.Room != r.id:", "case ev.Room != r.id && r.state < 0:"}},
 	},
 	{
 		name: "two-deciders", rule: "outcome: every receiver decides for itself",
@@ -120,21 +100,6 @@ var receiverMutations = []mutation{
 		edits: []edit{{"transfer/receiver_open.go", "r.repeat(w.engine, topicExcused, rdma.GrantID{}, &messages.Excused{", "r.send(w.engine, &messages.Excused{"}},
 	},
 	{
-		name: "nobody-excused", rule: "opening: prefill engines that no receiver needs are not excused",
-		why:   "the decider sends them the outcome",
-		edits: []edit{{"transfer/receiver_open.go", "for _, rank := range unelected {", "for _, rank := range unelected[:0] {"}},
-	},
-	{
-		name: "early-vote-forgotten", rule: "outcome: a receiver forgets a vote that arrives before the pairing",
-		why:   "a vote is repeated until its room acknowledges it",
-		edits: []edit{{"transfer/receiver_land.go", "\t\tr.early = append(r.early, ev)\n", ""}},
-	},
-	{
-		name: "foreign-vote-ignored", rule: "outcome: a vote from outside the roster does not fail the room",
-		why:   "the engine rejects messages from outside the roster",
-		edits: []edit{{"transfer/receiver_land.go", "if other && isVote(ev.Body) && r.state < ReceiverDraining {", "if other && r.state < 0 {"}},
-	},
-	{
 		name: "election-by-liveness", rule: "opening: a receiver elects writers from local state that the writers do not share",
 		edits: []edit{{"transfer/receiver_open.go", "DecodeDP: r.self.Rank.DP, Room: r.id.Room})\n\tif r.state == ReceiverTelling", "DecodeDP: r.self.Rank.DP, Room: r.id.Room + uint64(len(r.box.suspect)) + uint64(r.now.Second()%2)})\n\tif r.state == ReceiverTelling"}},
 	},
@@ -175,18 +140,8 @@ var receiverMutations = []mutation{
 		edits: []edit{{"transfer/receiver_drain.go", "w.stuck == \"\" && g.Number < r.fencedBelow[w.engine]", "g.Number < r.fencedBelow[w.engine]"}},
 	},
 	{
-		name: "no-refence", rule: "draining: a grant that a fence left open is not fenced again",
-		why:   "the transport reports when the grant closes",
-		edits: []edit{{"transfer/receiver_drain.go", "\tr.fenceBy.set(r.now.Add(r.limits.Refence))\n", "\tr.fenceBy.clear()\n"}},
-	},
-	{
 		name: "late-close-ignored", rule: "draining: a receiver ignores a grant that closes after its revoke",
 		edits: []edit{{"transfer/receiver_drain.go", "w.state == grantOpen && ev.Closed", "w.state == grantOpen && ev.Closed && r.state < 0"}},
-	},
-	{
-		name: "lost-writer-not-fenced", rule: "draining: the open grant of a lost writer is not fenced",
-		why:   "the link with a lost node fences all its generations",
-		edits: []edit{{"transfer/receiver_drain.go", "if r.state == ReceiverDraining && w.lost && w.state == grantOpen {", "if r.state < 0 {"}},
 	},
 	{
 		name: "quiet-not-heard", rule: "draining: a receiver acknowledges Quiet and forgets it",
@@ -210,10 +165,5 @@ var receiverMutations = []mutation{
 	{
 		name: "no-wait-limit", rule: "deadlines: a receiver waits for prefill without a limit",
 		edits: []edit{{"transfer/receiver.go", "return earliest(r.deadlines(), absolute.at, r.waitBy.at, r.stallBy.at, r.fenceBy.at, r.quietBy.at)", "if r.waitBy.isSet() {\n\t\tr.waitBy.set(r.now.Add(time.Hour))\n\t}\n\treturn earliest(r.deadlines(), absolute.at, r.waitBy.at, r.stallBy.at, r.fenceBy.at, r.quietBy.at)"}},
-	},
-	{
-		name: "no-stall-limit", rule: "deadlines: a receiver waits for the next byte without a limit",
-		why:   "the limit for the whole room ends it, later",
-		edits: []edit{{"transfer/receiver.go", "return earliest(r.deadlines(), absolute.at, r.waitBy.at, r.stallBy.at, r.fenceBy.at, r.quietBy.at)", "r.stallBy.clear()\n\treturn earliest(r.deadlines(), absolute.at, r.waitBy.at, r.fenceBy.at, r.quietBy.at)"}},
 	},
 }

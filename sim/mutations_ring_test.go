@@ -67,11 +67,6 @@ var ringMutations = []mutation{
 		edits: []edit{{"internal/ring/sender_part.go", "\tdefault:\n\t\ttx.repeat(p)\n", "default:\n"}},
 	},
 	{
-		name: "parts-outlive-generation", rule: "ring: a receiver keeps the parts of a fenced generation",
-		edits: []edit{{"internal/ring/receiver.go", "if in.link == k {", "if false {"}},
-		why:   "their slots are freed when their rooms end",
-	},
-	{
 		name: "arrivals-counted-for-each-write", rule: "ring: each write of a part claims the part's arrivals",
 		edits: []edit{{"internal/ring/sender_part.go", "if i > 0 {", "if i < 0 {"}},
 	},

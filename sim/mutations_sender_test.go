@@ -7,19 +7,6 @@ var senderMutations = []mutation{
 		edits: []edit{{"transfer/sender_write.go", " || s.fencedBelow[w.target.receiver] <= w.generation.Number {", " {"}},
 	},
 	{
-		name: "posts-without-limit", rule: "writing: a failing write is retried without a limit",
-		why:   "the room times out",
-		edits: []edit{{"transfer/sender_write.go", "if w.posts >= s.limits.Posts {", "if w.posts < 0 {"}},
-	},
-	{
-		name: "refused-is-landed", rule: "transport: a refused write counts as landed",
-		why: "a write is refused only when its room has ended",
-		edits: []edit{
-			{"transfer/sender_write.go", "case rdma.Landed:", "case rdma.Landed, rdma.Refused:"},
-			{"transfer/sender_write.go", "case rdma.Refused:", "case 0:"},
-		},
-	},
-	{
 		name: "partial-not-counted", rule: "outcome: Done omits the arrivals of writes with an unknown outcome",
 		edits: []edit{{"transfer/sender_write.go", "addCapped(counts[i].arrivals, countOf(t.partial, counts[i].stripe))", "addCapped(counts[i].arrivals, 0)"}},
 	},
@@ -53,27 +40,12 @@ var senderMutations = []mutation{
 		edits: []edit{{"transfer/sender_open.go", "case first.From > t.prefix:", "case first.From > t.length:"}},
 	},
 	{
-		name: "chunk-length", rule: "writing: a last chunk that ends before the length is accepted",
-		why:   "the plan refuses such a chunk too",
-		edits: []edit{{"transfer/sender_open.go", "case last.Last && last.To != t.length:", "case last.Last && last.To > t.length:"}},
-	},
-	{
 		name: "unknown-is-quiet", rule: "draining: Quiet omits the generations of writes with an unknown outcome",
 		edits: []edit{{"transfer/sender_end.go", "&messages.Quiet{Unknown: wireGenerations(t.unknown)}", "&messages.Quiet{}"}},
 	},
 	{
 		name: "drained-queue-is-quiet", rule: "draining: Quiet is sent while writes are in flight",
 		edits: []edit{{"transfer/sender_end.go", "if !s.posted && !s.summed {", "if len(s.targets) >= 0 {"}},
-	},
-	{
-		name: "completions-are-quiet", rule: "draining: Quiet is sent without a Quiesce once all writes have completed",
-		why:   "the completions carry the same information",
-		edits: []edit{{"transfer/sender_end.go", "if !s.posted && !s.summed {", "if len(s.flying) == 0 {"}},
-	},
-	{
-		name: "quiesced-list-dropped", rule: "transport: the list that Quiesce returns is dropped",
-		why:   "the completions carry the same information",
-		edits: []edit{{"transfer/sender_end.go", "for _, g := range ev.Unknown {", "for _, g := range ev.Unknown[:0] {"}},
 	},
 	{
 		name: "unknown-not-kept", rule: "draining: a sender forgets the generation of a write with an unknown outcome",
@@ -121,47 +93,12 @@ var senderMutations = []mutation{
 		edits: []edit{{"transfer/sender_end.go", "s.end(s.unknown(\"the decider %s was lost after this side's vote: %s\", ev.Engine, cause.GetText()))", "s.end(&messages.Outcome{Complete: true})"}},
 	},
 	{
-		name: "outcome-of-anybody", rule: "outcome: a writer accepts an outcome from any receiver",
-		why:   "if a receiver fails before voting, the decider fails the room too",
-		edits: []edit{{"transfer/sender_end.go", "if len(s.targets) == 0 || from != s.decider() {", "if len(s.targets) == 0 || !s.isReceiver(from) {"}},
-	},
-	{
-		name: "complete-before-vote", rule: "outcome: a writer accepts a complete outcome before it has voted",
-		why:   "the decider completes only after all writers have voted",
-		edits: []edit{{"transfer/sender_end.go", "case o.GetComplete() && s.state != SenderVoted:", "case o.GetComplete() && s.ended():"}},
-	},
-	{
 		name: "grant-part-alone", rule: "opening: one part of a grant counts as the whole grant",
 		edits: []edit{{"transfer/sender_grant.go", "case t.got == len(t.parts):", "case t.got > 0:"}},
 	},
 	{
-		name: "digest-not-compared", rule: "opening: a grant of another plan is served",
-		why:   "both sides run the same planner in the simulator",
-		edits: []edit{{"transfer/sender_grant.go", "if digest != p.digest {", "if len(digest) == 0 {"}},
-	},
-	{
-		name: "roster-not-compared", rule: "opening: a grant for other rosters is served",
-		why:   "a changed engine has a new incarnation, which old rooms reject",
-		edits: []edit{{"transfer/sender_grant.go", "\tcase p.rosters != s.rosters():\n\t\ts.refuse(t, &p, s.rosterAnswer())\n", ""}},
-	},
-	{
 		name: "excuse-forgotten", rule: "opening: a writer acknowledges that it is excused, and forgets it",
 		edits: []edit{{"transfer/sender_grant.go", "\t\tt.state = excused\n", ""}},
-	},
-	{
-		name: "declined-ignored", rule: "opening: a writer goes on although a receiver has declined",
-		why:   "the decider reports the failure too",
-		edits: []edit{{"transfer/sender_grant.go", "\t\ts.send(from, &messages.DeclinedAck{})\n\t\ts.fail(cleanCause(d.GetCause(), from))", "\t\ts.send(from, &messages.DeclinedAck{})"}},
-	},
-	{
-		name: "failed-ignored", rule: "opening: a writer keeps writing after a failed outcome",
-		why:   "its writes are refused, and it times out",
-		edits: []edit{{"transfer/sender_end.go", "\t\ts.cause = o.GetCause()\n\t\ts.acked(from, topicFailed)\n\t\ts.end(o)\n", "\t\ts.cause = o.GetCause()\n\t\ts.acked(from, topicFailed)\n\t\ts.conclude(o, false)\n"}},
-	},
-	{
-		name: "missing-ignored-by-writer", rule: "outcome: a writer does not repeat writes that the receiver reports missing",
-		why:   "the room times out and is retried",
-		edits: []edit{{"transfer/sender_write.go", "if w.state == writeLanded && slices.Contains(list, w.generation) {", "if w.state == writeFlying && slices.Contains(list, w.generation) {"}},
 	},
 	{
 		name: "missing-keeps-vote", rule: "outcome: a writer keeps its vote although arrivals are missing",
@@ -185,37 +122,12 @@ var senderMutations = []mutation{
 		edits: []edit{{"transfer/party.go", "\tp.emit(Record{Outcome: o})\n", ""}},
 	},
 	{
-		name: "tombstone-not-left", rule: "draining: a room that failed leaves no tombstone",
-		why:   "Machine ignores this effect, because the record of the outcome is its tombstone",
-		edits: []edit{{"transfer/party.go", "\t\tp.emit(Tombstone{Outcome: o})\n", ""}},
-	},
-	{
 		name: "record-not-answered", rule: "outcome: for a room that is gone, the decider's engine does not answer a vote",
 		edits: []edit{{"transfer/answer.go", "\t\treturn record\n", "\t\treturn nil\n"}},
 	},
 	{
 		name: "gone-room-grants", rule: "messages: a grant for a room that is gone is acknowledged as if it were served",
 		edits: []edit{{"transfer/answer.go", "return &messages.GrantAck{Id: b.GetId(), Refused: refusal(record)}", "return &messages.GrantAck{Id: b.GetId()}"}},
-	},
-	{
-		name: "early-vote-stale", rule: "outcome: an early failure does not replace an early vote",
-		why:   "a vote is repeated until its room acknowledges it",
-		edits: []edit{{"transfer/early.go", "\t\t\tv.votes[i].body = body\n", ""}},
-	},
-	{
-		name: "lost-peer-resent", rule: "messages: messages to a peer that is lost are repeated",
-		why:   "an ended room stops repeating after a while",
-		edits: []edit{{"transfer/resend.go", "\to.drop(func(k outKey) bool { return k.to != peer })\n", ""}},
-	},
-	{
-		name: "suspect-resent", rule: "messages: resends to a suspect peer do not stop",
-		why:   "it costs messages",
-		edits: []edit{{"transfer/resend.go", "\to.suspect[peer] = true\n", ""}},
-	},
-	{
-		name: "suspect-silent-after", rule: "messages: resends do not resume when a suspect peer recovers",
-		why:   "the next generation resends everything",
-		edits: []edit{{"transfer/resend.go", "\t\tdelete(o.suspect, peer)\n", ""}},
 	},
 
 	// These mutations remove a deadline.
@@ -229,13 +141,6 @@ var senderMutations = []mutation{
 		name: "no-chunk-limit", rule: "deadlines: a writer that was granted waits for its caller without a limit",
 		edits: []edit{
 			{"transfer/sender.go", "at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.standstillBy.at)", "s.chunkBy.clear()\n\tat := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.standstillBy.at)"},
-		},
-	},
-	{
-		name: "no-progress-limit", rule: "deadlines: writes stand still without a limit",
-		why: "the limit for the whole room ends it, later",
-		edits: []edit{
-			{"transfer/sender.go", "at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.standstillBy.at)", "s.standstillBy.clear()\n\tat := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at)"},
 		},
 	},
 	{
@@ -253,10 +158,5 @@ var senderMutations = []mutation{
 	{
 		name: "no-linger-limit", rule: "deadlines: an ended room repeats its messages without a limit",
 		edits: []edit{{"transfer/party.go", "return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.lingerBy.isSet() {\n\t\tp.lingerBy.set(p.now.Add(time.Hour))\n\t}\n\treturn earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
-	},
-	{
-		name: "no-local-limit", rule: "deadlines: a room waits for its own transport without a limit",
-		why:   "the simulated transport always answers",
-		edits: []edit{{"transfer/party.go", "return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.localBy.isSet() {\n\t\tp.localBy.set(p.now.Add(time.Hour))\n\t}\n\treturn earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
 	},
 }
