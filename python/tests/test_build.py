@@ -1,4 +1,4 @@
-"""What a build from source does about RDMA and the commit. tests/wheels/run tests the wheels of `make wheels`."""
+"""What a build from source does about RDMA, licences and the commit. tests/wheels/run tests the wheels of `make wheels`."""
 
 from __future__ import annotations
 
@@ -42,6 +42,12 @@ def git(folder, *arguments):
     return subprocess.run(command, cwd=folder, check=True, capture_output=True, text=True).stdout.strip()
 
 
+def write(root, files):
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+
+
 @pytest.fixture
 def clone(tmp_path):
     """A clone with the real build files, and a program that compiles at once."""
@@ -52,9 +58,7 @@ def clone(tmp_path):
     (root / "python/native/one.c").write_text(LIBRARY)
     for name in ("pyproject.toml", ".gitignore"):
         shutil.copy(ROOT / name, root)
-    for name, text in SOURCES.items():
-        (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_text(text)
+    write(root, SOURCES)
     git(root, "init")
     git(root, "add", ".")
     git(root, "commit", "-m", "first")
@@ -76,6 +80,11 @@ def build(root, target="wheel", compiler=True, front=(), **variables):
     environment |= {"PATH": str(tools), "GOENV": "off", **variables}
     command = [sys.executable, "-m", *(front or ["hatchling", "build", "--target", target])]
     return subprocess.run(command, cwd=root, env=environment, capture_output=True, text=True)
+
+
+def licences(root):
+    with zipfile.ZipFile(next(root.glob("dist/*.whl"))) as wheel:
+        return {name.split("/licenses/")[1]: wheel.read(name).decode() for name in wheel.namelist() if "/licenses/" in name}
 
 
 def program_says(root, **how):
@@ -115,6 +124,25 @@ def test_pip_builds_the_library_without_a_c_compiler(clone):
     assert done.returncode == 0, done.stderr
     with zipfile.ZipFile(next(clone.glob("dist/*.whl"))) as wheel:
         assert ctypes.CDLL(wheel.extract("kvferry/bin/libkvferry.so", clone / "dist")).one() == 1
+    assert {"zig/LICENSE", "zig/lib/libc/glibc/LICENSES"} <= licences(clone).keys()
+
+
+def test_a_wheel_has_the_texts_that_cover_linked_packages_and_names_a_module_without_any(clone):
+    covering = ["a/LICENSE.txt", "a/NOTICE", "a/used/COPYING"]
+    files = {
+        **{name: name for name in (*covering, "a/unused/LICENSE", "LICENSE")},
+        "a/go.mod": "module x.test/a",
+        "a/used/deep/license.go": "package deep",
+        "b/go.mod": "module x.test/b",
+        "b/b.go": "package b",
+        "cmd/node/uses.go": 'package main\nimport _ "x.test/a/used/deep"\nimport _ "x.test/b"',
+        "go.mod": SOURCES["go.mod"] + "".join(f"require x.test/{name} v0.0.0\nreplace x.test/{name} => ./{name}\n" for name in "ab"),
+    }
+    write(clone, files)
+    done = build(clone)
+    assert done.returncode == 0 and "x.test/b has no licence file" in done.stderr, done.stderr
+    beside_go = {name: text for name, text in licences(clone).items() if not name.startswith("go/")}
+    assert beside_go == {"LICENSE": "LICENSE", **{f"x.test/{name}": name for name in covering}}
 
 
 @pytest.mark.parametrize("compiler", [False, True])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,23 @@ def run(*command: str | Path, **environment: str) -> str:
     done = subprocess.run(command, capture_output=True, text=True, env={**os.environ, **environment})
     assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
     return done.stdout
+
+
+def test_the_wheel_has_the_licences_of_all_that_its_program_links(tmp_path: Path) -> None:
+    with zipfile.ZipFile(wheel) as archive:
+        info = next(folder for folder in zipfile.Path(archive).iterdir() if folder.name.endswith(".dist-info"))
+        assert "License-Expression: Apache-2.0" in (info / "METADATA").read_text()
+        texts = info / "licenses"
+        assert "Apache License" in (texts / "LICENSE").read_text()
+        assert "KVFerry" in (texts / "NOTICE").read_text()
+
+        program = Path(archive.extract("kvferry/bin/kvferry", tmp_path))
+        program.chmod(0o755)
+        modules = [line.split()[1] for line in run("go", "version", "-m", program).splitlines() if line.startswith("\tdep")]
+        assert "google.golang.org/grpc" in modules
+        for module in modules:
+            assert any(file.name.startswith("LICENSE") and file.read_bytes() for file in (texts / module).iterdir()), module
+        assert (texts / "go/LICENSE").exists() == Path(run("go", "env", "GOROOT").strip(), "LICENSE").exists()
 
 
 @pytest.mark.long

@@ -1,4 +1,4 @@
-"""Builds the program kvferry and the native library into the wheel, and records the commit in the sdist."""
+"""Builds the program kvferry and the native library into the wheel, with their licences, and records the commit in the sdist."""
 
 from __future__ import annotations
 
@@ -15,9 +15,12 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 sys.path.append(str(Path(__file__).parent))
 import build_library
+import licences
 
 # The file in which an sdist, which is no clone, names its commit.
 COMMIT = "python/wheel/COMMIT"
+
+MAIN = "./cmd/node"
 
 WITHOUT_RDMA = "KVFERRY_BUILD_WITHOUT_RDMA"
 OR_WITHOUT_RDMA = f"For a program that has only shared memory and TCP, set {WITHOUT_RDMA}=1."
@@ -60,20 +63,24 @@ def require_cgo(go: str, root: Path) -> None:
         sys.exit(f"kvferry: RDMA needs cgo, and Go's CGO_ENABLED is {enabled}: set CGO_ENABLED=1. {OR_WITHOUT_RDMA}")
 
 
+def go_environment() -> dict[str, str]:
+    return {**os.environ, "CGO_ENABLED": str(int(wants_rdma()))}
+
+
 def build(root: Path, program: Path) -> None:
-    go, rdma = find_go(root), wants_rdma()
-    if rdma:
+    go = find_go(root)
+    if wants_rdma():
         require_cgo(go, root)
     # Go's own stamp is missing in an sdist, or is that of whatever repository the sdist was unpacked in.
     stamp = f"-X kvferry/internal/base/release.stamped={commit(root)}"
     # With -v, `pip install --verbose` shows the progress of the first build, which takes minutes.
-    command = [go, "build", "-v", "-trimpath", "-buildvcs=false", "-ldflags", f"-s -w {stamp}", "-o", str(program), "./cmd/node"]
-    if subprocess.run(command, cwd=root, env={**os.environ, "CGO_ENABLED": str(int(rdma))}).returncode != 0:
+    command = [go, "build", "-v", "-trimpath", "-buildvcs=false", "-ldflags", f"-s -w {stamp}", "-o", str(program), MAIN]
+    if subprocess.run(command, cwd=root, env=go_environment()).returncode != 0:
         sys.exit("kvferry: go build has failed, see above")
 
 
 class BuildProgram(BuildHookInterface):  # type: ignore[type-arg]
-    """Adds the program and the library to a wheel, and the commit to an sdist."""
+    """Adds the program, the library and their licences to a wheel, and the commit to an sdist."""
 
     def dependencies(self) -> list[str]:
         return [] if self.target_name == "sdist" or build_library.own_compiler() else [build_library.ZIG]
@@ -92,6 +99,9 @@ class BuildProgram(BuildHookInterface):  # type: ignore[type-arg]
         build_library.build(root / "python/native", folder / build_library.NAME)
         for name in () if is_editable else ("kvferry", build_library.NAME):
             build_data["force_include"][str(folder / name)] = f"kvferry/bin/{name}"
+        texts = licences.of_program(find_go(root), root / MAIN, go_environment()) | licences.of_compiler(build_library.own_compiler())
+        for name, file in texts.items():
+            build_data["force_include"][str(file)] = f"kvferry-{self.metadata.version}.dist-info/licenses/{name}"
         platform = sysconfig.get_platform().replace("-", "_").replace(".", "_")
         build_data["tag"] = f"py3-none-{platform}"
         build_data["pure_python"] = False
