@@ -103,6 +103,7 @@ CHECKS = (
     Check("peer", lambda lab: answers.serve_new(lab, lab.tiny_pair()), quick=True, path="peer"),
     *by("peer", *_OF_USUAL_SERVERS, Check("restarted", faults.restarted)),
     Check("stopped", faults.stopped),
+    Check("efa", answers.by_efa),
     Check("bad-card", faults.behind_a_bad_card),
     *also_by(OTHER_PATHS, Check("tp-2-to-1", answers.two_to_one)),
     Check("mnnvl", lambda lab: mnnvl.with_imex(lab, answers.in_a_rack(lab), answers.serve_new)),

@@ -6,7 +6,7 @@ import secrets
 from functools import partial
 
 from ... import tiny
-from ...device import mnnvl, peer
+from ...device import efa, mnnvl, peer
 from ...fault import build_without_copying, in_place_of
 from ...lab import ROOT
 from .. import multi, routers
@@ -80,6 +80,15 @@ def control(lab: Lab) -> str:
     for prompt, answer in zip(asked, answers, strict=True):
         assert answer.tokens not in (None, model.answer(prompt)), f"want wrong tokens, because nothing was copied, got {answer}"
     return f"0 of {len(asked)} answers are right without copies"
+
+
+def by_efa(lab: Lab) -> str:
+    """Decode reads prefill's ring through EFA's cards."""
+    with efa.host(lab) as p5:
+        role = lab.roomy_role("llama", environment=efa.VARIABLES)
+        servers = lab.pair(role, role)
+        summary = _through_router(lab, "llama", servers)
+        return f"{summary}; {efa.check_bytes(p5, servers, decode_gpu=2)}"
 
 
 def by_fabric(lab: Lab) -> str:
