@@ -75,7 +75,7 @@ func (p lyingPeer) Read(ctx context.Context, keys []byte, to reads.Region, spans
 }
 
 func TestDoctorFindsOutWhetherACardCancelsReads(t *testing.T) {
-	extent.Long(t)
+	extent.Long(t, "watches targets for seconds")
 	t.Setenv(asProgram, "") // the child runs this test
 	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
 		for _, c := range []struct {
