@@ -12,6 +12,9 @@ import (
 // OpaqueBytesMost bounds a greeting and a region's keys. It allows 64 bytes for each of 64 cards.
 const OpaqueBytesMost = 4 << 10
 
+// Refused is the rdma.Descriptor.Opaque of a ring that the cards have not registered.
+const Refused = "refused"
+
 // ErrStuck means that a card may still carry out a read, because it could not be cancelled.
 var ErrStuck = errors.New("a card's reads cannot be cancelled")
 
@@ -41,7 +44,7 @@ type Region interface {
 
 // Peer is the cards of another node. Peers with equal cards share their address handles, which last until all of them are closed.
 type Peer interface {
-	// Prepare makes the missing address handles. It keeps those that it has made when ctx ends.
+	// Prepare makes the missing address handles, and whatever else Prove would wait for. It keeps what it has made when ctx ends.
 	Prepare(ctx context.Context) error
 
 	// Prove reads a few known bytes of the peer. Both sides must have finished Prepare, because a card answers only those that it knows.

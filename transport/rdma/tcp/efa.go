@@ -41,20 +41,24 @@ func (p *Provider) withCards(work func()) {
 	work()
 }
 
-// addRing offers a new region to the cards, and tells the peers if they accept it.
-func (p *Provider) addRing(id rdma.RegionID, m *rdma.Memory) {
+// addRing offers a new region to the cards, and tells the peers if they accept it. The descriptor of a refused ring says so,
+// because its pairs are slower than their provider's name suggests.
+func (p *Provider) addRing(d *rdma.Descriptor, m *rdma.Memory) {
 	ring := p.cards.Register(m)
+	if ring == nil && m.Pinned() {
+		d.Opaque = []byte(reads.Refused)
+	}
 	if ring == nil {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.rings[id] = ring
+	p.rings[d.Region] = ring
 	for _, s := range p.core.Sessions {
 		if !s.listedRings {
 			continue
 		}
-		err := s.conns[0].enqueue(head{kind: kindRing, status: statusLanded, number: uint64(id)})
+		err := s.conns[0].enqueue(head{kind: kindRing, status: statusLanded, number: uint64(d.Region)})
 		if err != nil {
 			s.FailLocked(p.core.Wrap(err))
 		}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"io"
 
@@ -17,13 +16,10 @@ import (
 //
 //  1. The greeting of its cards.
 //  2. Its rings, each as a region u64. Later ones follow as messages of kindRing.
-//  3. An empty note, once its cards know the peer's.
-//  4. An empty note if its cards have read from the peer, and otherwise noteFailed. The listener sends this one last.
-const noteFailed = "failed"
-
-// errUnproven names the two causes that are usual on AWS. A card cannot tell them apart.
-var errUnproven = errors.New("the cards do not reach each other: both hosts must be in one availability zone, " +
-	"and their security group must allow all traffic to and from itself")
+//  3. A verdict on whether its cards know the peer's.
+//  4. A verdict on whether they have read from the peer. The listener sends this one last.
+//
+// A verdict is empty, or has the text of an error. So both nodes can show the reason.
 
 // meetLocked begins that part of the handshake, which brings the session up or ends it.
 func (s *session) meetLocked() {
@@ -66,11 +62,10 @@ func (s *session) introduce(wire io.ReadWriter, rings []byte) error {
 		return err
 	}
 	s.provider.remember(s.ID.Peer, s.theirCards)
-	if err := s.theirCards.Prepare(s.Context); err != nil {
-		return err
-	}
-	_, err = exchangeNotes(wire, nil, 0)
-	return err
+	failure := s.theirCards.Prepare(s.Context)
+	unsent := writeVerdict(wire, failure)
+	theirFailure := readVerdict(wire)
+	return cmp.Or(failure, theirFailure, unsent)
 }
 
 // prove brings the session up if each side can read from the other. The listener is up before the dialer, which may add stripes at once.
@@ -78,30 +73,37 @@ func (s *session) prove(wire io.ReadWriter) error {
 	ctx, cancel := context.WithTimeout(s.Context, proofMost)
 	defer cancel()
 	failure := s.theirCards.Prove(ctx)
-	var ours []byte
-	if failure != nil {
-		ours = []byte(noteFailed)
-	}
 	var unsent error
 	if s.Dial {
-		unsent = writeNote(wire, ours)
+		unsent = writeVerdict(wire, failure)
 	}
-	theirs, unread := readNote(wire, len(noteFailed))
+	theirFailure := readVerdict(wire)
 	s.provider.mu.Lock()
 	defer s.provider.mu.Unlock()
 	if !s.Dial {
-		unsent = writeNote(wire, ours) // cannot block: the send buffer is empty
+		unsent = writeVerdict(wire, failure) // cannot block: the send buffer is empty
 	}
-	switch {
-	case errors.Is(failure, context.DeadlineExceeded), failure == nil && len(theirs) > 0:
-		return errUnproven
-	case failure != nil:
-		return fmt.Errorf("%w: %w", failure, errUnproven)
-	case unsent != nil || unread != nil || s.EndedLocked():
-		return cmp.Or(unsent, unread, s.Why)
+	if err := cmp.Or(s.Why, failure, theirFailure, unsent); err != nil {
+		return err
 	}
 	s.beginLocked()
 	return nil
+}
+
+func writeVerdict(w io.Writer, failure error) error {
+	if failure == nil {
+		return writeNote(w, nil)
+	}
+	text := []byte(failure.Error())
+	return writeNote(w, text[:min(len(text), verdictBytesMost)])
+}
+
+func readVerdict(r io.Reader) error {
+	text, err := readNote(r, verdictBytesMost)
+	if err != nil || len(text) == 0 {
+		return err
+	}
+	return fmt.Errorf("the peer reports %q", text)
 }
 
 func exchangeNotes(wire io.ReadWriter, ours []byte, bytesMost int) (theirs []byte, err error) {

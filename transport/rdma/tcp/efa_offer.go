@@ -95,12 +95,18 @@ func (c *conn) takeOffer(h *head) error {
 	}
 	f := c.in.taken(h)
 	f.unvouched = true
-	f.failure = failure
+	if failure != nil {
+		f.failure = &readFailure{failure}
+		c.failedRead.Store(f.failure)
+	}
 	if err := c.finish(f); err != nil {
 		return err
 	}
 	return c.tell(head{kind: kindRead, status: statusOfRead(failure), number: h.number})
 }
+
+// readFailure is the error of one read.
+type readFailure struct{ err error }
 
 func statusOfRead(failure error) uint8 {
 	switch {
@@ -205,16 +211,15 @@ func (c *conn) vouched(h *head) error {
 	}
 	f := &c.waiting[0]
 	f.unvouched = false
+	c.failedRead.CompareAndSwap(f.failure, nil)
 	f.whole = h.status == statusLanded && f.failure == nil
 	return c.acknowledge()
 }
 
-// explainEnd replaces the error of a socket that the sender has closed because of a failed read.
-func (c *conn) explainEnd(err error) error {
-	for _, f := range c.waiting {
-		if f.failure != nil {
-			return fmt.Errorf("%w: %w", f.failure, rdma.ErrSilent)
-		}
+// explainEnd replaces the error of a socket that the sender has closed because of a failed read. Any stripe may notice that first.
+func (s *session) explainEnd(err error) error {
+	if f := s.failedRead.Load(); f != nil {
+		return fmt.Errorf("%w: %w", f.err, rdma.ErrSilent)
 	}
 	return err
 }

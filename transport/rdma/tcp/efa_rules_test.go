@@ -3,6 +3,7 @@ package tcp
 import (
 	"bytes"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -198,4 +199,19 @@ func TestEFAEndsASessionAsSilentIfAReadFails(t *testing.T) {
 func TestEFAEndsASessionAsSilentIfAReadNeverEnds(t *testing.T) {
 	extent.Long(t, "waits for 5 s")
 	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) { holdRead(t, f).endsAsSilent() })
+}
+
+func TestEFAsReceiverNamesAFailedReadWhicheverStripeEndsFirst(t *testing.T) {
+	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
+		for range 10 {
+			w := newEFAWorld(t, f, Config{})
+			from, to := w.Register(w.A, 4096), w.Register(w.B, 4096)
+			number := w.Connect()
+			w.hostA.FailReads()
+			w.A.Post(number, w.Write(1, w.Grant(w.B, rdmatest.Whole(to)), rdmatest.Contiguous(from, 0, to, 0, 4096)))
+			if err := firstOf[rdma.Disconnected](w.B).Err; !errors.Is(err, rdma.ErrSilent) || !strings.Contains(err.Error(), "status") {
+				t.Fatalf("got %v, want the card's status and ErrSilent", err)
+			}
+		}
+	})
 }

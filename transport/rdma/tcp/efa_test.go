@@ -5,7 +5,9 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -170,20 +172,27 @@ func TestEFASendsByTheSocketWhatEitherEndHasNotRegistered(t *testing.T) {
 }
 
 func TestEFAIsUpOnlyAfterAReadInEachDirection(t *testing.T) {
+	extent.Slow(t)
 	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
-		for name, block := range map[string]func(*efaWorld){
-			"the dialer is silent": func(w *efaWorld) { w.hostA.Hold() },
-			"the dialer refuses":   func(w *efaWorld) { w.hostA.FailReads() },
-			"the listener refuses": func(w *efaWorld) { w.hostB.FailReads() },
+		for name, c := range map[string]struct {
+			block func(*efaWorld)
+			want  string
+		}{
+			"the dialer is silent": {func(w *efaWorld) { w.hostA.Hold() }, "security group"},
+			"one card is silent":   {func(w *efaWorld) { w.hostB.Card(w.hostB.Cards[1]).Hold() }, "1 of 2 cards"},
+			"the dialer refuses":   {func(w *efaWorld) { w.hostA.FailReads() }, "availability zone"},
+			"the listener refuses": {func(w *efaWorld) { w.hostB.FailReads() }, "availability zone"},
+			"no address handle":    {func(w *efaWorld) { w.hostA.RefuseHandles() }, "ibv_create_ah"},
+			"no queue pair":        {func(w *efaWorld) { w.hostB.LimitQueuePairs(1) }, "efadv_create_qp_ex"},
 		} {
 			w := newEFAWorld(t, f, Config{})
-			block(w)
+			c.block(w)
 			if err := errors.Join(w.A.Connect(1, w.B), w.B.Connect(1, w.A)); err != nil {
 				t.Fatal(err)
 			}
 			for _, n := range []*rdmatest.Node{w.A, w.B} {
-				if ev := firstOf[rdma.Event](n); !errors.Is(ev.(rdma.Disconnected).Err, errUnproven) {
-					t.Errorf("%s: got %+v, want %q", name, ev, errUnproven)
+				if ev := firstOf[rdma.Event](n); !strings.Contains(fmt.Sprint(ev), c.want) {
+					t.Errorf("%s: got %+v, want %q", name, ev, c.want)
 				}
 			}
 		}
