@@ -75,6 +75,28 @@ func (c *card) grow() (queue, error) {
 	return q, err
 }
 
+// stock adds a queue pair if none is idle, so that a proof need not wait for each card's firmware in turn. It leaves errors to take.
+func (c *card) stock() {
+	if len(c.idle) > 0 {
+		return
+	}
+	q, err := c.grow()
+	if err == nil {
+		c.put(q)
+	}
+}
+
+// trim gives idle queue pairs back to the card, down to queuesKept.
+func (c *card) trim() {
+	for len(c.idle) > queuesKept {
+		select {
+		case q := <-c.idle:
+			_ = c.discard(q) // it has no request
+		default:
+		}
+	}
+}
+
 func (c *card) put(q queue) { c.idle <- q }
 
 func (c *card) discard(q queue) error {

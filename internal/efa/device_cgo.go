@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"strings"
 	"sync"
 	"syscall"
 	"unsafe"
@@ -23,7 +24,7 @@ import (
 
 var load = sync.OnceValue(func() error {
 	if _, err := verbs.Open(); err != nil {
-		return err
+		return borrowed{err}
 	}
 	return loadFrom("libefa.so.1")
 })
@@ -56,8 +57,14 @@ func (a *adapter) call(what string, e C.int) error {
 	if e == 0 {
 		return nil
 	}
-	return &verbs.CallError{Call: what, Device: a.name, Err: syscall.Errno(e)}
+	return borrowed{&verbs.CallError{Call: what, Device: a.name, Err: syscall.Errno(e)}}
 }
+
+// borrowed is an error of package verbs, without the name of that provider.
+type borrowed struct{ error }
+
+func (b borrowed) Error() string { return strings.TrimPrefix(b.error.Error(), "verbs: ") }
+func (b borrowed) Unwrap() error { return b.error }
 
 // openDevice opens a card, if it can read.
 func openDevice(name string) (device, error) {
@@ -100,7 +107,7 @@ func (a *adapter) register(address, bytes uint64) (registration, error) {
 	if e := C.kv_reg_mr(a.pd, C.uint64_t(address), C.size_t(bytes), C.KV_ACCESS_LOCAL_WRITE|C.KV_ACCESS_REMOTE_READ, &mr); e != 0 {
 		limit := unix.Rlimit{Cur: math.MaxUint64}
 		_ = unix.Getrlimit(unix.RLIMIT_MEMLOCK, &limit) // only for the error's advice
-		return registration{}, &verbs.MemoryError{Device: a.name, Bytes: bytes, Limit: limit.Cur, Err: syscall.Errno(e)}
+		return registration{}, borrowed{&verbs.MemoryError{Device: a.name, Bytes: bytes, Limit: limit.Cur, Err: syscall.Errno(e)}}
 	}
 	return registration{mr: unsafe.Pointer(mr), localKey: uint32(mr.lkey), remoteKey: uint32(mr.rkey)}, nil
 }

@@ -12,6 +12,9 @@ const (
 	// queuesPerPeer is one peer's share of a pool: enough to keep the card busy while some reads wait for their next poll.
 	queuesPerPeer = 4
 
+	// queuesKept is how many idle queue pairs a card keeps when a peer goes or connects anew. It serves four busy peers.
+	queuesKept = 4 * queuesPerPeer
+
 	// growAgainAfter is how long a read waits at a full pool before it asks for a new queue pair again. Healthy reads return
 	// theirs sooner, but cancelled ones destroy them.
 	growAgainAfter = 10 * time.Millisecond

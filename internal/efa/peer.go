@@ -12,7 +12,7 @@ import (
 	"kvferry/transport/rdma/verbs"
 )
 
-var errClosed = errors.New("efa: the peer or the region is closed")
+var errClosed = errors.New("the peer or the region is closed")
 
 // remote is another host's card. All peers that name it share it.
 type remote struct {
@@ -37,7 +37,7 @@ type peer struct {
 func (c *Cards) Meet(greeting []byte) (reads.Peer, error) {
 	g, err := parseGreeting(greeting)
 	if err != nil {
-		return nil, fmt.Errorf("efa: the peer's greeting: %w", err)
+		return nil, fmt.Errorf("the peer's greeting: %w", err)
 	}
 	p := &peer{owner: c, greeting: g}
 	for range c.cards {
@@ -68,9 +68,10 @@ func (p *peer) Prepare(ctx context.Context) error {
 	return inParallel(p.owner.cards, func(_ int, x *card) error {
 		for _, r := range p.remotes {
 			if err := r.prepare(ctx, x); err != nil {
-				return fmt.Errorf("efa: address handle for %v: %w", netip.AddrFrom16(r.gid), err)
+				return fmt.Errorf("address handle for %v: %w", netip.AddrFrom16(r.gid), advise(err))
 			}
 		}
+		x.stock()
 		return nil
 	})
 }
@@ -101,6 +102,7 @@ func (p *peer) Close() {
 	p.closed = true
 	unused := p.owner.remove(p)
 	err := inParallel(p.owner.cards, func(i int, x *card) (err error) {
+		x.trim()
 		for _, r := range unused {
 			if h := r.handles[i].Load(); h != nil {
 				err = errors.Join(err, x.destroyHandle(h))

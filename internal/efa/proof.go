@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"syscall"
 
 	"kvferry/internal/reads"
 	"kvferry/transport/rdma"
@@ -71,12 +72,20 @@ func (p *peer) proveInto(ctx context.Context, slot uint64) error {
 	memory := p.owner.proofs.memory.Bytes()
 	clear(memory[slot:][:slotBytes])
 	if err := p.read(ctx, from, to, pieces); err != nil {
-		return err
+		return advise(err)
 	}
 	for _, x := range pieces {
 		if got := token(memory[x.To:]); got != p.greeting.Token {
-			return fmt.Errorf("efa: %s has read the token %x, want %x", to.cards[x.toCard].Name, got, p.greeting.Token)
+			return fmt.Errorf("%s has read the token %x, want %x", to.cards[x.toCard].Name, got, p.greeting.Token)
 		}
 	}
 	return nil
+}
+
+// advise adds the usual causes to an error of cards that meet. A card refuses an address of another zone with EINVAL.
+func advise(err error) error {
+	if !errors.As(err, new(unanswered)) && !errors.Is(err, syscall.EINVAL) {
+		return err
+	}
+	return fmt.Errorf("%w; both hosts must be in one availability zone, and their security group must allow all traffic to and from itself", err)
 }

@@ -2,7 +2,6 @@ package efa
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -21,12 +20,12 @@ type batch struct {
 func (p *peer) Read(ctx context.Context, keys []byte, into reads.Region, spans []reads.Span) error {
 	from, err := parseKeys(keys, len(p.remotes))
 	if err != nil {
-		return fmt.Errorf("efa: the peer's keys: %w", err)
+		return fmt.Errorf("the peer's keys: %w", err)
 	}
 	to := into.(*region)
 	for _, s := range spans {
 		if !within(s.From, s.Bytes, from.Bytes) || !within(s.To, s.Bytes, to.bytes) {
-			return fmt.Errorf("efa: a span has %d bytes from offset %d to offset %d, want it within regions of %d and %d bytes",
+			return fmt.Errorf("a span has %d bytes from offset %d to offset %d, want it within regions of %d and %d bytes",
 				s.Bytes, s.From, s.To, from.Bytes, to.bytes)
 		}
 	}
@@ -52,12 +51,9 @@ func (p *peer) read(ctx context.Context, from keys, to *region, pieces []piece) 
 	}
 	if stuck := p.releaseQueues(batches); stuck != nil {
 		to.stuck.Store(true)
-		return fmt.Errorf("efa: %w, and %w: %w", err, reads.ErrStuck, stuck)
+		return fmt.Errorf("%w, and %w: %w", err, reads.ErrStuck, stuck)
 	}
-	if err != nil {
-		return fmt.Errorf("efa: %w", err)
-	}
-	return nil
+	return err
 }
 
 // batches returns the requests for the pieces, in the order of their local cards.
@@ -71,7 +67,7 @@ func (p *peer) batches(from keys, to *region, pieces []piece) ([]*batch, error) 
 		source := from.cards[x.fromCard]
 		h := p.remotes[source.Card].handles[b.card.index].Load()
 		if h == nil {
-			return nil, fmt.Errorf("efa: %s has no address handle for the peer's card %d", b.card.Name, source.Card)
+			return nil, fmt.Errorf("%s has no address handle for the peer's card %d", b.card.Name, source.Card)
 		}
 		b.waiting = append(b.waiting, request{
 			handle: h, responder: uint32(p.greeting.cards[source.Card].Responder),
@@ -101,44 +97,58 @@ func (p *peer) takeQueues(ctx context.Context, batches []*batch) (err error) {
 }
 
 // releaseQueues returns the queue pairs to their pools, but destroys those with open or failed requests.
-func (p *peer) releaseQueues(batches []*batch) (err error) {
+func (p *peer) releaseQueues(batches []*batch) error {
+	var unfinished []*batch
 	for _, b := range batches {
 		switch {
 		case b.queue == nil:
-			continue
 		case b.open == 0:
 			b.card.put(b.queue)
+			<-p.taken[b.card.index]
 		default:
-			err = errors.Join(err, b.card.discard(b.queue))
+			unfinished = append(unfinished, b)
 		}
-		<-p.taken[b.card.index]
 	}
-	return err
+	return inParallel(unfinished, func(_ int, b *batch) error {
+		err := b.card.discard(b.queue)
+		<-p.taken[b.card.index]
+		return err
+	})
 }
+
+// unanswered is the error of requests that a card has been given.
+type unanswered struct{ error }
+
+func (u unanswered) Unwrap() error { return u.error }
 
 // carry posts and polls until all requests have succeeded, one has failed, or ctx ends.
 func carry(ctx context.Context, batches []*batch) error {
 	var pauses timer
 	defer pauses.close()
 	progress := time.Now()
-	for ctx.Err() == nil {
-		open := 0
+	for {
+		ended := ctx.Err() // before the poll: a process that was stopped finds its reads complete
+		var open []*batch
 		for _, b := range batches {
 			completed, err := b.advance()
 			if err != nil {
-				return err
+				return unanswered{err}
 			}
 			if completed > 0 {
 				progress = time.Now()
 			}
-			open += b.open
+			if b.open > 0 {
+				open = append(open, b)
+			}
 		}
-		if open == 0 {
+		if len(open) == 0 {
 			return nil
+		}
+		if ended != nil {
+			return unanswered{fmt.Errorf("%d of %d cards get no answer, among them %s: %w", len(open), len(batches), open[0].card.Name, ended)}
 		}
 		pauses.waitToPoll(pauseAfter(time.Since(progress)))
 	}
-	return ctx.Err()
 }
 
 // advance takes the completions, and fills the queue pair again.

@@ -7,10 +7,12 @@ import (
 	"context"
 	"errors"
 	"math"
+	"syscall"
 	"testing"
 
 	"kvferry/internal/reads"
 	"kvferry/tests/support/efatest"
+	"kvferry/transport/rdma/verbs"
 )
 
 func TestEachRingOfP5UsesItsFourCardsAtOnce(t *testing.T) {
@@ -157,4 +159,44 @@ func TestReadsShareTheQueuePairsThatACardHasLeft(t *testing.T) {
 		b.host.Release()
 		must(t, <-second)
 	})
+}
+
+func TestAProofMakesNoQueuePairAndABurstLeavesFew(t *testing.T) {
+	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
+		a, b := start(t, f.Small()), start(t, f.Small())
+		p := a.join(b)
+		prepared := a.host.Counters().Made
+		must(t, p.Prove(t.Context()))
+		equal(t, "objects after the proof", a.host.Counters().Made, prepared)
+		from, to := b.ring(0), a.ring(0)
+		b.host.Hold()
+		var results []<-chan error
+		for range 2 * queuesKept {
+			results = append(results, begin(t.Context(), a.meet(b), from, to))
+		}
+		a.awaitOpenReads(len(results) * len(a.cards))
+		b.host.Release()
+		for _, result := range results {
+			must(t, <-result)
+		}
+		p.Close()
+		equal(t, "queue pairs, with the responders", a.host.Counters().Live.QueuePairs, (queuesKept+1)*len(a.cards))
+	})
+}
+
+// finished is a queue pair whose one request has completed.
+type finished struct{ queue }
+
+func (finished) poll() (int, error) { return 1, nil }
+
+// A card goes on while its process is stopped.
+func TestAReadThatHasCompletedSucceedsAfterItsDeadline(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 0)
+	defer cancel()
+	must(t, carry(ctx, []*batch{{queue: finished{}, open: 1}}))
+}
+
+func TestARefusedAddressNamesTheZone(t *testing.T) {
+	wantError(t, advise(borrowed{&verbs.CallError{Call: "ibv_create_ah", Err: syscall.EINVAL}}), "availability zone")
+	equal(t, "another error", advise(syscall.ENOMEM), error(syscall.ENOMEM))
 }
