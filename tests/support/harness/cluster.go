@@ -65,6 +65,9 @@ type Cluster struct {
 	// GPU, unless nil, returns the GPU of each engine with a ring that is attached.
 	GPU func(prefill bool) *named.GPU
 
+	// OnRing, unless nil, gets each ring before it is attached.
+	OnRing func(kv.Rank, *rdma.Memory)
+
 	fleet *fleet // nil outside TestLoss
 }
 
@@ -194,6 +197,9 @@ func (w *Cluster) Attach(m *Member, instance string, l *kv.Instance, rank kv.Ran
 		if w.Mode != Named {
 			ring.SlotBytes = cmp.Or(w.SlotBytes, ringSlotBytes)
 			ring.Memory = w.memory(instance+"-ring", ringSlots*ring.SlotBytes)
+		}
+		if w.Mode != Named && w.OnRing != nil {
+			w.OnRing(rank, ring.Memory)
 		}
 		if w.Mode != Named && w.GPU != nil {
 			ring.GPU = w.GPU(prefill)
