@@ -83,3 +83,59 @@ func TestConnectOverASessionThatIsNotFencedIsRefused(t *testing.T) {
 		t.Errorf("the provider was asked for %s and %d more, want 1 alone", g, len(p.connected))
 	}
 }
+
+// forgetter is a fake provider whose fences end at once.
+type forgetter struct {
+	recorder
+	events chan rdma.Event
+	calls  chan string
+}
+
+func (f *forgetter) Forget(peer string) { f.calls <- "forget " + peer }
+
+func (f *forgetter) Fence(s rdma.SessionID) {
+	f.calls <- "fence " + s.Peer
+	f.events <- rdma.Fenced{Session: s}
+}
+
+func (f *forgetter) Poll(ctx context.Context, events []rdma.Event) (int, error) {
+	select {
+	case <-ctx.Done():
+		return 0, ctx.Err()
+	case events[0] = <-f.events:
+		return 1, nil
+	}
+}
+
+// A provider ignores Forget while the peer has a session, as it does after the crash of a peer actor.
+func TestANodeThatIsGoneIsForgottenAfterItsLastFence(t *testing.T) {
+	system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
+	p := &forgetter{recorder{connected: make(chan rdma.Generation, 8), closed: make(chan struct{})}, make(chan rdma.Event, 8), make(chan string, 8)}
+	props, err := transport.New(&actors.Env{System: system, Clock: actors.RealClock{}, Log: zap.NewNop()}, messages.Node{Name: "a"}, []rdma.Provider{p})
+	if err != nil {
+		t.Fatal(err)
+	}
+	pid := system.Root.Spawn(props)
+	defer system.Root.Stop(pid)
+	peer := system.Root.Spawn(actor.PropsFromFunc(func(actor.Context) {}))
+	idle, gone := messages.Node{Name: "idle"}, messages.Node{Name: "gone"}
+	for _, m := range []any{
+		&actors.ConnectSession{Node: idle, Provider: "recorder", Reply: peer},
+		&actors.ConnectSession{Node: gone, Provider: "recorder", Reply: peer},
+		&actors.LinkLost{Node: gone},
+		&actors.FenceSession{Node: idle, Reply: peer, Leaving: true},
+		&actors.FenceSession{Node: gone, Reply: peer},
+	} {
+		system.Root.Send(pid, m)
+	}
+	for _, want := range []string{"fence " + idle.String(), "fence " + gone.String(), "forget " + gone.String()} {
+		select {
+		case got := <-p.calls:
+			if got != want {
+				t.Fatalf("got the call %q, want %q", got, want)
+			}
+		case <-time.After(10 * time.Second):
+			t.Fatalf("got no call within 10 s, want %q", want)
+		}
+	}
+}
