@@ -55,6 +55,8 @@ func burst(t *testing.T, requests int, pause, maxGap time.Duration) {
 		var last atomic.Int64 // time of the last completion
 		last.Store(time.Now().UnixNano())
 		var complete, refused atomic.Int64
+		// Decode cannot tell that a room has expired because it waited in prefill's queue. Only prefill's result shows that.
+		expiredAtDecode, refusedAtPrefill := make([]bool, requests+1), make([]bool, requests+1)
 		ended := func(role string, room uint64, got node.Result, since time.Time) {
 			if took := time.Since(since); took > 2*wait {
 				t.Errorf("room %d: %s ended after %v", room, role, took)
@@ -64,6 +66,11 @@ func burst(t *testing.T, requests int, pause, maxGap time.Duration) {
 				complete.Add(1)
 			case got.Kind == messages.CauseKind_CAUSE_NO_CAPACITY:
 				refused.Add(1)
+				if role == "prefill" {
+					refusedAtPrefill[room] = true
+				}
+			case got.Kind == messages.CauseKind_CAUSE_EXPIRED && role == "decode":
+				expiredAtDecode[room] = true
 			default:
 				t.Errorf("room %d: %s ended with %+v, want it complete or refused for lack of capacity", room, role, got)
 			}
@@ -112,6 +119,11 @@ func burst(t *testing.T, requests int, pause, maxGap time.Duration) {
 			t.Errorf("%d requests hold %d bytes, want at most %d", requests, holds, held)
 		}
 		all.Wait()
+		for room, expired := range expiredAtDecode {
+			if expired && !refusedAtPrefill[room] {
+				t.Errorf("room %d has expired at decode, although prefill had capacity for it", room)
+			}
+		}
 		t.Logf("%d callers are complete, %d were refused", complete.Load(), refused.Load())
 		// Decode serves 32 rooms a second while requests arrive or wait. The test passes at half that rate: a
 		// burst reaches the sides in different orders, and they take a while to hold pages for the same rooms.
