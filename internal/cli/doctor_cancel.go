@@ -121,5 +121,5 @@ func cancelMidway(cards reads.Cards, source, target *rdma.Memory) error {
 	case !errors.Is(err, context.Canceled):
 		return fmt.Errorf("the cards do not reach each other; check the security group: %w", err)
 	}
-	return nil
+	return self.Prepare(context.Background()) // as in service, a new queue pair may take the destroyed one's number
 }
