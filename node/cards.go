@@ -100,7 +100,11 @@ func (n *Node) listenEFA(plan cardPlan) (rdma.Provider, error) {
 	if err != nil {
 		return nil, err
 	}
-	return tcp.ListenEFA(n.tcpConfig(c.bindHost, c.VerbsPort, c.verbsAddr), cards)
+	host, advertised := c.bindHost, c.verbsAddr
+	if c.DataAddress != "" && c.AdvertiseVerbs == "" { // its sockets carry what is no ring
+		host, advertised.host = c.dataHost, c.dataAddr.host
+	}
+	return tcp.ListenEFA(n.tcpConfig(host, c.VerbsPort, advertised), cards)
 }
 
 func (n *Node) listenVerbs() (rdma.Provider, error) {
