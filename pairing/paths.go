@@ -44,8 +44,9 @@ type way struct {
 	node   messages.Node
 	barred bool // the path is the ring, and a node forbids that
 
-	reached bool // the provider reaches the caches, and no outbox replaces it
-	noRing  bool // a node forbids the ring
+	bySocket bool // the provider is efa, but the payload takes TCP
+	reached  bool // the provider reaches the caches, and no outbox replaces it
+	noRing   bool // a node forbids the ring
 
 	direct     string // a provider over which both GPUs could go direct, or ""
 	failed     bool   // a probe has failed
@@ -151,6 +152,11 @@ func (w *way) choose(from, to *claim, provider string, failed failures) {
 	if w.failed && (path == paths.Direct || provider == paths.SameHost && w.direct != "") {
 		path, why, whyCode, fell = paths.Ring, failed.direct, "", true
 	}
+	if refusal := paths.WhyBySocket(source, target, provider); refusal != "" {
+		why, whyCode = refusal, ""
+		fell = true
+		w.bySocket = true
+	}
 	linked, unlinked := paths.Linked(source, target)
 	if linked != "" && failed.outbox.why != "" {
 		unlinked, unlinkedCode, fell = failed.outbox.why, failed.outbox.code, true
@@ -239,6 +245,9 @@ func (d *Directory) fallbacks(ways []way) (rs []*messages.Reason) {
 	for _, w := range ways {
 		if !d.accepts(w.Provider) {
 			add("provider between nodes %s and %s: got %s, want %s (setting require)", d.c.Self.Name, w.node.Name, w.Provider, strings.Join(d.c.Paths.Providers, " or "))
+		}
+		if w.bySocket && !w.byOutbox() && !d.accepts("tcp") {
+			add("payload between nodes %s and %s: got TCP, want RDMA (setting require): %s", d.c.Self.Name, w.node.Name, w.Why)
 		}
 		if d.c.Paths.RequireVerified && w.Unchecked != "" {
 			add("rooms: got unchecked, want verified (setting require): %s", w.Unchecked)

@@ -3,6 +3,7 @@ package paths
 import (
 	"slices"
 
+	"kvferry/internal/reads"
 	"kvferry/messages"
 )
 
@@ -18,6 +19,22 @@ func IsCard(provider string) bool { return provider == Card || provider == EFA }
 // MissesCards reports whether two engines use TCP although both nodes have RDMA cards of one kind.
 func MissesCards(source, target Memory, provider string) bool {
 	return provider == "tcp" && shareCards(source, target)
+}
+
+// WhyBySocket explains that a link of efa carries two engines' payload over TCP because of a refused ring, or returns "".
+func WhyBySocket(source, target Memory, provider string) string {
+	const why = "'s cards have refused its ring, so efa sends the payload over TCP: check ulimit -l and that node's log"
+	isRefusal := func(k *messages.RegionKey) bool {
+		return k.GetProvider() == EFA && string(k.GetOpaque()) == reads.Refused
+	}
+	switch {
+	case provider != EFA:
+	case slices.ContainsFunc(source.last().GetKeys(), isRefusal):
+		return "prefill" + why
+	case slices.ContainsFunc(target.last().GetKeys(), isRefusal):
+		return "decode" + why
+	}
+	return ""
 }
 
 // shareCards reports whether two nodes have the same provider for cards. Nodes that do not know EFA get the same answer.

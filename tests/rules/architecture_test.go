@@ -39,7 +39,7 @@ var mayImport = map[string]string{
 
 	// Deciding.
 	"messages":        "kv transport/rdma internal/codes",
-	"internal/paths":  "messages",
+	"internal/paths":  "messages internal/reads",
 	"pairing":         "internal/paths",
 	"transfer":        "internal/paths",
 	"internal/ring":   "internal/paths internal/checksum internal/base/servername",
@@ -59,7 +59,7 @@ var mayImport = map[string]string{
 	"node/remoting":           "framework internal/base",
 	"internal/observe":        "internal/engine internal/observe/status",
 	"internal/socket":         "internal/engine",
-	"actors":                  "framework internal/observe internal/reads",
+	"actors":                  "framework internal/observe",
 	"sim":                     "internal/engine cluster",
 
 	// Assembly.

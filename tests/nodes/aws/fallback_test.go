@@ -1,6 +1,8 @@
 package aws
 
 import (
+	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -68,9 +70,39 @@ func TestARingThatTheCardsRefuseTakesTheSocket(t *testing.T) {
 		before := x.d.host.Counters().BytesInto
 		x.serves()
 		x.shows("efa")
+		x.await(x.p.metrics, `kvferry_pair_fell_back{decode="d",prefill="p"} 1`)
 		if read := x.d.host.Counters().BytesInto - before; read > proofBytesMost || len(x.d.warnings()) != 1 {
 			t.Errorf("got %d bytes by cards and the warnings %q, want no payload and one warning", read, x.d.warnings())
 		}
+	})
+}
+
+func TestRequireRefusesARingThatTheCardsRefuse(t *testing.T) {
+	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
+		for i, side := range []string{"prefill", "decode"} {
+			x := newPair(t, f.Small(), f.Small(), only("p", require("efa")))
+			s := []*server{x.p, x.d}[i]
+			x.check(s.ranks[0].Detach(x.cluster.Ctx(patience)))
+			s.host.RefuseRegistration()
+			x.attach(s)
+			x.await(x.p.metrics, `kvferry_pair_fell_back{decode="d",prefill="p"} 1`)
+			sent, _ := x.request()
+			if want := "(setting require): " + side + "'s cards have refused its ring"; !strings.Contains(sent[0].Cause, want) {
+				t.Errorf("got the cause %q, want %q", sent[0].Cause, want)
+			}
+		}
+	})
+}
+
+// What is no ring takes the sockets of efa, and must stay on the network for data.
+func TestEFAListensAtTheDataAddress(t *testing.T) {
+	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
+		var ports []int
+		x := newPair(t, f.Small(), f.Small(), knownPort(t, &ports), func(c *node.Config) { c.DataAddress = "127.0.0.2" })
+		x.servesByCards()
+		conn, err := net.Dial("tcp", fmt.Sprint("127.0.0.2:", ports[0]))
+		x.check(err)
+		x.check(conn.Close())
 	})
 }
 
