@@ -88,6 +88,9 @@ func (v *view) whyChosen(chosen string, own []*messages.Endpoint) (why, code str
 		switch {
 		case !slices.ContainsFunc(v.offered, func(o *messages.Endpoint) bool { return o.GetProvider() == name }):
 			reasons = append(reasons, "not "+name+": the peer does not offer it")
+			if name == paths.EFA {
+				code = codes.NoEFAThere
+			}
 		case v.failed[name] != "":
 			wrapped := strings.Split(v.failed[name], name+": ") // the innermost error has the reason
 			reasons = append(reasons, "not "+name+": "+wrapped[len(wrapped)-1])

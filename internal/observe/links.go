@@ -40,12 +40,12 @@ func (r *Recorder) SetUnstarted(provider, why string) {
 	r.links.unstarted = "not " + provider + ": at " + r.node + ", " + strings.TrimPrefix(why, provider+": ")
 }
 
-// withReason returns a link with one more reason for its provider.
+// withReason returns a link that also says why efa has not started.
 func withReason(link status.Link, why string) status.Link {
 	if link.WhyCode != codes.FirstChoice {
 		why = link.Why + "; " + why
 	}
-	link.Why, link.WhyCode = why, codes.PassedOver
+	link.Why, link.WhyCode = why, codes.NoEFAHere
 	return link
 }
 

@@ -240,7 +240,7 @@ func mergeRails(own, peer *status.Rails) *status.Rails {
 
 // insight scores how well a node's view of a link explains the choice of provider.
 func insight(l status.Link) int {
-	return slices.Index([]string{codes.FirstChoice, codes.PeerPrefers, codes.PassedOver}, cmp.Or(l.WhyCode, olderLinkCode(l.Why)))
+	return slices.Index([]string{codes.FirstChoice, codes.PeerPrefers, codes.PassedOver, codes.NoEFAThere, codes.NoEFAHere}, cmp.Or(l.WhyCode, olderLinkCode(l.Why)))
 }
 
 // mergeRooms lists the live rooms, oldest first, and then the ended ones, newest first.

@@ -187,3 +187,12 @@ func TestOneDeadCardLosesNoRequest(t *testing.T) {
 		})
 	}
 }
+
+func TestPairsShowsTheReasonOfTheNodeThatKnowsIt(t *testing.T) {
+	extent.Slow(t)
+	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
+		newPair(t, f.WithoutReads(), f.Small()).shows("tcp", "not efa: at p, no card can read")
+		newPair(t, f.Small(), f.WithoutReads()).shows("tcp", "not efa: at d, no card can read")
+		newPair(t, f.Small(), f.Small(), only("p", providers("efa", "tcp")), only("d", providers("shm", "tcp"))).shows("tcp", "not efa: the peer does not")
+	})
+}
