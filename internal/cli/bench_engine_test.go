@@ -48,7 +48,7 @@ func TestBadEngineFlagsAreNamed(t *testing.T) {
 	for _, c := range []struct{ args, want string }{
 		{"--seconds 0", "--seconds is 0, want more than 0"},
 		{"--rounds 0", "--rounds is 0, want 1 to 1000"},
-		{"--provider mem", `--provider is "mem", want shm, verbs or tcp`},
+		{"--provider mem", `--provider is "mem", want shm, verbs, efa or tcp`},
 		{"-o yaml", `--output is "yaml", want text or json`},
 	} {
 		root := newRootCommand()
