@@ -1,12 +1,14 @@
 package tcp
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"syscall"
 	"testing"
 	"time"
 
+	"kvferry/internal/reads"
 	"kvferry/tests/support/efatest"
 	"kvferry/transport/rdma"
 )
@@ -125,12 +127,22 @@ func BenchmarkCPU(b *testing.B) {
 			b.ReportMetric(standIn.Seconds()*1e3/gigabytes, "stand-in-ms/GB")
 		}
 		b.Run("tcp", func(b *testing.B) { measure(b, link(b, Config{}, benchPoolBytes)) })
-		b.Run("efa", func(b *testing.B) {
+		linkP5 := func(b *testing.B) *linked {
 			from, to := f.P5(), f.P5()
-			measure(b, linkOf(b, listenEFA(b, from.Sysfs, Config{}), listenEFA(b, to.Sysfs, Config{}), benchPoolBytes, rdma.Near{PCI: from.GPUs[0]}))
+			return linkOf(b, listenEFA(b, from.Sysfs, Config{}), listenEFA(b, to.Sysfs, Config{}), benchPoolBytes, rdma.Near{PCI: from.GPUs[0]})
+		}
+		b.Run("efa", func(b *testing.B) { measure(b, linkP5(b)) })
+		b.Run("efa without reads", func(b *testing.B) {
+			l := linkP5(b)
+			l.b.core.Sessions["a"].theirCards = skipsReads{}
+			measure(b, l)
 		})
 	})
 }
+
+type skipsReads struct{ reads.Peer }
+
+func (skipsReads) Read(context.Context, []byte, reads.Region, []reads.Span) error { return nil }
 
 func cpuTime() time.Duration {
 	var usage syscall.Rusage
