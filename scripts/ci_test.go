@@ -213,7 +213,7 @@ func TestMakeTestRunsEachHalfOnceAndHasOneSummary(t *testing.T) {
 
 func TestPackagesAreListedAsSkippedIfNoRegistryAnswers(t *testing.T) {
 	out, ok := fakeCI(t)().run("^(apt-get|npm)", ".ci/run packages")
-	if !ok || !strings.Contains(out, "\nskipped packages chromium: no registry answers") || !strings.HasSuffix(out, "\n0 passed, 0 failed, 8 skipped\n") {
+	if !ok || !strings.Contains(out, "\nskipped packages chromium: no registry answers") || !strings.HasSuffix(out, "\n0 passed, 0 failed, 9 skipped\n") {
 		t.Errorf("got success %v and\n%s", ok, out)
 	}
 }
