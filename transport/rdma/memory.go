@@ -55,7 +55,7 @@ func (m *Memory) SetNear(n Near) { m.near = n }
 
 // SetPinned marks memory that another process has registered with a GPU. Providers then leave its pages where
 // they are: on AMD, each page that moves suspends that process's work on the GPU. Devices that are not the nearest
-// may refuse such memory. Call it before Register.
+// may refuse such memory. EFA's cards carry no other memory. Call it before Register.
 func (m *Memory) SetPinned() { m.pinned = true }
 
 // Pinned reports whether SetPinned was called.
