@@ -16,9 +16,12 @@ import (
 
 const (
 	// The trial fills a queue pair with reads of the same memory. They take a card of 400 Gbit/s 170 ms, which is far
-	// longer than it takes to destroy the queue pair and to clear the target.
+	// longer than it takes to destroy the queue pair.
 	cancelReads = 128
 	cancelBytes = 64 << 20
+
+	// The trial watches one byte of each packet. Clearing the whole target takes milliseconds, and would erase what lands in them.
+	cancelStride = 4 << 10
 
 	cancelPatience = 5 * time.Second // for the first byte; a session's reads get as long
 	cancelWatch    = time.Second     // all the reads take a card of 100 Gbit/s 0.7 s
@@ -73,12 +76,26 @@ func cancelAndWatch(cards reads.Cards, fromCard, toCard string) error {
 	if err := cancelMidway(cards, source, target); err != nil {
 		return err
 	}
-	clear(target.Bytes())
 	time.Sleep(cancelWatch)
-	if late := bytes.Count(target.Bytes(), []byte{cancelMark}); late > 0 {
-		return fmt.Errorf("%s: %d %w", toCard, late, errLateBytes)
+	if hasLanded(target.Bytes()) {
+		return fmt.Errorf("%s: %w", toCard, errLateBytes)
 	}
 	return nil
+}
+
+func clearWatched(target []byte) {
+	for i := 0; i < len(target); i += cancelStride {
+		target[i] = 0
+	}
+}
+
+func hasLanded(target []byte) bool {
+	for i := 0; i < len(target); i += cancelStride {
+		if target[i] == cancelMark {
+			return true
+		}
+	}
+	return false
 }
 
 func ringNear(card string) (*rdma.Memory, error) {
@@ -91,7 +108,7 @@ func ringNear(card string) (*rdma.Memory, error) {
 	return m, nil
 }
 
-// cancelMidway returns nil if a read has moved some bytes, and was then cancelled before its end.
+// cancelMidway returns nil if a read has moved some bytes, and was then cancelled before its end. It clears the watched bytes at that moment.
 func cancelMidway(cards reads.Cards, source, target *rdma.Memory) error {
 	from, to := cards.Register(source), cards.Register(target)
 	if from == nil || to == nil {
@@ -109,11 +126,13 @@ func cancelMidway(cards reads.Cards, source, target *rdma.Memory) error {
 	ended := make(chan error, 1)
 	spans := slices.Repeat([]reads.Span{{Bytes: cancelBytes}}, cancelReads)
 	go func() { ended <- self.Read(ctx, from.Keys(), to, spans) }()
-	for len(ended) == 0 && bytes.IndexByte(target.Bytes(), cancelMark) < 0 {
+	for len(ended) == 0 && !hasLanded(target.Bytes()) {
 		time.Sleep(time.Millisecond)
 	}
 	cancel()
-	switch err := <-ended; {
+	err = <-ended
+	clearWatched(target.Bytes())
+	switch {
 	case err == nil:
 		return errors.New("the read has ended before it could be cancelled")
 	case errors.Is(err, reads.ErrStuck):

@@ -13,6 +13,7 @@ import (
 	"kvferry/internal/reads"
 	"kvferry/tests/support/efatest"
 	"kvferry/tests/support/extent"
+	"kvferry/transport/rdma"
 )
 
 func TestDoctorOnEFA(t *testing.T) {
@@ -105,6 +106,55 @@ func TestDoctorFindsOutWhetherACardCancelsReads(t *testing.T) {
 			}
 			if counted := host.Counters(); got.Verdict == "cancelled" && (counted.BytesInto == 0 || counted.Live != efatest.Objects{}) {
 				t.Errorf("got %+v, want some bytes read, and no object left", counted)
+			}
+		}
+	})
+}
+
+// stragglingCards place one more packet while the next queue pair is made.
+type stragglingCards struct {
+	reads.Cards
+	offset int
+	packet []byte // in the memory that was registered last
+}
+
+func (c *stragglingCards) Register(m *rdma.Memory) reads.Region {
+	c.packet = m.Bytes()[c.offset:][:cancelStride]
+	return c.Cards.Register(m)
+}
+
+func (c *stragglingCards) Meet(greeting []byte) (reads.Peer, error) {
+	p, err := c.Cards.Meet(greeting)
+	return &stragglingPeer{Peer: p, packet: c.packet}, err
+}
+
+type stragglingPeer struct {
+	reads.Peer
+	packet   []byte
+	prepared bool
+}
+
+func (p *stragglingPeer) Prepare(ctx context.Context) error {
+	if p.prepared {
+		copy(p.packet, bytes.Repeat([]byte{cancelMark}, len(p.packet)))
+	}
+	p.prepared = true
+	return p.Peer.Prepare(ctx)
+}
+
+func TestDoctorSeesOnePacketRightAfterACancel(t *testing.T) {
+	extent.Long(t, "watches targets for seconds")
+	t.Setenv(asProgram, "") // the child runs this test
+	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
+		for _, offset := range []int{0, cancelBytes/2 + 1, cancelBytes - cancelStride} {
+			host := f.Small()
+			cards, err := efa.Open(efa.Config{Sysfs: host.Sysfs})
+			if err != nil {
+				t.Fatal(err)
+			}
+			err = cancelAndWatch(&stragglingCards{Cards: cards, offset: offset}, host.Cards[0], host.Cards[1])
+			if !errors.Is(err, errLateBytes) {
+				t.Errorf("at offset %d: got %v, want late bytes", offset, err)
 			}
 		}
 	})
