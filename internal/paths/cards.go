@@ -24,17 +24,21 @@ func MissesCards(source, target Memory, provider string) bool {
 // WhyBySocket explains that a link of efa carries two engines' payload over TCP because of a refused ring, or returns "".
 func WhyBySocket(source, target Memory, provider string) string {
 	const why = "'s cards have refused its ring, so efa sends the payload over TCP: check ulimit -l and that node's log"
-	isRefusal := func(k *messages.RegionKey) bool {
-		return k.GetProvider() == EFA && string(k.GetOpaque()) == reads.Refused
-	}
 	switch {
 	case provider != EFA:
-	case slices.ContainsFunc(source.last().GetKeys(), isRefusal):
+	case RefusedByEFA(source.last()):
 		return "prefill" + why
-	case slices.ContainsFunc(target.last().GetKeys(), isRefusal):
+	case RefusedByEFA(target.last()):
 		return "decode" + why
 	}
 	return ""
+}
+
+// RefusedByEFA reports whether EFA's cards have refused to register a region.
+func RefusedByEFA(r *messages.Region) bool {
+	return slices.ContainsFunc(r.GetKeys(), func(k *messages.RegionKey) bool {
+		return k.GetProvider() == EFA && string(k.GetOpaque()) == reads.Refused
+	})
 }
 
 // shareCards reports whether two nodes have the same provider for cards. Nodes that do not know EFA get the same answer.

@@ -47,9 +47,9 @@ func (c *Checker) Answer(ctx context.Context, r Request) (Moved, error) {
 	ctx, cancel := context.WithTimeout(ctx, moveWait)
 	defer cancel()
 	if r.Target != nil {
-		return c.write(ctx, r)
+		return c.write(ctx, provider, r)
 	}
-	moved, err := c.receive(ctx, r)
+	moved, err := c.receive(ctx, provider, r)
 	moved.Provider = provider
 	if err != nil {
 		return moved, fmt.Errorf("over %s: %w", provider, err)
@@ -86,10 +86,10 @@ func (c *Checker) holdLink(ctx context.Context, peer messages.Node, id uint64) (
 	return link.Provider, nil
 }
 
-func (c *Checker) receive(ctx context.Context, r Request) (Moved, error) {
+func (c *Checker) receive(ctx context.Context, provider string, r Request) (Moved, error) {
 	rand.Read(r.Seed[:]) // never fails: crypto/rand stops the program instead
 	p := newPattern(r.Seed, r.Bytes)
-	s, err := c.newScratch(ctx, c.receiving, p, targetStride)
+	s, err := c.newScratch(ctx, provider, c.receiving, p, targetStride)
 	if err != nil {
 		return Moved{}, err
 	}
@@ -135,14 +135,14 @@ func (s *scratch) land(ctx context.Context, p pattern, arrivals uint64) error {
 	})
 }
 
-func (c *Checker) write(ctx context.Context, r Request) (moved Moved, err error) {
+func (c *Checker) write(ctx context.Context, provider string, r Request) (moved Moved, err error) {
 	if slices.Contains(r.Target.Keys, nil) { // the transport would crash on it
 		return moved, fmt.Errorf("target: got a null among its %d keys, want none", len(r.Target.Keys))
 	}
 	ctx, cancel := context.WithTimeout(ctx, writeWait)
 	defer cancel()
 	p := newPattern(r.Seed, r.Bytes)
-	s, err := c.newScratch(ctx, c.sending, p, sourceStride)
+	s, err := c.newScratch(ctx, provider, c.sending, p, sourceStride)
 	if err != nil {
 		return moved, err
 	}

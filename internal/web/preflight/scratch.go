@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"kvferry/actors"
+	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -28,8 +29,8 @@ type scratch struct {
 	wake  chan struct{}
 }
 
-// newScratch allocates, fills and registers memory. Unless it fails, the caller must call release.
-func (c *Checker) newScratch(ctx context.Context, slots *semaphore.Weighted, p pattern, stride uint64) (*scratch, error) {
+// newScratch allocates, fills and registers memory for a link's provider. Unless it fails, the caller must call release.
+func (c *Checker) newScratch(ctx context.Context, provider string, slots *semaphore.Weighted, p pattern, stride uint64) (*scratch, error) {
 	if slots.Acquire(ctx, 1) != nil {
 		return nil, errors.New("other checks still hold the node's scratch memory")
 	}
@@ -52,6 +53,9 @@ func (c *Checker) newScratch(ctx context.Context, slots *semaphore.Weighted, p p
 		s.regions = registered.Regions
 		return true, registered.Err
 	})
+	if err == nil && provider == paths.EFA && paths.RefusedByEFA(s.regions[0]) { // the check would pass by the socket
+		err = fmt.Errorf("the cards of %s refuse to register %d bytes each: check ulimit -l and that node's log", c.Self.Name, p.size(stride))
+	}
 	if err != nil {
 		s.release()
 		return nil, err

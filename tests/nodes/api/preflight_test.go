@@ -39,16 +39,38 @@ func (c *cluster) preflight(body string) map[string][]status.Check {
 	return byKind
 }
 
+// startOnEFA starts the nodes a and b, and returns their hosts.
+func (c *cluster) startOnEFA(f *efatest.Fabric, providers ...string) map[string]*efatest.Host {
+	hosts := map[string]*efatest.Host{"a": f.Small(), "b": f.Small()}
+	for name, host := range hosts {
+		c.start(name, func(c *node.Config) {
+			c.Providers = providers
+			c.Verbs.Sysfs = host.Sysfs
+		})
+	}
+	return hosts
+}
+
+func TestPreflightFailsIfItsLinksCardsRefuseItsMemory(t *testing.T) {
+	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
+		for providers, passes := range map[string]bool{"efa": false, "shm efa": true} {
+			c := newCluster(t)
+			c.startOnEFA(f, strings.Fields(providers)...)["b"].RefuseRegistration()
+			data := c.preflight("")["data"]
+			isWrong := func(c status.Check) bool {
+				return c.OK != passes || !passes && !strings.Contains(c.Why, "the cards of b refuse")
+			}
+			if len(data) != 2 || slices.ContainsFunc(data, isWrong) {
+				t.Errorf("%s: got %+v, want OK to be %v in each direction", providers, data, passes)
+			}
+		}
+	})
+}
+
 func TestPreflightOverEFAUsesEveryCard(t *testing.T) {
 	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
 		c := newCluster(t)
-		hosts := map[string]*efatest.Host{"a": f.Small(), "b": f.Small()}
-		for name, host := range hosts {
-			c.start(name, func(c *node.Config) {
-				c.Providers = []string{"efa"}
-				c.Verbs.Sysfs = host.Sysfs
-			})
-		}
+		hosts := c.startOnEFA(f, "efa")
 		data := c.preflight("")["data"]
 		if len(data) != 2 || slices.ContainsFunc(data, func(c status.Check) bool { return !c.OK || c.Provider != "efa" }) {
 			t.Fatalf("got %+v, want a check over efa in each direction", data)
