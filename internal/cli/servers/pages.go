@@ -14,6 +14,12 @@ const goodPage = 64
 var smallPages = fmt.Sprintf("pages below %d KiB scatter in a busy server, and then take the ring instead of direct RDMA: set --page-size %d",
 	paths.DirectPieceBytes>>10, goodPage)
 
+// pagesDecidePath reports whether the settings of two servers may allow both the direct path and the ring.
+func pagesDecidePath(p, d *server) bool {
+	hasBoth := func(n *node) bool { return n == nil || !n.NoRing && !n.NoDirect && n.accepts(paths.Card) }
+	return hasBoth(p.node) && hasBoth(d.node)
+}
+
 // hasSmallPages reports whether a server's scattered pages are too short for the direct path.
 func hasSmallPages(s *server) bool {
 	switch {

@@ -17,6 +17,10 @@ func TestPagesThatTakeTheRingAreWarnedOf(t *testing.T) {
 		{"sglang", llama, "--tp 8 $MORE", "--tp 8 --page-size 64", ""},
 		{"sglang", "deepseek-r1", "--tp 8", "--tp 8 --attention-backend flashmla", "prefill"},
 		{"sglang", "unheard/of", "--tp 8", "--tp 8 --page-size 16", "prefill"},
+		{"sglang", llama, "KVFERRY_PATHS=direct --tp 8", "--tp 8", ""},
+		{"sglang", llama, "--tp 8", "KVFERRY_PATHS=ring --tp 8", ""},
+		{"sglang", llama, "--tp 8", "KVFERRY_PROVIDERS=shm,efa,tcp --tp 8", ""},
+		{"sglang", llama, "KVFERRY_CONFIG=/node.yaml --tp 8", "--tp 8", "prefill decode"},
 		{"vllm", llama, "-tp 8", "-tp 8", ""},
 	} {
 		v, err := Judge(c.engine, c.model, Command{Flags: c.prefill}, Command{Flags: c.decode})
