@@ -16,6 +16,7 @@ from pathlib import Path
 
 from ...lab import TESTS, request_ids
 from ...servers import START_S
+from ...tiny import COMMON
 from .. import llava, multi, routers
 from ..lab import OBSERVED
 from ..servers import Role
@@ -59,6 +60,8 @@ def refused(lab: Lab) -> str:
 
     speculation = json.dumps({"method": "ngram", "num_speculative_tokens": 2, "prompt_lookup_max": 2})
     some_layers = ("--kv-cache-dtype", "fp8", "--kv-cache-dtype-skip-layers", "0")
+    factors = {"short_factor": [1.0] * (COMMON["head_dim"] // 2), "long_factor": [3.0] * (COMMON["head_dim"] // 2)}
+    long_rope = {"rope_type": "longrope", "rope_theta": 10000.0, "original_max_position_embeddings": 256, **factors}
     roles = {
         "several ranks": role(tensor_parallel=2),
         "decode context parallelism": role("--decode-context-parallel-size", "2", kind="latents", tensor_parallel=2),
@@ -73,6 +76,7 @@ def refused(lab: Lab) -> str:
         "vLLM's checksums": role(connector=CHECKED),
         "sliding windows and chunked attention": role(kind="windows"),
         "models with state": role(kind="state"),
+        "LongRoPE": role("--hf-overrides", json.dumps({"rope_parameters": long_rope})),
         # These two servers would be refused earlier, for another feature, or use it only because another one is missing.
         "mixed precision and replayed windows": role(*some_layers, environment=_copy(lab, "get_loaded_kv_cache_group_ids")[0]),
         "caches that move as whole pages": role(environment=_copy(lab, "head_size_v", "max_tp_shards")[0]),
