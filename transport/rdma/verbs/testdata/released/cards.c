@@ -68,9 +68,9 @@ static int place(struct packet *p, char *payload)
 {
 	HOLD(state);
 	struct qp *q = p->to < MOST ? qps[p->to] : 0;
-	if (!q || q->peer != p->from || (q->head.state != KV_QPS_RTR && q->head.state != KV_QPS_RTS))
+	if (!q || q->head.state == KV_QPS_ERR)
 		return NO_ANSWER;
-	if (p->has_imm && !q->receives)
+	if (q->peer != p->from || (p->has_imm && !q->receives))
 		return NOT_READY;
 	if (!covers_locked(q, p->key, p->address, p->bytes, KV_ACCESS_REMOTE_WRITE))
 		return break_locked(q), REMOTE_ACCESS;
@@ -108,6 +108,7 @@ static int gather(struct qp *q, struct kv_send_wr *w, struct packet *p, char **p
 	return SUCCESS;
 }
 
+// transmit does not retry a queue pair that has ended. Unlike a card, it blocks its caller, and a fence would wait for that.
 static int transmit(struct qp *q, struct kv_send_wr *w)
 {
 	struct packet p;
@@ -117,7 +118,7 @@ static int transmit(struct qp *q, struct kv_send_wr *w)
 		HOLD(wire);
 		if (!put(OUT, &p, sizeof p) || !put(OUT, payload, p.bytes) || !get(OUT, &status, sizeof status))
 			status = NO_ANSWER;
-		if (status != NO_ANSWER && status != NOT_READY)
+		if (status != NOT_READY)
 			break;
 	}
 	free(payload);
