@@ -231,7 +231,7 @@ def test_a_cache_of_a_real_size_is_attached_and_given_back(short_path):
             def on_one_host(report, prefill, decode, timed):
                 sides = steps.Sides(report, prefill, decode)
                 for host in sides.hosts:
-                    host["cards"] = [{"used": True}]
+                    host["cards"] = [{"used": True, "driver": "mlx5_core"}]
                 steps._time_registration(report, sides, sharers=2)
                 with sides.trial(steps.Way(), "check"):
                     sides.move()
