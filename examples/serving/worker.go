@@ -15,8 +15,9 @@ const (
 	// poolPages is twice what all active requests need, because a failed attempt keeps its pages for a while.
 	poolPages = 2 * activeMost * promptMost / pageTokens
 
-	// peerWait limits the wait for the other worker, which may have crashed before it got its job.
-	peerWait = 5 * time.Second
+	// peerWait limits the wait for the other worker, which may have crashed before it got its job. It must outlast the
+	// pairing of a new worker, which can take many seconds on a busy machine.
+	peerWait = 30 * time.Second
 )
 
 // ticket identifies one attempt at a request. KVFerry matches the two sides of a transfer by it.
