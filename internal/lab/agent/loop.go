@@ -24,10 +24,11 @@ type Load struct {
 	// For rooms only.
 	First   uint64 // number of the first room
 	Tokens  uint64
-	Rate    int    // rooms per second, in batches of InFlight; 0 means as many as possible
-	Check   bool   // fill each room and check every byte
-	Count   bool   // count the actors' messages
-	Profile string // path prefix for pprof files; empty for none
+	Wait    time.Duration // how long prefill's rooms wait for decode; those ahead must outlast the round
+	Rate    int           // rooms per second, in batches of InFlight; 0 means as many as possible
+	Check   bool          // fill each room and check every byte
+	Count   bool          // count the actors' messages
+	Profile string        // path prefix for pprof files; empty for none
 }
 
 // Ahead returns how many more rooms prefill keeps open than decode. A room ends later at prefill than
@@ -129,7 +130,7 @@ func (l *Loop) Send(ctx context.Context, awaitDecode func(context.Context) (uint
 // sendRoom sends one room. end holds the first room number that decode does not receive. Once that
 // number is known, the caller cancels the `decoding` context.
 func (l *Loop) sendRoom(ctx, decoding context.Context, id uint64, end *atomic.Uint64) error {
-	r, err := l.Open(ctx, node.ReceiveRequest{Room: id, Length: l.Tokens})
+	r, err := l.Open(ctx, node.ReceiveRequest{Room: id, Length: l.Tokens, Wait: l.Wait})
 	if err != nil {
 		return err
 	}

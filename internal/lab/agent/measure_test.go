@@ -95,3 +95,18 @@ func TestLoopsReportWrongBytesAndFailedRooms(t *testing.T) {
 		}
 	}
 }
+
+// Decode never asks for the rooms that prefill opens ahead. With the node's default wait, they would fail a slow round.
+func TestPrefillOpensRoomsWithTheWaitOfItsLoad(t *testing.T) {
+	l := Loop{Load: Load{InFlight: 1, Wait: time.Minute}}
+	l.Open = func(_ context.Context, q node.ReceiveRequest) (Room, error) {
+		if q.Wait != l.Wait {
+			t.Errorf("room %d: got the wait %v, want %v", q.Room, q.Wait, l.Wait)
+		}
+		return nil, node.ErrInvalid
+	}
+	_, err := l.Send(t.Context(), func(context.Context) (uint64, error) { return 1, nil })
+	if err == nil {
+		t.Error("no room was opened")
+	}
+}

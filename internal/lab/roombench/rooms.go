@@ -200,6 +200,7 @@ func (b *Bench) countMessages(ctx context.Context, c *caseResult) error {
 // loop runs rooms between the engines inside the nodes.
 func (b *Bench) loop(ctx context.Context, load agent.Load) (prefill, decode agent.Measurement, err error) {
 	load.First, load.Tokens = b.next, b.tokens
+	load.Wait = roundWait
 	run := agent.Command{Op: agent.RunLoop, Load: load, Prefill: b.prefill.Engine.Instance, Wait: load.Duration + roundWait}
 	b.prefill.Send(run)
 	g, ctx := errgroup.WithContext(ctx)
