@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import secrets
 import time
 from pathlib import Path
@@ -24,6 +25,7 @@ def check(model: Path) -> None:
     """Runs all cases."""
     with mock.patch.object(limits, "VLLM_SHORT_LEASE_SECONDS", LEASE_S):
         both = Both(model)
+        gc.freeze()  # on busy cores, a collection of all of vLLM stops both engines for most of a lease
         for case in (_behind, _compiles, _hangs, _abandoned):
             case(both)
             both.check_free()
@@ -31,10 +33,14 @@ def check(model: Path) -> None:
 
 def _queue(both: Both) -> list[str]:
     """Fills prefill's cache with prompts that wait in decode's queue, and returns their names there."""
-    prompts = [both.prompt(LONG) for _ in range(FITTING)]
-    params = [both.until(both.prefill, both.ask(both.prefill, prompt, TO_PREFILL)) for prompt in prompts]
-    names = [both.ask(both.decode, *each) for each in zip(prompts, params, strict=True)]
-    _run(both.decode, seconds=0.1)
+    names = []
+    for _ in range(FITTING):
+        prompt = both.prompt(LONG)
+        computed = both.ask(both.prefill, prompt, TO_PREFILL)
+        _until_computed(both, computed, both.decode)
+        # Decode gets each prompt at once, as from a router. Its lease could end while the others are computed.
+        names.append(both.ask(both.decode, prompt, both.prefill.answers[computed]))
+        _run(both.decode, seconds=0.1)
     return names
 
 
@@ -54,12 +60,12 @@ def _count_arrivals(both: Both, names: list[str]) -> int:
     return sum(both.decode.computed[name] == 1 for name in names)
 
 
-def _until_computed(both: Both, name: str) -> None:
-    """Runs prefill alone until it has answered."""
+def _until_computed(both: Both, name: str, *others: Engine) -> None:
+    """Runs only prefill and the given engines, until prefill has answered."""
     end = time.monotonic() + ANSWERED_S
     while name not in both.prefill.answers:
         assert time.monotonic() < end, f"prefill is still blocked after {ANSWERED_S} s"
-        _run(both.prefill, seconds=0.1)
+        _run(both.prefill, *others, seconds=0.1)
 
 
 def _behind(both: Both) -> None:
