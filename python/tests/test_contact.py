@@ -137,6 +137,8 @@ def test_two_servers_with_one_name_are_told_so(start, caplog, role, age):
         prefill.engine.chunk(prefill.engine.open(number, length=4), 4, [Pages([3])], last=True)
         room = decode.engine.receive(number, Prefill("prefill", opened=True, contact=prefill.engine.gossip), length=4, pages=[Pages([5])])
         until(lambda: room.state >= State.COMPLETE)
+        if decode is not second:  # an engine without its place may not learn that a room is quiet
+            assert room.wait(30)
         return room
 
     assert request(**sides, number=1).state is State.COMPLETE
