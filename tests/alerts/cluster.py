@@ -71,7 +71,9 @@ class Cluster:
     def server(self, instance, node=None):
         """Starts a further decode server in a process of its own. It exits at the end of its input."""
         command = [sys.executable, "-B", Path(__file__), (node or self.d).socket, instance]
-        process = start(command, stdin=subprocess.PIPE)
+        process = start(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        # Prefill may see the pair before the attach has returned. A server that is killed then does not count as lost.
+        assert process.stdout.readline() == "attached\n", f"{instance} has not attached"
         self.await_pair(instance)
         return process
 
@@ -94,4 +96,5 @@ class Cluster:
 
 if __name__ == "__main__":
     with attach(sys.argv[1], "decode", sys.argv[2]):
+        print("attached", flush=True)
         sys.stdin.read()
