@@ -122,7 +122,7 @@ func (c *nic) postToRing(r *room, f engine.Post) {
 	c.rings.rooms[ringRoom{e.id, r.id}] = r
 	c.stepRings(ring.Post{
 		From: e.id, To: f.To, Node: f.Receiver.Node, Room: r.id, Tag: f.Tag, Write: f.Write, Grant: f.Grant,
-		Source: paths.Read(e.regions), Target: paths.Read(f.Receiver.Regions), Copies: f.Copies,
+		Source: paths.Read(e.regions), Target: paths.Read(f.Receiver.Regions), Copies: f.Copies, Priority: f.Priority,
 	})
 }
 

@@ -25,6 +25,7 @@ type (
 		Grant  rdma.GrantID
 		Copies []kv.Copy
 		Bytes  uint64
+		Left   uint64 // Bytes, and all that follow them under the grant
 	}
 
 	// Quiesce stops the room's writes. Quiesced answers it.

@@ -45,6 +45,8 @@ type target struct {
 	silentBy, remindAt deadline // see sender_watch.go
 	scatters           bool     // its last Done lists parts of a ring
 
+	unplanned uint64 // bytes of the grant that are in no write yet
+
 	next    int      // index of the first unplanned chunk
 	writes  []*write // all planned writes, in order
 	todo    []*write // writes waiting to be posted, in order

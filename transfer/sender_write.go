@@ -27,6 +27,7 @@ type write struct {
 	target     *target
 	copies     []kv.Copy
 	bytes      uint64
+	left       uint64 // see Post.Left
 	state      writeState
 	posts      int             // number of posts that count against Limits.Posts
 	repeats    int             // how often it has been queued again after the end of a generation
@@ -64,7 +65,8 @@ func (s *Sender) plan() {
 				copies = paths.MergeCopies(copies)
 			}
 			for _, piece := range split(copies, s.limits.WriteBytes) {
-				w := &write{target: t, copies: piece, bytes: copyBytes(piece)}
+				w := &write{target: t, copies: piece, bytes: copyBytes(piece), left: t.unplanned}
+				t.unplanned -= w.bytes
 				t.writes = append(t.writes, w)
 				t.todo = append(t.todo, w)
 			}
@@ -118,7 +120,7 @@ func (s *Sender) post() {
 		s.posted = true
 		w.state = writeFlying
 		w.posts++
-		s.emit(Post{To: t.receiver, Write: s.lastWrite, Grant: t.grant, Copies: w.copies, Bytes: w.bytes})
+		s.emit(Post{To: t.receiver, Write: s.lastWrite, Grant: t.grant, Copies: w.copies, Bytes: w.bytes, Left: w.left})
 	}
 }
 

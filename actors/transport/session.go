@@ -8,6 +8,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
+	"kvferry/internal/base/turns"
 	"kvferry/internal/observe"
 	"kvferry/internal/reads"
 	"kvferry/internal/ring"
@@ -21,10 +22,10 @@ type session struct {
 	provider   *provider
 	id         rdma.SessionID
 	up         bool
-	connected  bool                    // it has been up
-	last       bool                    // the node is gone
-	reply      *actor.PID              // the peer actor
-	queue      rdma.RoundRobin[*write] // writes that wait for space in the window
+	connected  bool                          // it has been up
+	last       bool                          // the node is gone
+	reply      *actor.PID                    // the peer actor
+	queue      turns.Queue[rdma.Tag, *write] // writes that wait for space in the window
 	generation rdma.Generation
 
 	ranks   ranks

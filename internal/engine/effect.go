@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"kvferry/internal/base/turns"
 	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/pairing"
@@ -35,6 +36,7 @@ type (
 		transfer.Post
 		Tag      rdma.Tag
 		Receiver messages.Member
+		Priority turns.Priority
 	}
 	// Quiesce ends the writes of a room. RoomQuiesced answers it.
 	Quiesce struct {
@@ -70,6 +72,7 @@ type (
 		Events []transfer.Event
 
 		traceparent string // the caller's traceparent; set if a grant started the room before the caller opened it
+		arrival     uint64 // of the caller's request; set likewise
 	}
 	// StopRoom stops the actor of a closed room. RoomExited answers it.
 	StopRoom struct{ Room messages.RoomID }

@@ -29,6 +29,7 @@ type request struct {
 	outcome *messages.Outcome
 
 	// Prefill only.
+	arrival  uint64        // see turns.Priority
 	tokens   uint64        // the number of tokens that are computed in all layers
 	chunked  bool          // a chunk has gone to the room
 	computed time.Time     // when the last chunk came
@@ -55,6 +56,8 @@ type request struct {
 // has already completed.
 func (m *Machine) admit(q *request) bool {
 	q.since, m.requests[q.id] = m.now, q
+	m.arrivals++
+	q.arrival = m.arrivals
 	if m.refuseEnded(q) {
 		return false
 	}

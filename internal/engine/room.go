@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/base/turns"
 	"kvferry/internal/paths"
 	"kvferry/internal/ring"
 	"kvferry/messages"
@@ -42,6 +43,7 @@ type Room struct {
 	traceparent, peerTraceparent string // see withTraceparent
 
 	// Sender only.
+	arrival    uint64 // see turns.Priority
 	copies     uint64
 	unsettled  int               // writes in flight, and writes whose outcome was unknown
 	granters   []messages.Engine // receivers that have sent a grant
@@ -84,6 +86,7 @@ func (r *Room) Step(now time.Time, ev Event) []Effect {
 	switch ev := ev.(type) {
 	case *Deliver:
 		r.traceparent = cmp.Or(r.traceparent, ev.traceparent)
+		r.arrival = cmp.Or(r.arrival, ev.arrival)
 		for _, each := range ev.Events {
 			r.step(now, each)
 		}
@@ -245,7 +248,8 @@ func (r *Room) route(effects []transfer.Effect) {
 		case transfer.Post:
 			r.unsettled++
 			r.copies += uint64(len(e.Copies))
-			r.out = append(r.out, Post{e, r.tag, mustMember(r.ID, r.pairing, e.To)})
+			priority := turns.Priority{Lane: turns.Lane{From: r.self.Incarnation, To: e.To.Incarnation}, Arrival: r.arrival, Left: e.Left}
+			r.out = append(r.out, Post{e, r.tag, mustMember(r.ID, r.pairing, e.To), priority})
 		case transfer.Quiesce:
 			r.out = append(r.out, Quiesce{r.ID, r.tag})
 		case transfer.InstallGrant:

@@ -3,6 +3,7 @@ package ring
 import (
 	"time"
 
+	"kvferry/internal/base/turns"
 	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -117,7 +118,8 @@ type (
 		Grant          rdma.GrantID
 		Source, Target []*messages.Region
 		Copies         []kv.Copy
-		Probe          bool // it touches no page, so its room need not be quiesced if the outcome is unknown
+		Priority       turns.Priority // zero for a probe, which so waits behind no room
+		Probe          bool           // it touches no page, so its room need not be quiesced if the outcome is unknown
 	}
 	// OpenSlot installs a provider's grant for a slot, or for its cell. SlotArrived reports its data.
 	OpenSlot struct {

@@ -129,8 +129,9 @@ func (rx *receiver) beginInlet(in *inlet) {
 		rx.answer(k, g.Grant, in.part, fmt.Errorf("engine %s has no memory for such a part", g.To))
 		return
 	}
-	in.slot = claim{peer: g.From, got: func() { rx.openSlot(in) }}
-	g.inlets, rx.inlets, in.ring.waiting = append(g.inlets, in), append(rx.inlets, in), append(in.ring.waiting, &in.slot)
+	in.slot = claim{peer: g.From, probe: in.probe, got: func() { rx.openSlot(in) }}
+	g.inlets, rx.inlets = append(g.inlets, in), append(rx.inlets, in)
+	in.ring.enqueue(&in.slot)
 	if len(g.inlets) > grantParts {
 		rx.failGrant(g, fmt.Errorf("parts under way: got %d, want at most %d", len(g.inlets), grantParts))
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"kvferry/internal/base/turns"
 	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -27,12 +28,13 @@ const (
 
 // part is the content of one slot, at its sender.
 type part struct {
-	id      uint64
-	flow    *flow
-	state   partState
-	packing *packing // nil until the part is cut
-	writes  []*write
-	probe   *probe // set instead of packing and writes
+	id       uint64
+	flow     *flow
+	state    partState
+	packing  *packing // nil until the part is cut
+	writes   []*write
+	priority turns.Priority // of the first of them
+	probe    *probe         // set instead of packing, writes and priority
 
 	ring   *slots       // of ours; nil if the part needs no slot at the sender
 	ours   claim        // the sender's slot
@@ -177,11 +179,11 @@ func (tx *sender) claimSlot(p *part) {
 		return
 	}
 	tx.enter(p, queued, nil)
-	p.ours = claim{peer: f.To, got: func() { tx.gather(p) }}
+	p.ours = claim{peer: f.To, probe: p.probe != nil, got: func() { tx.gather(p) }}
 	if p.probe != nil {
 		p.ours.got = func() { tx.stamp(p) }
 	}
-	p.ring.waiting = append(p.ring.waiting, &p.ours)
+	p.ring.enqueue(&p.ours)
 }
 
 func (tx *sender) gather(p *part) {
@@ -224,7 +226,7 @@ func (tx *sender) releaseOurs(p *part) {
 
 func (tx *sender) move(p *part) {
 	f := p.flow
-	e := Move{Part: p.id, Engine: f.From, Node: f.Node, Room: f.Room, Tag: f.Tag, Grant: p.grant, Source: f.Source.Regions, Target: f.Target.Regions}
+	e := Move{Part: p.id, Engine: f.From, Node: f.Node, Room: f.Room, Tag: f.Tag, Grant: p.grant, Source: f.Source.Regions, Target: f.Target.Regions, Priority: p.priority}
 	from, to := kv.Place{Offset: p.ours.offset}, kv.Place{Offset: p.theirs}
 	from.Region, _ = Of(f.Source.Regions)
 	to.Region, _ = Of(f.Target.Regions)

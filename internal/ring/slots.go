@@ -31,13 +31,14 @@ type slots struct {
 	held    map[messages.Engine]int
 	servers map[string]int // as held, by serverOf
 	holders []string       // by slot: the server that took it last
-	waiting []*claim       // oldest first
+	waiting []*claim       // those of probes, and then the others; both oldest first
 	refused int            // how many claims waited when take last found none; 0 once a claim is released
 }
 
 // claim is one part's need for a slot.
 type claim struct {
 	peer   messages.Engine
+	probe  bool
 	got    func() // is called when the part has its slot
 	offset uint64
 	holds  bool
@@ -61,8 +62,17 @@ func (s *slots) divide(bytes, slotBytes uint64) {
 	}
 }
 
+// enqueue lets a claim wait for a slot.
+func (s *slots) enqueue(c *claim) {
+	at := len(s.waiting)
+	for c.probe && at > 0 && !s.waiting[at-1].probe {
+		at--
+	}
+	s.waiting = slices.Insert(s.waiting, at, c)
+}
+
 // take removes and returns the next claim that may have a slot, or nil. Servers that hold no slot come first,
-// then engines that hold none, and then the others. Within each group the oldest claim comes first.
+// then engines that hold none, and then the others. Each group keeps the order of waiting.
 func (s *slots) take() *claim {
 	if len(s.free) == 0 || len(s.waiting) == s.refused {
 		return nil

@@ -13,7 +13,7 @@ import (
 )
 
 // pure lists the packages that have no side effects, and get time and randomness as arguments.
-var pure = []string{"internal/base/modelname", "internal/base/servername", "internal/checksum", "internal/codes", "internal/engine", "internal/observe/status", "internal/paths", "internal/ring", "kv", "messages", "pairing", "transfer"}
+var pure = []string{"internal/base/modelname", "internal/base/servername", "internal/base/turns", "internal/checksum", "internal/codes", "internal/engine", "internal/observe/status", "internal/paths", "internal/ring", "kv", "messages", "pairing", "transfer"}
 
 // impure maps each import that is forbidden in a pure package to the reason.
 var impure = map[string]string{

@@ -30,6 +30,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"kvferry/internal/base/turns"
 )
 
 type (
@@ -145,10 +147,11 @@ func (c *Copy) rowsIn(units uint64) uint64 { return units * uint64(c.Count[0]) *
 
 // Write is a set of copies to one session under one grant. It completes as a whole.
 type Write struct {
-	ID     WriteID
-	Tag    Tag
-	Grant  GrantID
-	Copies []Copy
+	ID       WriteID
+	Tag      Tag
+	Grant    GrantID
+	Copies   []Copy
+	Priority turns.Priority // the node's own providers order their queues by it; may be zero
 }
 
 // Bytes returns the size of the write's payload.

@@ -33,7 +33,7 @@ func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 	for _, posted := range ws {
 		w := &write{Write: posted, sources: p.core.SourcesLocked(posted)}
 		if !p.net.config.Unordered {
-			s.queue.Push(w.Tag, w)
+			s.queue.Push(w.Tag, w.Priority, w)
 			continue
 		}
 		s.active = append(s.active, w)
@@ -63,8 +63,10 @@ func (s *session) scheduleLocked() {
 // workLocked sends queued writes one at a time, until the queue is empty or one is delayed.
 func (s *session) workLocked() {
 	for len(s.active) == 0 && s.queue.Len() > 0 {
-		w, _ := s.queue.Front()
-		s.queue.Pop()
+		b := s.queue.Next()
+		w := b.First()
+		s.queue.Use(b)
+		s.queue.Pop(b)
 		s.active = append(s.active, w)
 		s.owner.net.mu.Unlock() // Config.Fate may block, or call the network
 		w.injected = s.chooseOutcome(w)

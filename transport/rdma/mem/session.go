@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"kvferry/internal/base/turns"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
 )
@@ -15,9 +16,9 @@ type session struct {
 	owner *Provider
 	peer  *session // nil until the session is up
 
-	queue   rdma.RoundRobin[*write] // outgoing writes that wait for their turn
-	active  []*write                // outgoing writes that are delayed or being copied
-	working bool                    // workLocked is scheduled or running
+	queue   turns.Queue[rdma.Tag, *write] // outgoing writes that wait for their turn
+	active  []*write                      // outgoing writes that are delayed or being copied
+	working bool                          // workLocked is scheduled or running
 
 	landing int      // incoming writes that are being copied
 	late    []*write // incoming writes that Fate.Late holds back

@@ -254,7 +254,7 @@ func fakeSettle(s *session) {
 			}
 		}
 		busy := !s.EndedLocked() && (creating > 0 || slices.ContainsFunc(s.stripes, func(st *stripe) bool {
-			work := st.hasRoom() && slices.ContainsFunc(st.tracks, func(r *track) bool { return len(r.backlogs) > 0 })
+			work := st.hasRoom() && slices.ContainsFunc(st.tracks, func(r *track) bool { return r.queue.Len() > 0 })
 			return !st.ending && (work || st.proving || st.unproven && st.sent < st.credit)
 		}))
 		s.provider.mu.Unlock()

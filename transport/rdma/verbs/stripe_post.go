@@ -88,7 +88,7 @@ func (st *stripe) nextLocked() (c *chunk, more bool) {
 		r := st.tracks[st.turn%len(st.tracks)]
 		if b := r.takeLocked(); b != nil {
 			r.wakeLocked() // another tag can be cut meanwhile
-			c = st.cutLocked(b.writes[0])
+			c = st.cutLocked(b.First())
 			r.returnLocked(b)
 			r.wakeLocked()
 			return c, true

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/base/turns"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/verbs/control"
@@ -66,8 +67,7 @@ func (e places) carriers(stripes []*stripe) (nearest []*stripe, distance int) {
 // track holds a session's queued writes between two places. Provider.mu guards it.
 type track struct {
 	places
-	backlogs map[rdma.Tag]*backlog
-	turns    []*backlog // those that no poster is cutting, in the order of their turns
+	queue    turns.Queue[rdma.Tag, *write] // a backlog is held while a poster cuts it
 	carriers []*stripe
 	woken    int       // rotates among the carriers
 	waits    bool      // for an ideal stripe
@@ -79,10 +79,7 @@ type track struct {
 }
 
 // backlog holds the writes of one tag, in order. Some at its front may have nothing left to send.
-type backlog struct {
-	tag    rdma.Tag
-	writes []*write
-}
+type backlog = turns.Backlog[rdma.Tag, *write]
 
 // trackLocked returns the track between two places. A new one asks for its ideal stripes, and waits for them briefly.
 func (s *session) trackLocked(e places) *track {
@@ -90,7 +87,7 @@ func (s *session) trackLocked(e places) *track {
 		return r
 	}
 	p := s.provider
-	r := &track{places: e, backlogs: map[rdma.Tag]*backlog{}, waits: s.current && time.Since(p.waitedInVain) > impatientFor}
+	r := &track{places: e, waits: s.current && time.Since(p.waitedInVain) > impatientFor}
 	s.tracks[e] = r
 	s.reviewLocked()
 	if r.waits {
@@ -167,7 +164,7 @@ func (s *session) checkKeysLocked(r *track, distance int, now time.Time) {
 		r.doubted = false
 		p.core.After(wait, s.reviewLocked)
 	case !now.Before(r.refuseAt):
-		if len(r.backlogs) > 0 && r.refuseAt.Sub(r.cutOff) >= trackTimeout { // a short wait may miss a track that works
+		if r.queue.Len() > 0 && r.refuseAt.Sub(r.cutOff) >= trackTimeout { // a short wait may miss a track that works
 			p.foundNoTrack = now
 		}
 		why := errNoRoute
@@ -175,7 +172,7 @@ func (s *session) checkKeysLocked(r *track, distance int, now time.Time) {
 			why = fmt.Errorf("%w; %s", why, allCardsAdvice)
 		}
 		s.stopLocked(why, func(w *write) bool { return w.track == r })
-		r.turns = slices.DeleteFunc(r.turns, func(b *backlog) bool { return !r.trimLocked(b) })
+		r.trimLocked()
 	case now.Sub(r.cutOff) > p.config.patience:
 		for card := range p.cards {
 			for rail := range s.rails {
@@ -212,50 +209,50 @@ func (r *track) pushLocked(w *write) {
 	if w.queued {
 		return
 	}
-	b := r.backlogs[w.Tag]
-	if b == nil {
-		b = &backlog{tag: w.Tag}
-		r.backlogs[w.Tag], r.turns = b, append(r.turns, b)
-	}
-	w.queued, b.writes = true, append(b.writes, w)
+	w.queued = true
+	r.queue.Push(w.Tag, w.Priority, w)
 	r.wakeLocked()
 }
 
-// takeLocked returns the backlog whose turn it is, or nil. Its first write has bytes to send. It stays out of the turns
-// until returnLocked.
+// takeLocked returns the backlog whose turn it is, or nil. Its first write has bytes to send. It is held until returnLocked.
 func (r *track) takeLocked() *backlog {
-	for len(r.turns) > 0 {
-		b := r.turns[0]
-		r.turns = r.turns[1:]
-		if r.trimLocked(b) {
-			return b
-		}
+	b := r.trimLocked()
+	if b != nil {
+		r.queue.Use(b)
+		r.queue.Hold(b)
 	}
-	return nil
+	return b
 }
 
-// returnLocked puts a backlog at the end of the turns.
+// returnLocked lets a backlog have turns again.
 func (r *track) returnLocked(b *backlog) {
-	if r.trimLocked(b) {
-		r.turns = append(r.turns, b)
+	r.queue.Release(b)
+	if b.First().spent() {
+		r.popLocked(b)
 	}
 }
 
-// trimLocked drops the first writes of a backlog while they have nothing to send. It reports whether any write is left.
-func (r *track) trimLocked(b *backlog) bool {
-	for len(b.writes) > 0 && (b.writes[0].stop != nil || len(b.writes[0].spans) == 0) {
-		b.writes[0].queued, b.writes[0] = false, nil
-		b.writes = b.writes[1:]
+// trimLocked drops the writes whose turn it is while they have nothing to send. It returns the next backlog, or nil.
+func (r *track) trimLocked() *backlog {
+	b := r.queue.Next()
+	for b != nil && b.First().spent() {
+		r.popLocked(b)
+		b = r.queue.Next()
 	}
-	if len(b.writes) == 0 {
-		delete(r.backlogs, b.tag)
-	}
-	return len(b.writes) > 0
+	return b
 }
+
+func (r *track) popLocked(b *backlog) {
+	b.First().queued = false
+	r.queue.Pop(b)
+}
+
+// spent reports whether a write has nothing left to send.
+func (w *write) spent() bool { return w.stop != nil || len(w.spans) == 0 }
 
 // wakeLocked wakes one idle carrier if a backlog waits. That one wakes the next when it has taken its chunk.
 func (r *track) wakeLocked() {
-	for i := 0; i < len(r.carriers) && len(r.turns) > 0; i++ {
+	for i := 0; i < len(r.carriers) && r.queue.HasNext(); i++ {
 		r.woken++
 		if st := r.carriers[r.woken%len(r.carriers)]; st.idle && st.hasRoom() {
 			st.idle = false

@@ -74,7 +74,8 @@ func TestNoCardCarriesMoreStripesOfARouteThanOthers(t *testing.T) {
 func TestOnlyAFullWaitInVainShortensLaterWaits(t *testing.T) {
 	for wait, shortens := range map[time.Duration]bool{trackTimeout: true, trackTimeout / 2: false} {
 		s, now := &session{provider: &Provider{}}, time.Unix(1000, 0)
-		r := &track{places: places{source: place{refused: 1}}, backlogs: map[rdma.Tag]*backlog{1: {}}, cutOff: now.Add(-wait), refuseAt: now}
+		r := &track{places: places{source: place{refused: 1}}, cutOff: now.Add(-wait), refuseAt: now}
+		r.pushLocked(&write{Write: &rdma.Write{}})
 		s.checkKeysLocked(r, noWay, now)
 		if got := s.provider.foundNoTrack.Equal(now); got != shortens {
 			t.Errorf("after a wait of %v, later ones are short: got %v, want %v", wait, got, shortens)

@@ -4,7 +4,7 @@ import "time"
 
 const (
 	// WindowWritesDefault is how many incomplete writes a session accepts before ErrFull. The
-	// bound keeps Quiesce and the session's send queue (rdma.RoundRobin) cheap. It is not a memory
+	// bound keeps Quiesce and the session's send queue cheap. It is not a memory
 	// limit, because writes need no buffers.
 	WindowWritesDefault = 256
 	windowWritesMax     = 1 << 20
