@@ -12,6 +12,8 @@ const (
 	UsedBefore = "used-before" // an earlier room has had the same number
 	Misrouted  = "misrouted"   // the request is not at the prefill server that it names
 	Outage     = "outage"      // the network to a node that lives carries nothing
+	SlowLink   = "slow-link"   // the room's time has run out while bytes flowed
+	TimedOut   = "timed-out"   // an engine gives this with an abort at its own time limit
 	// ClientError means that the request itself is wrong, such as its rank of prefill. Engines give this code too.
 	ClientError = "client-error"
 	// SameWeights means that the prompts differ, although both sides have equal weights and adapters.

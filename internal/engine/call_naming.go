@@ -61,7 +61,7 @@ type (
 
 		PortableHash string        // see transfer.Prompt
 		Concurrent   bool          // the router has sent the request to prefill too; see verdict.go
-		OpenedLimit  time.Duration // with Concurrent, takes the place of Limit once prefill has opened the room; 0 means Limit
+		OpenedLimit  time.Duration // replaces Limit: with Concurrent once prefill has opened the room, and otherwise for the total writing time; 0 means Limit
 		Recomputes   bool          // see transfer.ReceiverConfig
 	}
 

@@ -54,7 +54,7 @@ const ClassCaller = "caller"
 //	late      one side did not open or compute the request in time
 //	capacity  a pool or a queue was full
 //	stalled   both sides had the request, but its data or votes stopped coming
-//	network   a write failed, a link carried nothing, or the request expired while a link to the other side did not work
+//	network   a write failed, a link carried nothing or too little, or the request expired while a link to the other side did not work
 //	peer      a node or an engine died or left
 //	mismatch  the deployments or the requests of the two sides differ
 //	corrupt   the bytes at decode were not those at prefill
@@ -64,7 +64,7 @@ func (r *Report) Class() string {
 		return ""
 	}
 	switch r.Outcome.GetCause().GetCode() {
-	case codes.Outage:
+	case codes.Outage, codes.SlowLink:
 		return "network"
 	case codes.ClientError:
 		return ClassCaller

@@ -39,12 +39,13 @@ type request struct {
 	wait         time.Duration // how long the room waits for a grant; 0 means prompt.Limit
 
 	// Decode only.
-	from        Prefill
-	prefix      uint64
-	recomputes  bool           // see transfer.ReceiverConfig
-	owns        []kv.PoolTable // naming engines: the pages and the slot that the request owns in naming.pages
-	quarantined bool
-	quarantine  string // the reason for the quarantine
+	from         Prefill
+	prefix       uint64
+	writingLimit time.Duration  // see transfer.ReceiverConfig
+	recomputes   bool           // see transfer.ReceiverConfig
+	owns         []kv.PoolTable // naming engines: the pages and the slot that the request owns in naming.pages
+	quarantined  bool
+	quarantine   string // the reason for the quarantine
 	waits
 	inquiries
 

@@ -8,6 +8,8 @@ import re
 USED_BEFORE = "used-before"
 MISROUTED = "misrouted"
 OUTAGE = "outage"
+SLOW_LINK = "slow-link"
+TIMED_OUT = "timed-out"
 SAME_WEIGHTS = "same-weights"
 CLIENT_ERROR = "client-error"  # also of a server that has refused the request with a status of 4xx
 NO_DEVICE_MEMORY = "no-device-memory"

@@ -2914,7 +2914,8 @@ type Receive struct {
 	// The router has sent the request to both sides at once. The room fails if another prefill instance than the named one
 	// has had the request for 5 s.
 	Concurrent bool `protobuf:"varint,14,opt,name=concurrent,proto3" json:"concurrent,omitempty"`
-	// If not 0, it takes the place of limit_ms once prefill has opened the room. Only with `concurrent`.
+	// If not 0, it takes the place of limit_ms once prefill has opened a `concurrent` room. For another room, a longer time than
+	// limit_ms limits all the writing, and limit_ms only the silence of each prefill rank. Nodes up to release 0.7.0 ignore it there.
 	OpenedLimitMs uint32 `protobuf:"varint,15,opt,name=opened_limit_ms,json=openedLimitMs,proto3" json:"opened_limit_ms,omitempty"`
 	Recomputes    bool   `protobuf:"varint,16,opt,name=recomputes,proto3" json:"recomputes,omitempty"` // if the room fails, the engine computes the prompt itself. Prefill learns that from Granted
 	unknownFields protoimpl.UnknownFields

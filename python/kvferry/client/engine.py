@@ -187,6 +187,7 @@ class Engine:
         """
         return self._begin(
             number,
+            length,
             limit,
             lambda handle: encoding.open(
                 handle, number, length, hash, limit, label, lease, starved_lease, wait, portable_hash, concurrent, queued, stalled
@@ -254,12 +255,14 @@ class Engine:
 
         prefix: the number of tokens already cached here; the pages hold the tokens after them.
         wait: seconds that a concurrent room waits for prefill to open it, if that is less than `limit`.
+            Another room fails if a rank of prefill is silent for so long.
         recomputes: if the room fails, this engine computes the prompt itself. Prefill sees that in `Room.recomputes`.
         after: as in `chunk`, for the GPU work that last used the pages.
         The other arguments are as in `open` and `chunk`.
         """
         return self._begin(
             number,
+            length,
             limit,
             lambda handle: encoding.receive(
                 handle=handle,
@@ -342,6 +345,7 @@ class Engine:
     def _begin(
         self,
         number: int,
+        length: int,
         limit: float,
         message: Callable[[int], Any],
         missed: Callable[[str], Sequence[Any]],
@@ -351,7 +355,9 @@ class Engine:
         room.missed = missed
         try:
             start_limit(room, limit)
-            (send or self._link.begin)(room, message(room.handle))
+            call = message(room.handle)  # checks the length
+            room._length = int(length)
+            (send or self._link.begin)(room, call)
         except Exception as e:
             room.quiet = True  # the node never saw the room
             room.fail(Cause("bad-call", str(e)))

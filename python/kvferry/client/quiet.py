@@ -77,11 +77,7 @@ class Tenure:
 
     def overdue(self, now: float) -> list[Room]:
         """Returns the open rooms that the node should have ended by now."""
-        return [
-            room
-            for room in list(self.rooms.values())
-            if room.state < State.COMPLETE and now >= room.deadline + (limits.LIMITS_OF_A_ROOM - 1) * room.limit + limits.GRACE_SECONDS
-        ]
+        return [room for room in list(self.rooms.values()) if room.state < State.COMPLETE and now >= _overdue_at(room)]
 
     def share(self, node: str, process: int | None) -> None:
         """Adds the process of another node, which may copy into the memory from now on."""
@@ -135,6 +131,10 @@ class Tenure:
         ended = {process for process, _ in poll.poll(0)}
         for node in [node for node, process in self._processes.items() if process in ended]:
             self._drop(node)
+
+
+def _overdue_at(room: Room) -> float:
+    return room.deadline + (limits.LIMITS_OF_A_ROOM - 1) * room.limit + room._length // limits.FLOOR_TOKENS + limits.GRACE_SECONDS
 
 
 _tenures: set[Tenure] = set()  # of this process. One whose rooms never become quiet stays

@@ -52,7 +52,7 @@ class Blame:
 
 def for_client(cause: Cause, instance: str, role: str) -> str:
     """Returns the cause with its kind. instance, role: of this server."""
-    if cause.kind in _TELLING:
+    if cause.kind in _TELLING or cause.code == codes.SLOW_LINK:
         text = without_names(cause.text, instance, role)
     else:
         remedies = [clause for clause in cause.text.split("; ") if "KVFERRY_" in clause]  # those that name a setting

@@ -83,10 +83,11 @@ class Side:
     def failure_exception(self) -> None:
         """Raises a TransferError with the cause of the failure for the client, and logs the whole cause.
 
-        If another rank has failed, it first waits for the node to pass on the cause.
+        If another rank has failed, or the time has run out, it first waits for the node to pass on the cause.
         """
         until = time.monotonic() + limits.CAUSE_SECONDS
-        while self.room is not None and self.room.state < State.COMPLETE and not self.given_up and time.monotonic() < until:
+        node_knows_more = not self.given_up or codes.of(self.given_up) == codes.TIMED_OUT
+        while self.room is not None and self.room.state < State.COMPLETE and node_knows_more and time.monotonic() < until:
             time.sleep(0.001)
         manager, cause = self.kv_mgr, self.room.cause if self.room is not None and self.room.state is State.FAILED else None
         if words := self.abort_words():

@@ -87,8 +87,8 @@ class Receiver:
 
     def _ask(self, call: Receive) -> Room:
         prompt, limit = call.prompt, self._setup.decode_limit
-        if call.prefill.opened:
-            limit = min(limit, limits.VLLM_TRANSFER_SECONDS)
+        unknown = self._setup.unknown_limit or limits.VLLM_UNKNOWN_SECONDS
+        wait = limits.VLLM_SILENCE_SECONDS if call.prefill.opened else unknown
         try:
             pages = self._tables.of(call.prefix, prompt.length, call.blocks)
             if not (reason := self._why_not(call.prefill)):
@@ -103,7 +103,7 @@ class Receiver:
                     label=prompt.label,
                     portable_hash=prompt.portable_hash,
                     concurrent=not call.prefill.opened,
-                    wait=min(limit, self._setup.unknown_limit or limits.VLLM_UNKNOWN_SECONDS),
+                    wait=min(limit, wait),
                     recomputes=call.recomputes,
                     after=self._last_use(),
                 )
