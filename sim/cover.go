@@ -63,6 +63,7 @@ const (
 	coverMuteStripe
 	coverSwallowed
 	coverJammed
+	coverSlowPiece
 	counters
 )
 
@@ -79,7 +80,7 @@ func (t counter) String() string {
 		"receivers of concurrent requests", "receivers of rooms that prefill has opened", "other receivers of naming engines",
 		"requests with a late half", "requests that name the wrong prefill", "contacts failed", "engines fallen silent",
 		"pauses of the network", "pauses of only the data's network", "pauses in one direction", "connections dropped in silence",
-		"large pieces lost while small ones pass", "large messages lost while small ones pass",
+		"large pieces lost while small ones pass", "large messages lost while small ones pass", "pieces on slow links",
 	}[t]
 }
 

@@ -40,6 +40,7 @@
 // Every fifth seed has the default time limits, and ends with pauses of the network of up to 10 s. In the other runs
 // the limits are shorter, and a silent peer is dead after about 2 s. Every fiftieth seed ends with a sick network instead
 // of pauses. Half of those have a second provider, and must lose no request. In the others a request must end within 75 s.
+// Another seed in fifty ends with links that are slow for up to four minutes, and must lose no request.
 //
 // # Faults
 //
@@ -125,5 +126,6 @@
 //     is a fact only if its stalled share is set.
 //   - Its lease has passed without a grant. Or it has a contact address, and the contact has failed or the wait for it is over.
 //
-// That the other half of a request has not arrived yet is no fact. Neither is a pause, nor a session or a write that it ends.
+// That the other half of a request has not arrived yet is no fact. Neither is a pause, nor a session or a write that it ends,
+// nor a slow link that moves.
 package sim

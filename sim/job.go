@@ -116,8 +116,12 @@ func (j *job) receive() engine.Receive {
 		Handle: j.handle, Room: r.room.Room, Prefill: j.from, Length: j.length, Prefix: j.prefix,
 		Slot: j.at.Slot, Hash: j.hash, Limit: r.limit, Concurrent: r.concurrent(), Opened: r.order == prefillFirst && !r.offered,
 	}
-	if c.Concurrent && !j.sim.plan.sglang {
+	if (c.Concurrent || c.Opened) && !j.sim.plan.sglang {
 		c.OpenedLimit = r.limit + r.extra
+	}
+	if c.Opened && r.slow {
+		c.Limit = silentLimit
+		c.OpenedLimit = writingLimit
 	}
 	j.sim.covered.add(kindOf(c))
 	mistaken := j.sim.strikes(callerErrors, 6)

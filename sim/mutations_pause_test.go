@@ -1,7 +1,15 @@
 package sim
 
-// pauseMutations make a pause of the network fail a request, or a sick network fail or hold one.
+// pauseMutations make a pause of the network or a slow link fail a request, or a sick network fail or hold one.
 var pauseMutations = []mutation{
+	{
+		name: "backlog-has-short-limit", rule: "slow links: decode's limit for silence also limits all the writing",
+		edits: []edit{{"internal/engine/naming.go", "q.writingLimit = c.OpenedLimit", "q.writingLimit = c.Limit"}},
+	},
+	{
+		name: "backlog-is-silent", rule: "slow links: a writer that waits for its turn does not remind its receiver",
+		edits: []edit{{"transfer/sender_watch.go", "\t\t\ts.send(t.receiver, &messages.Known{Writing: true})\n", ""}},
+	},
 	{
 		name: "silence-fails-room", rule: "pauses: 5 s without a byte end the room, and not only its connection",
 		edits: []edit{{"transfer/sender_watch.go", "s.now.Add(s.limits.Standstill)", "s.now.Add(s.limits.Progress)"}},

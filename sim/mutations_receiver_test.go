@@ -10,18 +10,18 @@ var receiverMutations = []mutation{
 		name: "byte-sums-are-proof", rule: "outcome: a receiver trusts its byte count without waiting for Done",
 		edits: []edit{
 			{"transfer/receiver_land.go", "w.counts = addCount(w.counts, stripe{ev.Generation, ev.Stripe}, ev.Count)", "w.counts = addCount(addCount(w.counts, stripe{ev.Generation, ev.Stripe}, ev.Count), stripe{number: 1 << 31}, ev.Bytes)"},
-			{"transfer/receiver_land.go", "all = all && w.isDone && w.arrived()", "all = all && countOf(w.counts, stripe{number: 1 << 31}) >= w.bytes"},
+			{"transfer/receiver_watch.go", "return !w.isDone || !w.arrived()", "return countOf(w.counts, stripe{number: 1 << 31}) < w.bytes"},
 		},
 	},
 	{
 		name: "first-done-is-all", rule: "outcome: a receiver votes when one writer is done",
-		edits: []edit{{"transfer/receiver_land.go", "all = all && w.isDone && w.arrived()\n\t}\n\tif !all {", "all = all && w.isDone && w.arrived()\n\t\tif w.isDone && w.arrived() {\n\t\t\tbreak\n\t\t}\n\t}\n\tif !all {"}},
+		edits: []edit{{"transfer/receiver_land.go", "if slices.ContainsFunc(r.writers, (*writer).awaited) {", "if slices.ContainsFunc(r.writers[:1], (*writer).awaited) {"}},
 	},
 	{
 		name: "done-by-count", rule: "outcome: a receiver counts Done messages instead of writers",
 		edits: []edit{
 			{"transfer/receiver_land.go", "\tr.known()\n\tw.done, w.isDone = counts, true", "\tr.known()\n\tw.counts = addCount(w.counts, stripe{number: 1 << 31}, 1)\n\tw.done, w.isDone = counts, true"},
-			{"transfer/receiver_land.go", "\tif !all {\n\t\treturn\n\t}\n\tr.stallBy", "\tall = true\n\tvar dones, named uint64\n\tfor _, w := range r.writers {\n\t\tif w.named {\n\t\t\tnamed, dones = named+1, dones+countOf(w.counts, stripe{number: 1 << 31})\n\t\t}\n\t\tif w.named && !w.arrived() {\n\t\t\treturn\n\t\t}\n\t}\n\tif dones < named {\n\t\treturn\n\t}\n\tr.stallBy"},
+			{"transfer/receiver_land.go", "\tif slices.ContainsFunc(r.writers, (*writer).awaited) {", "\tvar dones, named uint64\n\tfor _, w := range r.writers {\n\t\tif w.named {\n\t\t\tnamed, dones = named+1, dones+countOf(w.counts, stripe{number: 1 << 31})\n\t\t}\n\t}\n\tif dones < named || slices.ContainsFunc(r.writers, func(w *writer) bool { return !w.arrived() }) {"},
 		},
 	},
 	{
@@ -37,7 +37,7 @@ var receiverMutations = []mutation{
 	},
 	{
 		name: "excuse-not-waited-for", rule: "opening: a receiver votes before its excuses are acknowledged",
-		edits: []edit{{"transfer/receiver_land.go", "all = all && (w.acked || !w.gates)\n", ""}},
+		edits: []edit{{"transfer/receiver_watch.go", "return w.gates && !w.acked", "return false"}},
 	},
 	{
 		name: "writer-death-ignored", rule: "draining: a receiver ignores the loss of a writer that is not done",

@@ -23,10 +23,11 @@ type session struct {
 	broken      bool                  // disconnected
 	why         error                 // it is broken
 	fencing     bool
-	muted       bool     // one of its stripes is mute
-	over        bool     // fenced, or the process is dead
-	writes      []*write // in flight, oldest first
-	queue       []*write // waiting for the window
+	busyUntil   time.Duration // see takeTurn
+	muted       bool          // one of its stripes is mute
+	over        bool          // fenced, or the process is dead
+	writes      []*write      // in flight, oldest first
+	queue       []*write      // waiting for the window
 	unreported  []*unreported
 	stripes     [nicStripes]*stripe
 	stripeCount uint32                // stripes created so far

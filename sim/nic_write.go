@@ -212,7 +212,7 @@ func (s *session) send(q *piece) {
 		sim.after(due(sim.latency()), func() { sim.land(q, s, other, func(rdma.Outcome) {}) })
 		sim.after(nicRetry, func() { s.giveUp(x) })
 	default:
-		d := sim.latency() + sim.writeDelay + held
+		d := sim.latency() + sim.writeDelay + held + s.takeTurn()
 		if sim.writeDelay > 0 { // its bytes stand still
 			sim.noteTrouble(delayed, s.nic.p.host, other.host)
 		}

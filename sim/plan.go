@@ -22,6 +22,7 @@ type plan struct {
 
 	pauses      bool          // see addPauses
 	sickens     bool          // see sick.go
+	slows       bool          // see slow.go
 	spare       bool          // the nodes also have spareProvider
 	peerTimeout time.Duration // see cluster.Timing
 

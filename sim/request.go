@@ -53,7 +53,8 @@ type request struct {
 	connected       bool // no fault separates its nodes, so each side must learn the other's outcome
 	offered         bool // decode has taken it before prefill's answer
 	misnamed        bool // decode is told of another prefill instance than the one that gets it
-	paused          bool // only pauses of the network happen to it
+	paused          bool // only pauses of the network happen to it, or slow links
+	slow            bool // see slow.go
 	retried, over   bool
 
 	// For the oracle.

@@ -62,6 +62,8 @@ type simulation struct {
 	mutes int   // how many more sessions lose a connection in silence; see mutesStripe
 	sick  plane // these lose what is large
 
+	slowUntil time.Duration // see slow.go
+
 	scenario string // the name of the running scenario, or ""
 	requests []*request
 	numbers  uint64    // request numbers used so far
@@ -97,6 +99,7 @@ func Run(seed uint64, o Options) (r Result) {
 	if seed%sickEvery == 0 {
 		sim.plan.addSickness(seed)
 	}
+	sim.plan.slows = seed%slowEvery == slowEvery/2
 	defer func() {
 		if p := recover(); p != nil { // from runFor, or from a state machine
 			sim.fail("panic", "%v", p)

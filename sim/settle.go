@@ -15,6 +15,8 @@ func (sim *simulation) finish() {
 		sim.runScenario(scenario{"a provider sickens", providerSickens})
 	case sim.plan.sickens:
 		sim.runScenario(scenario{"the network sickens", networkSickens})
+	case sim.plan.slows:
+		sim.runScenario(scenario{"the links slow down", linksSlowDown})
 	case sim.plan.pauses:
 		sim.runScenario(scenario{"the network pauses", networkPauses})
 	case sim.plan.beats && sim.chance(3) == 0:

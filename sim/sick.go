@@ -69,7 +69,11 @@ func (sim *simulation) jams(path *netPath, e *messages.Envelope) bool {
 
 // showProgress tells both links of a piece that has landed. Other runs save these events, because their faults are too short to need them.
 func (s *session) showProgress(q *piece) {
-	if p := s.nic.p; p.sim.plan.sickens {
+	p := s.nic.p
+	if p.sim.linksAreSlow() {
+		s.showLanding()
+	}
+	if p.sim.plan.sickens || p.sim.linksAreSlow() {
 		p.toLink(s.peer, pairing.Progress{Long: q.long()})
 		p.sim.processOf(s.peer).toLink(p.id, pairing.Progress{Long: q.long()})
 	}

@@ -25,7 +25,7 @@ type (
 		Grant  rdma.GrantID
 		Copies []kv.Copy
 		Bytes  uint64
-		Left   uint64 // Bytes, and all that follow them under the grant
+		Left   uint64 // the bytes of the grant that have not landed, computed or not
 	}
 
 	// Quiesce stops the room's writes. Quiesced answers it.

@@ -45,13 +45,12 @@ type target struct {
 	silentBy, remindAt deadline // see sender_watch.go
 	scatters           bool     // its last Done lists parts of a ring
 
-	unplanned uint64 // bytes of the grant that are in no write yet
-
 	next    int      // index of the first unplanned chunk
 	writes  []*write // all planned writes, in order
 	todo    []*write // writes waiting to be posted, in order
 	flying  int      // number of writes in flight; stale once the sender is quiet
 	landed  int      // number of writes that have landed
+	left    uint64   // see Post.Left
 	done    bool
 	unknown []rdma.Generation // generations that carried a write with an unknown result
 	partial []count           // arrivals that those writes caused at the receiver

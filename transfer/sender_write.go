@@ -27,7 +27,6 @@ type write struct {
 	target     *target
 	copies     []kv.Copy
 	bytes      uint64
-	left       uint64 // see Post.Left
 	state      writeState
 	posts      int             // number of posts that count against Limits.Posts
 	repeats    int             // how often it has been queued again after the end of a generation
@@ -65,8 +64,7 @@ func (s *Sender) plan() {
 				copies = paths.MergeCopies(copies)
 			}
 			for _, piece := range split(copies, s.limits.WriteBytes) {
-				w := &write{target: t, copies: piece, bytes: copyBytes(piece), left: t.unplanned}
-				t.unplanned -= w.bytes
+				w := &write{target: t, copies: piece, bytes: copyBytes(piece)}
 				t.writes = append(t.writes, w)
 				t.todo = append(t.todo, w)
 			}
@@ -120,7 +118,7 @@ func (s *Sender) post() {
 		s.posted = true
 		w.state = writeFlying
 		w.posts++
-		s.emit(Post{To: t.receiver, Write: s.lastWrite, Grant: t.grant, Copies: w.copies, Bytes: w.bytes, Left: w.left})
+		s.emit(Post{To: t.receiver, Write: s.lastWrite, Grant: t.grant, Copies: w.copies, Bytes: w.bytes, Left: t.left})
 	}
 }
 
@@ -200,6 +198,7 @@ func (s *Sender) onWritten(ev Written) {
 	case rdma.Landed:
 		w.state, w.arrivals = writeLanded, ev.Arrivals
 		t.landed++
+		t.left -= w.bytes
 		t.remindAt.clear()
 		t.pause = 0
 		t.way.add(ev.Path, ev.Provider)
@@ -381,6 +380,7 @@ func (s *Sender) onMissing(from messages.Engine, m *messages.Missing) {
 		w.state, w.arrivals = writeUnknown, nil
 		w.posts = 0 // it has landed
 		t.landed--
+		t.left += w.bytes
 		s.repost(w)
 	}
 	if s.forwarded != nil {

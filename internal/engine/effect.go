@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"time"
+
 	"kvferry/internal/base/turns"
 	"kvferry/internal/ring"
 	"kvferry/messages"
@@ -71,8 +73,8 @@ type (
 		Room   messages.RoomID
 		Events []transfer.Event
 
-		traceparent string // the caller's traceparent; set if a grant started the room before the caller opened it
-		arrival     uint64 // of the caller's request; set likewise
+		traceparent string    // the caller's traceparent; set if a grant started the room before the caller opened it
+		arrival     time.Time // of the caller's request; set likewise
 	}
 	// StopRoom stops the actor of a closed room. RoomExited answers it.
 	StopRoom struct{ Room messages.RoomID }

@@ -29,7 +29,7 @@ type request struct {
 	outcome *messages.Outcome
 
 	// Prefill only.
-	arrival  uint64        // see turns.Priority
+	arrival  time.Time     // see turns.Priority
 	tokens   uint64        // the number of tokens that are computed in all layers
 	chunked  bool          // a chunk has gone to the room
 	computed time.Time     // when the last chunk came
@@ -57,8 +57,8 @@ type request struct {
 // has already completed.
 func (m *Machine) admit(q *request) bool {
 	q.since, m.requests[q.id] = m.now, q
-	m.arrivals++
-	q.arrival = m.arrivals
+	m.arrival = m.now.Add(max(0, m.arrival.Sub(m.now)+1)) // requests of one instant keep their order
+	q.arrival = m.arrival
 	if m.refuseEnded(q) {
 		return false
 	}

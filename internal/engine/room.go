@@ -43,7 +43,7 @@ type Room struct {
 	traceparent, peerTraceparent string // see withTraceparent
 
 	// Sender only.
-	arrival    uint64 // see turns.Priority
+	arrival    time.Time // see turns.Priority
 	copies     uint64
 	unsettled  int               // writes in flight, and writes whose outcome was unknown
 	granters   []messages.Engine // receivers that have sent a grant

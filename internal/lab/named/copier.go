@@ -72,6 +72,9 @@ func (c *copier) put(notice engine.Notice) {
 		case engine.Unmap:
 			c.unmap(o.ID)
 		case engine.SumOrder:
+			if c.gpu != nil && c.gpu.Summing != nil {
+				c.gpu.Summing()
+			}
 			c.engine.attached.Send(engine.Done{Sums: []ring.SumAnswer{(*ring.SumOrder)(&o).Apply(cache)}})
 		default:
 			c.engine.notify(notice)

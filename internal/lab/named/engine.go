@@ -30,6 +30,9 @@ type Engine struct {
 	// Set it before the first request.
 	Locate func(instance string) (address, contact string)
 
+	// Edit, unless nil, may change each Open and Receive, as to give it a plug-in's limits. Set it before the first request.
+	Edit func(engine.Call) engine.Call
+
 	node     *node.Node
 	attached socket.Engine
 	role     messages.Role
@@ -108,6 +111,14 @@ func (e *Engine) ID() messages.Engine { return e.attached.ID() }
 // Alive gives the node a sign of life.
 func (e *Engine) Alive() { e.attached.Send(engine.Alive{}) }
 
+// Call passes a call through Edit to the node.
+func (e *Engine) Call(c engine.Call) {
+	if e.Edit != nil {
+		c = e.Edit(c)
+	}
+	e.attached.Send(c)
+}
+
 // Open waits for pages, and opens this engine's side of a room. Prefill ignores the fields that only decode needs.
 func (e *Engine) Open(ctx context.Context, q node.ReceiveRequest) (*Room, error) {
 	limit := cmp.Or(q.Wait, e.wait)
@@ -126,9 +137,9 @@ func (e *Engine) Open(ctx context.Context, q node.ReceiveRequest) (*Room, error)
 	case err != nil:
 		e.attached.Send(engine.Abort{Room: number, Prefill: from, Reason: err.Error()})
 	case e.role == messages.Role_ROLE_PREFILL:
-		e.attached.Send(engine.Open{Handle: r.handle, Room: number, Length: q.Length, Limit: limit})
+		e.Call(engine.Open{Handle: r.handle, Room: number, Length: q.Length, Limit: limit})
 	default:
-		e.attached.Send(engine.Receive{
+		e.Call(engine.Receive{
 			Handle: r.handle, Room: number, Prefill: from, Prefix: q.Prefix, Length: q.Length, Pages: r.at.Tables, Slot: r.at.Slot, Limit: limit,
 		})
 	}

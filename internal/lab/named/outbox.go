@@ -28,6 +28,9 @@ type GPU struct {
 
 	// Copying, unless nil, is called before each copy into or from an outbox.
 	Copying func(twin []byte)
+
+	// Summing, unless nil, is called before each sum.
+	Summing func()
 }
 
 // Outboxes returns how many outboxes the engine has made or mapped, and still holds.

@@ -50,7 +50,7 @@ func (p *damaging) Post(s rdma.SessionID, ws []*rdma.Write) error {
 	ws = slices.Clone(ws)
 	for n, w := range ws {
 		if p.isDue(w) {
-			ws[n] = &rdma.Write{ID: w.ID, Tag: w.Tag, Grant: w.Grant, Copies: slices.Clone(w.Copies)}
+			ws[n] = &rdma.Write{ID: w.ID, Tag: w.Tag, Grant: w.Grant, Priority: w.Priority, Copies: slices.Clone(w.Copies)}
 			ws[n].Copies[0].Source = rdma.Place{Region: p.zeros}
 		}
 	}

@@ -68,7 +68,7 @@ func (p *provider) Grant(g rdma.Grant) error {
 func (p *provider) Post(s rdma.SessionID, ws []*rdma.Write) error {
 	moved := make([]*rdma.Write, len(ws))
 	for n, w := range ws {
-		moved[n] = &rdma.Write{ID: w.ID, Tag: w.Tag, Grant: w.Grant, Copies: slices.Clone(w.Copies)}
+		moved[n] = &rdma.Write{ID: w.ID, Tag: w.Tag, Grant: w.Grant, Priority: w.Priority, Copies: slices.Clone(w.Copies)}
 		for i := range w.Copies {
 			for _, at := range []*rdma.Place{&moved[n].Copies[i].Source, &moved[n].Copies[i].Target} {
 				at.Region, at.Offset = split(at.Region, at.Offset)

@@ -61,6 +61,7 @@ type Cluster struct {
 	PeerTimeout time.Duration // of each node that is started; 0 means the default
 
 	SlotBytes uint64 // of each ring that is attached; 0 means small slots
+	Slots     uint64 // likewise; 0 means few
 
 	// GPU, unless nil, returns the GPU of each engine with a ring that is attached.
 	GPU func(prefill bool) *named.GPU
@@ -196,7 +197,7 @@ func (w *Cluster) Attach(m *Member, instance string, l *kv.Instance, rank kv.Ran
 		var ring named.Ring
 		if w.Mode != Named {
 			ring.SlotBytes = cmp.Or(w.SlotBytes, ringSlotBytes)
-			ring.Memory = w.memory(instance+"-ring", ringSlots*ring.SlotBytes)
+			ring.Memory = w.memory(instance+"-ring", cmp.Or(w.Slots, ringSlots)*ring.SlotBytes)
 		}
 		if w.Mode != Named && w.OnRing != nil {
 			w.OnRing(rank, ring.Memory)
@@ -205,7 +206,7 @@ func (w *Cluster) Attach(m *Member, instance string, l *kv.Instance, rank kv.Ran
 			ring.GPU = w.GPU(prefill)
 		}
 		if w.Mode == Direct {
-			ring.Probe = w.memory(instance+"-probe", ringSlots*probeBytes)
+			ring.Probe = w.memory(instance+"-probe", cmp.Or(w.Slots, ringSlots)*probeBytes)
 		}
 		if w.ByAddress() && prefill {
 			c.OwnPages = &node.OwnPages{Addresses: []string{addressOf(instance)}}

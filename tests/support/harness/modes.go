@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 
+	"kvferry/internal/engine"
 	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/node"
@@ -98,6 +99,12 @@ func (e *Engine) Stop(stopped bool) { e.named.Stop(stopped) }
 
 // Alive makes an engine that is not pooled give a sign of life.
 func (e *Engine) Alive() { e.named.Alive() }
+
+// EditCalls sets named.Engine.Edit of such an engine.
+func (e *Engine) EditCalls(edit func(engine.Call) engine.Call) { e.named.Edit = edit }
+
+// Call makes a call of such an engine.
+func (e *Engine) Call(c engine.Call) { e.named.Call(c) }
 
 // Outboxes returns how many outboxes such an engine holds.
 func (e *Engine) Outboxes() int { return e.named.Outboxes() }

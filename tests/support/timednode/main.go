@@ -72,7 +72,7 @@ func (c *card) Post(s rdma.SessionID, ws []*rdma.Write) error {
 				one.Target, run.Target = rdma.Place{Region: one.Target.Region &^ hollow, UnitStride: 16}, 0
 			}
 			one.Bytes, one.Count, one.Runs = 16, [2]uint32{1, 1}, []rdma.PairRun{run}
-			w = &rdma.Write{ID: w.ID, Tag: w.Tag, Grant: w.Grant, Copies: []rdma.Copy{one}}
+			w = &rdma.Write{ID: w.ID, Tag: w.Tag, Grant: w.Grant, Priority: w.Priority, Copies: []rdma.Copy{one}}
 		}
 		if now := time.Now(); c.free.Before(now) {
 			c.free = now
