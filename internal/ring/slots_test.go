@@ -220,3 +220,16 @@ func TestARememberedRefusalHidesNoClaim(t *testing.T) {
 		}
 	}
 }
+
+func TestProbesGetSlotsBeforeWaitingParts(t *testing.T) {
+	s := newSlots(engineNamed("p"), paths.Read([]*messages.Region{{Bytes: 15 * slotBytes, SlotBytes: slotBytes}}))
+	claims := []*claim{{}, {probe: true}, {}, {probe: true}}
+	for _, c := range claims {
+		s.enqueue(c)
+	}
+	for _, want := range []int{1, 3, 0, 2} {
+		if got := slices.Index(claims, s.take()); got != want {
+			t.Errorf("got claim %d, want %d", got, want)
+		}
+	}
+}

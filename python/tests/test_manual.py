@@ -21,7 +21,8 @@ PAGE = (Path(__file__).parents[2] / "docs" / "failures.md").read_text()
         ("at prefill, while decode does not have it and", limits.VLLM_SHORT_LEASE_SECONDS),
         ("at decode, while prefill has it", limits.VLLM_DECODE_SECONDS),
         ("at decode, while prefill does not have it", limits.VLLM_UNKNOWN_SECONDS),
-        ("at decode, after prefill has answered", limits.VLLM_SILENCE_SECONDS),
+        ("at decode, after prefill has answered, while one", limits.VLLM_SILENCE_SECONDS),
+        ("at decode, after prefill has answered, while its", limits.VLLM_DECODE_SECONDS),
         ("while two full caches", limits.VLLM_DEADLOCK_SECONDS),
     ],
 )

@@ -104,6 +104,23 @@ def test_only_what_decode_lacks_moves(workers):
     assert workers.sent.take()["bytes"] == [7 * ROW] and summary(workers.received.take())["rooms"] == 1
 
 
+@pytest.mark.parametrize(("limit", "silence"), [(480, 30), (2000, 30), (20, 20)])
+def test_a_computed_prompt_has_all_of_decodes_limit_for_its_writing(workers, limit, silence):
+    workers.receiver._setup = replace(workers.setup, decode_limit=limit)
+    link = workers.engines[1]._link
+    with mock.patch.object(workers.engines[1], "_ask", wraps=workers.engines[1]._ask) as ask:
+        workers.receive(prefill=Prefill("p", opened=True))
+    room, message = ask.call_args.args
+    assert (message.receive.limit_ms, message.receive.opened_limit_ms) == (1000 * silence, 1000 * limit)
+    until(lambda: workers.sender.news().granted == [7])
+    with mock.patch.object(limits, "FLOOR_TOKENS", 0.001):  # the prompt counts as a long one
+        node_ends = room.deadline + silence + PROMPT.length / limits.FLOOR_TOKENS
+        assert not link._tenure.overdue(node_ends)
+        assert link._tenure.overdue(node_ends + 3 * limit) == [room]
+    workers.send()
+    assert workers.end()
+
+
 def test_a_grant_tells_prefill_the_prefix(workers):
     workers.receive(prefix=4)
     until(lambda: workers.sender.news().granted == [7])

@@ -8,7 +8,7 @@ from unittest import mock
 
 from sglang.srt.disaggregation.base.conn import KVPoll
 
-from kvferry import limits
+from kvferry import codes, limits
 
 from .queues import until, why
 
@@ -58,6 +58,8 @@ class Timeouts:
         assert receiver.poll() == KVPoll.Failed
         until(sender, KVPoll.Failed)
         assert "SGLANG_DISAGGREGATION_WAITING_TIMEOUT, 60 s" in why(receiver) and not sender.failed_by_requested_abort()
+        assert receiver.room.wait(10)
+        assert "the link is too slow" in why(receiver) or receiver.room.cause.code == codes.TIMED_OUT, "unless no byte has come yet"
         self._calls.release(receiver)
 
     def aborted_at_decode(self, room: int) -> None:

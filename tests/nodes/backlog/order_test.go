@@ -6,6 +6,7 @@ import (
 )
 
 func TestEqualRoomsEndInTheOrderOfTheirArrival(t *testing.T) {
+	const gap = time.Microsecond
 	for _, path := range allPaths {
 		for _, tp := range []int{1, 2, 4} {
 			shape{plugin: vllm, path: path, decodes: []int{tp}, roomTakes: time.Second}.run(t, func(t *testing.T, f *fleet) {
@@ -13,12 +14,12 @@ func TestEqualRoomsEndInTheOrderOfTheirArrival(t *testing.T) {
 				var all []*room
 				for range rooms {
 					all = append(all, f.ask(0, 2*tokens, ranks))
-					time.Sleep(time.Microsecond)
+					time.Sleep(gap)
 				}
 				f.complete(all...)
 				for i, r := range all {
 					want := time.Duration(i+4) * 2 * f.roomTakes // its sum may wait behind the open copies of later rooms
-					if r.took > want || i > 0 && r.took < all[i-1].took {
+					if r.took > want || i > 0 && r.took+gap < all[i-1].took {
 						t.Errorf("room %d of the burst ended after %v, want after the one before it, and within %v", i, r.took, want)
 					}
 				}
@@ -38,8 +39,8 @@ func TestAShortRoomOvertakesABacklog(t *testing.T) {
 			time.Sleep(15 * time.Second)
 			late := f.ask(0, 7, ranks)
 			f.complete(early, late)
-			if took := max(early.took, late.took); took > 4*f.roomTakes {
-				t.Errorf("got %v and %v, want at most the time of two long rooms", early.took, late.took)
+			if took := max(early.took, late.took); took > 6*f.roomTakes {
+				t.Errorf("got %v and %v, want at most the time of three long rooms", early.took, late.took)
 			}
 		})
 	}

@@ -6,7 +6,9 @@ import (
 	"net"
 	"runtime"
 	"testing"
+	"time"
 
+	"kvferry/internal/base/turns"
 	"kvferry/transport/rdma"
 )
 
@@ -187,6 +189,26 @@ func TestTagsTakeTurnsByFrames(t *testing.T) {
 		t.Fatal(err)
 	}
 	for n, want := range []rdma.WriteID{1, 2} {
+		if h, _, _ := readFrame(t, x.conns[0]); h.write != want {
+			t.Errorf("frame %d is of write %d, want %d", n, h.write, want)
+		}
+	}
+}
+
+func TestFramesFollowThePrioritiesOfTheirWrites(t *testing.T) {
+	p := listen(t, Config{Connections: 1, FrameBytes: frameBytesMin, WindowBytes: 8 * frameBytesMin})
+	x := newFakePeer(t, p, "b")
+	write := func(arrival, frames uint64) *rdma.Write {
+		bytes := frames * frameBytesMin
+		return &rdma.Write{
+			ID: rdma.WriteID(arrival), Tag: rdma.Tag(arrival), Priority: turns.Priority{Arrival: time.Unix(int64(arrival), 0), Left: bytes},
+			Copies: []rdma.Copy{{Source: rdma.Place{Region: x.id}, Bytes: bytes, Count: [2]uint32{1, 1}, Runs: []rdma.PairRun{{Count: 1}}}},
+		}
+	}
+	if err := p.Post(x.s, []*rdma.Write{write(2, 3), write(1, 3), write(3, 1)}); err != nil {
+		t.Fatal(err)
+	}
+	for n, want := range []rdma.WriteID{3, 1, 1, 1, 2, 2, 2} {
 		if h, _, _ := readFrame(t, x.conns[0]); h.write != want {
 			t.Errorf("frame %d is of write %d, want %d", n, h.write, want)
 		}

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/internal/base/turns"
 	"kvferry/transport/rdma"
 )
 
@@ -80,5 +81,28 @@ func TestOnlyAFullWaitInVainShortensLaterWaits(t *testing.T) {
 		if got := s.provider.foundNoTrack.Equal(now); got != shortens {
 			t.Errorf("after a wait of %v, later ones are short: got %v, want %v", wait, got, shortens)
 		}
+	}
+}
+
+// A poster cuts without the lock, so an older room may come meanwhile.
+func TestATrackServesRoomsInOrderAndLosesNoWrite(t *testing.T) {
+	var r track
+	push := func(room rdma.Tag) {
+		r.pushLocked(&write{Write: &rdma.Write{Tag: room, Priority: turns.Priority{Arrival: time.Unix(int64(room), 0)}}, spans: make([]span, 2)})
+	}
+	push(3)
+	push(2)
+	var got []rdma.Tag
+	for b := r.takeLocked(); b != nil; b = r.takeLocked() {
+		w := b.First()
+		if len(got) == 0 {
+			push(1)
+		}
+		got = append(got, w.Tag)
+		w.spans = w.spans[1:]
+		r.returnLocked(b)
+	}
+	if want := []rdma.Tag{2, 1, 1, 2, 3, 3}; !slices.Equal(got, want) || r.queue.Len() > 0 {
+		t.Errorf("got chunks of the rooms %v and %d writes left, want %v and none", got, r.queue.Len(), want)
 	}
 }
