@@ -144,6 +144,9 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
         self._completes_prefixes = self._setup.completes_prefixes and VLLM.has(features.PREFIXES)
         if self._completes_prefixes:
             prefixes.require_all_rows(kv_cache_manager, self._setup)
+        # Beside other connectors, an empty hit would make those search their stores for a prefix that vLLM has.
+        if self._setup.sends and not self._is_nested and VLLM.has(features.DEFERRED):
+            self._owner.skip_lookups(self._scheduler.defers)
         if self._cache.needs_kv_cache_zeroing and not versions.asks_for_loaded_groups():
             zeroing.include_loads(kv_cache_manager, self._scheduler.is_loading)
 

@@ -376,6 +376,17 @@ PREFIXES = Feature(
     ],
     otherwise="with state, each turn of a conversation moves its whole cache",
 )
+DEFERRED = Feature(
+    "long queues at prefill",
+    [
+        *calls(_SCHEDULING, _base("bind_kv_cache_manager")),
+        *takes(_SCHEDULER, "Scheduler._get_local_prefix_cache_hit", "request"),
+        *uses(_SCHEDULER, "Scheduler.schedule", "_get_local_prefix_cache_hit hit_diverged"),
+        *members("vllm.v1.core.kv_cache_manager", "KVCacheManager", "empty_kv_cache_blocks"),
+        *FAILING,
+    ],
+    otherwise="each step of prefill looks up the prefixes of all requests that it holds back",
+)
 FRONTEND = Feature(
     "requests as clients send them",
     [
@@ -481,7 +492,8 @@ CONTRACT = Contract(
     core=CORE,
     features=(
         RANKS, LATENTS, QUANTIZED, LOADED, WINDOWS, STATE, WHOLE_PAGES, DRAFTS, TURNS, MEDIA, ADAPTERS, WEIGHTS, RESETS, MULTI, CHECKSUMS,
-        LONG_ROPE, ROWS, DIRECT, PREFIXES, FRONTEND, TOOLS, SCHEMA, POLLING, EARLY, FRESH, RESERVATIONS, CONTACT, METRICS, GOODBYE,
+        LONG_ROPE, ROWS, DIRECT, PREFIXES, DEFERRED, FRONTEND, TOOLS, SCHEMA, POLLING, EARLY, FRESH, RESERVATIONS, CONTACT, METRICS,
+        GOODBYE,
     ),
     counterparts=[news.CONNECTOR],
     unknown=news.unknown_calls,

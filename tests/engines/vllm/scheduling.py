@@ -23,7 +23,7 @@ from kvferry.vllm.calls import Drop, Fill
 from kvferry.vllm.params import ROUNDS
 
 from ..turns import in_turn
-from . import crowds, leases, withheld
+from . import crowds, deferred, leases, withheld
 from .bare import CHUNK, LONGEST, EngineArgs, KVTransferConfig, start_alone  # vLLM's, imported after the platform is set
 from .both import FROM_PREFILL, TO_PREFILL, Both
 from .caches import BLOCK, BLOCKS, FULL, HALF, PAGE, SEVERAL, STATE, STATE_AND_WINDOWS, WINDOW, Places
@@ -354,6 +354,10 @@ class Cases(Both):
         """The work of a step grows no faster than its queue."""
         crowds.check(self._model)
 
+    def held_back(self) -> None:
+        """A request that prefill holds back costs no lookup of its prefix, and has all of that prefix when its turn comes."""
+        deferred.check(self._model)
+
     def fault_tolerance(self) -> None:
         """With --enable-fault-tolerance a server starts with a warning, and caches move, but no block goes ahead."""
         read = setup.read
@@ -398,7 +402,7 @@ def main(model: str, names: Sequence[str]) -> None:
         cases.windows, cases.several_groups, cases.state, cases.planned_ahead, cases.at_random, cases.two_answers, cases.two_prompts,
         cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_cache, cases.full_caches,
         cases.failed_loads, cases.failed_loads_by_priority, cases.kept_caches, cases.fault_tolerance, cases.node_suspended,
-        cases.node_killed, cases.moves, cases.withheld_tokens, cases.crowded, cases.named,
+        cases.node_killed, cases.moves, cases.withheld_tokens, cases.crowded, cases.held_back, cases.named,
     ]  # fmt: skip
     asked = [getattr(cases, name) for name in names] or in_turn(every)
     failed = []

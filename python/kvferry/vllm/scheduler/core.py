@@ -156,6 +156,10 @@ class Scheduler:
             self._without_media[request.request_id] = at_prefill.end
             prompt.isolate(request)
 
+    def defers(self, name: str) -> bool:
+        """Reports whether prefill holds a request back, whatever its prefix. If so, that lasts for the rest of the step."""
+        return not self._sends.may_begin(name, self._clock())
+
     def match(self, name: str, computed: int) -> int | None:
         """Returns how many tokens can be loaded after the `computed` ones, or None to ask again later."""
         now = self._clock()

@@ -19,6 +19,7 @@ from .. import features
 from ..callers import caller
 from ..calls import Call
 from .core import Scheduler
+from .prefixes import Hit
 from .updates import Updates
 
 log = logging.getLogger("kvferry")
@@ -32,7 +33,7 @@ class VllmScheduler:
     def __init__(self) -> None:
         self.manager: Any = None  # vLLM's KVCacheManager, once it is bound
         self.requests: dict[str, Any] = {}  # the unfinished ones, by name
-        self._scheduler: Any = None  # only features that fail, unload or requeue requests need it
+        self._scheduler: Any = None  # only features that fail, unload, requeue or defer requests need it
         if VLLM.takes(features.FAILING):
             self._scheduler = caller(VLLM.load("SchedulerInterface"))
             if self._scheduler is None:
@@ -71,6 +72,17 @@ class VllmScheduler:
             self._scheduler._inflight_prefills.discard(request)
             if unreserve := getattr(self._scheduler, "_unreserve_parked", None):
                 unreserve(request)
+
+    def skip_lookups(self, defers: Callable[[str], bool]) -> None:
+        """Gives deferred requests an empty hit. In every step, vLLM would look up their prefixes before it asks the connector."""
+        original = self._scheduler._get_local_prefix_cache_hit
+        # Since 0.35, vLLM admits a request that scores its prompt even if it is deferred. After a diverged hit, it looks again.
+        nothing = Hit(self.manager.empty_kv_cache_blocks, tokens=0, has_diverged=True)
+
+        def look_up(request: Any, *args: Any, **options: Any) -> Any:
+            return nothing if defers(request.request_id) else original(request, *args, **options)
+
+        self._scheduler._get_local_prefix_cache_hit = look_up
 
     def runs(self) -> bool:
         return any(request.status.name == "RUNNING" for request in self.requests.values())

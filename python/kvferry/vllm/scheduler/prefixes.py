@@ -15,7 +15,7 @@ from ..cache.tables import NULL_BLOCK
 from ..setup import Setup
 
 
-class _Hit(NamedTuple):
+class Hit(NamedTuple):
     """The result of a lookup, as vLLM's scheduler unpacks it."""
 
     blocks: Any  # KVCacheBlocks
@@ -55,6 +55,6 @@ def require_all_rows(manager: Any, setup: Setup) -> None:
         prefix = min(longest(group, [block.block_id for block in blocks[at]], hits[at], length) for at, group in rows.items())
         prefix -= prefix % coordinator.scheduler_block_size
         kept = tuple(own[: prefix // group.stripe] for own, group in zip(blocks, setup.groups, strict=True))
-        return _Hit(manager.create_kv_cache_blocks(kept), prefix)
+        return Hit(manager.create_kv_cache_blocks(kept), prefix)
 
     manager.get_computed_blocks_for_connector = look_up
