@@ -13,7 +13,12 @@ from engines.table import Check, also_by, select
 
 from test_build import ROOT, git
 
-TABLE = [*also_by(["direct", "peer"], Check("a", str, quick=True)), Check("b", str), Check("fabric", str, path="fabric")]
+TABLE = [
+    *also_by(["direct", "peer"], Check("a", str, quick=True)),
+    Check("b", str),
+    Check("fabric", str, path="fabric"),
+    Check("long", str, only_by_name=True),
+]
 
 
 @pytest.mark.parametrize(
@@ -25,6 +30,7 @@ TABLE = [*also_by(["direct", "peer"], Check("a", str, quick=True)), Check("b", s
         ("", False, "peer", "a/peer fabric"),
         ("b a/peer", True, None, "a/peer b"),
         ("a", False, None, "a"),
+        ("long", False, None, "long"),
         ("a fabric", False, "peer", "a/peer fabric"),
     ],
 )

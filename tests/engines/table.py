@@ -18,6 +18,7 @@ class Check:
     run: Callable[[Any], str]  # takes the Lab of its engine and device
     quick: bool = False
     path: str = ""  # the only one that its nodes have; "": they have the defaults
+    only_by_name: bool = False  # a whole table leaves it out
 
 
 def by(path: str, *checks: Check) -> list[Check]:
@@ -38,4 +39,4 @@ def select(table: Sequence[Check], names: Sequence[str], *, quick: bool, flag: s
         raise ValueError(f"no such test: {', '.join(sorted(unknown))}. The tests are {', '.join(rows)}")
     if wanted:
         return [check for check in rows.values() if check.name in wanted]
-    return [check for check in rows.values() if check.quick or not quick]
+    return [check for check in rows.values() if not check.only_by_name and (check.quick or not quick)]

@@ -1,4 +1,4 @@
-"""A network namespace that has only loopback, and ways to lose the packets between the servers in it."""
+"""A network namespace that has only loopback, and ways to lose or slow the packets between the servers in it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Connection = tuple[int, int]
 @contextlib.contextmanager
 def isolated() -> Iterator[None]:
     """Runs a block in a new namespace. The threads and processes that it starts are there too."""
-    if missing := [program for program in ("ip", "nft", "ss") if not shutil.which(program)]:
+    if missing := [program for program in ("ip", "nft", "ss", "tc") if not shutil.which(program)]:
         raise Skip(f"not installed: {', '.join(missing)}")
     with open("/proc/thread-self/ns/net") as outside:
         failed = _libc.unshare(_CLONE_NEWNET)
@@ -48,6 +48,19 @@ def silenced(connection: Connection) -> contextlib.AbstractContextManager[None]:
     return _filtered(*(f"tcp sport {one} tcp dport {other} counter drop" for one, other in (connection, connection[::-1])))
 
 
+def slow(mbit: int, spared: Collection[int]) -> None:
+    """Makes all packets share one slow link until the namespace ends, except those of connections to the spared ports."""
+    _require_isolation()
+    ends = [f"{end} {port}" for port in spared for end in ("sport", "dport")]
+    for line in (
+        "ip link set lo mtu 1500",
+        "tc qdisc add dev lo root handle 1: htb default 1",
+        f"tc class add dev lo parent 1: classid 1:1 htb rate {mbit}mbit burst 128k cburst 128k quantum 60000",
+        *(f"tc filter add dev lo parent 1: protocol ip prio 1 u32 match ip {end} 0xffff flowid 1:0" for end in ends),  # past the class
+    ):
+        _run(*line.split())
+
+
 def carried(spared: Collection[int]) -> dict[Connection, int]:
     """Returns the bytes that each open connection has delivered, except for those to the spared ports."""
     listed = _run("ss", "--no-header", "--tcp", "--numeric", "--info", "--oneline", "state", "established")
@@ -59,13 +72,17 @@ def carried(spared: Collection[int]) -> dict[Connection, int]:
 @contextlib.contextmanager
 def _filtered(*rules: str) -> Iterator[None]:
     """Applies rules to arriving packets, so that a sender gets no error. Raises if they have dropped nothing."""
-    assert re.findall(r"^\d+: ([^:]+):", _run("ip", "link", "show", "up"), re.MULTILINE) == ["lo"], "the network is not isolated"
+    _require_isolation()
     _run("nft", f"table {_TABLE} {{ chain input {{ type filter hook input priority 0; {'; '.join(rules)}; }}; }}")
     try:
         yield
         assert re.search(r"counter packets [1-9]", _run("nft", f"list table {_TABLE}")), f"no packet has matched {rules}"
     finally:
         _run("nft", f"delete table {_TABLE}")
+
+
+def _require_isolation() -> None:
+    assert re.findall(r"^\d+: ([^:]+):", _run("ip", "link", "show", "up"), re.MULTILINE) == ["lo"], "the network is not isolated"
 
 
 def _run(*command: str) -> str:

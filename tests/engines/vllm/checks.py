@@ -12,6 +12,7 @@ from ..lab import ROOT, request_ids
 from ..models import WIDE_HEADS
 from ..table import Check
 from . import NEWEST, burst, deployments, faults, fleet, media, mixed, multi, platforms, reliances, rolling, strays, traffic, ttft, updates
+from .backlog import backlog
 from .compare import compare
 from .getting_started import one_host, walk
 from .lab import Lab
@@ -147,6 +148,7 @@ CHECKS = (
     Check("strays", strays.ended),
     Check("replicas", strays.replicas),
     Check("burst", burst.run),
+    Check("backlog", backlog, only_by_name=True),
     Check("faults", fleet.survives),
     Check("state", deployments.with_state),
     Check("mixed", mixed.run),

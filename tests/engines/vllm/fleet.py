@@ -1,4 +1,4 @@
-"""vLLM's servers and router for the check `faults`, with KVFerry or NIXL. Decode fails a request whose cache does not arrive."""
+"""vLLM's servers and router for `faults` and `backlog`, with KVFerry or NIXL. Decode fails a request whose cache does not arrive."""
 
 from __future__ import annotations
 
@@ -33,24 +33,27 @@ VARIABLES = {
 def survives(lab: Lab) -> str:
     """No fault loses a request that reaches two healthy servers."""
     lab.stop()
-    return faults.run(lab, _VLLM(lab))
+    return faults.run(lab, VLLM(lab))
 
 
-class _VLLM:
+class VLLM:
     """Implements `faults.fleet.Engine`. The router asks the servers in turn, which both connectors support."""
 
     other = "NIXL"
     route = "/v1/completions"
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: Lab, cache_tokens: Mapping[str, int] = CACHE_TOKENS, flags: Sequence[str] = ()) -> None:
+        """cache_tokens: by side. flags: override FLAGS."""
         self._lab = lab
+        self._cache_tokens = cache_tokens
+        self._flags = flags
         self.model = lab.tiny("llama")
 
     def launch(self, backend: str, side: str, variables: Mapping[str, str]) -> Server:
-        blocks = CACHE_TOKENS[side] // BLOCK + 1  # vLLM keeps one for itself
+        blocks = self._cache_tokens[side] // BLOCK + 1  # vLLM keeps one for itself
         role = Role(
             self.model.folder,
-            options=(*FLAGS.split(), "--num-gpu-blocks-override", str(blocks)),
+            options=(*FLAGS.split(), *self._flags, "--num-gpu-blocks-override", str(blocks)),
             environment={**VARIABLES, **variables},
             connector=CONNECTORS[backend] | {"kv_load_failure_policy": "fail"},
         )
