@@ -61,8 +61,8 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
             if self._asked is not None and self._asked.done() and (problem := self._asked.result()):
                 self.give_up(problem)
             elif time.monotonic() > room.deadline + limits.SGLANG_LATE_SECONDS:  # the node's limit starts again with the first byte
-                late = f"the cache has not arrived within SGLANG_DISAGGREGATION_WAITING_TIMEOUT, {room.limit:g} s"
-                self.give_up(codes.Coded(late, codes.TIMED_OUT))
+                why = f"the cache has not arrived within SGLANG_DISAGGREGATION_WAITING_TIMEOUT, {room.limit:g} s"
+                self.give_up(codes.Coded(why, codes.TIMED_OUT))
             else:
                 return TRANSFERRING
         if room.state is State.COMPLETE and not self.given_up:
