@@ -102,10 +102,10 @@ func TestUnresponsiveNodesDelayOthersOnlyUntilTheirPermitsExpire(t *testing.T) {
 	startMany(t, w, "decode", 1)
 	script(t, w, "crash prefill0; run 1ms")
 	script(t, w, "start p 1; attach p prefill P 0 of 1 #1; start dead 1; attach dead decode X 0 of 1 #1; meet p dead; crash dead; run 1ms")
-	if script(t, w, "meet p decode0; run 1900ms"); w.nodes["p"].ready["P+decode0"] {
+	if script(t, w, "meet p decode0; run 100ms"); w.nodes["p"].ready["P+decode0"] {
 		t.Fatal("paired while each node's only outbound permit was taken")
 	}
-	if script(t, w, "run 200ms"); !w.nodes["p"].ready["P+decode0"] {
+	if script(t, w, "run 100ms"); !w.nodes["p"].ready["P+decode0"] {
 		t.Error("not paired after the permits have expired")
 	}
 }

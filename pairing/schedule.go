@@ -114,22 +114,16 @@ func (d *Directory) issue(p *permits) {
 		if needed {
 			p.held++
 			n.permit, n.permitAt = p, d.now
-			// After this time the work goes on without a permit, so that an unresponsive node cannot block others.
-			n.permitEnd = d.now.Add(d.permitTime(n))
+			n.permitEnd = d.now.Add(d.permitTime())
 			d.open(n)
 		}
 		d.visit(n)
 	}
 }
 
-// permitTime returns how long a node may hold a permit. A message over an idle link needs only one round
-// trip, so its permit ends at about the time of the first resend.
-func (d *Directory) permitTime(n *remoteNode) time.Duration {
-	if n.idle {
-		return d.c.Limits.ResendMin/2 + d.slack()
-	}
-	return d.c.Limits.ProbeTimeout + d.slack()
-}
+// permitTime returns how long a node may hold a permit: about until the first resend. The work then goes on without
+// one, so that a node whose cards or ports do not answer delays no others.
+func (d *Directory) permitTime() time.Duration { return d.c.Limits.ResendMin/2 + d.slack() }
 
 // open starts the first handshake with a node, unless it has started.
 func (d *Directory) open(n *remoteNode) {
