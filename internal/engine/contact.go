@@ -31,6 +31,8 @@ var (
 	ErrNoAnswer = errors.New("no node of this cluster answers there")
 	// ErrRefused also matches if the host has said that nothing listens at the port.
 	ErrRefused = errors.New("the port refuses connections")
+	// ErrHeldBack matches the error of a contact that waits for the node's own rate limit. It says nothing about the server.
+	ErrHeldBack = errors.New("the contact is held back")
 )
 
 // unknown reports whether no known instance has the name or the address that a request gives.
@@ -51,7 +53,7 @@ func (m *Machine) contact(from Prefill) error {
 
 // meeting reports whether a contact or a mended link may still reveal the instance of a request.
 func (m *Machine) meeting(q *request) bool {
-	return m.now.Before(q.meetBy) && (q.unmet == nil || m.cutOff(q.from)) && m.prefills.unknown(q.from)
+	return m.now.Before(q.meetBy) && (!q.contactFailed() || m.cutOff(q.from)) && m.prefills.unknown(q.from)
 }
 
 // beginMeeting starts the wait of a request, unless the instance that it names is paired. Without a contact address, a
@@ -65,13 +67,17 @@ func (m *Machine) beginMeeting(q *request) {
 // meets reports whether a request waits for a pair to form.
 func (q *request) meets() bool { return !q.meetBy.IsZero() && q.unpaired() }
 
-// pollContact updates why the node has not joined a request's server. A failure counts while the next dial runs.
+// contactFailed reports whether the contact for a request has failed, or is forbidden.
+func (q *request) contactFailed() bool { return q.unmet != nil && !errors.Is(q.unmet, ErrHeldBack) }
+
+// pollContact updates why the node has not joined a request's server. A failure counts while the next dial waits or runs.
 func (m *Machine) pollContact(q *request) {
 	if !q.meets() {
 		return
 	}
 	err := m.contact(q.from)
-	if err != nil || !m.prefills.unknown(q.from) || q.unmet != nil && m.config.Naming.Contacts.Met(q.from.Contact) {
+	fails := err != nil && !errors.Is(err, ErrHeldBack)
+	if fails || !q.contactFailed() || !m.prefills.unknown(q.from) || m.config.Naming.Contacts.Met(q.from.Contact) {
 		q.unmet = err
 	}
 	if m.meant(q.from) == "" && !errors.Is(q.unmet, ErrRefused) {
@@ -127,7 +133,7 @@ func (m *Machine) notMet(q *request) *messages.Cause {
 	// A request that names its instance can do without the cache. For any other, the nodes may yet meet through their seeds.
 	// An address that may not be dialed can be another name of a paired instance.
 	last := m.aliased(q.from)
-	hopeless := alone && (late || q.unmet != nil && q.from.Instance != "") || late && errors.Is(q.unmet, ErrNoAnswer) && m.Pairs[last] == nil
+	hopeless := alone && (late || q.contactFailed() && q.from.Instance != "") || late && errors.Is(q.unmet, ErrNoAnswer) && m.Pairs[last] == nil
 	// The paired instances get a moment to say that they have the request all the same.
 	refused := errors.Is(q.unmet, ErrRefused) && (alone || m.now.Sub(q.since) >= routerSkew)
 	switch {

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"kvferry/internal/engine"
 )
 
 // book records recent contacts, and decides when an address is dialed. The rate bounds its size.
@@ -19,8 +21,8 @@ type entry struct {
 	err   error
 }
 
-var errBusy = fmt.Errorf("requests name more than %d unknown addresses a second: have the router overwrite the addresses that clients give",
-	contactsPerSecond)
+var errBusy = fmt.Errorf("%w, because requests name more than %d unknown addresses a second: have the router overwrite the addresses that clients give",
+	engine.ErrHeldBack, contactsPerSecond)
 
 func newBook() *book {
 	return &book{entries: map[string]entry{}, limiter: rate.NewLimiter(contactsPerSecond, contactsAtOnce)}
