@@ -5679,11 +5679,11 @@ func (x *Outbox) GetSocket() []byte {
 	return nil
 }
 
-// RingWait answers a repeated RingAsk that has no slot yet, or a repeated RingFilled that is not scattered yet (receiver -> writer).
+// RingWait answers a repeated RingAsk that has no slot or no mapping yet, or a repeated RingFilled that is not scattered yet (receiver -> writer).
 type RingWait struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Text          string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`        // for display: the object of "waits for"
-	Filling       bool                   `protobuf:"varint,2,opt,name=filling,proto3" json:"filling,omitempty"` // a writer is still filling a slot, so the ring does not wait only for its own engine
+	Filling       bool                   `protobuf:"varint,2,opt,name=filling,proto3" json:"filling,omitempty"` // the wait does not count against the engine, as while a writer is still filling a slot
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

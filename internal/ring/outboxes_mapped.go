@@ -29,7 +29,7 @@ type mapping struct {
 	outbox   *messages.Outbox
 	id       uint64        // of its Map
 	dueAt    time.Time     // when that counts as failed; zero once it is answered
-	patience time.Duration // from the Map to dueAt
+	patience time.Duration // from the Map, or from the answer to an earlier one, to dueAt
 	mapped   bool
 	err      error
 	until    time.Time // how long err counts; the sender's pause is longer
@@ -39,6 +39,9 @@ type mapping struct {
 
 // isMapped reports whether a new part may use the mapping. x may be nil.
 func (x *mapping) isMapped() bool { return x != nil && x.mapped && !x.retired }
+
+// isPending reports whether the engine still has time to answer the Map. x may be nil.
+func (x *mapping) isPending() bool { return x != nil && !x.dueAt.IsZero() && x.err == nil }
 
 // covers returns an error unless a part lies in the outbox. An engine that reads beyond it would end. x may be nil.
 func (x *mapping) covers(f *messages.RingFilled, end uint64) error {
@@ -109,6 +112,7 @@ func (ms *mappings) onMapped(ev Mapped) {
 		return
 	}
 	x.dueAt = time.Time{}
+	ms.postponeBehind(x)
 	if ev.Error != "" {
 		ms.failMapping(x, coded{errors.New(messages.CutText(ev.Error, errorBytesMost)), ev.Code})
 		return
@@ -117,6 +121,15 @@ func (ms *mappings) onMapped(ev Mapped) {
 	for _, in := range ms.receiver.inlets {
 		if in.mapping == x && in.only && in.slot.holds && !in.ended {
 			ms.receiver.offer(in)
+		}
+	}
+}
+
+// postponeBehind restarts the limits of the mappings that have waited for x. An engine maps one outbox at a time.
+func (ms *mappings) postponeBehind(x *mapping) {
+	for _, later := range ms.all {
+		if later.to == x.to && later.id > x.id && later.isPending() {
+			later.dueAt = ms.now.Add(later.patience)
 		}
 	}
 }
@@ -148,7 +161,7 @@ func (ms *mappings) tellUnmapped(x *mapping, err error) {
 func (ms *mappings) tick() {
 	for _, x := range ms.all {
 		switch {
-		case x.dueAt.IsZero() || x.err != nil:
+		case !x.isPending():
 		case ms.now.Before(x.dueAt):
 			ms.wakeBy(x.dueAt)
 		default:

@@ -102,6 +102,8 @@ func (rx *receiver) onSender(k *link, r *messages.Ring) {
 		rx.explainWait(in)
 	case in.filled != nil:
 		rx.tellWait(in, &messages.RingWait{})
+	case r.GetAsk() != nil && in.only && in.mapping.isPending(): // the mapping has its own limit
+		rx.tellWait(in, &messages.RingWait{Text: toMap(g.To, g.From), Filling: true})
 	case r.GetAsk() != nil:
 		rx.offer(in)
 	case in.probe:

@@ -163,7 +163,7 @@ func (tx *sender) onSlot(p *part, mapped []byte) {
 		tx.enter(p, twinning, nil)
 		o.waiting = append(o.waiting, p)
 	case p.flow.barred && p.probe == nil:
-		p.wait = p.flow.To.Short() + " to map the outbox of " + p.flow.From.Short()
+		p.wait = toMap(p.flow.To, p.flow.From)
 	default:
 		tx.claimSlot(p)
 	}

@@ -35,6 +35,10 @@ func toCopy(e messages.Engine, direction string) string {
 	return fmt.Sprintf("%s to copy %s its ring", e.Short(), direction)
 }
 
+func toMap(e, owner messages.Engine) string {
+	return e.Short() + " to map the outbox of " + owner.Short()
+}
+
 // slotWait names the server that holds the most slots of a ring. If all of those wait for the ring's own engine,
 // it says so, because that server is then not at fault.
 func (c *core) slotWait(s *slots) string {

@@ -86,6 +86,7 @@ type shape struct {
 	decodes   []int         // the TP of each
 	roomTakes time.Duration // on prefill's one link
 	sumTakes  time.Duration // at prefill
+	mapTakes  time.Duration // at decode, whose engines map one outbox at a time
 }
 
 type fleet struct {
@@ -124,20 +125,22 @@ func (s shape) start(w *harness.Cluster) *fleet {
 			c.Paths = []string{s.path}
 		}
 	}
-	attach := func(name string, tp int) []*harness.Engine {
-		m := w.Start(name, fmt.Sprint("10.0.0.", len(w.Nodes)+1))
-		engines := w.AttachInstance(name, harness.Layout(w.T, harness.SmallModel(), tp, 1, 16, kv.NHD, 256), name == "p", m)
-		for _, e := range engines {
-			e.EditCalls(s.plugin.edit)
-		}
-		return engines
-	}
-	f.prefill = attach("p", ranks)
+	f.prefill = f.attach("p", ranks, true)
 	for i, tp := range s.decodes {
-		f.decode = append(f.decode, attach(fmt.Sprint("d", i), tp))
+		f.decode = append(f.decode, f.attach(fmt.Sprint("d", i), tp, false))
 	}
 	time.Sleep(5 * time.Second) // they pair
 	return f
+}
+
+func (f *fleet) attach(name string, tp int, prefill bool) []*harness.Engine {
+	w := f.w
+	m := w.Start(name, fmt.Sprint("10.0.0.", len(w.Nodes)+1))
+	engines := w.AttachInstance(name, harness.Layout(w.T, harness.SmallModel(), tp, 1, 16, kv.NHD, 256), prefill, m)
+	for _, e := range engines {
+		e.EditCalls(f.plugin.edit)
+	}
+	return engines
 }
 
 func (f *fleet) gpu(prefill bool) *named.GPU {
@@ -148,6 +151,13 @@ func (f *fleet) gpu(prefill bool) *named.GPU {
 		return g
 	}
 	g.Links.Id = both[1]
+	thread := make(chan struct{}, 1)
+	g.Driver = func(engine.Map) error {
+		thread <- struct{}{}
+		time.Sleep(f.mapTakes)
+		<-thread
+		return nil
+	}
 	g.Copying = func(twin []byte) { time.Sleep(f.cross(len(twin))) }
 	return g
 }
@@ -173,10 +183,15 @@ type room struct {
 
 // ask begins a room. Only the first ranks of prefill, as many as writers, name their pages.
 func (f *fleet) ask(decode int, length uint64, writers int) *room {
+	return f.askOf("p", f.prefill, decode, length, writers)
+}
+
+// askOf is like ask, for any prefill server.
+func (f *fleet) askOf(name string, prefill []*harness.Engine, decode int, length uint64, writers int) *room {
 	f.rooms++
 	r, began, t := &room{number: f.rooms}, time.Now(), f.w.T
 	ctx := f.w.Ctx(time.Hour)
-	for rank, e := range f.prefill {
+	for rank, e := range prefill {
 		send, err := e.Open(ctx, node.SendRequest{Room: r.number, Tokens: length})
 		if err != nil {
 			t.Fatal(err)
@@ -187,7 +202,7 @@ func (f *fleet) ask(decode int, length uint64, writers int) *room {
 		}
 	}
 	for rank, e := range f.decode[decode] {
-		receive, err := e.Receive(ctx, node.ReceiveRequest{Room: r.number, Prefill: "p", Length: length})
+		receive, err := e.Receive(ctx, node.ReceiveRequest{Room: r.number, Prefill: name, Length: length})
 		if err != nil {
 			t.Fatal(err)
 		}
