@@ -30,7 +30,7 @@
 //   - A part may carry several writes, and may end inside a page or a row.
 //   - When a generation ends, its parts end, and the room posts their writes again. For those that had landed, the receiver asks it to.
 //   - While parts wait for orders, a room's limits Progress and Standstill do not run out. If a pair of engines lands nothing for
-//     the time patience, its rooms fail, and the cause names the engine. Time that it waits for a link does not count.
+//     the time patience, its rooms fail, and the cause names the engine. Time that it waits for a link, or in a queue that advances, does not count.
 //   - A slot is reused only when its order is answered and its grant is closed. If a revoke leaves the grant open,
 //     the writer is fenced. Each attachment has a new ring.
 //   - No server holds all slots of a peer's ring, whatever its number of ranks.

@@ -128,6 +128,7 @@ func (m *Machine) advance() {
 		again = false
 		for _, r := range m.rings {
 			for c := r.take(); c != nil; c = r.take() {
+				r.takenAt = m.now
 				c.got()
 				again = true
 			}

@@ -344,7 +344,8 @@ func (rx *receiver) explainWait(in *inlet) {
 	filling := slices.ContainsFunc(rx.inlets, func(other *inlet) bool {
 		return other.ring == in.ring && other.slot.holds && !other.ordered && !other.ended
 	})
-	rx.tellWait(in, &messages.RingWait{Text: rx.slotWait(in.ring), Filling: filling})
+	advances := rx.now.Sub(in.ring.takenAt) <= rx.limits.ResendMost // since the sender last asked
+	rx.tellWait(in, &messages.RingWait{Text: rx.slotWait(in.ring), Filling: filling || advances})
 }
 
 // tellWait answers a repeated message, so that the sender can tell a late engine from a silent link.

@@ -2,6 +2,7 @@ package ring
 
 import (
 	"slices"
+	"time"
 
 	"kvferry/internal/base/servername"
 	"kvferry/internal/paths"
@@ -33,6 +34,7 @@ type slots struct {
 	holders []string       // by slot: the server that took it last
 	waiting []*claim       // those of probes, and then the others; both oldest first
 	refused int            // how many claims waited when take last found none; 0 once a claim is released
+	takenAt time.Time      // of the last slot
 }
 
 // claim is one part's need for a slot.

@@ -2,8 +2,11 @@ package backlog
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
+
+	"kvferry/internal/engine"
 )
 
 // crowd is more servers than a ring has slots.
@@ -31,5 +34,44 @@ func TestOutboxesThatWaitToBeMappedFailNothing(t *testing.T) {
 				f.complete(f.burstOfCrowd()...)
 			})
 		}
+	}
+}
+
+// crowded returns a shape in which each server of a crowd has a room. Provider mem shows only whole writes, so each
+// link must land one within 5 s.
+func crowded(path string, decodes ...int) shape {
+	s := shape{plugin: vllm, path: path, decodes: decodes, roomTakes: 6 * time.Second}
+	if slices.Contains(networkPaths, path) {
+		s.roomTakes /= 2
+	}
+	return s
+}
+
+func TestABacklogOfManyPrefillServersFailsNothing(t *testing.T) {
+	for _, path := range allPaths {
+		crowded(path, 1).run(t, func(t *testing.T, f *fleet) {
+			f.complete(f.burstOfCrowd()...)
+		})
+	}
+}
+
+func TestABacklogForManyDecodeServersFailsNothing(t *testing.T) {
+	for _, path := range allPaths {
+		crowded(path, slices.Repeat([]int{2}, crowd)...).run(t, func(t *testing.T, f *fleet) {
+			f.complete(f.burst(crowd)...)
+		})
+	}
+}
+
+func TestClientsThatLeaveABacklogFailNoOtherRoom(t *testing.T) {
+	for _, path := range allPaths {
+		shape{plugin: vllm, path: path, decodes: []int{2}, roomTakes: 10 * time.Second}.run(t, func(t *testing.T, f *fleet) {
+			all := f.burst(rooms)
+			for _, r := range all[:rooms/2] {
+				time.Sleep(6 * time.Second)
+				f.decode[0][0].Call(engine.Abort{Handle: engine.Handle(r.number), Reason: "the client has left"})
+			}
+			f.complete(all[rooms/2:]...)
+		})
 	}
 }
