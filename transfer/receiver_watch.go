@@ -2,6 +2,7 @@ package transfer
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"kvferry/internal/codes"
@@ -29,7 +30,7 @@ func (r *Receiver) begin() {
 func (r *Receiver) onReminder(w *writer) {
 	r.begin()
 	w.heardAt = r.now
-	r.queued = r.queued || !w.isDone
+	r.queued = r.queued || w.owesBytes()
 }
 
 // awaited reports whether the room still needs something of a writer.
@@ -39,6 +40,9 @@ func (w *writer) awaited() bool {
 	}
 	return w.gates && !w.acked
 }
+
+// owesBytes reports whether bytes of a writer have yet to arrive. Otherwise its reminders are for its sums.
+func (w *writer) owesBytes() bool { return w.named && !w.isDone && w.landed < w.bytes }
 
 // computed reports whether prefill had the whole cache when the room opened.
 func (r *Receiver) computed() bool { return r.config.Own && r.config.WritingLimit > 0 }
@@ -105,7 +109,8 @@ func (r *Receiver) flows() bool {
 	if r.state != ReceiverWriting || !r.limits.isRecent(r.now.Sub(r.quietest().heardAt)) {
 		return false
 	}
-	return r.limits.isRecent(r.now.Sub(r.lastByteAt)) || r.now.Sub(r.firstByteAt) > r.limits.Standstill
+	waits := slices.ContainsFunc(r.writers, (*writer).owesBytes)
+	return r.limits.isRecent(r.now.Sub(r.lastByteAt)) || waits && r.now.Sub(r.firstByteAt) > r.limits.Standstill
 }
 
 // waitingFor describes what a writing room is waiting for, for error texts.

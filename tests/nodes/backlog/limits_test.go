@@ -66,6 +66,20 @@ func TestAnEnginesTimeOutWhileBytesFlowBlamesTheLink(t *testing.T) {
 	})
 }
 
+func TestRoomsThatPassTheirLimitWhileOnlySumsWaitBlameNoLink(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		p := vllm
+		p.receive.OpenedLimit = time.Minute
+		f := shape{plugin: p, path: "direct", decodes: []int{2}, sumTakes: 4 * time.Second}.start(w)
+		f.complete(f.burst(1)...) // no later write waits for a probe
+		last := f.burst(rooms)[rooms-1]
+		f.running.Wait()
+		if last.Complete || last.Code == codes.SlowLink || strings.Contains(last.Cause, "link") {
+			t.Errorf("got %+v, want a failure that does not blame the link", last.Result)
+		}
+	})
+}
+
 func blameLink(t *testing.T, limit time.Duration, all []*room) {
 	t.Helper()
 	for _, r := range all {
