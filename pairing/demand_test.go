@@ -180,3 +180,18 @@ func TestAnAcknowledgementFromBeforeALossDoesNotCount(t *testing.T) {
 		t.Errorf("want the pair ready, got\n%s", script(t, w, "show d"))
 	}
 }
+
+// A node drops the hellos of a peer that gossip has not named to it yet.
+func TestNodesPairAtOnceWhenTheSecondLearnsOfTheFirst(t *testing.T) {
+	for _, first := range [][2]string{{"p", "d"}, {"d", "p"}} {
+		for late := time.Second; late < 10*time.Second; late += 700 * time.Millisecond {
+			w := newHarness()
+			script(t, w, "start p 1; start d 1; attach p prefill P 0 of 1 #11; attach d decode D 0 of 1 #21")
+			w.meet(w.nodes[first[0]], w.nodes[first[1]])
+			script(t, w, "run %v; meet p d; run 20ms", late)
+			if !w.nodes["p"].ready["P+D"] {
+				t.Errorf("%s learns of %s %v later: not paired after 20ms", first[1], first[0], late)
+			}
+		}
+	}
+}

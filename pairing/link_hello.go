@@ -56,8 +56,11 @@ func (l *Link) onHello(number uint64, h *messages.Hello) {
 	case l.gen != (rdma.Generation{}) && !l.proposer && h.GetNonce() == l.theirs():
 		l.sendAck() // the peer has not received the answer
 		return
-	case l.phase == proposing && l.low:
-		return // both nodes sent a Hello; the local one wins, and the peer will answer it
+	case l.phase == proposing && l.low: // both nodes sent a Hello; the local one wins, and the peer will answer it
+		if l.resend.wait > l.c.Limits.ResendMin { // the peer has dropped earlier copies, as it does until gossip names this node
+			l.sendHello()
+		}
+		return
 	}
 	l.pending = h
 	switch {

@@ -23,6 +23,9 @@ const (
 	// probes each restarted node in a goroutine of its own, so 1,000 nodes need more than 18 GB.
 	restartHalfNodesMost = 500
 
+	// permitLeast is how long an unanswered handshake counts against pairing.Limits.Handshakes, at least.
+	permitLeast = 125 * time.Millisecond
+
 	// progressEvery is how often a long wait is reported.
 	progressEvery = 5 * time.Second
 

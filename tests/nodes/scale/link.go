@@ -21,9 +21,8 @@ type link struct {
 	listed  *pairing.NodeListed
 	dataPath
 
-	member      bool // gossip lists the peer
-	ending      bool // gossip has reported the peer down; stays set if the peer rejoins
-	handshaking bool // Hello or HelloAck is sent, and the generation is not up
+	member bool // gossip lists the peer
+	ending bool // gossip has reported the peer down; stays set if the peer rejoins
 }
 
 // dataPath stands in for the provider's session with a peer.
@@ -98,13 +97,21 @@ func (l *link) carry(effect pairing.LinkEffect) {
 }
 
 func (l *link) setHandshaking(on bool) {
-	if p := l.p; on && !l.handshaking {
-		p.handshakes++
-		p.sim.peakHandshakes = max(p.sim.peakHandshakes, p.handshakes)
-	} else if !on && l.handshaking {
-		p.handshakes--
+	p := l.p
+	if !on {
+		delete(p.handshakes, l)
+		return
 	}
-	l.handshaking = on
+	if p.handshakes[l].IsZero() {
+		p.handshakes[l] = p.sim.now
+	}
+	recent := 0
+	for _, began := range p.handshakes {
+		if p.sim.now.Sub(began) < permitLeast {
+			recent++
+		}
+	}
+	p.sim.peakHandshakes = max(p.sim.peakHandshakes, recent)
 }
 
 func (l *link) onSuspect(ev pairing.LinkSuspect) {

@@ -37,8 +37,8 @@ type process struct {
 
 	gossip     *cluster.Gossip
 	links      map[messages.Node]*link
-	highest    uint64 // the highest generation that any link has connected
-	handshakes int    // links that are handshaking
+	highest    uint64              // the highest generation that any link has connected
+	handshakes map[*link]time.Time // since when Hello or HelloAck is sent, and the generation is not up
 
 	directory      *pairing.Directory
 	directoryAlarm alarm
@@ -52,7 +52,7 @@ type process struct {
 func (s *simulation) start(h *host) {
 	id := messages.Node{Name: h.name, Incarnation: cluster.NewIncarnation()}
 	p := &process{
-		sim: s, host: h, id: id, started: s.now, links: map[messages.Node]*link{}, rooms: map[messages.RoomID]*room{},
+		sim: s, host: h, id: id, started: s.now, links: map[messages.Node]*link{}, handshakes: map[*link]time.Time{}, rooms: map[messages.RoomID]*room{},
 		directory: pairing.NewDirectory(pairing.DirectoryConfig{Self: id, SeeAll: true}),
 	}
 	p.directoryAlarm.tick = func() { p.toDirectory(pairing.Tick{}) }

@@ -30,7 +30,7 @@ type Wave struct {
 	Whole          time.Duration // until every node knows all members and all its pairs are ready
 	Quiet          time.Duration // until traffic is back at its idle level
 	Gossip, Actors Traffic       // in total
-	Handshakes     int           // the most that any node had begun and not finished
+	Handshakes     int           // the most that any node had begun within permitLeast, and not finished
 	Fetches        float64       // how often a process received the same description, on average
 	FetchesMost    int
 }
