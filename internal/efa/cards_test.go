@@ -155,7 +155,9 @@ func TestAProofNeedsEveryCardAndTheRightBytes(t *testing.T) {
 		p := a.meet(b)
 		wantError(t, p.Prove(t.Context()), "no address handle for the peer's card")
 		must(t, p.Prepare(t.Context()))
-		wantError(t, p.Prove(t.Context()), "the peer has no address handle")
+		unknown := p.Prove(t.Context())
+		wantError(t, unknown, "the peer has no address handle")
+		equal(t, "matches ErrStatus", errors.Is(unknown, reads.ErrStatus), true)
 		must(t, b.join(a).Prove(t.Context()))
 		for _, name := range b.host.Cards {
 			equal(t, "bytes into "+name, b.host.Card(name).Counters().BytesInto, tokenBytes)

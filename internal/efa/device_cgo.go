@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"kvferry/internal/reads"
 	"kvferry/transport/rdma/verbs"
 )
 
@@ -195,7 +196,7 @@ var causes = map[C.uint32_t]string{
 
 func (q *queuePair) failure(c C.struct_kv_wc) error {
 	cause := cmp.Or(causes[c.vendor_err], verbs.Status(c.status).String())
-	return fmt.Errorf("a read of %s has failed with status %d: %s", q.adapter.name, c.vendor_err, cause)
+	return fmt.Errorf("a read of %s %w %d: %s", q.adapter.name, reads.ErrStatus, c.vendor_err, cause)
 }
 
 func (q *queuePair) destroy() error {

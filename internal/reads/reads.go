@@ -18,6 +18,9 @@ const Refused = "refused"
 // ErrStuck means that a card may still carry out a read, because it could not be cancelled.
 var ErrStuck = errors.New("a card's reads cannot be cancelled")
 
+// ErrStatus matches the error of a read that a card has completed with a status other than success.
+var ErrStatus = errors.New("has failed with status")
+
 // Cards are the cards of one node. All methods in this package may be called concurrently.
 type Cards interface {
 	// Greeting returns what a peer needs for Meet. It is constant.

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"kvferry/internal/reads"
 	"kvferry/transport/rdma"
@@ -72,7 +74,7 @@ func (s *session) introduce(wire io.ReadWriter, rings []byte) error {
 func (s *session) prove(wire io.ReadWriter) error {
 	ctx, cancel := context.WithTimeout(s.Context, proofMost)
 	defer cancel()
-	failure := s.theirCards.Prove(ctx)
+	failure := insist(ctx, s.theirCards)
 	var unsent error
 	if s.Dial {
 		unsent = writeVerdict(wire, failure)
@@ -88,6 +90,24 @@ func (s *session) prove(wire io.ReadWriter) error {
 	}
 	s.beginLocked()
 	return nil
+}
+
+// insist repeats a proof that fails with a status, within the deadline of ctx. A card may not know a peer just after it has made its handle.
+func insist(ctx context.Context, cards reads.Peer) error {
+	failure := cards.Prove(ctx)
+	for pause := proofPause; errors.Is(failure, reads.ErrStatus) && !errors.Is(failure, reads.ErrStuck); pause *= 2 {
+		deadline, _ := ctx.Deadline()
+		if time.Until(deadline) < 2*pause { // a proof that is cut short would hide the status
+			break
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return failure
+		}
+		failure = cards.Prove(ctx)
+	}
+	return failure
 }
 
 func writeVerdict(w io.Writer, failure error) error {
