@@ -9,7 +9,10 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
+	"slices"
 	"sync"
+	"sync/atomic"
 
 	"kvferry/internal/reads"
 	"kvferry/transport/rdma/verbs"
@@ -21,7 +24,7 @@ var ErrNoDevice = errors.New("efa: there is no EFA card on this host")
 // Config configures Open. No field is required.
 type Config struct {
 	Sysfs   string   // the mount point of sysfs; "" means /sys
-	Devices []string // the cards to use, as verbs.ParsePick takes them; none means all
+	Devices []string // the cards to use, as verbs.ParsePick takes them; without any, Open chooses
 	Log     func(verbs.Level, string)
 }
 
@@ -29,7 +32,8 @@ type Config struct {
 type Cards struct {
 	config        Config
 	cards         []*card
-	readBytesMost uint64 // of one request, on any card
+	surplus       []verbs.Device // cards that could read, and are not in use
+	readBytesMost uint64         // of one request, on any card
 	proofs        *proofs
 	greeting      []byte
 	namesSeen     sync.Map // the names of cards that engines have given
@@ -43,7 +47,7 @@ type Cards struct {
 
 var _ reads.Cards = (*Cards)(nil)
 
-// Open opens the cards that can read. On a host without EFA it returns ErrNoDevice, and loads no library.
+// Open opens the named cards that can read, or else up to eight. On a host without EFA it returns ErrNoDevice, and loads no library.
 func Open(config Config) (*Cards, error) {
 	config.Sysfs = cmp.Or(config.Sysfs, "/sys")
 	devices, err := verbs.Devices(config.Sysfs)
@@ -63,22 +67,8 @@ func Open(config Config) (*Cards, error) {
 }
 
 func (c *Cards) open(devices []verbs.Device) (err error) {
-	opened := make([]*card, len(devices))
-	failure := inParallel(devices, func(i int, d verbs.Device) (err error) {
-		opened[i], err = openCard(d)
+	if err := c.openCards(devices); err != nil {
 		return err
-	})
-	for _, x := range opened {
-		if x != nil {
-			x.index = len(c.cards)
-			c.cards = append(c.cards, x)
-		}
-	}
-	if len(c.cards) == 0 {
-		return failure
-	}
-	if failure != nil {
-		c.logf(verbs.Warn, "only %d of %d EFA cards can be used: %v", len(c.cards), len(devices), failure)
 	}
 	c.readBytesMost = c.cards[0].readBytesMost()
 	for _, x := range c.cards {
@@ -93,6 +83,46 @@ func (c *Cards) open(devices []verbs.Device) (err error) {
 		rows[i] = greetingRow{GID: x.gid, Responder: uint16(x.responder.number()), Key: c.proofs.region.registrations[i].remoteKey}
 	}
 	c.greeting = encode(greetingHead{Address: c.proofs.region.address, Token: token(c.proofs.memory.Bytes())}, rows)
+	return nil
+}
+
+// openCards opens all devices, because only that shows which can read, and then closes the surplus.
+func (c *Cards) openCards(devices []verbs.Device) error {
+	opened := make([]*card, len(devices))
+	var absent atomic.Int64
+	isNamed := len(c.config.Devices) > 0
+	errs := make([]error, len(devices))
+	failure := inParallel(devices, func(i int, d verbs.Device) error {
+		opened[i], errs[i] = openCard(d)
+		if errors.Is(errs[i], fs.ErrNotExist) && !isNamed { // a pod's sysfs also shows the cards that it was not given
+			absent.Add(1)
+			return nil
+		}
+		return errs[i]
+	})
+	opened = slices.DeleteFunc(opened, func(x *card) bool { return x == nil })
+	if len(opened) == 0 {
+		return cmp.Or(failure, errs[0])
+	}
+	if failure != nil {
+		c.logf(verbs.Warn, "only %d of %d EFA cards can be used: %v", len(opened), len(devices)-int(absent.Load()), failure)
+	}
+	var kept []verbs.Device
+	for _, x := range opened {
+		kept = append(kept, x.Device)
+	}
+	if !isNamed {
+		kept = Spread(kept)
+	}
+	for _, x := range opened {
+		if slices.ContainsFunc(kept, func(d verbs.Device) bool { return d.Name == x.Name }) {
+			x.index = len(c.cards)
+			c.cards = append(c.cards, x)
+			continue
+		}
+		c.surplus = append(c.surplus, x.Device)
+		_ = x.close() // it has carried nothing
+	}
 	return nil
 }
 

@@ -1,8 +1,10 @@
 package efa
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/verbs"
@@ -38,10 +40,45 @@ func choose(devices []verbs.Device, names []string) ([]verbs.Device, error) {
 	return chosen, nil
 }
 
+// Spread returns the devices that a node uses if none is named: at most eight, as far apart as possible, so that each PCIe switch
+// keeps one. The result does not depend on their order.
+func Spread(devices []verbs.Device) (kept []verbs.Device) {
+	crowding := func(d verbs.Device) (nearest, sum int) {
+		for _, other := range kept {
+			nearest = max(nearest, closeness(d, other))
+			sum += closeness(d, other)
+		}
+		return nearest, sum
+	}
+	rest := slices.Clone(devices)
+	for len(rest) > 0 && len(kept) < cardsByDefault {
+		next := slices.MinFunc(rest, func(a, b verbs.Device) int {
+			nearestA, sumA := crowding(a)
+			nearestB, sumB := crowding(b)
+			return cmp.Or(cmp.Compare(nearestA, nearestB), cmp.Compare(sumA, sumB), cmp.Compare(a.Path, b.Path), cmp.Compare(a.Name, b.Name))
+		})
+		kept = append(kept, next)
+		rest = slices.DeleteFunc(rest, func(d verbs.Device) bool { return d.Name == next.Name })
+	}
+	return kept
+}
+
+// closeness counts the PCIe bridges that two devices share, and their NUMA node.
+func closeness(a, b verbs.Device) (n int) {
+	x, y := strings.Split(a.Path, "/"), strings.Split(b.Path, "/")
+	for n < min(len(x), len(y)) && x[n] == y[n] {
+		n++
+	}
+	if a.NUMA == b.NUMA {
+		n++
+	}
+	return n
+}
+
 // near returns the cards for memory in their order, with an explanation.
 func (c *Cards) near(n rdma.Near) (cards []*card, why string) {
 	if named := c.named(n.Devices); len(named) > 0 {
-		return named, "its engine names them"
+		return named, "its engine names them, or cards beside them"
 	}
 	place := verbs.Place{NUMA: -1}
 	if n.PCI != "" {
@@ -50,6 +87,10 @@ func (c *Cards) near(n rdma.Near) (cards []*card, why string) {
 	if n.NUMA != nil {
 		place.NUMA = *n.NUMA
 	}
+	return c.nearest(place)
+}
+
+func (c *Cards) nearest(place verbs.Place) (cards []*card, why string) {
 	var choices []verbs.Choice
 	for _, x := range c.cards {
 		choices = append(choices, verbs.Choice{Device: &x.Device})
@@ -58,12 +99,19 @@ func (c *Cards) near(n rdma.Near) (cards []*card, why string) {
 	return c.matching(func(x *card) bool { return slices.Contains(choices, verbs.Choice{Device: &x.Device}) }), why
 }
 
-// named returns the cards that match any DEVICE, DEVICE:1 or PCI address. It warns once of a name that matches none.
+// named returns the cards that match any DEVICE, DEVICE:1 or PCI address. The nearest ones stand in for a card that
+// Spread has left out. It warns once of a name that matches none.
 func (c *Cards) named(names []string) []*card {
 	var all []*card
 	for _, name := range names {
 		path := verbs.PCIPath(c.config.Sysfs, name)
-		found := c.matching(func(x *card) bool { return name == x.Name || name == x.Name+":1" || path != "" && path == x.Path })
+		hasName := func(d verbs.Device) bool {
+			return name == d.Name || name == d.Name+":1" || path != "" && path == d.Path
+		}
+		found := c.matching(func(x *card) bool { return hasName(x.Device) })
+		if i := slices.IndexFunc(c.surplus, hasName); i >= 0 {
+			found, _ = c.nearest(verbs.Place{Path: c.surplus[i].Path, NUMA: c.surplus[i].NUMA})
+		}
 		all = append(all, found...)
 		_, seen := c.namesSeen.LoadOrStore(name, true)
 		if len(found) == 0 && !seen {

@@ -6,6 +6,10 @@ const (
 	// cardsMost is twice the cards of a p5 host, which has the most.
 	cardsMost = 64
 
+	// cardsByDefault is how many cards a node uses unless some are named. A card has about 1,024 address handles, and needs one for
+	// each card of each peer host. More cards would add little, because those of one PCIe switch share its link to host memory.
+	cardsByDefault = 8
+
 	// queuesPerCard bounds a card's pool. The engine's own libraries need queue pairs of the same card.
 	queuesPerCard = 64
 
@@ -31,7 +35,7 @@ const (
 	// proofsMost bounds the proofs that run at once. Their memory is 32 KiB, and counts as locked once for each card.
 	proofsMost = 63
 
-	// pauseShort is the time between polls at first. Four cards of 100 Gbit/s carry a frame of 4 MiB in 84 µs.
+	// pauseShort is the time between polls at first. A card of 400 Gbit/s carries a frame of 4 MiB in 84 µs.
 	pauseShort = 50 * time.Microsecond
 
 	// backOffAfter is how long a read waits for a completion before its pauses grow. A healthy read is over by then.

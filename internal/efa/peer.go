@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"kvferry/internal/reads"
 	"kvferry/transport/rdma/verbs"
@@ -86,6 +87,9 @@ func (r *remote) prepare(ctx context.Context, x *card) error {
 		return err
 	}
 	h, err := x.newHandle(r.gid)
+	if errors.Is(err, syscall.ENOMEM) {
+		return fmt.Errorf("%w: the card has run out of address handles; it needs one for each card of each peer host, so give those hosts fewer cards in rdma-device", err)
+	}
 	if err != nil {
 		return err
 	}

@@ -15,9 +15,10 @@ import (
 	"kvferry/transport/rdma/verbs"
 )
 
-func TestEachRingOfP5UsesItsFourCardsAtOnce(t *testing.T) {
+func TestEachRingOfP5UsesItsFourNamedCardsAtOnce(t *testing.T) {
 	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
-		a, b := start(t, f.P5()), start(t, f.P5())
+		hostA, hostB := f.P5(), f.P5()
+		a, b := start(t, hostA, hostA.Cards...), start(t, hostB, hostB.Cards...)
 		p := a.join(b)
 		for gpu := range 8 {
 			source := (gpu + 3) % 8

@@ -174,7 +174,7 @@ func TestOneDeadCardLosesNoRequest(t *testing.T) {
 				x := newPair(t, onGPU(f.P5(), 1), onGPU(f.P5(), 1), soonBack)
 				x.servesByCards()
 				x.underLoad(func() {
-					kill(x.p.host.Card(x.p.host.Cards[6]))
+					kill(x.p.host.Card(x.p.host.Cards[4]))
 					x.shows("tcp", "not efa: ")
 					t.Log(x.link())
 					time.Sleep(3 * time.Second) // a try fails

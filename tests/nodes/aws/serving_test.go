@@ -37,7 +37,7 @@ func (s *server) metrics() string {
 	return r.Body.String()
 }
 
-func TestEightRanksShareThe32CardsOfAP5(t *testing.T) {
+func TestEightRanksShareEightCardsOfAP5(t *testing.T) {
 	extent.Slow(t)
 	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
 		var ports []int
@@ -51,8 +51,8 @@ func TestEightRanksShareThe32CardsOfAP5(t *testing.T) {
 		if bySocket == 0 || bySocket >= bytes/100 {
 			t.Error("want some bytes in sockets, but under 1 %")
 		}
-		share := bytes / 32
-		for i := range 32 {
+		share := bytes / 8
+		for i := 0; i < 32; i += 4 {
 			from := x.p.host.Card(x.p.host.Cards[i]).Counters().BytesFrom
 			into := x.d.host.Card(x.d.host.Cards[i]).Counters().BytesInto
 			if min(from, into) < share/2 || max(from, into) > 2*share {
@@ -69,10 +69,11 @@ func onGPU(h *efatest.Host, gpu int) *efatest.Host {
 	return h
 }
 
-func TestARingUsesItsFourNearCardsAtOnce(t *testing.T) {
+func TestARingUsesAllNamedCardsOfItsGPUAtOnce(t *testing.T) {
 	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
 		const prefillGPU, decodeGPU = 2, 7
-		x := newPair(t, onGPU(f.P5(), prefillGPU), onGPU(f.P5(), decodeGPU))
+		decode := onGPU(f.P5(), decodeGPU)
+		x := newPair(t, onGPU(f.P5(), prefillGPU), decode, only("d", devices(decode.Cards...)))
 		x.servesByCards()
 		busy := func() string {
 			var cards []int
@@ -89,8 +90,8 @@ func TestARingUsesItsFourNearCardsAtOnce(t *testing.T) {
 			x.await(busy, "[28 29 30 31]")
 		})
 		for i, name := range x.p.host.Cards {
-			if got := x.p.host.Card(name).Counters().BytesFrom; (got > proofBytesMost) != (i/4 == prefillGPU) {
-				t.Errorf("prefill's card %d: got %d bytes, want payload on exactly the cards of GPU %d", i, got, prefillGPU)
+			if got := x.p.host.Card(name).Counters().BytesFrom; (got > proofBytesMost) != (i == 4*prefillGPU) {
+				t.Errorf("prefill's card %d: got %d bytes, want payload on exactly the first card of GPU %d", i, got, prefillGPU)
 			}
 		}
 	})
