@@ -38,7 +38,7 @@ func (e *LoadError) Error() string {
 	return text
 }
 
-// CallError reports a failed libibverbs call.
+// CallError reports a failed libibverbs call. It matches fs.ErrNotExist if a device cannot be opened because its file is missing.
 type CallError struct {
 	Call   string
 	Device string
@@ -48,9 +48,10 @@ type CallError struct {
 func (e *CallError) Error() string {
 	text := fmt.Sprintf("verbs: %s of %s: %v", e.Call, e.Device, e.Err)
 	switch {
-	// The library also reports missing permissions as ENOENT.
+	case e.Call == "ibv_get_device_list" && e.Err == syscall.ENOENT:
+		text += ": its file in /dev/infiniband is missing; in a container, give it the device"
 	case e.Call == "ibv_open_device" && (e.Err == syscall.EACCES || e.Err == syscall.EPERM || e.Err == syscall.ENOENT):
-		text += ": this user may not open /dev/infiniband/uverbs*, or it is not there; in a container, give it the device"
+		text += ": this user may not open /dev/infiniband/uverbs*; in a container, give it the device"
 	case e.Err == syscall.ENOSYS:
 		text += ": the kernel has no ib_uverbs (modprobe ib_uverbs)"
 	case (e.Call == "ibv_get_device_list" || e.Call == "ibv_open_device") && e.Err == syscall.ENODEV:

@@ -87,6 +87,24 @@ func TestLibraryReportsDeviceLimits(t *testing.T) {
 	}
 }
 
+// The library lists neither a device without a file nor one without a provider.
+func TestAMissingDeviceFileIsToldFromAMissingProvider(t *testing.T) {
+	if err := loadFrom(compile(t)); err != nil {
+		t.Fatal(err)
+	}
+	x := newTree(t)
+	x.file("mlx5_70", "class/infiniband_verbs/uverbs9000/ibdev")
+	x.file("mlx5_8", "class/infiniband_verbs/uverbs9001/ibdev")
+	t.Setenv("SYSFS_PATH", x.root)
+	for device, missing := range map[string]bool{"mlx5_70": true, "mlx5_8": true, "mlx5_7": false} {
+		_, err := (&Library{}).Limits(device, 1)
+		text := err.Error()
+		if errors.Is(err, os.ErrNotExist) != missing || strings.Contains(text, "/dev/infiniband") != missing || strings.Contains(text, "installed") == missing {
+			t.Errorf("%s: got %q; its file is missing: %t", device, text, missing)
+		}
+	}
+}
+
 // A missing, invalid or incomplete library gives an error, and does not affect one that is
 // already loaded.
 func TestUnusableLibraryGivesALoadError(t *testing.T) {

@@ -4,8 +4,12 @@
 #include "shim.h"
 #include <dlfcn.h>
 #include <errno.h>
+#include <glob.h>
+#include <limits.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 
 #define FUNCTIONS(X) \
 	X(struct kv_device **, ibv_get_device_list, (int *)) \
@@ -84,6 +88,42 @@ void kv_load_null(void)
 	OPTIONAL(TAKE)
 }
 
+// has_line reports whether a file's first line is want.
+static int has_line(const char *path, const char *want)
+{
+	char line[NAME_MAX + 1] = "";
+	FILE *file = fopen(path, "re");
+	if (!file)
+		return 0;
+	int got = fscanf(file, "%255s", line);
+	fclose(file);
+	return got == 1 && strcmp(line, want) == 0;
+}
+
+enum device_file { FILE_UNKNOWN, FILE_MISSING, FILE_THERE };
+
+// find_device_file looks for a device's file in /dev/infiniband. It takes the file's name from the sysfs that the library reads.
+static enum device_file find_device_file(const char *device)
+{
+	const char *sysfs = getenv("SYSFS_PATH");
+	char path[PATH_MAX];
+	snprintf(path, sizeof path, "%s/class/infiniband_verbs/uverbs*", sysfs ? sysfs : "/sys");
+	glob_t folders = {0};
+	glob(path, 0, 0, &folders);
+	enum device_file found = FILE_UNKNOWN;
+	for (size_t i = 0; i < folders.gl_pathc && found == FILE_UNKNOWN; i++) {
+		snprintf(path, sizeof path, "%s/ibdev", folders.gl_pathv[i]);
+		if (!has_line(path, device))
+			continue;
+		snprintf(path, sizeof path, "/dev/infiniband%s", strrchr(folders.gl_pathv[i], '/'));
+		struct stat about;
+		int failed = stat(path, &about);
+		found = failed && errno == ENOENT ? FILE_MISSING : FILE_THERE;
+	}
+	globfree(&folders);
+	return found;
+}
+
 int kv_open(const char *name, struct kv_context **context, const char **what)
 {
 	*context = 0;
@@ -103,6 +143,11 @@ int kv_open(const char *name, struct kv_context **context, const char **what)
 		}
 	}
 	lib.ibv_free_device_list(list);
+	// The library omits a device without a file, like one without a provider. And it reports missing permissions as ENOENT.
+	if (error == ENODEV && find_device_file(name) == FILE_MISSING)
+		return ENOENT;
+	if (error == ENOENT && find_device_file(name) == FILE_THERE)
+		return EACCES;
 	return error;
 }
 

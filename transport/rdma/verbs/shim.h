@@ -10,7 +10,7 @@ void kv_load_null(void);
 void kv_null_skipped(uint64_t *requests, uint64_t *bytes);
 
 // The other functions, except kv_poll_cq, return 0 or an errno. An argument named what
-// receives the name of the library call that failed.
+// receives the name of the library call that failed. kv_open returns ENOENT if the device's file is missing.
 int kv_open(const char *name, struct kv_context **context, const char **what);
 int kv_close(struct kv_context *context);
 int kv_query(struct kv_context *context, uint8_t port, struct kv_device_attr *device, struct kv_port_attr *attr, const char **what);
