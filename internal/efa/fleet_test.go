@@ -36,6 +36,29 @@ func TestAP5UsesOneCardForEachGPUUnlessCardsAreNamed(t *testing.T) {
 	})
 }
 
+func TestAPodUsesTheCardsThatItWasGivenWithoutAWarning(t *testing.T) {
+	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
+		host := f.P5()
+		given := host.Cards[9:13]
+		for _, name := range slices.Concat(host.Cards[:9], host.Cards[13:]) {
+			host.Withhold(name)
+		}
+		n := start(t, host)
+		equal(t, "cards", len(n.cards), len(given))
+		equal(t, "warnings", len(n.warnings), 0)
+
+		start(t, host, given[0], host.Cards[0]).wantWarning("/dev/infiniband is missing")
+		host.Card(given[0]).LimitQueuePairs(0)
+		start(t, host).wantWarning("only 3 of 4")
+
+		for _, name := range given {
+			host.Withhold(name)
+		}
+		_, err := Open(Config{Sysfs: host.Sysfs})
+		wantError(t, err, "/dev/infiniband is missing")
+	})
+}
+
 func TestAP5ReachesOverAHundredHostsAndThenSaysWhatItLacks(t *testing.T) {
 	extent.Slow(t)
 	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {

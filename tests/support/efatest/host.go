@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 )
 
 // Host is a machine on a fabric. Its Group has all of its EFA cards.
@@ -95,6 +96,19 @@ func (h *Host) addCard(m model, at slot) {
 // Card returns the card with one of the names in Cards.
 func (h *Host) Card(name string) Group {
 	return Group{h.fabric, []*cardState{h.cards[slices.Index(h.Cards, name)]}}
+}
+
+// Withhold leaves a card in sysfs without a device file, as in a pod that was not given it. The stand-in has no file of a negative number.
+func (h *Host) Withhold(name string) {
+	files, err := filepath.Glob(filepath.Join(h.Sysfs, "class/infiniband", name, "device/infiniband_verbs/uverbs*"))
+	must(err)
+	file := filepath.Base(files[0])
+	entry := filepath.Join("class/infiniband_verbs", file)
+	withheld := strings.Replace(entry, "uverbs", "uverbs-", 1)
+	must(os.Rename(filepath.Join(h.Sysfs, entry), filepath.Join(h.Sysfs, withheld)))
+	common := commonSysfs(h.fabric.dir)
+	must(os.Remove(filepath.Join(common, entry)))
+	tree(common).link(withheld, filepath.Join("..", filepath.Base(h.Sysfs), withheld))
 }
 
 // CardsOf returns each card of the host with a Number, which another process may have added.
