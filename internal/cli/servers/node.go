@@ -62,8 +62,8 @@ func (s *server) readNode() error {
 			environ = append(environ, key[1:]+"="+s.values[key])
 		}
 	}
-	if name := fabricenv.NVLink(func(name string) string { return s.values["$"+name] }); name != "" {
-		environ = append(environ, name+"="+s.values["$"+name])
+	for _, link := range fabricenv.NVLink(func(name string) string { return s.values["$"+name] }) {
+		environ = append(environ, link.Variable+"="+s.values["$"+link.Variable])
 	}
 	checked, err := settings.CheckElsewhere(environ, partial)
 	if err != nil {

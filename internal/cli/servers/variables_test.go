@@ -108,3 +108,16 @@ func TestVariablesThatACommandHidesAreListedAndRefuseNothing(t *testing.T) {
 		t.Errorf("got %+v and %v, want a reason for the value that Docker passes on", v, err)
 	}
 }
+
+// The plug-in starts with each of them too.
+func TestNoValueOfMooncakesPoolIsRefused(t *testing.T) {
+	for _, value := range []string{"INTRA_NODE_NVLINK", "intra_node_nvlink", "NVLINK", "BAREX", "True", "false", ""} {
+		variable := "SGLANG_MOONCAKE_CUSTOM_MEM_POOL=" + value
+		for _, decode := range []string{variable, ""} {
+			v, err := judgeVariables(&sglang, variable, decode)
+			if err != nil || !v.Fit.Compatible() {
+				t.Errorf("%s: got %+v and %v, want a fit", variable, v, err)
+			}
+		}
+	}
+}
