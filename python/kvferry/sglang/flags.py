@@ -13,6 +13,8 @@ from .names import BACKEND
 
 log = logging.getLogger("kvferry")
 
+_POOL = "SGLANG_MOONCAKE_CUSTOM_MEM_POOL"
+
 _OFF = {
     "enable_amd_monokernel": "its kernels need the whole GPU, and can hang beside a copy",
     "enable_hisparse": "its pages are spread over the GPU and the host",
@@ -35,7 +37,7 @@ def as_own_backend(arguments: Any, step: Callable[[Any], None]) -> None:
 
 
 def check(arguments: Any) -> None:
-    """Raises UnsupportedError for a flag that no model can have, and turns off a hint that only SGLang's backends can follow."""
+    """Raises UnsupportedError for a flag that no model can have, and turns off the hints that only SGLang's backends can follow."""
     from sglang.srt.arg_groups.model_override_base import resolving_view
     from sglang.srt.environ import envs
 
@@ -50,6 +52,9 @@ def check(arguments: Any) -> None:
     if envs.SGLANG_DISAGG_STAGING_BUFFER.get():
         log.warning("SGLANG_DISAGG_STAGING_BUFFER is ignored: KVFerry joins small pieces of a cache by itself")
         os.environ["SGLANG_DISAGG_STAGING_BUFFER"] = "0"  # SGLang's other processes inherit this
+    if os.environ.get(_POOL) == "INTRA_NODE_NVLINK":  # it makes no pool, but moves the metadata to the GPU, where no node reaches it
+        log.info("%s=INTRA_NODE_NVLINK is ignored: KVFerry needs only MC_INTRANODE_NVLINK to use NVLink", _POOL)
+        os.environ[_POOL] = "0"  # no pool either. It stays set, because SGLang sizes its cache by whether it is
 
 
 def check_with_model(arguments: Any) -> None:

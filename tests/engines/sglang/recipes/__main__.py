@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import gc
 import os
 import re
@@ -53,20 +54,25 @@ def side(case: Case, at: int) -> Iterator[None]:
         yield
 
 
-def resolve(case: Case, at: int, folder: Path, port: int) -> Any:
-    """Returns the arguments of prefill (0) or decode (1). Raises RefusedError if SGLang or the plug-in refuses the flags."""
+def resolve(case: Case, at: int, folder: Path, port: int) -> tuple[Any, dict[str, str]]:
+    """Returns the arguments of prefill (0) or decode (1), and the case's variables as its ranks inherit them.
+
+    Raises RefusedError if SGLang or the plug-in refuses the flags.
+    """
     flags = re.sub(r"(?<=-model-path )\S+", lambda name: str(families.folder(name[0], folder)), case.flags[at])
     with side(case, at):
         try:
-            return ranks.resolve(ROLES[at], families.folder(case.recipe.model, folder), flags.split(), port)
+            arguments = ranks.resolve(ROLES[at], families.folder(case.recipe.model, folder), flags.split(), port)
         except (UnsupportedError, ValueError, AssertionError) as error:
             raise RefusedError(str(error)) from error
+        return arguments, {name: os.environ[name] for name in case.variables[at]}
 
 
 def run(case: Case, folder: Path, sockets: Sequence[str], undo: contextlib.ExitStack) -> int:
     """Starts both servers and moves requests. Returns how many bytes it has compared."""
     ports, servers = free_ports(2), []
-    arguments = [resolve(case, at, folder, ports[at]) for at in range(2)]
+    arguments, inherited = zip(*(resolve(case, at, folder, ports[at]) for at in range(2)), strict=True)
+    case = dataclasses.replace(case, variables=(inherited[0], inherited[1]))
     for at, role in enumerate(ROLES):
         with side(case, at), mock.patch.object(node, "for_server", return_value=sockets[at]):
             servers.append(ranks.start(role, arguments[at], undo))

@@ -84,6 +84,8 @@ UNIFIED = {"SGLANG_HACK_FLASHMLA_BACKEND": "unified_kv_triton"}
 UNIFIED_FP8 = UNIFIED | {"SGLANG_DSV4_UNIFIED_KV_FP8": "1"}
 UNFUSED = {"SGLANG_DISABLE_DSA_INDEXER_FUSION": "1"}
 VECTORS = {"SGLANG_AITER_KV_CACHE_LAYOUT": "vectorized_5d"}
+POOL = "SGLANG_MOONCAKE_CUSTOM_MEM_POOL"
+POOLS = {"in-host": "INTRA_NODE_NVLINK", "in-rack": "NVLINK", "barex": "BAREX", "true": "True", "unknown": "intra_node_nvlink", "empty": ""}
 NOT_BUILT_IN = ("Kimi-K3.1",)  # `kvferry check` says that it does not know it
 
 OWN = [
@@ -148,6 +150,8 @@ OWN = [
     _case("layer-split", GLM, f"{CP} interleave --enable-dsa-cache-layer-split"),
     _case("layer-split-draft", GLM, f"{CP} interleave --enable-dsa-cache-layer-split", both=MTP),
     _case("staging-buffer", LLAMA, TP, variables=({"SGLANG_DISAGG_STAGING_BUFFER": "1"},) * 2),
+    *(_case(f"pool-{name}", LLAMA, variables=({POOL: value},) * 2) for name, value in POOLS.items()),
+    _case("pool-in-host-at-decode", LLAMA, variables=({}, {POOL: POOLS["in-host"]})),
     _case("sharding", V3, f"{TP} --enable-kv-cache-sharding", refused="--enable-kv-cache-sharding: got it"),
     _case("role-switch", LLAMA, "--enable-pd-role-switch", refused="--enable-pd-role-switch: got it"),
     _case("late-pages", LLAMA, both="--disaggregation-decode-allocation-policy prefill_complete", refused="got prefill_complete"),
