@@ -199,6 +199,7 @@ func (n *Node) spawnActors(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	n.env.Paths.SlowCards = whySlow(providers)
 	n.build = buildWith(providers)
 	for _, warning := range n.config.unprotected(providers) {
 		n.env.Log.Warn(warning)

@@ -3,6 +3,8 @@ package pairing
 import (
 	"cmp"
 	"fmt"
+	"slices"
+	"strings"
 
 	"kvferry/internal/paths"
 	"kvferry/messages"
@@ -14,6 +16,21 @@ type directChoice struct {
 	direct    string // the provider that this node wishes instead, or ""
 	whyNot    string // why it wishes none, although some engines could use one
 	whyMissed string // see LinkUp.WhyIndirect
+
+	refusesRing bool // a report of the other node has said so. Its settings do not change while it runs
+}
+
+// Parts of the reasons of a node that does not accept the ring. Only they tell a peer of the setting require, so they must not change.
+const (
+	gotRing    = "path: got ring"
+	changingTo = "are changing to the provider"
+)
+
+// refusesRing reports whether the sender of a report does not accept the ring.
+func refusesRing(w *messages.Readiness) bool {
+	return slices.ContainsFunc(w.GetReasons(), func(r *messages.Reason) bool {
+		return strings.HasPrefix(r.GetText(), gotRing) || strings.Contains(r.GetText(), changingTo)
+	})
 }
 
 // chooseDirect decides whether the link to a node of this host should use cards. A link has one provider, so all
@@ -34,6 +51,8 @@ func (d *Directory) chooseDirect(n *remoteNode) {
 				whyNot = "other engines of the two nodes cannot go direct"
 			case !d.accepts(w.direct):
 				whyNot = "the setting require does not accept it"
+			case d.c.Paths.SlowCards != "" && !w.noRing && !d.c.Paths.RequireDirect && !n.refusesRing:
+				whyNot = d.c.Paths.SlowCards
 			case w.failedHere:
 				whyNot = "the direct path has failed between other engines of the two nodes"
 			default:
@@ -62,7 +81,7 @@ func (d *Directory) explainSameHost(w *way) {
 	if w.Provider != paths.SameHost || w.direct == "" || w.failed || w.byOutbox() {
 		return
 	}
-	why := cmp.Or(n.whyNot, n.whyMissed, fmt.Sprintf("node %s keeps %s because of its settings, its other engines or its release", n.node.Name, paths.SameHost))
+	why := cmp.Or(n.whyNot, n.whyMissed, fmt.Sprintf("node %s keeps %s because of its settings, its slow ports, its other engines or its release", n.node.Name, paths.SameHost))
 	w.changing = n.direct != "" && !d.changeBy.IsZero()
 	if w.changing && n.whyMissed == "" {
 		why = "the nodes are changing to it"

@@ -254,13 +254,13 @@ func (d *Directory) fallbacks(ways []way) (rs []*messages.Reason) {
 		}
 		switch {
 		case w.changing && (w.barred || d.c.Paths.RequireDirect): // rooms wait instead of failing
-			rs = append(rs, &messages.Reason{Field: "link", Text: fmt.Sprintf("nodes %s and %s are changing to the provider %s", d.c.Self.Name, w.node.Name, w.direct)})
+			rs = append(rs, &messages.Reason{Field: "link", Text: fmt.Sprintf("nodes %s and %s %s %s", d.c.Self.Name, w.node.Name, changingTo, w.direct)})
 		case w.barred && w.Unlinked != "":
 			add("path: got ring, want another (setting paths): not direct: %s; not over a link of the GPUs: %s", w.Why, w.Unlinked)
 		case w.barred:
 			add("path: got ring, want direct (setting paths): %s", w.Why)
 		case d.c.Paths.RequireDirect && w.Path == string(paths.Ring):
-			add("path: got ring, want direct (setting require): %s", w.Why)
+			add("%s, want direct (setting require): %s", gotRing, w.Why)
 		}
 	}
 	return rs

@@ -250,6 +250,10 @@ func (d *Directory) onReadiness(from messages.Node, w *messages.Readiness) {
 		if p := d.pairs[name]; p != nil {
 			p.touched, p.probed = true, p.probed || failuresIn(w) != failures{} || failuresIn(known) != failures{}
 		}
+		if !n.refusesRing && refusesRing(w) {
+			n.refusesRing = true
+			d.reviewSameHost()
+		}
 		n.reports[name], known = w, w
 	}
 	// A lower sequence means that the peer lost its state. Acknowledge the highest

@@ -22,6 +22,7 @@ type oneHost struct {
 	cut    bool        // verbs fails to connect
 	full   bool        // decode's card refuses its GPU
 	config func(*node.Config)
+	each   func(host string, c *node.Config) // for both nodes
 }
 
 type silentCard struct {
@@ -53,6 +54,9 @@ func (h *oneHost) start(w *harness.Cluster, configured string, prefill, decode h
 			card = &fullCard{Provider: card}
 		}
 		c.Embed.Providers = []rdma.Provider{renamed{w.Data.Provider(host + "-shm"), "shm"}, renamed{card, "verbs"}, renamed{w.Data.Provider(host + "-tcp"), "tcp"}}
+		if h.each != nil {
+			h.each(host, c)
+		}
 		if host == configured && h.config != nil {
 			h.config(c)
 		}
