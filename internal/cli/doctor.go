@@ -42,6 +42,7 @@ cannot be opened, and if a GPU shares no PCIe switch with a card.
 
 By default, KVFerry uses the fastest of the active ports that it can open. It also uses those of a
 lower rate if there are at least four, and together they are as fast as the fastest together.
+Seven or more count as one more. Ports that manage NVSwitches stay out.
 On InfiniBand it takes the first partition key with full membership, or else the one at index 0.
 On RoCE it picks each port's address by these criteria, in order:
   1. The interface is up.

@@ -221,3 +221,19 @@ func TestDoctorGivesADeviceWithoutGIDTablesOneRow(t *testing.T) {
 		}
 	}
 }
+
+func TestDoctorNeverAdvisesAPortThatManagesNVSwitches(t *testing.T) {
+	root := hostWithNICs(t)
+	if err := os.WriteFile(filepath.Join(root, "class/infiniband/mlx5_1/board_id"), []byte("MT_0000001121\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	r, err := examine(&doctorFlags{sysfs: root, environ: []string{"NCCL_IB_HCA=mlx5"}}, func() (limiter, error) { return openLimits{}, nil })
+	if err != nil || len(r.Warnings) > 0 || !strings.Contains(r.Ports[1].Why, "NVSwitches") {
+		t.Errorf("got %+v and error %v, want the reason and no warning", r, err)
+	}
+}
+
+// openLimits opens every port.
+type openLimits struct{ fakeLimits }
+
+func (openLimits) Limits(string, int) (verbs.Limits, error) { return verbs.Limits{}, nil }

@@ -12,7 +12,11 @@ import (
 // Spare returns the ports of devices that are not among used, but are active and can be opened.
 func Spare(devices []verbs.Device, used []verbs.Choice, opens func(verbs.Choice) bool) (spare []verbs.Choice) {
 	for _, d := range devices {
-		usable, _, _ := verbs.Choose(devices, []verbs.Pick{{Device: d.Name, GID: -1}}) // an error means that it has no usable port
+		alone, _, _ := verbs.Choose([]verbs.Device{d}, nil)
+		if len(alone) == 0 { // such as a card that manages NVSwitches
+			continue
+		}
+		usable, _, _ := verbs.Choose(devices, []verbs.Pick{{Device: d.Name, GID: -1}})
 		for _, c := range usable {
 			if !slices.Contains(names(used), c.Name()) && opens(c) {
 				spare = append(spare, c)

@@ -48,6 +48,10 @@ const (
 	// card with four planes shows four ports, each with a quarter of its rate.
 	slowPortsMin = 4
 
+	// slowPortsForgiven is the fewest ports of a lower rate that count as one more, so that one dead rail of eight does not
+	// remove the others.
+	slowPortsForgiven = 7
+
 	// chunkBytesDefault makes the cost of the record negligible, yet lets tags take turns,
 	// spreads a write across stripes, and keeps Quiesce quick.
 	chunkBytesDefault = 4 << 20

@@ -35,6 +35,11 @@ func TestEachLowerRateIsJudgedAlone(t *testing.T) {
 	for name, c := range map[string]struct{ used, out []int }{
 		"four planes and a front end":  {slices.Concat(portsAt(16, 200), portsAt(2, 400)), portsAt(2, 25)},
 		"exactly as fast":              {slices.Concat(portsAt(4, 200), portsAt(2, 400)), nil},
+		"one of eight rails is dead":   {slices.Concat(portsAt(7, 200), portsAt(4, 400)), nil},
+		"one of 16 rails is dead":      {slices.Concat(portsAt(15, 100), portsAt(4, 400)), nil},
+		"seven count only as eight":    {portsAt(5, 400), portsAt(7, 200)},
+		"six count as six":             {portsAt(1, 700), portsAt(6, 100)},
+		"over half is not enough":      {portsAt(3, 400), portsAt(5, 200)},
 		"too few":                      {portsAt(1, 400), portsAt(3, 200)},
 		"too slow":                     {portsAt(8, 400), portsAt(4, 200)},
 		"rates do not add up":          {portsAt(3, 400), slices.Concat(portsAt(4, 200), portsAt(4, 100))},
@@ -86,6 +91,29 @@ func TestPortsThatComeUpAreJudgedByTheSameRule(t *testing.T) {
 				eventually(t, fmt.Sprintf("%s is used: %t", spare.name(), c.used), func() bool { return (spare.isDown() == nil) == c.used })
 			}
 		})
+	}
+}
+
+func TestPortsThatManageNVSwitchesStayOut(t *testing.T) {
+	for _, board := range []string{"MT_0000001121", "NVD0000000079"} {
+		for _, gbps := range []int{25, 100, 400} {
+			x := ratedHost(t, "a", portsAt(1, gbps), portsAt(5, 100))
+			x.setPort("a5", "1: DOWN", 100)
+			for i := 1; i <= 5; i++ {
+				x.file(board, x.home(fmt.Sprint("a", i)), "board_id")
+			}
+			for named, want := range map[string]string{"": "a0:1", "a1": "a1:1"} {
+				p := softNode(t, newSoft(), "a", 0, func(c *Config) { c.Sysfs, c.Devices = x.root, picksOf(t, named) })
+				if got := joined(p.cards, (*card).name); got != want {
+					t.Errorf("%s beside %d Gb/s, named %q: got the cards %s, want %s", board, gbps, named, got, want)
+				}
+				p.Close()
+			}
+			_, passed, _ := Choose(x.devices(), nil)
+			if len(passed) != 5 || !strings.Contains(passed[0].Why, "NVSwitches") {
+				t.Errorf("%s beside %d Gb/s: got the reasons %v", board, gbps, passed)
+			}
+		}
 	}
 }
 
