@@ -249,3 +249,50 @@ func TestAPortThatComesUpHasItsPresentMTU(t *testing.T) {
 		t.Errorf("got an MTU of %d, want 4096", got)
 	}
 }
+
+// filelessFabric lacks the file of each device but one.
+type filelessFabric struct {
+	*soft
+	given string
+}
+
+func (f filelessFabric) open(device string, port int) (nic, error) {
+	if device != f.given {
+		return nil, &CallError{Call: "ibv_get_device_list", Device: device, Err: syscall.ENOENT}
+	}
+	return f.soft.open(device, port)
+}
+
+func TestAPodThatWasGivenSomeCardsGetsNoWarning(t *testing.T) {
+	x := twoSockets(t)
+	for _, given := range []string{"mlx5_1", "mlx5_9"} {
+		if got := surveyed(Config{Sysfs: x.root, fabric: filelessFabric{newSoft(), given}}); got != given+":1" {
+			t.Errorf("got %q, want only the port of %s", got, given)
+		}
+	}
+}
+
+func TestASpareThatIsStillUnusableGetsNoWarning(t *testing.T) {
+	x := ratedHost(t, "a", portsAt(2, 400))
+	x.setPort("a1", "1: DOWN", 40)
+	var warnings atomic.Int64
+	log := func(level Level, _ string) {
+		if level == Warn {
+			warnings.Add(1)
+		}
+	}
+	p := softNode(t, newSoft(), "a", 0, func(c *Config) { c.Sysfs, c.Log = x.root, log })
+	defer p.Close()
+	active := deviceEvent{kind: eventPort, port: 1, text: "port active", repeated: true}
+	p.cards[1].on(active)
+	x.setPort("a1", "4: ACTIVE", 25)
+	p.cards[1].on(active)
+	if got := warnings.Load(); got != 0 {
+		t.Errorf("got %d warnings of a port that is down, and then too slow", got)
+	}
+	x.setPort("a1", "4: ACTIVE", 400)
+	p.cards[1].on(active)
+	if warnings.Load() == 0 {
+		t.Error("got no warning when the port came into use")
+	}
+}
