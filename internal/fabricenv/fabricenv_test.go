@@ -57,7 +57,8 @@ func TestListsOfPortsAreReadAsTheirLibrariesDo(t *testing.T) {
 		"NCCL_IB_HCA=^=mlx5_1,mlx5_2":           set + "mlx5_0:1,mlx5_10:1",
 		"NCCL_IB_HCA=mlx5_0:2,mlx5_1:1":         set + "mlx5_1:1,mlx5_10:1",
 		"UCX_NET_DEVICES=all":                   "",
-		"UCX_NET_DEVICES=mlx5_1:1,eth0":         set + "mlx5_1:1",
+		"UCX_NET_DEVICES=mlx5_1:1,eth0":         "",
+		"UCX_NET_DEVICES=mlx5_2:1,eth0":         set + "mlx5_2:1",
 		"UCX_NET_DEVICES=eth0":                  "selects no usable port; set rdma-device if others are meant",
 		"MC_TE_FILTERS=mlx5_1,mlx5_3,mlx5_4":    set + "mlx5_1:1",
 		"MORI_RDMA_DEVICES=^mlx5_1, mlx5_2":     set + "mlx5_0:1,mlx5_10:1",
@@ -171,4 +172,14 @@ func TestAdviceNeverContradictsItself(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", c.environ, got, c.want)
 		}
 	}
+}
+
+func TestNoAdvicePutsManyRailsOnOneCard(t *testing.T) {
+	h := hostOf(t, verbs.Ethernet, verbs.Config{})
+	got := h.Differences(Getenv([]string{"UCX_NET_DEVICES=mlx5_0:1", "UCX_IB_GID_INDEX=1"}))
+	if len(got) != 1 || !strings.HasSuffix(got[0], "set rdma-device to mlx5_0:1/1,mlx5_1:1/1,mlx5_10:1/1") {
+		t.Errorf("got %q, want only the GID for all ports", got)
+	}
+	h.Used = h.Used[:2]
+	check(t, h, map[string]string{"UCX_NET_DEVICES=mlx5_0:1": "set rdma-device to mlx5_0:1"})
 }

@@ -33,13 +33,22 @@ func names(ports []verbs.Choice) (all []string) {
 	return all
 }
 
-// selectedBy returns the ports that a variable selects, among those that the node could use.
+// manyPorts is the fewest ports in use that are taken for rails. Of two, one may be the front end.
+const manyPorts = 3
+
+// selectedBy returns the ports that a variable selects, among those that the node could use. For UCX, one of many
+// ports in use stands for them all: recipes pin NIXL to one rail, and following them would put every GPU on that card.
 func (h Host) selectedBy(devices Value) []verbs.Choice {
 	selects := listSelects
 	if devices.isNCCLs() {
 		selects = ncclSelects
 	}
-	return slices.DeleteFunc(slices.Concat(h.Used, h.Spare), func(c verbs.Choice) bool { return !selects(devices.text, c) })
+	selected := slices.DeleteFunc(slices.Concat(h.Used, h.Spare), func(c verbs.Choice) bool { return !selects(devices.text, c) })
+	pinsNIXL := devices.Variable == "UCX_NET_DEVICES" && len(selected) == 1
+	if pinsNIXL && len(h.Used) >= manyPorts && slices.Contains(names(h.Used), selected[0].Name()) {
+		return h.Used
+	}
+	return selected
 }
 
 // ports compares the selected ports with those in use.
