@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"strconv"
 
 	"go.uber.org/zap"
@@ -18,41 +17,19 @@ import (
 	"kvferry/transport/rdma/verbs"
 )
 
-// cardPlan says how a node starts its one provider for RDMA cards.
-type cardPlan struct {
-	hasEFA    bool
-	whyNotEFA string   // the setting that rules it out
-	named     []string // EFA's cards in rdma-device
-	verbs     bool     // verbs is tried unless efa starts
-}
-
 // planCards decides between efa and verbs. isEFA has an entry for each RDMA device of the host.
-func (c *Config) planCards(isEFA map[string]bool) (plan cardPlan, err error) {
-	hasOthers := false
-	for _, is := range isEFA {
-		plan.hasEFA = plan.hasEFA || is
-		hasOthers = hasOthers || !is
-	}
-	for _, pick := range c.Verbs.Devices {
-		if isEFA[pick.Device] {
-			plan.named = append(plan.named, pick.Device)
-		}
-	}
+func (c *Config) planCards(isEFA map[string]bool) (paths.CardPlan, error) {
 	settings := paths.CardSettings{Policy: c.paths, Certificates: c.Certificates != nil}
-	settings.OtherDevices = len(c.Verbs.Devices) > 0 && len(plan.named) == 0
 	if !c.defaultProviders {
 		settings.Providers = c.Providers
 	}
-	plan.whyNotEFA = settings.WhyNotEFA()
-	suitsVerbs := !plan.hasEFA || settings.OtherDevices || hasOthers && len(plan.named) == 0
-	plan.verbs = suitsVerbs && slices.Contains(c.Providers, paths.Card)
-	if plan.verbs { // it checks the names itself
-		return plan, nil
-	}
+	var named []string
 	for _, pick := range c.Verbs.Devices {
-		if _, known := isEFA[pick.Device]; !known || settings.OtherDevices {
-			return plan, fmt.Errorf(`verbs devices: got %s, want an EFA card of this host; "kvferry doctor" lists them`, pick.Device)
-		}
+		named = append(named, pick.Device)
+	}
+	plan := settings.Plan(isEFA, named)
+	if plan.Misnamed != "" {
+		return plan, fmt.Errorf(`verbs devices: got %s, want an EFA card of this host; "kvferry doctor" lists them`, plan.Misnamed)
 	}
 	return plan, nil
 }
@@ -74,29 +51,29 @@ func (s *starter) startCards() error {
 	if err != nil {
 		return err
 	}
-	if plan.hasEFA || !plan.verbs {
+	if plan.HasEFA || !plan.Verbs {
 		p, why := s.node.listenEFA(plan)
 		if why == nil {
 			return s.note(paths.EFA, p, nil)
 		}
 		s.node.env.Recorder.SetUnstarted(paths.EFA, why.Error())
-		if plan.whyNotEFA == "" || !plan.verbs { // otherwise the settings have chosen verbs
+		if plan.WhyNotEFA == "" || !plan.Verbs { // otherwise the settings have chosen verbs
 			err = s.note(paths.EFA, nil, why)
 		}
 	}
-	if err != nil || !plan.verbs {
+	if err != nil || !plan.Verbs {
 		return err
 	}
 	p, err := s.node.listenVerbs()
 	return s.note(paths.Card, p, err)
 }
 
-func (n *Node) listenEFA(plan cardPlan) (rdma.Provider, error) {
-	if plan.whyNotEFA != "" {
-		return nil, errors.New(plan.whyNotEFA)
+func (n *Node) listenEFA(plan paths.CardPlan) (rdma.Provider, error) {
+	if plan.WhyNotEFA != "" {
+		return nil, errors.New(plan.WhyNotEFA)
 	}
 	c := &n.config
-	cards, err := efa.Open(efa.Config{Sysfs: c.Verbs.Sysfs, Devices: plan.named, Log: c.cardLog(paths.EFA)})
+	cards, err := efa.Open(efa.Config{Sysfs: c.Verbs.Sysfs, Devices: plan.Named, Log: c.cardLog(paths.EFA)})
 	if err != nil {
 		return nil, err
 	}

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"kvferry/internal/paths"
 	"kvferry/transport/rdma/verbs"
 )
 
@@ -58,16 +59,16 @@ func TestWhichProviderForCardsIsTried(t *testing.T) {
 	}
 }
 
-func describePlan(plan cardPlan, err error) (tried, why string) {
+func describePlan(plan paths.CardPlan, err error) (tried, why string) {
 	if err != nil {
 		return "", err.Error()
 	}
 	var words []string
-	if plan.hasEFA && plan.whyNotEFA == "" {
-		words = append([]string{"efa"}, plan.named...)
+	if plan.HasEFA && plan.WhyNotEFA == "" {
+		words = append([]string{"efa"}, plan.Named...)
 	}
-	if plan.verbs {
+	if plan.Verbs {
 		words = append(words, "verbs")
 	}
-	return strings.Join(words, " "), plan.whyNotEFA
+	return strings.Join(words, " "), plan.WhyNotEFA
 }

@@ -35,7 +35,7 @@ func newDoctorCommand() *cobra.Command {
 		Long: `Doctor shows whether libibverbs can be loaded, the locked-memory limit, and every RDMA port
 with its state, link, MTU, traffic class and address. It explains why each port is or is not used.
 
-It reads the rdma-* settings from KVFERRY_* variables and the file in KVFERRY_CONFIG, as a node
+It reads the settings from KVFERRY_* variables and the file in KVFERRY_CONFIG, as a node
 does, and takes the same traffic class from Mori's, Mooncake's or UCX's variables. It warns where
 their variables or NCCL's differ from the settings, if a named port is down, if a faster port
 cannot be opened, and if a GPU shares no PCIe switch with a card.
@@ -188,7 +188,7 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 	if err != nil {
 		r.LoadError = err.Error()
 		chosen, passed = nil, append(passed, passAll(chosen, "it would be used, but libibverbs cannot be loaded")...)
-	} else if !ports.byEFA {
+	} else if ports.byVerbs {
 		chosen, passed = r.survey(lib, config, devices, chosen, passed, f.getenv)
 	}
 	passed = append(passed, ports.whyNoEFA...)

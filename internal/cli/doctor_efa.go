@@ -15,25 +15,40 @@ type portChoice struct {
 	chosen   []verbs.Choice
 	passed   []verbs.Pass
 	whyNoEFA []verbs.Pass // these replace the reasons of verbs
-	byEFA    bool         // verbs would not start
+	byEFA    bool         // efa would start
+	byVerbs  bool         // verbs would be tried
 }
 
-// choosePorts decides between efa and verbs as a node does, and chooses the ports.
+// choosePorts follows a node's plan for efa and verbs, and chooses the ports.
 func choosePorts(devices []verbs.Device, picks []verbs.Pick, settings paths.CardSettings) (c portChoice, err error) {
-	isNamed := func(d verbs.Device) bool {
-		return slices.ContainsFunc(picks, func(p verbs.Pick) bool { return p.Device == d.Name })
+	isEFA := map[string]bool{}
+	for _, d := range devices {
+		isEFA[d.Name] = efa.Is(d)
 	}
-	namesEFA := slices.ContainsFunc(devices, func(d verbs.Device) bool { return efa.Is(d) && isNamed(d) })
-	settings.OtherDevices = len(picks) > 0 && !namesEFA
+	var named []string
+	for _, p := range picks {
+		named = append(named, p.Device)
+	}
+	plan := settings.Plan(isEFA, named)
+	whyNotVerbs := "efa takes the place of verbs"
+	if !settings.Allows(paths.Card) {
+		whyNotVerbs = "verbs does not start: the setting providers leaves it out"
+	}
+	switch _, known := isEFA[plan.Misnamed]; {
+	case known:
+		return c, fmt.Errorf("device %s: %s; want an EFA card of this host", plan.Misnamed, whyNotVerbs)
+	case plan.Misnamed != "":
+		return c, fmt.Errorf("device %s: unknown name, want an EFA card of this host", plan.Misnamed)
+	}
 	for _, port := range allPorts(devices) {
 		var why error
 		switch {
 		case !efa.Is(*port.Device):
-			c.passed = append(c.passed, verbs.Pass{Name: port.Name(), Why: "efa takes the place of verbs"})
+			c.passed = append(c.passed, verbs.Pass{Name: port.Name(), Why: whyNotVerbs})
 			continue
-		case settings.WhyNotEFA() != "":
-			why = errors.New("efa does not start: " + settings.WhyNotEFA())
-		case namesEFA && !isNamed(*port.Device):
+		case plan.WhyNotEFA != "":
+			why = errors.New("efa does not start: " + plan.WhyNotEFA)
+		case len(plan.Named) > 0 && !slices.Contains(plan.Named, port.Device.Name):
 			why = errors.New("other devices are named")
 		case len(port.Port.GIDs) == 0:
 			why = errors.New("it has no address")
@@ -48,17 +63,12 @@ func choosePorts(devices []verbs.Device, picks []verbs.Pick, settings paths.Card
 		port.Why = "it can read, so the provider efa uses it"
 		c.chosen = append(c.chosen, port)
 	}
-	c.byEFA = namesEFA || len(c.chosen) > 0
-	if !c.byEFA {
+	c.byEFA = len(c.chosen) > 0
+	c.byVerbs = plan.Verbs && !c.byEFA
+	if c.byVerbs {
 		c.chosen, c.passed, err = verbs.Choose(devices, picks)
-		return c, err
 	}
-	for _, p := range picks {
-		if !slices.ContainsFunc(devices, func(d verbs.Device) bool { return d.Name == p.Device }) {
-			return c, fmt.Errorf("device %s: unknown name, want an EFA card of this host", p.Device)
-		}
-	}
-	return c, nil
+	return c, err
 }
 
 func allPorts(devices []verbs.Device) (ports []verbs.Choice) {

@@ -237,3 +237,21 @@ func TestDoctorNeverAdvisesAPortThatManagesNVSwitches(t *testing.T) {
 type openLimits struct{ fakeLimits }
 
 func (openLimits) Limits(string, int) (verbs.Limits, error) { return verbs.Limits{}, nil }
+
+func TestDoctorFollowsTheSettingProviders(t *testing.T) {
+	root := hostWithNICs(t)
+	const unused = `mlx5_0:1 .* no +verbs does not start: the setting providers leaves it out\n(?s:.*)no port can be used\n`
+	for environ, want := range map[string]string{
+		"KVFERRY_PROVIDERS=verbs,tcp":                              `ports used: mlx5_0:1\n$`,
+		"KVFERRY_PROVIDERS=shm,tcp":                                unused + `$`,
+		"KVFERRY_PROVIDERS=shm,efa,tcp":                            unused + `$`,
+		"KVFERRY_PROVIDERS=shm,tcp KVFERRY_RDMA_DEVICE=mlx5_7":     unused + `$`,
+		"KVFERRY_PROVIDERS=shm,efa,tcp KVFERRY_RDMA_DEVICE=mlx5_0": unused + `warning: a node would not start: rdma-device mlx5_0: .*want an EFA card`,
+	} {
+		var out bytes.Buffer
+		err := doctor(&out, &doctorFlags{output: "text", sysfs: root, environ: strings.Fields(environ)}, func() (limiter, error) { return fakeLimits{}, nil })
+		if err != nil || !regexp.MustCompile(want).Match(out.Bytes()) {
+			t.Errorf("%s: error %v, want %s in\n%s", environ, err, want, &out)
+		}
+	}
+}
