@@ -80,11 +80,16 @@ docs/rdma.md explains how to set up a host and what RDMA errors mean.`,
 type limiter interface {
 	Limits(device string, port int) (verbs.Limits, error)
 	Survey(verbs.Config) ([]verbs.Choice, []verbs.Pass, error)
+	SurveyNear(verbs.Config, verbs.Place) ([]verbs.Choice, string, error)
 }
 
 type library struct{ *verbs.Library }
 
 func (library) Survey(c verbs.Config) ([]verbs.Choice, []verbs.Pass, error) { return verbs.Survey(c) }
+
+func (library) SurveyNear(c verbs.Config, at verbs.Place) ([]verbs.Choice, string, error) {
+	return verbs.SurveyNear(c, at)
+}
 
 func openVerbs() (limiter, error) {
 	lib, err := verbs.Open()
@@ -207,6 +212,12 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 	}
 	if f.near != "" && r.Loaded {
 		near, why := verbs.Near(chosen, place)
+		if ports.byVerbs && len(chosen) > 0 {
+			near, why, err = lib.SurveyNear(config, place)
+		}
+		if err != nil {
+			return nil, err
+		}
 		r.NearWhy = why
 		for _, c := range near {
 			r.Near = append(r.Near, c.Name())

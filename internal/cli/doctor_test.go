@@ -63,6 +63,12 @@ func (fakeLimits) Survey(c verbs.Config) ([]verbs.Choice, []verbs.Pass, error) {
 	return verbs.Choose(devices, c.Devices)
 }
 
+func (l fakeLimits) SurveyNear(c verbs.Config, at verbs.Place) ([]verbs.Choice, string, error) {
+	used, _, err := l.Survey(c)
+	near, why := verbs.Near(used, at)
+	return near, why, err
+}
+
 // podLimits cannot open the fast port. It fails as a whole if that port is named.
 type podLimits struct{ fakeLimits }
 
@@ -253,5 +259,21 @@ func TestDoctorFollowsTheSettingProviders(t *testing.T) {
 		if err != nil || !regexp.MustCompile(want).Match(out.Bytes()) {
 			t.Errorf("%s: error %v, want %s in\n%s", environ, err, want, &out)
 		}
+	}
+}
+
+// ownLimits prefers the last port in use.
+type ownLimits struct{ fakeLimits }
+
+func (l ownLimits) SurveyNear(c verbs.Config, _ verbs.Place) ([]verbs.Choice, string, error) {
+	used, _, err := l.Survey(c)
+	return used[len(used)-1:], "it is the last", err
+}
+
+func TestDoctorAsksTheProviderWhatIsNear(t *testing.T) {
+	f := &doctorFlags{sysfs: hostWithNICs(t), devices: []string{"mlx5_0", "mlx5_1"}, near: "numa:0"}
+	r, err := examine(f, func() (limiter, error) { return ownLimits{}, nil })
+	if err != nil || strings.Join(r.Near, " ") != "mlx5_1:1" || r.NearWhy != "it is the last" {
+		t.Errorf("got %+v and error %v, want the provider's port and reason", r, err)
 	}
 }

@@ -52,6 +52,9 @@ const (
 	// remove the others.
 	slowPortsForgiven = 7
 
+	// ownPortGbps is the lowest rate of a port that is enough for one GPU. A GPU could fill several slower ones.
+	ownPortGbps = 400
+
 	// chunkBytesDefault makes the cost of the record negligible, yet lets tags take turns,
 	// spreads a write across stripes, and keeps Quiesce quick.
 	chunkBytesDefault = 4 << 20

@@ -2,6 +2,7 @@ package verbs
 
 import (
 	"fmt"
+	"runtime"
 	"slices"
 
 	"kvferry/transport/rdma"
@@ -9,12 +10,13 @@ import (
 
 // place says how well each card of one node reaches some memory. In each set, bit i stands for card i.
 type place struct {
-	near    uint64 // the nearest cards
+	near    uint64 // the nearest cards, or the GPU's own among them
 	next    uint64 // the nearest after those
 	refused uint64 // cards that have no key for the memory
 	far     uint64 // cards whose use is reported, because they are far from the memory's GPU
+	nearest uint64 // near, and the cards that are just as near but belong to other GPUs; known only locally
 
-	nearOnly bool // only the near cards have a key, and a ring stands in for the others
+	nearOnly bool // only the nearest cards have a key, and a ring stands in for the others
 	guessed  bool // no card is named, and none shares a switch with the GPU; known only locally
 }
 
@@ -79,6 +81,7 @@ func (p *Provider) locate(m *rdma.Memory) (at place, err error) {
 		}
 		at.near |= named
 	}
+	at.nearest = at.near
 	if n.PCI == "" && n.NUMA == nil {
 		return at, nil
 	}
@@ -98,23 +101,22 @@ func (p *Provider) locate(m *rdma.Memory) (at place, err error) {
 		choices[i] = c.choice
 	}
 	p.mu.Unlock()
-	nearest := func(except uint64) (set uint64, text string) {
-		near, why := Near(slices.DeleteFunc(slices.Clone(choices), func(x Choice) bool { return except&p.cardsNamed(x.Name()) != 0 }), where)
-		for _, x := range near {
-			set |= p.cardsNamed(x.Name())
-		}
-		return set, fmt.Sprintf("%s: %s", joined(near, Choice.Name), why)
-	}
 	if at.near == 0 {
-		var text string
-		at.near, text = nearest(0)
+		var gpus []Place
+		if m.Exports() != nil { // a ring is in host memory, to which the cards are all equally near
+			gpus = gpusToPair(p.config.Sysfs, runtime.GOARCH)
+		}
+		nearest, _ := Near(choices, where)
+		near, why := preferred(choices, gpus, where)
+		at.near, at.nearest = p.cardsOf(near), p.cardsOf(nearest)
 		at.guessed = n.PCI != "" && !slices.ContainsFunc(choices, func(x Choice) bool { return x.Device.SharesSwitch(where) })
-		p.config.Log(Info, fmt.Sprintf("memory %q uses %s", m.Name(), text))
+		p.config.Log(Info, fmt.Sprintf("memory %q uses %s: %s", m.Name(), joined(near, Choice.Name), why))
 	}
-	at.next, _ = nearest(at.near)
+	next, _ := Near(slices.DeleteFunc(slices.Clone(choices), func(x Choice) bool { return at.near&p.cardsNamed(x.Name()) != 0 }), where)
+	at.next = p.cardsOf(next)
 	for i, x := range choices {
 		otherSocket := where.NUMA >= 0 && x.Device.NUMA >= 0 && x.Device.NUMA != where.NUMA && sharedPath(x.Device.Path, where.Path) == 0
-		if n.PCI != "" && (!has(at.near, i) || otherSocket) {
+		if n.PCI != "" && (!has(at.nearest, i) || otherSocket) {
 			at.far |= 1 << i
 		}
 	}
@@ -136,6 +138,14 @@ func (p *Provider) cardsNamed(name string) (set uint64) {
 		if name == c.device || name == c.name() || c.pci != "" && pciAddress(name) == c.pci {
 			set |= 1 << c.index
 		}
+	}
+	return set
+}
+
+// cardsOf returns the bit set of some ports.
+func (p *Provider) cardsOf(choices []Choice) (set uint64) {
+	for _, x := range choices {
+		set |= p.cardsNamed(x.Name())
 	}
 	return set
 }

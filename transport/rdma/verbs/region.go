@@ -59,7 +59,7 @@ func (p *Provider) newRegion(m *rdma.Memory) (*region, error) {
 	if len(r.exports) > 1 {
 		r.piece = gcd(r.piece, r.exports[0].Bytes) // no piece may span two exports
 	}
-	switch others := p.allCards() &^ r.near; {
+	switch others := p.allCards() &^ r.nearest; {
 	case r.pci != "" && isAMD(p.config.Sysfs, r.pci): // its driver does not refuse a card that cannot reach the GPU, but moves the memory to the host
 		r.unasked, r.scratch = others, m.HasScratch()
 		r.nearOnly = m.Near().Only && others != 0
@@ -81,7 +81,7 @@ func (p *Provider) newRegion(m *rdma.Memory) (*region, error) {
 // in use have worked at some time.
 func (r *region) needs(pinned bool, inUse, alive uint64) (all, one uint64) {
 	switch {
-	case r.nearOnly && r.near&inUse == 0: // the ring stands in until one comes up
+	case r.nearOnly && r.nearest&inUse == 0: // the ring stands in until one comes up
 		return 0, alive
 	case r.exports != nil:
 		return 0, inUse

@@ -176,8 +176,8 @@ func TestWhichCardsMustAcceptMemory(t *testing.T) {
 		"host memory":              {region{place: place{near: 1}}, false, inUse, inUse},
 		"a ring":                   {region{place: place{near: 0b1001}}, true, 1, inUse},
 		"a ring without a place":   {region{}, true, inUse, inUse},
-		"a GPU":                    {region{place: place{near: 0b1001, nearOnly: true}, exports: gpu}, false, 0, inUse},
-		"a GPU whose card is down": {region{place: place{near: 0b1000, nearOnly: true}, exports: gpu}, false, 0, alive},
+		"a GPU":                    {region{place: place{near: 0b1000, nearest: 0b1001, nearOnly: true}, exports: gpu}, false, 0, inUse},
+		"a GPU whose card is down": {region{place: place{near: 0b1000, nearest: 0b1000, nearOnly: true}, exports: gpu}, false, 0, alive},
 	} {
 		if all, one := c.needs(c.pinned, inUse, alive); all != c.all || one != c.one {
 			t.Errorf("%s: got all of %b and one of %b, want %b and %b", name, all, one, c.all, c.one)

@@ -49,6 +49,10 @@ func (p *sitePort) describe() {
 		gpu, function = fmt.Sprintf("devices/pci0000:%02x/%s", bus+3, gpuAddress(p.rail)), fmt.Sprintf("pci0000:%02x/0000:%02[1]x:00.", bus+2)
 	}
 	x.file(fmt.Sprint(numa), gpu, "numa_node")
+	if p.host.Listed {
+		x.file("0x030200", gpu, "class")
+		x.file("0x10de", gpu, "vendor")
+	}
 	if p.host.AMD {
 		x.file("0x1002", gpu, "vendor")
 	}
