@@ -50,8 +50,8 @@ On RoCE it picks each port's address by these criteria, in order:
   3. The interface does not belong to a container or a bridge.
   4. IPv4 comes before IPv6, and IPv6 before link-local.
 
-On AWS, the provider efa takes the place of verbs, and uses all EFA cards that can read. The
-settings providers, require, paths and tls-cert can rule it out.
+On AWS, the provider efa takes the place of verbs, and uses up to eight EFA cards that can
+read. The settings providers, require, paths and tls-cert can rule it out.
 
 --device overrides this choice. --near shows the ports that an engine would use if its memory
 were close to a PCI device, such as a GPU, or on a NUMA node.

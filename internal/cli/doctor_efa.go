@@ -63,12 +63,33 @@ func choosePorts(devices []verbs.Device, picks []verbs.Pick, settings paths.Card
 		port.Why = "it can read, so the provider efa uses it"
 		c.chosen = append(c.chosen, port)
 	}
+	if len(plan.Named) == 0 {
+		c.passSurplus()
+	}
 	c.byEFA = len(c.chosen) > 0
 	c.byVerbs = plan.Verbs && !c.byEFA
 	if c.byVerbs {
 		c.chosen, c.passed, err = verbs.Choose(devices, picks)
 	}
 	return c, err
+}
+
+// passSurplus passes over the EFA cards that a node would not need.
+func (c *portChoice) passSurplus() {
+	var usable []verbs.Device
+	for _, port := range c.chosen {
+		usable = append(usable, *port.Device)
+	}
+	kept := efa.Spread(usable)
+	var chosen []verbs.Choice
+	for _, port := range c.chosen {
+		if slices.ContainsFunc(kept, func(d verbs.Device) bool { return d.Name == port.Device.Name }) {
+			chosen = append(chosen, port)
+			continue
+		}
+		c.whyNoEFA = append(c.whyNoEFA, verbs.Pass{Name: port.Name(), Why: fmt.Sprintf("it can read, but %d cards are enough", len(kept))})
+	}
+	c.chosen = chosen
 }
 
 func allPorts(devices []verbs.Device) (ports []verbs.Choice) {

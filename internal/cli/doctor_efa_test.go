@@ -20,6 +20,10 @@ func TestDoctorOnEFA(t *testing.T) {
 	t.Setenv(asProgram, "") // the child runs this test
 	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
 		p5, p6, old := f.P5(), f.P6(), f.WithoutReads()
+		var firstOfEachGPU []string
+		for cards := range slices.Chunk(p5.Cards, 4) {
+			firstOfEachGPU = append(firstOfEachGPU, cards[0])
+		}
 		const certificates = "KVFERRY_TLS_CA=/ca KVFERRY_TLS_CERT=/cert KVFERRY_TLS_KEY=/key"
 		for _, c := range []struct {
 			host    *efatest.Host
@@ -27,7 +31,7 @@ func TestDoctorOnEFA(t *testing.T) {
 			used    []string
 			want    string
 		}{
-			{p5, "NCCL_IB_HCA=mlx5", p5.Cards, `yes +it can read(?s:.*)near: ` + strings.Join(p5.Cards[:4], ":1, ") + `:1: .*\n$`},
+			{p5, "NCCL_IB_HCA=mlx5", firstOfEachGPU, `yes +it can read(?s:.*)8 cards are enough(?s:.*)near: ` + p5.Cards[0] + `:1: .*\n$`},
 			{p5, "KVFERRY_RDMA_DEVICE=" + p5.Cards[9], p5.Cards[9:10], `no +other devices are named`},
 			{p6, "", p6.Cards, `mlx5_0:1 .* no +efa takes the place of verbs`},
 			{p6, "KVFERRY_RDMA_DEVICE=mlx5_0", nil, `rdma-device names other devices`},
