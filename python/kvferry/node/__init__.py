@@ -13,7 +13,7 @@ import stat
 import subprocess
 import tempfile
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +24,8 @@ from .keeper import Keeper, NodeError
 __all__ = ["NodeError", "for_server", "name_of"]
 
 log = logging.getLogger("kvferry")
+
+_DERIVED = "advertise", "name", hosts.FOUND  # a node that the user runs needs none of these from a server
 
 _lock = threading.Lock()
 _keepers: dict[str, Keeper] = {}  # of this process, by the name of the server
@@ -46,7 +48,7 @@ def for_server(host: str, port: int | str, settings: Mapping[str, str] | None = 
     """
     given = os.environ.get("KVFERRY_ENGINE_SOCKET")
     if given:
-        if unheeded := ", ".join(f"--{key}={value}" for key, value in (settings or {}).items() if value and key != "advertise"):
+        if unheeded := ", ".join(f"--{key}={value}" for key, value in (settings or {}).items() if value and key not in _DERIVED):
             log.warning("KVFERRY_ENGINE_SOCKET is set, so this server's flags do not reach its node: make sure that it has %s", unheeded)
         return given
     name = name_of(host, port)
@@ -66,19 +68,29 @@ def name_of(host: str, port: int | str) -> str:
 
 
 def _keeper(name: str, host: str, defaults: Mapping[str, str]) -> Keeper:
-    settings = _settings()
+    settings, defaults = _settings(), dict(defaults)
+    if seeds := defaults.pop("join", ""):
+        settings = {"join": seeds.split(","), **settings}
+    advertised = settings.get("advertise", "")
+    is_only_port = re.fullmatch(":[0-9]+", advertised) is not None
+    engines = defaults.pop(hosts.FOUND, "")
+    found = hosts.own(engines) if is_only_port or not advertised else []
+    routed = hosts.routes(settings.get("join", []))
     bind = settings.get("bind")
     if bind:
         address, _, port = bind.rpartition(":")
     elif host in ("", "0.0.0.0") and not defaults.get("advertise"):
-        address, port = _any_address(), "0"
+        address, port = _any_address(settings.get("join", []), [] if routed else found), "0"
     else:
         address, port = _resolve(host or "0.0.0.0"), "0"
     address = address.strip("[]") or "0.0.0.0"
     if address not in hosts.WILDCARDS:  # the node advertises the address on which it listens
-        defaults = {**defaults, "advertise": ""}
-    elif host not in hosts.WILDCARDS and not hosts.is_loopback(host) and not settings.get("join"):  # KVFERRY_BIND only fixes the ports
-        defaults = {"advertise": host, **defaults}
+        defaults["advertise"] = ""
+    elif not defaults.get("advertise"):
+        is_specific = host not in hosts.WILDCARDS and not hosts.is_loopback(host)  # then KVFERRY_BIND only fixes the ports
+        defaults["advertise"] = host if is_specific and not routed else hosts.fallback(address, routed, found)
+        if is_only_port and (chosen := defaults["advertise"]):
+            defaults["advertise"] = (f"[{chosen}]" if ":" in chosen else chosen) + settings.pop("advertise")
     try:
         return Keeper(_folder(), name, str(ipaddress.ip_address(address)), int(port), settings, defaults)
     except ValueError as e:
@@ -94,10 +106,13 @@ def _settings() -> dict[str, Any]:
     return {s["key"]: s["value"] for s in json.loads(printed.stdout)["settings"] if s["source"] != "default"}
 
 
-def _any_address() -> str:
-    """Returns the wildcard, unless a node could not start on it."""
+def _any_address(seeds: Sequence[str], found: Sequence[str]) -> str:
+    """Returns the wildcard, unless a node could not start on it. found: addresses that the node could advertise."""
     for wildcard in ("0.0.0.0", "[::]"):
-        if (checked := _run("config", "check", f"--bind={wildcard}:0")).returncode == 0:
+        if hosts.fallback(wildcard, (), found):
+            return wildcard
+        checked = _run("config", "check", f"--bind={wildcard}:0", f"--join={','.join(seeds)}")
+        if checked.returncode == 0:
             return wildcard
     if _run("config", "check", "--bind=127.0.0.1:0").returncode == 0:  # otherwise the node will say what is wrong
         log.warning("other hosts cannot reach the KVFerry node of this server: set KVFERRY_ADVERTISE (%s)", checked.stderr.strip())
@@ -130,5 +145,5 @@ def _folder() -> Path:
     found = folder.lstat()
     if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.getuid() or found.st_mode & 0o077:
         got = f"{stat.filemode(found.st_mode)} of user {found.st_uid}"
-        raise NodeError(f"{folder}: got {got}, want a folder that only user {os.getuid()} can use")
+        raise NodeError(f"{folder}: got {got}, want a folder that only user {os.getuid()} can use: set TMPDIR to a folder of your own")
     return folder

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
-from collections.abc import Mapping
+import re
+import socket
+from collections.abc import Iterable, Mapping
 
 WILDCARDS = "", "0.0.0.0", "::"
+# Under this key, a plug-in passes the address that its engine has found along with the node's settings. It is not one of them.
+FOUND = "found by the engine"
+_ANY_PORT = 9  # to connect a UDP socket only asks the kernel for a route: nothing is sent
 
 
 def is_loopback(host: str) -> bool:
@@ -13,6 +19,51 @@ def is_loopback(host: str) -> bool:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
         return host == "localhost"
+
+
+def version(address: str) -> int:
+    """Returns the IP version of an address."""
+    return 6 if ":" in address else 4
+
+
+def own(host: str) -> list[str]:
+    """Returns the addresses of a host that belong to this machine, and that other machines could reach."""
+    return [address for address in _addresses(host) if _source(address, bind=address)]
+
+
+def routes(seeds: Iterable[str]) -> list[str]:
+    """Returns the addresses from which this machine reaches seeds, except those that other machines cannot reach."""
+    names = (re.sub(r"^\[(.*)\](?::\d+)?$|^([^:]*):\d+$", r"\1\2", seed.strip()) for seed in seeds)  # without ports
+    return [source for name in names for address in _addresses(name) if (source := _source(address))]
+
+
+def fallback(listener: str, routed: Iterable[str], found: Iterable[str]) -> str:
+    """Returns what a node on a wildcard advertises unless the user says otherwise, or "" if the node chooses.
+
+    routed: the result of `routes` for its seeds. found: that of `own` for the engine's address.
+    """
+    if any(version(source) <= version(listener) for source in routed):  # a node on :: also takes a route of IPv4
+        return ""
+    return next((address for address in found if version(address) == version(listener)), "")
+
+
+def _addresses(host: str) -> list[str]:
+    if host not in WILDCARDS:
+        with contextlib.suppress(OSError, UnicodeError):
+            return [str(entry[4][0]) for entry in socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM)]
+    return []
+
+
+def _source(to: str, bind: str = "") -> str:
+    """Returns the source address of packets to an address, or "" if there is none that other machines could reach."""
+    try:
+        with socket.socket(socket.AF_INET6 if version(to) == 6 else socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            probe.bind((bind, 0))
+            probe.connect((to, _ANY_PORT))
+            source = ipaddress.ip_address(probe.getsockname()[0])
+    except OSError:
+        return ""
+    return "" if source.is_loopback or source.is_link_local else str(source)
 
 
 def expects_others(environment: Mapping[str, str]) -> bool:

@@ -8,6 +8,7 @@ the lock, and waits for the node to end. At a planned stop, the node first serve
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import hashlib
 import ipaddress
@@ -47,6 +48,7 @@ class Keeper:
         self._defaults = defaults
         self.socket = _socket_path(folder, name)
         self._folder, self._name, self._host, self._port, self._settings = folder, name, host, port, settings
+        self._node_name: str = settings.get("name") or defaults.get("name") or name
         self._error = ""
         # The kernel signals the node when the thread that started it exits, so use a thread that never exits.
         threading.Thread(target=self._run, name="kvferry-node", daemon=True).start()
@@ -69,7 +71,7 @@ class Keeper:
         try:
             with _locked(self._file) as file:  # blocks while another rank holds the lock
                 os.ftruncate(file, 0)
-                self._file.with_suffix(".name").write_text(self._settings.get("name", self._name))  # for the commands
+                self._file.with_suffix(".name").write_text(self._node_name)  # for the commands
                 while self._listener() is not None:  # the node of another rank, or of an earlier server with this name
                     time.sleep(0.1)
                 if goodbye.has_left():  # a new node would hear no goodbye, and so count as dead if it ended with its container
@@ -77,7 +79,7 @@ class Keeper:
                 process = self._start(file)
                 if (process.poll() or 0) > 0:  # else it runs, or was killed
                     raise NodeError(f"it ended with exit code {process.returncode}; see its log above")
-                log.info("the KVFerry node %s of this server runs at %s", self._name, _address(self._host, self._port))
+                log.info("the KVFerry node %s of this server runs at %s", self._node_name, _address(self._host, self._port))
                 if not ipaddress.ip_address(self._host).is_loopback and not self._settings.get("gossip-key-file"):
                     log.warning(
                         "any host that reaches %s can join the KVFerry node of this server: set KVFERRY_GOSSIP_KEY_FILE", self._host
@@ -119,7 +121,7 @@ class Keeper:
 
     def _start(self, file: int) -> subprocess.Popen[bytes]:
         """Starts the node, and waits until it listens or has ended."""
-        # Start nodes one at a time, so that each finds the earlier ones and no two pick the same ports.
+        # Start nodes one at a time, so that each finds the earlier ones.
         with _locked(self._folder / "start.lock"):
             self._port = self._port or _free_ports(self._host)  # keep the ports across restarts: other nodes use them
             process = subprocess.Popen(
@@ -142,7 +144,7 @@ class Keeper:
         flags = {key: value for key, value in defaults.items() if value and key not in self._settings}
         flags["bind"] = _address(self._host, self._port)
         flags["engine-socket"] = self.socket
-        flags["join"] = ",".join([*self._others(), *self._settings.get("join", [])])
+        flags["join"] = ",".join([*self._settings.get("join", []), *self._others()])  # the first route decides what is advertised
         return [program.path(), "run", *(f"--{key}={value}" for key, value in flags.items())]
 
     def _others(self) -> Iterator[str]:
@@ -206,8 +208,17 @@ def _address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def _claim(claim: socket.socket, first: int) -> None:
+    """Raises OSError if another server has chosen these ports. An abstract name reaches as far as a port does, unlike a file."""
+    try:
+        claim.bind(f"\0kvferry.ports:{first}")
+    except OSError as e:
+        if e.errno == errno.EADDRINUSE:  # a sandbox that forbids such names must not stop the server
+            raise
+
+
 def _free_ports(host: str) -> int:
-    """Returns the first of NODE_PORTS consecutive free ports.
+    """Returns the first of NODE_PORTS consecutive free ports, which no other server chooses while this process lives.
 
     They are below the ephemeral range and the ports that servers choose, so they are still free when the node restarts.
     """
@@ -217,10 +228,13 @@ def _free_ports(host: str) -> int:
         first = chance.randrange(20000, 30000, limits.NODE_PORTS)
         with contextlib.ExitStack() as stack:
             try:
+                claim = stack.enter_context(socket.socket(socket.AF_UNIX))
+                _claim(claim, first)
                 for port in range(first, first + limits.NODE_PORTS):
                     for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
                         stack.enter_context(socket.socket(family, kind)).bind((host, port))
             except OSError:
                 continue
+            claim.detach()  # stays open
             return first
     raise NodeError(f"host: got {host}, want an address of this machine with {limits.NODE_PORTS} free ports in a row from 20000 on")

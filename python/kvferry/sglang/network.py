@@ -23,7 +23,15 @@ def node_socket(arguments: Any, ib_device: str | None) -> str:
     """Returns the engine socket of the server's node on this host. ib_device: --disaggregation-ib-device."""
     given = os.environ.get("SGLANG_HOST_IP", "")
     settings = {"rdma-device": rdma_devices(ib_device), "advertise": "" if given in hosts.WILDCARDS else given}
-    return node.for_server(node_host(arguments), arguments.port, settings)
+    return node.for_server(node_host(arguments), arguments.port, settings | {hosts.FOUND: _found()})
+
+
+def _found() -> str:
+    """Returns the address that SGLang's own backends would use, or ""."""
+    try:
+        return str(get_local_ip_auto())
+    except (ValueError, ImportError):  # it has found none, or SGLANG_LOCAL_IP_NIC lacks its package
+        return ""
 
 
 def node_host(arguments: Any) -> str:

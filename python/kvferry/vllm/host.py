@@ -49,7 +49,23 @@ def node_socket(config: Any) -> str:
     server = re.sub("_dp[0-9]+$", "", config.kv_transfer_config.engine_id)
     name = instance_of(server).removeprefix(node.name_of("", "") + "_")  # the node's name begins with the host's anyway
     # No configuration that reaches a worker has --host. Python passes the command line on to the processes that it starts.
-    return node.for_server(choose(sys.argv, os.environ, spreads), name)
+    host = choose(sys.argv, os.environ, spreads)
+    settings = {hosts.FOUND: os.environ.get("VLLM_NIXL_SIDE_CHANNEL_HOST", "")}  # with several hosts, it may be that of the first
+    # Commands that share no folder start a node each, and these need different names.
+    if first := first_rank(config.kv_transfer_config.engine_id, parallel, sys.argv):
+        settings["name"] = node.name_of(host, f"{name}_dp{first}")
+    return node.for_server(host, name, settings)
+
+
+def first_rank(engine_id: str, parallel: Any, command: Sequence[str]) -> int:
+    """Returns the first data-parallel rank of the command that has started an engine. parallel: its ParallelConfig."""
+    rank = re.search("_dp([0-9]+)$", engine_id)  # for a dense model, vLLM sets data_parallel_rank to 0 in all ranks
+    if rank is None or parallel.data_parallel_backend == "ray":  # with Ray, one command starts all ranks
+        return 0
+    if "--data-parallel-multi-port-external-lb" in command:  # each of its ranks takes itself for the only one
+        inferred = int(rank[1]) - int(rank[1]) % int(_flag(command, "--data-parallel-size-local") or 1)
+        return int(_flag(command, "--data-parallel-start-rank") or inferred)
+    return int(rank[1]) - int(parallel.data_parallel_rank_local or 0)
 
 
 def choose(command: Sequence[str], environment: Mapping[str, str], spreads: bool) -> str:
