@@ -16,7 +16,7 @@ from .backlog import backlog
 from .compare import compare
 from .getting_started import one_host, walk
 from .lab import Lab
-from .ranks import data_parallel
+from .ranks import data_parallel, separate_folders
 from .servers import Pair
 
 # The package's tests that are skipped without torch.
@@ -132,6 +132,7 @@ CHECKS = (
     Check("tp-2-to-1", deployments.two_to_one),
     Check("stages", deployments.stages),
     Check("data-parallel", data_parallel),
+    Check("separate-ranks", separate_folders),
     Check("small-cache", traffic.small_cache),
     Check("refused", reliances.refused),
     Check("store", lambda lab: multi.beside_store(lab, with_store(lab))),

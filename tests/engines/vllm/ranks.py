@@ -1,4 +1,4 @@
-"""Tests servers with two data-parallel ranks and `kv_both`. The ranks of a server share its node."""
+"""Tests servers with two data-parallel ranks and `kv_both`. The ranks that share a folder share a node."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ from .routers import TO_PREFILL
 from .servers import KVFERRY, Pair, Role, Server
 
 RANKS = 2
+EACH = 3  # requests through each rank that has its own folder
 # The worker runs in the process of its engine core, as on one GPU.
 WORKER = "--distributed-executor-backend", "uni", "--worker-cls", f"{__package__}.paced.Worker"
 # Prefill needs 8 s for these prompts, and decode has blocks for three. So most have no room on either side when the servers stop.
@@ -52,6 +53,39 @@ def data_parallel(lab: Lab) -> str:
     assert all(server.log().count("node started") == 1 for server in (pair.prefill, pair.decode)), "a rank has started a second node"
     lab.stop()
     return f"{arrived} of {sent} caches have arrived, {QUEUED} of them for ranks that were stopping"
+
+
+def separate_folders(lab: Lab) -> str:
+    """Ranks with one engine_id all serve if each has its own command and temporary folder, as in Slurm's containers."""
+    lab.stop()
+    rpc, *gossip = free_ports(5)
+    seed = f"127.0.0.1:{gossip[0]}"
+    connector = KVFERRY | {"kv_role": "kv_both", "kv_load_failure_policy": "fail"}
+    ports = dict(zip(("KVFERRY_ACTOR_PORT", "KVFERRY_DATA_PORT", "KVFERRY_VERBS_PORT"), map(str, gossip[1:]), strict=True))
+    receiver = lab.tiny_role("llama", connector=connector, environment={"KVFERRY_BIND": seed, **ports})
+    # vLLM takes --data-parallel-rank only for a model that says it has experts.
+    flags = f"--data-parallel-size {RANKS} --data-parallel-address 127.0.0.1 --data-parallel-rpc-port {rpc}"
+    senders = [
+        lab.tiny_role(
+            "llama",
+            options=(*flags.split(), "--data-parallel-rank", str(rank), "--hf-overrides", '{"num_experts": 2}'),
+            environment={"TMPDIR": str(lab.scratch()), "KVFERRY_JOIN": seed},
+            connector=connector | {"engine_id": "prefill"},
+            core=rank,
+        )
+        for rank in range(RANKS)
+    ]
+    first, decode, *others = lab.servers("", senders[0], receiver, *senders[1:])  # with kv_both, any server can be prefill
+    for prefill in [first, *others] * EACH:
+        prompt, name = fresh(LENGTH // 5), uuid.uuid4().hex
+        answer = prefill.complete(prompt, request=name, max_tokens=1, kv_transfer_params=TO_PREFILL)
+        assert answer.status == HTTPStatus.OK, f"{prefill.process.name}: {answer}"
+        _check_right(lab, prompt, decode.complete(prompt, request=name, kv_transfer_params=answer.content["kv_transfer_params"]))
+    arrived, sent = len(request_ids(decode.log(), "decode")), RANKS * EACH
+    assert arrived == sent, f"{arrived} of {sent} caches have arrived"
+    assert all("node started" in server.log() for server in (first, *others)), "the ranks share a node"
+    lab.stop()
+    return f"{arrived} of {sent} caches have arrived from {RANKS} ranks with a node each"
 
 
 def _role(lab: Lab, switch: Path, port: int, *more: str) -> Role:
