@@ -143,6 +143,16 @@ node.for_server("127.0.0.1", os.getpid())
     assert len({started(log)["gossip"] for log in logs}) == 3
 
 
+def test_a_worker_finds_the_last_free_ports(machine: Host) -> None:
+    code = """
+import resource, socket
+resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+held = [socket.create_server(("127.0.0.1", port)) for port in range(20005, 30000, 5)]
+node.for_server("127.0.0.1", 1)
+"""
+    assert started(machine.run(code))["gossip"] == "127.0.0.1:20000"
+
+
 @pytest.mark.parametrize("engine", ON_ALL)
 @pytest.mark.parametrize(
     ("found", "settings", "want"),

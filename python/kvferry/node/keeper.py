@@ -224,8 +224,8 @@ def _free_ports(host: str) -> int:
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     chance = random.SystemRandom()  # vLLM seeds the module's generator alike in every server
-    for _ in range(limits.PORT_TRIES):
-        first = chance.randrange(20000, 30000, limits.NODE_PORTS)
+    places = range(20000, 30000, limits.NODE_PORTS)
+    for first in chance.sample(places, len(places)):
         with contextlib.ExitStack() as stack:
             try:
                 claim = stack.enter_context(socket.socket(socket.AF_UNIX))
