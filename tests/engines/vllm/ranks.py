@@ -81,6 +81,7 @@ def separate_folders(lab: Lab) -> str:
         answer = prefill.complete(prompt, request=name, max_tokens=1, kv_transfer_params=TO_PREFILL)
         assert answer.status == HTTPStatus.OK, f"{prefill.process.name}: {answer}"
         _check_right(lab, prompt, decode.complete(prompt, request=name, kv_transfer_params=answer.content["kv_transfer_params"]))
+    _await("decode to log each cache", lambda: len(request_ids(decode.log(), "decode")) >= RANKS * EACH)  # the answer may be earlier
     arrived, sent = len(request_ids(decode.log(), "decode")), RANKS * EACH
     assert arrived == sent, f"{arrived} of {sent} caches have arrived"
     assert all("node started" in server.log() for server in (first, *others)), "the ranks share a node"
