@@ -131,14 +131,13 @@ class Side:
         if self._own is not None and self._device == "cuda":
             self._ranks += map(self._new_rank, range(1, ranks[0]["gpus"]))
             ranks += yield from self._collect(self._ranks[1:], "open")
-        doctor = json.loads(nodes.output(self._environment, "doctor", "-o", "json"))
+        environment = _with_verbs(self._environment)
+        doctor = json.loads(nodes.output(environment, "doctor", "-o", "json"))
         for rank in ranks:
             rank["near"] = doctor["used"]
             if rank["pci"]:
                 with contextlib.suppress(Failure):  # sysfs does not have the GPU
-                    rank["near"] = json.loads(nodes.output(self._environment, "doctor", "-o", "json", "--near", rank["pci"])).get(
-                        "near", []
-                    )
+                    rank["near"] = json.loads(nodes.output(environment, "doctor", "-o", "json", "--near", rank["pci"])).get("near", [])
         near = [port for port in doctor["ports"] if port["name"] in ranks[0]["near"] and port["used"]]
         self._near = ",".join(port["name"] + (f"/{port['gid']['index']}" if "gid" in port else "") for port in near)
         fields = "name", "driver", "firmware", "link", "gbps", "numa", "state", "used", "why", "no_gid_table"
@@ -209,3 +208,9 @@ class _Rank:
             if self._unsent:
                 self._unsent = self._unsent[self._connection.send(self._unsent, socket.MSG_DONTWAIT) :]
             self._received += self._connection.recv(limits.READ_BYTES, socket.MSG_DONTWAIT)
+
+
+def _with_verbs(environment: dict[str, str]) -> dict[str, str]:
+    """Adds verbs to the user's providers. The trials of the cards name it, so doctor must show the ports that they use."""
+    given = environment.get("KVFERRY_PROVIDERS", "")
+    return environment | {"KVFERRY_PROVIDERS": f"{given},verbs"} if given and "verbs" not in given else environment
