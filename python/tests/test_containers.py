@@ -112,6 +112,8 @@ def test_ranks_with_one_engine_id_are_all_members(machine: Host) -> None:
         ("_dp1", 0, "mp", "--data-parallel-multi-port-external-lb --data-parallel-size-local 2", ""),
         ("_dp3", 0, "mp", "--data-parallel-multi-port-external-lb --data-parallel-size-local 2", "_dp2"),
         ("_dp2", 0, "mp", "--data-parallel-multi-port-external-lb --data-parallel-start-rank=1", "_dp1"),
+        ("_dp5", 0, "mp", "-dpm -dpl 8", ""),
+        ("_dp5", 0, "mp", "--data_parallel_multi_port_external_lb -dpr=4", "_dp4"),
     ],
 )
 def test_a_node_is_named_after_its_commands_first_rank(rank, local, backend, flags, want, monkeypatch) -> None:
@@ -201,6 +203,17 @@ def test_the_engines_address_does_not_move_the_listener(listens, found, variable
 def test_a_seed_from_the_server_counts_too(machine: Host) -> None:
     log = machine.run(f"node.for_server('', 1, {{'join': '10.2.0.2:1', '{hosts.FOUND}': '10.1.0.1'}})")
     assert started(log)["gossip"].startswith("10.2.0.1:")
+
+
+def test_another_server_of_the_folder_is_a_seed_too(machine: Host) -> None:
+    log = machine.run(f"node.for_server('10.2.0.1', 2)\n{ON_ALL['sglang']}", FOUND="10.1.0.1")
+    until(lambda: len(re.findall("node started.*}", log.read_text())) == 2)
+    assert re.findall(r'node started.*"gossip": "([0-9.]+)', log.read_text()) == ["10.2.0.1"] * 2
+
+
+def test_an_advertised_port_goes_with_the_users_address(machine: Host) -> None:
+    log = machine.run(ON_ALL["sglang"], FOUND="10.9.0.1", SGLANG_HOST_IP="10.9.0.1", KVFERRY_ADVERTISE=":17946")
+    assert started(log)["gossip"] == "10.9.0.1:17946"
 
 
 def test_a_folder_that_is_not_private_names_the_variable(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

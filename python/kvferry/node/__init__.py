@@ -19,7 +19,7 @@ from typing import Any
 
 from .. import limits
 from . import hosts, program
-from .keeper import Keeper, NodeError
+from .keeper import Keeper, NodeError, others
 
 __all__ = ["NodeError", "for_server", "name_of"]
 
@@ -75,8 +75,9 @@ def _keeper(name: str, host: str, defaults: Mapping[str, str]) -> Keeper:
     is_only_port = re.fullmatch(":[0-9]+", advertised) is not None
     engines = defaults.pop(hosts.FOUND, "")
     found = hosts.own(engines) if is_only_port or not advertised else []
-    routed = hosts.routes(settings.get("join", []))
     bind = settings.get("bind")
+    may_choose = (is_only_port or not advertised) and (bind or host in hosts.WILDCARDS)  # a seed's name may take long to look up
+    routed = hosts.routes(settings.get("join", [])) if may_choose else []
     if bind:
         address, _, port = bind.rpartition(":")
     elif host in ("", "0.0.0.0") and not defaults.get("advertise"):
@@ -88,9 +89,10 @@ def _keeper(name: str, host: str, defaults: Mapping[str, str]) -> Keeper:
         defaults["advertise"] = ""
     elif not defaults.get("advertise"):
         is_specific = host not in hosts.WILDCARDS and not hosts.is_loopback(host)  # then KVFERRY_BIND only fixes the ports
-        defaults["advertise"] = host if is_specific and not routed else hosts.fallback(address, routed, found)
-        if is_only_port and (chosen := defaults["advertise"]):
-            defaults["advertise"] = (f"[{chosen}]" if ":" in chosen else chosen) + settings.pop("advertise")
+        beside = hosts.routes(others(_folder(), name))  # the host's other servers are seeds too
+        defaults["advertise"] = host if is_specific and not routed else hosts.fallback(address, routed + beside, found)
+    if is_only_port and (chosen := defaults["advertise"]):
+        defaults["advertise"] = (f"[{chosen}]" if ":" in chosen else chosen) + settings.pop("advertise")
     try:
         return Keeper(_folder(), name, str(ipaddress.ip_address(address)), int(port), settings, defaults)
     except ValueError as e:

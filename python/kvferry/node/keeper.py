@@ -144,19 +144,9 @@ class Keeper:
         flags = {key: value for key, value in defaults.items() if value and key not in self._settings}
         flags["bind"] = _address(self._host, self._port)
         flags["engine-socket"] = self.socket
-        flags["join"] = ",".join([*self._settings.get("join", []), *self._others()])  # the first route decides what is advertised
+        # The first route to a seed decides what is advertised.
+        flags["join"] = ",".join([*self._settings.get("join", []), *others(self._folder, self._name)])
         return [program.path(), "run", *(f"--{key}={value}" for key, value in flags.items())]
-
-    def _others(self) -> Iterator[str]:
-        """Yields the join addresses of this user's other nodes on this host."""
-        for path in self._folder.glob("*.node"):
-            if path == self._file:
-                continue
-            with path.open() as file:
-                try:
-                    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-                except BlockingIOError:  # its server is running
-                    yield from file.read().split()[1:]
 
     def _is_listening(self) -> bool:
         """Reports whether the process recorded in the lock file listens on the engine socket."""
@@ -174,6 +164,18 @@ class Keeper:
             except OSError:
                 return None
             return int(struct.unpack("3i", s.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0])
+
+
+def others(folder: Path, name: str) -> Iterator[str]:
+    """Yields the join addresses of this user's nodes on this host, except that of the named server."""
+    for path in folder.glob("*.node"):
+        if path.stem == name:
+            continue
+        with path.open() as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:  # its server is running
+                yield from file.read().split()[1:]
 
 
 @contextlib.contextmanager

@@ -17,6 +17,7 @@ from .params import instance_of
 
 _LOOPBACK = "127.0.0.1"
 _DEFAULT_PORT = "8000"  # of vLLM
+_SHORT = {"-dpm": "--data-parallel-multi-port-external-lb", "-dpl": "--data-parallel-size-local", "-dpr": "--data-parallel-start-rank"}
 _UUID = re.compile("([0-9a-f]{8})-[0-9a-f]{4}-4[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
 
 
@@ -62,10 +63,17 @@ def first_rank(engine_id: str, parallel: Any, command: Sequence[str]) -> int:
     rank = re.search("_dp([0-9]+)$", engine_id)  # for a dense model, vLLM sets data_parallel_rank to 0 in all ranks
     if rank is None or parallel.data_parallel_backend == "ray":  # with Ray, one command starts all ranks
         return 0
+    command = [_long(word) for word in command]
     if "--data-parallel-multi-port-external-lb" in command:  # each of its ranks takes itself for the only one
         inferred = int(rank[1]) - int(rank[1]) % int(_flag(command, "--data-parallel-size-local") or 1)
         return int(_flag(command, "--data-parallel-start-rank") or inferred)
     return int(rank[1]) - int(parallel.data_parallel_rank_local or 0)
+
+
+def _long(word: str) -> str:
+    """Returns the usual spelling of a flag for data parallelism. vLLM also takes short ones, and underscores."""
+    flag, equals, value = word.partition("=")
+    return _SHORT.get(flag, flag.replace("_", "-")) + equals + value
 
 
 def choose(command: Sequence[str], environment: Mapping[str, str], spreads: bool) -> str:
