@@ -63,7 +63,7 @@ var mayImport = map[string]string{
 	"sim":                     "internal/engine cluster",
 
 	// Assembly.
-	"internal/fabricenv": "transport/rdma/verbs",
+	"internal/fabricenv": "internal/paths transport/rdma/verbs",
 	"internal/web":       "actors cluster",
 	"node":               "internal/web internal/efa internal/fabricenv internal/socket node/remoting kv/kvfile transport/rdma/shm transport/rdma/tcp transport/rdma/verbs",
 
