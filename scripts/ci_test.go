@@ -16,9 +16,9 @@ func fakeCI(t *testing.T) func() project {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return func() project {
-		p := newProject(t, ".ci/run", ".ci/raced", "Makefile", "scripts/results.sh", "scripts/goflags.sh", "scripts/test", "scripts/passed")
+		p := newProject(t, ".ci/run", ".ci/raced", "Makefile", "scripts/results.sh", "scripts/goflags.sh", "scripts/test")
 		p.fake(`mkdir -p "$5/bin"`, "micromamba")
-		p.fake("", "apt-get", "cc", "gofmt", "npm", "python3", "scripts/protoc.sh", "scripts/rules.sh", "scripts/engines", "scripts/compare-libraries", "scripts/fuzz.sh", "scripts/c-checks", "scripts/time-rooms", "tests/native/fuzz", "scripts/vulncheck", "tests/processes/softroce/run", "tests/wheels/run", "tests/alerts/run")
+		p.fake("", "apt-get", "cc", "gofmt", "npm", "python3", "scripts/protoc.sh", "scripts/rules.sh", "scripts/engines", "scripts/fuzz.sh", "scripts/c-checks", "scripts/time-rooms", "tests/native/fuzz", "scripts/vulncheck", "tests/processes/softroce/run", "tests/wheels/run", "tests/alerts/run")
 		p.fake("exit 1", "dpkg")
 		p.fake("echo 0", "id")
 		p.fake(`if [[ $2 == --junitxml=* ]]; then echo '<testsuites/>' >"${2#*=}"; fi`, "scripts/python-checks")
@@ -45,7 +45,12 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 			[]string{"TestChaos", "TestMakeServe", "softroce", "./sim ", "--version", "--peer", "go vet ./transport"}},
 		{"--full", []string{"-json -count=1", "TestMakeServe -v -count=1 -serve", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",
 			"staticcheck", "--lint", "go vet ./transport", "-all -v -count=1", "FindsMutations -count=1",
-			"sglang --device simulated\n", "vllm --device simulated\n", "--version 0.5.23 --resume reliances", "--version 0.5.21 --resume calls pair"}, []string{"--quick"}},
+			"sglang --device simulated\n", "vllm --device simulated\n", "--version 0.5.23 reliances", "--version 0.5.21 calls pair"}, []string{"--quick"}},
+		{"--release core", []string{"staticcheck", "go vet ./transport", "go mod tidy", "vulncheck", "-json -count=1", "-json -race -short", "-race -run TestBench",
+			"--seeds 100000", "TestSeededHosts", "TestChaos", "softroce", "wheels/run tags x86_64\n"}, []string{engines, "FindsMutations", "TestMakeServe"}},
+		{"--release engines", []string{engines + "sglang reliances", engines + "vllm reliances", "sglang --device simulated rooms", "vllm --device simulated reliances",
+			"--version 0.5.21", "--version 0.31.0", "TestMakeServe"}, []string{"--quick", engines + "sglang\n", "gofmt", "TestChaos", "sim --seed"}},
+		{"--release core hosts", []string{"TestSeededHosts"}, []string{"Pause", "sim --seed", "gofmt"}},
 		{"chaos vllm", []string{"TestChaos", "vllm --quick"}, []string{"sglang", "simulated", "-short"}},
 		{"--full chaos sglang", []string{"TestChaos", engines + "sglang\n"}, []string{"--quick", "vllm", "--version"}},
 	} {
@@ -59,8 +64,16 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 			}
 		}
 	}
-	if out, ok := create().run("", ".ci/run chaso"); ok || !strings.Contains(out, "got chaso, want one of: packages") {
-		t.Errorf("a misspelled step: got success %v and %s", ok, out)
+	for arguments, want := range map[string]string{
+		"chaso":                 "got chaso, want one of: packages",
+		"--release":             "got nothing, want one of: core engines",
+		"--release chaos":       "got chaos, want one of: core engines",
+		"--release core vllm":   "got vllm, want one of: packages lint",
+		"--release core --full": "got --full, want one of: packages lint",
+	} {
+		if out, ok := create().run("", ".ci/run "+arguments); ok || !strings.Contains(out, want) {
+			t.Errorf("%s: got success %v and %s", arguments, ok, out)
+		}
 	}
 }
 
@@ -77,7 +90,7 @@ func TestLintNeedsNoCloneThatHasFilledTheCache(t *testing.T) {
 
 func TestEveryGoTestHasTheSameTimeLimit(t *testing.T) {
 	create := fakeCI(t)
-	for _, command := range []string{"make test", ".ci/run", ".ci/run --full"} {
+	for _, command := range []string{"make test", ".ci/run", ".ci/run --full", ".ci/run --release core"} {
 		p := create()
 		p.run("", command)
 		for flags := range strings.SplitSeq(strings.TrimSpace(p.read("flags")), "\n") {
@@ -128,23 +141,21 @@ func TestThePrintedCommandRepeatsTheTurnsAndFullTakesNone(t *testing.T) {
 			t.Errorf("want %s in exactly one of\n%s%s", name, one, other)
 		}
 	}
-	for _, command := range []string{".ci/run --full", ".ci/run chaos"} {
+	for _, command := range []string{".ci/run --full", ".ci/run --release core", ".ci/run chaos"} {
 		if calls, _ := turns("KVFERRY_TEST_TURN=7 " + command); strings.Count(calls, "turn= ") != strings.Count(calls, "\n") {
 			t.Errorf("%s: want no turn in\n%s", command, calls)
 		}
 	}
 }
 
-func TestOnlyFullDrawsNewSeeds(t *testing.T) {
+func TestOnlyTheFlagsDrawNewSeeds(t *testing.T) {
 	create := fakeCI(t)
-	for _, c := range []struct{ option, tree, goTest, sim string }{
-		{"", "000000ff12", "turn=255 rapid=1 ", "sim --seed 1 "},
-		{"", "0000010012", "turn=256 rapid=1 ", "sim --seed 1 "},
-		{"", "", "turn=0 rapid=1 ", "sim --seed 1 "},
-		{"--full", "000000ff12", "turn= rapid= ", "sim --seed 140000 "},
+	for _, c := range []struct{ option, goTest, sim string }{
+		{"", "turn=0 rapid=1 ", "sim --seed 1 "},
+		{"--full", "turn= rapid= ", "sim --seed 700000 "},
+		{"--release core", "turn= rapid= ", "sim --seed 700000 "},
 	} {
 		p := create()
-		p.fake("echo "+c.tree, "scripts/passed")
 		p.fake("echo 7", "date")
 		out, ok := p.run("", ".ci/run "+c.option+" simulation race")
 		if !ok || !strings.HasPrefix(p.read("turns"), c.goTest) || !strings.Contains(p.read("calls"), c.sim) {
@@ -153,11 +164,58 @@ func TestOnlyFullDrawsNewSeeds(t *testing.T) {
 	}
 }
 
+func TestTheTurnFollowsTheWorkingTreeWithoutTheManual(t *testing.T) {
+	p := fakeCI(t)()
+	p.write(".gitignore", "/bin\n/calls\n")
+	turnAfter := func(command string) string {
+		out, _ := p.run("", command+"; .ci/run verify")
+		return regexp.MustCompile(`KVFERRY_TEST_TURN=\d+`).FindString(out)
+	}
+	turn := turnAfter("git init -q")
+	for _, c := range []struct {
+		command string
+		changes bool
+	}{{"mkdir docs; touch docs/a.md README.md", false}, {"git add .", false}, {"touch new.go", true}, {"echo >>Makefile", true}} {
+		next := turnAfter(c.command)
+		if next == "" || (next != turn) != c.changes {
+			t.Errorf("%+v: got %q after %q", c, next, turn)
+		}
+		turn = next
+	}
+}
+
+func TestFullSelectsNoTests(t *testing.T) {
+	create := fakeCI(t)
+	for _, command := range []string{".ci/run --full test", ".ci/run --release core test"} {
+		p := create()
+		p.fake("echo 2", "nproc")
+		p.run("", command)
+		if got := p.read("turns"); got != "turn= rapid= all=1 go test -json -count=1 -p=4 ./...\n" || !strings.Contains(p.read("calls"), ".xml -q -n 2 --dist loadfile\n") {
+			t.Errorf("%s: got %sand the calls\n%s", command, got, p.read("calls"))
+		}
+	}
+}
+
+func TestAReleasePrintsItsTimesAndRepeatsOnlyWhatHasFailed(t *testing.T) {
+	create := fakeCI(t)
+	for fails, want := range map[string]string{
+		"softroce":   "KVFERRY_TEST_TURN=7 .ci/run --release core softroce",
+		"sim --seed": "KVFERRY_TEST_TURN=7 .ci/run --release core simulation",
+		"TestChaos":  "(. scripts/goflags.sh; go test ./tests/processes/chaos -run TestChaos -v -count=1 -seed=7)",
+		"--tests":    "KVFERRY_TEST_ALL=1 scripts/python-checks --tests",
+	} {
+		out, ok := create().run(fails, "KVFERRY_TEST_TURN=7 .ci/run --release core")
+		if ok || !strings.Contains(out, "\nto repeat only what has failed:\n"+want+"\n\n") || !regexp.MustCompile(`\nstep hosts +\d+ s\n`).MatchString(out) {
+			t.Errorf("%s fails: got success %v and\n%swant only the command %s", fails, ok, out, want)
+		}
+	}
+}
+
 func TestFullRunsEveryStepThatIsDefinedAndDocumented(t *testing.T) {
 	p := fakeCI(t)()
 	out, _ := p.run("", ".ci/run --full")
 	page := newProject(t, "docs/testing.md").read("docs/testing.md")
-	defined := regexp.MustCompile(`(?m)^(?:quick|full)_([\w-]+)\(\)`).FindAllStringSubmatch(p.read(".ci/run"), -1)
+	defined := regexp.MustCompile(`(?m)^(?:quick|release|full)_([\w-]+)\(\)`).FindAllStringSubmatch(p.read(".ci/run"), -1)
 	if len(defined) == 0 {
 		t.Fatal(".ci/run defines no step")
 	}
@@ -256,9 +314,10 @@ assert report.finish() == 1, "a run without tests passes"
 report.run("a", lambda: "fine", str)
 report.run("b", lambda: raises(Skip("needs\troot")), str)
 report.run("c", lambda: raises(AssertionError("wrong tokens\nlog")), str)
+report.advise("table")
 raise SystemExit(report.finish())`)
 	const suite = "\tscripts/engines vllm --quick\t"
-	want := "passed" + suite + "a\t\nskipped" + suite + "b\tneeds root\nfailed" + suite + "c\twrong tokens\n"
+	want := "passed" + suite + "a\t\nskipped" + suite + "b\tneeds root\nfailed" + suite + "c\twrong tokens\nrepeat" + suite + "\ttable c\n"
 	if out, ok := p.run("", "python3 tests/engines/sample.py vllm --quick"); ok || p.read("results") != want {
 		t.Errorf("got success %v, the results %q and\n%s", ok, p.read("results"), out)
 	}

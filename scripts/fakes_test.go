@@ -67,7 +67,7 @@ func (p project) run(fails, command string) (string, bool) {
 	c := exec.CommandContext(p.t.Context(), "bash", "-c", command)
 	c.Dir = p.dir
 	c.Env = append(os.Environ(), "PROJECT="+p.dir, "FAILS="+fails, "PATH="+p.dir+"/bin:"+os.Getenv("PATH"),
-		"KVFERRY_TEST_TURN=", "KVFERRY_TEST_ALL=", "PYTEST_ADDOPTS=", "RAPID_SEED=", "XDG_CACHE_HOME="+p.dir+"/cache", "KVFERRY_TEST_RESULTS="+p.dir+"/results")
+		"KVFERRY_TEST_TURN=", "KVFERRY_TEST_ALL=", "PYTEST_ADDOPTS=", "RAPID_SEED=", "AXE_CORE=", "XDG_CACHE_HOME="+p.dir+"/cache", "KVFERRY_TEST_RESULTS="+p.dir+"/results")
 	out, err := c.CombinedOutput()
 	return string(out), err == nil
 }

@@ -14,7 +14,6 @@ import subprocess
 import sys
 import tempfile
 import time
-import zlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -26,19 +25,12 @@ from kvferry import Component, Engine, Model, Region, Tensor, limits, native
 from kvferry.node import program
 
 sys.path.append(str(Path(__file__).parents[2] / "tests"))  # for the package engines
-from engines import inputs, turns
+from engines import turns
 
 native.PATH = Path(os.environ.get("KVFERRY_TEST_LIBRARY", native.PATH))  # see test_sanitizers.py
 
 LAYERS, PAGES, TOKENS, HEADS, ELEMENTS = 2, 32, 4, 2, 8
 MODEL = Model("test", [Component("k", range(LAYERS), HEADS, 4 * ELEMENTS, "f32")])
-
-FEW_INPUTS = {
-    "test_sanitizers.py": inputs.SANITIZERS,
-    "test_build.py": inputs.BUILD,
-    "test_staging*.py": inputs.STAGING,
-    "test_direct.py": inputs.STAGING,
-}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -51,13 +43,10 @@ def pytest_runtest_setup(item: pytest.Function) -> None:
 
 
 def _runs_if_short(item: pytest.Function) -> bool:
-    """In CI, the cases of a matrix take turns, and so do the long tests, file by file. Those with few inputs run if these have changed."""
+    """In CI, the cases of a matrix take turns, and so do the long tests, file by file."""
     turn = os.environ.get(turns.VARIABLE)
-    for pattern, files in FEW_INPUTS.items():
-        if turn and item.path.match(pattern):
-            return not inputs.can_wait(files)
     if item.get_closest_marker("long") or "built" in item.fixturenames:
-        return bool(turn) and (zlib.crc32(item.path.name.encode()) + int(turn)) % turns.TURNS == 0
+        return bool(turn) and turns.has_turn(item.path.name)
     if item.get_closest_marker("slow") and not turn:
         return False
     matrix = item.get_closest_marker("one_in")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ctypes
-import os
 import random
 import statistics
 import struct
@@ -19,7 +18,7 @@ from kvferry.device import Cache
 from kvferry.device.layout import describe
 from test_host_copies import local_node
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif("KVFERRY_TEST_TURN" in os.environ, reason="left out: runs with --full")]
+pytestmark = pytest.mark.skipif("'memcpy' not in config.option.keyword", reason="left out: a benchmark, which -k memcpy runs")
 
 POOL_BYTES, SLOTS, ROUNDS = 512 << 20, 8, 5
 # The rows, heads and elements of a page, the bytes of an element, and whether its rows are the innermost.

@@ -8,6 +8,8 @@ import (
 	"strings"
 )
 
+const pythonSuite = "scripts/python-checks"
+
 // pytestsPlace matches what pytest puts around the reason for a skip, of a test or of a whole file.
 var pytestsPlace = regexp.MustCompile(`^\S+:\d+: |^\(.*?Skipped: |["']\)$`)
 
@@ -33,7 +35,7 @@ func readJUnit(path string) (all []result, err error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	for _, c := range report.Cases {
-		r := result{passed, id{"scripts/python-checks", strings.TrimPrefix(c.Module+"."+c.Name, ".")}, ""}
+		r := result{passed, id{pythonSuite, strings.TrimPrefix(c.Module+"."+c.Name, ".")}, ""}
 		if len(c.Failures)+len(c.Errors) > 0 {
 			r.outcome = failed
 		} else if c.Skipped != nil {

@@ -1,20 +1,18 @@
 // Testsummary collects the results of all tests that .ci/run starts, in the file that KVFERRY_TEST_RESULTS names.
 //
-//	testsummary go test ARGUMENT...   runs Go tests, retries those that may be retried, and records the results
+//	testsummary go test ARGUMENT...   runs Go tests, and records the results
 //	testsummary junit FILE            records the results in a report of pytest
-//	testsummary summary               prints all results; the exit code is 1 if a test or a step has failed
-//	testsummary brief                 the same, but it prints only the totals, failures and what this machine lacks
+//	testsummary summary               prints all results, and how to repeat the failures; the exit code is 1 if a test or a step has failed
+//	testsummary brief                 the same exit code, with only the totals, failures and what this machine lacks
 package main
 
 import (
 	"bufio"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"slices"
-	"strings"
 )
 
 const resultsVariable = "KVFERRY_TEST_RESULTS"
@@ -39,11 +37,18 @@ func command(args []string) error {
 	}
 	switch {
 	case len(args) > 2 && args[0] == "go" && args[1] == "test":
-		results := test(args[2:], goTest, os.Stdout)
-		return errors.Join(writeResults(file, results), failure(results))
+		ran := goTest(args[2:])
+		ran.print(os.Stdout, slices.Contains(args, "-v"))
+		results := ran.results()
+		repeats := repeatGo(results, args[2:], os.Environ())
+		return errors.Join(writeResults(file, append(results, repeats...)), failure(results))
 	case len(args) == 2 && args[0] == "junit":
 		results, err := readJUnit(args[1])
-		return errors.Join(err, writeResults(file, results))
+		if err != nil {
+			results = []result{{failed, id{pythonSuite, ofCommand}, err.Error()}}
+		}
+		repeats := repeatPython(results, os.Environ())
+		return errors.Join(err, writeResults(file, append(results, repeats...)))
 	case slices.Equal(args, []string{"brief"}):
 		fmt.Print(brief(earlier))
 		return failure(earlier)
@@ -67,20 +72,4 @@ func goTest(args []string) run {
 	}
 	events := slices.Collect(announced(bufio.NewReader(pipe), os.Stdout))
 	return parse(slices.Values(events), c.Wait())
-}
-
-// test runs Go tests, and then each test that may be retried. It prints every run and returns the final results.
-func test(args []string, start func(args []string) run, out io.Writer) []result {
-	verbose := slices.Contains(args, "-v")
-	first := start(args)
-	first.print(out, verbose)
-	results := first.results()
-	for _, r := range retries(first, realTime) {
-		alone := argumentsAlone(args, r.id)
-		fmt.Fprintf(out, "\nretrying: go test %s\n", strings.Join(alone, " "))
-		second := start(alone)
-		second.print(out, verbose)
-		results = afterRetry(results, r, second.results())
-	}
-	return results
 }

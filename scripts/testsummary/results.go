@@ -10,6 +10,12 @@ import (
 // id names a test. The suite is a Go package, or the command that runs other tests.
 type id struct{ suite, test string }
 
+// These take the place of a test in a failure that belongs to none.
+const (
+	ofPackage = "(package)"
+	ofCommand = "(command)"
+)
+
 func (i id) String() string { return strings.TrimSpace(i.suite + " " + i.test) }
 
 // top returns the top-level test of a subtest.
@@ -29,18 +35,19 @@ type outcome string
 const (
 	skipped outcome = "skipped"
 	passed  outcome = "passed"
-	retried outcome = "retried" // passed only on a retry
 	failed  outcome = "failed"
 
 	stepPassed outcome = "step-passed"
 	stepFailed outcome = "step-failed"
 	stepLeft   outcome = "step-left" // the step has not run
+
+	repeat outcome = "repeat" // its detail is a command that repeats a failure
 )
 
 var (
 	// ofTests lists the outcomes of tests. If a test runs several times, the one that is listed last counts.
-	ofTests = []outcome{skipped, passed, retried, failed}
-	others  = []outcome{stepPassed, stepFailed, stepLeft}
+	ofTests = []outcome{skipped, passed, failed}
+	others  = []outcome{stepPassed, stepFailed, stepLeft, repeat}
 )
 
 // result is one line of the results file: outcome, suite, test and detail, separated by tabs.

@@ -89,7 +89,7 @@ func (r run) results() (all []result) {
 	for _, e := range r.entries {
 		switch {
 		case e.test == "" && e.failed() && !r.explained(e):
-			all = append(all, result{failed, id{e.suite, "(package)"}, "failed outside its tests"})
+			all = append(all, result{failed, id{e.suite, ofPackage}, "failed outside its tests"})
 		case e.test == "":
 		case e.failed():
 			all = append(all, result{failed, e.id, ""})
@@ -100,7 +100,7 @@ func (r run) results() (all []result) {
 		}
 	}
 	if failure(all) == nil && (r.err != nil || len(all) == 0) {
-		all = append(all, result{failed, id{"go test", "(command)"}, fmt.Sprint(cmp.Or[any](r.err, "ran no test"))})
+		all = append(all, result{failed, id{"go test", ofCommand}, fmt.Sprint(cmp.Or[any](r.err, "ran no test"))})
 	}
 	return all
 }
@@ -148,7 +148,7 @@ func abridged(lines []string) string {
 		return strings.Join(lines, "")
 	}
 	end := slices.IndexFunc(lines, func(l string) bool {
-		return strings.HasPrefix(l, "panic: ") || strings.HasPrefix(l, "fatal error: ") || strings.HasPrefix(l, "SIG") || strings.HasPrefix(l, raceReport)
+		return strings.HasPrefix(l, "panic: ") || strings.HasPrefix(l, "fatal error: ") || strings.HasPrefix(l, "SIG") || strings.HasPrefix(l, "WARNING: DATA RACE")
 	})
 	if end < part {
 		end = len(lines) - part

@@ -8,11 +8,12 @@ import (
 	"strings"
 )
 
-// summary formats the steps, every test that has neither passed nor was left out, and the totals.
+// summary formats the steps, every test that has neither passed nor was left out, how to repeat the failures, and the totals.
 func summary(results []result) string {
 	var text strings.Builder
 	tests := merged(results)
 	failedSteps := ""
+	var repeats []string
 	for _, r := range results {
 		switch r.outcome {
 		case stepPassed, stepLeft:
@@ -20,15 +21,22 @@ func summary(results []result) string {
 		case stepFailed:
 			fmt.Fprintf(&text, "step %-20s %s, FAILED\n", r.test, r.detail)
 			failedSteps += " " + r.test
+		case repeat:
+			if !slices.Contains(repeats, r.detail) {
+				repeats = append(repeats, r.detail)
+			}
 		}
 	}
 	text.WriteString("\n")
-	for _, o := range []outcome{skipped, retried, failed} {
+	for _, o := range []outcome{skipped, failed} {
 		for _, r := range tests {
 			if r.outcome == o && !r.isLeftOut() {
 				fmt.Fprintln(&text, strings.TrimSuffix(fmt.Sprintf("%s %s: %s", o, r.id, r.detail), ": "))
 			}
 		}
+	}
+	if len(repeats) > 0 {
+		fmt.Fprintf(&text, "\nto repeat only what has failed:\n%s\n", strings.Join(repeats, "\n"))
 	}
 	fmt.Fprintf(&text, "\n%s", counts(tests))
 	if failedSteps != "" {
@@ -52,7 +60,7 @@ func brief(results []result) string {
 	for _, r := range tests {
 		if r.outcome == skipped && !r.isLeftOut() {
 			lines = append(lines, "skipped here: "+r.detail)
-		} else if r.outcome == failed || r.outcome == retried {
+		} else if r.outcome == failed {
 			lines = append(lines, fmt.Sprint(r.outcome, " ", r.id))
 		}
 	}
@@ -65,7 +73,7 @@ func brief(results []result) string {
 }
 
 // merged returns one result for each test, sorted by name. A test that is skipped in one run and passes in
-// another counts as passed. No run makes up for a failure or a retry in another.
+// another counts as passed. No run makes up for a failure in another.
 func merged(results []result) []result {
 	last := map[id]result{}
 	for _, r := range results {
@@ -84,9 +92,5 @@ func counts(tests []result) string {
 	for _, r := range tests {
 		n[r.outcome]++
 	}
-	text := fmt.Sprintf("%d passed, %d failed, %d skipped", n[passed], n[failed], n[skipped])
-	if n[retried] > 0 {
-		text += fmt.Sprintf(", %d passed only on a retry", n[retried])
-	}
-	return text
+	return fmt.Sprintf("%d passed, %d failed, %d skipped", n[passed], n[failed], n[skipped])
 }

@@ -10,14 +10,13 @@ import (
 
 func TestSummaryCountsEachTestOnceAndHidesNoFailure(t *testing.T) {
 	for outcomes, want := range map[string]string{
-		"passed passed":      "\n1 passed, 0 failed, 0 skipped\n",
-		"passed skipped":     "\n1 passed, 0 failed, 0 skipped\n",
-		"skipped passed":     "\n1 passed, 0 failed, 0 skipped\n",
-		"skipped skipped":    "skipped p T: why\n\n0 passed, 0 failed, 1 skipped\n",
-		"failed passed":      "failed p T: why\n\n0 passed, 1 failed, 0 skipped\n",
-		"retried passed":     "retried p T: why\n\n0 passed, 0 failed, 0 skipped, 1 passed only on a retry\n",
-		"retried failed":     "failed p T: why\n\n0 passed, 1 failed, 0 skipped\n",
-		"passed step-failed": "\n1 passed, 0 failed, 0 skipped; FAILED steps: T\n",
+		"passed passed":        "\n1 passed, 0 failed, 0 skipped\n",
+		"passed skipped":       "\n1 passed, 0 failed, 0 skipped\n",
+		"skipped passed":       "\n1 passed, 0 failed, 0 skipped\n",
+		"skipped skipped":      "skipped p T: why\n\n0 passed, 0 failed, 1 skipped\n",
+		"failed passed":        "failed p T: why\n\n0 passed, 1 failed, 0 skipped\n",
+		"failed repeat repeat": "\nto repeat only what has failed:\nwhy\n\n0 passed, 1 failed, 0 skipped\n",
+		"passed step-failed":   "\n1 passed, 0 failed, 0 skipped; FAILED steps: T\n",
 	} {
 		results, err := readResults(strings.NewReader(strings.ReplaceAll(outcomes+" ", " ", "\tp\tT\twhy\n")))
 		if got := summary(results); err != nil || !strings.HasSuffix(got, want) {

@@ -15,7 +15,6 @@ from typing import Any, NoReturn
 
 from serve import environment, prepare
 
-from .passes import Passes
 from .report import Report
 from .table import PATH_FLAGS, Check, select
 from .verdicts import VERIFY_ALL
@@ -40,8 +39,6 @@ def main() -> int:
     for path in PATH_FLAGS:
         only = f"only the simulated GPU's tests that serve requests by the path {path}"
         paths.add_argument(f"--{path}", dest="path", action="store_const", const=path, help=only)
-    parser.add_argument("--resume", action="store_true", help="run named tests as a whole table does: only if this tree lacks their pass")
-    parser.add_argument("--lacking", action="store_true", help="only print the command for the tests that have not passed for this tree")
     parser.add_argument("--install", action="store_true", help="only install the engine, and run no test")
     parser.add_argument("--version", help="of the engine; by default the newest that runs on the device")
     arguments = parser.parse_intermixed_args()
@@ -74,37 +71,24 @@ def start_inside(folder: Path) -> NoReturn:
 
 
 def run(arguments: argparse.Namespace, release: environment.Release) -> int:
-    """Runs or lists the tests of a command line. The process must be in the environment of its engine."""
-    table = f"scripts/engines {arguments.engine} --device {arguments.device} --version {release.version}"
-    passes = Passes(ROOT, table)
+    """Runs the tests of a command line. The process must be in the environment of its engine."""
     module = importlib.import_module(f".{arguments.engine}.{DEVICES[arguments.device]}", __package__)
     try:
         chosen = select(module.CHECKS, arguments.tests, quick=arguments.quick, flag=arguments.path)
     except ValueError as error:
         print(error)
         return 2
-    lacking = [check for check in chosen if not passes.has(check.name)]
-    if arguments.lacking:
-        if lacking:
-            print(table, "--resume", *(check.name for check in lacking))
-        return 0
     print(f"{arguments.engine} {release.version}, device: {arguments.device}", flush=True)
-    is_whole = not arguments.tests and not arguments.quick
-    resumes = is_whole or arguments.resume
-    due = lacking if resumes else chosen
     report = Report()
-    for check in chosen:
-        if check not in due:
-            report.resume(check.name)
-    if due:
-        with tempfile.TemporaryDirectory(prefix="kvferry-engines-") as folder:
-            lab = module.Lab(Path(folder), Path(folder) / "site", release)
-            lab.named = () if resumes else arguments.tests
-            run_checks(lab, due, report, passes)
+    with tempfile.TemporaryDirectory(prefix="kvferry-engines-") as folder:
+        lab = module.Lab(Path(folder), Path(folder) / "site", release)
+        lab.named = arguments.tests
+        run_checks(lab, chosen, report)
+    report.advise(f"scripts/engines {arguments.engine} --device {arguments.device} --version {release.version}")
     return report.finish()
 
 
-def run_checks(lab: Any, checks: Sequence[Check], report: Report, passes: Passes) -> None:
+def run_checks(lab: Any, checks: Sequence[Check], report: Report) -> None:
     """Runs checks one after another, and stops their servers."""
     from .device import paths  # it needs the engine's environment
 
@@ -114,7 +98,7 @@ def run_checks(lab: Any, checks: Sequence[Check], report: Report, passes: Passes
         for check in checks:
             test = functools.partial(paths.run, check.path, check.run) if check.path else check.run
             watched = functools.partial(lab.verdicts.run, functools.partial(lab.run, test))
-            report.run(check.name, functools.partial(passes.run, check.name, watched), lab.abandon)
+            report.run(check.name, watched, lab.abandon)
     finally:
         lab.stop()
     if report.failed:

@@ -21,7 +21,7 @@ class Report:
 
     def __init__(self) -> None:
         self._passed = 0
-        self.failed = 0
+        self.failed: list[str] = []
         self._skipped = 0
         self._began = time.monotonic()
 
@@ -37,7 +37,7 @@ class Report:
         except Skip as reason:
             self.skip(name, str(reason))
         except Exception as error:  # A test may fail in any way, and the next one still runs.
-            self.failed += 1
+            self.failed.append(name)
             _record("failed", name, str(error))
             if not isinstance(error, AssertionError):
                 traceback.print_exc(file=sys.stdout)
@@ -48,21 +48,22 @@ class Report:
             _record("passed", name, "")
             print(f"{self._time()} {name} passed in {time.monotonic() - began:.1f} s: {summary}", flush=True)
 
-    def resume(self, name: str) -> None:
-        """Counts a test that has passed in an earlier run."""
-        self._passed += 1
-        _record("passed", name, "")
-        print(f"{self._time()} {name} has already passed for this tree", flush=True)
-
     def skip(self, name: str, reason: str) -> None:
         """Counts a test that does not run."""
         self._skipped += 1
         _record("skipped", name, reason)
         print(f"{self._time()} {name} skipped: {reason}", flush=True)
 
+    def advise(self, table: str) -> None:
+        """Prints the command that repeats only the failed tests, if there are any. table: the command without its tests."""
+        if self.failed:
+            command = " ".join([table, *self.failed])
+            _record("repeat", "", command)
+            print(f"to repeat only what has failed: {command}", flush=True)
+
     def finish(self) -> int:
         """Prints the summary and returns the exit code. A run without any test is a failure."""
-        print(f"{self._passed} passed, {self.failed} failed, {self._skipped} skipped", flush=True)
+        print(f"{self._passed} passed, {len(self.failed)} failed, {self._skipped} skipped", flush=True)
         return 1 if self.failed or not self._passed + self._skipped else 0
 
     def _time(self) -> str:

@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 
-from .. import inputs, turns
+from .. import turns
 from ..lab import TESTS, Workplace
 from . import HERE, environment
 
@@ -18,7 +18,7 @@ OF_THE_DEVICE = [str(HERE / "tests" / f"test_{name}.py") for name in ("capture",
 
 def itself(lab: Workplace) -> str:
     """Runs the tests of the simulated GPU alone."""
-    inputs.skip_if_released(inputs.SIMULATED_GPU)
+    turns.skip_unless_turn("device")
     return _pytest(lab, *OF_THE_DEVICE)
 
 
@@ -44,7 +44,7 @@ def counts(lab: Workplace) -> str:
 
 def compiled(lab: Workplace) -> str:
     """The ring's kernels compile for real GPUs, and their code for NVIDIA's moves and sums the right bytes."""
-    inputs.skip_if_released(inputs.KERNELS)
+    turns.skip_unless_turn("compiled")
     return _run(lab, "engines.device.compiled", TRITON_INTERPRET="0")[-1]
 
 

@@ -153,7 +153,7 @@ CHECKS = (
     Check("faults", fleet.survives),
     Check("state", deployments.with_state),
     Check("mixed", mixed.run),
-    Check("compare", compare),
-    Check("ttft", ttft.compare),
+    Check("compare", compare, only_by_name=True),
+    Check("ttft", ttft.compare, only_by_name=True),
     Check("selftest-engine", lambda lab: selftest.on_cpu(lab, "vllm")),
 )

@@ -165,18 +165,16 @@ def _fleets(lab: Lab) -> Iterator[list[Fleet]]:
 def compare(lab: Lab) -> str:
     """Prints the tables of docs/performance.md. No request may fail or be recomputed, and KVFerry may move little more than NIXL."""
     rounds = {case: list[tuple[Result, Result]]() for case in CASES}  # NIXL's and KVFerry's
-    runs = RUNS if "compare" in lab.named else 1
-    turns = ROUNDS if "compare" in lab.named else 1
-    for run in range(runs):
+    for run in range(RUNS):
         with _fleets(lab) as fleets:
             for case in CASES:
                 (history,) = prompts(time.time_ns(), [case.cached])
-                for turn in range(turns):
+                for turn in range(ROUNDS):
                     asked = prompts(time.time_ns(), [case.new] * case.requests)
                     found = {fleet.name: fleet.run(case, history, asked) for fleet in fleets[:: 1 if (run + turn) % 2 else -1]}
                     rounds[case].append((found["NIXL"], found["KVFerry"]))
                     assert (ratio := found["KVFerry"].bytes / found["NIXL"].bytes) <= 1.05, f"{case.name}: got {ratio:.2f} of NIXL's bytes"
-                print(f"run {run + 1} of {runs}, {case.name}: {_own(rounds[case][-turns:])}", flush=True)
+                print(f"run {run + 1} of {RUNS}, {case.name}: {_own(rounds[case][-ROUNDS:])}", flush=True)
     every = {case.name: pairs for case, pairs in rounds.items()} | {"all cases": [pair for pairs in rounds.values() for pair in pairs]}
     print("| KVFerry / NixlConnector | time to first token | CPU time of the servers | bytes |\n|---|---|---|---|")
     for name, pairs in every.items():
@@ -185,7 +183,7 @@ def compare(lab: Lab) -> str:
     print("\n| ms of CPU for a request | NixlConnector: calls + threads | KVFerry: calls + threads + nodes |\n|---|---|---|")
     for case, pairs in rounds.items():
         print(f"| {case.name} | {_own(pairs)} |", flush=True)
-    return f"{runs * turns} rounds of {len(CASES)} cases; every cache arrives; load average {os.getloadavg()[1]:.1f}"
+    return f"{RUNS * ROUNDS} rounds of {len(CASES)} cases; every cache arrives; load average {os.getloadavg()[1]:.1f}"
 
 
 def _interval(ratios: Sequence[float]) -> str:

@@ -101,7 +101,6 @@ def _measure(
     """Returns the median seconds to the first token for each router, and those after prefill's answer."""
     running: dict[str, _Server] = {}
     name, found = connector["kv_connector"], {}
-    requests = REQUESTS if "ttft" in lab.named else 1
     try:
         servers.start({side: lambda side=side: _launch(lab, hosts, side, connector, path) for side in ROLES}, running)
         prefill, decode = running["prefill"], running["decode"]
@@ -109,9 +108,9 @@ def _measure(
             _ask(prefill, decode, name, order, prompts(time.time_ns(), [CHUNK + 40])[0])
         _pin(prefill, decode)
         for order in orders:
-            asked, before = prompts(time.time_ns(), [TOKENS] * requests), _sent()
+            asked, before = prompts(time.time_ns(), [TOKENS] * REQUESTS), _sent()
             first, after = zip(*(_ask(prefill, decode, name, order, prompt) for prompt in asked), strict=True)
-            moved = (_sent() - before) / CACHE_BYTES / requests
+            moved = (_sent() - before) / CACHE_BYTES / REQUESTS
             assert 0.98 < moved < 1.1, f"{name}, {order}: the link has carried {moved:.2f} times the caches"
             found[f"{name} | {order}"] = statistics.median(first), statistics.median(after)
     finally:

@@ -96,7 +96,7 @@ func (r repository) checkRule(u rule, command string) error {
 		u.ci = command
 	}
 	switch {
-	case !u.run && u.test+u.ci == "":
+	case !u.run && !u.isBenchmark && u.test+u.ci == "":
 		return fmt.Errorf("%q has no rule: add one to commandRules", command)
 	case u.test != "" && r.tests[u.test] == "":
 		return fmt.Errorf("%q: its rule names %s, which does not exist", command, u.test)

@@ -6,7 +6,7 @@ var pageNames = []string{
 	"switch", "troubleshooting", "upgrading", "paths", "compatibility", "other-engines", "go", "protocol", "testing", "benchmarks",
 }
 
-// rule states how the matching commands are tested. It sets exactly one of run, test and ci.
+// rule states how the matching commands are tested. It sets exactly one of run, test, ci and isBenchmark.
 type rule struct {
 	page  string // path from the repository's root; empty matches every page
 	match string // regular expression for the start of the command; empty matches every command
@@ -17,6 +17,8 @@ type rule struct {
 
 	test string // the Go test that runs the command
 	ci   string // the command in .ci/run that runs it, or the constant `itself`
+
+	isBenchmark bool // no check runs the command
 }
 
 // itself means that .ci/run has the documented command, possibly with more arguments.
@@ -56,16 +58,14 @@ var commandRules = []rule{
 	{match: `KVFERRY_SEEDS=\d+ go test`, run: true},
 	{match: `go test ./sim -run TestMutationsBreakTheirRules$`, test: "TestMutationsBreakTheirRules"},
 	{match: `scripts/time-rooms`, ci: "scripts/time-rooms"},
-	{match: `scripts/compare-libraries peers --chart`, ci: "scripts/compare-libraries peers"},
+	{match: `scripts/compare-libraries|scripts/python-checks --tests -s -k memcpy`, isBenchmark: true},
 	{match: `go test ./internal/ring -run SlowestStage`, test: "TestARoomTakesAsLongAsItsSlowestStage"},
 	{match: `KVFERRY_TEST_ALL=1 go test ./transport/rdma/verbs -run 'TestNamedCards`, test: "TestNamedCardsCarryEveryByte"},
-	{match: `scripts/python-checks --tests -s -k memcpy`, ci: "scripts/python-checks"},
 	{match: `make serve`, test: "TestMakeServeAnswersFromATransferredCacheAndLeavesNoProcess"},
 	{match: `make (test|lint|verify)`, test: "TestTheTargetsOfTheMakefileRunTheirChecks"},
 	{match: `KVFERRY_TEST_ALL=1 make test$|go test \./\.\.\.$`, test: "TestFullSelectsNoTests"},
 	{match: `make wheels$`, ci: "tests/wheels/run"},
 	{match: `\.ci/run`, test: "TestTheCommandLineSelectsTheSteps"},
-	{match: `scripts/passed forget`, test: "TestAPassCountsOnlyForAWholeStepOnTheSameTree"},
 	{match: `scripts/record-names`, test: "TestRecordingAddsNamesAndNeverDropsOne"},
 	{match: `(\w+=\S+ )?(go test|scripts/)|tests/processes/softroce/run`, ci: itself},
 

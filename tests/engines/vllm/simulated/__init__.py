@@ -8,7 +8,7 @@ from pathlib import Path
 
 from serve import environment
 
-from ... import inputs
+from ... import turns
 from ...device import checks as device
 from ...device import direct, mnnvl
 from ...table import Check, also_by, by
@@ -60,7 +60,7 @@ def _sleep(lab: Lab, path: Sequence[Path] = (), **settings: str) -> str:
 
 def jit_monitor(lab: Lab) -> str:
     """vLLM does not take the ring's kernel for a compilation during inference. No server runs."""
-    inputs.skip_if_released(inputs.KERNELS)
+    turns.skip_unless_turn("jit-monitor")
     return lab.program("engines.vllm.jit_monitor", TRITON_INTERPRET="0")
 
 
