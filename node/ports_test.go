@@ -36,10 +36,11 @@ func freePorts(t *testing.T) int {
 	return 0
 }
 
-// If a configured port is in use, Start fails at once and names the port and its setting. It never
-// falls back to another port. With port 0, the node advertises the ports that it actually listens
-// on.
+// If a configured port is in use, Start fails and names the port and its setting. It neither waits for
+// the port nor falls back to another. With port 0, the node advertises the ports that it listens on.
 func TestStartFailsAndNamesAPortThatIsInUse(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
 	port := freePorts(t)
 	for above, setting := range []string{"bind", "actor port", "data port"} {
 		t.Run(setting, func(t *testing.T) {
@@ -49,8 +50,7 @@ func TestStartFailsAndNamesAPortThatIsInUse(t *testing.T) {
 				t.Skip(err)
 			}
 			defer l.Close()
-			since := time.Now()
-			n, err := Start(t.Context(), Config{Name: "a", Bind: fmt.Sprintf("127.0.0.1:%d", port)})
+			n, err := Start(ctx, Config{Name: "a", Bind: fmt.Sprintf("127.0.0.1:%d", port)})
 			if err == nil {
 				_ = n.Close(t.Context())
 				t.Fatal("Start succeeded, want an error")
@@ -58,8 +58,8 @@ func TestStartFailsAndNamesAPortThatIsInUse(t *testing.T) {
 			if !strings.Contains(err.Error(), setting) || !strings.Contains(err.Error(), fmt.Sprint(port+above)) || !strings.Contains(err.Error(), "in use") || !strings.Contains(err.Error(), "four ports in a row") {
 				t.Errorf("got %v, want %s, %d, that it is in use, and which ports a node takes", err, setting, port+above)
 			}
-			if took := time.Since(since); took > 2*time.Second {
-				t.Errorf("Start took %v to fail", took)
+			if ctx.Err() != nil {
+				t.Error("Start has waited until its context ended")
 			}
 		})
 	}
@@ -78,15 +78,13 @@ func TestStartFailsAndNamesAPortThatIsInUse(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, address := range []string{n.GossipAddress(), n.Members()[0].Address} {
-			c, err := net.DialTimeout("tcp", address, time.Second)
+			c, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 			if err != nil {
 				t.Errorf("the node advertises %s but does not listen there: %v", address, err)
 				continue
 			}
 			_ = c.Close()
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-		defer cancel()
 		if err := n.Close(ctx); err != nil {
 			t.Error(err)
 		}

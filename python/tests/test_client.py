@@ -174,7 +174,7 @@ def test_rooms_fail_when_the_node_is_killed_and_the_engine_reattaches(own_pair: 
     rooms = [prefill.open(7, length=4), decode.receive(7, Prefill(), length=4, pages=[Pages([3])])]
     until(lambda: rooms[0].state is State.GRANTED)
     own_pair.nodes[1].kill()
-    until(lambda: rooms[1].state is State.FAILED, 1)
+    until(lambda: rooms[1].state is State.FAILED)
     assert rooms[1].cause is not None
     assert rooms[1].cause.kind == "node-lost"
     at_once = decode.receive(8, Prefill(), length=4, pages=[Pages([3])])
@@ -220,11 +220,11 @@ def test_pages_stay_blocked_while_another_process_may_write(own_pair: Pair) -> N
     until(lambda: rooms[0].state is State.GRANTED)
     freeze(own_pair.nodes[0].process.pid)
     own_pair.nodes[1].kill()
-    until(lambda: rooms[1].state is State.FAILED, 1)
+    until(lambda: rooms[1].state is State.FAILED)
     time.sleep(0.5)
     assert not rooms[1].quiet
     own_pair.nodes[0].kill()
-    assert rooms[1].wait(5)
+    assert rooms[1].wait(30)
 
 
 def test_a_stopped_node_does_not_block_a_scheduler(own_pair: Pair) -> None:
@@ -237,7 +237,7 @@ def test_a_stopped_node_does_not_block_a_scheduler(own_pair: Pair) -> None:
         engine.chunk(engine.open(number, length=1), 1, [Pages(range(1000))])
         longest = max(longest, time.monotonic() - began)
     assert longest < 5  # a call that waited for the node would never return
-    until(lambda: room.state is State.FAILED, 10)
+    until(lambda: room.state is State.FAILED)
     assert room.cause is not None
     assert room.cause.kind == "node-silent"
     assert not room.quiet

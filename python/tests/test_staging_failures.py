@@ -105,7 +105,7 @@ def test_staging_recovers_from_a_killed_node(own_pair: Pair, killed: int) -> Non
     a.engine.chunk(sent[0], 32, [Pages(range(8))])
     own_pair.nodes[killed].kill()
     lost = (sent, got)[killed][0]
-    until(lambda: lost.state is State.FAILED, 1)
+    until(lambda: lost.state is State.FAILED)
     assert lost.quiet, "the node never had the engine's own pages"
     own_pair.nodes[killed].start()
     own_pair.wait()
@@ -155,7 +155,7 @@ def test_the_limit_holds_while_a_request_waits(pair: Pair) -> None:
         b.engine.receive(n, Prefill(), length=64, pages=[Pages(range(16 * i, 16 * i + 16))], limit=60 - 59 * i)
         for i, n in enumerate(numbers)
     ]
-    until(lambda: rooms[1].state is State.FAILED, 5)
+    until(lambda: rooms[1].state is State.FAILED)
     assert "waited for free space in the staging pool" in str(rooms[1].cause)
     assert rooms[0].state is State.OPEN
 
@@ -214,7 +214,7 @@ def test_decode_goes_on_while_its_node_is_stopped(own_pair: Pair, way: str, monk
         b.engine.abort(got, "given up")
         assert (got.state, got.quiet) == (State.FAILED, True)
     else:
-        until(lambda: got.state is State.FAILED, 15)
+        until(lambda: got.state is State.FAILED)
         assert got.quiet
         assert got.cause is not None
         assert got.cause.kind == ("expired" if way == "limit" else "node-silent")

@@ -113,7 +113,7 @@ def test_decode_does_not_wait_for_the_node(side: Side, decode: StagedEngine, way
         decode.abort(room, "given up again")
         assert is_failed(room, "aborted", "given up")
     else:
-        until(lambda: room.state is State.FAILED, 5)
+        until(lambda: room.state is State.FAILED)
         assert is_failed(room, "expired", "the room's limit has passed while it waited for the cache")
     cause = room.cause
     until(lambda: side.node.received("abort"))
@@ -202,7 +202,7 @@ def test_a_room_is_kept_until_its_outcome_is_known(side: Side, decode: StagedEng
     receiving._node_room.quiet = True
     decode._follow_node()
     side.node.send(complete={"handle": handle})
-    assert room.wait(5)
+    assert room.wait(30)
     assert room.state is State.COMPLETE
 
 

@@ -192,6 +192,8 @@ def test_an_abort_forgets_the_blocks_without_a_further_step(shared, stage):
     shared.sender.abort(Abort(7, "the client left"))
     assert not shared.sender._early
     until(lambda: shared.sender.news().failed)
+    if stage != "waiting":
+        until(lambda: shared.receiver.finished()[0])  # the next case takes the same blocks
 
 
 @pytest.mark.parametrize("work", ["none", "step", "clone", "draft"])

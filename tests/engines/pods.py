@@ -68,8 +68,9 @@ class Pods:
             want = tokenizer.decode(self.lab.oracle(self.model).answer(tokenizer.encode(prompt)))
             assert '"choices"' in answer and json.loads(answer)["choices"][0]["text"] == want, f"got {answer}, want the text {want!r}"
         # A right answer proves no transfer, because decode might have computed the cache itself.
-        log = self.hosts["decode"].run("sleep 1; cat *.log", [])
-        arrived = len(re.findall(r'room complete.*"role": ?"decode"', log))
+        complete = r'room complete.*"role": ?"decode"'
+        log = self.hosts["decode"].run("cat *.log", [r"(?s:.*?)".join([complete] * len(PROMPTS))])
+        arrived = len(re.findall(complete, log))
         assert arrived == len(PROMPTS), f"got {arrived} caches at decode, want {len(PROMPTS)}"
         return f"{arrived} of {len(PROMPTS)} caches arrive, and the answers are right"
 

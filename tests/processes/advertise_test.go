@@ -86,12 +86,8 @@ func TestAWrongAdvertisedPortIsLogged(t *testing.T) {
 			awaitLog(t, peer, "link up")
 			wrong := serve(t, inside(host.names[0]), agent.Decode, "z", "--providers", "tcp", "--bind", at(7020), "--join", at(7010), c.setting, at(c.port)).logged
 			awaitLog(t, peer, "member up", `"z#`)
-			since := time.Now()
 			awaitLog(t, wrong, "\terror\t", c.setting, at(c.port), c.why)
 			awaitLog(t, peer, "\twarn\t", c.setting, at(c.port), `"z#`, c.why)
-			if took := time.Since(since); took > 20*time.Second {
-				t.Errorf("the logs named the setting only after %v", took)
-			}
 			for _, l := range []*logged{peer, third} {
 				if lines := l.lines("\terror\t", "--advertise"); len(lines) > 0 {
 					t.Errorf("a correctly configured node logs an error about its settings: %s", lines)

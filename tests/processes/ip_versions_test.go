@@ -7,7 +7,7 @@ import (
 )
 
 // Node a has only IPv4, c has only IPv6, and b has both. The logs report that a and c cannot reach
-// each other, and a room between them fails quickly.
+// each other, and a room between them fails long before its limit.
 func TestNodesWithoutACommonIPVersionAreNamed(t *testing.T) {
 	t.Parallel()
 	s := newSegment(t, 3)
@@ -32,17 +32,13 @@ func TestNodesWithoutACommonIPVersionAreNamed(t *testing.T) {
 		t.Errorf("a node that cannot be reached is a member: %s", up)
 	}
 	// The first room may have to wait for gossip to locate the instance.
-	for i, most := range []time.Duration{20 * time.Second, 2 * time.Second} {
-		since := time.Now()
+	for _, room := range []uint64{2, 3} {
 		select {
-		case end := <-c.open(uint64(2+i), "a", 100, 30*time.Second):
-			if took := time.Since(since); took > most {
-				t.Errorf("a room ended only after %v, want within %v", took, most)
-			}
+		case end := <-c.open(room, "a", 100, time.Hour):
 			if end.OK || !strings.Contains(end.Reason, "cannot reach node a#") {
 				t.Errorf("a room ended with %+v, want the unreachable node in the reason", end)
 			}
-		case <-time.After(40 * time.Second):
+		case <-time.After(time.Minute):
 			t.Fatal("a room does not end")
 		}
 	}

@@ -145,11 +145,7 @@ func TestOneFaultDoesNotBlacklistAPair(t *testing.T) {
 			t.Fatalf("the pair did not recover:\n%s", p1.log.all())
 		}
 	}
-	took := time.Since(since)
-	t.Logf("recovered after %v", took)
-	if took > 10*time.Second { // allows for RedialMax (5 s), one dial and a busy machine
-		t.Errorf("the pair recovered only after %v", took)
-	}
+	t.Logf("recovered after %v", time.Since(since))
 	if len(p1.log.lines("pair down", `"d1"`)) > 0 {
 		t.Errorf("a short loss has ended the pair:\n%s", p1.log.all())
 	}

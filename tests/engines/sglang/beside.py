@@ -88,7 +88,9 @@ def hicache(lab: simulated.Lab) -> str:
     servers = lab.pair(Deployment(model.folder, *roles, environment=store, order=device.LATE))
 
     def moved(prompt: list[int]) -> int:
-        assert not (errors := wrong(model, [prompt], [servers.ask(prompt)[1]])), errors[0]
+        _, answer = servers.ask(prompt)
+        assert not (errors := wrong(model, [prompt], [answer])), errors[0]
+        check_arrived(servers.decode, answer.content["meta_info"]["id"])
         return int(re.findall(r'room complete.*"bytes": ?(\d+)', servers.decode.process.log.read_text())[-1])
 
     (stem,), others, endings = tiny.prompts(1, [70]), tiny.prompts(2, [90, 90]), tiny.prompts(3, [9] * 3)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from .. import getting_started, quick_start, selftest, stops
-from ..lab import request_ids, wrong
+from ..lab import wrong
 from ..models import FOUR_LAYERS, prompts
 from ..table import Check
 from . import (
@@ -57,9 +57,8 @@ def pair(lab: Lab, staged: bool = False) -> str:
     errors = wrong(lab.oracle(model), asked, [decode for _, decode in answers])
     assert not errors, "\n".join(errors)
     for role, server, first in zip(("prefill", "decode"), (servers.prefill, servers.decode), answers[0], strict=True):
-        log = server.process.log.read_text()
-        assert staged == ("through a ring" in log), "the server's use of a ring does not match KVFERRY_STAGING"
-        assert first.content["meta_info"]["id"] in request_ids(log, role), f"the {role} node did not log the ID of {first}"
+        assert staged == ("through a ring" in server.process.log.read_text()), "the server's use of a ring does not match KVFERRY_STAGING"
+        traffic.check_arrived(server, first.content["meta_info"]["id"], role)
     return f"{len(asked)} of {len(asked)} answers are right"
 
 

@@ -13,10 +13,10 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ..lab import TESTS, request_ids, wrong
+from ..lab import TESTS, wrong
 from . import refusals
 from .lab import Lab
-from .traffic import check_free
+from .traffic import check_arrived, check_free
 
 if TYPE_CHECKING:
     from .simulated import Lab as GpuLab
@@ -44,8 +44,8 @@ def plain(lab: Lab) -> str:
     answers = [servers.ask(prompt)[1] for prompt in asked]
     assert not (errors := wrong(lab.oracle(deployment.model), asked, answers)), "\n".join(errors)
     check_free(servers)
-    arrived = request_ids(servers.decode.process.log.read_text(), "decode")
-    assert {answer.content["meta_info"]["id"] for answer in answers} <= set(arrived), f"caches arrived only for {arrived}"
+    for answer in answers:
+        check_arrived(servers.decode, answer.content["meta_info"]["id"])
 
     for server in (servers.prefill, servers.decode):  # the answer to this update cannot say that it has failed
         assert (answer := server.admin("update_weight_version", new_version="v2")).status == HTTPStatus.OK, str(answer)

@@ -9,8 +9,10 @@ from unittest import mock
 from sglang.srt.disaggregation.base.conn import KVPoll
 
 from kvferry import codes, limits
+from kvferry.sglang.receiver import Receiver
+from kvferry.sglang.sender import Sender
 
-from .queues import until, why
+from .queues import NOTIFIED_S, until, wait, why
 
 if TYPE_CHECKING:
     from .calls import Calls
@@ -32,18 +34,30 @@ class Timeouts:
 
     def bootstrap(self, room: int) -> None:
         """Prefill's time-out ends the wait for decode's pages, and no later wait."""
-        with mock.patch.object(self._prefill, "limit", SHORT_S), mock.patch.object(limits, "GRACE_SECONDS", 0):
+        with mock.patch.object(self._prefill, "limit", SHORT_S):
             sender, _ = self._calls.both(room)
             until(sender, KVPoll.Failed)
             assert "[expired]" in why(sender) and not sender.failed_by_requested_abort()
-            sender, receiver = self._calls.both(room + 2)
+        # A short limit makes a short test, but on a busy machine it may pass before the grant comes.
+        assert self._outlasts(room + 2, SHORT_S) or self._outlasts(room + 4, NOTIFIED_S), "prefill gets no grant"
+
+    def _outlasts(self, room: int, limit: float) -> bool:
+        """Raises unless a granted request outlasts prefill's limit. Returns False if the grant has not come within that limit."""
+        with mock.patch.object(self._prefill, "limit", limit), mock.patch.object(limits, "GRACE_SECONDS", 0):
+            sender = self._calls.prefill.side(Sender, self._calls.prefill.request(room))
+            receiver = self._calls.decode.side(Receiver, self._calls.decode.request(room))
             receiver.send_metadata(self._calls.pages(), 1, [])
-            until(sender, KVPoll.WaitingForInput)
+            wait(lambda: sender.poll() != KVPoll.Bootstrapping, "prefill neither gets a grant nor gives up")
+            if sender.poll() == KVPoll.Failed:
+                until(receiver, KVPoll.Failed)
+                self._calls.release(receiver)
+                return False
             sender.init(3, 2)
             self._calls.compute(sender, last=False)
-            time.sleep(3 * SHORT_S + 2 * limits.LOOK_SECONDS)  # past the node's limit for writing, and the client's own
+            time.sleep(3 * limit + 2 * limits.LOOK_SECONDS)  # past the node's limit for writing, and the client's own
             sender.send([9], [])
             until(receiver, KVPoll.Success)
+        return True
 
     def waiting(self, room: int) -> None:
         """Decode's time-out runs from its grant to the last byte, and a chunk does not start it again."""

@@ -175,9 +175,9 @@ def wait(condition: Callable[[], bool], otherwise: str) -> None:
         time.sleep(0.05)
 
 
-def check_arrived(server: Server, request: object) -> None:
-    """Raises unless a decode server's node logs a request's room as complete. That line may come after the answer."""
-    wait(lambda: request in request_ids(server.process.log.read_text(), "decode"), f"no cache has arrived for {request}")
+def check_arrived(server: Server, request: object, role: str = "decode") -> None:
+    """Raises unless a server's node logs a request's room as complete. That line may come after the answer."""
+    wait(lambda: request in request_ids(server.process.log.read_text(), role), f"{role} logs no complete room for {request}")
 
 
 def check_free(servers: Pair) -> None:

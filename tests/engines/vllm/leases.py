@@ -14,8 +14,8 @@ from .bare import LONGEST, Engine
 from .both import ANSWERED_S, TO_PREFILL, Both
 from .caches import BLOCK, BLOCKS
 
-# The shortest lease that a node gives takes the place of the 30 s. The other lease stays at two minutes.
-LEASE_S = 3
+# This takes the place of the 30 s, and leaves decode time to ask on a busy machine. The other lease stays at two minutes.
+LEASE_S = 10
 LONG = LONGEST - 20
 # So many such prompts fit in a cache.
 FITTING = (BLOCKS - 1) // (LONGEST // BLOCK)

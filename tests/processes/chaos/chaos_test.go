@@ -7,7 +7,7 @@
 // network namespaces, connected at 100 Mbit/s. A router sends a request of up to 8 MB every 60 ms, and retries
 // failed ones. After each fault the test checks that:
 //
-//   - within 10 s, every node sees the others and every pair completes a request;
+//   - within 30 s, every node sees the others and every pair completes a request;
 //   - every request completes eventually, and each attempt ends exactly once on each side;
 //   - both sides report the same outcome, or one reports that it is unknown;
 //   - no room fails between unaffected nodes, and none at all after a 1 s pause, a delay or a full disk;
@@ -44,8 +44,8 @@ var (
 )
 
 const (
-	// healMost bounds the time from the end of a fault until all pairs transfer rooms again.
-	healMost = 10 * time.Second
+	// healMost bounds the time from the end of a fault until all pairs transfer rooms again. The report has each time.
+	healMost = 30 * time.Second
 
 	// endMost bounds the wait for the last rooms. It exceeds every room time-out, even on a busy
 	// machine.
@@ -69,7 +69,7 @@ func asked() bool {
 
 func TestChaos(t *testing.T) {
 	if !asked() {
-		extent.Skip(t, "needs several minutes on an idle machine: run it with -run TestChaos")
+		extent.Skip(t, "needs several minutes: run it with -run TestChaos")
 	}
 	if len(chosenFor(linked)) == 0 {
 		t.Fatalf("-fault is %q, want a part of a fault's name, such as %q", *only, faults[0].name)

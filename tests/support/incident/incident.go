@@ -64,7 +64,6 @@ func (c *Cluster) must(err error) {
 func (c *Cluster) Start(name string, change ...func(*node.Config)) *node.Node {
 	c.t.Helper()
 	config := node.Config{Name: name, Cluster: "staging", Bind: "127.0.0.1:0", HTTP: "127.0.0.1:0", Providers: []string{"tcp"}}
-	config.Timing.PeerTimeout = 2 * time.Second // tests wait until a frozen node is lost
 	config.Rooms.Stall = patience
 	config.Rooms.Grace = 2 * patience
 	if len(c.Nodes) > 0 {

@@ -59,7 +59,7 @@ func TestScatteredRowsBetweenProcessesAreExact(t *testing.T) {
 
 func TestAProcessStoppedOutsideACopyHoldsNothing(t *testing.T) {
 	const poolBytes = 4 << 20
-	r := newReceiver(t, Config{CopyTimeout: 10 * time.Second}, poolBytes)
+	r := newReceiver(t, Config{CopyTimeout: time.Hour}, poolBytes) // a wait for the process would not end
 	id, other := rdma.GrantID{1}, rdma.GrantID{2}
 	r.grant(id, wholeOf(r.region, poolBytes))
 	r.grant(other, wholeOf(r.region, poolBytes))
@@ -67,15 +67,11 @@ func TestAProcessStoppedOutsideACopyHoldsNothing(t *testing.T) {
 		t.Fatalf("got %s", got)
 	}
 	freeze.Process(t, r.cmd.Process.Pid)
-	start := time.Now()
 	if !r.revoke(id) {
 		t.Error("the grant is open")
 	}
 	if open := r.fence(1); len(open) != 0 {
 		t.Errorf("the fence left %v open", open)
-	}
-	if took := time.Since(start); took > 5*time.Second {
-		t.Errorf("it took %s", took)
 	}
 	r.signal(syscall.SIGCONT)
 }
