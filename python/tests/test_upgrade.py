@@ -9,6 +9,7 @@ import subprocess
 import sys
 import urllib.request
 from dataclasses import replace
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -22,9 +23,10 @@ from test_long_prompt import SHAPE
 from test_ring import Side as RingSide
 from test_ring import begin, move
 
-FIRST, LAST = "cb2fc34", "ca8be02a"  # releases 0.1.0 and 0.3.0
+FIRST, THIRD = "cb2fc34", "ca8be02a"  # releases 0.1.0 and 0.3.0
+LAST = (Path(__file__).parents[2] / "tests" / "released" / "last-release").read_text().strip()
 with_each_release = pytest.mark.parametrize("release", [FIRST, LAST], indirect=True)
-with_the_last_release = pytest.mark.parametrize("release", [LAST], indirect=True)
+with_the_third_release = pytest.mark.parametrize("release", [THIRD], indirect=True)
 
 
 @pytest.fixture
@@ -89,7 +91,7 @@ def test_caches_in_shared_memory_move_between_an_old_and_a_new_node(nodes, step)
         assert room.wait(30) and room.state is State.COMPLETE and (decode.cache[1][5] == 7).all()
 
 
-@with_the_last_release
+@pytest.mark.parametrize("release", [THIRD, LAST], indirect=True)
 @pytest.mark.parametrize("step", [1, -1], ids=["old prefill", "old decode"])
 def test_caches_move_through_the_rings_of_an_old_and_a_new_node(nodes, step):
     prefill, decode = (RingSide(node, role, 0) for node, role in zip(nodes[::step], ("prefill", "decode"), strict=True))
@@ -97,7 +99,7 @@ def test_caches_move_through_the_rings_of_an_old_and_a_new_node(nodes, step):
         move([prefill], [decode], 101, prefix=7)
 
 
-@with_the_last_release
+@with_the_third_release
 @pytest.mark.parametrize("step", [1, -1], ids=["old prefill", "old decode"])
 @pytest.mark.parametrize(("old_name", "setting", "want"), [("a", "0", 4), ("z", "0", 4), ("z", "32", 32)])  # the smaller name dials
 def test_many_ranks_share_a_tcp_link_with_an_old_node(release, short_path, monkeypatch, old_name, setting, want, step):
@@ -113,7 +115,7 @@ def test_many_ranks_share_a_tcp_link_with_an_old_node(release, short_path, monke
         assert "refused" not in old.log.read_text()
 
 
-@with_the_last_release
+@with_the_third_release
 @pytest.mark.parametrize("step", [1, -1], ids=["old prefill", "old decode"])
 def test_a_grant_that_is_too_long_for_an_old_node_fails_on_both_sides(nodes, step):
     prefill, decode = (RingSide(node, role, 0, **SHAPE) for node, role in zip(nodes[::step], ("prefill", "decode"), strict=True))

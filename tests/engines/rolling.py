@@ -27,8 +27,7 @@ from .report import Skip
 from .requests import Answer, get, post
 from .verdicts import counted
 
-# The release before this one, 0.6.0.
-RELEASE = "0042b5e3"
+RELEASE = (ROOT / "tests" / "released" / "last-release").read_text().strip()
 # Release 0.2.0, the first whose servers work with later ones. python/tests/test_agreement.py has its values. Its servers cannot sum.
 OLDEST = "6aff6d24"
 # The prompts that are sent at once. They end near the boundaries of pages, and the longest have several chunks.

@@ -48,7 +48,8 @@ def plain(lab: Lab) -> str:
         check_arrived(servers.decode, answer.content["meta_info"]["id"])
 
     for server in (servers.prefill, servers.decode):  # the answer to this update cannot say that it has failed
-        assert (answer := server.admin("update_weight_version", new_version="v2")).status == HTTPStatus.OK, str(answer)
+        answer = server.admin("update_weight_version", new_version="v2")
+        assert answer.status == HTTPStatus.OK, str(answer)
     for answer in servers.ask(asked[0]):
         assert answer.tokens is None and "the weights differ" in str(answer.content), str(answer)
     lab.stop()

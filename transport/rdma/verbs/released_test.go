@@ -16,17 +16,20 @@ import (
 	"kvferry/tests/support/extent"
 )
 
-// releases lists the commits whose nodes must pair with those of this source.
-var releases = []struct{ number, commit string }{{"0.2.0", "6aff6d24"}, {"0.3.0", "ca8be02a"}, {"0.4.0", "32c65dc3"}}
+// oldestRelease is 0.2.0, the first whose servers work with later ones.
+const oldestRelease = "6aff6d24"
 
 // A released node and a new one move right bytes over RDMA, whichever of them dials and whichever sends. Both are
 // processes, on a stand-in for libibverbs.
 func TestAReleasedNodePairsWithANewOne(t *testing.T) {
 	extent.Rare(t, "it builds earlier releases")
 	extent.Long(t, "it builds programs")
-	for _, r := range releases {
-		t.Run(r.number, func(t *testing.T) { pairWithRelease(t, r.commit) })
+	last, err := os.ReadFile("../../../tests/released/last-release")
+	if err != nil {
+		t.Fatal(err)
 	}
+	t.Run("oldest", func(t *testing.T) { pairWithRelease(t, oldestRelease) })
+	t.Run("last", func(t *testing.T) { pairWithRelease(t, string(bytes.TrimSpace(last))) })
 }
 
 func pairWithRelease(t *testing.T, release string) {
