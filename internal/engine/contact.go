@@ -80,6 +80,9 @@ func (m *Machine) pollContact(q *request) {
 	if fails || !q.contactFailed() || !m.prefills.unknown(q.from) || m.config.Naming.Contacts.Met(q.from.Contact) {
 		q.unmet = err
 	}
+	if errors.Is(q.unmet, ErrHeldBack) && m.now.Sub(q.since) < heldBackMost {
+		q.meetBy = m.now.Add(meetWait)
+	}
 	if m.meant(q.from) == "" && !errors.Is(q.unmet, ErrRefused) {
 		m.outwaitPause(q)
 	}

@@ -98,8 +98,9 @@ func (f *largeFleet) serve(pause time.Duration) {
 	running.Wait()
 }
 
+// The rate limit lets the node dial fewer servers than these within the wait for a pair.
 func TestANewDecodeServerServesABurstForServersThatHaveNeverMet(t *testing.T) {
-	testLargeFleet(t, 48, func(*harness.Cluster, string, *node.Config) {}, func(f *largeFleet) { f.serve(0) })
+	testLargeFleet(t, 64, func(*harness.Cluster, string, *node.Config) {}, func(f *largeFleet) { f.serve(0) })
 }
 
 func TestCardsThatDoNotAnswerDelayNoOtherHandshake(t *testing.T) {
