@@ -211,6 +211,22 @@ def test_another_server_of_the_folder_is_a_seed_too(machine: Host) -> None:
     assert re.findall(r'node started.*"gossip": "([0-9.]+)', log.read_text()) == ["10.2.0.1"] * 2
 
 
+def test_a_node_restarts_at_its_address_after_the_other_server_has_gone(machine: Host) -> None:
+    code = f"""
+import signal, subprocess
+other = "from kvferry import node; node.for_server('10.2.0.1', 2); print(flush=True); input()"
+other = subprocess.Popen([sys.executable, "-c", other], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+other.stdout.readline()
+{ON_ALL["sglang"]}
+other.kill(), other.wait()
+(keeper,) = node._keepers.values()
+os.kill(int(keeper._file.read_text().split()[0]), signal.SIGKILL)
+"""
+    log = machine.run(code, FOUND="10.1.0.1")
+    until(lambda: len(re.findall("node started.*}", log.read_text())) == 3)
+    assert re.findall(r'node started.*"gossip": "([0-9.]+)', log.read_text()) == ["10.2.0.1"] * 3
+
+
 def test_an_advertised_port_goes_with_the_users_address(machine: Host) -> None:
     log = machine.run(ON_ALL["sglang"], FOUND="10.9.0.1", SGLANG_HOST_IP="10.9.0.1", KVFERRY_ADVERTISE=":17946")
     assert started(log)["gossip"] == "10.9.0.1:17946"

@@ -90,7 +90,7 @@ def _keeper(name: str, host: str, defaults: Mapping[str, str]) -> Keeper:
     elif not defaults.get("advertise"):
         is_specific = host not in hosts.WILDCARDS and not hosts.is_loopback(host)  # then KVFERRY_BIND only fixes the ports
         beside = hosts.routes(others(_folder(), name))  # the host's other servers are seeds too
-        defaults["advertise"] = host if is_specific and not routed else hosts.fallback(address, routed + beside, found)
+        defaults["advertise"] = host if is_specific and not routed else hosts.fallback(address, routed, found, beside)
     if is_only_port and (chosen := defaults["advertise"]):
         defaults["advertise"] = (f"[{chosen}]" if ":" in chosen else chosen) + settings.pop("advertise")
     try:

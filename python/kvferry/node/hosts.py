@@ -37,14 +37,20 @@ def routes(seeds: Iterable[str]) -> list[str]:
     return [source for name in names for address in _addresses(name) if (source := _source(address))]
 
 
-def fallback(listener: str, routed: Iterable[str], found: Iterable[str]) -> str:
+def fallback(listener: str, routed: Iterable[str], found: Iterable[str], beside: Iterable[str] = ()) -> str:
     """Returns what a node on a wildcard advertises unless the user says otherwise, or "" if the node chooses.
 
     routed: the result of `routes` for its seeds. found: that of `own` for the engine's address.
+    beside: that of `routes` for the host's other servers. The node cannot be left to choose by those: they may be gone when it restarts.
     """
-    if any(version(source) <= version(listener) for source in routed):  # a node on :: also takes a route of IPv4
+
+    def fits(source: str) -> bool:
+        return version(source) <= version(listener)  # a node on :: also takes a route of IPv4
+
+    if any(map(fits, routed)):
         return ""
-    return next((address for address in found if version(address) == version(listener)), "")
+    candidates = [*filter(fits, beside), *(address for address in found if version(address) == version(listener))]
+    return candidates[0] if candidates else ""
 
 
 def _addresses(host: str) -> list[str]:
