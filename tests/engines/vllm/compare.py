@@ -163,7 +163,7 @@ def _fleets(lab: Lab) -> Iterator[list[Fleet]]:
 
 
 def compare(lab: Lab) -> str:
-    """Prints the tables of docs/performance.md. No request may fail or be recomputed, and KVFerry may move little more than NIXL."""
+    """Prints times and CPU times beside NIXL. No request may fail or be recomputed, and KVFerry may move little more than NIXL."""
     rounds = {case: list[tuple[Result, Result]]() for case in CASES}  # NIXL's and KVFerry's
     for run in range(RUNS):
         with _fleets(lab) as fleets:
