@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvferry/messages"
 )
 
 // script runs scenario commands, separated by semicolons, and returns their trace.
@@ -42,6 +44,21 @@ func TestARoomMayBeginAtAnyMomentWhileALinkGoesIdle(t *testing.T) {
 		if len(woke) != 2 {
 			t.Errorf("want messages both before and after the link goes idle: %v", woke)
 		}
+	}
+}
+
+// A recall is repeated and answered only while its link is up. A stopped engine may delay the answer for long.
+func TestRecallsKeepALinkUpAfterItsLastRoom(t *testing.T) {
+	w := newHarness()
+	script(t, w, idlePair+"; say p d; run 100ms; trace link")
+	for range 10 {
+		w.nodes["p"].step(w.nodes["d"].id, Submit{Body: &messages.Ring{Body: &messages.Ring_Recall{Recall: &messages.RingRecall{}}}})
+		if got := script(t, w, "run 500ms; show"); strings.Count(got, "#1: up\n") != 2 || strings.Contains(got, "idle") {
+			t.Fatalf("during the recalls: want both ends up, got\n%s", got)
+		}
+	}
+	if got := script(t, w, "run 5s; show"); strings.Count(got, "#1: idle\n") != 2 {
+		t.Errorf("after the recalls: want both ends idle, got\n%s", got)
 	}
 }
 
