@@ -162,6 +162,29 @@ func TestALinkThatIsUnusedOrCarriesBytesIsNotGivenUp(t *testing.T) {
 	}
 }
 
+func TestAnUnheardLinkThatComesUpJustInTimeIsNotGivenUp(t *testing.T) {
+	x := newTwoProviders(t, "100h", "stalls")
+	l := x.p.links[x.d.id]
+	x.cut[[2]string{"p", "d"}] = true
+	for range 100 {
+		x.d.submit(x.p.id)
+		x.run(100 * time.Millisecond)
+	}
+	lostAt := l.lostAt()
+	if lostAt.IsZero() {
+		t.Fatal("the link has no outage")
+	}
+	for lostAt.Sub(x.now) > l.c.Limits.PingEvery {
+		x.d.submit(x.p.id)
+		x.run(100 * time.Millisecond)
+	}
+	clear(x.cut)
+	x.p.step(x.d.id, Disconnected{Generation: x.p.up[x.d.id]})
+	if lost := x.lostAfter(func() {}); len(lost) > 0 {
+		t.Errorf("the link was given up %v after it was mended", lost)
+	}
+}
+
 func TestAProviderThatComesBackSickIsLeftForOneThatFailedWithIt(t *testing.T) {
 	eachSilence(t, func(x *twoProviders, fallSilent func()) {
 		x.p.links[x.d.id].failed["mem"] = x.now
