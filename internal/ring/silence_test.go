@@ -6,7 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/transport/rdma"
 )
 
 // tickUntilFailed lets time pass at the sender until a room has failed.
@@ -44,6 +46,44 @@ func TestASilentLinkIsNotTakenForALateEngine(t *testing.T) {
 		w.tickUntilFailed(r)
 		if !strings.Contains(fmt.Sprint(r.err), c.want) || w.now.Round(5*time.Second) != c.after {
 			t.Errorf("%s: got %v after %v, want %q after %v", name, r.err, w.now, c.want, c.after)
+		}
+	}
+}
+
+func TestSilentProbesAreRepeatedLongerIfTheRingIsForbidden(t *testing.T) {
+	const provider, silence = "verbs", 5 * time.Second
+	for noRing, want := range map[bool]time.Duration{false: silence, true: barredPatience} {
+		w := newWorld(t, 50, 50, 50)
+		w.frozen = true
+		w.describe = func(r *messages.Region) { r.NoRing = noRing }
+		p := w.room("p", "d", 0).post
+		p.Copies = []kv.Copy{oneRow(layer(0), layer(0), writeBytes)}
+		for _, cache := range []*messages.Region{p.Source.Regions[0], p.Target.Regions[0]} {
+			cache.Device = true
+			cache.Keys = []*messages.RegionKey{{Provider: provider, Region: 7}}
+		}
+		var probe uint64
+		var failedAt time.Duration
+		w.takes = func(_ *Machine, effect Effect) bool {
+			switch e := effect.(type) {
+			case Move:
+				probe = e.Part
+			case Probed:
+				failedAt = w.now.Round(silence)
+			}
+			return false
+		}
+		for ; failedAt == 0 && w.now < interruptedFor; w.now += silence {
+			for i, m := range []*Machine{w.receiver, w.sender} {
+				w.step(m, Fenced{Node: nodes[i]})
+				w.step(m, Connect{Node: nodes[i], Provider: provider})
+			}
+			w.step(w.sender, p)
+			w.run()
+			w.step(w.sender, Moved{Part: probe, Outcome: rdma.Unknown, Err: rdma.ErrSilent})
+		}
+		if failedAt != want {
+			t.Errorf("ring forbidden: %v: the probe fails %v after its first silence (0s: never), want %v", noRing, failedAt, want)
 		}
 	}
 }
