@@ -27,6 +27,7 @@ var bugs = []string{
 	"gossip-is-fence",
 	"gone-not-fenced",
 	"grant-ids-reused",
+	"grant-of-other-room",
 	"no-tombstone",
 	"open-grants-dropped",
 	"pair-kept",

@@ -17,6 +17,7 @@ var bugMutations = []mutation{
 	{name: "gossip-is-fence", bug: "gossip-is-fence", rule: "pairing: a peer that gossip declares dead is not fenced"},
 	{name: "gone-not-fenced", bug: "gone-not-fenced", rule: "draining: open grants of a detached engine are not fenced", why: "it shows only if a write is lost just at the detach, on a session that stays up; TestOpenGrantsOfAnEngineThatIsGoneAreFenced covers it"},
 	{name: "grant-ids-reused", bug: "grant-ids-reused", rule: "opening: grant IDs repeat"},
+	{name: "grant-of-other-room", bug: "grant-of-other-room", rule: "transport: a write lands under a grant that its writer has for another room"},
 	{name: "no-tombstone", bug: "no-tombstone", rule: "draining: a room that failed leaves no tombstone"},
 	{name: "open-grants-dropped", bug: "open-grants-dropped", rule: "draining: rooms do not learn which grants a fence left open"},
 	{name: "pair-kept", bug: "pair-kept", rule: "pairing: an engine ignores the end of a pairing", why: "rooms still learn of the lost engine, or time out"},

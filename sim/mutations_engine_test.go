@@ -184,4 +184,8 @@ var engineMutations = []mutation{
 		name: "only-first-rank-asked", rule: "drops: only the first prefill rank learns of a request that waits at a naming engine",
 		edits: []edit{{"internal/engine/inquiry.go", "m.now.Sub(q.since) >= q.allRanksAfter", "q.allRanksAfter == 0"}},
 	},
+	{
+		name: "sibling-is-self", rule: "pairing: an engine takes the loss of another rank for its own",
+		edits: []edit{{"internal/engine/router_link.go", "if ev.Engine == t.self {", "if ev.Engine.Instance == t.self.Instance {"}},
+	},
 }

@@ -118,4 +118,12 @@ var namingMutations = []mutation{
 		name: "value-not-sent", rule: "outcome: Done does not carry the value",
 		edits: []edit{{"transfer/sender_write.go", "\t\t\t\tdone.Value = []byte(s.chunks[len(s.chunks)-1].Value)\n", ""}},
 	},
+	{
+		name: "granted-twice", rule: "opening: a sender repeats Granted",
+		edits: []edit{{"transfer/sender_own.go", "if s.granted || !s.announced", "if !s.announced"}},
+	},
+	{
+		name: "number-is-handle", rule: "rooms: a room number that is in use counts as a repeated handle",
+		edits: []edit{{"internal/engine/naming.go", "other := n.m.handles[q.handle];", "other := n.m.requests[q.id];"}},
+	},
 }

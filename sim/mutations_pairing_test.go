@@ -149,4 +149,8 @@ var directoryMutations = []mutation{
 		name: "held-for-ever", rule: "pairing: a claimant is not admitted when the holder of its address dies",
 		edits: []edit{{"cluster/view.go", "return v.settle([]Event{Down{old.Member, g.Reason}})", "return []Event{Down{old.Member, g.Reason}}"}},
 	},
+	{
+		name: "every-node-too-old", rule: "pairing: every node counts as too old for a cache that needs a later protocol",
+		edits: []edit{{"pairing/version.go", "return c.OldNode }); i >= 0", "return true }); i >= 0"}},
+	},
 }

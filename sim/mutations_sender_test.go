@@ -159,4 +159,8 @@ var senderMutations = []mutation{
 		name: "no-linger-limit", rule: "deadlines: an ended room repeats its messages without a limit",
 		edits: []edit{{"transfer/party.go", "return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.lingerBy.isSet() {\n\t\tp.lingerBy.set(p.now.Add(time.Hour))\n\t}\n\treturn earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
 	},
+	{
+		name: "unpin-twice", rule: "draining: the sender of a complete room releases its sources twice",
+		edits: []edit{{"transfer/sender_end.go", "s.conclude(o, false)\n\t\ts.unpin()", "s.conclude(o, false)\ns.unpin()\ns.emit(UnpinSources{})"}},
+	},
 }

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -43,6 +44,10 @@ func (sim *simulation) land(q *piece, s *session, other *process, answer func(rd
 		}
 	}
 	g := c.grant(q.write.grant)
+	if sim.bug("grant-of-other-room") {
+		wrong := func(o *grant) bool { return !o.revoked && o.writer == s.nic.p.id && o.room.id != q.write.room.id }
+		g = cmp.Or(find(c.grants, wrong), g)
+	}
 	if other.stopped && !other.dead && sim.plan.nic != remote { // the receiver places the bytes when it resumes
 		sim.after(50*time.Millisecond, func() { sim.land(q, s, other, answer) })
 		return
