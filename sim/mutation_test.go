@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -128,6 +129,40 @@ func TestMutationsBreakTheirRules(t *testing.T) {
 	}
 	close(left)
 	workers.Wait()
+}
+
+// A rule that no mutation breaks may have stopped checking anything. TestMutationsBreakTheirRules confirms what seedsFile records.
+func TestEachRuleIsBrokenByAMutation(t *testing.T) {
+	rules := documentedRules(t)
+	results := readFindings(t)
+	broken := map[string]bool{}
+	for _, m := range mutations() {
+		rule := results.found[m.name].rule
+		broken[rule] = true
+		if rule != "" && !slices.Contains(rules, rule) {
+			t.Errorf("%s breaks %s, which doc.go does not list", m.name, rule)
+		}
+	}
+	for _, rule := range rules {
+		if !broken[rule] {
+			t.Errorf("%s lists no mutation that breaks %s: add one that breaks it before any other rule", seedsFile, rule)
+		}
+	}
+}
+
+// documentedRules returns the names in the section "Rules" of the package comment.
+func documentedRules(t *testing.T) (rules []string) {
+	t.Helper()
+	doc, err := os.ReadFile("doc.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(doc), "// # Rules\n")
+	section, _, _ = strings.Cut(section, "// # ")
+	for _, item := range regexp.MustCompile(`(?m)^//   - ([^:]+):`).FindAllStringSubmatch(section, -1) {
+		rules = append(rules, strings.Split(item[1], ", ")...)
+	}
+	return rules
 }
 
 // Every edit matches the sources exactly once, and the result parses.
