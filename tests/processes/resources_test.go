@@ -138,7 +138,6 @@ func TestASignalEndsAProcessInTime(t *testing.T) {
 			}
 			time.Sleep(5 * time.Millisecond)
 		}
-		t.Logf("rejoined after %v", time.Since(since))
 		link(t, nil, b.logged, 1)
 	}
 	stop(b, 1)
