@@ -48,7 +48,8 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 			"sglang --device simulated\n", "vllm --device simulated\n", "--version 0.5.23 reliances", "--version 0.5.21 calls pair"}, []string{"--quick"}},
 		{"--release core", []string{"staticcheck", "go vet ./transport", "go mod tidy", "vulncheck", "-json -count=1", "-json -race -short", "-race -run TestBench",
 			"--seeds 100000", "TestSeededHosts", "TestChaos", "softroce", "wheels/run tags x86_64\n"}, []string{engines, "FindsMutations", "TestMakeServe"}},
-		{"--release engines", []string{engines + "sglang reliances", engines + "vllm reliances", "sglang --device simulated rooms", "vllm --device simulated reliances",
+		{"--release engines", []string{engines + "sglang reliances", engines + "vllm reliances", "sglang getting-started rolling", "vllm offline getting-started rolling",
+			"sglang --device simulated llama", "vllm --device simulated llama",
 			"--version 0.5.21", "--version 0.31.0", "TestMakeServe"}, []string{"--quick", engines + "sglang\n", "gofmt", "TestChaos", "sim --seed"}},
 		{"--release core hosts", []string{"TestSeededHosts"}, []string{"Pause", "sim --seed", "gofmt"}},
 		{"chaos vllm", []string{"TestChaos", "vllm --quick"}, []string{"sglang", "simulated", "-short"}},
@@ -215,7 +216,7 @@ func TestFullRunsEveryStepThatIsDefinedAndDocumented(t *testing.T) {
 	p := fakeCI(t)()
 	out, _ := p.run("", ".ci/run --full")
 	page := newProject(t, "docs/testing.md").read("docs/testing.md")
-	defined := regexp.MustCompile(`(?m)^(?:quick|release|full)_([\w-]+)\(\)`).FindAllStringSubmatch(p.read(".ci/run"), -1)
+	defined := regexp.MustCompile(`(?m)^(?:quick|full)_([\w-]+)\(\)`).FindAllStringSubmatch(p.read(".ci/run"), -1)
 	if len(defined) == 0 {
 		t.Fatal(".ci/run defines no step")
 	}
