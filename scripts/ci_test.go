@@ -44,7 +44,7 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 			engines + "vllm --install --device simulated", "go list -race", "sim --seed", engines + "sglang --quick", engines + "vllm --quick", "sglang --device simulated --quick", "vllm --device simulated --quick"},
 			[]string{"TestChaos", "TestMakeServe", "softroce", "./sim ", "--version", "--peer", "go vet ./transport"}},
 		{"--full", []string{"-json -count=1", "TestMakeServe -v -count=1 -serve", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",
-			"staticcheck", "--lint", "go vet ./transport", "-all -v -count=1", "FindsMutations -count=1",
+			"staticcheck", "--lint", "go vet ./transport", "-all -v -count=1", "FindsMutations|TestMutationsBreakTheirRules -count=1",
 			"sglang --device simulated\n", "vllm --device simulated\n", "--version 0.5.23 reliances", "--version 0.5.21 calls pair"}, []string{"--quick"}},
 		{"--release core", []string{"staticcheck", "go vet ./transport", "go mod tidy", "vulncheck", "-json -count=1", "-json -race -short", "-race -run TestBench",
 			"--seeds 100000", "TestSeededHosts", "TestChaos", "softroce", "wheels/run tags x86_64\n"}, []string{engines, "FindsMutations", "TestMakeServe"}},

@@ -1,14 +1,13 @@
 package sim
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"os"
 	"regexp"
-	"runtime"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -98,37 +97,44 @@ func TestSimulationFindsMutations(t *testing.T) {
 	results.check(t)
 }
 
-// Each mutation breaks the rule that resultsFile names. The test tries the recorded seed first.
+// Each recorded rule is broken by one of its mutations. With KVFERRY_MUTATIONS=1, every mutation must break its own.
+// Recorded seeds save the search, which takes half an hour after a change that alters the runs. -rewrite records the new ones.
 func TestMutationsBreakTheirRules(t *testing.T) {
 	extent.Long(t, "builds the simulator once more")
 	binary := buildMutations(t, variants(), "build", "./sim/testdata/mutated")
 	results := readFindings(t)
-	results.check(t)
-	var left = make(chan mutation)
-	var workers sync.WaitGroup
-	for range runtime.GOMAXPROCS(0) {
-		workers.Go(func() {
-			for m := range left {
-				want, ok := results.found[m.name]
-				if !ok || want.rule == "" {
-					continue
-				}
-				if got := binary.run(t, m.together(), want.seed, 1); got.rule == want.rule {
-					continue
-				}
-				if seed := binary.search(t, m.together(), want.rule); seed == 0 {
-					t.Errorf("%s breaks %s in none of %d seeds, although %s lists that rule: %s", m.together().name, want.rule, mutationSeeds, resultsFile, rewriteHint)
-				} else {
-					t.Logf("%s breaks %s on seed %d, but %s lists seed %d: %s", m.together().name, want.rule, seed, seedsFile, want.seed, rewriteHint)
-				}
-			}
-		})
-	}
+	var outdated []mutation
+	broken := map[string]bool{}
 	for _, m := range mutations() {
-		left <- m
+		want := results.found[m.name]
+		if want.rule == "" {
+			continue
+		}
+		got := binary.run(t, m.together(), want.seed, 1)
+		if got.rule == want.rule {
+			broken[want.rule] = true
+		} else {
+			outdated = append(outdated, m)
+		}
 	}
-	close(left)
-	workers.Wait()
+	t.Logf("%d seeds are outdated", len(outdated))
+	// The mutations that were found soonest come first.
+	slices.SortStableFunc(outdated, func(a, b mutation) int { return cmp.Compare(results.found[a.name].seed, results.found[b.name].seed) })
+	for _, m := range outdated {
+		want := results.found[m.name]
+		if broken[want.rule] && os.Getenv("KVFERRY_MUTATIONS") == "" {
+			continue
+		}
+		seed := binary.search(t, m.together(), want.rule)
+		if seed == 0 {
+			t.Errorf("%s breaks %s in none of %d seeds, although %s lists that rule: %s", m.together().name, want.rule, mutationSeeds, resultsFile, rewriteHint)
+			continue
+		}
+		t.Logf("%s breaks %s on seed %d", m.together().name, want.rule, seed)
+		broken[want.rule] = true
+		results.found[m.name] = finding{seed: seed, rule: want.rule}
+	}
+	results.check(t)
 }
 
 // A rule that no mutation breaks may have stopped checking anything. TestMutationsBreakTheirRules confirms what seedsFile records.
