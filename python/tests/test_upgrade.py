@@ -175,6 +175,9 @@ assert room.wait(30) and room.state is State.COMPLETE, room
 
 @with_each_release
 def test_the_old_package_sends_through_a_new_node_to_a_ring(release, nodes, short_path):
+    builder = release / "python" / "wheel" / "build_library.py"
+    if builder.exists():  # the first release has no native library
+        subprocess.run([sys.executable, builder], cwd=release, check=True)
     other = Node(short_path, "other", [nodes[1].address])
     cache = np.zeros((LAYERS, PAGES, TOKENS, HEADS, ELEMENTS), np.float32)
     try:
