@@ -152,7 +152,8 @@ func (f *fleet) gpu(prefill bool) *named.GPU {
 	}
 	g.Links.Id = both[1]
 	thread := make(chan struct{}, 1)
-	g.Driver = func(engine.Map) error {
+	g.Driver = func(order engine.Map) error {
+		time.Sleep(time.Duration(order.ID)) // each order has a goroutine here, but a real engine keeps their sequence
 		thread <- struct{}{}
 		time.Sleep(f.mapTakes)
 		<-thread
