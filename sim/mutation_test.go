@@ -118,7 +118,7 @@ func TestMutationsBreakTheirRules(t *testing.T) {
 		}
 	}
 	t.Logf("%d seeds are outdated", len(outdated))
-	// The mutations that were found soonest come first.
+	// A low recorded seed suggests a short search.
 	slices.SortStableFunc(outdated, func(a, b mutation) int { return cmp.Compare(results.found[a.name].seed, results.found[b.name].seed) })
 	for _, m := range outdated {
 		want := results.found[m.name]
