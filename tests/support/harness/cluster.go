@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -172,6 +173,8 @@ func (w *Cluster) Close() {
 		}
 	}
 	time.Sleep(40 * time.Second) // virtual: probes, throttles and tombstones end
+	// A slow engine has gone on with its orders. Only this tells the race detector that it has ended before its memory is freed.
+	synctest.Wait()
 }
 
 // Attach attaches one rank of an instance to a node, with memory of its own.
