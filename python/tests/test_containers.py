@@ -19,6 +19,8 @@ from kvferry import NodeError, node
 from kvferry.node import hosts
 from kvferry.vllm import host
 
+pytestmark = pytest.mark.slow
+
 # Two networks and no default route, so a node cannot guess its address.
 NETWORK = """
 link set lo up

@@ -8,12 +8,14 @@ import (
 
 	"kvferry/internal/codes"
 	"kvferry/internal/engine"
+	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )
 
 const backlog = 4 * time.Minute
 
 func TestABacklogThatMovesFailsNothing(t *testing.T) {
+	extent.Slow(t)
 	for _, p := range []plugin{vllm, vllmAtOnce, sglang} {
 		for _, path := range allPaths {
 			for _, decodes := range [][]int{{2}, {1, 2, 2, 4}} {
@@ -135,6 +137,7 @@ func TestAPrefillGPUThatHangsEndsItsBacklogSoon(t *testing.T) {
 }
 
 func TestALinkThatCarriesNothingEndsItsBacklogSoon(t *testing.T) {
+	extent.Slow(t)
 	for _, path := range networkPaths {
 		for _, decodes := range [][]int{{2}, {1, 2, 2, 4}, {1, 1, 1, 1, 1, 1}} {
 			for _, after := range []time.Duration{0, 2 * time.Second} {

@@ -3,9 +3,12 @@ package backlog
 import (
 	"testing"
 	"time"
+
+	"kvferry/tests/support/extent"
 )
 
 func TestEqualRoomsEndInTheOrderOfTheirArrival(t *testing.T) {
+	extent.Slow(t)
 	const gap = time.Microsecond
 	for _, path := range allPaths {
 		for _, tp := range []int{1, 2, 4} {
