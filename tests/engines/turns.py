@@ -11,16 +11,19 @@ from .report import Skip
 
 # A whole number. The Go tests read it too. Without it, all cases run.
 VARIABLE = "KVFERRY_TEST_TURN"
-# This many consecutive numbers run every case.
+# This many consecutive numbers run every case, unless a list asks for more turns.
 TURNS = 4
 
 Case = TypeVar("Case")
 
 
-def in_turn(cases: Sequence[Case]) -> list[Case]:
-    """Returns the cases whose turn it is. Neighbors are often alike, so they have different turns."""
+def in_turn(cases: Sequence[Case], turns: int = TURNS) -> list[Case]:
+    """Returns the cases whose turn it is. Neighbors are often alike, so they have different turns.
+
+    turns: this many consecutive numbers run every case.
+    """
     turn = _turn()
-    return list(cases if turn is None else cases[turn % TURNS :: TURNS])
+    return list(cases if turn is None else cases[turn % turns :: turns])
 
 
 def has_turn(name: str) -> bool:
