@@ -34,6 +34,7 @@ class Recipe:
     decode: str
     gpus: tuple[str, str] = ("h100", "h100")  # of prefill and of decode
     refused: str = ""  # words that the refusal must contain; "": the cache must move
+    unchecked: str = ""  # words with which `kvferry check` must list the refusal under "Not checked", if it gives no reason
 
 
 def read(engine: str) -> list[Recipe]:
@@ -49,23 +50,26 @@ def read(engine: str) -> list[Recipe]:
     ]
 
 
-def disagreement(program: Path | str, recipe: Recipe, refusal: str) -> str:
+def disagreement(program: Path | str, recipe: Recipe, refusal: str, config: Path | str = "") -> str:
     """Returns what is wrong with a plug-in's verdict or with that of `kvferry check`, or "".
 
     refusal: why a server did not start or the two did not pair; "": the cache moved.
+    config: the test model's config.json or its folder, which `kvferry check` gets in place of the model's name.
     """
     if bool(refusal) != bool(recipe.refused) or recipe.refused not in refusal:
         return f"{recipe.id}: got {refusal or 'no refusal'}, want {f'a refusal with {recipe.refused!r}' if recipe.refused else 'none'}"
-    flags = {"engine": recipe.engine, "model": recipe.model, "prefill-flags": recipe.prefill, "decode-flags": recipe.decode}
+    flags = {"engine": recipe.engine, "model": config or recipe.model, "prefill-flags": recipe.prefill, "decode-flags": recipe.decode}
     flags |= dict(zip(("prefill-gpu", "decode-gpu"), recipe.gpus, strict=True))
     command = [str(program), "check", "-o", "json", *(f"--{name}={value}" for name, value in flags.items())]
     done = subprocess.run(command, check=False, capture_output=True, text=True)
     if done.returncode not in (0, 2):
         return f"{recipe.id}: kvferry check failed: {done.stderr.strip()}"
-    reasons = [reason["text"] for reason in json.loads(done.stdout)["reasons"]]
-    if bool(reasons) != bool(refusal):
-        return f"{recipe.id}: kvferry check says {reasons or 'that they work together'}, the plug-in {refusal or 'moves the cache'}"
-    return ""
+    verdict = json.loads(done.stdout)
+    reasons, unchecked = [reason["text"] for reason in verdict["reasons"]], verdict.get("unchecked", [])
+    left_open = bool(recipe.unchecked) and any(recipe.unchecked in text for text in unchecked)
+    agrees = bool(reasons) == bool(refusal) or (left_open and not reasons)
+    said = reasons or f"that they work together, and has not checked {unchecked}"
+    return "" if agrees else f"{recipe.id}: kvferry check says {said}, the plug-in {refusal or 'moves the cache'}"
 
 
 def summary(public: Sequence[Recipe], own: Sequence[Recipe]) -> str:
