@@ -51,6 +51,40 @@ func TestMatchRefusesEveryDifferenceByName(t *testing.T) {
 	}
 }
 
+func TestUnlikeRowsGetAdviceThatFitsTheirCause(t *testing.T) {
+	pages := func(tokens uint32, facts ...Fact) *Instance {
+		d := attentionOf(2, 2, 1)
+		d.PageTokens, d.Model.Facts = 2048, facts
+		d.edit("k", func(c *Component) { c.RowTokens, c.OpenRow, c.HeadBytes = tokens, true, 2*uint64(tokens) })
+		return mustInstance(t, d)
+	}
+	compressed := func(tokens uint32) *Instance {
+		i := pages(tokens)
+		i.Model.component("k").OpenRow = false
+		return i
+	}
+	for name, tc := range map[string]struct {
+		prefill, decode *Instance
+		want            string
+	}{
+		"larger pages at decode":  {pages(256), pages(2048), "give both sides --block-size 2048"},
+		"larger pages at prefill": {pages(1024), pages(64), "give both sides --block-size 1024"},
+		"another layout":          {pages(256, Fact{"layout of k", "a"}), pages(512, Fact{"layout of k", "b"}), "--block-size 512"},
+		"another flag":            {pages(64), pages(512, Fact{"--decode-context-parallel-size", "8"}), "first make the flags equal"},
+		"compressed rows":         {compressed(4), compressed(128), "compress it alike"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var text string
+			for _, r := range Match(tc.prefill, tc.decode).Reasons() {
+				text += r.Text + "\n"
+			}
+			if !strings.Contains(text, tc.want) || strings.Contains(text, "check the head size") {
+				t.Errorf("got %q, want %q and no advice on the head size", text, tc.want)
+			}
+		})
+	}
+}
+
 func TestMatchGivesAllReasonsInOneOrder(t *testing.T) {
 	d := attentionOf(6, 4, 2)
 	d.Model.ID, d.Model.Revision = "other", "9"
