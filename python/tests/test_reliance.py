@@ -179,6 +179,7 @@ def test_a_class_is_located_where_it_has_moved(source):
     ("ours", "theirs", "want"),
     [
         ("pass", "Theirs", {"begin": "is abstract", "limit": "is overridden by Theirs", "extra": f"is used at {LOOP}.step:2"}),
+        ("begin = extra = 0", "Hooks Theirs", {"limit": "is overridden by Theirs"}),
         ("begin = limit = extra = 0", "Theirs", {}),
         ("begin = extra = 0", "Gone", {"*": f"cannot be compared with {HOOKS}.Gone, which is gone"}),
     ],
@@ -186,7 +187,8 @@ def test_a_class_is_located_where_it_has_moved(source):
 def test_what_the_engine_overrides_or_calls_and_the_plugin_lacks_is_new(source, tmp_path, ours, theirs, want):
     (tmp_path / "plugin").mkdir()
     (tmp_path / "plugin" / "own.py").write_text(f"class Ours:\n    {ours}")
-    part = Counterpart(("plugin.own", "Ours"), (HOOKS, "Hooks"), (HOOKS, theirs), [LOOP], "hooks", {"dead": "nobody calls it"})
+    backends = [(HOOKS, name) for name in theirs.split()]
+    part = Counterpart(("plugin.own", "Ours"), (HOOKS, "Hooks"), backends, [LOOP], "hooks", {"dead": "nobody calls it"})
     assert {gap.name: gap.evidence for gap in part.gaps(source, Source(tmp_path / "plugin")) if not gap.reason} == want
 
 

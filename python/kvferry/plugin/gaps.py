@@ -30,20 +30,22 @@ class Counterpart:
 
     ours: Class
     base: Class  # the engine's interface
-    theirs: Class  # of the engine's own backend
+    theirs: Sequence[Class]  # of the engine's own backends
     callers: Sequence[str]  # the modules and packages that use such objects
     variables: str  # a regular expression for the ends of the expressions by which they name them
     left_out: Mapping[str, str] = field(default_factory=dict)  # members that the plug-in lacks on purpose, each with the reason
 
     def gaps(self, engine: Source, plugin: Source) -> list[Gap]:
-        """Returns what the engine's backend overrides, or the engine demands or calls, and the plug-in's class lacks."""
+        """Returns what the engine's backends override, or the engine demands or calls, and the plug-in's class lacks."""
         own, interface = plugin.members(plugin.find(*self.ours)), engine.members(engine.find(*self.base))
         found = {name: "is abstract" for name, member in interface.items() if _is_abstract(member.node)}
-        if not (backend := engine.members(engine.find(*self.theirs))):
-            found["*"] = f"cannot be compared with {'.'.join(self.theirs)}, which is gone"
-        for name, member in backend.items():
-            if name in interface and member != interface[name]:
-                found.setdefault(name, f"is overridden by {self.theirs[1]}")
+        for theirs in self.theirs:
+            backend = engine.members(engine.find(*theirs))
+            if not backend:
+                found["*"] = f"cannot be compared with {'.'.join(theirs)}, which is gone"
+            for name, member in backend.items():
+                if name in interface and member != interface[name]:
+                    found.setdefault(name, f"is overridden by {theirs[1]}")
         for name, place in self._used(engine):
             if name not in interface:
                 found.setdefault(name, f"is used at {place}")

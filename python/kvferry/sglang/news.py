@@ -19,7 +19,7 @@ _CALLERS = [
 
 def _counterpart(module: str, name: str, variables: str, left_out: Mapping[str, str]) -> Counterpart:
     base, theirs = (f"{_DISAGGREGATION}.base.conn", f"BaseKV{name}"), (f"{_DISAGGREGATION}.mooncake.conn", f"MooncakeKV{name}")
-    return Counterpart((f"kvferry.sglang.{module}", name), base, theirs, _CALLERS, variables, left_out)
+    return Counterpart((f"kvferry.sglang.{module}", name), base, [theirs], _CALLERS, variables, left_out)
 
 
 _FOR_OWN = "SGLang uses it only with its own backends"
