@@ -65,9 +65,9 @@ def held(groups: list[tuple[Group, list[Layer]]], blocks: int = BLOCKS, ranks: i
     return found
 
 
-def joined(groups: list[tuple[Group, list[Layer]]], blocks: int = BLOCKS, turn: int = 1, **more: Any) -> Any:
+def joined(groups: list[tuple[Group, list[Layer]]], blocks: int = BLOCKS, turn: int = 1, place: int = 0, **more: Any) -> Any:
     found = held(groups, blocks, **more)
-    return describe(found, [one.entry for one in found], [group for group, _ in groups], blocks, turn)
+    return describe(found, [one.entry for one in found], [group for group, _ in groups], blocks, turn, place)
 
 
 def layout(tensors: dict[str, Any], layers: dict[str, Any], windows: Any = None, blocks=BLOCKS, block_tokens=ROWS) -> Any:
@@ -236,8 +236,9 @@ def test_two_caches_of_one_layer_are_told_apart() -> None:
         ([layer()], 4, "tokens/4"),
         ([layer(Packed())], ROWS, "tokens/1"),
         ([layer()], 3, "--cp-kv-cache-interleave-size: got 3"),
-        ([layer(Packed())], 1, f"--cp-kv-cache-interleave-size: got 1, want {ROWS}"),
-        ([layer(), layer(Packed())], ROWS, "--decode-context-parallel-size"),
+        ([layer()], 1, "tokens/1"),
+        ([layer(Packed())], 2, f"--cp-kv-cache-interleave-size: got 2, want 1, or {ROWS} times"),
+        ([layer(), layer(Packed())], ROWS, f"--cp-kv-cache-interleave-size: got {ROWS}, want 1 with --decode-context-parallel-size"),
     ],
 )
 def test_ranks_take_turns_of_whole_rows(modules: Any, turn: int, want: str) -> None:
@@ -246,6 +247,65 @@ def test_ranks_take_turns_of_whole_rows(modules: Any, turn: int, want: str) -> N
         assert joined([(Group(ROWS, ranks=2), made)], turn=turn, ranks=2).split == want
     except UnsupportedError as error:
         assert str(error).startswith(want)
+
+
+@pytest.mark.parametrize("place", range(4))
+def test_with_an_interleave_of_1_the_turns_of_whole_pages_count_as_heads(place: int) -> None:
+    """The second group has rows in the same turns. Every rank has all tokens of the third."""
+    modules = [layer(Packed()), layer(), layer()]
+    made = [[Layer(f"layers.{at}.attn", module, spec(tensor()), tensor(), HEADS)] for at, module in enumerate(modules)]
+    found = joined(list(zip([Group(ROWS, ranks=4), Group(ROWS, ranks=4), Group(ROWS)], made, strict=True)), place=place)
+    want = [(4 * HEADS, 4 * ROWS, place * HEADS), *[(4 * HEADS, 4, place * HEADS)] * 2, *[(HEADS, 1, 0)] * 2]
+    assert [(one.heads, one.row_tokens, cache.head_low) for one, cache in zip(found.components, found.caches, strict=True)] == want
+    assert [one.open_row for one in found.components] == [True] * 3 + [False] * 2
+    assert found.is_striped and found.split == "copies" and not any(one.unsplit for one in found.components)
+    assert found.facts["--decode-context-parallel-size at --cp-kv-cache-interleave-size 1"] == f"4 with --block-size {ROWS}"
+
+
+def test_a_stage_without_whole_pages_follows_the_stage_that_has_them() -> None:
+    group = Group(ROWS, ranks=2)
+    rows, pages = (
+        held([(group, [Layer(f"layers.{at}.attn", layer(impl), spec(tensor()), tensor(), HEADS)])])
+        for at, impl in enumerate([Interleaved(), Packed()])
+    )
+    first, second = (describe(own, [one.entry for one in rows + pages], [group], BLOCKS) for own in (rows, pages))
+    assert first.is_striped and (first.components, first.facts) == (second.components, second.facts)
+
+
+def failing(error: Exception) -> Any:
+    return mock.Mock(**{"do_kv_cache_update.side_effect": error})
+
+
+@pytest.mark.parametrize(
+    "error",
+    [AssertionError("Forward context is not set"), KeyError("layers.0.attn"), TypeError("takes 7 arguments"), RuntimeError("shape")],
+)
+def test_a_cache_whose_writer_cannot_be_probed_moves_as_whole_pages(error: Exception, caplog: Any) -> None:
+    tensors = {f"layers.{at}.attn": tensor() for at in range(3)}
+    with caplog.at_level("INFO", "kvferry"):
+        found = layout(tensors, dict.fromkeys(tensors, layer(failing(error))))
+    assert [(one.row_tokens, one.layers) for one in found.components] == [(ROWS, (0, 1, 2))]
+    (line,) = caplog.messages
+    assert "moves as whole pages" in line and str(error) in line
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        MemoryError(),
+        torch.OutOfMemoryError("Tried to allocate 2.00 MiB"),
+        torch.AcceleratorError("an illegal memory access was encountered"),
+        RuntimeError("CUDA error: no kernel image is available for execution on the device"),
+        RuntimeError("CUDA driver error: invalid argument"),
+        RuntimeError("HIP error: invalid device function"),
+        RuntimeError("launch failed with cudaErrorLaunchFailure"),
+        RuntimeError("Triton Error [HIP]: Code: 2"),
+        RuntimeError("DefaultCPUAllocator: can't allocate memory"),
+    ],
+)
+def test_a_lack_of_memory_or_an_error_of_the_driver_stops_the_probe(error: Exception) -> None:
+    with pytest.raises(type(error)):
+        layout({"layers.0.attn": tensor()}, {"layers.0.attn": layer(failing(error))})
 
 
 def test_what_is_not_described_is_refused_by_name() -> None:

@@ -7,7 +7,7 @@ moves the KV cache from prefill to decode servers through KVFerry. vLLM imports 
 
 The connector has a part in the scheduler, which decides, and a part in each worker, which acts. A server starts through these files:
 
-1. loading.py and features.py check vLLM's names, and setup.py its settings. connector.py is the class, and only delegates.
+1. loading.py and features.py check vLLM's names, and setup.py and turns.py its settings. connector.py is the class, and only delegates.
 2. worker/core.py has cache/layout.py describe the worker's tensors, and attaches them to the node.
 
 A request goes through these:

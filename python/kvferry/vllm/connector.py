@@ -9,13 +9,14 @@ import functools
 import logging
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar, cast
 
 from .. import exits
-from . import ahead, features, setup, stats, usage, versions
+from . import ahead, features, setup, stats, turns, usage, versions
 from .callers import caller
 from .calls import Call, Lack, News
+from .params import instance_of
 from .scheduler import owners, prefixes, zeroing
 from .scheduler.core import Scheduler
 from .scheduler.decode import touches_blocks
@@ -89,6 +90,8 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
         if self._is_nested:
             VLLM.require(features.MULTI, "KVFerry inside another connector")
         self._config, self._cache = vllm_config, kv_cache_config
+        if VLLM.has(features.INTERLEAVE) and not VLLM.takes(features.CORE_INTERLEAVES):  # this worker has chosen just now
+            turns.correct(vllm_config)
         self._setup = setup.read(vllm_config, kv_cache_config, self._is_nested)
         self._makes_fills = False  # they need vLLM's KVCacheManager, which an outer connector has to pass on
         self._completes_prefixes = False  # this needs it too
@@ -96,6 +99,8 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
         self._worker: Worker | None = None  # once the cache is ready
         if role.name == "SCHEDULER":
             usage.check_updates(vllm_config, sys.argv)
+            for warning in setup.warnings(vllm_config.kv_transfer_config):
+                log.warning("%s", warning)
             if self._setup.drops_steps:
                 log.warning(
                     "--enable-fault-tolerance: a step that fails takes KVFerry's calls with it. After a recovery, loads may hang "
@@ -119,6 +124,15 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
             return super().kv_cache_access(kv_transfer_config)
         access = VLLM.load("KVCacheAccess")
         return access.REGISTERS | access.EXPORTS_FABRIC
+
+    @classmethod
+    def only_restores_canonical_kv(cls, kv_transfer_config: Any) -> bool:
+        """Obeys MooncakeConnector's key, without which vLLM turns off the kernels for AMD that do not expect NaNs in unused rows.
+
+        A load brings whole pages of an equal layout, or only the rows of the prompt. Prefill's own writer has filled both,
+        unless another connector has loaded them there. Only the operator knows that.
+        """
+        return kv_transfer_config.get_from_extra_config("canonical_kv", False) is True
 
     @classmethod
     def get_required_kvcache_layout(cls, vllm_config: Any) -> str | None:
@@ -258,12 +272,22 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
 
     def on_kv_cache_ready(self) -> None:
         """Attaches the worker. An error propagates, and the server fails to start."""
+        if self._config.parallel_config.prefill_context_parallel_size > 1:
+            self._share_engine_id()
         found = described.read(self._config, self._setup, self._tensors, self._cache)
         with described.together(self._config) as addresses:
             self._worker = Worker(self._config, self._setup, found)
             addresses.append(self._worker.gossip)
         if addresses[0] and len(set(addresses)) > 1:  # the server has several hosts
             self._worker.join(addresses[0])
+
+    def _share_engine_id(self) -> None:
+        """Takes the first worker's engine_id. Each host draws its own, and vLLM shares it only among TP ranks and stages."""
+        transfer = self._config.kv_transfer_config
+        with described.together(self._config) as drawn:
+            drawn.append(transfer.engine_id)
+        transfer.engine_id = drawn[0]
+        self._setup = replace(self._setup, instance=instance_of(drawn[0]))
 
     def get_handshake_metadata(self) -> Contact | None:
         """Returns the address of this worker's node. Before 0.36, MultiConnector would give it to its other connectors too."""

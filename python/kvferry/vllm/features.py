@@ -79,7 +79,7 @@ _REQUESTS: list[Need] = [
 
 _SETTINGS = [
     *members(_CONFIG, "VllmConfig", "kv_transfer_config parallel_config model_config load_config compilation_config"),
-    *members(_CONFIG, "KVTransferConfig", "engine_id is_kv_producer is_kv_consumer get_from_extra_config"),
+    *members(_CONFIG, "KVTransferConfig", "engine_id kv_role is_kv_producer is_kv_consumer get_from_extra_config"),
     *members(_CONFIG, "ParallelConfig", "tensor_parallel_size pipeline_parallel_size world_size nnodes distributed_executor_backend"),
     *members(_CONFIG, "ModelConfig", "model model_weights revision served_model_name max_model_len hf_text_config"),
     *members(_CONFIG, "LoadConfig", "download_dir load_format"),
@@ -168,7 +168,7 @@ _CALLING_WORKERS = [
 RANKS = Feature(
     "several ranks",
     [
-        *defines("vllm.distributed.parallel_state", "get_pp_group get_tp_group"),
+        *defines("vllm.distributed.parallel_state", "get_pcp_group get_pp_group get_tp_group"),
         *members("vllm.distributed.parallel_state", "GroupCoordinator", "rank_in_group world_size cpu_group"),
         *uses(f"{_CONNECTORS}.utils", "KVOutputAggregator", "kv_connector_worker_meta failed_recving finished_sending"),
         *uses(_TRANSFER_STATE, "ensure_kv_transfer_initialized", "_sync_engine_id_across_tp"),
@@ -254,6 +254,7 @@ TURNS = Feature(
     "decode context parallelism",
     [
         *members(_CONFIG, "ParallelConfig", "cp_kv_cache_interleave_size dcp_kv_cache_interleave_size"),
+        *defines("vllm.distributed.parallel_state", "get_dcp_group"),
         _groups(defines(_CACHE, "KVCacheGroup.dcp_sharded"), defines(_CACHE, "KVCacheSpec.dcp_sharded")),
     ],
 )
@@ -346,6 +347,17 @@ ROWS = Feature(
         *takes("vllm.v1.attention.backends.flash_attn", "FlashAttentionImpl.do_kv_cache_update", "layer key value kv_cache slot_mapping"),
     ],
     otherwise="keys and values move as whole pages, so both sides need the same vLLM, block size, attention backend and kind of GPU",
+)
+_ADJUST = "adjust_dcp_kv_cache_interleave_size"
+CORE_INTERLEAVES = uses(_CORE, "EngineCore._initialize_kv_caches", _ADJUST)
+INTERLEAVE = Feature(
+    "the automatic interleave",
+    [
+        *members(_CONFIG, "VllmConfig", _ADJUST),
+        *members(_CONFIG, "ParallelConfig", "_allow_auto_resolve_cp_interleave_size"),
+        either(CORE_INTERLEAVES, uses(_TRANSFER_STATE, "ensure_kv_transfer_initialized", _ADJUST)),
+    ],
+    otherwise="under the name NixlConnector, a model with state and decode context parallelism needs --cp-kv-cache-interleave-size",
 )
 SLEEP_HOOKS = calls(_WORKERS, _base("unregister_kv_caches restore_kv_caches"))
 _SLEEP = [*members(_WORKER, "Worker", "sleep"), *takes(_WORKER, "Worker.discard", "tags"), *takes(_WORKER, "Worker.wake_up", "tags")]
@@ -493,7 +505,7 @@ CONTRACT = Contract(
     features=(
         RANKS, LATENTS, QUANTIZED, LOADED, WINDOWS, STATE, WHOLE_PAGES, DRAFTS, TURNS, MEDIA, ADAPTERS, WEIGHTS, RESETS, MULTI, CHECKSUMS,
         LONG_ROPE, ROWS, DIRECT, PREFIXES, DEFERRED, FRONTEND, TOOLS, SCHEMA, POLLING, EARLY, FRESH, RESERVATIONS, CONTACT, METRICS,
-        GOODBYE,
+        INTERLEAVE, GOODBYE,
     ),
     counterparts=[news.CONNECTOR],
     unknown=news.unknown_calls,

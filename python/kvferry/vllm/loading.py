@@ -8,7 +8,7 @@ import logging
 import sys
 from typing import Any
 
-from . import features, frontend, host, refusals, setup, stops, usage
+from . import features, frontend, host, refusals, setup, stops, turns, usage
 from .callers import caller
 
 log = logging.getLogger("kvferry")
@@ -34,6 +34,8 @@ def _loaded() -> Any:
 
     if verdict.has(features.GOODBYE):
         stops.install()
+    if verdict.has(features.INTERLEAVE) and verdict.takes(features.CORE_INTERLEAVES):
+        turns.install()
     if verdict.has(features.FRONTEND) and "fastapi" in sys.modules:  # other processes need not load the HTTP server
         frontend.install()
         if verdict.has(features.SCHEMA):

@@ -9,9 +9,8 @@ from typing import Any
 
 from .. import limits
 from ..plugin.unsupported import UnsupportedError
-from . import features, media, usage, versions
+from . import features, media, turns, usage, versions
 from .cache.groups import Group
-from .cache.part import EIGHT_BITS, UNQUANTIZED
 from .params import instance_of
 
 _MOONCAKE_LIMIT = "VLLM_MOONCAKE_ABORT_REQUEST_TIMEOUT"
@@ -84,9 +83,8 @@ class Setup:
 def check(config: Any) -> None:
     """Raises UnsupportedError for what a server's flags already rule out. config: VllmConfig."""
     usage.check(config)
-    parallel, model = config.parallel_config, config.model_config
-    if (got := parallel.prefill_context_parallel_size) > 1:
-        raise UnsupportedError(f"--prefill-context-parallel-size: got {got}, want 1: KVFerry does not move the cache of such ranks")
+    turns.check(config)
+    model = config.model_config
     if config.attention_config.hisparse_config is not None:
         raise UnsupportedError("hisparse_config in --attention-config: got one, want none: KVFerry does not move a cache in two memories")
     if model is not None and model.is_encoder_decoder:
@@ -95,23 +93,19 @@ def check(config: Any) -> None:
         raise UnsupportedError(
             f"--enable-return-routed-experts: got it on, want it off with vLLM {versions.installed()}: decode lacks those of loaded tokens"
         )
-    if parallel.decode_context_parallel_size > 1 and model is not None:
-        _check_turns(config)
 
 
-def _check_turns(config: Any) -> None:
-    """Refuses decode context parallelism in turns that cannot fit the cache. The block size is not known yet."""
-    parallel, hf_text_config = config.parallel_config, config.model_config.hf_text_config
-    turn = max(parallel.cp_kv_cache_interleave_size, parallel.dcp_kv_cache_interleave_size)  # the second is older
-    if hasattr(hf_text_config, "compress_rates") or hasattr(hf_text_config, "compress_ratios"):
-        raise UnsupportedError(
-            f"--decode-context-parallel-size: got {parallel.decode_context_parallel_size}, want 1 for a compressed cache"
-        )
-    if hasattr(hf_text_config, "index_topk") or config.cache_config.cache_dtype not in (*UNQUANTIZED, *EIGHT_BITS):
-        if turn == 1:
-            raise UnsupportedError("--cp-kv-cache-interleave-size: got 1, want the block size: this cache moves in whole pages")
-    elif turn.bit_count() != 1:
-        raise UnsupportedError(f"--cp-kv-cache-interleave-size: got {turn}, want a power of two")
+def warnings(transfer: Any) -> list[str]:
+    """Returns a line for each key of another connector that asks for something which KVFerry does not do. transfer: KVTransferConfig."""
+    given = transfer.get_from_extra_config
+    effects = {}
+    if given("bidirectional_kv_xfer", False):
+        effects["bidirectional_kv_xfer"] = "no cache returns from decode, so prefill computes each earlier answer again"
+    if given("mamba_checkpoint_backoff", False):
+        effects["mamba_checkpoint_backoff"] = "decode keeps no state for a later turn that skips prefill"
+    if given("transfer_mode", "") == "layerwise":
+        effects["transfer_mode layerwise"] = "a cache moves by chunks of tokens, and not by layers"
+    return [f"{key} in kv_connector_extra_config has no effect with KVFerry: {effect}" for key, effect in effects.items()]
 
 
 def check_checksums(config: Any, groups: Sequence[Group]) -> None:

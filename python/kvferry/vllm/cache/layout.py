@@ -10,6 +10,7 @@ from ...description import Component
 from ...device import Cache
 from ...plugin import identity
 from ...plugin.unsupported import UnsupportedError
+from . import stripes
 from .groups import Group
 from .share import Entry, Held, Kind
 from .tables import Tables
@@ -24,17 +25,24 @@ class Layout:
     tables: Tables
     facts: Mapping[str, str]  # must match on both sides, as in `Model`
     split: str  # how the ranks of decode context parallelism share the tokens, as `Engine.attach` takes it
+    is_striped: bool  # the heads say that instead: see stripes.py
 
 
-def describe(held: Sequence[Held], entries: Sequence[Entry], groups: Sequence[Group], blocks: int, turn: int = 1) -> Layout:
+def describe(held: Sequence[Held], entries: Sequence[Entry], groups: Sequence[Group], blocks: int, turn: int = 1, place: int = 0) -> Layout:
     """Describes the cache of a worker. Raises UnsupportedError.
 
     entries: of all workers of the server.
     blocks: the number of blocks that the scheduler can give out.
     turn: the tokens that a rank of decode context parallelism keeps before the next one does.
+    place: this worker's, among the ranks that take turns.
     """
     if not held:
         raise UnsupportedError("KVFerry wants layers with a cache on each worker, and this one has none: choose fewer pipeline stages")
+    facts, is_striped = {}, stripes.are_needed(entries, groups, turn)
+    if is_striped:
+        facts = stripes.fact(entries, groups)
+        held = [stripes.held(one, groups, place) for one in held]
+        entries = [stripes.entry(one, groups) for one in entries]
     components = _components(entries)
     caches = []
     for kind, component in components.items():
@@ -45,10 +53,11 @@ def describe(held: Sequence[Held], entries: Sequence[Entry], groups: Sequence[Gr
     if len(groups) > 1 or len(pages) > 1 or groups[0] != Group(groups[0].block_tokens):
         caches, pages = [_by_block(cache, blocks) for cache in caches], {1}
     tables = Tables({at: groups[at] for at in sorted({one.entry.kind.component.group - 1 for one in held})}, pages.pop())
-    facts = {f"layout of {component.name}": kind.layout for kind, component in components.items() if kind.layout}
+    facts |= {f"layout of {component.name}": kind.layout for kind, component in components.items() if kind.layout}
     facts |= _block_sizes(list(components), groups)
     facts |= _scales(entries, components)
-    return Layout(list(components.values()), caches, tables, facts, _split(list(components.values()), groups, turn))
+    split = "copies" if is_striped else _split(list(components.values()), groups, turn)
+    return Layout(list(components.values()), caches, tables, facts, split, is_striped)
 
 
 def _components(entries: Sequence[Entry]) -> dict[Kind, Component]:
@@ -92,11 +101,13 @@ def _split(components: Sequence[Component], groups: Sequence[Group], turn: int) 
         return "copies"
     if len(rows) > 1:
         found = ", ".join(f"{name} in units of {tokens} tokens" for tokens, name in sorted(rows.items()))
-        raise UnsupportedError(f"--decode-context-parallel-size: got more than 1, want 1 for a cache that moves {found}")
+        raise UnsupportedError(
+            f"--cp-kv-cache-interleave-size: got {turn}, want 1 with --decode-context-parallel-size, for a cache that moves {found}"
+        )
     ((tokens, name),) = rows.items()
     if turn % tokens or (turn // tokens).bit_count() != 1:
         raise UnsupportedError(
-            f"--cp-kv-cache-interleave-size: got {turn}, want {tokens} or that times a power of two: {name} moves in units of {tokens}"
+            f"--cp-kv-cache-interleave-size: got {turn}, want 1, or {tokens} times a power of two: {name} moves in units of {tokens}"
         )
     return f"tokens/{turn // tokens}"
 

@@ -6,6 +6,9 @@ known rows into a scratch tensor with the same page shape and order of axes, and
 
 from __future__ import annotations
 
+import functools
+import logging
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
@@ -15,8 +18,16 @@ from ...plugin import opaque
 from .. import features
 from .part import DTYPES, EIGHT_BITS, UNQUANTIZED, Layer, Part, Server, first_head
 
+log = logging.getLogger("kvferry")
+
+# How torch, Triton and compiled kernels report a lack of memory or an error of the driver. They share no class of exception.
+_FATAL = re.compile(r"OutOfMemory|MemoryError|AcceleratorError|Triton Error|(?i:(out of|allocate) memory|(cuda|hip)[ _]?(driver )?error)")
 # The values that the backend writes. Each is exact in all element types, also after a scale has been applied and removed.
 _VALUES = (-8.0, -4.0, -2.0, -1.0, -0.5, 0.5, 1.0, 2.0, 4.0, 8.0)
+
+
+class _Unprobed(Exception):
+    """A backend's writer does not work outside a forward pass."""
 
 
 def describe(layer: Layer, server: Server) -> list[Part]:
@@ -58,7 +69,11 @@ def _keys_and_values(tensor: Any, module: Any, dtype: Any) -> dict[str, Any]:
     sizes = (getattr(module, "head_size", 0), getattr(module, "head_size_v", 0))
     if not hasattr(getattr(module, "impl", None), "do_kv_cache_update") or tensor.shape[1::2] != (module.num_kv_heads, sum(sizes)):
         return {}
-    spare, written = _write(tensor, module, sizes, scaled=dtype.itemsize == 1)
+    try:
+        spare, written = _write(tensor, module, sizes, scaled=dtype.itemsize == 1)
+    except _Unprobed as reason:
+        _log_unprobed(type(module.impl).__name__, str(reason))
+        return {}
     for order, found in enumerate(_orders(spare.view(dtype), *sizes)):
         if all((array[1].float() == rows).all() for array, rows in zip(found, written, strict=True)):
             return dict(zip("kv", list(_orders(tensor, *sizes))[order], strict=True))
@@ -78,9 +93,22 @@ def _write(tensor: Any, module: Any, sizes: tuple[int, int], scaled: bool) -> tu
     dtype = getattr(module, "dtype", None) or tensor.dtype
     key, value = ((part * scale).to(tensor.device, dtype) for part, scale in zip(wanted, scales, strict=True))
     slots = torch.arange(rows, 2 * rows, dtype=torch.int64, device=tensor.device)
-    with torch.inference_mode():
-        module.impl.do_kv_cache_update(module, key, value, spare, slots)
+    try:
+        with torch.inference_mode():
+            module.impl.do_kv_cache_update(module, key, value, spare, slots)
+    except Exception as error:
+        reason = f"{type(error).__name__}: {error}"
+        if _FATAL.search(reason):
+            raise
+        spare.cpu()  # raises the error of a kernel that the writer has launched
+        raise _Unprobed(reason) from error
     return torch.empty_strided(shape, strides, dtype=tensor.dtype).copy_(spare), wanted
+
+
+@functools.cache
+def _log_unprobed(writer: str, reason: str) -> None:
+    """Logs once for all layers of a kind."""
+    log.info("the cache of %s moves as whole pages, because its writer cannot be probed: %s", writer, reason)
 
 
 def _scratch_strides(tensor: Any) -> list[int]:

@@ -33,7 +33,7 @@ def describe(layer: Layer, group: Group, server: Server) -> list[Part]:
         runs = [first.as_strided((len(first), 1, here, first.shape[3]), (first.stride(0), first.shape[3], step, 1))]
         layout = {"page of a head": (page[0] // here, *page[1:])} | layout
     else:
-        shares = 1 if is_copy else server.ranks // group.ranks
+        shares = 1 if is_copy else max(1, server.ranks // group.ranks)  # ranks of prefill context parallelism may take the turns
         low = server.rank * shares // server.ranks
         apart = page[0] > 1 and tensor.stride(1) > tensor.stride(0)  # all pages of one head precede those of the next
         runs = [opaque.rows(layer.name, run) for run in (tensor.unbind(1) if apart else [tensor])]

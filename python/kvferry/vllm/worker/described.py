@@ -46,14 +46,14 @@ def read(config: Any, setup: Setup, tensors: Mapping[str, Any], cache: Any) -> D
     cache: vLLM's KVCacheConfig.
     """
     model, parallel = config.model_config, config.parallel_config
-    rank, stage = [group.rank_in_group for group in _groups(config)] or (0, 0)
-    cp = parallel.decode_context_parallel_size  # these are neighbors among the ranks of tensor parallelism
+    rank, copy, stage = [group.rank_in_group for group in _groups(config)] or (0, 0, 0)
+    dcp, place = parallel.decode_context_parallel_size, _place_in_turns(config)
     with together(config) as entries:
         layers = listed.layers(config, cache, tensors)
-        held = list(share.describe(layers, setup.groups, _server(config, setup, rank), cp > 1))
+        held = list(share.describe(layers, setup.groups, _server(config, setup, rank), dcp > 1))
         listed.check(layers, held, setup.blocks)
         entries += [one.entry for one in held]
-    found = layout.describe(held, entries, setup.groups, setup.blocks, parallel.cp_kv_cache_interleave_size if cp > 1 else 1)
+    found = layout.describe(held, entries, setup.groups, setup.blocks, parallel.cp_kv_cache_interleave_size, place)
     facts = {**identity.facts(model.hf_text_config), **long_rope(model), **found.facts}
     if setup.left:
         facts["last prompt tokens that prefill leaves to decode"] = str(setup.left)
@@ -61,9 +61,12 @@ def read(config: Any, setup: Setup, tensors: Mapping[str, Any], cache: Any) -> D
         facts["enable_kv_checksum of --kv-transfer-config"] = "true"
     if any(entry.kind.is_draft for entry in entries):
         facts["draft model of --speculative-config"] = _draft(config)
+    # The workers of a stage that take turns are neighbors. Those of prefill context parallelism hold copies, unless they take turns.
+    worker, workers = copy * parallel.tensor_parallel_size + rank, parallel.prefill_context_parallel_size * parallel.tensor_parallel_size
+    cp = 1 if found.is_striped else dcp
     return Described(
-        Rank(pp=stage, cp=rank % cp, tp=rank // cp),
-        Size(pp=parallel.pipeline_parallel_size, cp=cp, tp=parallel.tensor_parallel_size // cp),
+        Rank(pp=stage, cp=place % cp, tp=worker // cp),
+        Size(pp=parallel.pipeline_parallel_size, cp=cp, tp=workers // cp),
         Model(identity.model_name(model.served_model_name, model.model), found.components, model.revision or "", facts),
         found,
         drafts=any(one.entry.kind.is_draft for one in held),
@@ -136,12 +139,21 @@ def _server(config: Any, setup: Setup, rank: int) -> Server:
 
 
 def _groups(config: Any) -> list[Any]:
-    """Returns vLLM's groups of the ranks and of the stages, or none for a single worker."""
+    """Returns vLLM's groups of tensor parallelism, of prefill context parallelism and of the stages, or none for a single worker."""
     if config.parallel_config.world_size == 1:
         return []
-    from vllm.distributed.parallel_state import get_pp_group, get_tp_group
+    from vllm.distributed.parallel_state import get_pcp_group, get_pp_group, get_tp_group
 
-    return [get_tp_group(), get_pp_group()]
+    return [get_tp_group(), get_pcp_group(), get_pp_group()]
+
+
+def _place_in_turns(config: Any) -> int:
+    """Returns the number by which vLLM chooses this worker's tokens under decode context parallelism."""
+    if config.parallel_config.decode_context_parallel_size == 1:
+        return 0
+    from vllm.distributed.parallel_state import get_dcp_group
+
+    return int(get_dcp_group().rank_in_group)
 
 
 def _gather(own: Sequence[Any], config: Any) -> list[Any]:
