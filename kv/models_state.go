@@ -52,7 +52,7 @@ func stateModels() []Model {
 		return modelOf(id, keysValues(full, 2, 256, 256), deltaNet(otherLayers(layers, full), 16, valueHeads),
 			draftParts(keysValues(layersBehind(layers, drafts), 2, 256, 256)))
 	}
-	// In Kimi K3, every fourth layer and the last layer attend to all tokens.
+	// In Kimi K3, every fourth layer and the last layer attend to all tokens. Kimi K3.1 adds an indexer to those layers.
 	fullOfKimi := append(everyLayer(93, 4, 3), 92)
 	fullOfLinear := append(everyLayer(27, 4, 3), 26)
 	jamba := everyLayer(32, 8, 4)
@@ -62,6 +62,7 @@ func stateModels() []Model {
 		qwen("qwen3.5-122b-a10b", 48, 64, 1),
 		qwen("qwen3.5-397b-a17b", 60, 64, 1),
 		modelOf("kimi-k3", latentRows(fullOfKimi), deltaNet(otherLayers(93, fullOfKimi), 96, 96)),
+		modelOf("kimi-k3.1-pro", latentRows(fullOfKimi), sparseIndex(fullOfKimi), deltaNet(otherLayers(93, fullOfKimi), 96, 96)),
 		modelOf("kimi-linear-48b-a3b", latentRows(fullOfLinear), deltaNet(otherLayers(27, fullOfLinear), 32, 32)),
 		glmFlashModel(),
 		qwenSparseModel(),

@@ -33,7 +33,7 @@ var unexpressed = map[string]string{}
 // unpublished lists the models that are not in models.csv, because only their configurations are published.
 var unpublished = []string{
 	"qwen3.5-122b-a10b", "gemma-4-26b-a4b", "qwen3-0.6b", "k-exaone-2.0-750b-a37b", "kimi-linear-48b-a3b", "glm-5.3-flash", "qwen3.8-flash-next",
-	"deepseek-v4.1-flash", "mamba-codestral-7b",
+	"deepseek-v4.1-flash", "mamba-codestral-7b", "kimi-k3.1-pro",
 }
 
 // modelFigures holds the figures of one row of models.csv.

@@ -40,6 +40,7 @@ var shortNames = map[string]string{
 	"deepseek-v3/r1":   "deepseek-v3",
 	"deepseek-v4.1":    "deepseek-v4.1-flash",
 	"k-exaone-2.0":     "k-exaone-2.0-750b-a37b",
+	"kimi-k3.1":        "kimi-k3.1-pro",
 	"kimi-linear":      "kimi-linear-48b-a3b",
 	"llama-4-maverick": "llama-4-maverick-17b-128e",
 	"nemotron-3-nano":  "nemotron-3-nano-30b-a3b",

@@ -89,6 +89,7 @@ func readConfig(file string) (config, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
+	classes := fmt.Sprint(c["architectures"], " ", c["model_type"])
 	// A model that also takes images or audio has its language model inside. Only a few keys of the whole apply to it.
 	for _, key := range []string{"thinker_config", "text_config", "llm_config", "language_config"} {
 		if inner, ok := c[key].(map[string]any); ok {
@@ -100,8 +101,17 @@ func readConfig(file string) (config, error) {
 			c = inner
 		}
 	}
-	c[modelOptFile] = modelOpt["quantization"]
+	c[modelOptFile], c[classesKey] = modelOpt["quantization"], fmt.Sprint(classes, " ", c["model_type"])
 	return c, nil
+}
+
+// classesKey is where a config has the classes and types of the whole model and of its language model.
+const classesKey = "all classes"
+
+// hasClass reports whether a class or type of the model contains a word, which is in lower case and has no underscores.
+func (c config) hasClass(word string) bool {
+	classes, _ := c[classesKey].(string)
+	return strings.Contains(strings.ToLower(strings.ReplaceAll(classes, "_", "")), word)
 }
 
 // size returns the first of the keys that is a whole number in range, or 0.
@@ -116,7 +126,7 @@ func (c config) size(keys ...string) int {
 
 // ofOtherCache matches the keys by which configurations describe windows, state, indexers, or layers that differ from each other.
 var ofOtherCache = regexp.MustCompile(`mamba|ssm|conv(_|$|\dd)|linear_|recurr|lru|rwkv|lightning|state_size|kda|gdn|hybrid|` +
-	`index|compress|sparse_att|sparse_config|window|swa|chunk_size$|local_att|global_head|per_layer|shared_(kv|layers)|kv_shar|use_cla|` +
+	`index|dsa_config|layer_group_size|compress|sparse_att|sparse_config|window|swa|chunk_size$|local_att|global_head|per_layer|shared_(kv|layers)|kv_shar|use_cla|` +
 	`cross_att|encoder_decoder|block_(config|type)|attn_(type|layer)|attention_(type|layer|pattern|interval)|layers?_(block_)?types?|loop|ut_steps`)
 
 // unusual returns the keys which show that the cache is more than the keys and values, or the latents, of all tokens in all

@@ -19,6 +19,7 @@ type checkpoint struct {
 	name    string   // as the user has given it
 	model   kv.Model // without components if its cache is unknown
 	builtIn bool
+	outline traits // of a model in outlines, or none
 	onHub   bool   // the name is one on the hub, and no path
 	config  config // nil if none was found
 	unknown string // why its cache is
@@ -34,7 +35,8 @@ func lookUp(name, revision string) (c checkpoint, err error) {
 	}
 	if file == "" {
 		if !c.builtIn {
-			c.model.ID, c.unknown = baseName(name), notFound
+			c.model.ID, c.outline = baseName(name), outlineOf(name, nil)
+			c.unknown = cmp.Or(only(c.isOutlined(), onlyOutlined), notFound)
 		}
 		return c, nil
 	}
@@ -45,6 +47,11 @@ func lookUp(name, revision string) (c checkpoint, err error) {
 	components, whyMore := c.config.components()
 	read := kv.Model{ID: baseName(name), Components: components}
 	if c.builtIn && (whyMore != nil || sameCache(c.model, read)) {
+		return c, nil
+	}
+	c.outline = outlineOf(name, c.config)
+	if c.isOutlined() {
+		c.model, c.builtIn, c.unknown = read, false, fmt.Sprintf("%s was read, but only the sizes of its attention are known", file)
 		return c, nil
 	}
 	c.model, c.builtIn = builtInOf(c.config, components)
@@ -59,6 +66,34 @@ func lookUp(name, revision string) (c checkpoint, err error) {
 }
 
 const notFound = "it is not built in, and no config.json was found in such a folder or in the hub's cache; --model can name one"
+
+func (c checkpoint) isOutlined() bool { return c.outline.lineage != "" }
+
+// isRecognized reports whether a checkpoint is a built-in or an outlined model.
+func (c checkpoint) isRecognized() bool { return c.builtIn || c.isOutlined() }
+
+// knownTraits returns the traits of a checkpoint's outline, or those that its components show.
+func (c checkpoint) knownTraits() traits {
+	shown := traitsOf(c.model, c.builtIn)
+	if !c.isOutlined() {
+		return shown
+	}
+	outlined := c.outline
+	outlined.heads = cmp.Or(outlined.heads, shown.heads)
+	return outlined
+}
+
+// possibleTraits returns the traits that a checkpoint may have if its cache is not wholly known.
+func (c checkpoint) possibleTraits() (all []traits) {
+	if c.isOutlined() {
+		return []traits{c.outline}
+	}
+	models, _ := likeModels(c.config)
+	for _, m := range models {
+		all = append(all, traitsOf(m, true))
+	}
+	return all
+}
 
 func lookUpBuiltIn(name string) (kv.Model, bool) {
 	if m, ok := kv.LookupModel(name); ok {
@@ -86,6 +121,8 @@ func (c checkpoint) differs(o checkpoint) bool {
 		return true
 	case c.builtIn && o.builtIn:
 		return strings.TrimSuffix(c.model.ID, "-fp8") != strings.TrimSuffix(o.model.ID, "-fp8")
+	case c.isRecognized() && o.isRecognized():
+		return c.outline.lineage != o.outline.lineage
 	}
 	return c.unknown == "" && o.unknown == "" && !sameCache(c.model, o.model)
 }
@@ -144,7 +181,7 @@ func (v *Verdict) findModels(name string, p, d *server) error {
 				s.config = files
 			}
 		}
-		s.traits = traitsOf(s.model, s.builtIn)
+		s.traits = s.knownTraits()
 	}
 	switch {
 	case len(v.Reasons) > 0:
@@ -158,9 +195,9 @@ func (v *Verdict) findModels(name string, p, d *server) error {
 	return nil
 }
 
-// isOnlyNamed reports whether a checkpoint is a folder that is not here, and has the name of a built-in model.
+// isOnlyNamed reports whether a checkpoint is a folder that is not here, and has the name of a built-in or outlined model.
 func (c checkpoint) isOnlyNamed() bool {
-	return c.builtIn && c.config == nil && !c.onHub && strings.Contains(c.name, "/") && !strings.Contains(c.name, "models--")
+	return c.isRecognized() && c.config == nil && !c.onHub && strings.Contains(c.name, "/") && !strings.Contains(c.name, "models--")
 }
 
 func (c checkpoint) whyUnfound() error {
@@ -175,7 +212,7 @@ func lookUpGiven(name string) (checkpoint, error) {
 	}
 	c, err := lookUp(name, "")
 	switch {
-	case err != nil || c.builtIn || c.config != nil || hubName(name):
+	case err != nil || c.isRecognized() || c.config != nil || hubName(name):
 		return c, err
 	case strings.Contains(name, "/"):
 		return c, fmt.Errorf("got %q, which has no config.json, want a folder with one, or a model's name", name)
@@ -200,17 +237,17 @@ func (v *Verdict) compareModels(p, d checkpoint, vouched bool) error {
 	return nil
 }
 
-// judgeFlags judges two servers whose cache is not wholly known. It tries their flags with every built-in model that is like
-// theirs: what only some of those refuse is left open.
+// judgeFlags judges two servers whose cache is not wholly known. It tries their flags with all the traits that their model
+// may have: what only some of those refuse is left open.
 func (v *Verdict) judgeFlags(e *engine, p, d *server) {
-	models, _ := likeModels(p.config)
+	models := p.possibleTraits()
 	refused := map[string]int{}
 	var first []kv.Reason
 	for i, m := range models {
 		p, d := *p, *d
 		for _, s := range []*server{&p, &d} {
 			heads := s.heads
-			s.traits = traitsOf(m, true)
+			s.traits = m
 			s.heads = cmp.Or(heads, s.heads)
 			e.settle(s)
 		}

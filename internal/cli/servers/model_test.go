@@ -24,6 +24,25 @@ func withModels(t *testing.T, files map[string]string) {
 	}
 }
 
+// summaryOf returns the kind of a verdict, and its first field or its text after a colon.
+func summaryOf(v *Verdict, err error) string {
+	switch {
+	case err != nil:
+		return "error: " + err.Error()
+	case len(v.Reasons) > 0:
+		return "reason: " + v.Reasons[0].Field
+	case len(v.Unchecked) > 0:
+		return "unchecked: " + strings.Join(v.Unchecked, "; ")
+	}
+	return "works"
+}
+
+// fits reports whether a summary has the wanted kind, and contains the wanted text.
+func fits(summary, want string) bool {
+	kind, text, _ := strings.Cut(want, ": ")
+	return strings.HasPrefix(summary, kind) && strings.Contains(summary, text)
+}
+
 func TestAConfigGivesTheCacheOrSaysWhyNot(t *testing.T) {
 	const sizes = `"num_hidden_layers": 4, "num_attention_heads": 8, "hidden_size": 512`
 	for text, want := range map[string]string{
@@ -111,21 +130,18 @@ func TestEachSideHasItsOwnModel(t *testing.T) {
 		{"", "scheme", "scheme --kv-cache-dtype fp8", "unchecked: whether both sides agree in the cache's type"},
 		{"", "broken", "broken", "error: hf_quant_config.json: got"},
 
-		{"org/New", "-pcp 2", "", "reason: --prefill-context-parallel-size"},
+		{"org/New", "", "-pcp 2", "reason: --prefill-context-parallel-size"},
+		{"org/New", "-pcp 2", "", "unchecked: some others do not: --prefill-context-parallel-size"},
+
+		{"", "stepfun-ai/Step-5-Preview", "mistralai/Mistral-Large-4-1T-A52B", "reason: the model"},
+		{"", "/m/MiniMax-M3.1-Flash", "/m/MiniMax-M3", "reason: the model"},
+		{"Step-5-Preview", "Qwen/Qwen3-32B", "Qwen/Qwen3-32B", "error: but --model is"},
+		{"", "/m/Step-5-Preview", "/m/Step-5-Preview", "unchecked: which is not here, holds Step-5-Preview"},
 		{"org/New", "", "-tp 8 -dcp 2", "unchecked: --decode-context-parallel-size"},
 	} {
 		command := func(text string) Command { return Command{Flags: "vllm serve " + text + " --served-model-name m"} }
-		v, err := Judge("vllm", c.model, command(c.prefill), command(c.decode))
-		got := "works"
-		switch {
-		case err != nil:
-			got = "error: " + err.Error()
-		case len(v.Reasons) > 0:
-			got = "reason: " + v.Reasons[0].Field
-		case len(v.Unchecked) > 0:
-			got = "unchecked: " + strings.Join(v.Unchecked, "; ")
-		}
-		if kind, text, _ := strings.Cut(c.want, ": "); !strings.HasPrefix(got, kind) || !strings.Contains(got, text) {
+		got := summaryOf(Judge("vllm", c.model, command(c.prefill), command(c.decode)))
+		if !fits(got, c.want) {
 			t.Errorf("%+v: got %s", c, got)
 		}
 	}

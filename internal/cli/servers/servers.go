@@ -26,6 +26,7 @@ type engine struct {
 	variables []variable
 	facts     []fact
 	doubts    []doubt
+	questions []question
 
 	judgeMore func(prefill, decode *server) (reasons []kv.Reason, open []string) // what no fact of one side can say; may be nil
 
@@ -60,6 +61,17 @@ type doubt struct {
 	field   string
 	applies func(prefill, decode *server) bool
 	text    string
+}
+
+// question is something that may keep two servers apart, and that their commands do not answer.
+type question struct {
+	applies func(prefill, decode *server) bool
+	text    string
+}
+
+// onEither turns a test of one server into a test of two.
+func onEither(applies func(*server) bool) func(prefill, decode *server) bool {
+	return func(p, d *server) bool { return applies(p) || applies(d) }
 }
 
 // server is one side.
@@ -174,9 +186,9 @@ func (e *engine) read(side kv.Side, c Command, otherGPU string) (*server, error)
 	return s, errFlags
 }
 
-// refuse returns why a server does not start.
-func (e *engine) refuse(s *server) (reasons []kv.Reason) {
-	for _, r := range e.refusals {
+// refusedBy returns why a server does not start.
+func (s *server) refusedBy(refusals []refusal) (reasons []kv.Reason) {
+	for _, r := range refusals {
 		if r.applies == nil && !s.on(r.flag) || r.applies != nil && !r.applies(s) {
 			continue
 		}
@@ -192,7 +204,7 @@ func (e *engine) refuse(s *server) (reasons []kv.Reason) {
 
 // judge returns why two servers do not start or do not pair, and what it could only guess.
 func (e *engine) judge(p, d *server) (reasons []kv.Reason, open []string) {
-	reasons, open = slices.Concat(e.refuse(p), e.refuse(d)), e.unknownTypes(p, d)
+	reasons, open = slices.Concat(p.refusedBy(e.refusals), d.refusedBy(e.refusals)), e.unknownTypes(p, d)
 	facts := slices.Concat([]fact{{e.backendFlag, e.switched(p, d)}, nameFact(p, d)}, identity, e.facts)
 	if p.node != nil && d.node != nil {
 		reasons, facts = append(reasons, misfits(p.node, d.node)...), append(facts, ofNodes...)
@@ -208,6 +220,11 @@ func (e *engine) judge(p, d *server) (reasons []kv.Reason, open []string) {
 			open = append(open, "whether both sides "+text)
 		default:
 			reasons = append(reasons, kv.Reason{Field: f.name, Prefill: ours, Decode: theirs, Text: "both sides must " + text})
+		}
+	}
+	for _, q := range e.questions {
+		if q.applies(p, d) {
+			open = append(open, q.text)
 		}
 	}
 	if e.judgeMore != nil {

@@ -11,11 +11,12 @@ import (
 // traits says what decides the rules for a model.
 type traits struct {
 	kinds
-	full    bool   // some layers keep all tokens
-	pooled  bool   // the indexer has one key for several tokens
-	heads   int    // the most heads of a component with pages
-	drafts  int    // layers of the model's own draft
-	lineage string // the ID of a built-in model, for the engines' special cases; "" for any other
+	full     bool   // some layers keep all tokens
+	ownPages bool   // the model has kernels of its own, whose pages vLLM's plug-in moves whole
+	pooled   bool   // the indexer has one key for several tokens
+	heads    int    // the most heads of a component with pages
+	drafts   int    // layers of the model's own draft
+	lineage  string // the ID of a built-in or outlined model, for the engines' special cases; "" for any other
 }
 
 // kinds lists the kinds of cache that a config.json shows.
@@ -59,7 +60,7 @@ var (
 	ofChunks      = regexp.MustCompile(`attention_chunk_size|chunked_attention`).MatchString
 	ofWindows     = regexp.MustCompile(`sliding_window|sliding_attention`).MatchString
 	ofState       = regexp.MustCompile(`mamba|ssm|linear_(att|conv|key|num|value)`).MatchString
-	ofIndex       = regexp.MustCompile(`^index(er)?_`).MatchString
+	ofIndex       = regexp.MustCompile(`^index(er)?_|^dsa_config$`).MatchString
 	ofCompression = regexp.MustCompile(`compress_rat|compressed_`).MatchString
 )
 
@@ -76,9 +77,18 @@ func (c config) kinds() kinds {
 	return k
 }
 
+// relatives maps classes to built-in models, where the model_type does not show the ID.
+var relatives = []struct{ class, id string }{{"kimik31", kimiK31}, {"glm5next", "glm-5.3-flash"}, {"mimov2", "mimo-v2-flash"}}
+
 // likeModels returns the built-in models that have the same kinds of cache as a configuration, or all if that tells nothing.
 // If some of those have its model_type, it returns only them, and reports so.
 func likeModels(c config) (like []kv.Model, related bool) {
+	for _, r := range relatives {
+		if c.hasClass(r.class) {
+			m, _ := kv.LookupModel(r.id)
+			return []kv.Model{m}, true
+		}
+	}
 	k := c.kinds()
 	like = slices.DeleteFunc(kv.Models(), func(m kv.Model) bool { return traitsOf(m, true).kinds != k })
 	if len(like) == 0 || k == (kinds{latent: k.latent}) {

@@ -2,7 +2,6 @@ package servers
 
 import (
 	"cmp"
-	"math/bits"
 	"path"
 	"regexp"
 	"slices"
@@ -40,6 +39,7 @@ var vllm = engine{
 		{names: "mamba-ssm-cache-dtype", kind: dtype},
 		{names: "mamba-cache-mode"},
 		{names: "enable-prefix-caching", kind: toggle},
+		{names: "additional-config"},
 		{names: "swa-bounded-replay", kind: toggle},
 		{names: "enable-return-routed-experts", kind: toggle},
 		{names: "attention-config ac", kind: object},
@@ -53,6 +53,7 @@ var vllm = engine{
 		{names: "spec-tokens speculative-config.num-speculative-tokens", kind: count},
 	},
 	settle:      settleVLLM,
+	judgeMore:   judgeVLLM,
 	backend:     vllmConnector,
 	backendFlag: "kv_connector of --kv-transfer-config",
 	variables: []variable{
@@ -66,28 +67,64 @@ var vllm = engine{
 			name := s.values["kv-transfer-config.kv-connector"]
 			return s.values["kv-transfer-config.kv-connector-module-path"] == ownModule && name != "NixlConnector" && (name != ownConnector || ofDynamo(s))
 		}, ownConnector + ", or under Dynamo NixlConnector, which KVFerry's module offers too"},
+		{"kv-transfer-config.kv-connector", func(s *server) bool { return vllmConnector(s) == own && lacksNixlName(s) },
+			"NixlConnector, which KVFerry's module offers too: vLLM allows Step5 and DFly only under that name, and DFly in no MultiConnector"},
+		{"kv-transfer-config.kv-connector-extra-config.canonical-kv", func(s *server) bool { return needsCanonicalKV(s) && !mayClaimCanonicalKV(s) },
+			"true for a compressed cache in fp8_e4m3 on AMD: without it, vLLM turns off the only kernels that read that cache"},
+		{"additional-config", func(s *server) bool {
+			return specializesDecode(s) && s.gpu.amd() && strings.HasPrefix(s.lineage, "kimi-k3")
+		},
+			"another decode_backend: on AMD, vLLM allows this model's only with connectors of its own"},
+		{"additional-config", func(s *server) bool {
+			return specializesDecode(s) && !s.gpu.amd() && strings.HasPrefix(s.lineage, "minimax-m3")
+		},
+			"another decode_backend: on NVIDIA, vLLM allows this model's only where prefill and decode are one server"},
 		{"kv-transfer-config.kv-role", func(s *server) bool { return hasWrongRole(s, "kv-transfer-config") }, wantedRoles},
 		{nested + ".kv-role", func(s *server) bool {
 			return s.whole && s.values[nested+".kv-connector-module-path"] != "" && hasWrongRole(s, nested)
 		}, wantedRoles},
-		{"prefill-context-parallel-size", func(s *server) bool { return s.count("prefill-context-parallel-size") > 1 }, "1: KVFerry does not move such a cache"},
-		{"decode-context-parallel-size", func(s *server) bool { return s.dcp > 1 && (s.tp%s.dcp != 0 || s.tp < s.dcp*s.heads) },
+		{pcpFlag, func(s *server) bool { return pcp(s) > 1 && !onlyProduces(s) }, "1, except at prefill with kv_role kv_producer"},
+		{pcpFlag, func(s *server) bool { return pcp(s) > 1 && !s.latent && !s.compressed }, "1 for a model without latents"},
+		{pcpFlag, func(s *server) bool { return pcp(s) > 1 && s.lineage == kimiK31 }, "1: vLLM does not allow more for this model's indexer"},
+		{pcpFlag, func(s *server) bool {
+			return pcp(s) > 1 && s.dcp > 1 && (s.dcp != pcp(s) || tensorRanks(s) > 1)
+		},
+			"1, or --tensor-parallel-size 1 and an equal --decode-context-parallel-size"},
+		{dcpFlag, func(s *server) bool { return s.dcp > 1 && pcp(s) == 1 && (s.tp%s.dcp != 0 || s.tp < s.dcp*s.heads) },
 			"a divisor of the tensor-parallel ranks that hold the same head"},
-		{"decode-context-parallel-size", func(s *server) bool { return s.dcp > 1 && (s.compressed || s.pooled) }, "1: the parts of this cache move in unlike units"},
-		{"cp-kv-cache-interleave-size", func(s *server) bool { return s.dcp > 1 && vllmOpaque(s) && interleave(s) != s.page },
-			"the block size: this cache moves in whole blocks"},
-		{"cp-kv-cache-interleave-size", func(s *server) bool { return s.dcp > 1 && !vllmOpaque(s) && bits.OnesCount(uint(interleave(s))) != 1 }, "a power of two"},
+		{dcpFlag, func(s *server) bool { return s.dcp > 1 && (s.compressed || s.pooled && !hasStripes(s)) }, "1: the parts of this cache move in unlike units"},
+		{dcpFlag, breaksNixlsRule, "1, or all tensor-parallel ranks of a model with latents: vLLM allows no other under the name NixlConnector"},
+		{interleaveFlag, cutsWholeBlocks, "1, or the block size: this cache moves in whole blocks"},
+		{interleaveFlag, hasOddInterleave, "a power of two"},
 		{"attention-config.hisparse-config", func(s *server) bool { return s.summary("attention-config.hisparse-config") != "" },
 			"none: KVFerry does not move a cache that lies in two memories"},
 		{"kv-transfer-config.enable-kv-checksum", func(s *server) bool {
 			return s.on("kv-transfer-config.enable-kv-checksum") && s.state && speculates(s)
 		}, "false for a model with state and speculation: vLLM also sums the state's rows for draft tokens, which do not move"},
-		{"swa-bounded-replay", func(s *server) bool { return ofDynamo(s) && replaysWindows(s) },
-			"--no-swa-bounded-replay: Dynamo's vLLM 0.31 would compute a loaded window again"},
-		{"mamba-cache-mode", func(s *server) bool { return ofDynamo(s) && cachesAllStates(s) },
-			"align: the prefix cache of Dynamo's vLLM 0.31 would offer states that a load does not bring"},
-		{"enable-return-routed-experts", func(s *server) bool { return ofDynamo(s) && s.on("enable-return-routed-experts") },
-			"it off: Dynamo's vLLM 0.31 lacks the experts of loaded tokens"},
+	},
+	doubts: []doubt{
+		ignoredKey("bidirectional_kv_xfer", isSet, "no cache returns from decode, so prefill computes each earlier answer again"),
+		ignoredKey("mamba_checkpoint_backoff", isSet, "decode keeps no state for a later turn that skips prefill"),
+		ignoredKey("transfer_mode", func(mode string) bool { return mode == "layerwise" }, "a cache moves by chunks of tokens, and not by layers"),
+	},
+	questions: []question{
+		{onEither(func(s *server) bool { return vllmConnector(s) != own && needsNixlName(s) && !ofDynamo(s) }),
+			"whether kv_connector will be NixlConnector, with KVFerry's module: vLLM allows Step5 and DFly only under that name"},
+		{onEither(func(s *server) bool { return inMultiConnector(s) && s.lineage == step5 }),
+			"whether vLLM allows Step5 with the other connectors of the MultiConnector"},
+		{onEither(func(s *server) bool { return inMultiConnector(s) && needsCanonicalKV(s) }),
+			"whether every connector of the MultiConnector has canonical_kv, which this cache needs"},
+		{func(p, _ *server) bool { return pcp(p) > 1 && ownSetting(p, "kv-role") == "" },
+			"whether prefill has kv_role kv_producer, which --prefill-context-parallel-size needs"},
+		{func(p, _ *server) bool { return pcp(p) > 1 && mayLackPCP(p) },
+			"whether vLLM itself runs this model with --prefill-context-parallel-size: with --decode-context-parallel-size, it needs an indexer"},
+		{onEither(func(s *server) bool { return hasStripes(s) && (s.pooled || s.ownPages) }),
+			"whether vLLM itself runs this model with --decode-context-parallel-size"},
+		{mayRaiseBlocksApart, "whether vLLM gives both sides the same block size: it raises a --block-size that cannot hold a rank's state, " +
+			"and logs \"Setting attention block size\". Give both sides at least the larger size"},
+		{onEither(mayTurnByRaisedBlocks), "whether --cp-kv-cache-interleave-size is the block size, which vLLM raises to hold a rank's state, " +
+			"and logs after \"Setting attention block size\""},
+		{dependsOnDefaultBlock, "whether Dynamo runs the vLLM 0.31 that it pins, whose default --block-size is 16. The newest has 64"},
 	},
 	facts: []fact{
 		{"--max-model-len, for LongRoPE's factors", longRoPEFactors},
@@ -104,12 +141,7 @@ var vllm = engine{
 			return only(vllmOpaque(s), strings.ToUpper(s.given("attention-backend", "auto")))
 		}},
 		{"the kind of card, for a cache that moves in whole blocks", func(s *server) string { return only(vllmOpaque(s), s.gpu) }},
-		{"--tensor-parallel-size, for these blocks", func(s *server) string { // with state, it decides the size of a block
-			return only(vllmOpaque(s) && s.state || strings.HasPrefix(s.format, "nvfp4") && !s.latent && !s.compressed || shuffled(s) && !s.latent, s.tp)
-		}},
-		{"--tensor-parallel-size, for this model in Dynamo's vLLM 0.31", func(s *server) string { // it does not mark the compressor's ring as replicated
-			return only(ofDynamo(s) && strings.HasPrefix(s.lineage, "deepseek-v4.1"), s.tp)
-		}},
+		{"--tensor-parallel-size, for these blocks", shapingTP},
 		{"VLLM_ROCM_SHUFFLE_KV_CACHE_LAYOUT", func(s *server) string { return only(s.gpu.amd(), shuffled(s)) }},
 		{"VLLM_ROCM_USE_AITER, for a cache that moves in whole blocks", func(s *server) string {
 			return only(s.gpu.amd() && vllmOpaque(s), s.on("$VLLM_ROCM_USE_AITER"))
@@ -130,46 +162,19 @@ var vllm = engine{
 	},
 }
 
-const ownConnector, ownModule = "KVFerryConnector", "kvferry.vllm"
-
-// nested is the name under which values has KVFerry's entry in the list of a MultiConnector.
-const nested = "kv-transfer-config.connectors"
-
-const wantedRoles = "kv_producer at prefill and kv_consumer at decode, or kv_both"
-
-// hasWrongRole reports whether a connector's configuration has another role than its side. A whole command with KVFerry must name one.
-func hasWrongRole(s *server, config string) bool {
-	role := s.given(config+".kv-role", "")
-	if role == "" {
-		return s.whole && vllmConnector(s) == own
-	}
-	ofSide := map[kv.Side]string{kv.Prefill: "kv_producer", kv.Decode: "kv_consumer"}[s.side]
-	return role != "kv_both" && role != ofSide && !expansion.MatchString(role)
-}
-
-// transferMentions also finds a word in the list of a MultiConnector.
-func transferMentions(s *server, word string) bool {
-	apart := func(r rune) bool { return strings.ContainsRune(" :=[]", r) }
-	return slices.Contains(strings.FieldsFunc(s.under("kv-transfer-config", anyKey), apart), word)
-}
-
-// vllmConnector goes by the module, which vLLM prefers to its own connector of the same name.
-func vllmConnector(s *server) string {
-	if transferMentions(s, ownModule) {
-		return own
-	}
-	return s.values["kv-transfer-config.kv-connector"]
-}
-
 // withoutDraft matches the methods of speculation that have no cache.
 var withoutDraft = regexp.MustCompile(`^(ngram|suffix|medusa|mlp_speculator)`)
 
 func settleVLLM(s *server) {
-	s.tp, s.pp, s.dp = s.count("tensor-parallel-size"), s.count("pipeline-parallel-size"), s.count("data-parallel-size")
-	s.cp, s.dcp = 1, s.count("decode-context-parallel-size")
+	s.tp, s.pp, s.dp = tensorRanks(s)*pcp(s), s.count("pipeline-parallel-size"), s.count("data-parallel-size")
+	s.dcp = s.count(dcpFlag)
+	s.cp = max(1, pcp(s)/s.dcp)
 	s.page, s.format = vllmBlock(s), s.cacheType()
 	if s.gpu == blackwell && strings.HasPrefix(s.lineage, "glm-5") && s.given("kv-cache-dtype", "") == "" {
 		s.format = s.gpu.fp8()
+	}
+	if declaresFP8(s) && s.given("kv-cache-dtype", "") == "" {
+		s.format = cmp.Or(only(s.gpu.amd(), s.gpu.fp8()), "fp8_ds_mla")
 	}
 	s.draft = cmp.Or(s.values["spec-method"], only(s.values["spec-model"] != "", "draft_model"))
 	switch {
@@ -180,62 +185,23 @@ func settleVLLM(s *server) {
 	}
 }
 
-// ofDynamo reports whether the server is a worker of Dynamo, which pins vLLM 0.31.
-func ofDynamo(s *server) bool { return s.values["launcher"] == "dynamo.vllm" }
-
-// replaysWindows reports whether vLLM 0.31 keeps the model's windows out of its prefix cache.
-func replaysWindows(s *server) bool {
-	return strings.HasPrefix(s.lineage, "deepseek-v4.1") && s.values["swa-bounded-replay"] != "false" &&
-		!s.gpu.amd() && s.values["$VLLM_USE_V2_MODEL_RUNNER"] != "0"
+// declaresFP8 reports whether a checkpoint of Mistral Large 4 chooses an 8-bit cache, as the published ones do.
+func declaresFP8(s *server) bool {
+	return s.lineage == mistralLarge4 && (s.config == nil || s.config["fp8_kv_cache"] == true)
 }
 
-// withMamba matches the models for which vLLM 0.31 can keep a state in every block. For others, it falls back to align.
-var withMamba = regexp.MustCompile(`^(nemotron|falcon-h1|jamba|mamba)`)
+// judgeVLLM adds the rules that need both sides.
+func judgeVLLM(p, d *server) (reasons []kv.Reason, open []string) {
+	return slices.Concat(unlikeStripes(p, d), unlikeDerivedBlocks(p, d)), refusedByPinned(p, d)
+}
 
-// cachesAllStates reports whether vLLM 0.31 keeps a state in every block.
-func cachesAllStates(s *server) bool {
-	return s.values["mamba-cache-mode"] == "all" && s.values["enable-prefix-caching"] != "false" && withMamba.MatchString(s.lineage)
+func specializesDecode(s *server) bool {
+	return strings.Contains(s.values["additional-config"], "latency_specialized")
 }
 
 func shuffled(s *server) bool { return s.gpu.amd() && s.on("$VLLM_ROCM_SHUFFLE_KV_CACHE_LAYOUT") }
 
-func interleave(s *server) int { return s.count("cp-kv-cache-interleave-size") }
-
-// vllmOpaque reports whether a part of the cache moves in whole blocks, because the plug-in does not know its rows.
-func vllmOpaque(s *server) bool {
-	plain := []string{"auto", "bfloat16", "float16", "fp8", "fp8_e4m3", "fp8_e5m2"}
-	return s.index || s.compressed || shuffled(s) || !slices.Contains(plain, s.given("kv-cache-dtype", "auto"))
-}
-
 // speculates reports whether the server guesses tokens, with or without a draft model.
 func speculates(s *server) bool {
 	return s.values["spec-method"] != "" || s.values["spec-model"] != "" || s.values["spec-tokens"] != ""
-}
-
-// vllmWindows reports whether the server frees the tokens before a sliding window. Llama 4 has chunks instead.
-func vllmWindows(s *server) bool {
-	return s.window && !s.chunked && !(s.full && s.on("disable-hybrid-kv-cache-manager"))
-}
-
-// vllmBlock returns the block size. vLLM raises it for a model with state, where it may differ between the sides.
-func vllmBlock(s *server) int {
-	switch {
-	case s.values["block-size"] != "":
-		return s.count("block-size")
-	case s.compressed:
-		return 256
-	case s.index && !s.latent:
-		return 128
-	case ofDynamo(s) && !s.latent:
-		return 16
-	}
-	return 64
-}
-
-// comparedBlock returns the block size, unless the backend that vLLM chooses on this card decides it.
-func comparedBlock(s *server) string {
-	if s.values["block-size"] == "" && s.gpu.amd() && !s.index {
-		return "the default of " + strings.ToUpper(s.given("attention-backend", "AMD"))
-	}
-	return strconv.Itoa(s.page)
 }

@@ -46,6 +46,7 @@ from . import models, ranks, server  # noqa: E402
 from .cases import OF_DYNAMO  # noqa: E402
 
 LAUNCHER = "python -m dynamo.vllm"
+PINNED = "vLLM 0.31"  # `kvferry check` cannot see an image's version, so it lists this one's refusals under "Not checked"
 
 
 def _with(pattern: str, settings: dict[str, Any]) -> tuple[str, str, dict[str, Any]]:
@@ -158,7 +159,7 @@ def main(program: str, names: Sequence[str]) -> None:
     failed = []
     for recipe in sorted([*public, *own], key=lambda recipe: recipe.gpus):
         print(time.strftime("%T"), recipe.id, file=sys.stderr, flush=True)
-        commands = replace(recipe, prefill=f"{LAUNCHER} {recipe.prefill}", decode=f"{LAUNCHER} {recipe.decode}")
+        commands = replace(recipe, prefill=f"{LAUNCHER} {recipe.prefill}", decode=f"{LAUNCHER} {recipe.decode}", unchecked=PINNED)
         try:
             assert not (wrong := recipes.disagreement(program, commands, deployed.verdict(recipe))), wrong
         except Exception as error:  # Keep running the other cases.

@@ -1,0 +1,120 @@
+package servers
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+const (
+	pinned    = "vLLM 0.31"
+	sameBlock = "whether vLLM gives both sides the same block size"
+	noReplay  = "--no-swa-bounded-replay "
+	canonical = `--kv-transfer-config {"kv_connector":"MultiConnector","kv_connector_extra_config":{"connectors":[` +
+		`{"kv_connector":"MooncakeConnector","kv_connector_extra_config":{"canonical_kv":true}}]}}`
+)
+
+// openCases holds servers without a reason against them. Some entry of Unchecked has the words, or none has.
+var openCases = []struct {
+	engine, model, prefill, decode, words string
+	isOpen                                bool
+}{
+	{"vllm", "deepseek-v4.1", dynamo, dynamo, pinned + " that it pins. Then a server does not start. At decode: --swa-bounded-replay", true},
+	{"vllm", "deepseek-v4.1", dynamo + noReplay, "", "At decode: --swa-bounded-replay", true},
+	{"vllm", "deepseek-v4.1", dynamo + noReplay, dynamo + noReplay + "-tp 2", pinned + " that it pins. Then both sides must agree in --tensor", true},
+	{"vllm", "deepseek-v4.1", dynamo + noReplay, dynamo + noReplay, pinned, false},
+	{"vllm", "deepseek-v4.1", "vllm serve", "vllm serve -tp 2", pinned, false},
+	{"vllm", "deepseek-v4.1", "VLLM_USE_V2_MODEL_RUNNER=0 " + dynamo, "VLLM_USE_V2_MODEL_RUNNER=0 " + dynamo, pinned, false},
+	{"vllm", "deepseek-v4.1", "mi355x:" + dynamo, dynamo, pinned, false},
+	{"vllm", "nemotron-3-super", dynamo, dynamo + "--mamba-cache-mode all", "--mamba-cache-mode is all", true},
+	{"vllm", "nemotron-3-super", dynamo, dynamo + "--mamba-cache-mode align", pinned, false},
+	{"vllm", "nemotron-3-super", dynamo, dynamo + "--mamba-cache-mode all --no-enable-prefix-caching", pinned, false},
+	{"vllm", "qwen3.5-122b", dynamo, dynamo + "--mamba-cache-mode all", pinned, false},
+	{"vllm", "gpt-oss-20b", dynamo, dynamo + "--enable-return-routed-experts", "--enable-return-routed-experts", true},
+	{"vllm", "gpt-oss-20b", "vllm serve", "vllm serve --enable-return-routed-experts", pinned, false},
+	{"vllm", "gpt-oss-20b", dynamo + "--block-size 16", dynamo, pinned, true},
+	{"vllm", "gpt-oss-20b", dynamo + "--block-size 64", dynamo, pinned, true},
+	{"vllm", "gpt-oss-20b", dynamo, dynamo, "--block-size", false},
+	{"vllm", "qwen3-32b", dynamo + "--block-size 64", dynamo, "--block-size", false},
+
+	{"vllm", "kimi-k3.1", "-tp 8 --block-size 2048", "--block-size 2048", sameBlock, true},
+	{"vllm", "kimi-k3.1", "-tp 8", "-tp 8 --use-replayssm", sameBlock, false},
+	{"vllm", "kimi-k3.1", "--spec-method dspark --spec-tokens 4", "--spec-method dspark --spec-tokens 7", sameBlock, true},
+	{"vllm", "kimi-k3.1", "-tp 8 --block-size 128", "-tp 8 -dcp 8 --block-size 128 " + turn + "128", "interleave-size is the block size", true},
+	{"vllm", "kimi-k3.1", "-tp 8 -dcp 8 " + turn + "1280", "-tp 8", "interleave-size is the block size", true},
+	{"vllm", "kimi-k3.1", dynamo + "-tp 8 -dcp 8", dynamo + "-tp 8", "interleave-size", false},
+	{"vllm", "kimi-k3.1", "-tp 8 -dcp 8 --block-size 128", "-tp 8 -dcp 8 --block-size 128", sameBlock, false},
+	{"vllm", "kimi-k3", "-tp 8", "--use-replayssm", sameBlock, false},
+
+	{"vllm", "glm-5", "-pcp 2", "", "kv_producer", true},
+	{"vllm", "glm-5", producer + "-pcp 2 -dcp 2 " + turn + "64", "", "--prefill-context-parallel-size", false},
+	{"vllm", "deepseek-r1", producer + "-pcp 2", "", "--prefill-context-parallel-size", false},
+	{"vllm", "deepseek-r1", producer + "-pcp 2 -dcp 2", "", "it needs an indexer", true},
+	{"vllm", "kimi-k3", producer + "-pcp 2", "", "whether vLLM itself runs", true},
+	{"vllm", "glm-5.3-flash", "-tp 2 -dcp 2", "-tp 2 -dcp 2", "whether vLLM itself runs", true},
+	{"vllm", "glm-5", "-tp 2 -dcp 2", "-tp 2 -dcp 2", "whether vLLM itself runs", false},
+
+	{"vllm", "Step-5-Preview", "", "", "NixlConnector", true},
+	{"vllm", "Step-5-Preview", nixl + module, nixl + module, "NixlConnector", false},
+	{"vllm", "Step-5-Preview", nixlInMulti, nixlInMulti, "MultiConnector", true},
+	{"vllm", "deepseek-v4.1", "mi355x:" + plainFP8 + canonical, plainFP8 + canonical, "canonical_kv", true},
+	{"vllm", "deepseek-v4.1", "b200:" + plainFP8 + canonical, plainFP8 + canonical, "canonical_kv", false},
+	{"vllm", "MiniMax-M3.1", "mi355x:--kv-cache-dtype nvfp4 -tp 2", "--kv-cache-dtype nvfp4", "--tensor-parallel-size", true},
+	{"vllm", "MiniMax-M3.1", "b200:--kv-cache-dtype nvfp4 -tp 2", "--kv-cache-dtype nvfp4", "--tensor-parallel-size", false},
+	{"vllm", "Mistral-Large-4", "", "", "their sizes are unknown", true},
+	{"vllm", "kimi-k3.1", "", "", "whether", false},
+
+	{"sglang", "qwen3-32b", ring + withDFlash, ring + withDFlash, ringVariable, true},
+	{"sglang", "qwen3-32b", withDFlash, withDFlash, "draft", false},
+	{"sglang", "qwen3-32b", ring + withDFlash, ring + withDFlash, "equally long", false},
+	{"sglang", "qwen3-32b", ring + withDFlash + "--page-size 64", ring + withDFlash, "equally long", true},
+	{"sglang", "qwen3-32b", ring + withDFlash, ring + withDFlash + "--speculative-num-draft-tokens 20", "equally long", true},
+	{"sglang", "qwen3-32b", "", withDFlash, "corrector", true},
+	{"sglang", "qwen3-32b", withDFlash, "", "corrector", false},
+	{"sglang", "Inkling", "--tp 2", "", "convolutions", true},
+	{"sglang", "Inkling", "--tp 2", "--tp 2", "convolutions", false},
+}
+
+func TestWhatTheCommandsDoNotAnswerIsLeftOpen(t *testing.T) {
+	var asked []string
+	for _, c := range openCases {
+		v, err := Judge(c.engine, c.model, command(c.prefill), command(c.decode))
+		if err != nil {
+			t.Fatalf("%+v: %v", c, err)
+		}
+		if len(v.Reasons) > 0 || strings.Contains(strings.Join(v.Unchecked, "\n"), c.words) != c.isOpen {
+			t.Errorf("%+v: got the reasons %v, and not checked %q", c, v.Reasons, v.Unchecked)
+		}
+		asked = append(asked, v.Unchecked...)
+	}
+	for _, q := range slices.Concat(sglang.questions, vllm.questions) {
+		if !slices.Contains(asked, q.text) {
+			t.Errorf("no case for %q", q.text)
+		}
+	}
+}
+
+func TestKeysWithoutAnEffectAreWarnedOf(t *testing.T) {
+	for flags, key := range map[string]string{
+		extra + "bidirectional_kv_xfer true":  "bidirectional_kv_xfer",
+		extra + "bidirectional_kv_xfer false": "",
+		extra + "mamba_checkpoint_backoff 2":  "mamba_checkpoint_backoff",
+		extra + "mamba_checkpoint_backoff 0":  "",
+		extra + "transfer_mode layerwise":     "transfer_mode",
+		extra + "transfer_mode request":       "",
+		strings.Replace(multi, `}]`, `,"kv_connector_extra_config":{"transfer_mode":"layerwise"}}]`, 1):   "transfer_mode",
+		strings.Replace(multi, `}]`, `},{"kv_connector_extra_config":{"transfer_mode":"layerwise"}}]`, 1): "",
+	} {
+		v, err := Judge("vllm", "qwen3-32b", Command{Flags: flags}, Command{Flags: flags})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var keys []string
+		for _, w := range v.Warnings {
+			keys = append(keys, strings.Fields(w.Field)[0])
+		}
+		if len(v.Reasons) > 0 || strings.Join(keys, " ") != key {
+			t.Errorf("%s: got the reasons %v and the warnings %v, want a warning of %q", flags, v.Reasons, v.Warnings, key)
+		}
+	}
+}

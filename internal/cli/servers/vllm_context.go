@@ -1,0 +1,81 @@
+package servers
+
+import (
+	"cmp"
+	"fmt"
+	"math/bits"
+
+	"kvferry/kv"
+)
+
+// These are the flags of context parallelism.
+const (
+	pcpFlag        = "prefill-context-parallel-size"
+	dcpFlag        = "decode-context-parallel-size"
+	interleaveFlag = "cp-kv-cache-interleave-size"
+)
+
+func pcp(s *server) int { return s.count(pcpFlag) }
+
+// tensorRanks returns the --tensor-parallel-size. A server's tp also counts the ranks of prefill context parallelism.
+func tensorRanks(s *server) int { return s.count("tensor-parallel-size") }
+
+// onlyProduces reports whether a server may have the role kv_producer.
+func onlyProduces(s *server) bool {
+	return s.side == kv.Prefill && ownSetting(s, "kv-role") != "kv_both"
+}
+
+// mayLackPCP reports whether vLLM's model runner or kernels may reject prefill context parallelism that KVFerry allows.
+func mayLackPCP(s *server) bool {
+	return s.compressed || s.latent && (s.state || s.dcp > 1 && !s.index)
+}
+
+// breaksNixlsRule reports whether vLLM refuses the ranks of decode context parallelism because of the connector's name.
+func breaksNixlsRule(s *server) bool {
+	return hasNixlName(s) && s.dcp > 1 && pcp(s) == 1 && (s.dcp != s.tp || !s.latent && !s.compressed)
+}
+
+// givenInterleave returns the tokens that a rank keeps before the next one does, or 0 if vLLM chooses them. It then takes
+// the block size, and the plug-in replaces that with 1 where it would not work.
+func givenInterleave(s *server) int {
+	if s.values[interleaveFlag] == "" && hasNixlName(s) {
+		return 0
+	}
+	return s.count(interleaveFlag)
+}
+
+// hasStripes reports whether each rank's blocks hold every n-th token, and so go whole to the rank with the same turn.
+func hasStripes(s *server) bool {
+	return s.dcp > 1 && givenInterleave(s) == 1 && vllmOpaque(s) && !s.compressed
+}
+
+// cutsWholeBlocks reports whether the ranks take turns within blocks that can only move whole.
+func cutsWholeBlocks(s *server) bool {
+	isBlock := givenInterleave(s) == 0 || givenInterleave(s) == s.page && !s.state
+	return s.dcp > 1 && vllmOpaque(s) && !s.compressed && !isBlock && !hasStripes(s) && !mayTurnByRaisedBlocks(s)
+}
+
+// mayTurnByRaisedBlocks reports whether the interleave may be the size of a whole block, which vLLM raises to hold a rank's state.
+func mayTurnByRaisedBlocks(s *server) bool {
+	isLarge := givenInterleave(s) > s.page || givenInterleave(s) == s.page && s.values["block-size"] != ""
+	return s.dcp > 1 && vllmOpaque(s) && s.state && isLarge
+}
+
+func hasOddInterleave(s *server) bool {
+	return s.dcp > 1 && !s.index && !hasPackedFormat(s) && bits.OnesCount(uint(givenInterleave(s))) > 1
+}
+
+// unlikeStripes refuses two servers of which only one has stripes, or which have unlike numbers of them.
+func unlikeStripes(p, d *server) []kv.Reason {
+	stripes := func(s *server) string { return only(hasStripes(s), s.dcp) }
+	if stripes(p) == stripes(d) {
+		return nil
+	}
+	describe := func(s *server) string {
+		interleave := cmp.Or(only(hasStripes(s), " with an interleave of 1"), only(s.dcp > 1, " with another interleave"))
+		return fmt.Sprint(s.dcp, interleave)
+	}
+	const advice = "both sides must agree in --%s for a cache that moves in whole blocks, unless --%s is the block size: prefill has %s, decode %s"
+	return []kv.Reason{{Field: spelled(dcpFlag), Prefill: describe(p), Decode: describe(d),
+		Text: fmt.Sprintf(advice, dcpFlag, interleaveFlag, describe(p), describe(d))}}
+}
