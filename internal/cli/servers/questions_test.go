@@ -7,10 +7,12 @@ import (
 )
 
 const (
-	pinned    = "vLLM 0.31"
-	sameBlock = "whether vLLM gives both sides the same block size"
-	noReplay  = "--no-swa-bounded-replay "
-	canonical = `--kv-transfer-config {"kv_connector":"MultiConnector","kv_connector_extra_config":{"connectors":[` +
+	pinned          = "vLLM 0.31"
+	sameBlock       = "whether vLLM gives both sides the same block size"
+	dspark          = "--spec-method dspark "
+	blocksOutermost = "VLLM_KV_CACHE_LAYOUT=BLHNC"
+	noReplay        = "--no-swa-bounded-replay "
+	canonical       = `--kv-transfer-config {"kv_connector":"MultiConnector","kv_connector_extra_config":{"connectors":[` +
 		`{"kv_connector":"MooncakeConnector","kv_connector_extra_config":{"canonical_kv":true}}]}}`
 )
 
@@ -49,10 +51,15 @@ var openCases = []struct {
 	{"vllm", "glm-5", "-pcp 2", "", "kv_producer", true},
 	{"vllm", "glm-5", producer + "-pcp 2 -dcp 2 " + turn + "64", "", "--prefill-context-parallel-size", false},
 	{"vllm", "deepseek-r1", producer + "-pcp 2", "", "--prefill-context-parallel-size", false},
-	{"vllm", "deepseek-r1", producer + "-pcp 2 -dcp 2", "", "it needs an indexer", true},
 	{"vllm", "kimi-k3", producer + "-pcp 2", "", "whether vLLM itself runs", true},
 	{"vllm", "glm-5.3-flash", "-tp 2 -dcp 2", "-tp 2 -dcp 2", "whether vLLM itself runs", true},
 	{"vllm", "glm-5", "-tp 2 -dcp 2", "-tp 2 -dcp 2", "whether vLLM itself runs", false},
+
+	{"vllm", "Mistral-Large-4", dspark + "-pcp 4 -dcp 4 " + turn + "64", dspark + "-tp 4", blocksOutermost, true},
+	{"vllm", "Mistral-Large-4", dspark + "-pcp 4 -dcp 4 " + turn + "64", blocksOutermost + " " + dspark, blocksOutermost, false},
+	{"vllm", "Mistral-Large-4", dspark, blocksOutermost + " " + dspark, blocksOutermost, true},
+	{"vllm", "Mistral-Large-4", "-pcp 4 -dcp 4 " + turn + "64", "-tp 4", blocksOutermost, false},
+	{"vllm", "kimi-k3", dspark + "-tp 8", dspark + "-tp 8 -dcp 8", blocksOutermost, false},
 
 	{"vllm", "Step-5-Preview", "", "", "NixlConnector", true},
 	{"vllm", "Step-5-Preview", nixl + module, nixl + module, "NixlConnector", false},

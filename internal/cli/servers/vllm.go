@@ -90,6 +90,8 @@ var vllm = engine{
 			return pcp(s) > 1 && s.dcp > 1 && (s.dcp != pcp(s) || tensorRanks(s) > 1)
 		},
 			"1, or --tensor-parallel-size 1 and an equal --decode-context-parallel-size"},
+		{pcpFlag, func(s *server) bool { return pcp(s) > 1 && s.dcp > 1 && s.latent && !s.index },
+			"1, or no --decode-context-parallel-size: vLLM allows both only for a model with an indexer"},
 		{dcpFlag, func(s *server) bool { return s.dcp > 1 && pcp(s) == 1 && (s.tp%s.dcp != 0 || s.tp < s.dcp*s.heads) },
 			"a divisor of the tensor-parallel ranks that hold the same head"},
 		{dcpFlag, func(s *server) bool { return s.dcp > 1 && (s.compressed || s.pooled && !hasStripes(s)) }, "1: the parts of this cache move in unlike units"},
@@ -117,7 +119,9 @@ var vllm = engine{
 		{func(p, _ *server) bool { return pcp(p) > 1 && ownSetting(p, "kv-role") == "" },
 			"whether prefill has kv_role kv_producer, which --prefill-context-parallel-size needs"},
 		{func(p, _ *server) bool { return pcp(p) > 1 && mayLackPCP(p) },
-			"whether vLLM itself runs this model with --prefill-context-parallel-size: with --decode-context-parallel-size, it needs an indexer"},
+			"whether vLLM itself runs this model with --prefill-context-parallel-size"},
+		{mayGroupDraftsApart, "whether the draft has sliding windows, as Mistral Large 4's may. Both sides then need VLLM_KV_CACHE_LAYOUT=BLHNC " +
+			"if one has it, or has --decode-context-parallel-size"},
 		{onEither(func(s *server) bool { return hasStripes(s) && (s.pooled || s.ownPages) }),
 			"whether vLLM itself runs this model with --decode-context-parallel-size"},
 		{mayRaiseBlocksApart, "whether vLLM gives both sides the same block size: it raises a --block-size that cannot hold a rank's state, " +

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"math/bits"
+	"strings"
 
 	"kvferry/kv"
 )
@@ -26,8 +27,13 @@ func onlyProduces(s *server) bool {
 }
 
 // mayLackPCP reports whether vLLM's model runner or kernels may reject prefill context parallelism that KVFerry allows.
-func mayLackPCP(s *server) bool {
-	return s.compressed || s.latent && (s.state || s.dcp > 1 && !s.index)
+func mayLackPCP(s *server) bool { return s.compressed || s.latent && s.state }
+
+// mayGroupDraftsApart reports whether only one side may keep a draft's windows in a cache group of their own. vLLM does
+// that in a layout with blocks outermost, which it chooses for a draft under decode context parallelism, unless the model has state.
+func mayGroupDraftsApart(p, d *server) bool {
+	hasBlocksOutermost := func(s *server) bool { return s.dcp > 1 || strings.HasPrefix(s.values["$VLLM_KV_CACHE_LAYOUT"], "B") }
+	return p.draft != "" && p.draft != "mtp" && !p.state && hasBlocksOutermost(p) != hasBlocksOutermost(d)
 }
 
 // breaksNixlsRule reports whether vLLM refuses the ranks of decode context parallelism because of the connector's name.
