@@ -13,13 +13,14 @@ from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar, cast
 
 from .. import exits
-from . import ahead, features, setup, stats, turns, usage, versions
+from . import ahead, features, setup, stats, stores, turns, usage, versions
 from .callers import caller
 from .calls import Call, Lack, News
 from .params import instance_of
 from .scheduler import owners, prefixes, zeroing
 from .scheduler.core import Scheduler
 from .scheduler.decode import touches_blocks
+from .scheduler.frees import Frees
 from .scheduler.prefill import Plan
 from .scheduler.updates import Checkpoint, Updates
 from .worker import described
@@ -109,6 +110,11 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
             updates = Updates(Checkpoint.of(vllm_config))
             updates.weights.log()
             self._owner = owners.VllmScheduler()
+            self._frees = Frees() if self._is_nested else None
+            if self._is_nested:
+                self._setup = replace(self._setup, stale_store=stores.keeping_old_blocks(self._owner.transfer))
+                for warning in stores.warnings(self._owner.transfer, self._setup.receives):
+                    log.warning("%s", warning)
             self._scheduler = Scheduler(self._setup, updates.weights, self._owner)
             if not owners.watch_core(self._scheduler, updates, _execute):
                 usage.check_without_core(vllm_config, sys.argv)
@@ -203,10 +209,14 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
 
     @guarded(lambda: None)
     def update_state_after_alloc(self, request: Any, blocks: Any, num_external_tokens: int) -> None:
+        if self._frees:
+            self._frees.allocate(request)
         self._scheduler.allocate(request.request_id, num_external_tokens, lambda: self._transferred(blocks.get_block_ids()))
 
     @guarded(lambda: Step())
     def build_connector_meta(self, scheduler_output: Any) -> Step:
+        if self._frees:
+            self._frees.step()
         cached = scheduler_output.scheduled_cached_reqs
         first = {new.req_id: new.num_computed_tokens for new in scheduler_output.scheduled_new_reqs}
         first.update(zip(cached.req_ids, cached.num_computed_tokens, strict=True))
@@ -220,8 +230,11 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc, v
 
     @guarded(lambda: None)
     def update_connector_output(self, connector_output: Any) -> None:
-        self._scheduler.hear(connector_output.kv_connector_worker_meta, connector_output.finished_sending or ())
-        self._scheduler.hear_loads(connector_output.finished_recving or (), connector_output.failed_recving or ())
+        sent, loaded = connector_output.finished_sending or (), connector_output.finished_recving or ()
+        if self._frees:  # vLLM reads the reports after this hook
+            sent = connector_output.finished_sending = self._frees.hear(sent, loaded, self._owner.kept)
+        self._scheduler.hear(connector_output.kv_connector_worker_meta, sent)
+        self._scheduler.hear_loads(loaded, connector_output.failed_recving or ())
 
     def request_finished_all_groups(self, request: Any, block_ids: tuple[list[int], ...]) -> tuple[bool, dict[str, Any] | None]:
         """Is not guarded: after an error, neither keeping the blocks nor freeing them is known to be safe."""

@@ -44,6 +44,7 @@ class Setup:
     is_nested: bool = False  # KVFerry runs inside another connector, which may use the blocks too
     sleeps: bool = False  # vLLM may take the cache's memory away, and give it back
     recomputes: bool = False  # vLLM computes a prompt whose load has failed
+    stale_store: str = ""  # another connector that would store the wrong blocks if vLLM did so
     tells_steps: bool = False  # this vLLM tells which blocks a step fills, and which requests it has preempted
     frees_after_steps: bool = False  # this vLLM gives a load only blocks whose steps have ended
     waits_for_drafter: bool = False  # and a step ends only when its draft model has run

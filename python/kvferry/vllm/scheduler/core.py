@@ -162,10 +162,23 @@ class Scheduler:
 
     def match(self, name: str, computed: int) -> int | None:
         """Returns how many tokens can be loaded after the `computed` ones, or None to ask again later."""
+        # vLLM asks again only if a load has failed or was taken back. It may schedule several steps before it ends the request.
+        if self._needs_its_load(name):
+            self._fail_load(name)
+            return None
         now = self._clock()
         tokens = self._receives.match(name, computed, now) if self._sends.may_begin(name, now) else None
         self._lacks_blocks |= tokens is not None
         return tokens
+
+    def _needs_its_load(self, name: str) -> bool:
+        """Reports whether a request has got blocks for a load, and must not get others."""
+        return bool(self._setup.stale_store) and self._receives.is_loading(name)
+
+    def _fail_load(self, name: str) -> None:
+        self._owner.fail(
+            name, f"it lacks prefill's cache, and if decode computed it, {self._setup.stale_store} would store the wrong blocks"
+        )
 
     def allocate(self, name: str, loaded: int, blocks: Callable[[], Blocks]) -> None:
         """Records that vLLM has allocated a request's blocks."""
@@ -230,6 +243,9 @@ class Scheduler:
         """Records the loads that have ended at all workers."""
         for name in ended:
             self._receives.hear(name, name in failed)
+        # This cannot wait for `match`, which vLLM may skip if the store is listed first.
+        for name in filter(self._needs_its_load, failed):
+            self._fail_load(name)
 
     def release(self, reason: str, after: float = 0, lasts: bool = False) -> None:
         """Drops the caches that prefill keeps, unless decode takes them within `after` seconds. Their blocks are free a few steps later.

@@ -41,11 +41,24 @@ class VllmScheduler:
         self._failing: set[str] = set()
         self._is_patched = False
 
+    @property
+    def transfer(self) -> Any:
+        """The server's outermost KVTransferConfig. A connector inside another one gets only its own."""
+        return self._scheduler.vllm_config.kv_transfer_config
+
+    @property
+    def kept(self) -> Any:
+        """The requests that vLLM has yet to free, by name, also the finished ones."""
+        return self._scheduler.requests
+
     def fail(self, name: str, reason: str) -> None:
         if self._scheduler is None:  # the model takes only text, so the request can be computed
             return
+        if name in self._failing:
+            return
         log.warning("request %s fails: %s", name, reason)
         self._failing.add(name)
+        self.requests[name].has_failed_kv_load = False  # 0.36 would admit it although a connector defers it
         if not self._is_patched:
             self._is_patched = True
             self._scheduler.update_from_output = functools.partial(self._fail_and_update, self._scheduler.update_from_output)
