@@ -71,14 +71,7 @@ var vllm = engine{
 			"NixlConnector, which KVFerry's module offers too: vLLM allows Step5 and DFly only under that name, and DFly in no MultiConnector"},
 		{"kv-transfer-config.kv-connector-extra-config.canonical-kv", func(s *server) bool { return needsCanonicalKV(s) && !mayClaimCanonicalKV(s) },
 			"true for a compressed cache in fp8_e4m3 on AMD: without it, vLLM turns off the only kernels that read that cache"},
-		{"additional-config", func(s *server) bool {
-			return specializesDecode(s) && s.gpu.amd() && strings.HasPrefix(s.lineage, "kimi-k3")
-		},
-			"another decode_backend: on AMD, vLLM allows this model's only with connectors of its own"},
-		{"additional-config", func(s *server) bool {
-			return specializesDecode(s) && !s.gpu.amd() && strings.HasPrefix(s.lineage, "minimax-m3")
-		},
-			"another decode_backend: on NVIDIA, vLLM allows this model's only where prefill and decode are one server"},
+		{"additional-config", decodesWithoutKVFerry, "another decode_backend: for this model and card, vLLM allows it only with connectors of its own"},
 		{"kv-transfer-config.kv-role", func(s *server) bool { return hasWrongRole(s, "kv-transfer-config") }, wantedRoles},
 		{nested + ".kv-role", func(s *server) bool {
 			return s.whole && s.values[nested+".kv-connector-module-path"] != "" && hasWrongRole(s, nested)
@@ -86,10 +79,7 @@ var vllm = engine{
 		{pcpFlag, func(s *server) bool { return pcp(s) > 1 && !onlyProduces(s) }, "1, except at prefill with kv_role kv_producer"},
 		{pcpFlag, func(s *server) bool { return pcp(s) > 1 && !s.latent && !s.compressed }, "1 for a model without latents"},
 		{pcpFlag, func(s *server) bool { return pcp(s) > 1 && s.lineage == kimiK31 }, "1: vLLM does not allow more for this model's indexer"},
-		{pcpFlag, func(s *server) bool {
-			return pcp(s) > 1 && s.dcp > 1 && (s.dcp != pcp(s) || tensorRanks(s) > 1)
-		},
-			"1, or --tensor-parallel-size 1 and an equal --decode-context-parallel-size"},
+		{pcpFlag, mixesTurns, "1, or --tensor-parallel-size 1 and an equal --decode-context-parallel-size"},
 		{pcpFlag, func(s *server) bool { return pcp(s) > 1 && s.dcp > 1 && s.latent && !s.index },
 			"1, or no --decode-context-parallel-size: vLLM allows both only for a model with an indexer"},
 		{dcpFlag, func(s *server) bool { return s.dcp > 1 && pcp(s) == 1 && (s.tp%s.dcp != 0 || s.tp < s.dcp*s.heads) },
@@ -172,7 +162,7 @@ var withoutDraft = regexp.MustCompile(`^(ngram|suffix|medusa|mlp_speculator)`)
 func settleVLLM(s *server) {
 	s.tp, s.pp, s.dp = tensorRanks(s)*pcp(s), s.count("pipeline-parallel-size"), s.count("data-parallel-size")
 	s.dcp = s.count(dcpFlag)
-	s.cp = max(1, pcp(s)/s.dcp)
+	s.cp = max(1, pcp(s)/s.dcp) // the ranks of prefill context parallelism hold copies, unless they take turns
 	s.page, s.format = vllmBlock(s), s.cacheType()
 	if s.gpu == blackwell && strings.HasPrefix(s.lineage, "glm-5") && s.given("kv-cache-dtype", "") == "" {
 		s.format = s.gpu.fp8()
@@ -197,10 +187,6 @@ func declaresFP8(s *server) bool {
 // judgeVLLM adds the rules that need both sides.
 func judgeVLLM(p, d *server) (reasons []kv.Reason, open []string) {
 	return slices.Concat(unlikeStripes(p, d), unlikeDerivedBlocks(p, d)), refusedByPinned(p, d)
-}
-
-func specializesDecode(s *server) bool {
-	return strings.Contains(s.values["additional-config"], "latency_specialized")
 }
 
 func shuffled(s *server) bool { return s.gpu.amd() && s.on("$VLLM_ROCM_SHUFFLE_KV_CACHE_LAYOUT") }

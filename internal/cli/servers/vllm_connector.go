@@ -60,6 +60,12 @@ func lacksNixlName(s *server) bool {
 	return needsNixlName(s) && ownSetting(s, "kv-connector") != "NixlConnector" || s.draft == "dfly" && inMultiConnector(s)
 }
 
+// decodesWithoutKVFerry reports whether a server asks for kernels that vLLM allows only with a list of its own connectors.
+func decodesWithoutKVFerry(s *server) bool {
+	hasList := s.gpu.amd() && strings.HasPrefix(s.lineage, "kimi-k3") || !s.gpu.amd() && strings.HasPrefix(s.lineage, "minimax-m3")
+	return hasList && strings.Contains(s.values["additional-config"], "latency_specialized")
+}
+
 // extraSetting returns a key of KVFerry's kv_connector_extra_config.
 func extraSetting(s *server, key string) string {
 	return ownSetting(s, "kv-connector-extra-config."+strings.ReplaceAll(key, "_", "-"))

@@ -26,6 +26,11 @@ func onlyProduces(s *server) bool {
 	return s.side == kv.Prefill && ownSetting(s, "kv-role") != "kv_both"
 }
 
+// mixesTurns reports whether both kinds of context parallelism are on, with other ranks taking turns than those of prefill's.
+func mixesTurns(s *server) bool {
+	return pcp(s) > 1 && s.dcp > 1 && (s.dcp != pcp(s) || tensorRanks(s) > 1)
+}
+
 // mayLackPCP reports whether vLLM's model runner or kernels may reject prefill context parallelism that KVFerry allows.
 func mayLackPCP(s *server) bool { return s.compressed || s.latent && s.state }
 
