@@ -19,7 +19,7 @@ A request goes through these:
 7. The polls of both sides report the outcome. After a failure, side.py raises it, and release.py keeps prefill's pages until
    the room is quiet.
 
-refusals.py ends requests that one server has refused. updates.py follows the weights.
+refusals.py ends requests that one server has refused. updates.py follows the weights. dflash.py admits a draft's rings.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from dataclasses import replace
 from ..plugin.contract import Contract, Verdict
 from ..plugin.reliance import Feature, Need, Reliance, defines, either, members, since, takes, uses
 from . import messages, news
-from .names import BY_NAME
+from .names import BY_NAME, DRAFT_STEP, RING
 
 _ARGUMENTS = "sglang.srt.arg_groups"
 _BASE = "sglang.srt.disaggregation.base.conn"
@@ -16,11 +16,13 @@ _CHECKSUM = "sglang.srt.disaggregation.checksum"
 _COMPRESSED = "sglang.srt.mem_cache.deepseek_v4_memory_pool"
 _CONFIGS = "sglang.srt.configs"
 _CONTEXT = "sglang.srt.runtime_context"
+_CORRECTOR = "sglang.srt.speculative.domino_corrector"
 _DECODE = "sglang.srt.disaggregation.decode"
 _MESSAGES = "sglang.srt.managers.io_struct"
 _MODEL = f"{_CONFIGS}.model_config"
 _POOLS = "sglang.srt.mem_cache.memory_pool"
 _PREFILL = "sglang.srt.disaggregation.prefill"
+_RING = "sglang.srt.speculative.dflash_draft_ring"
 _SCHEDULER = "sglang.srt.managers.scheduler"
 _TOKENIZER = "sglang.srt.managers.tokenizer_manager"
 _UPDATER = "sglang.srt.managers.scheduler_components.weight_updater"
@@ -98,6 +100,19 @@ UNPROTECTED_CHUNKS = [
 UNLOADED_PREFIXES = [
     *takes(_PREFILL, f"{_PREFILL_LOOP}.maybe_send_cached_prefix_chunk", "req"),
     *members(_SCHEDULER, "Scheduler", "enable_hierarchical_cache"),
+]
+RING_NAMES = [
+    *takes(_RING, "draft_kv_ring_unsupported_reason", "disaggregation_transfer_backend"),
+    *uses(f"{_ARGUMENTS}.speculative_hook", "_resolve_dflash_draft_kv_ring", f"draft_kv_ring_unsupported_reason {RING}"),
+    *takes(_CORRECTOR, "check_corrector_pd_transfer", "transfer_backend"),
+    *members(_RING, "DFlashDraftKVRing", "pool paged sink_rows rows_per_req dcp_size window_left min_pos locs"),
+    *members(_CORRECTOR, "CorrectorContext", "ring kv"),
+    *members(_PREFILL, "PrefillBootstrapQueue", "draft_kv_ring corrector_context"),
+    *members(_DECODE, "DecodePreallocQueue", "draft_kv_ring corrector_context"),
+    # SGLang itself sets the floors of a request that resumes without a transfer.
+    *uses(_DECODE, "DecodePreallocQueue.move_resumed", "_reset_window_floors"),
+    *uses(_DECODE, "DecodePreallocQueue._reset_window_floors", "kv req_pool_idx"),
+    *_states("draft_ring corrector_ring request_row"),
 ]
 # How the plug-in sees the messages that the scheduler handles.
 DISPATCHER = [
@@ -207,6 +222,7 @@ _SIGNS = [
 
 _REFUSED_FLAGS: list[Need] = [
     *_flags("Disagg", "enable_pd_role_switch disaggregation_decode_host_receive_threshold"),
+    *_flags("ExecFeatures", "enable_encoder_swa_bounded_replay"),
     *_flags("Memory", "enable_hisparse enable_unified_memory"),
     *members("sglang.srt.environ", "Envs", "SGLANG_DISAGG_STAGING_BUFFER"),
     since(_0_5_23, *LATER_FLAGS),
@@ -342,6 +358,7 @@ DRAFTS = Feature(
         since(_1_0, *members(_POOLS, "KVCache", "follows_target_swa_ids")),
     ],
 )
+RINGS = Feature("the rings of DFLASH", [since(_1_0, *RING_NAMES)])
 ADAPTERS = Feature(
     "LoRA adapters",
     [
@@ -456,11 +473,11 @@ _AS_MOONCAKE = [
     *defines(f"{_ARGUMENTS}.overrides", "declare_resolution"),
 ]
 # What the plug-in needs for each of these steps.
-STEPS = {step: [*_AS_MOONCAKE, *uses(f"{_ARGUMENTS}.pipeline", "run_resolution_pipeline", step)] for step in BY_NAME}
+STEPS = {step: [*_AS_MOONCAKE, *uses(f"{_ARGUMENTS}.pipeline", "run_resolution_pipeline", step)] for step in (*BY_NAME, DRAFT_STEP)}
 ADMISSION = Feature(
     "flags that SGLang ties to Mooncake",
     [need for needs in STEPS.values() for need in needs],
-    otherwise="SGLang itself may refuse context parallelism and DSpark because of the backend's name",
+    otherwise="SGLang itself may refuse context parallelism, DSpark and the ring of DFLASH because of the backend's name",
 )
 _UNSPLIT = "their convolutions move whole, so both sides need the same SGLang, tensor-parallel size and kind of GPU"
 MAMBA_2 = Feature(
@@ -530,9 +547,9 @@ CONTRACT = Contract(
     tested=("1.0.1", "0.5.23", "0.5.21"),
     core=CORE,
     features=(
-        STAGES, HOSTS, DEVICES, COPIES, TURNS, LATENTS, QUANTIZED, WINDOWS, STATE, INDEXERS, WHOLE_PAGES, COMPRESSED, DRAFTS, ADAPTERS,
-        CHECKSUMS, WEIGHTS, PAUSES, RECOMPUTING, CHUNKS, REFUSALS, MEDIA, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED, SLEEP, ARENAS,
-        GOODBYE,
+        STAGES, HOSTS, DEVICES, COPIES, TURNS, LATENTS, QUANTIZED, WINDOWS, STATE, INDEXERS, WHOLE_PAGES, COMPRESSED, DRAFTS, RINGS,
+        ADAPTERS, CHECKSUMS, WEIGHTS, PAUSES, RECOMPUTING, CHUNKS, REFUSALS, MEDIA, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED, SLEEP,
+        ARENAS, GOODBYE,
     ),
     counterparts=news.COUNTERPARTS,
     unknown=messages.unknown,

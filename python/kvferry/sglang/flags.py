@@ -17,6 +17,7 @@ _POOL = "SGLANG_MOONCAKE_CUSTOM_MEM_POOL"
 
 _OFF = {
     "enable_amd_monokernel": "its kernels need the whole GPU, and can hang beside a copy",
+    "enable_encoder_swa_bounded_replay": "prefill then keeps its window in a layout that KVFerry cannot compare with decode's",
     "enable_hisparse": "its pages are spread over the GPU and the host",
     "enable_unified_memory": "SGLang may move a page while it is transferred",
     "enable_kv_cache_sharding": "its pages are spread over ranks",
@@ -85,8 +86,6 @@ def _whole_pages(config: Any, given: Any) -> str:
     """Returns what keeps ranks from taking turns with the tokens of a model, or ""."""
     from sglang.srt.configs.model_config import is_deepseek_dsa, is_deepseek_v4
 
-    from .cache import attention
-
     if is_deepseek_v4(config.hf_config):
         return "a compressed cache"
     if config.attention_arch != features.verdict().load("AttentionArch").MLA or config.is_hybrid_swa:
@@ -94,6 +93,6 @@ def _whole_pages(config: Any, given: Any) -> str:
     if is_deepseek_dsa(config.hf_config):
         from sglang.srt.configs.model_config import get_dsa_index_kpool
 
-        if get_dsa_index_kpool(config.hf_config) > 1 or attention.shuffles_index():
-            return "an indexer that pools or interleaves its keys"
+        if get_dsa_index_kpool(config.hf_config) > 1:
+            return "an indexer that pools its keys"
     return f"--attn-cp-size {given.attn_cp_size}" if given.attn_cp_size > 1 else ""

@@ -5,24 +5,21 @@ from __future__ import annotations
 import functools
 import logging
 import math
-import pkgutil
 from collections.abc import Callable
 from typing import Any
 
 from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 
 from ..plugin.reliance import Feature
-from ..plugin.unsupported import UnsupportedError
 from . import adapters, checksums, chunks, features, guard, media, pool, recompute, refusals, registrable, release, stops, updates, versions
 from .manager import BootstrapServer, Manager
 from .names import BACKEND
 from .prompt import describe, may_differ
 from .receiver import Receiver
 from .sender import Sender
+from .wrapping import Hook, apply
 
 log = logging.getLogger("kvferry")
-
-Hook = Callable[..., Any]
 
 
 def table() -> dict[str, Hook]:
@@ -89,18 +86,8 @@ def table() -> dict[str, Hook]:
 
 @functools.cache
 def install() -> None:
-    """Applies the hooks, once. Raises UnsupportedError if one fails, which SGLang itself would only log."""
-    verdict, unhooked = features.verdict(), {}
-    registry = verdict.load("HookRegistry")
-    for target, hook in table().items():
-        # SGLang applies the hooks of a target only once, and has applied those of other plug-ins. A name with a colon,
-        # which Python resolves to the same function, counts as another target.
-        module, (owner, _, name) = verdict.locate(target).removesuffix(f".{target}"), target.rpartition(".")
-        registry.register(f"{module}:{owner}.{name}", hook, verdict.load("HookType").AROUND)
-        unhooked[f"{module}:{target}"] = pkgutil.resolve_name(f"{module}:{target}")
-    registry.apply_hooks()
-    if failed := [target for target, function in unhooked.items() if pkgutil.resolve_name(target) is function]:
-        raise UnsupportedError(f"SGLang did not apply KVFerry's hooks to {', '.join(failed)}: its log has the reason")
+    """Applies the hooks, once. Raises UnsupportedError if one fails."""
+    apply(table())
 
 
 def get_kv_class(original: Callable[..., Any], transfer_backend: Any, class_type: Any) -> Any:

@@ -24,10 +24,11 @@ from ..plugin.drought import Drought
 from ..plugin.unsupported import UnsupportedError
 from ..room import Prefill
 from . import checksums, features, flags, network, reach, recompute, usage, versions
-from .cache import kinds, layout, listed, scales
+from .cache import kinds, layout, listed, rings, scales
 from .cache.pages import Places
 from .cache.part import Part, Pools
 from .cache.place import Place
+from .cache.rings import NO_RINGS, Rings
 from .cache.rows import Rows
 from .interface import BaseKVBootstrapServer, BaseKVManager, DisaggregationMode, NetworkAddress
 from .refusals import Refusal
@@ -49,6 +50,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
     instance: str
     rows: Rows
     places: Places
+    rings: Rings
     weights: weights.Weights
     sums: checksums.Checksums | None = None  # with SGLang's flag for them
     drought: Drought | None = None  # on the rank that warns
@@ -132,13 +134,15 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         scheduler.kvferry = self  # for the hooks on the scheduler
 
     def _describe(self, queue: Any, place: Place) -> tuple[Model, list[Part]]:
-        """Returns the model, and the parts of it that this rank holds. Sets `places` and `sums`."""
+        """Returns the model, and the parts of it that this rank holds. Sets `places`, `rings` and `sums`."""
         scheduler, config, verdict = queue.scheduler, queue.scheduler.model_config, features.verdict()
         if place.size.cp > 1 and not place.turns and versions.pads_shards():
             raise UnsupportedError("--cp-strategy: got one that spreads the pages of the cache over ranks, want one that copies them")
-        requests, draft = scheduler.req_to_token_pool, queue.draft_token_to_kv_pool
+        self.rings = self._rings(queue)
+        requests, buffers = scheduler.req_to_token_pool, self.rings.others(listed.buffers(self.kv_args))
+        draft = queue.draft_token_to_kv_pool if self.rings.draft is None else self.rings.draft.pool
         if place.split_layers and place.rank.pp < place.size.pp - 1:  # each has the draft's cache, and SGLang lists it on the last
-            draft = None
+            draft, self.rings = None, NO_RINGS
         if draft is not None:
             verdict.require(features.DRAFTS, "one")
         whole = verdict.has(features.WHOLE_PAGES)
@@ -152,14 +156,14 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             (whole and getattr(self.kv_args, "kv_layout", None)) or "",
             scheduler.tp_worker.model_runner.model_config,
         )
-        buffers, window = listed.buffers(self.kv_args), versions.window(scheduler)
+        window = versions.window(scheduler)
         gather: layout.Gather = lambda own: [own]  # noqa: E731
         if place.size.pp > 1:
             gather = (get_parallel().attn_cp_group if place.split_layers else get_parallel().pp_group).all_gather_object
-        parts, facts = layout.describe(pools, buffers, config, window, place, gather)
+        parts, facts = layout.describe(pools, buffers, config, window, place, gather, self.rings)
         held = [part for part in parts if part.arrays]
         followers = {buffer.kind for buffer in buffers if kinds.follows_tokens(buffer, pools, window)}
-        self.places = Places(self.kv_args.page_size * place.stripe, held, self._states, followers)
+        self.places = Places(self.kv_args.page_size * place.stripe, held, self._states, followers, self.rings)
         if self.server_args.disaggregation_enable_kv_checksum:
             verdict.require(features.CHECKSUMS, checksums.FLAG)
             if not verdict.takes(features.SUMS_BY_KIND):
@@ -171,6 +175,13 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         name = identity.model_name(self.server_args.served_model_name, self.server_args.model_path)
         model = Model(name, [part.component for part in parts], config.revision or "", identity.facts(config.hf_text_config) | facts)
         return model, held
+
+    def _rings(self, queue: Any) -> Rings:
+        """Returns the rings that SGLang lists for this rank. A stage without the draft model has none."""
+        if not set(rings.KINDS) & set(self._states):
+            return NO_RINGS
+        features.verdict().require(features.RINGS, "a draft with a ring or a corrector")
+        return Rings(queue.draft_kv_ring, queue.corrector_context, listed.buffers(self.kv_args), sends=self.prefill)
 
     def _value_bytes(self) -> int:
         """Returns the size of prefill's values, or the most that decode accepts. Only a server that needs more asks for a newer node."""

@@ -35,6 +35,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         self._request: Any = None
         self._asked: Future[str] | None = None  # the call that has prefill compute a retracted request
         self._row = -1
+        self._prefix = 0  # tokens that decode's prefix cache holds
         self._span: Span | None = None  # if SGLang sums the cache
         self._declined = False
         self._arrived = False
@@ -90,7 +91,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         if self._prompt is None:
             raise RuntimeError("the receiver is not bound to a request: the hook on SGLang's decode queue did not run")
         manager, prompt, prefix = self.kv_mgr, self._prompt, decode_prefix_len or 0
-        self._row = aux_index or 0
+        self._row, self._prefix = aux_index or 0, prefix
         if manager.sums:
             self._span = Span(manager.sums, prompt.length, prefix)
         windows, slot = manager.places.state(state_indices or [], kv_indices, prompt.length)
@@ -153,11 +154,12 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
 
     @guarded
     def _arrive(self) -> None:
-        """Writes the metadata where SGLang reads it."""
+        """Writes the metadata where SGLang reads it, and keeps a draft from reading rows that have not moved."""
         if not self._arrived and self.room is not None:
             self._arrived = True
             metadata, self._request.kvferry_prefill = recompute.unpack(self.room.value)
             self.kv_mgr.rows.write(self._row, metadata)
+            self.kv_mgr.rings.skip_prefix(self._request, self._prefix)
             if self._span is not None:
                 self._request.kvferry_span = self._span
                 self._span.checksums.admit(self._row, self._span)

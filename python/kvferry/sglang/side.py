@@ -14,7 +14,7 @@ from typing import Any, TypeVar, cast
 
 from .. import codes, limits
 from ..room import Room, State
-from . import causes
+from . import causes, dflash
 from .interface import KVPoll
 from .manager import Manager
 
@@ -95,7 +95,7 @@ class Side:
         elif cause is None:
             text = causes.without_names(self.given_up, manager.instance, manager.role)
         else:
-            text = causes.for_client(cause, manager.instance, manager.role)
+            text = dflash.with_remedy(causes.for_client(cause, manager.instance, manager.role))
             if not text.startswith(cause.text):  # SGLang logs that text, and no more is known if a client has left
                 log.warning("room %s has failed: %s", self.number, cause)
         code = codes.of(self.given_up) if cause is None else cause.code

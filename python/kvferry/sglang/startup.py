@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from . import features, flags, usage
-from .names import BACKEND
+from . import dflash, features, flags, usage
+from .names import BACKEND, DRAFT_STEP
 
 
 def register() -> None:
@@ -23,7 +23,7 @@ def register() -> None:
     registry.register(start.locate("publish"), publish, around)
     for step, needs in features.STEPS.items():
         if start.takes(needs):
-            start.load("register_resolution_hook")(step)(admit)
+            start.load("register_resolution_hook")(step)(admit_draft if step == DRAFT_STEP else admit)
     _add_member(start.load("TransferBackend"), BACKEND.upper(), BACKEND)
     if BACKEND not in DISAGG_TRANSFER_BACKEND_CHOICES:  # last, so that the flag is rejected if a step above fails
         add_disagg_transfer_backend_choices([BACKEND])
@@ -48,6 +48,13 @@ def admit(arguments: Any, step: Callable[[Any], None]) -> None:
         step(arguments)
 
 
+def admit_draft(arguments: Any, step: Callable[[Any], None]) -> None:
+    """Wraps the step that would turn off a draft's ring because of the backend's name."""
+    if _moves(arguments):
+        dflash.admit(arguments)
+    step(arguments)
+
+
 def publish(original: Callable[..., Any], server_args: Any, *args: Any, **options: Any) -> Any:
     """Installs the hooks. SGLang publishes its arguments at the start of each process."""
     moves = _moves(server_args) and options.get("role") != "detokenizer"
@@ -58,6 +65,7 @@ def publish(original: Callable[..., Any], server_args: Any, *args: Any, **option
         from . import hooks
 
         hooks.install()
+        dflash.admit(server_args)
     return context
 
 

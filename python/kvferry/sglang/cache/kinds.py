@@ -22,6 +22,8 @@ COPIED_WITH_LATENTS = "kv", "swa", "swa_ring", "c128_state"
 # Group 0 has the pages of the tokens, those of the window, and the slot of the state.
 UNSPLIT_GROUP = 1  # all tokens, where ranks otherwise take turns
 FIRST_OWN_GROUP = 2
+# A draft's rings, by token and by request. A model has only a few groups of its own, so those never reach these numbers.
+RING_GROUP, BLOCKS_GROUP = 100, 101
 
 
 @dataclass(frozen=True, order=True)

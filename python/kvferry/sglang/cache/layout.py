@@ -13,17 +13,24 @@ from . import attention, listed, rotation, state, unknown
 from .attention import Heads
 from .part import Layers, Part, Pools
 from .place import Place
+from .rings import NO_RINGS, Rings
 
 # Takes what this pipeline stage knows, and returns that of all stages, in order. All stages call it together.
 Gather = Callable[[Any], Sequence[Any]]
 
 
 def describe(
-    pools: Pools, buffers: Sequence[listed.Buffer], config: Any, window: int, place: Place, gather: Gather = lambda own: [own]
+    pools: Pools,
+    buffers: Sequence[listed.Buffer],
+    config: Any,
+    window: int,
+    place: Place,
+    gather: Gather = lambda own: [own],
+    rings: Rings = NO_RINGS,
 ) -> tuple[list[Part], dict[str, str]]:
     """Returns the model's components with this rank's share, and the facts that must match on both sides.
 
-    buffers: those that SGLang lists. The result covers them all.
+    buffers: those that SGLang lists, other than the rings'. The result covers them all.
     config: SGLang's ModelConfig.
     window: tokens that layers with a sliding window keep.
     """
@@ -34,8 +41,8 @@ def describe(
     parts = _tokens(pools, config, linear, window, place)
     if linear is not None:
         parts += state.describe(pools.mamba, linear, place.state)
-    draft = [] if pools.draft is None else _draft(pools, config.num_hidden_layers, window, place)
-    parts, draft = listed.cut(parts, buffers), listed.cut(draft, buffers)
+    draft = [] if pools.draft is None else _draft(pools, config.num_hidden_layers, window, place, in_ring=rings.draft is not None)
+    parts, draft = listed.cut(parts, buffers), rings.describe(listed.cut(draft, buffers))
     held = unknown.find(listed.left_out(buffers, parts + draft), pools, window, place)
     rotated = {} if pools.model is None else rotation.of(pools.model)
     drafts, buffers_found, rotations = zip(*gather(([part.component for part in draft], [one.found for one in held], rotated)), strict=True)
@@ -64,7 +71,9 @@ def _tokens(pools: Pools, config: Any, linear: Any, window: int, place: Place) -
     if _has_state(pool):
         layers = Layers(linear.full_attention_layer_ids, list(pool.full_attention_layer_id_mapping))
     else:
-        layers = Layers(range(config.num_hidden_layers), range(inner.start_layer, inner.start_layer + inner.layer_num))
+        # A model whose layers attend twice, or run several times, has more layers of cache. SGLang gives it no pipeline stages.
+        end = inner.start_layer + inner.layer_num
+        layers = Layers(range(max(config.num_hidden_layers, end)), range(inner.start_layer, end))
     return attention.describe(inner, "", layers, heads, 0, place, _indexed(inner, config, layers))
 
 
@@ -94,10 +103,11 @@ def _indexed(pool: Any, config: Any, layers: Layers) -> list[int]:
     return [layer for layer in layers.model if not dsa_layer_skips_topk(config.hf_config, layer)]
 
 
-def _draft(pools: Pools, first: int, window: int, place: Place) -> list[Part]:
+def _draft(pools: Pools, first: int, window: int, place: Place, *, in_ring: bool) -> list[Part]:
     """Describes a draft model's cache. It uses the main model's page numbers, and its layers are numbered after the main model's.
 
     Of a draft with windows of its own, SGLang lists only the layers that keep all tokens.
+    in_ring: the pool is a ring, and has no pages. The parts then have one row in a page.
     """
     pool = _inner(pools.draft)
     if not attention.knows(pool):
@@ -105,7 +115,7 @@ def _draft(pools: Pools, first: int, window: int, place: Place) -> list[Part]:
     layers = range(first, first + pool.layer_num)
     heads = _draft_heads(pool, pools.draft_config.get_total_num_kv_heads(), place)
     kept = window if getattr(pool, "follows_target_swa_ids", False) else 0
-    parts = attention.describe(pool, "draft.", Layers(layers, layers), heads, kept, place, layers, pools.tokens.page_size)
+    parts = attention.describe(pool, "draft.", Layers(layers, layers), heads, kept, place, layers, 1 if in_ring else pools.tokens.page_size)
     # Optional: without this cache the draft model predicts worse, but the output is the same.
     return [replace(part, component=replace(part.component, optional=True)) for part in parts]
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 import numpy
@@ -10,12 +10,15 @@ import numpy
 from ...room import Pages
 from .kinds import Addressing
 from .part import Part
+from .rings import NO_RINGS, Rings
 
 
 class Places:
     """The meaning of the indices that SGLang passes."""
 
-    def __init__(self, page_tokens: int, held: Sequence[Part], states: Sequence[str], followers: Collection[str]) -> None:
+    def __init__(
+        self, page_tokens: int, held: Sequence[Part], states: Sequence[str], followers: Collection[str], rings: Rings = NO_RINGS
+    ) -> None:
         """Takes the tokens of a page of SGLang's allocator, and this rank's parts.
 
         states: the kinds of state that have index lists, in order.
@@ -23,6 +26,7 @@ class Places:
         """
         self.page_tokens = page_tokens
         self._states = states
+        self._rings = rings
         self._followers = followers
         tables = {(part.component.group, part.component.window, part.component.slot): part for part in held}
         self._tables = [(group, self._addressing(part)) for (group, _, _), part in tables.items()]
@@ -52,7 +56,7 @@ class Places:
         for group, how in self._tables:
             if how.source == "kv":
                 continue
-            given = _ring_rows(lists[how.source]) if how.source == "dsa_tail" else lists[how.source]
+            given = self._indices(how.source, lists, length)
             if how.page_tokens:
                 first = (-(-length // how.page_tokens) - len(given)) * how.page_tokens
                 found += [Pages(given, first, 0 if group else how.window, group)] if len(given) else []
@@ -63,6 +67,12 @@ class Places:
             else:
                 slot = int(slots[0])
         return found, slot
+
+    def _indices(self, kind: str, lists: Mapping[str, Any], length: int) -> Any:
+        """Returns the pages or the slot that SGLang's lists give a request in one kind of state."""
+        if kind == "draft_ring":
+            return self._rings.rows(int(lists["request_row"][0]), length)
+        return _ring_rows(lists[kind]) if kind == "dsa_tail" else lists[kind]
 
     def _addressing(self, part: Part) -> Addressing:
         component = part.component

@@ -18,7 +18,7 @@ import torch
 from ...description import Component
 from ...plugin import opaque
 from ...plugin.unsupported import UnsupportedError
-from .. import features
+from .. import features, versions
 from . import attention, kinds, owners
 from .kinds import Addressing
 from .listed import Buffer
@@ -41,6 +41,11 @@ class Found:
     draft: bool
     rows: str  # their type and shape
     settings: frozenset[str]
+    in_turns: bool  # the shares are the tokens of ranks that take turns, and not heads
+
+    @property
+    def own_table(self) -> bool:
+        return self.addressing.own_table or self.in_turns
 
 
 @dataclass(frozen=True)
@@ -71,13 +76,18 @@ def find(buffers: Sequence[Buffer], pools: Pools, window: int, place: Place) -> 
         earlier[name, buffer.layer] += 1
         order = place.rank.pp if buffer.layer is None else buffer.layer, earlier[name, buffer.layer]
         addressing, share = kinds.addressing(buffer, pools, window), _share(buffer, pools.draft if drafts else pools.tokens, place)
-        if place.turns and addressing.page_tokens:
+        in_turns = place.turns and buffer.kind == "dsa" and not drafts and versions.splits_index()
+        if in_turns:  # a page has this rank's turns of the allocator's longer page, and goes whole to the rank with the same turn
+            addressing, share = replace(addressing, page_tokens=addressing.page_tokens * place.stripe), Share(place.rank.cp, place.stripe)
+        elif place.turns and addressing.page_tokens:
             raise UnsupportedError(f"--dcp-size: got {place.stripe}, want 1: KVFerry cannot divide the pages of {name} among ranks")
         size, count = buffer.item // addressing.pages_per_item, buffer.items * addressing.pages_per_item
         begin = buffer.address - owner.tensor.data_ptr()
         array = opaque.rows(name, owner.tensor.view(-1).view(torch.uint8)[begin : begin + count * size], count)
         rows, settings = _rows(owner.tensor, size), frozenset(owner.settings())
-        held.append(Held(Found(buffer.kind, name, order, size, addressing, share.ranks, drafts, rows, settings), array, share.rank))
+        held.append(
+            Held(Found(buffer.kind, name, order, size, addressing, share.ranks, drafts, rows, settings, in_turns), array, share.rank)
+        )
     return held
 
 
@@ -87,13 +97,13 @@ def parts(held: Sequence[Held], everywhere: Sequence[Found]) -> list[Part]:
     for found in everywhere:
         components.setdefault((found.name, found.bytes), []).append(found)
     sizes = collections.Counter(name for name, _ in components)
-    groups = sorted({found.addressing for found in everywhere if found.addressing.own_table})
+    groups = sorted({found.addressing for found in everywhere if found.own_table})
     described = []
     for (name, size), members in sorted(components.items()):
         first, layers = members[0], {order: layer for layer, order in enumerate(sorted({found.order for found in members}))}
         component = _component(name if sizes[name] == 1 else f"{name}.{size}", range(len(layers)), first)
-        if first.addressing.own_table:
-            component = replace(component, group=kinds.FIRST_OWN_GROUP + groups.index(first.addressing))
+        if first.own_table:
+            component = replace(component, group=kinds.FIRST_OWN_GROUP + groups.index(first.addressing), unsplit=first.in_turns)
         here = [one for one in held if (one.found.name, one.found.bytes) == (name, size)]
         arrays = {layers[one.found.order]: one.array for one in here}
         described.append(Part(component, arrays, here[0].share if here else 0, first.addressing))
@@ -108,10 +118,11 @@ def facts(everywhere: Sequence[Found], pools: Pools) -> dict[str, str]:
     for kind in {found.kind for found in everywhere if not found.draft}:
         members = [found for found in everywhere if found.kind == kind and not found.draft]
         layout: dict[str, Any] = {"SGLang": features.installed(), "on": attention.platform()}
+        shares, in_turns = max(found.shares for found in members), any(found.in_turns for found in members)
         if tokens := max(found.addressing.page_tokens for found in members):
-            layout["page size"] = tokens
-        if (shares := max(found.shares for found in members)) > 1:
-            layout["tensor-parallel size"] = shares
+            layout["page size"] = tokens // shares if in_turns else tokens
+        if shares > 1:
+            layout["--dcp-size" if in_turns else "tensor-parallel size"] = shares
         layout["bytes"] = "+".join(map(str, sorted({found.bytes for found in members})))
         if pools.format:
             layout["format"] = pools.format
