@@ -123,6 +123,7 @@ func (e *engine) setKey(v values, name string, value any) (err error) {
 	case []any:
 		for _, item := range value {
 			if config, _ := item.(map[string]any); config["kv_connector_module_path"] == ownModule {
+				v[name] = fmt.Sprint(value) // for the names of the other entries
 				return e.setKey(v, nested, config)
 			}
 		}

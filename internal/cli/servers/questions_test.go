@@ -101,6 +101,37 @@ func TestWhatTheCommandsDoNotAnswerIsLeftOpen(t *testing.T) {
 	}
 }
 
+func TestRecomputingBesideLMCacheIsWarnedOf(t *testing.T) {
+	const recompute = " --kv-transfer-config.kv_load_failure_policy recompute"
+	before := func(store string) string { return strings.Replace(multi, `[{`, `[{"kv_connector":"`+store+`"},{`, 1) }
+	after := func(store string) string { return strings.Replace(multi, `}]`, `},{"kv_connector":"`+store+`"}]`, 1) }
+	lmcache := after("LMCacheMPConnector")
+	withNixl := strings.Replace(lmcache, `"KVFerryConnector","kv_connector_module_path":"kvferry.vllm"`, `"NixlConnector"`, 1)
+	for _, c := range []struct {
+		prefill, decode string
+		warnings        int
+	}{
+		{multi, lmcache + recompute, 1},
+		{lmcache + recompute, lmcache + recompute, 1},
+		{multi, before("LMCacheMPConnector") + recompute, 1},
+		{multi, after("LMCacheMPConnectorUpstream") + recompute, 1},
+		{withNixl, withNixl + recompute, 1},
+		{lmcache + recompute, multi + recompute, 0},
+		{multi, lmcache, 0},
+		{multi, after("LMCacheConnectorV1") + recompute, 0},
+		{multi, after("MooncakeStoreConnector") + recompute, 0},
+		{"", "--kv-transfer-config.kv_connector LMCacheMPConnector" + recompute, 0},
+	} {
+		v, err := Judge("vllm", "qwen3-32b", Command{Flags: c.prefill}, Command{Flags: c.decode})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(v.Reasons) > 0 || len(v.Warnings) != c.warnings {
+			t.Errorf("%s and %s: got the reasons %v and the warnings %v, want %d warnings", c.prefill, c.decode, v.Reasons, v.Warnings, c.warnings)
+		}
+	}
+}
+
 func TestKeysWithoutAnEffectAreWarnedOf(t *testing.T) {
 	for flags, key := range map[string]string{
 		extra + "bidirectional_kv_xfer true":  "bidirectional_kv_xfer",

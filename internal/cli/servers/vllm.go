@@ -98,6 +98,9 @@ var vllm = engine{
 		ignoredKey("bidirectional_kv_xfer", isSet, "no cache returns from decode, so prefill computes each earlier answer again"),
 		ignoredKey("mamba_checkpoint_backoff", isSet, "decode keeps no state for a later turn that skips prefill"),
 		ignoredKey("transfer_mode", func(mode string) bool { return mode == "layerwise" }, "a cache moves by chunks of tokens, and not by layers"),
+		{"kv_load_failure_policy of --kv-transfer-config", func(_, d *server) bool { return recomputesBesideLMCache(d) },
+			"recompute has no effect on KVFerry's loads beside LMCacheMPConnector, which would store the wrong blocks: " +
+				"a request fails if its cache does not arrive from prefill"},
 	},
 	questions: []question{
 		{onEither(func(s *server) bool { return vllmConnector(s) != own && needsNixlName(s) && !ofDynamo(s) }),

@@ -82,6 +82,13 @@ func mayClaimCanonicalKV(s *server) bool {
 	return mayBeEqual(extraSetting(s, "canonical_kv"), "true") || inOtherEntry
 }
 
+// recomputesBesideLMCache reports whether a server has the policy recompute, and a store that keeps the blocks of a failed load.
+func recomputesBesideLMCache(s *server) bool {
+	hasStore := transferMentions(s, "LMCacheMPConnector") || transferMentions(s, "LMCacheMPConnectorUpstream")
+	isOutermost := strings.HasPrefix(s.values["kv-transfer-config.kv-connector"], "LMCacheMPConnector")
+	return hasStore && !isOutermost && s.values["kv-transfer-config.kv-load-failure-policy"] == "recompute"
+}
+
 // ignoredKey returns the warning for a key of kv_connector_extra_config that asks for something that KVFerry does not do.
 func ignoredKey(key string, asks func(value string) bool, effect string) doubt {
 	applies := onEither(func(s *server) bool { return asks(extraSetting(s, key)) })
