@@ -51,7 +51,7 @@ from vllm.v1.worker.gpu.kv_connector import ActiveKVConnector  # noqa: E402
 
 from kvferry.vllm import versions  # noqa: E402
 
-from . import caches  # noqa: E402
+from . import caches, imitated  # noqa: E402
 from .caches import BLOCK, BLOCKS, FULL, LAYERS, Places  # noqa: E402
 
 CHUNK = 64
@@ -62,6 +62,8 @@ RUNNING = 8
 TOKEN = 5
 
 Role = Literal["kv_producer", "kv_consumer"]
+# Of a store in MultiConnector's list.
+Place = Literal["first", "last"]
 
 
 class Engine:
@@ -77,6 +79,7 @@ class Engine:
         policy: str = "recompute",
         caching: bool = True,
         order: str = "fcfs",
+        store: Place | None = None,
     ) -> None:
         """model: a model's folder. Only its configuration is read.
 
@@ -85,6 +88,7 @@ class Engine:
         policy: vLLM's kv_load_failure_policy.
         caching: whether it has a prefix cache.
         order: vLLM's scheduling_policy.
+        store: the place of the store of imitated.py beside KVFerry, if there is one.
         """
         self.name = name
         self._ahead = ahead
@@ -92,10 +96,7 @@ class Engine:
         self._run: deque[tuple[Any, ModelRunnerOutput]] = deque()
         self._layers = caches.make(places)
         self._groups = {layer: group for layer, (group, _) in zip(LAYERS, places, strict=True)}
-        transfer = KVTransferConfig(
-            kv_connector="KVFerryConnector", kv_connector_module_path="kvferry.vllm", kv_role=role, engine_id=name,
-            kv_load_failure_policy=policy,
-        )  # fmt: skip
+        transfer = KVTransferConfig(**_connector(role, store), engine_id=name, kv_load_failure_policy=policy)
         config = EngineArgs(
             model=str(model), dtype="float32", enforce_eager=True, max_model_len=LONGEST, block_size=BLOCK, max_num_seqs=RUNNING,
             max_num_batched_tokens=CHUNK, async_scheduling=ahead > 0, kv_transfer_config=transfer, enable_prefix_caching=caching,
@@ -115,6 +116,8 @@ class Engine:
         )  # fmt: skip
         config.compilation_config.static_forward_context.update({name: layer.layer for name, layer in self._layers.items()})
         self.worker = KVConnectorFactory.create_connector(config, KVConnectorRole.WORKER, groups)
+        # KVFerry's two halves, also inside MultiConnector.
+        self.own, self.own_worker = map(_own, (self.scheduler.connector, self.worker))
         # ActiveKVConnector, which calls the worker's hooks, takes its connector from this global variable of vLLM.
         kv_transfer_state._KV_CONNECTOR_AGENT = self.worker
         tensors = {name: layer.tensor for name, layer in self._layers.items()}
@@ -238,6 +241,19 @@ class Engine:
                 self.took[name] = max(self.took.get(name, 0), time.thread_time() - began)
 
         return call
+
+
+def _connector(role: Role, store: Place | None) -> dict[str, Any]:
+    """Returns the settings of an engine's outermost connector."""
+    own = {"kv_connector": "KVFerryConnector", "kv_connector_module_path": "kvferry.vllm", "kv_role": role}
+    if store is None:
+        return own
+    inner = [imitated.SETTINGS, own] if store == "first" else [own, imitated.SETTINGS]
+    return {"kv_connector": "MultiConnector", "kv_role": role, "kv_connector_extra_config": {"connectors": inner}}
+
+
+def _own(outer: Any) -> Any:
+    return next(one for one in getattr(outer, "sub_connectors", [outer]) if type(one).__name__ == "KVFerryConnector")
 
 
 def _create(kind: type, **arguments: Any) -> Any:

@@ -12,7 +12,7 @@ from unittest import mock
 
 import psutil
 
-from .bare import Engine
+from .bare import Engine, Place
 from .caches import BLOCKS, FULL, Places
 
 # A notification takes milliseconds once the nodes have found each other. This allows for a busy machine.
@@ -25,13 +25,20 @@ class Both:
     """Both engines, with helpers that run requests on them."""
 
     def __init__(
-        self, model: Path, places: Places = FULL, ahead: int = 0, policy: str = "recompute", caching: bool = True, order: str = "fcfs"
+        self,
+        model: Path,
+        places: Places = FULL,
+        ahead: int = 0,
+        policy: str = "recompute",
+        caching: bool = True,
+        order: str = "fcfs",
+        store: Place | None = None,
     ) -> None:
         """Starts both. The other arguments are as for `Engine`."""
         # Nodes find each other through this folder, and each pair keeps to itself.
         with mock.patch.object(tempfile, "tempdir", tempfile.mkdtemp()), mock.patch.dict(os.environ, KVFERRY_RING_MIB="8"):
-            self.prefill = Engine("kv_producer", model, f"prefill-{secrets.token_hex(4)}", places, ahead)
-            self.decode = Engine("kv_consumer", model, f"decode-{secrets.token_hex(4)}", places, ahead, policy, caching, order)
+            self.prefill = Engine("kv_producer", model, f"prefill-{secrets.token_hex(4)}", places, ahead, store=store)
+            self.decode = Engine("kv_consumer", model, f"decode-{secrets.token_hex(4)}", places, ahead, policy, caching, order, store)
         self._model, self._requests = model, 0
         self.until_moving()
 
@@ -102,6 +109,6 @@ class Both:
         """Raises if blocks stay in use though no request is open."""
         end = time.monotonic() + ANSWERED_S
         for engine in (self.prefill, self.decode):
-            while (used := BLOCKS - 1 - engine.free_blocks()) or engine.scheduler.connector._scheduler.holds:
+            while (used := BLOCKS - 1 - engine.free_blocks()) or engine.own._scheduler.holds:
                 assert time.monotonic() < end, f"{used} blocks are in use, and no request is open"
                 self.step()

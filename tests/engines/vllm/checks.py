@@ -18,6 +18,7 @@ from .getting_started import one_host, walk
 from .lab import Lab
 from .ranks import data_parallel, separate_folders
 from .servers import Pair
+from .stores import lmcache, mooncake
 
 # The package's tests that are skipped without torch.
 WITH_TORCH = ("test_memory.py", "test_staging.py", "test_vllm_layout.py", "test_vllm_state.py")
@@ -136,6 +137,8 @@ CHECKS = (
     Check("small-cache", traffic.small_cache),
     Check("refused", reliances.refused),
     Check("store", lambda lab: multi.beside_store(lab, with_store(lab))),
+    Check("lmcache", lmcache, only_by_name=True),
+    Check("mooncake-store", mooncake, only_by_name=True),
     Check("reset", lambda lab: updates.reset(lab, with_adapters(lab))),
     Check("busy-reset", lambda lab: updates.busy_reset(lab, with_adapters(lab))),
     Check("paused", lambda lab: updates.paused(lab, with_adapters(lab))),

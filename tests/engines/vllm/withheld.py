@@ -11,28 +11,29 @@ from unittest import mock
 
 from kvferry.vllm import media
 
-from .bare import RequestStatus
+from .bare import Place, RequestStatus
 from .both import ANSWERED_S, FROM_PREFILL, TO_PREFILL, Both
 from .caches import BLOCK, FULL
 
 LENGTH = 3 * BLOCK + 5
 IMAGE = media.Media("ab" * 32, end=2 * BLOCK)
+STAGES = ("loading", "loaded", "accepted")
 
 
 class Withheld(Both):
     """The cases. Decode plans one step ahead, as on a GPU."""
 
-    def __init__(self, model: Path, policy: str) -> None:
-        super().__init__(model, FULL, ahead=1, policy=policy)
-        self._recomputes = policy == "recompute"
+    def __init__(self, model: Path, policy: str, store: Place | None = None, caching: bool = True) -> None:
+        super().__init__(model, FULL, ahead=1, policy=policy, caching=caching, store=store)
+        self._recomputes = policy == "recompute" and store is None
 
     def updated(self, stage: str) -> None:
         """Decode does not continue a cache that was asked for under earlier weights, nor does a later request find it."""
         prompt, scheduler = self.prompt(LENGTH), self.decode.scheduler
         name = self.ask(self.decode, prompt, self.until(self.prefill, self.ask(self.prefill, prompt, TO_PREFILL)))
-        self.decode.step()
+        self.step_until(lambda: self.decode.own._scheduler.is_loading(name))
         if stage != "loading":
-            self._step_until(lambda: name in scheduler.finished_recving_kv_req_ids)
+            self.step_until(lambda: name in scheduler.finished_recving_kv_req_ids)
         if stage == "accepted":  # vLLM accepts the load, and finds no block to run the request
             with mock.patch.object(scheduler.kv_cache_manager, "allocate_slots", return_value=None):
                 self.decode.step()
@@ -47,7 +48,7 @@ class Withheld(Both):
 
     def _update(self) -> None:
         for engine in (self.prefill, self.decode):
-            part = engine.scheduler.connector._scheduler
+            part = engine.own._scheduler
             part.use(part._weights.updated())
 
     def without_media(self) -> None:
@@ -55,7 +56,7 @@ class Withheld(Both):
         prompt = self.prompt(LENGTH)
         for _ in range(2):  # the second prompt has the same tokens, and could have another image
             name = self.ask(self.decode, prompt, params := self._with_image(prompt))
-            self._step_until(lambda name=name: name in self.decode.scheduler.finished_recving_kv_req_ids)
+            self.step_until(lambda name=name: name in self.decode.scheduler.finished_recving_kv_req_ids)
             assert self.decode.scheduler.requests[name].prefill_stats.num_local_cached_tokens == 0, "it uses another image's blocks"
             self.until(self.decode, name)
             assert (self.decode.computed[name], self.decode.generated[name]) == (1, 1)
@@ -63,7 +64,7 @@ class Withheld(Both):
         self.until(self.decode, lost)
         assert not self.decode.generated[lost], "decode answered without the cache"
         preempted = self.ask(self.decode, prompt, self._with_image(prompt), tokens=50)
-        self._step_until(lambda: self.decode.generated[preempted])
+        self.step_until(lambda: self.decode.generated[preempted])
         self.decode.drain()
         self.decode.preempt()
         before = self.decode.generated[preempted]
@@ -84,7 +85,7 @@ class Withheld(Both):
             name = self.ask(self.prefill, prompt, TO_PREFILL)
         return self.until(self.prefill, name)
 
-    def _step_until(self, condition: Callable[[], object]) -> None:
+    def step_until(self, condition: Callable[[], object]) -> None:
         end = time.monotonic() + ANSWERED_S
         while not condition():
             assert time.monotonic() < end, f"decode has not got that far after {ANSWERED_S} s"
@@ -95,7 +96,7 @@ def check(model: Path) -> None:
     """Runs the cases under both failure policies."""
     for policy in ("fail", "recompute"):
         cases = Withheld(model, policy)
-        for stage in ("loading", "loaded", "accepted"):
+        for stage in STAGES:
             cases.updated(stage)
             cases.check_free()
         cases.without_media()

@@ -30,6 +30,8 @@ CASES = [
     "caches named by a grant with MultiConnector",
     "caches named by a grant with a draft model",
     "caches named by a grant after a failed load",
+    "clients that leave during a load beside LMCache",
+    "failed requests beside LMCache",
     "loads beside queued work with whole blocks",
     *(["loads beside queued work with a draft model"] if CAN_WAIT_FOR_DRAFTER else []),
 ]

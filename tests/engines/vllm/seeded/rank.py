@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections import deque
+import random
+from collections import Counter, deque
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -28,12 +29,15 @@ if TYPE_CHECKING:
 
 
 class Rank:
-    def __init__(self, server: Server, number: int, nodes: Nodes) -> None:
+    def __init__(self, server: Server, number: int, nodes: Nodes, chance: random.Random) -> None:
         self.server, self.number = server, number
         self.gpu = Gpu(server.setup.groups, server.model.drafts)
         self.steps: deque[tuple[Any, Sequence[Task]]] = deque()  # that the worker has yet to receive
         self.outputs: deque[tuple[int, KVConnectorOutput]] = deque()  # each with the work that the GPU must have run
         self.hears_a_grant = False
+        self._chance = chance
+        self._ended: list[str] = []  # the requests that a store like LMCache has yet to report as sent
+        self._extra: Counter[str] = Counter()  # by request, the reports of sending that MultiConnector holds back
         self._tables = Tables(dict(enumerate(server.setup.groups)))
         self._half = KVFerryConnector.__new__(KVFerryConnector)
         self._half._setup = server.setup
@@ -116,12 +120,21 @@ class Rank:
         if news and self.server.store:
             news = MultiKVConnectorWorkerMetadata((news, None))
         return KVConnectorOutput(
-            finished_sending=results.finished_sending,
+            finished_sending=self._with_store(planned, results.finished_sending) if self.server.has_lmcache else results.finished_sending,
             finished_recving=results.finished_recving | {load.name for load in loads if load.is_async},
             failed_recving=results.failed_recving,
             invalid_block_ids={block for load in loads for block in load.failing},
             kv_connector_worker_meta=news,
         )
+
+    def _with_store(self, planned: Any, sent: set[str]) -> set[str]:
+        """Adds the reports of a store that reports every ended request some steps later, and merges them as MultiConnector does."""
+        self._ended += sorted(planned.finished_req_ids)
+        self._extra.update(planned.kv_connector_metadata.extra_async_saves or {})
+        due = self._chance.choice([0, len(self._ended)])
+        reports, self._ended = Counter([*sent, *self._ended[:due]]), self._ended[due:]
+        merged, self._extra = reports - self._extra, self._extra - reports
+        return set(merged)
 
     def _load(self, load: Load) -> None:
         truth = self.server.truths[load.name]

@@ -55,6 +55,7 @@ class Model:
     ranks: int
     may_nest: bool = False  # a server may have KVFerry inside MultiConnector
     has_bad_store: bool = False  # each one has, and nearly every load of the other connector fails
+    has_lmcache: bool = False  # the other connector is like LMCache's
     drafts: bool = False
     has_whole_blocks: bool = False
     is_zeroed: bool = False  # vLLM fills new blocks with zeros, as for state or mixed precision
@@ -101,6 +102,7 @@ class Server:
         self._is_idle = False
         self._depth, is_async = chance.choice([(1, False), (2, True), (2, True), (2, True), (2, False), (3, True)])
         is_nested = model.may_nest and (model.has_bad_store or chance.random() < 0.7)
+        self.has_lmcache = is_nested and model.has_lmcache
         self.polls = not is_nested and chance.random() < 0.7
         self.config = self._configure(name, role, is_async, is_nested)
         self.scheduler = self._create(is_async)
@@ -116,7 +118,7 @@ class Server:
         self._watch_blocks()
         if model.zeroes_by_copy:
             self._zero_by_copy()
-        self.ranks = [Rank(self, number, nodes) for number in range(model.ranks)]
+        self.ranks = [Rank(self, number, nodes, chance) for number in range(model.ranks)]
         self._aggregator = KVOutputAggregator(model.ranks)
 
     def _configure(self, name: str, role: str, is_async: bool, is_nested: bool) -> Any:
@@ -134,7 +136,8 @@ class Server:
         config.cache_config.enable_prefix_caching = self.model.has_state or chance.random() < 0.75
         connector = {"kv_connector": "KVFerryConnector", "kv_connector_module_path": "kvferry.vllm", "kv_role": role}
         if is_nested:
-            other = {"kv_connector": "Store", "kv_connector_module_path": store.__name__, "kv_role": "kv_both"}
+            kind = store.LMCacheMPConnector if self.has_lmcache else store.Store
+            other = {"kv_connector": kind.__name__, "kv_connector_module_path": store.__name__, "kv_role": "kv_both"}
             connector = {"kv_connector": "MultiConnector", "kv_role": role, "kv_connector_extra_config": {"connectors": [connector, other]}}
         policy = "recompute" if self.recomputes else "fail"
         config.kv_transfer_config = bare.KVTransferConfig(**connector, engine_id=name, kv_load_failure_policy=policy)
@@ -231,6 +234,8 @@ class Server:
 
     def leave(self, name: str) -> None:
         if name in self._requests and name not in self.answers:
+            if self.has_lmcache and self.own.is_loading(name):
+                SEEN["clients that leave during a load beside LMCache"] += 1
             self.scheduler.finish_requests([name], bare.RequestStatus.FINISHED_ABORTED)
             self.answers[name] = None
 

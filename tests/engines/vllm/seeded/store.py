@@ -10,6 +10,7 @@ from typing import Any
 from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorBase_V1, KVConnectorMetadata, SupportsHMA
 
 from ..caches import BLOCK
+from . import Wrong
 
 
 @dataclass(frozen=True)
@@ -82,3 +83,22 @@ class Store(KVConnectorBase_V1, SupportsHMA):
         raise AssertionError("no worker has this class")
 
     start_load_kv = wait_for_layer_load = save_kv_layer = wait_for_save = _in_a_worker
+
+
+class LMCacheMPConnector(Store):
+    """Also has the two habits of ../imitated.py. rank.py reports the ended requests."""
+
+    def __init__(self, vllm_config: Any, role: Any, kv_cache_config: Any) -> None:
+        super().__init__(vllm_config, role, kv_cache_config)
+        self._tables: dict[str, list[int]] = {}
+
+    def update_state_after_alloc(self, request: Any, blocks: Any, num_external_tokens: int) -> None:
+        name, (table, *_) = request.request_id, blocks.get_block_ids()
+        kept = self._tables.setdefault(name, table)
+        forgets = request.num_preemptions or name in self._served
+        if self._serves and not forgets and table[: len(kept)] != kept:
+            raise Wrong(f"the store would take the cache of {name} from the blocks {kept}, but it is in {table}")
+        super().update_state_after_alloc(request, blocks, num_external_tokens)
+
+    def request_finished_all_groups(self, request: Any, block_ids: Any) -> tuple[bool, None]:
+        return True, None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -82,7 +82,7 @@ def model_of(chance: random.Random) -> Model:
 class World:
     def __init__(self, seed: int) -> None:
         self._chance = chance = random.Random(seed)
-        model = model_of(chance)
+        model = replace(model_of(chance), has_lmcache=seed % 2 == 1)
         self._nodes = Nodes(chance, model.ranks)
         roles = chance.choice([("kv_producer", "kv_consumer"), ("kv_both", "kv_both"), ("kv_both", "kv_consumer")])
         self._servers = [Server(name, role, model, chance, self._nodes) for name, role in zip("ab", roles, strict=True)]
@@ -220,7 +220,9 @@ class World:
         cause = self._nodes.transfer(trip.room).cause
         lacked_blocks = cause == EXPIRED or "waiting for each other" in cause
         store_failed = any(server.store and server.store.has_failed for server in (trip.prefill, trip.decode))
-        if trip.decode.recomputes or not (trip.is_excused or lacked_blocks or store_failed):
+        if trip.decode.has_lmcache:
+            SEEN["failed requests beside LMCache"] += 1
+        if (trip.decode.recomputes and not trip.decode.has_lmcache) or not (trip.is_excused or lacked_blocks or store_failed):
             raise Lost(f"{name} has failed: {cause}")
 
     def _disturb(self) -> None:
