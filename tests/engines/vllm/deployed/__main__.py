@@ -5,6 +5,7 @@ from __future__ import annotations
 from . import pretend  # isort: skip
 
 import contextlib
+import importlib
 import itertools
 import os
 import random
@@ -14,27 +15,35 @@ import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from typing import Any
 from unittest import mock
 
 import pytest
 import torch
+from vllm.distributed import parallel_state
+from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
+from vllm.distributed.kv_transfer.kv_connector.v1 import KVConnectorRole
 
-from kvferry import AttachError, node
+from kvferry import AttachError
 from kvferry.plugin import opaque
 from kvferry.plugin.unsupported import UnsupportedError
 
 from ... import recipes
 from ...recipes import Recipe
 from ...turns import in_turn
-from . import oracle
-from .cases import CASES, FP8, GLM, LLAMA, QWEN
+from . import architectures, canonical, cases, contexts, flags, models, oracle, presets, server
+from .case import B200, FP8, SHORT, case, draft
+from .cases import GLM, LLAMA, QWEN, V3
 from .oracle import Side
 from .server import Server
 
 PATIENCE_S = 120
-# The tokens of two prompts, of which the second continues the first. Both end inside a block, and beyond a window and a chunk.
-LENGTHS = (331, 701)
+# This many consecutive runs of .ci/run take every case that is no public deployment. More cases need more turns, or CI gets slower.
+TURNS = 24
+# `kvferry check` gets the configuration of these test models, because it does not know their names.
+NOT_BUILT_IN = ("Mistral-Small-4", "Muse-Spark", "Nemotron-4", "Ring-1T", "Ring-2.6")
 _numbers = itertools.count()
 
 
@@ -48,11 +57,12 @@ def started(recipe: Recipe, scales: Sequence[Callable[[str, int], float]] = (lam
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as closing:
         servers, number = [], next(_numbers)
         sides = zip(("kv_producer", "kv_consumer"), (recipe.prefill, recipe.decode), recipe.gpus, scales, strict=True)
-        for role, flags, card, scale in sides:
+        for role, line, card, scale in sides:
             pretend.use(card)
+            node = importlib.import_module(f"{flags.PACKAGES[role]}.node")
             try:
-                with mock.patch.dict(os.environ, KVFERRY_ENGINE_SOCKET=node.for_server("127.0.0.1", role)):
-                    servers.append(Server(f"{role}-{number}", role, recipe.model, flags, Path(folder), scale))
+                with mock.patch.dict(os.environ, KVFERRY_ENGINE_SOCKET=node.for_server("127.0.0.1", f"{flags.PACKAGES[role]}-{role}")):
+                    servers.append(Server(f"{role}-{number}", role, recipe.model, line, Path(folder), scale))
             except (UnsupportedError, AttachError) as error:
                 raise Refused(str(error)) from error
             closing.callback(servers[-1].close)
@@ -66,14 +76,14 @@ def started(recipe: Recipe, scales: Sequence[Callable[[str, int], float]] = (lam
         yield servers
 
 
-def move(prefill: Server, decode: Server) -> int:
+def move(prefill: Server, decode: Server, lengths: Sequence[int] = SHORT) -> int:
     """Moves the caches of two prompts, and returns the bytes that were compared. Raises AssertionError.
 
     Prefill makes no step between its answer and the cache's arrival, so it loses none. vLLM's own checksums need that step.
     """
     needs_a_step = getattr(prefill.config.kv_transfer_config, "enable_kv_checksum", False)
-    tokens, compared = random.Random(1).choices(range(3, 1000), k=max(LENGTHS)), 0
-    for length in LENGTHS:
+    tokens, compared = random.Random(1).choices(range(3, 1000), k=max(lengths)), 0
+    for length in lengths:
         name, until = f"request-{length}", time.monotonic() + PATIENCE_S
         oracle.fill(prefill, length)
         oracle.fill(decode, length + 1)
@@ -106,11 +116,17 @@ def move(prefill: Server, decode: Server) -> int:
     return compared
 
 
+def fitting(lengths: Sequence[int]) -> contextlib.AbstractContextManager[object]:
+    """Returns a context in which new servers have room for prompts of these lengths."""
+    return mock.patch.object(server, "LONGEST", 1 << max(lengths).bit_length())
+
+
 def verdict(recipe: Recipe, *scales: Callable[[str, int], float]) -> str:
     """Returns why a deployment is refused, or "" if its cache moves."""
+    lengths = getattr(recipe, "lengths", SHORT)
     try:
-        with started(recipe, *([scales] if scales else [])) as servers:
-            compared = move(*servers)
+        with fitting(lengths), started(recipe, *([scales] if scales else [])) as servers:
+            compared = move(*servers, lengths)
             model = servers[1].ranks[0].connector._worker._described.model
             print(f"  {compared} bytes in {', '.join(one.name + '*' * one.open_row for one in model.components)}", file=sys.stderr)
     except Refused as refusal:
@@ -148,6 +164,56 @@ def control() -> None:
         move(*servers)
 
 
+def misplaced(recipe: Recipe, group: str, layer: str) -> None:
+    """The comparison notices wrong bytes in a layer if prefill's connectors see the ranks of one of vLLM's groups in reverse order."""
+    create = KVConnectorFactory.create_connector
+
+    def reversing(config: Any, role: Any, kv_cache_config: Any) -> Any:
+        if role == KVConnectorRole.WORKER and config.kv_transfer_config.kv_role == "kv_producer":
+            own = getattr(parallel_state, f"get_{group}_group")()
+            own.rank_in_group = own.world_size - 1 - own.rank_in_group
+        return create(config, role, kv_cache_config)
+
+    with (
+        mock.patch.object(KVConnectorFactory, "create_connector", reversing),
+        started(recipe) as servers,
+        pytest.raises(AssertionError, match=f"wrong bytes in .*{layer}"),
+    ):
+        move(*servers)
+
+
+def incomplete() -> None:
+    """A test model that has lost its indexer fails its cases."""
+    architecture, kind, settings = models.MODELS["minimax-m3"]
+    dense = architecture, kind, settings | {"layer_types": ["full_attention"] * 4}
+    with mock.patch.dict(models.MODELS, {"minimax-m3": dense}), pytest.raises(AssertionError, match=r"lacks \['indexer'\]"):
+        verdict(case("", "MiniMax-M3", "", "", both="--block-size 128"))
+
+
+OTHERS = {
+    "unlike-scales": unlike_scales,
+    "unknown": unknown,
+    "control": control,
+    "control-of-turns": partial(misplaced, case("", GLM, "", "", B200, both=f"{FP8} -tp 2 -dcp 2"), "dcp", "indexer"),
+    "control-of-prefill-turns": partial(
+        misplaced, case("", presets.LARGE_4, f"-pcp 2 -dcp 2 {presets.BY_PAGES}", "", B200), "dcp", "indexer"
+    ),
+    "control-of-prefill-ranks": partial(
+        misplaced, case("", V3, "-tp 2 -pcp 2", "", B200, both=draft("dflash", 3, model="dflash")), "tp", r"layers\.2\."
+    ),
+    "control-of-parts": incomplete,
+    "canonical": canonical.obeyed,
+}
+
+
+def judge(program: str, recipe: Recipe) -> None:
+    """Raises AssertionError unless the plug-in and `kvferry check` both give a deployment its verdict."""
+    refusal = verdict(recipe)
+    with tempfile.TemporaryDirectory() as folder:
+        config = models.write(recipe.model, Path(folder)) if recipe.model in NOT_BUILT_IN else ""
+        assert not (wrong := recipes.disagreement(program, recipe, refusal, config)), wrong
+
+
 def summary(public: Sequence[Recipe], own: Sequence[Recipe]) -> str:
     """Returns the last line of a run in which all of these have passed."""
     prompt = sum("enable_kv_checksum" not in recipe.prefill for recipe in public)
@@ -156,15 +222,13 @@ def summary(public: Sequence[Recipe], own: Sequence[Recipe]) -> str:
 
 def main(program: str, names: Sequence[str]) -> None:
     torch.set_num_threads(1)
-    of_maker = ([one for one in some if one.gpus[0] in pretend.CARDS] for some in (recipes.read("vllm"), CASES))
-    public, own = ([one for one in some if one.id in names] if names else in_turn(some) for some in of_maker)
-
-    def judged(recipe: Recipe) -> None:
-        assert not (wrong := recipes.disagreement(program, recipe, verdict(recipe))), wrong
-
-    tests = {recipe.id: lambda recipe=recipe: judged(recipe) for recipe in sorted([*public, *own], key=lambda recipe: recipe.gpus)}
-    others = [] if pretend.AMD else [("unlike-scales", unlike_scales), ("unknown", unknown), ("control", control)]
-    tests |= dict(others if names else in_turn(others))
+    every = recipes.read("vllm"), (*cases.CASES, *contexts.CASES, *architectures.CASES, *presets.CASES)
+    public, own = ([one for one in some if one.gpus[0] in pretend.CARDS and (one.id in names or not names)] for some in every)
+    others = [] if pretend.AMD else list(OTHERS)
+    if not names:
+        public, own, others = in_turn(public), in_turn(own, TURNS), in_turn(others, TURNS)
+    tests = {recipe.id: partial(judge, program, recipe) for recipe in sorted([*public, *own], key=lambda recipe: recipe.gpus)}
+    tests |= {name: OTHERS[name] for name in others}
     failed = []
     for name in names or tests:
         print(time.strftime("%T"), name, file=sys.stderr, flush=True)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+import zlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -9,6 +11,7 @@ from typing import Any
 import torch
 from vllm.distributed.kv_transfer.kv_connector.utils import clip_ssm_state_blocks
 from vllm.model_executor.layers.attention import Attention, MLAAttention
+from vllm.v1.attention.backends.utils import get_dcp_local_seq_lens
 from vllm.v1.core.single_type_kv_cache_manager import CircularBufferManager
 from vllm.v1.kv_cache_interface import MLAAttentionSpec
 
@@ -16,6 +19,8 @@ from .server import Rank, Server
 
 # Formats in which a token's bytes are one row of vLLM's tensor. Of any other, only whole pages are known to be enough.
 IN_ROWS = ("auto", "bfloat16", "fp8", "fp8_e4m3", "fp8_e5m2")
+# A product with this number spreads a counter over all bytes of a word.
+_ODD = 0x5851F42D4C957F2D
 
 
 @dataclass(frozen=True)
@@ -27,10 +32,11 @@ class Side:
 
 
 def fill(server: Server, seed: int) -> None:
-    """Fills each rank's memory with its own random bytes."""
-    rng = torch.Generator().manual_seed(seed)
+    """Fills each rank's memory with its own bytes, in which no word of eight repeats. Random numbers would take much longer."""
+    chance = random.Random(seed)
     for memory in _memories(server):
-        memory[: len(memory) // 8 * 8].view(torch.int64).random_(generator=rng)
+        words = memory[: len(memory) // 8 * 8].view(torch.int64)
+        torch.arange(len(words), out=words).add_(chance.getrandbits(62)).mul_(_ODD)
 
 
 def others(side: Side) -> list[torch.Tensor]:
@@ -73,26 +79,27 @@ def _pieces(
             yield got, candidates
         return
     first = max(prefix * group.prefix_cacheable, manager.coordinator.single_type_managers[at].get_num_skipped_tokens(length))
-    is_of_kimi = type(layer).__name__ == "MultiHeadLatentAttention"
-    in_rows = type(layer) in (Attention, MLAAttention) or is_of_kimi or hasattr(layer, "attention_chunk_size")
+    is_of_kimi = any(kind.__name__ == "MultiHeadLatentAttention" for kind in type(layer).__mro__)
+    in_rows = type(layer) is Attention or isinstance(layer, MLAAttention) or is_of_kimi or hasattr(layer, "attention_chunk_size")
     in_rows = in_rows and layer.kv_cache_dtype in IN_ROWS and not getattr(layer, "use_sparse", False)
+    in_rows = in_rows and by_block(rank, name).shape[2] == spec.num_kv_heads  # AMD's shuffled pages have other axes
     tokens = torch.arange(first, length)
-    tokens = tokens[_holds(decode, rank, name, tokens)]
+    tokens = tokens[_places(rank, name, tokens) >= 0]
     if not len(tokens):
         return
-    ranks, there = len({one.number for one in decode.server.ranks}), group_of(holders[0], name)[1].kv_cache_specs[name]
-    here, per_holder = spec.num_kv_heads, there.num_kv_heads
+    ranks, senders = (side.server.config.parallel_config.tensor_parallel_size for side in (decode, prefill))
+    here, per_holder = spec.num_kv_heads, group_of(holders[0], name)[1].kv_cache_specs[name].num_kv_heads
     # Heads are placed on a line from 0 to 1. Where a rank has one head, its neighbors may have the same.
-    total = 1 if isinstance(spec, MLAAttentionSpec) else _heads(decode.server, layer, here, ranks, per_holder, len(holders))
+    total = 1 if isinstance(spec, MLAAttentionSpec) else _heads(decode.server, layer, here, ranks, per_holder, senders)
     for head in range(here):
         number = rank.number * total // ranks + head
-        sources = [(one, number - one.number * total // len(holders)) for one in holders]
+        sources = [(one, number - one.number * total // senders) for one in holders]
         got = _read(decode, rank, name, tokens, head, in_rows)
         candidates = []
         for one, own in sources:
             if 0 <= own < per_holder:
                 want = _read(prefill, one, name, tokens, own, in_rows)
-                candidates.append(torch.where(_holds(prefill, one, name, tokens)[:, None], want, ~got))
+                candidates.append(torch.where(_places(one, name, tokens)[:, None] >= 0, want, ~got))
         yield got, candidates
 
 
@@ -100,7 +107,10 @@ def _heads(server: Server, layer: Any, here: int, ranks: int, there: int, holder
     """Returns the key heads of a layer in the whole model."""
     if here > 1 or there > 1:
         return here * ranks if here > 1 else there * holders
-    text = server.config.model_config.hf_text_config
+    is_draft = getattr(layer, "is_draft_layer", False)
+    text = (server.config.speculative_config.draft_model_config if is_draft else server.config.model_config).hf_text_config
+    if getattr(layer, "sliding_window", None) and hasattr(text, "swa_num_key_value_heads"):
+        return int(text.swa_num_key_value_heads)
     return int(text.num_global_key_value_heads if getattr(layer, "head_size", 0) == 512 else text.num_key_value_heads)
 
 
@@ -109,29 +119,28 @@ def group_of(rank: Rank, name: str) -> tuple[int, Any]:
     return next((at, group) for at, group in enumerate(rank.plan.kv_cache_groups) if name in group.kv_cache_specs)
 
 
-def _turns(side: Side, rank: Rank, name: str) -> tuple[int, int]:
-    """Returns the ranks that take turns in keeping a layer's tokens, and the tokens of a turn."""
-    parallel = side.server.config.parallel_config
-    return parallel.decode_context_parallel_size if group_of(rank, name)[1].dcp_sharded else 1, parallel.cp_kv_cache_interleave_size
-
-
-def _holds(side: Side, rank: Rank, name: str, tokens: torch.Tensor) -> torch.Tensor:
-    ranks, turn = _turns(side, rank, name)
-    return tokens // turn % ranks == rank.number % ranks
+def _places(rank: Rank, name: str, tokens: torch.Tensor) -> torch.Tensor:
+    """Returns the place of each token among those that a rank keeps of a layer, or -1 if another rank has its turn."""
+    parallel = rank.config.parallel_config
+    if parallel.decode_context_parallel_size == 1 or not group_of(rank, name)[1].dcp_sharded:
+        return tokens
+    split = parallel.decode_context_parallel_size, rank.turn, parallel.cp_kv_cache_interleave_size
+    before, after = (get_dcp_local_seq_lens(lengths, *split).long() for lengths in (tokens, tokens + 1))
+    return torch.where(after > before, before, -1)
 
 
 def _read(side: Side, rank: Rank, name: str, tokens: torch.Tensor, head: int, in_rows: bool) -> torch.Tensor:
     """Returns a head's bytes for each token: its row, or a digest of the kernel's page that has it."""
-    (at, group), (ranks, turn) = group_of(rank, name), _turns(side, rank, name)
-    local = tokens // (turn * ranks) * turn + tokens % turn
+    (at, group), local = group_of(rank, name), _places(rank, name, tokens).clamp(min=0)
     blocks = torch.tensor(side.blocks[at])[local // group.block_size]
     cache = by_block(rank, name)
     page, row = local % group.block_size // (group.block_size // cache.shape[1]), local % (group.block_size // cache.shape[1])
     if in_rows:
         return cache[blocks, page, head, row]
     used, places = torch.stack([blocks, page]).unique(dim=1, return_inverse=True)
-    pages = cache[used[0], used[1]].unflatten(1, (group.kv_cache_specs[name].num_kv_heads, -1))[:, head].flatten(1).long()
-    return (pages * torch.arange(1, pages.shape[1] + 1)).sum(1, keepdim=True)[places].view(torch.uint8)
+    pages = cache[used[0], used[1]].flatten(1).unflatten(1, (group.kv_cache_specs[name].num_kv_heads, -1))[:, head]
+    digests = torch.tensor([zlib.crc32(page.contiguous().numpy()) for page in pages], dtype=torch.int64)
+    return digests[places, None].view(torch.uint8)
 
 
 def _state(side: Side, rank: Rank, name: str) -> list[torch.Tensor]:
@@ -141,12 +150,15 @@ def _state(side: Side, rank: Rank, name: str) -> list[torch.Tensor]:
         return [by_block(rank, name)[side.blocks[at]].flatten(1)]
     (block,) = clip_ssm_state_blocks(list(side.blocks[at]), group.manager_config.params.num_speculative_blocks)
     inputs, *rest = (tensor[block] for tensor in rank.states[name])
-    inputs = inputs[: len(inputs) - side.server.config.num_speculative_tokens]
+    if rest:
+        inputs = inputs[: len(inputs) - side.server.config.num_speculative_tokens]
     return [tensor.contiguous().view(torch.uint8).view(1, -1) for tensor in (inputs, *rest)]
 
 
 def _whole_state(side: Side, ranks: Sequence[Rank], name: str) -> list[torch.Tensor]:
-    """Returns the bytes of a layer of Kimi's linear attention, joined over its ranks. Its queries, keys and values are equally wide."""
+    """Returns the bytes of a layer of linear attention, joined over its ranks. A convolution has three parts that are equally wide."""
+    if len(ranks[0].states[name]) == 1:
+        return [torch.cat([_state(side, rank, name)[0] for rank in ranks], 1)]
     rows = ranks[0].states[name][0].shape[1] - side.server.config.num_speculative_tokens
     inputs, matrices = zip(*(_state(side, rank, name) for rank in ranks), strict=True)
     return [torch.cat([one.view(rows, 3, -1) for one in inputs], 2), torch.cat(matrices, 1)]
@@ -154,6 +166,8 @@ def _whole_state(side: Side, ranks: Sequence[Rank], name: str) -> list[torch.Ten
 
 def by_block(rank: Rank, name: str) -> torch.Tensor:
     """Returns a view of a layer's bytes by block, page, head, row and byte."""
+    if name in rank.pages:
+        return rank.pages[name].view(torch.uint8)
     return rank.tensors[name].view(torch.uint8).unflatten(0, (rank.plan.num_blocks, -1))
 
 

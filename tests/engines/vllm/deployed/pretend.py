@@ -33,8 +33,9 @@ MEMORY = 140 << 30
 _COMPILED = [
     *(f"vllm.{name}" for name in ("_C", "_C_stable_libtorch", "_moe_C", "_moe_C_stable_libtorch", "_rocm_C", "_flashkda_C")),
     *(f"vllm.{name}" for name in ("_flashmla_C", "_flashmla_extension_C", "_deepselect_C")),
+    "vllm.third_party.fmha_sm100",
     *(f"vllm.vllm_flash_attn._vllm_fa{number}_C" for number in (2, 3)),
-    *(("aiter", "flash_attn") if AMD else ("flashinfer", "flashinfer_cubin", "cutlass", "quack")),
+    *(("aiter", "flash_attn", "flydsl") if AMD else ("flashinfer", "flashinfer_cubin", "cutlass", "quack", "tokenspeed_mla")),
 ]
 card = next(iter(CARDS))
 
@@ -138,6 +139,15 @@ def use(name: str) -> None:
             if type(one) is functools._lru_cache_wrapper and one.__module__.startswith("vllm"):
                 one.cache_clear()
     card = name
+    if AMD:
+        _use_architecture("gfx942" if name == "mi300x" else "gfx950")
+
+
+def _use_architecture(name: str) -> None:
+    """Replaces what vLLM has concluded from an AMD card's architecture at its import, also in the modules that have copied it."""
+    facts = {"_GCN_ARCH": name, "_ON_GFX942": name == "gfx942", "_ON_GFX950": name == "gfx950"}
+    for module in [one for path, one in sys.modules.items() if path.startswith("vllm.")]:
+        vars(module).update({key: value for key, value in facts.items() if key in vars(module)})
 
 
 def _store(key: Any, value: Any, keys: Any, values: Any, slots: Any, kind: str, key_scale: Any, value_scale: Any) -> None:
@@ -149,11 +159,19 @@ def _store(key: Any, value: Any, keys: Any, values: Any, slots: Any, kind: str, 
         cache[slots // cache.shape[1], slots % cache.shape[1]] = rows
 
 
+def _store_unlike(key: Any, value: Any, cache: Any, *rest: Any) -> None:
+    """Stands in for the kernel that writes keys and values of unlike sizes."""
+    _store(key, value, cache[..., : key.shape[2]], cache[..., key.shape[2] :], *rest)
+
+
 def store_rows() -> None:
     """Gives the attention backends that are loaded a kernel that writes rows. The others write nothing, as if in an unknown order."""
     torch.ops._C_cache_ops.reshape_and_cache_flash = _store
     if triton := sys.modules.get("vllm.v1.attention.backends.triton_attn"):
         vars(triton).update(triton_reshape_and_cache_flash=_store, set_triton_ptr_range=lambda *args: None)
+    for name in ("flash_attn_diffkv", "triton_attn_diffkv"):
+        if backend := sys.modules.get(f"vllm.v1.attention.backends.{name}"):
+            backend.triton_reshape_and_cache_flash_diffkv = _store_unlike
 
 
 class NoCuda(torch.overrides.TorchFunctionMode):

@@ -1,4 +1,4 @@
-"""Lets one process play all ranks of a server."""
+"""Lets one process play all ranks of a server. vLLM's own code forms their groups."""
 
 from __future__ import annotations
 
@@ -22,27 +22,41 @@ class _Fields:
         vars(self).update(fields)
 
 
-def become(parallel: Any, stage: int, rank: int, meetings: dict[Any, Any] | None = None) -> None:
-    """Sets vLLM's process groups to those of one rank. parallel: ParallelConfig."""
+def become(parallel: Any, worker: int, meetings: dict[Any, Any] | None = None) -> None:
+    """Sets vLLM's process groups to those of one worker. vLLM must have a current configuration. parallel: ParallelConfig."""
 
-    def group(size: int = 1, own: int = 0, name: Any = None) -> Any:
-        meeting = (meetings if meetings is not None else {}).setdefault(name, (threading.Barrier(size), [None] * size))
+    def group(lists: Sequence[list[int]], *args: Any, group_name: str, **options: Any) -> Any:
+        (members,) = (one for one in lists if worker in one)
+        size, own = len(members), members.index(worker)
+        meeting = (meetings if meetings is not None else {}).setdefault((group_name, *members), (threading.Barrier(size), [None] * size))
         ranks = _Fields(size=lambda: size, rank=lambda: own, meeting=meeting)
         return _Fields(
-            world_size=size, rank_in_group=own, rank=own, local_rank=own, ranks=list(range(size)), is_first_rank=own == 0,
-            is_last_rank=own == size - 1, device_group=ranks, cpu_group=ranks, device_communicator=None, unique_name="group",
+            world_size=size, rank_in_group=own, rank=worker, local_rank=worker, ranks=members, is_first_rank=own == 0,
+            is_last_rank=own == size - 1, device_group=ranks, cpu_group=ranks, device_communicator=None, unique_name=group_name,
             device=torch.device("meta"),
         )  # fmt: skip
 
-    ranks, dcp = parallel.tensor_parallel_size, parallel.decode_context_parallel_size
-    vars(parallel_state).update(
-        _TP=group(ranks, rank, ("stage", stage)), _PP=group(parallel.pipeline_parallel_size, stage, ("rank", rank)),
-        _DCP=group(dcp, rank % dcp), _EP=group(ranks, rank), _WORLD=group(ranks, rank), _DP=group(), _PCP=group(),
-    )  # fmt: skip
+    vars(parallel_state).update({name: None for name, value in vars(parallel_state).items() if isinstance(value, _Fields)})
+    parallel_state._WORLD = group([list(range(parallel.world_size))], group_name="world")
+    world = {"is_initialized": lambda: True, "get_world_size": lambda: parallel.world_size, "get_rank": lambda: worker}
+    with mock.patch.multiple(torch.distributed, **world), mock.patch.object(parallel_state, "init_model_parallel_group", group):
+        parallel_state.initialize_model_parallel(
+            parallel.tensor_parallel_size, parallel.pipeline_parallel_size, parallel.prefill_context_parallel_size,
+            parallel.decode_context_parallel_size, backend="gloo",
+        )  # fmt: skip
+
+
+def become_first_of(parallel: Any, stage: int) -> None:
+    """Sets vLLM's process groups to those of a stage's first worker."""
+    become(parallel, 0)
+    become(parallel, parallel_state.get_pp_group().ranks[stage])
 
 
 def together(parallel: Any, work: Callable[[int, int], Any]) -> Sequence[Any]:
-    """Calls work(stage, rank) for all ranks, and returns the results. One runs at a time, until it waits for the others."""
+    """Calls work(stage, rank of tensor parallelism) for all workers, and returns the results.
+
+    One worker runs at a time, until it waits for the others.
+    """
     turn, meetings = threading.Lock(), dict[Any, Any]()
 
     def gather(every: list[Any], own: Any, group: Any) -> None:
@@ -57,11 +71,10 @@ def together(parallel: Any, work: Callable[[int, int], Any]) -> Sequence[Any]:
             turn.acquire()
             vars(parallel_state).update(groups)  # other ranks have set their own
 
-    def run(place: tuple[int, int]) -> Any:
+    def run(worker: int) -> Any:
         with turn:
-            become(parallel, *place, meetings)
-            return work(*place)
+            become(parallel, worker, meetings)
+            return work(parallel_state.get_pp_group().rank_in_group, parallel_state.get_tp_group().rank_in_group)
 
-    places = [(stage, rank) for stage in range(parallel.pipeline_parallel_size) for rank in range(parallel.tensor_parallel_size)]
-    with mock.patch("torch.distributed.all_gather_object", gather), ThreadPoolExecutor(len(places)) as threads:
-        return list(threads.map(run, places))
+    with mock.patch("torch.distributed.all_gather_object", gather), ThreadPoolExecutor(parallel.world_size) as threads:
+        return list(threads.map(run, range(parallel.world_size)))

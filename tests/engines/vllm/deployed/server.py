@@ -4,27 +4,22 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import functools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
 import torch
 from vllm import SamplingParams
-from vllm.config import KVTransferConfig, replace, set_current_vllm_config
+from vllm.config import set_current_vllm_config
+from vllm.distributed import get_dcp_group
 from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
 from vllm.distributed.kv_transfer.kv_connector.utils import KVOutputAggregator
 from vllm.distributed.kv_transfer.kv_connector.v1 import KVConnectorRole
-from vllm.engine.arg_utils import EngineArgs
-from vllm.model_executor.model_loader.utils import initialize_model
-from vllm.model_executor.models import registry
-from vllm.platforms import current_platform
-from vllm.usage.usage_lib import UsageContext
-from vllm.utils.argparse_utils import FlexibleArgumentParser
+from vllm.model_executor.layers.mamba.mamba_utils import is_conv_state_dim_first
 from vllm.utils.hashing import get_hash_fn_by_name
-from vllm.utils.torch_utils import set_default_torch_dtype
 from vllm.v1.attention.backends.utils import get_supported_kv_cache_layouts
 from vllm.v1.core import kv_cache_planning
 from vllm.v1.core.kv_cache_utils import get_request_block_hasher, init_none_hash, resolve_kv_cache_block_sizes
@@ -34,15 +29,22 @@ from vllm.v1.request import Request
 from vllm.v1.structured_output import StructuredOutputManager
 from vllm.v1.worker import utils
 from vllm.v1.worker.gpu import attn_utils
+from vllm.v1.worker.worker_base import WorkerBase
 
-from . import models, pretend, ranks
+from . import flags, kernels, layers, models, parts, pretend, ranks
 
 LONGEST = 1024
+_create_builders = utils.AttentionGroup.create_metadata_builders
 
-registry._run_in_subprocess = lambda inspect: inspect()
-registry._LazyRegisteredModel._save_modelinfo_to_cache = lambda *args, **options: None
-utils.AttentionGroup.create_metadata_builders = utils.warmup_rocm_skinny_gemm_workspaces = lambda *args, **options: None
-attn_utils.get_attn_cg_support = lambda *args, **options: None
+
+def _without_builders(group: Any, *args: Any, **options: Any) -> None:
+    """Lets vLLM choose the pages of an attention group's kernels, without the builders of metadata, which need a GPU."""
+    with mock.patch.object(group.backend, "get_builder_cls", return_value=mock.Mock(requires_block_table_width=False)):
+        _create_builders(group, *args, **options)
+
+
+utils.AttentionGroup.create_metadata_builders = _without_builders
+utils.warmup_rocm_skinny_gemm_workspaces = attn_utils.get_attn_cg_support = lambda *args, **options: None
 
 
 @dataclass
@@ -50,51 +52,65 @@ class Rank:
     """One worker."""
 
     number: int  # among the ranks of tensor parallelism
+    turn: int  # among the ranks of decode context parallelism
+    config: Any  # its VllmConfig
     layers: dict[str, Any]  # vLLM's, by name
     plan: Any  # its KVCacheConfig
     tensors: dict[str, Any]  # as vLLM registers them
-    states: dict[str, Any]  # the tensors of each layer with state
+    pages: dict[str, Any]  # by block and page, the tensor of each layer whose kernels split a block in their own way
+    states: dict[str, Any]  # the tensors of each layer with state. A convolution's inputs are indexed by block, token and channel
     connector: Any
 
 
 class Server:
     """One data-parallel rank of a server."""
 
-    def __init__(self, name: str, role: str, model: str, flags: str, folder: Path, scale: Callable[[str, int], float]) -> None:
-        """Builds the server and attaches its ranks. scale: gives the checkpoint's scale of keys, for a layer's name and a rank."""
+    def __init__(self, name: str, role: str, model: str, line: str, folder: Path, scale: Callable[[str, int], float]) -> None:
+        """Builds the server and attaches its ranks.
+
+        line: its variables and its flags.
+        scale: gives the checkpoint's scale of keys, for a layer's name and a rank.
+        """
         self.ranks: list[Rank] = []
         self._scale, self._closing = scale, contextlib.ExitStack()
-        self._configs = [_config(name, role, model, flags, folder)]
-        self.config = config = self._configs[0]
-        self._configs += [_config(name, role, model, flags, folder) for _ in range(1, config.parallel_config.pipeline_parallel_size)]
-        layers = [_build(one, stage) for stage, one in enumerate(self._configs)]
-        try:
+        architecture, _, _ = models.MODELS[models.pattern_of(model)]
+        with contextlib.ExitStack() as on_failure, flags.variables(line):
+            on_failure.callback(self.close)
+            kernels.prepare(architecture)
+            self.config = config = flags.config(name, role, model, line, folder, LONGEST)
+            # A single worker runs in the core's process. Others get a copy of the configuration before the core plans the cache.
+            stages = range(config.parallel_config.pipeline_parallel_size)
+            self._configs = [copy.deepcopy(config) if config.parallel_config.world_size > 1 else config for _ in stages]
+            for stage, one in enumerate(self._configs):
+                layers.build(one, stage)
+            needs = [layers.needs(one) for one in self._configs]
+            parts.check(architecture, self._configs, needs)
             with set_current_vllm_config(config):
-                plan = self._plan(layers)
+                plan = self._plan(needs)
                 block, hashed = resolve_kv_cache_block_sizes(plan, config)
                 self.scheduler = config.scheduler_config.get_scheduler_cls()(
                     vllm_config=config, kv_cache_config=plan, structured_output_manager=StructuredOutputManager(config),
                     block_size=block, hash_block_size=hashed,
                 )  # fmt: skip
-        except BaseException:
-            self.close()
-            raise
+            on_failure.pop_all()
         init_none_hash(get_hash_fn_by_name("sha256"))
         self._hasher = get_request_block_hasher(hashed, get_hash_fn_by_name("sha256"), config.num_hash_lookahead_tokens)
         self._aggregator = KVOutputAggregator(len(self.ranks))
         self.answers: dict[str, Any] = {}  # by request, its kv_transfer_params
 
-    def _plan(self, layers: Sequence[dict[str, Any]]) -> Any:
+    def _plan(self, needs: Sequence[dict[str, Any]]) -> Any:
         """Lets vLLM's core plan the cache, and returns the scheduler's plan."""
         config = self.config
         contexts = [one.compilation_config.static_forward_context for one in self._configs]
-        backends = [{context[name].get_attn_backend() for name in own} for context, own in zip(contexts, layers, strict=True)]
+        backends = [{context[name].get_attn_backend() for name in own} for context, own in zip(contexts, needs, strict=True)]
         executor = mock.Mock()
-        executor.get_kv_cache_layer_configs.return_value = layers
+        executor.get_kv_cache_layer_configs.side_effect = lambda: [layers.needs(one) for one in self._configs]
+        executor.set_mamba_block_size.side_effect = self._on_workers(WorkerBase.set_mamba_block_size)
+        executor.set_kv_cache_layout.side_effect = self._on_workers(WorkerBase.set_kv_cache_layout)  # it also sets the interleave
         executor.get_supported_kv_cache_layouts.return_value = [
             [layout.name for layout in get_supported_kv_cache_layouts(list(own))] for own in backends
         ]
-        executor.determine_available_memory.return_value = [pretend.MEMORY] * len(layers)
+        executor.determine_available_memory.return_value = [pretend.MEMORY] * len(needs)
         executor.initialize_from_config.side_effect = lambda plans: self.ranks.extend(
             ranks.together(config.parallel_config, lambda stage, rank: self._attach(self._configs[stage], plans[stage], rank))
         )
@@ -107,23 +123,29 @@ class Server:
         with mock.patch.object(core, "get_global_kv_cache_groups", grouped):
             return core.EngineCore._initialize_kv_caches(mock.Mock(model_executor=executor), config)
 
+    def _on_workers(self, method: Callable[..., None]) -> Callable[..., Any]:
+        """Returns a function that calls a method of vLLM's worker with each stage's configuration."""
+        return lambda *args: [method(SimpleNamespace(vllm_config=one), *args) for one in self._configs]
+
     def _attach(self, config: Any, plan: Any, number: int) -> Rank:
         """Allocates a rank's cache and registers it. The ranks of a stage share their layers, which are bound to one at a time."""
-        layers, cpu = config.compilation_config.static_forward_context, torch.device("cpu")
+        modules, cpu = config.compilation_config.static_forward_context, torch.device("cpu")
         config.cache_config.kv_cache_layout = plan.kv_cache_layout
+        turn = get_dcp_group().rank_in_group
         with set_current_vllm_config(config):
-            groups, _, kernel = attn_utils.init_attn_backend(plan, config, cpu)
-            tensors = attn_utils.init_kv_cache(layers, plan, cpu, kernel, config, attn_groups=[one for some in groups for one in some])
+            by_cache_group, _, kernel = attn_utils.init_attn_backend(plan, config, cpu)
+            groups = [one for some in by_cache_group for one in some]
+            tensors = attn_utils.init_kv_cache(modules, plan, cpu, kernel, config, attn_groups=groups)
             connector = KVConnectorFactory.create_connector(config, KVConnectorRole.WORKER, plan)
         self._closing.callback(connector.shutdown)
-        for name, layer in layers.items():
+        for name, layer in modules.items():
             if hasattr(layer, "_k_scale"):
                 layer._k_scale, layer._v_scale = torch.tensor(self._scale(name, number)), torch.tensor(1.0)
-        states = {name: layers[name].kv_cache for name in tensors if isinstance(layers[name].kv_cache, tuple)}
+        states = {name: _by_token(modules[name].kv_cache) for name in tensors if isinstance(modules[name].kv_cache, tuple)}
         pretend.store_rows()
         connector.register_kv_caches(tensors)
         connector.on_kv_cache_ready()
-        return Rank(number, layers, plan, tensors, states, connector)
+        return Rank(number, turn, config, modules, plan, tensors, _kernel_pages(groups, tensors), states, connector)
 
     def ask(self, name: str, prompt: Sequence[int], params: Any) -> Any:
         """Adds a request for one token, and returns it."""
@@ -172,63 +194,18 @@ class Server:
         self._closing.close()
 
 
-@functools.cache
-def _parser() -> Any:
-    return EngineArgs.add_cli_args(FlexibleArgumentParser())
+def _kernel_pages(groups: Sequence[Any], tensors: dict[str, Any]) -> dict[str, Any]:
+    """Returns views by block and page for the layers whose kernels have other pages than the tensor that vLLM registers."""
+    found = {}
+    for group in (one for one in groups if getattr(one, "kernel_block_size", None)):
+        for name in set(group.layer_names) & set(tensors):
+            tensor, pages = tensors[name], group.map_kv_cache_to_kernel_blocks(tensors[name])
+            if pages is not tensor:
+                shape = (len(tensor), group.kv_cache_spec.block_size // group.kernel_block_size, *pages.shape[1:])
+                found[name] = pages.as_strided(shape, (group.kernel_block_stride * pages.stride(0), *pages.stride()))
+    return found
 
 
-def _config(name: str, role: str, model: str, flags: str, folder: Path) -> Any:
-    """Returns the VllmConfig for a server's flags. Each data-parallel rank is a server of its own, so the flags for those are dropped."""
-    given, _ = _parser().parse_known_args(flags.split())
-    given.aux_output_config = copy.copy(given.aux_output_config)  # vLLM changes this default of the parser
-    given.model = models.write(model, folder)
-    if (given.speculative_config or {}).get("method") == "eagle3":
-        given.speculative_config["model"] = models.write("eagle3", folder)
-    elif (draft := (given.speculative_config or {}).get("model")) in models.MODELS:
-        given.speculative_config["model"] = models.write(draft, folder)
-    transfer = KVTransferConfig(
-        kv_connector="KVFerryConnector", kv_connector_module_path="kvferry.vllm", engine_id=name, kv_load_failure_policy="fail",
-        kv_role=given.kv_transfer_config.kv_role if given.kv_transfer_config else role,
-        **({"enable_kv_checksum": True} if getattr(given.kv_transfer_config, "enable_kv_checksum", False) else {}),
-    )  # fmt: skip
-    vars(given).update(
-        kv_transfer_config=transfer, skip_tokenizer_init=True, load_format="dummy", distributed_executor_backend="mp",
-        data_parallel_size=1, data_parallel_hybrid_lb=False, enable_expert_parallel=False, max_model_len=LONGEST, max_num_seqs=4,
-        max_num_batched_tokens=LONGEST // 2, enable_extensible_kv_cache=False, enforce_eager=True,
-    )  # fmt: skip
-    with mock.patch("vllm.triton_utils.HAS_TRITON", True), mock.patch("vllm.config.vllm.HAS_TRITON", True, create=True):
-        return EngineArgs.from_cli_args(given).create_engine_config(UsageContext.OPENAI_API_SERVER)
-
-
-def _build(config: Any, stage: int) -> dict[str, Any]:
-    """Builds a stage's layers, and returns what each needs from the cache."""
-    ranks.become(config.parallel_config, stage, 0)
-    layers, speculation = config.compilation_config.static_forward_context, config.speculative_config
-    with set_current_vllm_config(config):
-        with _on_meta(config):
-            initialize_model(config)
-            if speculation and speculation.uses_target_hidden_states and stage == config.parallel_config.pipeline_parallel_size - 1:
-                before = set(layers)
-                initialize_model(_of_draft(config), model_config=speculation.draft_model_config)
-                for name in set(layers) - before:  # as vLLM's speculator does
-                    layers[name].is_draft_layer = True
-        current_platform.update_block_size_for_backend(config)
-        return dict(attn_utils.get_kv_cache_layer_configs(config))
-
-
-def _of_draft(config: Any) -> Any:
-    """Returns the configuration with which vLLM builds a draft model. DSpark and DFlash have their own attention backend."""
-    speculation = config.speculative_config
-    if speculation.method not in ("dspark", "dflash"):
-        return config
-    from vllm.model_executor.models.qwen3_dflash import dflash_has_any_non_causal
-
-    looks_ahead = dflash_has_any_non_causal(speculation.draft_model_config.hf_config)
-    attention = replace(config.attention_config, use_non_causal=looks_ahead, backend=speculation.attention_backend)
-    return replace(config, attention_config=attention)
-
-
-@contextlib.contextmanager
-def _on_meta(config: Any) -> Iterator[None]:
-    with set_default_torch_dtype(config.model_config.dtype), torch.device("meta"), pretend.NoCuda():
-        yield
+def _by_token(state: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Returns a layer's state with the tokens of its convolution before the channels. A state of one tensor has no convolution."""
+    return (state[0].transpose(1, 2), *state[1:]) if len(state) > 1 and is_conv_state_dim_first() else state

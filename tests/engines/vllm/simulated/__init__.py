@@ -8,12 +8,13 @@ from pathlib import Path
 
 from serve import environment
 
-from ... import turns
+from ... import rolling, turns
 from ...device import checks as device
 from ...device import direct, mnnvl
 from ...table import Check, also_by, by
 from .. import GPU_OF_DYNAMO, corrupt, reliances, strays, updates
 from ..checks import SEEDED
+from ..deployed import script
 from . import answers, checksums, early, faults, features, formats, mutants, selftest
 from .lab import Lab
 
@@ -38,6 +39,13 @@ def drafts_with_state(lab: Lab) -> str:
     """With state and a DSpark or DFlash draft, later turns move little, and bytes are right across unlike TP. No server runs."""
     settings = {"KVFERRY_RING_MIB": "16", "HF_HUB_OFFLINE": "1", "PRETENDED_MAKER": "nvidia"}
     return lab.program("engines.vllm.deployed.drafts", str(lab.program_path), base=lab.host_environment(), **settings)
+
+
+def beside_last_release(lab: Lab) -> str:
+    """Caches with whole pages or with turns move to and from the last release's plug-in and node. No server runs."""
+    settings = {"KVFERRY_RING_MIB": "16", "HF_HUB_OFFLINE": "1", "PRETENDED_MAKER": "nvidia"}
+    site = rolling.install_release(lab, rolling.RELEASE)
+    return lab.program("engines.vllm.deployed.released", str(site), base=lab.host_environment(), **settings)
 
 
 def stale(lab: Lab) -> str:
@@ -83,6 +91,8 @@ CHECKS = (
     Check("deployed", deployed, quick=True),
     Check("deployed-by-dynamo", deployed_by_dynamo),
     Check("drafts-with-state", drafts_with_state),
+    Check("deployed-beside-last-release", beside_last_release),
+    Check("recipes-script", script.lists),
     *SEEDED,
     Check("stale", stale),
     Check("device", device.itself),
