@@ -19,9 +19,10 @@ const (
 	// shorterBy is how many times less a room must have left to overtake. A room that has merely begun first on one rank does not.
 	shorterBy = 2
 
-	// lateAfter is how long after the oldest room another may arrive, and still overtake in every turn. It is far above the waits
-	// on a link that keeps up, and far below the engines' limits.
-	lateAfter = 10 * time.Second
+	// lateAfter is how long after the oldest room another may arrive, and still overtake in every turn. It exceeds the time
+	// that a few long prompts need on a slow link that keeps up. Short prompts can delay a backlog by as much, and then by
+	// their share of the turns. So SGLang's limit of 300 s covers a backlog of 200 s.
+	lateAfter = time.Minute
 
 	// lateEvery leaves later rooms one turn in so many, or an even share if the lane has fewer rooms. With more, clients that
 	// keep sending short prompts would hold up the long ones in a backlog until they fail.

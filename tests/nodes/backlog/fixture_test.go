@@ -2,6 +2,7 @@
 package backlog
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"regexp"
@@ -27,6 +28,7 @@ const (
 	ranks      = 2
 	tokens     = 64  // of an ordinary room
 	tokenBytes = 480 // at one rank
+	pageTokens = 16
 	writeBytes = 2 << 10
 	rooms      = 24 // their writes exceed a provider's window
 
@@ -87,6 +89,7 @@ type shape struct {
 	roomTakes time.Duration // on prefill's one link
 	sumTakes  time.Duration // at prefill
 	mapTakes  time.Duration // at decode, whose engines map one outbox at a time
+	pages     uint32        // of each engine, which never frees one; 0: enough for a burst
 }
 
 type fleet struct {
@@ -136,7 +139,13 @@ func (s shape) start(w *harness.Cluster) *fleet {
 func (f *fleet) attach(name string, tp int, prefill bool) []*harness.Engine {
 	w := f.w
 	m := w.Start(name, fmt.Sprint("10.0.0.", len(w.Nodes)+1))
-	engines := w.AttachInstance(name, harness.Layout(w.T, harness.SmallModel(), tp, 1, 16, kv.NHD, 256), prefill, m)
+	pages := cmp.Or(f.pages, 256)
+	d := kv.Deployment{Model: harness.SmallModel(), TP: tp, PP: 1, DP: 1, PageTokens: pageTokens, Layout: kv.NHD, MetaRows: pages, MetaRowBytes: 64}
+	layout, reasons := d.Instance(pages)
+	if len(reasons) > 0 {
+		w.T.Fatal(reasons)
+	}
+	engines := w.AttachInstance(name, layout, prefill, m)
 	for _, e := range engines {
 		e.EditCalls(f.plugin.edit)
 	}
