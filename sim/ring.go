@@ -77,7 +77,7 @@ type ringRoom struct {
 func (c *nic) startRings() {
 	l := &c.sim.plan.limits
 	m := ring.New(ring.Limits{
-		ResendFirst: l.ResendFirst, ResendMost: l.ResendMost, Drain: l.Drain, Patience: l.Stall,
+		ResendFirst: l.ResendFirst, ResendMost: l.ResendMost, Drain: l.Drain, Patience: l.Stall, Answer: l.Stall,
 		Reprobe: l.Drain, PieceBytes: c.sim.plan.rings.direct.pieceBytes,
 	}, c.sim.newGrantID)
 	c.rings = rings{

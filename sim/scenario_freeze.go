@@ -25,7 +25,7 @@ func shortFreeze(sim *simulation) {
 	r.begin()
 	sim.runFor(sim.between(0, 4*jitterMost))
 	most, victim := silenceTimeout*9/10-aliveEvery, pick(sim.rng, r.jobs()...)
-	if sim.plan.rings.outbox.barred && victim.prefill() { // it gets a third of the ring's patience to make an outbox, which may be the only path
+	if sim.plan.rings.outbox.barred && victim.prefill() { // it gets a third of the ring's limit Answer to make an outbox, which may be the only path
 		most = min(most, sim.plan.limits.Stall/4)
 	}
 	victim.server().freeze(sim.between(0, most))

@@ -69,5 +69,5 @@ func (tx *sender) stall(l *lane) error {
 	case p.state == queued, p.state == twinning, p.state == asking && p.wait != "":
 		return paths.Stall(fmt.Sprintf("engine %s has waited %v for %s: a server may be stopped or busy", l.from, tx.limits.Patience, tx.waitOf(p)))
 	}
-	return paths.Stall(fmt.Sprintf("engine %s has copied nothing of its cache for %v: its process may be stopped or busy", late, tx.limits.Patience))
+	return paths.Stall(fmt.Sprintf("engine %s has copied nothing of its cache for %v: its GPU may hang, or its process may be stopped", late, tx.limits.Patience))
 }

@@ -29,8 +29,8 @@ func TestASilentLinkIsNotTakenForALateEngine(t *testing.T) {
 	}{
 		"no answer to an ask":    {lost: func(r *messages.Ring) bool { return r.GetAsk() != nil }, after: standstill, want: "network"},
 		"no answer to a table":   {lost: func(r *messages.Ring) bool { return r.GetFilled() != nil }, after: standstill, want: "network"},
-		"a late engine":          {lost: func(*messages.Ring) bool { return false }, after: patience, want: "stopped or busy"},
-		"one at a released node": {lost: func(r *messages.Ring) bool { return r.GetWait() != nil }, released: true, after: patience, want: "stopped or busy"},
+		"a late engine":          {lost: func(*messages.Ring) bool { return false }, after: patience, want: "may be stopped"},
+		"one at a released node": {lost: func(r *messages.Ring) bool { return r.GetWait() != nil }, released: true, after: patience, want: "may be stopped"},
 	} {
 		w := newWorld(t, 50, 50, 50)
 		w.sender.limits.Standstill = standstill

@@ -129,7 +129,7 @@ func (su *sums) tick() {
 				su.wakeBy(due)
 				continue
 			}
-			su.endSum(s, j, paths.Stall(fmt.Sprintf("engine %s has summed nothing of its cache for %v: its process may be stopped or busy", s.engine, su.limits.Patience)))
+			su.endSum(s, j, paths.Stall(fmt.Sprintf("engine %s has summed nothing of its cache for %v: its GPU may hang, or its process may be stopped", s.engine, su.limits.Patience)))
 		}
 	}
 }

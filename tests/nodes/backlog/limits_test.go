@@ -120,22 +120,6 @@ func TestAPrefillRankThatNeverWritesEndsItsRoomSoon(t *testing.T) {
 	}
 }
 
-func TestAPrefillGPUThatHangsEndsItsBacklogSoon(t *testing.T) {
-	for _, path := range []string{"ring", "peer"} {
-		for _, decodes := range [][]int{{1}, {1, 2, 2, 4}} {
-			for _, after := range []time.Duration{0, 2 * time.Second} {
-				shape{plugin: vllm, path: path, decodes: decodes, roomTakes: 800 * time.Millisecond}.run(t, func(t *testing.T, f *fleet) {
-					all := f.burst(rooms)
-					time.Sleep(after)
-					f.prefill[1].Stop(true)
-					defer f.prefill[1].Stop(false)
-					f.failSoon(after, all[rooms/2:]...)
-				})
-			}
-		}
-	}
-}
-
 func TestALinkThatCarriesNothingEndsItsBacklogSoon(t *testing.T) {
 	extent.Slow(t)
 	for _, path := range networkPaths {

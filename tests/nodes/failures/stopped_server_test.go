@@ -26,7 +26,7 @@ func TestAStoppedServerDoesNotBlockThePeersOfItsDecodeEngine(t *testing.T) {
 		for _, e := range stopped.Prefill {
 			e.Stop(true)
 		}
-		time.AfterFunc(time.Minute, func() {
+		time.AfterFunc(6*time.Minute, func() {
 			for _, e := range stopped.Prefill {
 				e.Stop(false)
 			}
@@ -34,7 +34,7 @@ func TestAStoppedServerDoesNotBlockThePeersOfItsDecodeEngine(t *testing.T) {
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
-			_, got := stopped.Carry(harness.Ask{Room: 1, Length: 200, From: "stopped", Wait: 5 * time.Minute}, true)
+			_, got := stopped.Carry(harness.Ask{Room: 1, Length: 200, From: "stopped", Wait: 10 * time.Minute}, true)
 			if got.Kind != messages.CauseKind_CAUSE_NO_PROGRESS || !strings.Contains(got.Cause, "engine stopped") {
 				t.Errorf("got %+v, want no progress because of the stopped server", got)
 			}

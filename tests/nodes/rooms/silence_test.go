@@ -121,7 +121,7 @@ func TestASilentRankFailsItsRoomsOnBothSidesUntilItThaws(t *testing.T) {
 				time.Sleep(20 * time.Second)
 				if role == "prefill" {
 					rooms = append(rooms, openHalves(t, w, 13, nil, decode))
-				} else if frozen.ring { // its order begins late, so the ring's own limit is far off
+				} else if frozen.ring {
 					rooms[1].send.Chunk(halvesLength)
 				}
 				time.Sleep(9 * time.Second)

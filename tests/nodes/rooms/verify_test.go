@@ -214,12 +214,12 @@ func TestADirectRoomWaitsForAnEngineThatCompilesAndNamesOneThatHasStopped(t *tes
 			}
 			stopFor(20 * time.Second)
 			g.carries("direct")
-			stopFor(time.Minute)
+			stopFor(6 * time.Minute)
 			q := g.ask()
-			q.Wait = 5 * time.Minute
+			q.Wait = 10 * time.Minute
 			sent, received := g.Carry(q, true)
 			for _, r := range append(sent, received) {
-				if want := e.ID().String() + " has summed nothing of its cache for 30s"; !strings.Contains(r.Cause, want) || !errors.Is(r.Err(), node.ErrTransport) {
+				if want := e.ID().String() + " has summed nothing of its cache for 5m0s"; !strings.Contains(r.Cause, want) || !errors.Is(r.Err(), node.ErrTransport) {
 					t.Errorf("got %v, want %q", r.Err(), want)
 				}
 			}

@@ -100,7 +100,7 @@ func (p *Pair) Send(q Ask) []node.Result {
 		}
 		var err error
 		defer s.Free()
-		if results[i], err = s.Wait(p.Cluster.Ctx(5 * time.Minute)); err != nil {
+		if results[i], err = s.Wait(p.Cluster.Ctx(10 * time.Minute)); err != nil {
 			p.Cluster.T.Errorf("room %d: send: %v", q.Room, err)
 		}
 	}
@@ -115,7 +115,7 @@ func (p *Pair) Receive(q Ask) node.Result {
 	if err != nil {
 		return node.Result{Cause: err.Error()}
 	}
-	result, err := r.Wait(p.Cluster.Ctx(5 * time.Minute))
+	result, err := r.Wait(p.Cluster.Ctx(10 * time.Minute))
 	if err != nil {
 		p.Cluster.T.Errorf("room %d: receive: %v", q.Room, err)
 	}
