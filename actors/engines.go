@@ -9,6 +9,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
+	"kvferry/internal/base/servername"
 	"kvferry/internal/engine"
 	"kvferry/messages"
 	"kvferry/pairing"
@@ -140,7 +141,7 @@ func (e *Engines) stepDrops(c actor.Context, ev engine.Event) {
 // engine that is in the way.
 func (e *Engines) claim(m *SpawnEngine) (messages.Engine, error) {
 	if old := e.engines[place(m.Engine)]; old != nil {
-		return old.engine, fmt.Errorf("engine %s is attached to this node already, as %s: two servers have one name, which in vLLM is the engine_id and in Go EngineConfig.Instance", m.Engine, old.engine)
+		return old.engine, fmt.Errorf("engine %s is attached to this node already, as %s: %s", m.Engine, old.engine, servername.Taken)
 	}
 	if m.Memory == nil {
 		return m.Engine, nil

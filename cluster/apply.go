@@ -76,8 +76,8 @@ func (g *Gossip) applyAliveLocked(n note) []Event {
 	if _, up := g.mu.view.member(m.Name, m.Incarnation); up {
 		return events
 	}
-	if v := g.mu.view.around(m); len(v.Rivals(m)) == 0 {
-		g.log.Warn("held back: a node has the same name as a member, and cannot join while that member is alive: give each node a unique --name",
+	if v := g.mu.view.around(m); len(v.Rivals(m)) == 0 && !g.again.checkAndRecord("name "+m.Name) {
+		g.log.Warn("held back: a node has the same name as a member, and cannot join while that member is alive: give each its own name, as with KVFERRY_NAME",
 			zap.Stringer("member", m), zap.String("actors", m.Address), zap.String("gossip", m.Gossip),
 			zap.Stringers("with", v.Against(m)))
 	}

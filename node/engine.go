@@ -13,6 +13,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/actors/registry"
+	"kvferry/internal/base/servername"
 	decide "kvferry/internal/engine"
 	"kvferry/messages"
 )
@@ -248,6 +249,18 @@ type attachment struct {
 	bothRoles bool // see socket.Attachment
 }
 
+// advise adds the remedy to the error for a name that is taken.
+func (a attachment) advise(err error) error {
+	if !servername.IsTaken(err) {
+		return err
+	}
+	setting := "EngineConfig.Instance"
+	if a.external {
+		setting = servername.Setting(a.own.Software)
+	}
+	return fmt.Errorf("%w: change %s", err, setting)
+}
+
 // spawnAndAttach attaches an engine whose config is already validated.
 func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages.Role, how attachment) (*engine, error) {
 	if err := checkPeerPrefix(n.env.System, n.env.Names); err != nil {
@@ -303,7 +316,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 	}
 	if s.err != nil {
 		<-quiet
-		return nil, s.err
+		return nil, how.advise(s.err)
 	}
 	select {
 	case err = <-attached:
@@ -317,7 +330,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 	}
 	if err != nil {
 		n.stopEngine(ctx, id, how, quiet)
-		return nil, err
+		return nil, how.advise(err)
 	}
 	return &engine{node: n, id: id, pid: s.pid, gone: gone, quiet: quiet, owned: m.Memory}, nil
 }

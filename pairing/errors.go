@@ -3,6 +3,7 @@ package pairing
 import (
 	"fmt"
 
+	"kvferry/internal/base/servername"
 	"kvferry/messages"
 )
 
@@ -20,11 +21,8 @@ func (e *Conflict) Error() string {
 		e.Engine, e.Field, e.Got, e.Want)
 }
 
-// namesakes ends the texts about a rank that two live engines claim. namesakeField marks such a reason in a readiness report.
-const (
-	namesakes     = "two servers have one name, which in vLLM is the engine_id and in Go EngineConfig.Instance, and each needs its own"
-	namesakeField = "namesake"
-)
+// namesakeField marks the reason in a readiness report for a rank that two live engines claim.
+const namesakeField = "namesake"
 
 // Occupied is the error for an engine whose rank is held by another live incarnation.
 type Occupied struct {
@@ -40,7 +38,7 @@ func (e *Occupied) Error() string {
 		node += " (" + e.Address + ")"
 	}
 	return fmt.Sprintf("engine %s: its place is held by %s on node %s, which is still alive: stop that engine first; %s",
-		e.Engine, e.Holder, node, namesakes)
+		e.Engine, e.Holder, node, servername.Taken)
 }
 
 // FieldError is the error for an out-of-range value in an engine description.

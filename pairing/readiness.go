@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"kvferry/internal/base/servername"
 	"kvferry/kv"
 	"kvferry/messages"
 )
@@ -125,7 +126,7 @@ func (d *Directory) rejected(name pairName) map[messages.Node]*messages.Reason {
 				"engine %s: its place is held by %s on node %s", c.Engine, s.holder.Engine, s.holder.node)}
 			if s.alive {
 				all[c.node].Field = namesakeField
-				all[c.node].Text += ": " + namesakes
+				all[c.node].Text += ": " + servername.Taken
 			}
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
+	"kvferry/internal/base/servername"
 	"kvferry/internal/socket/api"
 	"kvferry/messages"
 )
@@ -169,7 +170,12 @@ func (c *connection) refuse(why error) {
 	if errors.Is(why, io.EOF) {
 		return // the client only checked that a node is listening
 	}
-	c.server.log.Warn("engine refused", zap.String("engine", c.name), zap.Error(why))
+	warn := func() { c.server.log.Warn("engine refused", zap.String("engine", c.name), zap.Error(why)) }
+	if servername.IsTaken(why) {
+		c.server.nameTaken.Do(warn)
+	} else {
+		warn()
+	}
 	_ = c.conn.SetWriteDeadline(time.Now().Add(refusalWait))
 	_ = WriteFrame(c.conn, refused(why)) // the reason is already logged
 }

@@ -78,6 +78,9 @@ const (
 	// acceptPause is the delay before the next accept when the process has run out of descriptors.
 	acceptPause = 50 * time.Millisecond
 
+	// nameTakenEvery is the time between warnings that two servers have one name. Each rank tries again five times a second.
+	nameTakenEvery = time.Minute
+
 	// signPause is the time between signs of life while accepts fail. Engines give a silent node up after 4 s.
 	signPause = time.Second
 

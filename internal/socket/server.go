@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"golang.org/x/time/rate"
 
 	"kvferry/internal/socket/api"
 )
@@ -26,6 +27,7 @@ type Server struct {
 
 	accepting sync.WaitGroup
 	running   sync.WaitGroup // connections
+	nameTaken rate.Sometimes // limits the warning about a collision of names
 
 	// Lock mu before any connection's mu.
 	mu          sync.Mutex
@@ -44,6 +46,7 @@ func Listen(path string, group int, host Host, log *zap.Logger) (*Server, error)
 		return nil, err
 	}
 	s := &Server{host: host, group: group, log: log, listener: l, connections: map[*connection]bool{}, shared: map[string]peerProcess{}}
+	s.nameTaken.Interval = nameTakenEvery
 	s.stop, s.stopping = context.WithCancelCause(context.Background())
 	s.accepting.Go(s.accept)
 	return s, nil

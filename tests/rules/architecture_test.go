@@ -40,7 +40,7 @@ var mayImport = map[string]string{
 	// Deciding.
 	"messages":        "kv transport/rdma internal/codes",
 	"internal/paths":  "messages internal/reads",
-	"pairing":         "internal/paths",
+	"pairing":         "internal/paths internal/base/servername",
 	"transfer":        "internal/paths",
 	"internal/ring":   "internal/paths internal/checksum internal/base/servername",
 	"internal/engine": "pairing transfer internal/ring",
