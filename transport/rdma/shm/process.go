@@ -58,7 +58,7 @@ func pidfdOf(sock int) (int, error) {
 	// Before Linux 6.5, look the process up by PID. If the socket is still connected
 	// afterwards, the process was alive, so its PID had not been reused.
 	if cred.Pid == 0 {
-		return -1, unreachable(NoProcess, fmt.Errorf("it is in another process namespace"))
+		return -1, unreachable(NoProcess, fmt.Errorf("it is in another process namespace: before Linux 6.5, share that namespace, as with --pid host"))
 	}
 	fd, err := unix.PidfdOpen(int(cred.Pid), 0)
 	if err != nil {
