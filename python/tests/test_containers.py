@@ -41,7 +41,10 @@ logging.basicConfig(level="INFO")
 VLLM = """
 from kvferry.vllm import host
 sys.argv = ["vllm", "serve", "m"]
-parallel = Bag(nnodes={hosts}, distributed_executor_backend="mp", data_parallel_backend="mp", data_parallel_rank_local=0)
+host._address_in_vllm = lambda: os.environ.get("FOUND", "")
+executor = "ray" if "RAY" in os.environ else "mp"
+sys.modules["ray"] = mock.Mock(**{{"util.get_node_ip_address.return_value": os.environ.get("RAY")}})
+parallel = Bag(nnodes={hosts}, world_size=2, distributed_executor_backend=executor, data_parallel_backend="mp", data_parallel_rank_local=0)
 host.node_socket(Bag(parallel_config=parallel, kv_transfer_config=Bag(engine_id="{name}")))
 """
 SGLANG = """
@@ -50,7 +53,9 @@ for name in "kvferry.sglang.interface", "sglang.srt.runtime_context", "sglang.sr
 sys.modules["kvferry.sglang"] = package = ModuleType("kvferry.sglang")
 package.__path__ = [os.path.join(node.__path__[0], "..", "sglang")]
 from kvferry.sglang import network
-network.node_socket(Bag(host="{host}", port=1, nnodes=1), None)
+flags = Bag(host="{host}", port=1, nnodes=1)
+print("instance", network.instance(flags), file=sys.stderr, flush=True)
+network.node_socket(flags, None)
 """
 ON_ALL = {"sglang": SGLANG.format(host="0.0.0.0"), "vllm": VLLM.format(hosts=2, name="e")}
 
@@ -123,10 +128,11 @@ def test_a_node_is_named_after_its_commands_first_rank(rank, local, backend, fla
     monkeypatch.setenv("VLLM_HOST_IP", "h")
     monkeypatch.setattr(node, "for_server", lambda *arguments: arguments)
     parallel = SimpleNamespace(nnodes=1, distributed_executor_backend="mp", data_parallel_backend=backend, data_parallel_rank_local=local)
+    monkeypatch.setattr(host, "_address_in_vllm", lambda: "10.1.0.1")
     config = SimpleNamespace(parallel_config=parallel, kv_transfer_config=SimpleNamespace(engine_id=f"e{rank}"))
     *shared, settings = host.node_socket(config)
     assert shared == ["h", "e"]  # so all ranks of a folder find one node
-    assert settings.get("name") == (node.name_of("h", f"e{want}") if want else None)
+    assert settings["name"] == node.name_of("h", f"e{want}")
 
 
 def test_workers_that_draw_the_same_ports_all_start(machine: Host) -> None:
@@ -200,6 +206,84 @@ def test_an_unfit_address_of_the_engine_leaves_the_guess(found: str, machine: Ho
 def test_the_engines_address_does_not_move_the_listener(listens, found, variables, want, machine: Host) -> None:
     fields = started(machine.run(SGLANG.format(host=listens), FOUND=found, **variables))
     assert [fields[key].rpartition(":")[0] for key in ("bind", "gossip")] == want.split()
+
+
+@pytest.mark.parametrize(
+    ("listens", "settings", "want"),
+    [
+        ("0.0.0.0", {}, "10.1.0.1"),
+        ("", {"bind": "[::]:7946"}, "10.1.0.1"),
+        ("::", {"advertise": ":7946"}, "10.1.0.1"),
+        ("0.0.0.0", {"advertise": "10.9.0.1:7946"}, "10.9.0.1:7946"),  # containers behind one address differ in their ports
+        ("0.0.0.0", {"bind": "10.2.0.1:0"}, "10.2.0.1"),
+        ("127.0.0.1", {"bind": "0.0.0.0:7946"}, "10.1.0.1"),
+        ("127.0.0.1", {}, ""),
+        ("0.0.0.0", {"bind": "127.0.0.1:0"}, ""),
+        ("10.2.0.1", {"bind": "0.0.0.0:7946", "advertise": "10.9.0.1"}, ""),
+    ],
+)
+def test_a_name_takes_an_address_only_if_it_could_repeat(listens, settings, want) -> None:
+    assert hosts.for_name(listens, settings, "10.1.0.1") == want
+
+
+@pytest.mark.parametrize(
+    ("code", "variables", "name"),
+    [
+        (ON_ALL["sglang"], {}, "1"),
+        (SGLANG.format(host="127.0.0.1"), {"KVFERRY_CONTACT_NETWORKS": "10.0.0.0/8"}, "1"),
+        (ON_ALL["vllm"], {}, "e"),
+        (ON_ALL["vllm"], {"VLLM_NIXL_SIDE_CHANNEL_HOST": "10.9.0.1"}, "e"),  # that of another host
+    ],
+    ids=["sglang", "sglang behind a proxy", "vllm", "vllm with one variable for all hosts"],
+)
+@pytest.mark.one_in(2)
+def test_hosts_with_one_name_all_become_members(code, variables, name, machine: Host) -> None:
+    addresses = "10.1.0.1", "10.2.0.1"
+    seed = machine.run("node.for_server('10.1.0.1', 2)", KVFERRY_BIND="10.1.0.1:7946")
+    logs = [machine.run(code, FOUND=address, KVFERRY_JOIN="10.1.0.1:7946", **variables) for address in addresses]
+    for log, address in zip(logs, addresses, strict=True):
+        want = node.name_of(address, name)
+        until(lambda want=want: re.search(f'member up.*"{want}[#"]', seed.read_text()))
+        assert re.findall(r"(?m)^instance (\S+)", log.read_text()) in ([], [want])
+
+
+def test_the_variable_restores_the_name_of_an_sglang_server(machine: Host) -> None:
+    old = node.name_of("0.0.0.0", 1)
+    log = machine.run(ON_ALL["sglang"], FOUND="10.1.0.1", KVFERRY_NAME=old)
+    assert started(log)["member"].partition("#")[0] == old and f"instance {old}\n" in log.read_text()
+
+
+def test_sglang_servers_do_not_take_the_name_of_a_node_that_they_share(machine: Host) -> None:
+    log = machine.run(ON_ALL["sglang"], FOUND="10.1.0.1", KVFERRY_NAME="shared", KVFERRY_ENGINE_SOCKET="/node.sock")
+    until(lambda: f"instance {node.name_of('10.1.0.1', 1)}\n" in log.read_text())
+
+
+@pytest.mark.parametrize(
+    ("variables", "want"),
+    [
+        ({}, "10.2.0.1"),
+        ({"VLLM_NIXL_SIDE_CHANNEL_HOST": "10.9.0.1"}, "10.2.0.1"),  # that of another host
+        ({"VLLM_NIXL_SIDE_CHANNEL_HOST": "10.1.0.1"}, "10.1.0.1"),
+        ({"VLLM_HOST_IP": "10.1.0.1"}, "10.1.0.1"),
+        ({"KVFERRY_ADVERTISE": "10.1.0.1"}, "10.1.0.1"),
+    ],
+)
+@pytest.mark.one_in(2)
+def test_under_ray_a_node_has_rays_address_unless_the_user_gives_one(variables, want, machine: Host) -> None:
+    fields = started(machine.run(VLLM.format(hosts=1, name="e"), RAY="10.2.0.1", **variables))
+    assert (fields["gossip"].partition(":")[0], fields["member"].partition("#")[0]) == (want, node.name_of(want, "e"))
+
+
+def test_ranks_that_cannot_see_each_others_processes_share_a_node(machine: Host) -> None:
+    code = """
+import subprocess
+rank = "from kvferry import node; print(node.for_server('127.0.0.1', 1))"
+own = node.for_server('127.0.0.1', 1)
+other = subprocess.check_output(["unshare", "--pid", "--fork", sys.executable, "-c", rank], text=True)
+print("shared:", other.strip() == own, file=sys.stderr, flush=True)
+"""
+    log = machine.run(code)
+    until(lambda: "shared: True" in log.read_text())
 
 
 def test_a_seed_from_the_server_counts_too(machine: Host) -> None:

@@ -4,21 +4,18 @@ from __future__ import annotations
 
 import hashlib
 import ipaddress
-import json
 import logging
 import os
 import re
 import socket
 import stat
-import subprocess
 import tempfile
 import threading
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
 
 from .. import limits
-from . import hosts, program
+from . import config, hosts
 from .keeper import Keeper, NodeError, others
 
 __all__ = ["NodeError", "for_server", "name_of"]
@@ -60,7 +57,7 @@ def for_server(host: str, port: int | str, settings: Mapping[str, str] | None = 
 
 
 def name_of(host: str, port: int | str) -> str:
-    """Returns a cluster-wide unique name for the server at host:port."""
+    """Returns a name for the server at host:port. With a wildcard, it is unique only if this host's name is."""
     name = re.sub("[^A-Za-z0-9._-]", "-", "_".join(str(part) for part in (socket.gethostname(), host, port) if part != ""))
     if len(name) > limits.NAME_BYTES:
         name = name[: limits.NAME_BYTES - 9] + "-" + hashlib.sha256(name.encode()).hexdigest()[:8]
@@ -68,11 +65,11 @@ def name_of(host: str, port: int | str) -> str:
 
 
 def _keeper(name: str, host: str, defaults: Mapping[str, str]) -> Keeper:
-    settings, defaults = _settings(), dict(defaults)
+    settings, defaults = config.given(), dict(defaults)
     if seeds := defaults.pop("join", ""):
         settings = {"join": seeds.split(","), **settings}
     advertised = settings.get("advertise", "")
-    is_only_port = re.fullmatch(":[0-9]+", advertised) is not None
+    is_only_port = hosts.is_only_port(advertised)
     engines = defaults.pop(hosts.FOUND, "")
     found = hosts.own(engines) if is_only_port or not advertised else []
     bind = settings.get("bind")
@@ -100,32 +97,17 @@ def _keeper(name: str, host: str, defaults: Mapping[str, str]) -> Keeper:
         raise NodeError(f"{source}: got {bind!r}, want ip:port") from e
 
 
-def _settings() -> dict[str, Any]:
-    """Returns the settings that the user has given in variables or in a file. The node reads them itself."""
-    printed = _run("config", "print", "-o", "json")
-    if printed.returncode:
-        raise NodeError(printed.stderr.strip() or f"the program kvferry ended with exit code {printed.returncode}")
-    return {s["key"]: s["value"] for s in json.loads(printed.stdout)["settings"] if s["source"] != "default"}
-
-
 def _any_address(seeds: Sequence[str], found: Sequence[str]) -> str:
     """Returns the wildcard, unless a node could not start on it. found: addresses that the node could advertise."""
     for wildcard in ("0.0.0.0", "[::]"):
         if hosts.fallback(wildcard, (), found):
             return wildcard
-        checked = _run("config", "check", f"--bind={wildcard}:0", f"--join={','.join(seeds)}")
+        checked = config.run("check", f"--bind={wildcard}:0", f"--join={','.join(seeds)}")
         if checked.returncode == 0:
             return wildcard
-    if _run("config", "check", "--bind=127.0.0.1:0").returncode == 0:  # otherwise the node will say what is wrong
+    if config.run("check", "--bind=127.0.0.1:0").returncode == 0:  # otherwise the node will say what is wrong
         log.warning("other hosts cannot reach the KVFerry node of this server: set KVFERRY_ADVERTISE (%s)", checked.stderr.strip())
     return "127.0.0.1"
-
-
-def _run(*arguments: str) -> subprocess.CompletedProcess[str]:
-    try:
-        return subprocess.run([program.path(), *arguments], capture_output=True, encoding="utf-8", check=False)
-    except OSError as e:
-        raise NodeError(f"the program kvferry does not run: {e}") from e
 
 
 def _resolve(host: str) -> str:

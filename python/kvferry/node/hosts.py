@@ -7,6 +7,7 @@ import ipaddress
 import re
 import socket
 from collections.abc import Iterable, Mapping
+from typing import Any
 
 WILDCARDS = "", "0.0.0.0", "::"
 # Under this key, a plug-in passes the address that its engine has found along with the node's settings. It is not one of them.
@@ -19,6 +20,25 @@ def is_loopback(host: str) -> bool:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
         return host == "localhost"
+
+
+def is_only_port(advertised: str) -> bool:
+    """Reports whether the setting advertise leaves the address open."""
+    return re.fullmatch(":[0-9]+", advertised) is not None
+
+
+def for_name(host: str, settings: Mapping[str, Any], found: str) -> str:
+    """Returns the address that tells a server from those of other hosts with the same name, or "" if it needs or has none.
+
+    host: on which its node listens by default. settings: the user's. found: the engine's address.
+    """
+    listens = settings["bind"].rpartition(":")[0].strip("[]") if settings.get("bind") else host
+    is_distinct = host not in WILDCARDS and not is_loopback(host)
+    if is_distinct or is_loopback(listens):
+        return ""
+    advertised = settings.get("advertise", "")
+    candidates = "" if is_only_port(advertised) else advertised, listens, found
+    return next((one for one in candidates if one not in WILDCARDS and not is_loopback(one)), "")
 
 
 def version(address: str) -> int:

@@ -16,7 +16,6 @@ import logging
 import os
 import random
 import socket
-import struct
 import subprocess
 import sys
 import threading
@@ -72,7 +71,7 @@ class Keeper:
             with _locked(self._file) as file:  # blocks while another rank holds the lock
                 os.ftruncate(file, 0)
                 self._file.with_suffix(".name").write_text(self._node_name)  # for the commands
-                while self._listener() is not None:  # the node of another rank, or of an earlier server with this name
+                while self._has_listener():  # the node of another rank, or of an earlier server with this name
                     time.sleep(0.1)
                 if goodbye.has_left():  # a new node would hear no goodbye, and so count as dead if it ended with its container
                     return
@@ -149,21 +148,16 @@ class Keeper:
         return [program.path(), "run", *(f"--{key}={value}" for key, value in flags.items())]
 
     def _is_listening(self) -> bool:
-        """Reports whether the process recorded in the lock file listens on the engine socket."""
+        """Reports whether the node in the lock file listens. The file is empty until an earlier node has stopped listening."""
         try:
-            fields = self._file.read_text().split()
+            return bool(self._file.read_text()) and self._has_listener()
         except OSError:
             return False
-        return bool(fields) and self._listener() == int(fields[0])
 
-    def _listener(self) -> int | None:
-        """Returns the process that listens on the engine socket, if there is one."""
-        with socket.socket(socket.AF_UNIX) as s:
-            try:
-                s.connect(self.socket)
-            except OSError:
-                return None
-            return int(struct.unpack("3i", s.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0])
+    def _has_listener(self) -> bool:
+        """Reports whether a process listens on the engine socket. Another container, or gVisor, may hide which one it is."""
+        with socket.socket(socket.AF_UNIX) as probe:
+            return probe.connect_ex(self.socket) == 0
 
 
 def others(folder: Path, name: str) -> Iterator[str]:

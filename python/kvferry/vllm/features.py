@@ -171,6 +171,7 @@ RANKS = Feature(
         *defines("vllm.distributed.parallel_state", "get_pcp_group get_pp_group get_tp_group"),
         *members("vllm.distributed.parallel_state", "GroupCoordinator", "rank_in_group world_size cpu_group"),
         *uses(f"{_CONNECTORS}.utils", "KVOutputAggregator", "kv_connector_worker_meta failed_recving finished_sending"),
+        *defines("vllm.utils.network_utils", "get_ip"),
         *uses(_TRANSFER_STATE, "ensure_kv_transfer_initialized", "_sync_engine_id_across_tp"),
         *members(_CONFIG, "ModelConfig", "get_total_num_hidden_layers get_total_num_kv_heads model_arch_config"),
         *members("vllm.config.model_arch", "ModelArchitectureConfig", "per_layer_overrides total_num_kv_heads"),

@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from .. import node
+from ..node import config as node_config
 from ..node import hosts
+from . import features
 from .params import instance_of
 
 _LOOPBACK = "127.0.0.1"
@@ -51,11 +53,28 @@ def node_socket(config: Any) -> str:
     name = instance_of(server).removeprefix(node.name_of("", "") + "_")  # the node's name begins with the host's anyway
     # No configuration that reaches a worker has --host. Python passes the command line on to the processes that it starts.
     host = choose(sys.argv, os.environ, spreads)
-    settings = {hosts.FOUND: os.environ.get("VLLM_NIXL_SIDE_CHANNEL_HOST", "")}  # with several hosts, it may be that of the first
-    # Commands that share no folder start a node each, and these need different names.
-    if first := first_rank(config.kv_transfer_config.engine_id, parallel, sys.argv):
-        settings["name"] = node.name_of(host, f"{name}_dp{first}")
-    return node.for_server(host, name, settings)
+    found = os.environ.get("VLLM_NIXL_SIDE_CHANNEL_HOST", "")  # with several hosts, it may be that of the first
+    uses_ray = "ray" in (parallel.distributed_executor_backend, parallel.data_parallel_backend)
+    if uses_ray and not hosts.own(found):
+        found = _address_in_ray()
+    # Commands that share no folder start a node each, and so do the hosts of one command. These nodes need different names.
+    first = first_rank(config.kv_transfer_config.engine_id, parallel, sys.argv)
+    address = ""
+    if parallel.data_parallel_backend == "ray" or (spreads and parallel.world_size > 1):
+        address = hosts.for_name(host, node_config.given(), found if hosts.own(found) else _address_in_vllm())
+    own = node.name_of(address or host, f"{name}_dp{first}" if first else name)
+    return node.for_server(host, name, {hosts.FOUND: found, "name": own})
+
+
+def _address_in_ray() -> str:
+    """Returns this host's address in the Ray cluster, or "". vLLM passes none of its variables for addresses to Ray's workers."""
+    ray = sys.modules.get("ray")
+    return str(ray.util.get_node_ip_address()) if ray is not None and ray.is_initialized() else ""
+
+
+def _address_in_vllm() -> str:
+    """Returns the address by which the hosts of a server reach this one, or a wildcard."""
+    return str(features.verdict().load("get_ip")())
 
 
 def first_rank(engine_id: str, parallel: Any, command: Sequence[str]) -> int:
