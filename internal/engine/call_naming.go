@@ -146,6 +146,8 @@ type (
 		Bytes  uint64 // bytes sent or received by this rank
 		Copies uint64 // at prefill: the number of planned copies
 		Value  string // at decode: the Value of the last chunk
+
+		PrefillDPNumber uint32 // at decode: 1 + the DP rank that has written, if prefill has several
 	}
 
 	// Failed reports that a room will not complete. Quiet follows.

@@ -103,7 +103,7 @@ func TestCallsAndNotificationsArriveUnchanged(t *testing.T) {
 		engine.Granted{Handle: 1, Prefix: 32},
 		engine.Failed{Handle: 1, Cause: messages.NewCause(messages.CauseKind_CAUSE_PEER_LOST, "it died", "n2")},
 		engine.Quiet{Handle: 1},
-		engine.Complete{Handle: 4, Bytes: 99, Value: "\x00\xff"},
+		engine.Complete{Handle: 4, Bytes: 99, Value: "\x00\xff", PrefillDPNumber: 3},
 	} {
 		prefill.notify(w)
 		if got := take(t, notifications, "notification"); !reflect.DeepEqual(got, w) {

@@ -14,7 +14,7 @@ func Notification(w engine.Notice) *api.ToEngine {
 		return &api.ToEngine{Body: &api.ToEngine_Granted{Granted: &api.Granted{Handle: uint64(w.Handle), Prefix: w.Prefix, Recomputes: w.Recomputes}}}
 	case engine.Complete:
 		return &api.ToEngine{Body: &api.ToEngine_Complete{Complete: &api.Complete{
-			Handle: uint64(w.Handle), Bytes: w.Bytes, Value: []byte(w.Value),
+			Handle: uint64(w.Handle), Bytes: w.Bytes, Value: []byte(w.Value), PrefillDpNumber: w.PrefillDPNumber,
 		}}}
 	case engine.Failed:
 		return &api.ToEngine{Body: &api.ToEngine_Failed{Failed: &api.Failed{

@@ -261,6 +261,28 @@ def test_attach_may_wait_without_a_limit(own_pair: Pair) -> None:
         assert engine.connected
 
 
+@pytest.mark.parametrize(
+    ("software", "want"), [("sglang 1.0.1", "KVFERRY_NAME"), ("vllm 0.36.0", "engine_id"), ("other 1", "the instance")]
+)
+@pytest.mark.one_in(3)
+def test_the_advice_for_a_name_that_is_taken_fits_the_engine_and_is_logged_once(own_pair: Pair, software: str, want: str) -> None:
+    for node in own_pair.nodes:  # the holder's, and another one
+        with pytest.raises(AttachError, match=f"two servers have one name.*: change {want}") as refusal:
+            Side(node, "prefill", "prefill", software=software, timeout=2)
+        assert sum(word in str(refusal.value) for word in ("KVFERRY_NAME", "engine_id", "EngineConfig")) <= 1
+        assert node.log.read_text().count("two servers have one name") == 1
+
+
+def test_decode_learns_which_of_several_ranks_has_written(own_pair: Pair) -> None:
+    ranks = [Side(own_pair.nodes[0], "prefill", "wide", rank=Rank(dp=dp), size=Size(dp=2)) for dp in range(2)]
+    for number, (side, name, want) in enumerate([(ranks[1], "wide", 1), (ranks[0], "wide", 0), (own_pair.prefill, "prefill", None)], 1):
+        side.engine.chunk(side.engine.open(number, length=TOKENS), TOKENS, [Pages([0])], last=True)
+        room = own_pair.decode.engine.receive(number, Prefill(name), length=TOKENS, pages=[Pages([0])])
+        assert room.wait(30) and (room.state, room._prefill_dp) == (State.COMPLETE, want)
+    for side in ranks:
+        side.engine.close()
+
+
 def test_a_refusal_is_printable(pair: Pair) -> None:
     with pytest.raises(AttachError) as refusal:
         Side(pair.nodes[0], "prefill", "a\nb\x1b[2J")

@@ -35,7 +35,7 @@ class WeightUpdater:
 def send(name, refusal, handler=lambda message: "handled"):
     """Returns the answer to a message, the weights after it, and whether it has failed the waiting requests."""
     kind, failed = type(name, (), {}), []
-    manager = SimpleNamespace(weights=START, is_paused_in_place=False, fail_all=failed.append)
+    manager = SimpleNamespace(weights=START, is_paused_in_place=False, fail_all=failed.append, speaks_for_store=bool)
     table = [(kind, handler), (type("BeginWeightUpdateReqInput", (), {}), None)]
     return dict(guard.guarded(table, SimpleNamespace(kvferry=manager), refusal))[kind](kind()), manager.weights, bool(failed)
 

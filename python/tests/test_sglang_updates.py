@@ -9,11 +9,12 @@ from kvferry.sglang import guard, updates
 
 
 class Server:
-    def __init__(self):
+    def __init__(self, has_store=False):
         self.failures = []
         self.manager = SimpleNamespace(
             weights=Weights("files a", "default"), session=None, is_paused_in_place=False, fail_all=self.failures.append
         )
+        self.manager.speaks_for_store = lambda: has_store
         self.scheduler = SimpleNamespace(kvferry=self.manager)
 
     def part(self, ok, version):
@@ -43,6 +44,24 @@ class Server:
 
 def same(a, b):
     return a.manager.weights.identity == b.manager.weights.identity
+
+
+@pytest.mark.parametrize("has_store", [False, True])
+@pytest.mark.parametrize(
+    "update",
+    [
+        lambda server: server.part(True, None),
+        lambda server: server.series([]),
+        lambda server: server.unknown(True),
+        lambda server: updates.relabel(lambda *_: None, server.scheduler, SimpleNamespace(new_version="v2")),
+    ],
+)
+def test_the_first_update_beside_a_store_warns(update, has_store, caplog):
+    updates._warn_of_store.cache_clear()
+    server = Server(has_store)
+    for _ in range(2):
+        update(server)
+        assert sum("clear the store" in line for line in caplog.messages) == has_store
 
 
 @pytest.mark.parametrize("version", [None, "v5"])

@@ -3887,12 +3887,14 @@ func (x *Sources) GetTokens() uint64 {
 
 // Complete ends a room: all bytes have landed, and the room no longer accesses its pages.
 type Complete struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Handle        uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
-	Bytes         uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"` // sent or received by this rank
-	Value         []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`  // at decode: the inline value
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Handle uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
+	Bytes  uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"` // sent or received by this rank
+	Value  []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`  // at decode: the inline value
+	// At decode: 1 + the data-parallel rank of prefill that has written. It is 0 if prefill has one rank, or the node predates this field.
+	PrefillDpNumber uint32 `protobuf:"varint,4,opt,name=prefill_dp_number,json=prefillDpNumber,proto3" json:"prefill_dp_number,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Complete) Reset() {
@@ -3944,6 +3946,13 @@ func (x *Complete) GetValue() []byte {
 		return x.Value
 	}
 	return nil
+}
+
+func (x *Complete) GetPrefillDpNumber() uint32 {
+	if x != nil {
+		return x.PrefillDpNumber
+	}
+	return 0
 }
 
 // Failed reports that a room will not complete. The room owns its pages until Quiet.
@@ -4552,11 +4561,12 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"recomputes\"9\n" +
 	"\aSources\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
-	"\x06tokens\x18\x02 \x01(\x04R\x06tokens\"N\n" +
+	"\x06tokens\x18\x02 \x01(\x04R\x06tokens\"z\n" +
 	"\bComplete\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\fR\x05value\"t\n" +
+	"\x05value\x18\x03 \x01(\fR\x05value\x12*\n" +
+	"\x11prefill_dp_number\x18\x04 \x01(\rR\x0fprefillDpNumber\"t\n" +
 	"\x06Failed\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +

@@ -104,7 +104,10 @@ func notification(m *api.ToEngine) engine.Notice {
 	case *api.ToEngine_Granted:
 		return engine.Granted{Handle: engine.Handle(b.Granted.GetHandle()), Prefix: b.Granted.GetPrefix(), Recomputes: b.Granted.GetRecomputes()}
 	case *api.ToEngine_Complete:
-		return engine.Complete{Handle: engine.Handle(b.Complete.GetHandle()), Bytes: b.Complete.GetBytes(), Value: string(b.Complete.GetValue())}
+		return engine.Complete{
+			Handle: engine.Handle(b.Complete.GetHandle()), Bytes: b.Complete.GetBytes(), Value: string(b.Complete.GetValue()),
+			PrefillDPNumber: b.Complete.GetPrefillDpNumber(),
+		}
 	case *api.ToEngine_Failed:
 		return engine.Failed{Handle: engine.Handle(b.Failed.GetHandle()), Cause: &messages.Cause{
 			Kind: kind(b.Failed.GetKind()), Text: b.Failed.GetText(), Origin: b.Failed.GetOrigin(), Code: b.Failed.GetCode(),

@@ -155,6 +155,7 @@ def end(room: Room, complete: Any) -> None:
     room.quiet = True
     if complete is not None and room.state < State.COMPLETE:
         room.moved, room.value = complete.bytes, complete.value
+        room._prefill_dp = complete.prefill_dp_number - 1 if complete.prefill_dp_number else None
         room.state = State.COMPLETE
 
 

@@ -99,7 +99,7 @@ UNPROTECTED_CHUNKS = [
 ]
 UNLOADED_PREFIXES = [
     *takes(_PREFILL, f"{_PREFILL_LOOP}.maybe_send_cached_prefix_chunk", "req"),
-    *members(_SCHEDULER, "Scheduler", "enable_hierarchical_cache"),
+    *members(_SCHEDULER, "Scheduler", "enable_hierarchical_cache enable_hicache_storage"),
 ]
 RING_NAMES = [
     *takes(_RING, "draft_kv_ring_unsupported_reason", "disaggregation_transfer_backend"),
@@ -413,7 +413,7 @@ RECOMPUTING = Feature(
     [
         *takes(_DECODE, "DecodePreallocQueue._create_receiver_and_enqueue", "req is_rebootstrap"),
         *_request("multimodal_inputs positional_embed_overrides"),
-        *uses(_SCHEDULER, "Req.build_rebootstrap_payload", "input_ids rid bootstrap_room"),
+        *uses(_SCHEDULER, "Req.build_rebootstrap_payload", "input_ids rid bootstrap_room routed_dp_rank disagg_prefill_dp_rank"),
     ],
     otherwise="a request fails if decode drops its cache, as in a pause with `retract`",
 )
@@ -435,6 +435,8 @@ REFUSALS = Feature(
         *members(_TOKENIZER, "TokenizerManager", "generate_request _dispatch_to_scheduler"),
         *uses(_TOKENIZER, "TokenizerManager", "meta_info finish_reason status_code message id type abort"),
         *members("sglang.srt.entrypoints.openai.serving_base", "OpenAIServingBase", "handle_request tokenizer_manager"),
+        *members("sglang.srt.entrypoints.openai.serving_responses", "OpenAIServingResponses", "create_responses"),
+        *members("sglang.srt.entrypoints.anthropic.serving", "AnthropicServing", "handle_messages openai_serving_chat"),
         *members(_MESSAGES, "GenerateReqInput", "bootstrap_room bootstrap_host bootstrap_port rid __getitem__"),
         *members(_MESSAGES, "AbortReq", "rid abort_message"),
         *members(_SCHEDULER, "Scheduler", "abort_request"),

@@ -71,6 +71,8 @@ def table() -> dict[str, Hook]:
         features.REFUSALS: {
             "TokenizerManager.generate_request": refusals.generate_request,
             "OpenAIServingBase.handle_request": refusals.handle_request,
+            **({"OpenAIServingResponses.create_responses": refusals.handle_request} if _has_responses() else {}),
+            "AnthropicServing.handle_messages": refusals.handle_messages,
             "Scheduler.abort_request": refusals.abort_request,
             "prepare_abort": refusals.prepare_abort,
         },
@@ -82,6 +84,15 @@ def table() -> dict[str, Hook]:
         features.GOODBYE: {"Scheduler.run_event_loop": stops.run_event_loop, "kill_process_tree": stops.kill_process_tree},
     }
     return {target: hook for feature, hooks in by_feature.items() if verdict.has(feature) for target, hook in hooks.items()}
+
+
+def _has_responses() -> bool:
+    """Reports whether SGLang serves /v1/responses. It goes on without that route if its module cannot be imported."""
+    try:
+        features.verdict().load("OpenAIServingResponses")
+    except Exception:
+        return False
+    return True
 
 
 @functools.cache

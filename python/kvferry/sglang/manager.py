@@ -88,6 +88,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         rank, size = place.rank, place.size
         self._first = not (rank.tp or rank.cp or rank.pp)
         self.drought = Drought() if self._first else None
+        self.speaks_for_store = lambda: rank == Rank() and scheduler.enable_hicache_storage  # a store can be attached later
         if rank == Rank() and arguments.elastic_ep_backend:
             log.warning("with elastic expert parallelism, a lost rank ends all pairs of this server: no cache moves until the rank is back")
         if (device := queue.metadata_buffers.output_ids.device).type != "cpu":  # `Rows` would crash the process

@@ -158,6 +158,8 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         if not self._arrived and self.room is not None:
             self._arrived = True
             metadata, self._request.kvferry_prefill = recompute.unpack(self.room.value)
+            if self.room._prefill_dp is not None:  # after a retraction, SGLang asks this rank, whose prefix cache has the prompt
+                self._request.disagg_prefill_dp_rank = self.room._prefill_dp
             self.kv_mgr.rows.write(self._row, metadata)
             self.kv_mgr.rings.skip_prefix(self._request, self._prefix)
             if self._span is not None:

@@ -112,11 +112,25 @@ async def handle_batch(original: Callable[..., Any], tokenizer: Any, obj: Any, *
 
 
 async def handle_request(original: Callable[..., Awaitable[Any]], serving: Any, request: Any, *args: Any, **options: Any) -> Any:
-    """Reports a request that the OpenAI API rejects. It checks some limits before `generate_request`."""
-    _arrive(serving.tokenizer_manager, request)
-    response = await original(serving, request, *args, **options)
+    """Reports a request that a route of the OpenAI API rejects. Those check some limits before `generate_request`."""
+    return await _watch(serving.tokenizer_manager, request, functools.partial(original, serving, request, *args, **options))
+
+
+async def handle_messages(original: Callable[..., Awaitable[Any]], serving: Any, request: Any, *args: Any, **options: Any) -> Any:
+    """Does what `handle_request` does, for the Anthropic API."""
+    tokenizer = serving.openai_serving_chat.tokenizer_manager
+    return await _watch(tokenizer, request, functools.partial(original, serving, request, *args, **options))
+
+
+async def _watch(tokenizer: Any, request: Any, serve: Callable[[], Awaitable[Any]]) -> Any:
+    _arrive(tokenizer, request)
+    try:
+        response = await serve()
+    except Exception as error:
+        _report(tokenizer, request, getattr(error, "status_code", HTTPStatus.INTERNAL_SERVER_ERROR), str(error))
+        raise
     if (status := getattr(response, "status_code", 0)) >= HTTPStatus.BAD_REQUEST:
-        _report(serving.tokenizer_manager, request, status, bytes(response.body).decode(errors="replace"))
+        _report(tokenizer, request, status, bytes(response.body).decode(errors="replace"))
     return response
 
 

@@ -6,6 +6,8 @@ An update fails every request that is in transfer or waits for one, unless it su
 
 from __future__ import annotations
 
+import functools
+import logging
 import re
 import secrets
 from collections.abc import Callable
@@ -14,6 +16,8 @@ from typing import Any
 
 from ..plugin import weights
 from ..plugin.weights import Weights
+
+log = logging.getLogger("kvferry")
 
 REASON = "the weights were updated while the request waited for its cache to move"
 _NAMESPACE = re.compile(r"\|kvferry_weights=[0-9a-f.]+\|")
@@ -33,8 +37,18 @@ def resume(original: Callable[..., Any], scheduler: Any, recv_req: Any) -> Any:
 
 def interrupt(manager: Any) -> None:
     """Fails the waiting requests for an update, except in a pause `in_place`. That mode asks for old caches to go on."""
+    if manager.speaks_for_store():
+        _warn_of_store()
     if not manager.is_paused_in_place:
         manager.fail_all(REASON)
+
+
+@functools.cache
+def _warn_of_store() -> None:
+    log.warning(
+        "the weights are being updated beside a HiCache store: clear the store after each update, before any server starts on it. "
+        "A server that starts anew would read the prefixes of earlier weights, and answer wrongly"
+    )
 
 
 def failed(manager: Any) -> None:

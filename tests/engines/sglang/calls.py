@@ -416,7 +416,7 @@ def main(path: str, names: Sequence[str]) -> None:
         calls.cause_comes_late, calls.not_recomputed, calls.gets_no_caches, calls.ib_devices,
         timeouts.as_in_recipes, timeouts.bootstrap, timeouts.waiting, timeouts.aborted_at_decode,
         endings.aborts, endings.refusals, endings.retries, endings.unqueued, endings.batches, endings.greetings,
-        endings.rust_server, statuses.lacking_rank, statuses.unlike_prompts, crowds.crowd_moves, crowds.crowd_leaves,
+        endings.routes, endings.rust_server, statuses.lacking_rank, statuses.unlike_prompts, crowds.crowd_moves, crowds.crowd_leaves,
         calls.alone, calls.behind_a_proxy, calls.node_dies,
     ]  # fmt: skip
     if unknown := set(names) - {case.__name__ for case in cases}:

@@ -30,6 +30,12 @@ if TYPE_CHECKING:
 
 FINAL, RETRIED = (400, 404), (408, 429, 500, 503)
 RETRY_WAIT_S = 0.01
+HANDLERS = {
+    "CompletionRequest": "OpenAIServingBase.handle_request",
+    "ChatCompletionRequest": "OpenAIServingBase.handle_request",
+    "ResponsesRequest": "OpenAIServingResponses.create_responses",
+    "AnthropicMessagesRequest": "AnthropicServing.handle_messages",
+}
 
 
 class Http:
@@ -161,6 +167,16 @@ class Endings:
             _run(http.generate(body, lambda body=body: [_part("length", body.rid[0]), _part("abort", body.rid[1])]))
             assert self._other_fails(server, room + 1) == words
             self._calls.moves(room)
+
+    def routes(self, _: int) -> None:
+        """Each route whose requests can name a room has a hook that reports its rejections."""
+        from sglang.srt.entrypoints.anthropic import protocol as anthropic
+        from sglang.srt.entrypoints.openai import protocol as openai
+
+        classes = vars(openai) | vars(anthropic)
+        with_rooms = [name for name, one in classes.items() if "bootstrap_room" in getattr(one, "__pydantic_fields__", ())]
+        unhooked = [name for name in with_rooms if name.endswith("Request") and HANDLERS.get(name) not in hooks.table()]
+        assert "ChatCompletionRequest" in with_rooms and not unhooked, unhooked
 
     def greetings(self, _: int) -> None:
         """Many requests for one prefill server cost the scheduler one message."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -12,12 +13,14 @@ from pathlib import Path
 from ..lab import request_ids
 from ..requests import Answer, get
 from .lab import Lab
-from .servers import IDLE_S, Pair
+from .servers import IDLE_S, Deployment, Pair, Role
 from .traffic import check_free
 from .updates import BACK_TO_THE_START, call, load
 
 # An answer that takes far longer than a pause does to arrive.
 TOKENS = 600
+# The tokens of a prompt that fills its pages.
+PREFIX = 160
 
 
 def twice(lab: Lab, servers: Pair, model: Path) -> str:
@@ -53,6 +56,21 @@ def retract(lab: Lab) -> str:
     load(servers.prefill, old, **BACK_TO_THE_START)
     check_free(servers)
     return f"{summary}, and with new weights; one fails with the reason if only decode has new weights"
+
+
+def same_rank(lab: Lab) -> str:
+    """With data-parallel attention, the rank of prefill that has a request's prefix computes it again, however it has got the request."""
+    ranks = "--attn-dp-size 2 --no-enable-tp-lm-head-all-to-all --load-balance-method round_robin"
+    servers = lab.pair(Deployment(lab.usual().model, Role(2, options=tuple(ranks.split())), environment=lab.patched()))
+    prompts, log = lab.prompts(seed=13, lengths=[PREFIX] * 3), servers.prefill.process.log  # an odd number, so turns alone would miss
+    marks = []
+    with _generating(servers, prompts) as answers:
+        _pause(servers, answers, 1, lambda: marks.append(len(log.read_text())))
+    for prompt, answer in zip(prompts, (future.result() for future in answers.values()), strict=True):
+        assert answer.tokens and all(lab.oracle(lab.usual().model).likeliest(prompt, answer.tokens)), str(answer)
+    found = sum(map(int, re.findall(r"#cached-token: (\d+)", log.read_text()[marks[0] :])))
+    assert found == PREFIX * len(prompts), f"tokens that prefill has found in its caches: got {found}, want {PREFIX * len(prompts)}"
+    return f"{len(prompts)} retracted requests find their whole prompts at prefill"
 
 
 @contextmanager

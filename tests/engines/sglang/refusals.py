@@ -23,6 +23,13 @@ REPEATS = 12
 START_S = 300
 # How long the other half of a refused request waits for a retry, and the pause of a router before that retry.
 RETRY_WAIT_S, BACKOFF_S = 10, 1
+# Requests that these routes reject before SGLang's `generate_request` sees them, each with a word of the reason.
+_TOO_LONG = {"messages": [{"role": "user", "content": "a"}], "max_tokens": 1_000_000}
+_BY_ROUTE = (
+    ("v1/chat/completions", _TOO_LONG, "1000000"),
+    ("v1/messages", _TOO_LONG, "1000000"),
+    ("v1/responses", {"input": "a", "previous_response_id": "none"}, "previous_response_id"),
+)
 
 
 def requests(lab: Lab) -> str:
@@ -34,6 +41,7 @@ def requests(lab: Lab) -> str:
             ("generate", {"sampling_params": {"max_new_tokens": 1_000_000}, "stream": True}, "1000000"),
             ("generate", {"return_sampling_mask": True, "stream": True}, "sampling_mask"),  # the scheduler rejects it before its queue
             ("v1/completions", {"model": "m", "prompt": ""}, "empty"),
+            *((route, bad | {"model": "m", "stream": stream}, why) for route, bad, why in _BY_ROUTE for stream in (False, True)),
         ):
             body = servers.body(lab.prompts(seed=8, lengths=[20])[0])
             with ThreadPoolExecutor(1) as thread:
@@ -43,7 +51,7 @@ def requests(lab: Lab) -> str:
             expected = f"refused by {refusing.process.name}", reason
             assert answer.status == HTTPStatus.BAD_REQUEST and all(part in str(answer.content) for part in expected), f"{bad}: {answer}"
     check_free(servers)
-    return "8 requests that one side rejects get a 400 from the other"
+    return "requests that one side rejects, at any route, get a 400 from the other"
 
 
 def retried(lab: Lab) -> str:
