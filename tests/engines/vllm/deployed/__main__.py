@@ -22,6 +22,7 @@ from unittest import mock
 
 import pytest
 import torch
+import vllm
 from vllm.distributed import parallel_state
 from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
 from vllm.distributed.kv_transfer.kv_connector.v1 import KVConnectorRole
@@ -33,6 +34,7 @@ from kvferry.plugin.unsupported import UnsupportedError
 from ... import recipes
 from ...recipes import Recipe
 from ...turns import in_turn
+from .. import NEWEST
 from . import architectures, canonical, cases, contexts, flags, models, oracle, presets, server
 from .case import B200, FP8, SHORT, case, draft
 from .cases import GLM, LLAMA, QWEN, V3
@@ -196,7 +198,7 @@ OTHERS = {
     "control": control,
     "control-of-turns": partial(misplaced, case("", GLM, "", "", B200, both=f"{FP8} -tp 2 -dcp 2"), "dcp", "indexer"),
     "control-of-prefill-turns": partial(
-        misplaced, case("", presets.LARGE_4, f"-pcp 2 -dcp 2 {presets.BY_PAGES}", "", B200), "dcp", "indexer"
+        misplaced, case("", GLM, f"-pcp 2 -dcp 2 {presets.BY_PAGES}", "", B200, both=contexts.PACKED), "dcp", "indexer"
     ),
     "control-of-prefill-ranks": partial(
         misplaced, case("", V3, "-tp 2 -pcp 2", "", B200, both=draft("dflash", 3, model="dflash")), "tp", r"layers\.2\."
@@ -222,7 +224,9 @@ def summary(public: Sequence[Recipe], own: Sequence[Recipe]) -> str:
 
 def main(program: str, names: Sequence[str]) -> None:
     torch.set_num_threads(1)
-    every = recipes.read("vllm"), (*cases.CASES, *contexts.CASES, *architectures.CASES, *presets.CASES)
+    # An older vLLM lacks some of the models and flags of the newest one's recipes, so it runs those cases only by name.
+    newer = (*contexts.CASES, *architectures.CASES, *presets.CASES) if names or f"vllm=={vllm.__version__}" in NEWEST else ()
+    every = recipes.read("vllm"), (*cases.CASES, *newer)
     public, own = ([one for one in some if one.gpus[0] in pretend.CARDS and (one.id in names or not names)] for some in every)
     others = [] if pretend.AMD else list(OTHERS)
     if not names:

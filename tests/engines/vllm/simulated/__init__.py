@@ -11,8 +11,9 @@ from serve import environment
 from ... import rolling, turns
 from ...device import checks as device
 from ...device import direct, mnnvl
+from ...report import Skip
 from ...table import Check, also_by, by
-from .. import GPU_OF_DYNAMO, corrupt, reliances, strays, updates
+from .. import GPU_OF_DYNAMO, NEWEST, corrupt, reliances, strays, updates
 from ..checks import SEEDED
 from ..deployed import script
 from . import answers, checksums, early, faults, features, formats, mutants, selftest
@@ -44,6 +45,8 @@ def drafts_with_state(lab: Lab) -> str:
 def beside_last_release(lab: Lab) -> str:
     """Caches with whole pages or with turns move to and from the last release's plug-in and node. No server runs."""
     settings = {"KVFERRY_RING_MIB": "16", "HF_HUB_OFFLINE": "1", "PRETENDED_MAKER": "nvidia"}
+    if f"vllm=={lab.release.version}" not in NEWEST:
+        raise Skip("its cases need the newest vLLM")
     site = rolling.install_release(lab, rolling.RELEASE)
     return lab.program("engines.vllm.deployed.released", str(site), base=lab.host_environment(), **settings)
 
