@@ -10,9 +10,13 @@ from unittest import mock
 
 import torch
 from sglang.kernels.ops.quantization import fp8_kernel
+from sglang.srt.arg_groups import speculative_hook
+from sglang.srt.arg_groups.model_overrides import kimi_k3
+from sglang.srt.layers.attention import triton_draft_hip
 from sglang.srt.layers.attention.dsa import utils as indexer
 from sglang.srt.layers.attention.dsv4 import unified_kv_gate
 from sglang.srt.mem_cache import deepseek_v4_memory_pool, kv_cache_configurator, kv_cache_dtype, memory_pool
+from sglang.srt.models.kimi_k3_amd import env_defaults
 from sglang.srt.runtime_context import override_platform
 from sglang.srt.utils import device
 
@@ -34,12 +38,16 @@ def seen(card: str) -> Iterator[None]:
         stack.enter_context(mock.patch.object(device, "is_sm100_supported", return_value=_FACTS[card] is _BLACKWELL))
         generation = SimpleNamespace(is_sm=lambda major: _FACTS[card].get("device_sm") == 10 * major)
         stack.enter_context(mock.patch.object(deepseek_v4_memory_pool, "current_arch", return_value=generation))
+        platform = mock.Mock(wraps=speculative_hook.current_platform, is_cuda=lambda: not card.startswith("mi"))
+        stack.enter_context(mock.patch.object(speculative_hook, "current_platform", platform))
+        stack.enter_context(mock.patch.object(kimi_k3, "_require_kimi_k3_cutedsl_dcp_support"))  # it loads a kernel
         if card.startswith("mi"):
             fnuz = card == "mi300x"
             changes: list[tuple[Any, str, Any]] = [
                 *((module, "_is_hip", True) for module in (memory_pool, deepseek_v4_memory_pool, kv_cache_configurator, kv_cache_dtype)),
                 *((module, "is_hip", lambda: True) for module in (indexer, unified_kv_gate)),
-                (indexer, "use_aiter", lambda: True),
+                *((module, "use_aiter", lambda: True) for module in (indexer, triton_draft_hip)),
+                (env_defaults, "apply_kimi_k31_rocm_env_defaults", lambda: None),  # it loads kernels
                 (unified_kv_gate, "is_gfx95_supported", lambda: not fnuz),
                 (fp8_kernel, "is_fp8_fnuz", lambda: fnuz),
                 (kv_cache_dtype, "fp8_dtype", torch.float8_e4m3fnuz if fnuz else torch.float8_e4m3fn),

@@ -5,6 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Any
+
+from kvferry.sglang.names import RING
 
 from ...recipes import Recipe
 
@@ -32,6 +35,10 @@ class Case:
     flags: tuple[str, str]  # with which the servers' pools are built
     variables: tuple[Mapping[str, str], Mapping[str, str]] = field(default=({}, {}))
     unknown: bool = False  # the plug-in does not know keys, values and latents
+    lacks: str = ""  # the parts of the cache that SGLang does not list with these flags
+    hints: int = 0  # how many of the servers say how to get the draft's ring
+    fault: str = ""  # of `faults`, in a control
+    symptom: str = ""  # a pattern for the failure that the fault must cause
 
 
 def scaled(recipe: Recipe) -> Case:
@@ -64,11 +71,11 @@ def _sizes(flags: str) -> dict[str, int]:
 
 def _case(
     name: str, model: str, prefill: str = "", decode: str = "", refused: str = "", *, both: str = "", gpus: str = "h200 h200",
-    variables: tuple[Mapping[str, str], Mapping[str, str]] = ({}, {}), unknown: bool = False,
+    variables: tuple[Mapping[str, str], Mapping[str, str]] = ({}, {}), unchecked: str = "", **more: Any,
 ) -> Case:  # fmt: skip
     flags, (first, second) = (f"{prefill} {both}".strip(), f"{decode} {both}".strip()), gpus.split()
     lines = (" ".join([*(f"{key}={value}" for key, value in own.items()), line]) for own, line in zip(variables, flags, strict=True))
-    return Case(Recipe(name, "sglang", model, *lines, (first, second), refused), flags, variables, unknown)
+    return Case(Recipe(name, "sglang", model, *lines, (first, second), refused, unchecked), flags, variables, **more)
 
 
 LLAMA, OSS, V3, V4, GLM, FLASH = "Llama-3.1-8B", "gpt-oss-20b", "DeepSeek-R1", "DeepSeek-V4-Pro", "GLM-5", "GLM-5.3-Flash"
@@ -86,7 +93,6 @@ UNFUSED = {"SGLANG_DISABLE_DSA_INDEXER_FUSION": "1"}
 VECTORS = {"SGLANG_AITER_KV_CACHE_LAYOUT": "vectorized_5d"}
 POOL = "SGLANG_MOONCAKE_CUSTOM_MEM_POOL"
 POOLS = {"in-host": "INTRA_NODE_NVLINK", "in-rack": "NVLINK", "barex": "BAREX", "true": "True", "unknown": "intra_node_nvlink", "empty": ""}
-NOT_BUILT_IN = ("Kimi-K3.1",)  # `kvferry check` says that it does not know it
 
 OWN = [
     _case("unknown-heads", LLAMA, f"{TP} {STAGES}", TP, both="--page-size 16", unknown=True),
@@ -126,7 +132,7 @@ OWN = [
     _case("draft-stages", GLM, STAGES, TP, both=MTP),
     _case("draft-heads", LLAMA, f"{TP} --page-size 16", "--page-size 64", both=EAGLE3),
     _case("draft-beside-windows", OSS, TP, PREFIXES, both=f"{EAGLE3} --page-size 64"),
-    _case("draft-with-windows", "MiMo-V2-Flash", both=f"{MTP} --page-size 64"),
+    _case("draft-with-windows", "MiMo-V2-Flash", both=f"{MTP} --page-size 64", lacks="draft"),
     _case("turns", V3, STAGES, f"--tp-size 4 --dcp-size 2 {PREFIXES}", both="--page-size 64"),
     _case("turns-draft", V3, "", TURNS, both=f"{MTP} --page-size 64"),
     _case("turns-draft-heads", V3, TP, "--tp-size 4 --dcp-size 2", both=f"{EAGLE3} --page-size 64"),
@@ -136,8 +142,8 @@ OWN = [
     _case("turns-compressed", V4, "", TURNS, "--dcp-size: got 2"),
     _case("prefixes-pages-of-1", OSS, "", PREFIXES, "--page-size above 1", both="--page-size 1 --attention-backend triton"),
     _case("gemma-prefixes-pages-of-1", "gemma-3-27b", "", PREFIXES, "--page-size above 1", both="--attention-backend triton"),
-    _case("gemma-without-windows", "gemma-3-27b", "", PREFIXES),
-    _case("gemma-windows-at-decode", "gemma-3-27b", "", "--attention-backend triton", "swa.k"),
+    _case("gemma-without-windows", "gemma-3-27b", "", PREFIXES, lacks="swa"),
+    _case("gemma-windows-at-decode", "gemma-3-27b", "", "--attention-backend triton", "swa.k", lacks="swa"),
     _case("mi300x-fp8", LLAMA, TP, both=FP8, gpus="mi300x mi300x"),
     _case("mi300x-fp8-to-h200", LLAMA, refused="prefill caches fp8_e4m3fnuz, decode fp8_e4m3", both=FP8, gpus="mi300x h200"),
     _case("mi355x-fp8-to-h200", LLAMA, both=FP8, gpus="mi355x h200"),
@@ -157,3 +163,86 @@ OWN = [
     _case("late-pages", LLAMA, both="--disaggregation-decode-allocation-policy prefill_complete", refused="got prefill_complete"),
     _case("host-receive", LLAMA, "", "--disaggregation-decode-host-receive-threshold 0", "host-receive-threshold: got 0"),
 ]
+
+BLACKWELL, PAGES, K3, K31 = "b200 b200", "--page-size 64", "Kimi-K3", "Kimi-K3.1"
+DFLASH = "--speculative-algorithm DFLASH --speculative-num-draft-tokens 8 --speculative-draft-model-path"
+DSPARK = "--speculative-algorithm DSPARK --speculative-dspark-block-size 7 --speculative-draft-model-path DSpark"
+HEADS = f"--attention-backend trtllm_mha --speculative-draft-attention-backend trtllm_mha {DFLASH} DFlash-heads"
+LATENTS = f"{DFLASH} DFlash-latents --speculative-draft-kv-cache-dtype fp8_e4m3 --speculative-draft-attention-backend cutedsl_mla"
+AMD_LATENTS = LATENTS.replace("cutedsl_mla", "triton")
+CORRECTED_HEADS, CORRECTED_LATENTS = (flags.replace("DFlash-", "Corrected-") for flags in (HEADS, LATENTS))
+FA4 = "--attention-backend fa4 --page-size 128"
+DP = "--tp-size 2 --attn-dp-size 2 --enable-dp-lm-head"
+REPLAY = "--enable-encoder-swa-bounded-replay"
+ON, OFF = {RING: "1"}, {RING: "0"}
+
+# The architectures and layouts of SGLang's cookbook.
+COOKBOOK = [
+    _case("k3-dspark", K3, TP, f"{TURNS} --decode-attention-backend cutedsl_mla", both=f"{DSPARK} {FP8} {PAGES}", gpus=BLACKWELL),
+    _case("k3-stages-to-turns", K3, STAGES, "--tp-size 4 --attn-dp-size 2 --dcp-size 2", gpus=BLACKWELL),
+    _case("k3-amd", K3, both=f"{TP} {FP8} --attention-backend triton", gpus=AMD),
+    _case("k3.1-to-turns", K31, TP, f"{TURNS} --enable-linear-replayssm-spec", both=LATENTS, gpus=BLACKWELL, hints=2),
+    _case("k3.1-equal-turns", K31, "", PREFIXES, both=TURNS, gpus=BLACKWELL),
+    _case("k3.1-amd", K31, "", PREFIXES, both=f"{TURNS} {AMD_LATENTS}", gpus=AMD, hints=2),
+    _case("k3.1-amd-unlike-tp", K31, TURNS, "--tp-size 4 --dcp-size 2", gpus=AMD),
+    _case("k3.1-amd-dspark", K31, both=f"{TURNS} {DSPARK}", gpus=AMD),
+    _case("k3.1-amd-unlike-turns", K31, TP, TURNS, "--dcp-size 2", gpus=AMD),
+    _case("k3.1-amd-wrong-turn", K31, both=TURNS, gpus=AMD, fault="turn", symptom="dsa buffer 0: .* bytes are wrong"),
+    _case("m3.1", "MiniMax-M3.1", both=f"{TP} {DSPARK}", gpus=BLACKWELL),
+    _case("m3.1-unlike-tp", "MiniMax-M3.1", TP, refused="tensor-parallel size 2", gpus=BLACKWELL),
+    _case("v4.1-encoder-replay", "DeepSeek-V4.1", REPLAY, refused=f"{REPLAY}: got it", gpus=BLACKWELL),
+    _case("longcat-draft", "LongCat-Flash", TP, both=MTP),
+    _case("longcat-2", "LongCat-2"),
+    _case("nanbeige", "Nanbeige", TP),
+    _case("nanbeige-wrong-rank", "Nanbeige", "", TP, fault="rank", symptom="kv buffer 15: .* bytes are wrong"),
+    _case("loopcoder", "LoopCoder"),
+    _case("inkling-mxfp8", "Inkling", both=f"{TP} {FA4} --kv-cache-dtype mxfp8", gpus=BLACKWELL),
+    _case("inkling-prefixes", "Inkling", "", PREFIXES, both=FA4, gpus=BLACKWELL),
+    *(_case(name.lower(), name) for name in ("Inkling-2", "Inkling-Loop", "GigaChat3.5", "Gemma4-shared", "Laguna", "Flint", "Glimmer")),
+    *(_case(name.lower(), name, TP, both=PAGES) for name in ("Llama4", "Step3.5", "Beam", "Muse-Spark", "Gemma4")),
+    *(_case(name.lower(), name, TP, both=MTP) for name in ("ERNIE", "Hy4", "Ling")),
+    _case("dots3", "dots3", TP),
+    _case("gigachat4", "GigaChat4", both=MTP),
+]
+
+
+def _ringed(name: str, model: str, prefill: str = "", decode: str = "", refused: str = "", **more: Any) -> Case:
+    """Returns a case on Blackwell in which both servers ask for the draft's ring, unless it says otherwise."""
+    return _case(name, model, prefill, decode, refused, **{"gpus": BLACKWELL, "variables": (ON, ON)} | more)
+
+
+_STALE = "draft ring: .* rows that the draft reads are wrong"
+RINGS = [
+    _ringed("ring-unset", LLAMA, PAGES, "--page-size 32", both=HEADS, variables=({}, {}), hints=2),
+    _ringed("ring-off-at-prefill", LLAMA, both=f"{HEADS} {PAGES}", variables=(OFF, {}), hints=1),
+    _ringed("ring-unset-without-window", LLAMA, both=f"{HEADS.replace('DFlash-heads', 'DFlash-full')} {PAGES}", variables=({}, {})),
+    _ringed("ring-heads", LLAMA, TP, both=f"{HEADS} {PAGES} {FP8}"),
+    _ringed("ring-heads-prefixes", LLAMA, STAGES, f"{TP} {PREFIXES}", both=f"{HEADS} {PAGES}"),
+    _ringed("ring-heads-state", "Qwen3.5", both=f"{HEADS} {PAGES} {SUMS}"),
+    _ringed("ring-heads-windows", "Beam", both=f"{HEADS} {PAGES}"),
+    _ringed("ring-heads-cp", FLASH, f"{CP} interleave", TP, both=f"{DFLASH} DFlash-heads --speculative-draft-attention-backend fa4"),
+    _ringed("ring-heads-wrong-rank", LLAMA, "", TP, both=f"{HEADS} {PAGES}", fault="rank", symptom=_STALE),
+    _ringed("ring-draft-at-prefill", LLAMA, f"{HEADS} {PAGES}", variables=(ON, {})),
+    _ringed("ring-latents-unlike-lengths", K31, LATENTS, f"--tp-size 4 --dcp-size 4 {LATENTS.replace('tokens 8', 'tokens 4')}"),
+    _ringed("ring-latents-prefixes", K31, f"{STAGES} {CP} interleave", f"{TURNS} {PREFIXES}", both=LATENTS),
+    _ringed("ring-latents-amd", K31, both=f"{TURNS} {AMD_LATENTS}", gpus=AMD),
+    _ringed("ring-latents-wrong-turn", K31, "", TURNS, both=LATENTS, fault="turn", symptom=_STALE),
+    _ringed("ring-latents-stale-prefix", K31, "", PREFIXES, both=LATENTS, fault="floor", symptom=_STALE),
+    _ringed("corrector-with-pages", LLAMA, STAGES, TP, both=f"{CORRECTED_HEADS} {PAGES}", variables=({}, {}), hints=2),
+    _ringed("corrector-with-heads", LLAMA, TP, PREFIXES, both=f"{CORRECTED_HEADS} {PAGES}"),
+    _ringed("corrector-with-latents", K31, "", f"{TURNS} {PREFIXES}", both=CORRECTED_LATENTS),
+    _ringed("corrector-at-decode", LLAMA, "", f"{CORRECTED_HEADS} {PAGES}", "draft.corrector", variables=({}, OFF), unchecked="corrector"),
+    _ringed("ring-dp-attention", LLAMA, "", DP, "not supported with DP attention", both=f"{HEADS} {PAGES}", unchecked="DP attention"),
+    _ringed("ring-unlike-lengths", LLAMA, HEADS, HEADS.replace("tokens 8", "tokens 20"), RING, both="--page-size 16", unchecked=RING),
+    _ringed("ring-unlike-pages", LLAMA, PAGES, "--page-size 32", RING, both=HEADS, unchecked=RING),
+    _ringed("ring-heads-to-pages", LLAMA, refused=RING, both=f"{HEADS} {PAGES}", variables=(ON, OFF)),
+    _ringed("ring-latents-to-pages", K31, refused=RING, both=LATENTS, variables=(ON, OFF)),
+    _ringed("pages-to-ring", K31, refused=RING, both=LATENTS, variables=(OFF, ON)),
+    _ringed("ring-draft-at-decode", LLAMA, "", f"{HEADS} {PAGES}", RING, variables=({}, ON)),
+]
+
+ALL = [*OWN, *COOKBOOK, *RINGS]
+# A run of CI takes one in this many of these cases, so that its check takes no longer than a quarter of OWN alone would.
+SHARES = 16
+# `kvferry check` knows these models by name. It gets the configuration of any other.
+BUILT_IN = LLAMA, OSS, V3, V4, GLM, FLASH, K3, K31, "DeepSeek-V4.1", "MiniMax-M3", "MiniMax-M3.1", "Qwen4", "MiMo-V2-Flash", "gemma-3-27b"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import ctypes
+import itertools
 import zlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -17,7 +18,7 @@ from sglang.srt.disaggregation.base.conn import StateType
 from sglang.srt.disaggregation.common.conn import CommonKVManager
 from sglang.srt.disaggregation.common.utils import build_dcp_token_transfer_plan
 from sglang.srt.layers.attention.dsa.utils import aiter_can_use_preshuffle_paged_mqa
-from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool, MLATokenToKVPool
+from sglang.srt.mem_cache.memory_pool import DSATokenToKVPool, MHATokenToKVPool, MLATokenToKVPool
 from sglang.srt.mem_cache.static_kv_storage import StaticKVStorage
 from sglang.srt.runtime_context import linear_attn_tp_rank, linear_attn_tp_size
 
@@ -61,7 +62,8 @@ class Buffer:
     def heads(self) -> range:
         """Those of the model that the rank has, if the buffer has keys or values."""
         config, parallel = self.rank.draft_config if self.draft else self.rank.config, self.rank.parallel
-        held, count = getattr(self.rows, "head_num", 0), config.get_total_num_kv_heads()
+        held = getattr(self.rows, "head_num", 0)
+        count = config.get_swa_num_kv_heads(1) if self.kind == "swa" else config.get_total_num_kv_heads()
         low = parallel.attn_tp_rank * count // parallel.attn_tp_size // held * held if held else 0
         return range(low, low + (held or 1))
 
@@ -72,14 +74,22 @@ class Buffer:
         if self.kind == "mamba":
             with rank.running():
                 return (linear_attn_tp_rank(), linear_attn_tp_size()) if self.mamba("dim_per_tensor") else (0, 1)
-        by_head = self.kind in ("kv", "swa", "minimax_dense_kv", "block_scale") and not utils.is_mla_backend(_inner(self.pool))
+        by_head = self.kind in ("kv", "swa", "minimax_dense_kv", "block_scale") and not utils.is_mla_backend(inner(self.pool))
         return (rank.parallel.attn_tp_rank, rank.parallel.attn_tp_size) if by_head else (0, 1)
+
+    @property
+    def turn(self) -> int | None:
+        """The rank's turn if ranks take turns with the buffer's tokens, and otherwise None."""
+        has_all = self.rows is not None and self.rows.page_size == self.rank.allocator.page_size
+        in_turns = self.rank.parallel.attn_dcp_size > 1 and self.kind in ("kv", "dsa") and not has_all
+        return self.rank.parallel.attn_dcp_rank if in_turns else None
 
     def mamba(self, name: str) -> Any:
         return getattr(self.rank.manager.kv_args, f"state_{name}")[self.at][self.number]
 
 
-def _inner(pool: Any) -> Any:
+def inner(pool: Any) -> Any:
+    """Returns the pool that keeps all tokens."""
     return getattr(pool, "full_kv_pool", pool)
 
 
@@ -87,19 +97,25 @@ def _view(address: int, length: int) -> Any:
     return numpy.frombuffer((ctypes.c_char * length).from_address(address), numpy.uint8) if length else numpy.empty(0, numpy.uint8)
 
 
-def _lists(rank: Rank) -> dict[tuple[str, bool], list[Buffer]]:
-    """Returns a rank's buffers by the kind of their list, and by whether they are the draft model's."""
+def lists(rank: Rank) -> dict[tuple[str, bool], list[Buffer]]:
+    """Returns a rank's buffers by the kind of their list, and by whether they are the draft model's. rings.py checks the others."""
     args, found = rank.manager.kv_args, collections.defaultdict(list)
     alone = _listed_without_draft(rank)
-    lists = [("kv", None, args.kv_data_ptrs, args.kv_data_lens, args.kv_item_lens, args.kv_layer_ids)]
+    every = [("kv", None, args.kv_data_ptrs, args.kv_data_lens, args.kv_item_lens, args.kv_layer_ids)]
     columns = zip(args.state_types, args.state_data_ptrs, args.state_data_lens, args.state_item_lens, args.state_layer_ids, strict=True)
-    lists += [(kind.value, at, *rest) for at, (kind, *rest) in enumerate(columns)]
-    for kind, at, addresses, lengths, items, layers in lists:
+    # SGLang lists the rings last, each with its floors.
+    states = itertools.takewhile(lambda column: column[0] not in (StateType.CORRECTOR_RING, StateType.DRAFT_RING), columns)
+    every += [(kind.value, at, *rest) for at, (kind, *rest) in enumerate(states)]
+    for kind, at, addresses, lengths, items, layers in every:
         for number, (address, length, item) in enumerate(zip(addresses, lengths, items, strict=True)):
             draft = bool(length) and address not in alone
             found[kind, draft].append(
                 Buffer(rank, kind, at, number, _view(address, length), item, layers[number] if layers else None, draft)
             )
+    if isinstance(pool := inner(rank.pool), DSATokenToKVPool) and ("dsa", False) not in found:
+        # SGLang lists no indexer beside sliding windows, although decode reads its keys. They have the pages of the tokens.
+        for number, (address, length, item) in enumerate(zip(*pool.get_state_buf_infos(), strict=True)):
+            found["dsa", False].append(Buffer(rank, "dsa", None, number, _view(address, length), item, None, draft=False))
     return found
 
 
@@ -136,14 +152,14 @@ class Transfer:
         whole_pages: also the last page of keys, values and latents must arrive whole.
         """
         self._prefill, self._decode, self._length, self._prefix, self._whole_pages = prefill, decode, length, prefix, whole_pages
-        self._lists = {rank: _lists(rank) for rank in (*prefill, *decode)}
+        self._lists = {rank: lists(rank) for rank in (*prefill, *decode)}
         for rank in prefill:
             for key, buffers in self._lists[rank].items():
                 for number, buffer in enumerate(buffers):
                     shard = buffer.heads if buffer.rows is not None else buffer.share
                     stage = rank.stage if buffer.layer is None else buffer.layer  # several stages may list one layer
                     same = sum(other.layer == buffer.layer for other in buffers[:number])
-                    seed = zlib.crc32(repr((key, stage, same, shard, length)).encode())
+                    seed = zlib.crc32(repr((key, stage, same, shard, buffer.turn, length)).encode())
                     buffer.bytes[:] = numpy.frombuffer(numpy.random.default_rng(seed).bytes(len(buffer.bytes)), numpy.uint8) >> 1
             for number, row in enumerate(_metadata(rank)):
                 row[:] = numpy.random.default_rng(number).integers(1, 128, len(row))
@@ -166,7 +182,7 @@ class Transfer:
 
     def check(self) -> int:
         """Raises unless decode has the request's bytes and no others. Returns their number."""
-        compared = 0
+        compared, problems = 0, []
         for rank in self._decode:
             sources = self._sources(rank)
             for target in self.buffers(rank):
@@ -176,10 +192,12 @@ class Transfer:
                 for source in sources[id(target)]:
                     self._copy(source, target, want, spare)
                 wrong = numpy.flatnonzero((target.bytes != want) & ~(spare & (target.bytes == UNTOUCHED)))
-                assert not len(wrong), f"{name}: {len(wrong)} bytes are wrong, from item and byte {divmod(int(wrong[0]), target.item)} on"
+                if len(wrong):
+                    problems.append(f"{name}: {len(wrong)} bytes are wrong, from item and byte {divmod(int(wrong[0]), target.item)} on")
                 compared += int((want != UNTOUCHED).sum())
             for sent, got in zip(_metadata(self._prefill[-1]), _metadata(rank), strict=True):
                 assert numpy.array_equal(sent, got) if len(sent) == len(got) else not got.any(), "the metadata is wrong"
+        assert not problems, "\n".join(problems)
         assert compared, "nothing was compared"
         return compared
 
@@ -200,6 +218,8 @@ class Transfer:
         if target.kind in ("mamba", "dsa_tail"):
             for there, here, size in _runs(source, target):
                 want[here : here + size] = source.bytes[there : there + size]
+        elif source.turn is not None:
+            self._copy_turn(source, target, want, spare)
         elif target.rows is not None and not self._whole_pages:
             self._copy_rows(source, target, want, spare)
         elif target.kind == "dsa" and (widths := _index_widths(target)) and not self._whole_pages:
@@ -211,6 +231,20 @@ class Transfer:
             if target.kind in ("qsa_compressed", "minimax_dense_kv"):  # SGLang also lists the pages that decode has
                 here = here[self._prefix // target.rank.allocator.page_size :]
             _items(want, target.item)[here] = _items(source.bytes, source.item)[there[len(there) - len(here) :]]
+            if target.kind.startswith("block_scale"):  # scales move by rows, so a page at an end of the tokens may arrive in part
+                _items(spare, target.item)[here[[0, -1] if target.kind == "block_scale_swa" else -1]] = True
+
+    def _copy_turn(self, source: Buffer, target: Buffer, want: Any, spare: Any) -> None:
+        """Copies whole pages to the rank with the same turn, as SGLang's backends do if both sides have the same --dcp-size."""
+        parallel, page = target.rank.parallel, target.rank.allocator.page_size
+        assert source.rank.parallel.attn_dcp_size == parallel.attn_dcp_size, "SGLang has no plan for these sizes"
+        if source.turn != target.turn:
+            return
+        there, here = source.indices, target.indices
+        _items(want, target.item)[here] = _items(source.bytes, source.item)[there[len(there) - len(here) :]]
+        unused = numpy.arange(target.turn, page, parallel.attn_dcp_size) > (self._length - 1) % page
+        if widths := [target.item // len(unused)] if target.kind == "kv" else _index_widths(target):
+            _items(spare, target.item)[here[-1]] = numpy.concatenate([unused.repeat(width) for width in widths])
 
     def _copy_rows(self, source: Buffer, target: Buffer, want: Any, spare: Any) -> None:
         """Copies the prompt's rows of the heads that both buffers have."""
@@ -219,7 +253,7 @@ class Transfer:
         first = max(self._prefix, *(max(0, self._length - window) // page * page for page in pages))
         tokens = numpy.arange(first, self._length)
         there, here = (self._places(one, page, tokens) for one, page in zip((source, target), pages, strict=True))
-        if target.rank.parallel.attn_dcp_size > 1:
+        if target.rank.parallel.attn_dcp_size > source.rank.parallel.attn_dcp_size:
             there, here = self._in_turns(source, target, whole=target.rows.page_size == pages[1])
         common = range(max(source.heads.start, target.heads.start), min(source.heads.stop, target.heads.stop))
         width = target.item // target.rows.page_size // len(target.heads)
@@ -262,7 +296,7 @@ def _items(view: Any, item: int) -> Any:
 
 def _index_widths(buffer: Buffer) -> Sequence[int]:
     """Returns the bytes of a token's key and scale, if the indexer has them in that plain order."""
-    pool = _inner(buffer.pool)
+    pool = inner(buffer.pool)
     plain = pool.index_kpool == 1 and not aiter_can_use_preshuffle_paged_mqa()
     return (pool.index_key_bytes_per_token, pool.index_bytes_per_token - pool.index_key_bytes_per_token) if plain else ()
 

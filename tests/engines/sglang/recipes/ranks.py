@@ -29,8 +29,13 @@ from sglang.srt.model_executor import model_runner
 from sglang.srt.model_executor.model_runner_components.layer_setup import resolve_layer_indices
 from sglang.srt.runtime_context import get_disagg, get_model, get_parallel, get_schedule, get_spec
 from sglang.srt.server_args import prepare_server_args
+from sglang.srt.speculative import dflash_worker_v2
+from sglang.srt.speculative.dflash_draft_ring import DFlashDraftKVRing
+from sglang.srt.speculative.domino_corrector import CorrectorContext
+from sglang.srt.speculative.draft_parallel import DraftParallelLayout
 from sglang.srt.speculative.eagle_utils import get_draft_recurrent_hidden_state_spec_from_config
 from sglang.srt.speculative.spec_info import SpeculativeAlgorithm
+from sglang.srt.speculative.spec_utils import draft_tp_context
 
 from kvferry.sglang import hooks
 from kvferry.sglang.receiver import Receiver
@@ -43,6 +48,9 @@ SMALL = (
 )
 FREE_GIB = 0.5
 METADATA_ROW = {"prefill": 2, "decode": 5}
+CORRECTOR_WINDOW = 400
+# The classes of these architectures count the layers of the cache as their own.
+_COUNTING_ATTENTION = "Longcat", "Inkling2"
 
 
 def resolve(role: str, model: Path, flags: Sequence[str], port: int) -> Any:
@@ -71,6 +79,10 @@ class _Stages:
     @property
     def rank_in_group(self) -> int:
         return getattr(get_parallel(), self._rank)
+
+    @property
+    def is_last_rank(self) -> bool:
+        return self.rank_in_group == self.world_size - 1
 
     def all_gather_object(self, own: Any) -> list[Any]:
         self._said[self.rank_in_group] = pickle.dumps(own)  # as torch sends it
@@ -138,11 +150,14 @@ class Rank:
                 path = get_spec().speculative_draft_model_path
                 self.draft_config = ModelConfig.from_server_args(arguments, model_path=path, is_draft_model=True)
                 if self.parallel.pp_rank == self.parallel.pp_size - 1:
-                    self.draft = self._build(self.draft_config, self.runner.pools).pools.token_to_kv_pool
+                    with self._drafting():
+                        self.draft = self._build(self.draft_config, self.runner.pools).pools.token_to_kv_pool
             pools = self.runner.pools
             self.pool, self.requests, self.allocator = pools.token_to_kv_pool, pools.req_to_token_pool, pools.token_to_kv_pool_allocator
             self.window = self.runner.sliding_window_size if self.config.is_hybrid_swa else None
             kv_storage_of(self.requests, self.allocator).bind_window_retention(self.window, None)
+            self._corrects = Path(get_spec().speculative_draft_model_path or "").name.startswith("Corrected")
+            self.ring, self.corrector = self._ring(), self._corrector()
             self.metadata = self._metadata()
             self.queue = self._queue()
 
@@ -180,8 +195,15 @@ class Rank:
         self.request = SimpleNamespace(
             bootstrap_host="127.0.0.1", bootstrap_room=room, disagg_prefill_dp_rank=None, origin_input_ids=ids, extra_key=None,
             lora_id=None, cache_salt=None, input_embeds=None, rid=f"request-{room}", kv=SimpleNamespace(req_pool_idx=row),
-            start_send_idx=0, disagg_decode_prefix_len=0, extend_end=length,
+            start_send_idx=0, disagg_decode_prefix_len=0, extend_end=length, output_ids=array("q"), multimodal_inputs=None,
+            positional_embed_overrides=None,
         )  # fmt: skip
+
+    def retract(self, generated: int) -> None:
+        """Makes the request one whose last tokens decode has generated itself, and whose cache it has dropped."""
+        request, tokens = self.request, self.request.origin_input_ids
+        request.origin_input_ids, request.output_ids = tokens[:-generated], tokens[-generated:] + array("q", [0])
+        request.build_rebootstrap_payload = lambda: {"input_ids": tokens}
 
     def send(self, address: str, ends: Sequence[int]) -> None:
         """Has SGLang send the chunks of the request that end at these tokens."""
@@ -205,13 +227,16 @@ class Rank:
 
     def _open(self, make: Any, address: str) -> Any:
         self.side = make(mgr=self.manager, bootstrap_addr=address, bootstrap_room=self.request.bootstrap_room)
+        self.side.retracted = bool(self.request.output_ids)
         hooks._bind(self.queue, self.request, self.side)
         return self.side
 
     def _build(self, config: Any, target: Any) -> Any:
         """Returns a stand-in for a model's runner, with the pools that SGLang's configurator builds for it."""
         parallel, drafts = self.parallel, target is not None
-        first, end = get_pp_indices(config.num_hidden_layers, parallel.pp_rank, parallel.pp_size)
+        counts_attention = config.hf_config.architectures[0].startswith(_COUNTING_ATTENTION)
+        depth = config.num_attention_layers if counts_attention else config.num_hidden_layers
+        first, end = get_pp_indices(depth, parallel.pp_rank, parallel.pp_size)
         model = (
             SimpleNamespace()
             if drafts
@@ -245,6 +270,34 @@ class Rank:
             runner.pools = runner.kv_cache_configurator.configure(pre_model_load_memory=FREE_GIB)
         return runner
 
+    def _drafting(self) -> contextlib.AbstractContextManager[Any]:
+        """Returns the context in which SGLang builds a ring. It counts context-parallel ranks as tensor-parallel ones."""
+        parallel = self.parallel
+        if parallel.attn_cp_size == 1 or not get_spec().speculative_dflash_draft_kv_ring:
+            return contextlib.nullcontext()
+        group = SimpleNamespace(world_size=parallel.tp_size, rank_in_group=parallel.tp_rank)
+        return draft_tp_context(DraftParallelLayout(tp_group=group, attn_tp_size=parallel.tp_size, disable_cp=True))
+
+    def _ring(self) -> Any:
+        """Returns the ring that SGLang's worker makes of the draft's pool, or None."""
+        if self.draft is None or not get_spec().speculative_dflash_draft_kv_ring:
+            return None
+        runner = SimpleNamespace(token_to_kv_pool=self.draft, model_config=self.draft_config, req_to_token_pool=self.requests)
+        worker = SimpleNamespace(draft_model_runner=runner, model_runner=runner, device="cpu", block_size=0)
+        with mock.patch.object(DFlashDraftKVRing, "warm_block_locs"):  # a kernel
+            dflash_worker_v2.DFlashWorkerV2._init_draft_kv_ring(worker)
+        return worker.draft_kv_ring
+
+    def _corrector(self) -> Any:
+        """Returns SGLang's cache for a corrector of two blocks, or None. Raises if SGLang's worker would refuse it."""
+        if self._corrects:
+            dflash_worker_v2.check_corrector_pd_transfer(disaggregation_mode=self.role, transfer_backend="kvferry")
+        if self.draft is None or not self._corrects:
+            return None
+        block = SimpleNamespace(cross_kv=SimpleNamespace(weight=torch.zeros(64, 8, dtype=torch.bfloat16)))
+        model = SimpleNamespace(context_window=CORRECTOR_WINDOW, blocks=[block] * 2)
+        return CorrectorContext(model, pool=self.draft, req_pool_rows=len(self.requests.req_to_token))
+
     def _metadata(self) -> Any:
         hidden = 16, torch.float32
         if self._algorithm.carries_draft_hidden_states():
@@ -268,8 +321,10 @@ class Rank:
             disagg_prefill_bootstrap_queue=queue, disaggregation_mode=DisaggregationMode(self.role), **common,
         )  # fmt: skip
         vars(queue).update(
-            common, scheduler=scheduler, token_to_kv_pool=self.pool, draft_token_to_kv_pool=self.draft, metadata_buffers=self.metadata,
-            tp_rank=self.parallel.tp_rank, pp_rank=self.parallel.pp_rank, is_mla_backend=is_mla_backend(self.pool), draft_kv_ring=None,
+            common, scheduler=scheduler, token_to_kv_pool=self.pool, metadata_buffers=self.metadata,
+            draft_token_to_kv_pool=self.draft if self.ring is None else None,
+            tp_rank=self.parallel.tp_rank, pp_rank=self.parallel.pp_rank, is_mla_backend=is_mla_backend(self.pool),
+            draft_kv_ring=self.ring, corrector_context=self.corrector, corrector_on_wire=self._corrects,
             bootstrap_port=self.arguments.port, transfer_queue=SimpleNamespace(),
         )  # fmt: skip
         return queue
