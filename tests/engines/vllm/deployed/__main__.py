@@ -198,7 +198,7 @@ OTHERS = {
     "control": control,
     "control-of-turns": partial(misplaced, case("", GLM, "", "", B200, both=f"{FP8} -tp 2 -dcp 2"), "dcp", "indexer"),
     "control-of-prefill-turns": partial(
-        misplaced, case("", GLM, f"-pcp 2 -dcp 2 {presets.BY_PAGES}", "", B200, both=contexts.PACKED), "dcp", "indexer"
+        misplaced, case("", GLM, f"-pcp 2 -dcp 2 {presets.BY_PAGES}", "", B200, both=contexts.TOGETHER), "dcp", "indexer"
     ),
     "control-of-prefill-ranks": partial(
         misplaced, case("", V3, "-tp 2 -pcp 2", "", B200, both=draft("dflash", 3, model="dflash")), "tp", r"layers\.2\."

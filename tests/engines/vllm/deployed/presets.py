@@ -4,7 +4,8 @@ A case keeps the flags that shape the cache. Data parallelism makes each rank a 
 Presets with the same layout share a case. The presets of ERNIE-5.5 have none, because vLLM lacks its class.
 
 Some presets pin their own builds of vLLM. Their cases leave out what the release refuses with any connector:
-Kimi-K3.1's 4-bit indexer on AMD, without which its blocks have 1,152 tokens, and a --prefix-match-unit below a draft's block.
+a --prefix-match-unit below a draft's block, and on AMD Kimi-K3.1's --use-replayssm and its 4-bit indexer.
+Without that indexer, its blocks have 1,152 tokens. The load c8 also lacks its specialized decode, which vLLM does not allow with KVFerry.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ CASES = (
         both=f"{AITER} VLLM_KV_CACHE_LAYOUT=BLHNC {_K31} -tp 8 {_k31_draft(7)}",
     ),
     case(
-        "k3.1/mi355x_agentx_pd/c48", K31, "", _REPLAY, MI355X, lengths=LONG,
+        "k3.1/mi355x_agentx_pd/c48", K31, "", "", MI355X, lengths=LONG,
         both=f"{AITER} VLLM_KV_CACHE_LAYOUT=BLHNC {_K31} {_EIGHT} {_k31_draft(4)}",
     ),
     case(
