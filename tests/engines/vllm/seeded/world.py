@@ -82,7 +82,8 @@ def model_of(chance: random.Random) -> Model:
 class World:
     def __init__(self, seed: int) -> None:
         self._chance = chance = random.Random(seed)
-        model = replace(model_of(chance), has_lmcache=seed % 2 == 1)
+        model = model_of(chance)
+        model = replace(model, has_lmcache=seed % 2 == 1 and not model.has_bad_store)
         self._nodes = Nodes(chance, model.ranks)
         roles = chance.choice([("kv_producer", "kv_consumer"), ("kv_both", "kv_both"), ("kv_both", "kv_consumer")])
         self._servers = [Server(name, role, model, chance, self._nodes) for name, role in zip("ab", roles, strict=True)]
