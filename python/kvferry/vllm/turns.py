@@ -40,8 +40,8 @@ def _check_prefill(config: Any) -> None:
 
 
 def _check_decode(config: Any) -> None:
-    parallel, text = config.parallel_config, config.model_config.hf_text_config
-    if hasattr(text, "compress_rates") or hasattr(text, "compress_ratios"):
+    parallel, hf_text_config = config.parallel_config, config.model_config.hf_text_config
+    if hasattr(hf_text_config, "compress_rates") or hasattr(hf_text_config, "compress_ratios"):
         raise UnsupportedError(
             f"--decode-context-parallel-size: got {parallel.decode_context_parallel_size}, want 1 for a compressed cache"
         )
