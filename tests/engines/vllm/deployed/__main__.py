@@ -224,11 +224,12 @@ def summary(public: Sequence[Recipe], own: Sequence[Recipe]) -> str:
 
 def main(program: str, names: Sequence[str]) -> None:
     torch.set_num_threads(1)
-    # An older vLLM lacks some of the models and flags of the newest one's recipes, so it runs those cases only by name.
-    newer = (*contexts.CASES, *architectures.CASES, *presets.CASES) if names or f"vllm=={vllm.__version__}" in NEWEST else ()
+    # An older vLLM lacks some of the models, flags and keys of the newest one's recipes, so it runs those cases only by name.
+    takes_newer = bool(names) or f"vllm=={vllm.__version__}" in NEWEST
+    newer = (*contexts.CASES, *architectures.CASES, *presets.CASES) if takes_newer else ()
     every = recipes.read("vllm"), (*cases.CASES, *newer)
     public, own = ([one for one in some if one.gpus[0] in pretend.CARDS and (one.id in names or not names)] for some in every)
-    others = [] if pretend.AMD else list(OTHERS)
+    others = [] if pretend.AMD else [name for name in OTHERS if takes_newer or name != "canonical"]
     if not names:
         public, own, others = in_turn(public), in_turn(own, TURNS), in_turn(others, TURNS)
     tests = {recipe.id: partial(judge, program, recipe) for recipe in sorted([*public, *own], key=lambda recipe: recipe.gpus)}
