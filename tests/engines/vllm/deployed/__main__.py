@@ -206,6 +206,8 @@ OTHERS = {
     "control-of-parts": incomplete,
     "canonical": canonical.obeyed,
 }
+# vLLM 0.35 lacks MooncakeConnector's canonical_kv, and DFlash with prefill context parallelism.
+OF_NEWEST = ("canonical", "control-of-prefill-ranks")
 
 
 def judge(program: str, recipe: Recipe) -> None:
@@ -229,7 +231,7 @@ def main(program: str, names: Sequence[str]) -> None:
     newer = (*contexts.CASES, *architectures.CASES, *presets.CASES) if takes_newer else ()
     every = recipes.read("vllm"), (*cases.CASES, *newer)
     public, own = ([one for one in some if one.gpus[0] in pretend.CARDS and (one.id in names or not names)] for some in every)
-    others = [] if pretend.AMD else [name for name in OTHERS if takes_newer or name != "canonical"]
+    others = [] if pretend.AMD else [name for name in OTHERS if takes_newer or name not in OF_NEWEST]
     if not names:
         public, own, others = in_turn(public), in_turn(own, TURNS), in_turn(others, TURNS)
     tests = {recipe.id: partial(judge, program, recipe) for recipe in sorted([*public, *own], key=lambda recipe: recipe.gpus)}
