@@ -21,6 +21,14 @@ ORDERS = ("sent first", "in one step", "loaded first")
 class Beside(Withheld):
     """The cases. The store raises if it would take a cache from the wrong blocks."""
 
+    def short_prompts(self) -> None:
+        """A prompt of one token is served, although vLLM keeps nothing of its load."""
+        for length in (1, 2):
+            prompt = self.prompt(length)
+            name = self.ask(self.decode, prompt, self.until(self.prefill, self.ask(self.prefill, prompt, TO_PREFILL)))
+            self.until(self.decode, name)
+            assert self.decode.generated[name] == 1, f"a prompt of {length} tokens has got no answer"
+
     def failed_load(self) -> None:
         """A request whose cache does not arrive fails before it computes anything, and so do the samples that would copy it."""
         for count in (1, 2):
@@ -99,6 +107,7 @@ def check(model: Path) -> None:
     for policy, place in settings:
         cases = _start(model, policy, place)
         cases.go(cases.prompt(LENGTH))
+        cases.short_prompts()
         cases.failed_load()
         for stage in STAGES:
             cases.updated(stage)

@@ -168,6 +168,8 @@ class Scheduler:
             return None
         now = self._clock()
         tokens = self._receives.match(name, computed, now) if self._sends.may_begin(name, now) else None
+        if self._setup.stale_store and (computed, tokens) == (0, 1):
+            tokens = 0  # vLLM computes the last token again, and after a load of only that one it would ask as after a failure
         self._lacks_blocks |= tokens is not None
         return tokens
 
