@@ -15,7 +15,7 @@ func Setting(software string) string {
 	case "vllm":
 		return "engine_id in --kv-transfer-config"
 	case "sglang":
-		return "KVFERRY_NAME, or --dist-init-addr for a server on several hosts"
+		return "KVFERRY_NAME; with a node that you run yourself, --port; for a server on several hosts, --dist-init-addr"
 	}
 	return "the instance that its engine attaches"
 }
