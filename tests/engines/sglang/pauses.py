@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from http import HTTPStatus
 from pathlib import Path
 
+from .. import tiny
 from ..lab import request_ids
 from ..requests import Answer, get
 from .lab import Lab
@@ -21,6 +22,8 @@ from .updates import BACK_TO_THE_START, call, load
 TOKENS = 600
 # The tokens of a prompt that fills its pages.
 PREFIX = 160
+# In a long answer, some logits differ by less than the rounding of a batch.
+TIE = 0.01
 
 
 def twice(lab: Lab, servers: Pair, model: Path) -> str:
@@ -60,14 +63,16 @@ def retract(lab: Lab) -> str:
 
 def same_rank(lab: Lab) -> str:
     """With data-parallel attention, the rank of prefill that has a request's prefix computes it again, however it has got the request."""
+    model, options = tiny.Tiny("qwen3", lab.scratch() / "qwen3"), ("--skip-tokenizer-init", "--context-length", "1024")
     ranks = "--attn-dp-size 2 --no-enable-tp-lm-head-all-to-all --load-balance-method round_robin"
-    servers = lab.pair(Deployment(lab.usual().model, Role(2, options=tuple(ranks.split())), environment=lab.patched()))
-    prompts, log = lab.prompts(seed=13, lengths=[PREFIX] * 3), servers.prefill.process.log  # an odd number, so turns alone would miss
+    roles = Role(2, options=(*options, *ranks.split())), Role(options=options)
+    servers = lab.pair(Deployment(model.folder, *roles, environment=lab.patched()))
+    prompts, log = tiny.prompts(13, [PREFIX] * 3), servers.prefill.process.log  # an odd number, so turns alone would miss
     marks = []
     with _generating(servers, prompts) as answers:
         _pause(servers, answers, 1, lambda: marks.append(len(log.read_text())))
     for prompt, answer in zip(prompts, (future.result() for future in answers.values()), strict=True):
-        assert answer.tokens and all(lab.oracle(lab.usual().model).likeliest(prompt, answer.tokens)), str(answer)
+        assert answer.tokens and model.allows(prompt, answer.tokens, TIE), str(answer)
     found = sum(map(int, re.findall(r"#cached-token: (\d+)", log.read_text()[marks[0] :])))
     assert found == PREFIX * len(prompts), f"tokens that prefill has found in its caches: got {found}, want {PREFIX * len(prompts)}"
     return f"{len(prompts)} retracted requests find their whole prompts at prefill"
