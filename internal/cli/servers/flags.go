@@ -112,6 +112,11 @@ func (e *engine) setKey(v values, name string, value any) (err error) {
 	switch value := value.(type) {
 	case nil:
 		return nil
+	case string:
+		if value == "true" && strings.HasSuffix(name, ".canonical-kv") { // the plug-in takes only JSON's true
+			v[name] = strconv.Quote(value)
+			return nil
+		}
 	case map[string]any:
 		if strings.Contains(name, ".") && len(value) == 0 {
 			v[name] = "{}"

@@ -49,11 +49,32 @@ var openCases = []struct {
 	{"vllm", "kimi-k3", "-tp 8", "--use-replayssm", sameBlock, false},
 
 	{"vllm", "glm-5", "-pcp 2", "", "kv_producer", true},
-	{"vllm", "glm-5", producer + "-pcp 2 -dcp 2 " + turn + "64", "", "--prefill-context-parallel-size", false},
+	{"vllm", "glm-5", producer + allGather + "-pcp 2 -dcp 2 " + turn + "64", "", "--prefill-context-parallel-size", false},
 	{"vllm", "deepseek-r1", producer + "-pcp 2", "", "--prefill-context-parallel-size", false},
 	{"vllm", "kimi-k3", producer + "-pcp 2", "", "whether vLLM itself runs", true},
 	{"vllm", "glm-5.3-flash", "-tp 2 -dcp 2", "-tp 2 -dcp 2", "whether vLLM itself runs", true},
 	{"vllm", "glm-5", "-tp 2 -dcp 2", "-tp 2 -dcp 2", "whether vLLM itself runs", false},
+
+	{"vllm", "deepseek-r1", "-pcp 2 --enable-lora", "", "LoRA", true},
+	{"vllm", "deepseek-r1", "--enable-lora", "", "LoRA", false},
+	{"vllm", "glm-5", allGather + "-pcp 2 -dcp 2", "-tp 2 -dcp 2", "has kernels", true},
+	{"vllm", "glm-5", allGather + "-pcp 2 -dcp 2 --kv-cache-dtype fp8_ds_mla", "-tp 2 -dcp 2 --kv-cache-dtype fp8_ds_mla", "has kernels", false},
+	{"vllm", "glm-5", "-pcp 2", "", "has kernels", false},
+	{"vllm", "Mistral-Large-4", "-pcp 2 -dcp 2", "-tp 2 -dcp 2", "has kernels", false},
+
+	{"vllm", "kimi-k3", dynamo, blocksOutermost + " " + dynamo + "-tp 8 -dcp 8", turn + "1", true},
+	{"vllm", "kimi-k3", dynamo, blocksOutermost + " " + dynamo + "-tp 8 -dcp 8 " + oldTurn + "1", turn + "1", true},
+	{"vllm", "kimi-k3", dynamo, blocksOutermost + " " + dynamo + "-tp 8 -dcp 8 " + turn + "1", "interleave", false},
+	{"vllm", "kimi-k3", dynamo, dynamo + "-tp 8 -dcp 8", "interleave", false},
+	{"vllm", "kimi-k3", "", blocksOutermost + " -tp 8 -dcp 8", "interleave", false},
+	{"vllm", "kimi-k3.1", dynamo + "-tp 8", blocksOutermost + " " + dynamo + "-tp 8 -dcp 8", "interleave", false},
+	{"vllm", "deepseek-r1", dynamo, blocksOutermost + " " + dynamo + "-tp 8 -dcp 8", "interleave", false},
+	{"vllm", "deepseek-r1", dynamo, blocksOutermost + " " + dynamo + "-tp 8 -dcp 8 --block-size 48", turn + "1", true},
+
+	{"vllm", "kimi-k3", "", "-tp 8 -dcp 8 --block-size 64 " + turn + "128", "divides the block size", true},
+	{"vllm", "deepseek-r1", "mi355x:", "-tp 8 -dcp 8 " + turn + "128", "divides the block size", true},
+	{"vllm", "deepseek-r1", "b200:", "-tp 8 -dcp 8 --attention-backend CUTLASS_MLA " + turn + "128", "divides the block size", true},
+	{"vllm", "deepseek-r1", "", "-tp 8 -dcp 8 " + turn + "16", "divides the block size", false},
 
 	{"vllm", "Mistral-Large-4", dspark + "-pcp 4 -dcp 4 " + turn + "64", dspark + "-tp 4", blocksOutermost, true},
 	{"vllm", "Mistral-Large-4", dspark + "-pcp 4 -dcp 4 " + turn + "64", blocksOutermost + " " + dspark, blocksOutermost, false},

@@ -29,7 +29,9 @@ var vllm = engine{
 		{names: "data-parallel-size dp", kind: count},
 		{names: "decode-context-parallel-size dcp", kind: count},
 		{names: "prefill-context-parallel-size pcp", kind: count},
-		{names: "cp-kv-cache-interleave-size dcp-kv-cache-interleave-size", kind: count},
+		{names: "cp-kv-cache-interleave-size", kind: count},
+		{names: "dcp-kv-cache-interleave-size", kind: count},
+		{names: "dcp-comm-backend"},
 		{names: "nnodes n", kind: count},
 		{names: "block-size", kind: count},
 		{names: "dtype", kind: dtype},
@@ -70,7 +72,7 @@ var vllm = engine{
 		{"kv-transfer-config.kv-connector", func(s *server) bool { return vllmConnector(s) == own && lacksNixlName(s) },
 			"NixlConnector, which KVFerry's module offers too: vLLM allows Step5 and DFly only under that name, and DFly in no MultiConnector"},
 		{"kv-transfer-config.kv-connector-extra-config.canonical-kv", func(s *server) bool { return needsCanonicalKV(s) && !mayClaimCanonicalKV(s) },
-			"true for a compressed cache in fp8_e4m3 on AMD: without it, vLLM turns off the only kernels that read that cache"},
+			"JSON's true for a compressed cache in fp8_e4m3 on AMD: without it, vLLM turns off the only kernels that read that cache"},
 		{"additional-config", decodesWithoutKVFerry, "another decode_backend: for this model and card, vLLM allows it only with connectors of its own"},
 		{"kv-transfer-config.kv-role", func(s *server) bool { return hasWrongRole(s, "kv-transfer-config") }, wantedRoles},
 		{nested + ".kv-role", func(s *server) bool {
@@ -82,12 +84,20 @@ var vllm = engine{
 		{pcpFlag, mixesTurns, "1, or --tensor-parallel-size 1 and an equal --decode-context-parallel-size"},
 		{pcpFlag, func(s *server) bool { return pcp(s) > 1 && s.dcp > 1 && s.latent && !s.index },
 			"1, or no --decode-context-parallel-size: vLLM allows both only for a model with an indexer"},
+		{"dcp-comm-backend", lacksAllGather, "ag_rs: vLLM allows no other with both kinds of context parallelism, and GLM-5's default is a2a"},
+		{"enable-return-routed-experts", func(s *server) bool { return s.on("enable-return-routed-experts") && (pcp(s) > 1 || s.pp > 1) },
+			"it off: vLLM does not allow it with --prefill-context-parallel-size or --pipeline-parallel-size"},
 		{dcpFlag, func(s *server) bool { return s.dcp > 1 && pcp(s) == 1 && (s.tp%s.dcp != 0 || s.tp < s.dcp*s.heads) },
 			"a divisor of the tensor-parallel ranks that hold the same head"},
 		{dcpFlag, func(s *server) bool { return s.dcp > 1 && (s.compressed || s.pooled && !hasStripes(s)) }, "1: the parts of this cache move in unlike units"},
 		{dcpFlag, breaksNixlsRule, "1, or all tensor-parallel ranks of a model with latents: vLLM allows no other under the name NixlConnector"},
 		{interleaveFlag, cutsWholeBlocks, "1, or the block size: this cache moves in whole blocks"},
 		{interleaveFlag, hasOddInterleave, "a power of two"},
+		{oldInterleaveFlag, func(s *server) bool { return givenInterleave(s) == 0 && isOddTurn(s, s.count(oldInterleaveFlag)) }, "a power of two"},
+		{interleaveFlag, func(s *server) bool {
+			return turnsWithinBlocks(s) && hasKnownBlock(s) && s.page%givenInterleave(s) != 0
+		},
+			"a divisor of --block-size, whose default is 64"},
 		{"attention-config.hisparse-config", func(s *server) bool { return s.summary("attention-config.hisparse-config") != "" },
 			"none: KVFerry does not move a cache that lies in two memories"},
 		{"kv-transfer-config.enable-kv-checksum", func(s *server) bool {
@@ -113,6 +123,16 @@ var vllm = engine{
 			"whether prefill has kv_role kv_producer, which --prefill-context-parallel-size needs"},
 		{func(p, _ *server) bool { return pcp(p) > 1 && mayLackPCP(p) },
 			"whether vLLM itself runs this model with --prefill-context-parallel-size"},
+		{func(p, _ *server) bool { return pcp(p) > 1 },
+			"whether prefill has something that vLLM refuses with prefill context parallelism: LoRA, cudagraph_mode FULL, " +
+				"media without --language-model-only (except DeepSeek-V4.1, Kimi-VL and Kimi-K2.5 or K2.6 on NVIDIA), " +
+				"or speculation other than MTP with one module, DSpark, and DFlash without decode context parallelism or adaptive verification"},
+		{func(p, _ *server) bool { return hasBothContexts(p) && p.format != "fp8_ds_mla" },
+			"whether vLLM has kernels for this cache's type with both kinds of context parallelism. On NVIDIA, give both sides --kv-cache-dtype fp8_ds_mla"},
+		{onEither(mayKeepOddInterleave), "whether KVFerry is loaded in time to correct vLLM's automatic interleave, with VLLM_KV_CACHE_LAYOUT set. " +
+			"If not, the server does not start. Give it --cp-kv-cache-interleave-size 1"},
+		{onEither(func(s *server) bool { return turnsWithinBlocks(s) && !hasKnownBlock(s) }),
+			"whether --cp-kv-cache-interleave-size divides the block size that vLLM derives"},
 		{mayGroupDraftsApart, "whether the draft has sliding windows, as Mistral Large 4's may. Both sides then need VLLM_KV_CACHE_LAYOUT=BLHNC " +
 			"if one has it, or has --decode-context-parallel-size"},
 		{onEither(func(s *server) bool { return hasStripes(s) && (s.pooled || s.ownPages) }),
@@ -165,6 +185,7 @@ var withoutDraft = regexp.MustCompile(`^(ngram|suffix|medusa|mlp_speculator)`)
 func settleVLLM(s *server) {
 	s.tp, s.pp, s.dp = tensorRanks(s)*pcp(s), s.count("pipeline-parallel-size"), s.count("data-parallel-size")
 	s.dcp = s.count(dcpFlag)
+	applyOldInterleave(s)
 	s.cp = max(1, pcp(s)/s.dcp) // the ranks of prefill context parallelism hold copies, unless they take turns
 	s.page, s.format = vllmBlock(s), s.cacheType()
 	if s.gpu == blackwell && strings.HasPrefix(s.lineage, "glm-5") && s.given("kv-cache-dtype", "") == "" {

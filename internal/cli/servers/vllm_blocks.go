@@ -38,6 +38,13 @@ func vllmBlock(s *server) int {
 	return 64
 }
 
+// hasKnownBlock reports whether vLLM keeps the size that vllmBlock returns, for a cache that moves by rows.
+func hasKnownBlock(s *server) bool {
+	mayRaise := s.state || s.values["kv-cache-dtype-skip-layers"] != ""
+	hasUsualDefault := !s.gpu.amd() && !ofDynamo(s) && s.given("attention-backend", "") == ""
+	return !mayRaise && (s.values["block-size"] != "" || hasUsualDefault)
+}
+
 // comparedBlock returns the block size, unless the model, the card or the version of vLLM decides it.
 func comparedBlock(s *server) string {
 	switch {

@@ -14,6 +14,8 @@ const (
 	pcpFlag        = "prefill-context-parallel-size"
 	dcpFlag        = "decode-context-parallel-size"
 	interleaveFlag = "cp-kv-cache-interleave-size"
+
+	oldInterleaveFlag = "dcp-kv-cache-interleave-size"
 )
 
 func pcp(s *server) int { return s.count(pcpFlag) }
@@ -29,6 +31,15 @@ func onlyProduces(s *server) bool {
 // mixesTurns reports whether both kinds of context parallelism are on, with other ranks taking turns than those of prefill's.
 func mixesTurns(s *server) bool {
 	return pcp(s) > 1 && s.dcp > 1 && (s.dcp != pcp(s) || tensorRanks(s) > 1)
+}
+
+// hasBothContexts reports whether both kinds of context parallelism are on, with sizes and a model that allow it.
+func hasBothContexts(s *server) bool { return pcp(s) > 1 && s.dcp > 1 && !mixesTurns(s) && s.sparse() }
+
+// lacksAllGather reports whether a server with both kinds of context parallelism has another --dcp-comm-backend than ag_rs.
+func lacksAllGather(s *server) bool {
+	isGLM5 := strings.HasPrefix(s.lineage, "glm-5") && !s.state // GLM-5.3-Flash is another architecture
+	return hasBothContexts(s) && !mayBeEqual(cmp.Or(s.values["dcp-comm-backend"], only(isGLM5, "a2a"), "ag_rs"), "ag_rs")
 }
 
 // mayLackPCP reports whether vLLM's model runner or kernels may reject prefill context parallelism that KVFerry allows.
@@ -55,6 +66,26 @@ func givenInterleave(s *server) int {
 	return s.count(interleaveFlag)
 }
 
+// applyOldInterleave lets the older flag override the interleave if it is above 1, as vLLM does. It does not turn off
+// vLLM's own choice. An interleave that is no power of two stays, because the plug-in may refuse it before the override.
+func applyOldInterleave(s *server) {
+	if s.count(oldInterleaveFlag) > 1 && givenInterleave(s) != 0 && !hasOddInterleave(s) {
+		s.values[interleaveFlag] = s.values[oldInterleaveFlag]
+	}
+}
+
+// mayKeepOddInterleave reports whether vLLM may choose an interleave that is no power of two before it loads the plug-in.
+// With VLLM_KV_CACHE_LAYOUT, it need not ask the connector for a layout first.
+func mayKeepOddInterleave(s *server) bool {
+	mayBeOdd := s.state || isOddTurn(s, s.page)
+	return s.dcp > 1 && givenInterleave(s) == 0 && !vllmOpaque(s) && mayBeOdd && s.values["$VLLM_KV_CACHE_LAYOUT"] != ""
+}
+
+// turnsWithinBlocks reports whether a cache that moves by rows has a given interleave, which must divide the block size.
+func turnsWithinBlocks(s *server) bool {
+	return s.dcp > 1 && givenInterleave(s) > 1 && !vllmOpaque(s) && !hasOddInterleave(s)
+}
+
 // hasStripes reports whether each rank's blocks hold every n-th token, and so go whole to the rank with the same turn.
 func hasStripes(s *server) bool {
 	return s.dcp > 1 && givenInterleave(s) == 1 && vllmOpaque(s) && !s.compressed
@@ -72,8 +103,11 @@ func mayTurnByRaisedBlocks(s *server) bool {
 	return s.dcp > 1 && vllmOpaque(s) && s.state && isLarge
 }
 
-func hasOddInterleave(s *server) bool {
-	return s.dcp > 1 && !s.index && !hasPackedFormat(s) && bits.OnesCount(uint(givenInterleave(s))) > 1
+func hasOddInterleave(s *server) bool { return isOddTurn(s, givenInterleave(s)) }
+
+// isOddTurn reports whether the plug-in refuses an interleave because it is no power of two.
+func isOddTurn(s *server, tokens int) bool {
+	return s.dcp > 1 && !s.index && !hasPackedFormat(s) && bits.OnesCount(uint(tokens)) > 1
 }
 
 // unlikeStripes refuses two servers of which only one has stripes, or which have unlike numbers of them.
