@@ -247,6 +247,20 @@ def test_hosts_with_one_name_all_become_members(code, variables, name, machine: 
         assert re.findall(r"(?m)^instance (\S+)", log.read_text()) in ([], [want])
 
 
+@pytest.mark.parametrize(
+    ("code", "host", "server"),
+    [
+        (SGLANG.format(host="127.0.0.1"), "127.0.0.1", 1),
+        (SGLANG.format(host="10.1.0.1"), "10.1.0.1", 1),
+        (SGLANG.format(host="0.0.0.0"), "0.0.0.0", 1),  # SGLang has found no address
+        (VLLM.format(hosts=1, name="e"), "", "e"),
+    ],
+    ids=["sglang on loopback", "sglang on its address", "sglang without an address", "vllm"],
+)
+def test_a_node_whose_name_takes_no_address_is_named_after_its_server(code, host, server, machine: Host) -> None:
+    assert started(machine.run(code, FOUND=""))["member"].partition("#")[0] == node.name_of(host, server)
+
+
 def test_the_variable_restores_the_name_of_an_sglang_server(machine: Host) -> None:
     old = node.name_of("0.0.0.0", 1)
     log = machine.run(ON_ALL["sglang"], FOUND="10.1.0.1", KVFERRY_NAME=old)

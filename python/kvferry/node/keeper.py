@@ -139,7 +139,7 @@ class Keeper:
     def _command(self) -> list[str]:
         """Returns the node's command line. Flags override the user's settings, so it has only the necessary ones."""
         # By default, do not log rooms: the node shares the server's log, and the server already logs each request.
-        defaults = {"name": self._name, "log-rooms": "false", **self._defaults}
+        defaults = {"log-rooms": "false", **self._defaults, "name": self._node_name}
         flags = {key: value for key, value in defaults.items() if value and key not in self._settings}
         flags["bind"] = _address(self._host, self._port)
         flags["engine-socket"] = self.socket
