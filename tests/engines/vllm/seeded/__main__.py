@@ -11,6 +11,7 @@ import logging
 import sys
 import traceback
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, takewhile
 
 from .world import World  # isort: skip
 
@@ -22,6 +23,8 @@ from .server import CAN_WAIT_FOR_DRAFTER
 
 # A run of at least so many seeds must have each of these cases.
 ENOUGH_SEEDS = 100
+# Until it has, it goes on for up to so many more. Some cases are so rare that 100 seeds can miss them.
+MORE_SEEDS = 1000
 CASES = [
     "preemptions",
     "clones",
@@ -55,18 +58,24 @@ def failures(seeds: Iterable[int]) -> Iterator[tuple[int, Exception]]:
             yield seed, error
 
 
+def _missing() -> list[str]:
+    return [case for case in CASES if not SEEN[case]]
+
+
 def check(seeds: range) -> list[str]:
     """Returns what has gone wrong."""
     found = []
-    for seed, error in failures(seeds):
+    needs_cases = len(seeds) >= ENOUGH_SEEDS
+    more = takewhile(lambda _: needs_cases and _missing(), range(seeds.stop, seeds.stop + MORE_SEEDS))
+    for seed, error in failures(chain(seeds, more)):
         if not isinstance(error, Wrong | Lost):
             traceback.print_exception(error, limit=-6)
         found.append(f"seed {seed}: {error!r}")
-    if len(seeds) >= ENOUGH_SEEDS:
-        found += [f"no seed had {case}" for case in CASES if not SEEN[case]]
+    if needs_cases:
+        found += [f"no seed had {case}" for case in _missing()]
     print(*(f"{count:7} {case}" for case, count in sorted(SEEN.items())), sep="\n", file=sys.stderr)
     if not found:
-        print(f"{vllm.__version__}: no row is wrong in {len(seeds)} seeds with {SEEN['complete rooms']} complete rooms")
+        print(f"{vllm.__version__}: no row is wrong in at least {len(seeds)} seeds with {SEEN['complete rooms']} complete rooms")
     return found
 
 
