@@ -142,13 +142,13 @@ def test_two_servers_with_one_name_are_told_so(start, caplog, role, age):
         return room
 
     assert request(**sides, number=1).state is State.COMPLETE
-    assert "engine_id" in request(**(sides | {role: second}), number=2).cause.text
-    until(lambda: "engine_id" in second.node.log.read_text() and "engine_id" in caplog.text)
+    assert "two servers have one" in request(**(sides | {role: second}), number=2).cause.text
+    until(lambda: "two servers have one" in second.node.log.read_text() and "two servers have one" in caplog.text)
     assert request(**sides, number=3).state is State.COMPLETE
     if not age:  # the second engine keeps trying to attach
-        until(lambda: not second.engine.connected and "engine_id" in second.engine.open(4, length=4).cause.text)
+        until(lambda: not second.engine.connected and "two servers have one" in second.engine.open(4, length=4).cause.text)
         for _ in range(100):
-            assert "engine_id" in second.engine.open(4, length=4).cause.text
+            assert "two servers have one" in second.engine.open(4, length=4).cause.text
             time.sleep(0.01)
     assert caplog.text.count("trying again") <= 3
 

@@ -26,8 +26,8 @@ AGAINST_SCHEMA = {"stream_options": {"include_usage": True}}, {"temperature": "w
 IN_STREAM = {"stream": True, "logprobs": 100}
 # A router's pause before a retry, and the plug-in's wait for one.
 BACKOFF_S, RETRY_WAIT_S = 1, 10
-# The word alone proves nothing: vLLM logs its settings.
-NAMESAKES = "two servers have one (name, which in vLLM is the )?engine_id"
+# The word engine_id alone proves nothing: vLLM logs its settings.
+NAMESAKES = "two servers have one (name|engine_id)"
 
 
 def _servers(lab: Lab) -> Pair:
