@@ -82,6 +82,7 @@ type softNIC struct {
 	closed chan struct{}
 	memory map[uint32]*softMemory // by key
 	unseen []softWrite            // writes to device memory that are not yet visible, oldest first
+	due    time.Time              // when unseen becomes visible
 	prompt bool                   // its writes to device memory need no flush
 }
 
@@ -195,6 +196,7 @@ func (n *softNIC) placeLocked(key uint32, place, bytes []byte) {
 		return
 	}
 	if len(n.unseen) == 0 {
+		n.due = time.Now().Add(n.fabric.visibleAfter)
 		time.AfterFunc(n.fabric.visibleAfter, func() {
 			n.fabric.mu.Lock()
 			defer n.fabric.mu.Unlock()
@@ -202,6 +204,18 @@ func (n *softNIC) placeLocked(key uint32, place, bytes []byte) {
 		})
 	}
 	n.unseen = append(n.unseen, softWrite{place, bytes})
+}
+
+// showOverdue makes the writes visible whose time has come. On a busy machine their timer may run
+// later than one that was set to outlast it.
+func (f *soft) showOverdue() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, n := range f.nics {
+		if time.Now().After(n.due) {
+			n.showLocked()
+		}
+	}
 }
 
 // showLocked makes all pending writes to device memory visible.

@@ -82,6 +82,7 @@ func (s *swarm) round() {
 	takeBack := func() {
 		for r := range rooms {
 			s.close(grants[r])
+			s.f.showOverdue()
 			for _, page := range pages[r] {
 				b := s.to.Memory.Bytes()[page*swarmPage:][:swarmPage]
 				visible[page] = bytes.Clone(b)
