@@ -25,6 +25,7 @@ NIXL_TCP = Library(sides.NixlWrite).having(
     UCX_TLS="tcp,self", UCX_NET_DEVICES=DEVICE, UCX_TCP_TX_SEG_SIZE="128k", UCX_TCP_RX_SEG_SIZE="128k", NIXL_LOG_LEVEL="ERROR"
 )
 NIXL_ONE_HOST = Library(sides.NixlRead, NIXL_TCP.variables).having(UCX_TLS="tcp,self,posix,sysv,cma")
+NIXL_ONE_HOST_WRITE = Library(sides.NixlWrite, NIXL_ONE_HOST.variables)
 
 MOONCAKE = Library(sides.Mooncake).having(
     MC_FORCE_TCP="1",

@@ -94,6 +94,24 @@ class Pair:
         self._call("check", at=[DECODE])
         return timing
 
+    def push(self, seed: int, tokens: int) -> float:
+        """Moves one request whose pages decode has granted. Returns the seconds from prefill's last chunk until decode has it."""
+        self._call("choose", seed, tokens)
+        self._call("grant")
+        self._pipes[DECODE].send(("arrival", ()))
+        time.sleep(0.002)  # until decode waits
+        self._pipes[PREFILL].send(("push", ()))
+        ended: float = self._answer(DECODE)  # first, or prefill's answer would wake this process during the transfer
+        began: float = self._answer(PREFILL)
+        time.sleep(0.001)  # until the last messages have arrived
+        return ended - began
+
+    def checked_push(self, seed: int, tokens: int) -> None:
+        """Is like `push`, and then compares every byte of decode's pool."""
+        self._call("poison", at=[DECODE])
+        self.push(seed, tokens)
+        self._call("check", at=[DECODE])
+
     def _start(self, host: Host, command: list[str], files: Sequence[int] = ()) -> None:
         process = subprocess.Popen(host.command(*command), env=os.environ | self._library.variables, pass_fds=files)
         self._stack.callback(process.wait)

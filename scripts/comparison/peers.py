@@ -1,12 +1,13 @@
-"""Times KVFerry, NIXL and Mooncake from Python on the same shuffled pages, in about five minutes.
+"""Times KVFerry, NIXL and Mooncake from Python on the same shuffled pages, in about seven minutes.
 
-Each library has a prefill and a decode process, and the libraries take turns. The last table has their ratios.
+Each library has a prefill and a decode process, and the libraries take turns. The two tables at the end have their ratios.
 Use an idle machine.
 """
 
 from __future__ import annotations
 
 import contextlib
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
@@ -15,8 +16,11 @@ from . import chart, command, libraries, network
 from .pair import Pair, Timing, new_seed
 from .shapes import Shape
 
-# The short requests of each round, which has one long request.
+# The short requests of each round for each latency. A round has one long request.
 SHORTS = 7
+
+# KVFerry sets up its fastest path in the background during its first rooms. Each of these is followed by a pause.
+WARM_UPS, PAUSE_SECONDS = 4, 0.25
 
 
 @dataclass(frozen=True)
@@ -48,29 +52,52 @@ PEERS = {
 class Costs:
     """The medians of one library in one case. Lower is better for each."""
 
-    latency: float  # seconds of a short request
+    latency: float  # seconds of a short request, from decode's call
+    push: float  # the same from prefill's last chunk, which finds decode's grant
     rate: float  # seconds for each GB of a long request
     cpu: float  # CPU seconds for each GB of a long request
 
 
-def measure(pairs: dict[str, Pair], case: Case, rounds: int) -> dict[str, Costs]:
-    shorts: dict[str, list[Timing]] = {name: [] for name in pairs}
-    longs: dict[str, list[Timing]] = {name: [] for name in pairs}
-    first = new_seed()
-    for pair in pairs.values():
+def warm_up(pairs: dict[str, Pair], pushers: dict[str, Pair], case: Case) -> None:
+    """Lets each library set up its paths, and then checks every byte on them."""
+    every = {*pairs.values(), *pushers.values()}
+    for pair in every:
         with pair.turn():
             pair.use(case.shape)
-            pair.checked_transfer(first, case.long)
+    for _ in range(WARM_UPS):
+        for pair in every:
+            with pair.turn():
+                pair.transfer(new_seed(), case.short)
+        time.sleep(PAUSE_SECONDS)
+    long, short = new_seed(), new_seed()
+    for pair in every:
+        with pair.turn():
+            pair.checked_transfer(long, case.long)
+    for pair in pushers.values():
+        with pair.turn():
+            pair.checked_push(short, case.short)
+
+
+def measure(pairs: dict[str, Pair], pushers: dict[str, Pair], case: Case, rounds: int) -> dict[str, Costs]:
+    """Times each library's pair. The pusher of the same name gives the latency from the last chunk."""
+    shorts: dict[str, list[Timing]] = {name: [] for name in pairs}
+    longs: dict[str, list[Timing]] = {name: [] for name in pairs}
+    pushes: dict[str, list[float]] = {name: [] for name in pairs}
+    warm_up(pairs, pushers, case)
     for number in range(rounds):
         long, *short = (new_seed() for _ in range(1 + SHORTS))
+        pushed = [new_seed() for _ in range(SHORTS)]
         for name, pair in list(pairs.items())[:: -1 if number % 2 else 1]:
             with pair.turn():
                 longs[name].append(pair.transfer(long, case.long))
                 shorts[name] += [pair.transfer(seed, case.short) for seed in short]
+            with pushers[name].turn():
+                pushes[name] += [pushers[name].push(seed, case.short) for seed in pushed]
     gb = case.long * case.shape.token_bytes / 1e9
     return {
         name: Costs(
             median(t.seconds for t in shorts[name]),
+            median(pushes[name]),
             median(t.seconds for t in longs[name]) / gb,
             median(t.cpu_seconds for t in longs[name]) / gb,
         )
@@ -78,18 +105,40 @@ def measure(pairs: dict[str, Pair], case: Case, rounds: int) -> dict[str, Costs]
     }
 
 
-def rounded(ratio: float) -> str:
-    return f"{ratio:.{2 if ratio < 1 else 1 if ratio < 10 else 0}f}"
+def rounded(figure: float) -> str:
+    return f"{figure:.{2 if figure < 1 else 1 if figure < 10 else 0}f}"
+
+
+def ratios(row: dict[str, Costs], cost: str, peer: str) -> str:
+    return "/".join(rounded(getattr(row[peer], cost) / getattr(row[ours], cost)) for ours in OURS)
+
+
+def short_cells(row: dict[str, Costs]) -> dict[str, str]:
+    cells = {}
+    for start, cost in (("request", "latency"), ("last chunk", "push")):
+        ms = {name: rounded(1e3 * getattr(costs, cost)) for name, costs in row.items()}
+        cells[f"from {start}: KVFerry"] = "/".join(ms[ours] for ours in OURS)
+        cells |= {f"from {start}: {peer}": f"{ms[peer]} ({ratios(row, cost, peer)})" for peer in PEERS["TCP"]}
+    return cells
+
+
+def long_cells(row: dict[str, Costs]) -> dict[str, str]:
+    return {f"{cost}: {peer}": ratios(row, cost.lower(), peer) for cost in ("rate", "CPU") for peer in PEERS["TCP"]}
+
+
+def print_table(caption: str, rows: dict[tuple[str, str], dict[str, str]]) -> None:
+    columns = next(iter(rows.values()))
+    print(f"\n{caption}\n")
+    print("| place | cache and piece |", " | ".join(columns), "|")
+    print("|---" * (2 + len(columns)) + "|")
+    for (place, title), cells in rows.items():
+        print(f"| {place} | {title} |", " | ".join(cells.values()), "|")
 
 
 def print_ratios(found: dict[tuple[str, str], dict[str, Costs]]) -> None:
-    columns = [(cost, peer) for cost in ("latency", "rate", "CPU") for peer in PEERS["TCP"]]
-    print("\nHow many times better KVFerry is, mapped / by its ring. Below 1, the other library wins.\n")
-    print("| place | cache and piece |", " | ".join(f"{cost}: {peer}" for cost, peer in columns), "|")
-    print("|---" * (2 + len(columns)) + "|")
-    for (place, title), row in found.items():
-        ratios = [[getattr(row[peer], cost.lower()) / getattr(row[ours], cost.lower()) for ours in OURS] for cost, peer in columns]
-        print(f"| {place} | {title} |", " | ".join(f"{rounded(mapped)} / {rounded(ring)}" for mapped, ring in ratios), "|")
+    print("\nRatios say how many times better KVFerry is, mapped/by its ring. Below 1, the other library wins.")
+    print_table("Short requests, in milliseconds (and ratios):", {key: short_cells(row) for key, row in found.items()})
+    print_table("Long requests, in ratios:", {key: long_cells(row) for key, row in found.items()})
 
 
 def draw_ratios(found: dict[tuple[str, str], dict[str, Costs]]) -> str:
@@ -107,16 +156,23 @@ def main() -> None:
     parser = command.parser("peers", __doc__)
     parser.add_argument("--cases", nargs="+", choices=CASES, default=list(CASES), help="(default: all)")
     parser.add_argument("--chart", type=Path, help="also draw the ratios into this SVG file")
+    parser.add_argument("--baseline", metavar="PROGRAM", help="also time the ring with another kvferry binary, outside the tables")
     given, found = parser.parse_args(), {}
     for place, peers in PEERS.items():
         with network.two_hosts() as (first, second), contextlib.ExitStack() as stack:
             hosts = first, (second if place == "TCP" else first)
             pairs = {name: Pair(stack, name, library, hosts, given.program) for name, library in (OURS | peers).items()}
+            if given.baseline:
+                pairs["baseline"] = Pair(stack, "baseline", libraries.RING, hosts, given.baseline)
+            pushers = dict(pairs)
+            if place == "one host":  # where NIXL's pair reads
+                pushers["NIXL"] = Pair(stack, "NIXL's write", libraries.NIXL_ONE_HOST_WRITE, hosts, given.program)
             for case in (CASES[name] for name in given.cases):
-                found[place, case.title] = measure(pairs, case, given.rounds)
+                found[place, case.title] = measure(pairs, pushers, case, given.rounds)
                 for name, costs in found[place, case.title].items():
-                    figures = f"{1e3 * costs.latency:8.2f} ms {1 / costs.rate:7.3f} GB/s {costs.cpu:8.3f} CPU s/GB"
-                    print(f"{place:8} {case.title:40} {name:8} {figures}", flush=True)
+                    short = f"{1e3 * costs.latency:8.2f} ms {1e3 * costs.push:8.2f} ms from last chunk"
+                    long = f"{1 / costs.rate:7.3f} GB/s {costs.cpu:8.3f} CPU s/GB"
+                    print(f"{place:8} {case.title:40} {name:8} {short} {long}", flush=True)
     print_ratios(found)
     if given.chart:
         given.chart.write_text(draw_ratios(found), encoding="utf-8")

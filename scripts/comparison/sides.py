@@ -7,6 +7,7 @@ import math
 import os
 import queue
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from typing import Any
@@ -86,6 +87,22 @@ class Side:
         self._receive()
         return time.perf_counter() - began, self.spun
 
+    def grant(self) -> None:
+        """Tells prefill of decode's pages before the last chunk, if the library needs more than `choose` for that."""
+
+    def push(self) -> float:
+        """Sends the last chunk after `grant`. Returns when it began, by CLOCK_MONOTONIC, which all processes share."""
+        began = time.monotonic()
+        self._send()
+        return began
+
+    def arrival(self) -> float:
+        """Waits at decode for `push`. Returns when the process knew that all bytes had arrived, by the same clock."""
+        raise NotImplementedError
+
+    def _send(self) -> None:
+        raise NotImplementedError
+
     def _receive(self) -> None:
         raise NotImplementedError
 
@@ -113,12 +130,12 @@ class KVFerry(Side):
         super().__init__(setup, other)
         self.engines: list[kvferry.Engine] = []
         self.numbers = itertools.count()
-        self.ended: queue.SimpleQueue[None] = queue.SimpleQueue()
+        self.ended: queue.SimpleQueue[tuple[kvferry.Room, float]] = queue.SimpleQueue()
         end = quiet.end
 
         def end_and_wake(room: kvferry.Room, complete: Any) -> None:
             end(room, complete)
-            self.ended.put(None)
+            self.ended.put((room, time.monotonic()))
 
         if self.decodes:  # Room.wait polls once a millisecond, which is too coarse for short requests
             quiet.end = end_and_wake
@@ -140,14 +157,36 @@ class KVFerry(Side):
             self.engines.append(self._attach(parts, rank, common | {"rank": kvferry.Rank(tp=rank), "size": kvferry.Size(tp=len(views))}))
 
     def offer(self) -> None:
-        for engine in self.engines:
-            engine.chunk(engine.open(self.seed, length=self.tokens), self.tokens, [kvferry.Pages(self.pages)], last=True)
+        self._open()
+        self._send()
 
-    def _receive(self) -> None:
-        room = self.engines[0].receive(self.seed, self.prefill, length=self.tokens, pages=[kvferry.Pages(self.pages)])
-        self.ended.get()
+    def grant(self) -> None:
+        if self.decodes:
+            self._ask()
+            return
+        self._open()
+        while any(room.state is kvferry.State.OPEN for room in self.rooms):
+            time.sleep(0.001)
+
+    def arrival(self) -> float:
+        room, ended = self.ended.get()
         if room.state is not kvferry.State.COMPLETE:
             raise Failure(repr(room))
+        return ended  # SGLang polls the room's state, so the time to wake this thread does not count
+
+    def _open(self) -> None:
+        self.rooms = [engine.open(self.seed, length=self.tokens) for engine in self.engines]
+
+    def _send(self) -> None:
+        for engine, room in zip(self.engines, self.rooms, strict=True):
+            engine.chunk(room, self.tokens, [kvferry.Pages(self.pages)], last=True)
+
+    def _ask(self) -> None:
+        self.engines[0].receive(self.seed, self.prefill, length=self.tokens, pages=[kvferry.Pages(self.pages)])
+
+    def _receive(self) -> None:
+        self._ask()
+        self.arrival()
 
     def _own(self, view: Array, ranks: int) -> Array:
         """Returns the memory of one rank."""
@@ -212,8 +251,9 @@ class NixlRead(Side):
         far, near = self.shape.pieces(self.source, self.target)
         self._move(near, far)
 
-    def _move(self, near: Array, far: Array) -> None:
-        handle = self.agent.make_prepped_xfer(self.operation, self.lists[0], near.astype(np.int32), self.lists[1], far.astype(np.int32))
+    def _move(self, near: Array, far: Array, notification: bytes = b"") -> None:
+        ours, theirs = self.lists
+        handle = self.agent.make_prepped_xfer(self.operation, ours, near.astype(np.int32), theirs, far.astype(np.int32), notification)
         state = self.agent.transfer(handle)
         while state == "PROC":
             state = self.agent.check_xfer_state(handle)
@@ -231,12 +271,27 @@ class NixlWrite(NixlRead):
         self._move(*self.shape.pieces(self.source, self.other.recv()))
         self.other.send(None)
 
+    def arrival(self) -> float:
+        self.other.recv()  # to poll during the write would take time from the progress thread, and could double the latency
+        notifications = None
+        while not notifications:
+            notifications = self.agent.get_new_notifs()
+        return time.monotonic()
+
+    def _send(self) -> None:
+        """Lists the pieces and makes the request only now, as SGLang does for each chunk."""
+        self._move(*self.shape.pieces(self.source, self.target), notification=b"done")
+        self.other.send(None)
+
     def _receive(self) -> None:
         self._swap(self.target)
 
 
 class Mooncake(Side):
-    """Decode reads. Its calls spin until a batch has ended, so they yield the core to other threads, and their CPU time does not count."""
+    """Decode reads. For `push`, prefill writes and then sends a message, as in SGLang.
+
+    The calls spin until a batch has ended, so they yield the core to other threads, and their CPU time does not count.
+    """
 
     batch = 1024  # pieces
 
@@ -249,14 +304,26 @@ class Mooncake(Side):
         self._must("register_memory", self.engine.register_memory(self.address, POOL_BYTES))
         self.peer, self.far = self._swap((f"{setup.address}:{self.engine.get_rpc_port()}", self.address))
 
+    def arrival(self) -> float:
+        self.other.recv()
+        return time.monotonic()
+
+    def _send(self) -> None:
+        self._move(self.engine.batch_transfer_sync_write, *self.shape.pieces(self.source, self.target))
+        self.other.send(None)
+
     def _receive(self) -> None:
-        piece, (source, target) = self.shape.piece_bytes, self.shape.pieces(self.source, self.target)
-        near, far = (target * piece + self.address).tolist(), (source * piece + self.far).tolist()
+        source, target = self.shape.pieces(self.source, self.target)
+        self._move(self.engine.batch_transfer_sync_read, target, source)
+
+    def _move(self, call: Callable[..., int], here: Array, there: Array) -> None:
+        piece = self.shape.piece_bytes
+        near, far = (here * piece + self.address).tolist(), (there * piece + self.far).tolist()
         began = time.thread_time()
         os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
         for at in range(0, len(near), self.batch):
             some = near[at : at + self.batch]
-            self._must("read", self.engine.batch_transfer_sync_read(self.peer, some, far[at : at + self.batch], [piece] * len(some)))
+            self._must(call.__name__, call(self.peer, some, far[at : at + self.batch], [piece] * len(some)))
         os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
         self.spun = time.thread_time() - began
 
