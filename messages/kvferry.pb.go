@@ -1930,9 +1930,10 @@ type Region struct {
 	// Set only in an engine's last region. Neither is part of a roster's hash, so nodes that differ in them still pair.
 	Verify        Verify    `protobuf:"varint,7,opt,name=verify,proto3,enum=kvferry.v1.Verify" json:"verify,omitempty"`
 	Unsummed      string    `protobuf:"bytes,8,opt,name=unsummed,proto3" json:"unsummed,omitempty"`                              // why the cache cannot be summed
-	Links         *GpuLinks `protobuf:"bytes,9,opt,name=links,proto3" json:"links,omitempty"`                                    // set only in a ring, and only if its engine can have outboxes
+	Links         *GpuLinks `protobuf:"bytes,9,opt,name=links,proto3" json:"links,omitempty"`                                    // set only in a ring, and only if its engine can have outboxes on its GPU
 	Flush         Flush     `protobuf:"varint,10,opt,name=flush,proto3,enum=kvferry.v1.Flush" json:"flush,omitempty"`            // set only in an engine's last region
 	IndirectCode  string    `protobuf:"bytes,11,opt,name=indirect_code,json=indirectCode,proto3" json:"indirect_code,omitempty"` // for programs, if indirect has a code
+	HostOutbox    bool      `protobuf:"varint,12,opt,name=host_outbox,json=hostOutbox,proto3" json:"host_outbox,omitempty"`      // set only in a ring: its engine can have outboxes in host memory
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2042,6 +2043,13 @@ func (x *Region) GetIndirectCode() string {
 		return x.IndirectCode
 	}
 	return ""
+}
+
+func (x *Region) GetHostOutbox() bool {
+	if x != nil {
+		return x.HostOutbox
+	}
+	return false
 }
 
 // GpuLinks says which GPUs can read the memory of an engine's GPU. Its first four fields are as in engine.proto.
@@ -2769,7 +2777,7 @@ type Readiness struct {
 	Ready         bool                   `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`
 	Reasons       []*Reason              `protobuf:"bytes,7,rep,name=reasons,proto3" json:"reasons,omitempty"`                               // why the sender is not ready
 	FailedProbe   string                 `protobuf:"bytes,8,opt,name=failed_probe,json=failedProbe,proto3" json:"failed_probe,omitempty"`    // why a prefill engine of the sender cannot take the direct path that the descriptions allow
-	FailedOutbox  string                 `protobuf:"bytes,9,opt,name=failed_outbox,json=failedOutbox,proto3" json:"failed_outbox,omitempty"` // the same for the paths peer and fabric
+	FailedOutbox  string                 `protobuf:"bytes,9,opt,name=failed_outbox,json=failedOutbox,proto3" json:"failed_outbox,omitempty"` // the same for an outbox
 	OutboxCode    string                 `protobuf:"bytes,10,opt,name=outbox_code,json=outboxCode,proto3" json:"outbox_code,omitempty"`      // for programs, if failed_outbox has a code
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5586,7 +5594,7 @@ func (x *RingAsk) GetOnly() bool {
 	return false
 }
 
-// Outbox is a ring on the writer's GPU, which the receiver's engine may map. Its first six fields are as in engine.proto.
+// Outbox is a second ring of the writer, which the receiver's engine may map. Its first six fields are as in engine.proto.
 type Outbox struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -5596,6 +5604,7 @@ type Outbox struct {
 	Fabric        bool                   `protobuf:"varint,5,opt,name=fabric,proto3" json:"fabric,omitempty"`
 	Kept          bool                   `protobuf:"varint,6,opt,name=kept,proto3" json:"kept,omitempty"`
 	Socket        []byte                 `protobuf:"bytes,7,opt,name=socket,proto3" json:"socket,omitempty"` // without a handle: names the abstract socket at which the writer's node gives out the descriptor
+	Host          bool                   `protobuf:"varint,8,opt,name=host,proto3" json:"host,omitempty"`    // it lies in host memory, and not on the writer's GPU
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5677,6 +5686,13 @@ func (x *Outbox) GetSocket() []byte {
 		return x.Socket
 	}
 	return nil
+}
+
+func (x *Outbox) GetHost() bool {
+	if x != nil {
+		return x.Host
+	}
+	return false
 }
 
 // RingWait answers a repeated RingAsk that has no slot or no mapping yet, or a repeated RingFilled that is not scattered yet (receiver -> writer).
@@ -6402,7 +6418,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	" \x03(\v2\x12.kvferry.v1.RegionR\aregions\x12\x19\n" +
 	"\bcp_split\x18\v \x01(\rR\acpSplit\x12\x1c\n" +
 	"\taddresses\x18\f \x03(\tR\taddresses\x12\x1a\n" +
-	"\bprotocol\x18\r \x01(\rR\bprotocol\"\xf7\x02\n" +
+	"\bprotocol\x18\r \x01(\rR\bprotocol\"\x98\x03\n" +
 	"\x06Region\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12)\n" +
 	"\x04keys\x18\x02 \x03(\v2\x15.kvferry.v1.RegionKeyR\x04keys\x12\x1d\n" +
@@ -6416,7 +6432,9 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05links\x18\t \x01(\v2\x14.kvferry.v1.GpuLinksR\x05links\x12'\n" +
 	"\x05flush\x18\n" +
 	" \x01(\x0e2\x11.kvferry.v1.FlushR\x05flush\x12#\n" +
-	"\rindirect_code\x18\v \x01(\tR\findirectCode\"\x90\x01\n" +
+	"\rindirect_code\x18\v \x01(\tR\findirectCode\x12\x1f\n" +
+	"\vhost_outbox\x18\f \x01(\bR\n" +
+	"hostOutbox\"\x90\x01\n" +
 	"\bGpuLinks\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x16\n" +
 	"\x06linked\x18\x02 \x03(\fR\x06linked\x12\x16\n" +
@@ -6716,7 +6734,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\aRingAsk\x12\x14\n" +
 	"\x05probe\x18\x01 \x01(\bR\x05probe\x12*\n" +
 	"\x06outbox\x18\x02 \x01(\v2\x12.kvferry.v1.OutboxR\x06outbox\x12\x12\n" +
-	"\x04only\x18\x03 \x01(\bR\x04only\"\xa4\x01\n" +
+	"\x04only\x18\x03 \x01(\bR\x04only\"\xb8\x01\n" +
 	"\x06Outbox\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x14\n" +
@@ -6724,7 +6742,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x06handle\x18\x04 \x01(\fR\x06handle\x12\x16\n" +
 	"\x06fabric\x18\x05 \x01(\bR\x06fabric\x12\x12\n" +
 	"\x04kept\x18\x06 \x01(\bR\x04kept\x12\x16\n" +
-	"\x06socket\x18\a \x01(\fR\x06socket\"8\n" +
+	"\x06socket\x18\a \x01(\fR\x06socket\x12\x12\n" +
+	"\x04host\x18\b \x01(\bR\x04host\"8\n" +
 	"\bRingWait\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x18\n" +
 	"\afilling\x18\x02 \x01(\bR\afilling\"\v\n" +

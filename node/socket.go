@@ -74,7 +74,8 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 				Layers: layers(&layout, a.Rank), Held: a.Held, Contacts: h.n.contacts,
 			},
 			Addresses: a.Addresses, Software: a.Software, Tell: notify, SlotBytes: a.SlotBytes, Unexported: a.Unexported,
-			Unsummed: a.Unsummed, HostMemory: a.HostMemory, Links: a.Links, Moved: func(why string) { a.Moved = why },
+			Unsummed: a.Unsummed, HostMemory: a.HostMemory, Links: a.Links, HostOutbox: a.HostOutbox,
+			Moved: func(why string) { a.Moved = why },
 		},
 		external: true, bothRoles: a.BothRoles,
 	})

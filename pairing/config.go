@@ -95,6 +95,10 @@ type PathStatus struct {
 	Unchecked string // why its rooms are not verified; empty if they are
 	Unlinked  string // why the path is not peer or fabric; empty if the GPUs have no link and no setting asks for one
 
+	// For ring over shm, one of these is set.
+	HostOutbox bool   // decode reads prefill's outbox in host memory
+	Copied     string // why prefill's node copies each slot instead
+
 	WhyCode, UnlinkedCode string // for programs; most reasons have no code
 
 	FellBack bool // a faster path or RDMA is allowed and present, but does not work

@@ -168,6 +168,10 @@ func (w *way) choose(from, to *claim, provider string, failed failures) {
 	w.WhyCode, w.UnlinkedCode, w.FellBack = whyCode, unlinkedCode, fell
 	w.noRing = paths.RingBarred(source, target)
 	w.barred = path == paths.Ring && w.noRing
+	if path == paths.Ring && provider == paths.SameHost && !w.barred {
+		w.Copied = cmp.Or(paths.WhyCopied(source, target), failed.outbox.why)
+		w.HostOutbox = w.Copied == ""
+	}
 }
 
 // statuses returns the distinct paths of some ways, in a fixed order.
@@ -178,7 +182,7 @@ func statuses(ways []way) []PathStatus {
 	}
 	slices.SortFunc(all, func(a, b PathStatus) int {
 		return cmp.Or(cmp.Compare(a.Provider, b.Provider), cmp.Compare(a.Path, b.Path), cmp.Compare(a.Why, b.Why), cmp.Compare(a.Unchecked, b.Unchecked),
-			cmp.Compare(a.Unlinked, b.Unlinked))
+			cmp.Compare(a.Unlinked, b.Unlinked), cmp.Compare(a.Copied, b.Copied))
 	})
 	return slices.Compact(all)
 }

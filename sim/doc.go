@@ -36,6 +36,7 @@
 // More than a third of all runs have rings on both sides and verify their rooms, as servers with GPUs do. Of the others, two
 // in five verify. In some verified runs, bits flip in flight and after landing. In half of the verified runs
 // with two rings, prefill has an outbox. Its drivers may refuse or hang, or be unable to replace it, and the ring may be forbidden.
+// In a third of all runs with two rings, most generations count as shared memory, so that an outbox may lie in host memory.
 //
 // Every fifth seed has the default time limits, and ends with pauses of the network of up to 10 s. In the other runs
 // the limits are shorter, and a silent peer is dead after about 2 s. Every fiftieth seed ends with a sick network instead
@@ -77,10 +78,10 @@
 //   - shared-page: two rooms may write the same byte.
 //   - false-alarm: a node gives up the direct path for good, or calls a room corrupt, although the bytes are right.
 //     Or it calls an engine silent before the timeout, or one that has never given a sign of life.
-//   - unchecked: in a run that verifies, a room completes without having compared its sums. Or another run has an outbox.
+//   - unchecked: in a run that verifies, a room completes without having compared its sums. Or another run has an outbox on a GPU.
 //   - shared-slot: a slot of a ring is reused while its order is open, or while a peer may still write it. Or a
 //     twin is reused before an engine has scattered it.
-//   - no-link, stale-outbox: an engine maps the outbox of a GPU to which it has no link, or keeps one that is no longer needed.
+//   - no-link, stale-outbox: an engine gets an outbox that no partner can reach, or keeps one that it does not need.
 //   - order-after-free: a server copies for a room whose pages it has freed.
 //   - two-owners: an engine attaches to memory that another engine still uses.
 //   - released-twice: a room releases its pages twice.

@@ -1,6 +1,6 @@
 package sim
 
-// outboxMutations lists mistakes on the way from GPU to GPU.
+// outboxMutations lists mistakes on the way through an outbox.
 var outboxMutations = []mutation{
 	{
 		name: "part-waits-for-mapping", rule: "outbox: a part that could go through the host waits for a mapping",
@@ -71,6 +71,14 @@ var outboxMutations = []mutation{
 	{
 		name: "outbox-unverified", rule: "outbox: an engine whose rooms are unchecked has an outbox",
 		edits: []edit{{"internal/paths/links.go", "\tcase m.WhyUnchecked() != \"\":\n", ""}},
+	},
+	{
+		name: "host-outbox-for-any-link", rule: "outbox: engines of different hosts get an outbox in host memory",
+		edits: []edit{{"internal/ring/outboxes.go", "provider == paths.SameHost && paths.WhyCopied(", "paths.WhyCopied("}},
+	},
+	{
+		name: "host-outbox-unasked", rule: "outbox: prefill makes an outbox in host memory for a decode engine that maps none",
+		edits: []edit{{"internal/paths/paths.go", "case !target.HostOutbox:", "case false:"}},
 	},
 	{
 		name: "refused-mapping-fails-room", rule: "outbox: a write that has waited for a refused mapping does not go direct",

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/paths"
 	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/pairing"
@@ -60,7 +61,9 @@ func (c *nic) connect(peer messages.Node, e pairing.Connect) {
 	}
 	s := &session{nic: c, peer: peer, gen: e.Generation, provider: e.Provider, unsure: map[rdma.GrantID]bool{}}
 	c.sessions = append(c.sessions, s)
-	c.stepRings(ring.Connect{Node: peer, Generation: s.gen, Provider: simProvider})
+	provider := c.sim.plan.rings.outbox.providerOf(s.gen)
+	c.rings.sharesHost = c.rings.sharesHost || provider == paths.SameHost
+	c.stepRings(ring.Connect{Node: peer, Generation: s.gen, Provider: provider})
 	until := c.sim.now + nicDial
 	if e.Dial {
 		c.sim.after(c.sim.latency(), func() { s.dial(until) })

@@ -10,14 +10,17 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"kvferry/internal/paths"
 	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
 
-// outboxPlan says how the GPUs of engines with a ring read each other's memory.
+// outboxPlan says how engines with a ring read each other's memory.
 type outboxPlan struct {
-	twins          uint32 // 0 if the nodes do not allow it
+	twins          uint32 // 0 if no engine can have an outbox
+	peer           bool   // the nodes allow outboxes on GPUs
+	host, off      bool   // engines can have outboxes in host memory; those of decode cannot
 	unlinked       bool   // the GPUs of the two roles have no link to each other
 	barred         bool   // the nodes forbid the ring
 	kept           bool   // the driver cannot replace an outbox
@@ -27,7 +30,7 @@ type outboxPlan struct {
 // addOutboxes draws the outboxes of a run with rings on both sides. Without the ring, an outbox may fail only if the direct path works.
 func (p *plan) addOutboxes(rng *rand.Rand) {
 	r := &p.rings
-	o := outboxPlan{twins: pick[uint32](rng, 2, 3, 6), unlinked: rng.IntN(12) == 0}
+	o := outboxPlan{twins: pick[uint32](rng, 2, 3, 6), peer: true, unlinked: rng.IntN(12) == 0}
 	o.barred = p.verifies && !o.unlinked && rng.IntN(3) == 0
 	if o.barred && r.direct.exported {
 		r.direct.garbledFrom, r.direct.refuses = 0, false
@@ -41,9 +44,27 @@ func (p *plan) addOutboxes(rng *rand.Rand) {
 	r.outbox = o
 }
 
+// addHostOutboxes puts some nodes of a run with rings on both sides on one host.
+func (p *plan) addHostOutboxes(rng *rand.Rand) {
+	o := &p.rings.outbox
+	o.host, o.off = true, rng.IntN(12) == 0
+	if !o.peer {
+		o.twins, o.refuses, o.hangs = pick[uint32](rng, 2, 3, 6), rng.IntN(4) == 0, rng.IntN(4) == 0
+	}
+}
+
+// providerOf returns what the rings take for the provider of a generation. One in four has another than the rest, as
+// when two nodes of a host try their cards. Without the ring, rooms need the cards.
+func (p *outboxPlan) providerOf(g rdma.Generation) string {
+	if p.host && !p.barred && (g.Number+g.Low+g.High)%4 != 0 {
+		return paths.SameHost
+	}
+	return simProvider
+}
+
 // links describes the GPU of an engine.
 func (p *outboxPlan) links(prefill bool) *messages.GpuLinks {
-	if p.twins == 0 {
+	if !p.peer {
 		return nil
 	}
 	own, other := []byte("p"), []byte("d")
@@ -56,7 +77,7 @@ func (p *outboxPlan) links(prefill bool) *messages.GpuLinks {
 	return &messages.GpuLinks{Id: own, Linked: [][]byte{own, other}, Peer: true}
 }
 
-// outbox is GPU memory, which lives on while an engine maps it.
+// outbox is memory that lives on while an engine maps it.
 type outbox struct {
 	owner *attachment
 	bytes []byte
@@ -90,11 +111,17 @@ func (e *attachment) toMapper(do func()) {
 
 func (e *attachment) orderMap(f ring.Map) {
 	sim, p := e.sim, &e.sim.plan.rings.outbox
-	if f.Outbox != nil && p.unlinked {
+	switch {
+	case f.Host && (!p.host || p.off || !e.p.nic.rings.sharesHost):
+		sim.fail("no-link", "%s gets an outbox in host memory, although it has had no partner for one", e.server.name)
+	case f.Host && p.peer && sim.plan.verifies:
+		sim.fail("stale-outbox", "%s gets an outbox in host memory, although prefill has one on its GPU", e.server.name)
+	case f.Host:
+		sim.covered.add(coverHostOutbox)
+	case f.Outbox != nil && p.unlinked:
 		sim.fail("no-link", "%s maps an outbox of a GPU to which it has no link", e.server.name)
-	}
-	if !sim.plan.verifies {
-		sim.fail("unchecked", "%s gets an outbox, although no room is verified", e.server.name)
+	case !sim.plan.verifies:
+		sim.fail("unchecked", "%s gets an outbox on a GPU, although no room is verified", e.server.name)
 	}
 	e.toMapper(func() {
 		answer := ring.Mapped{Engine: e.id, ID: f.ID}
@@ -102,7 +129,7 @@ func (e *attachment) orderMap(f ring.Map) {
 		case p.refuses && sim.chance(2) == 0: // also in the heal phase, since that must fail no room
 			answer.Error = "injected fault"
 		case f.Outbox == nil:
-			answer.Outbox = e.makeOutbox(f.ID)
+			answer.Outbox = e.makeOutbox(f)
 		case o.isGone() || !slices.Contains(slices.Collect(maps.Values(o.owner.mapper.mapped)), o):
 			answer.Error = "the outbox is no longer exported"
 		default:
@@ -114,15 +141,16 @@ func (e *attachment) orderMap(f ring.Map) {
 
 func (o *outbox) isGone() bool { return o.owner.detached || o.owner.p.dead }
 
-func (e *attachment) makeOutbox(id uint64) *messages.Outbox {
+func (e *attachment) makeOutbox(f ring.Map) *messages.Outbox {
 	sim, p := e.sim, &e.sim.plan.rings
-	if len(e.mapper.mapped) > 0 && p.outbox.kept {
+	kept := p.outbox.kept && !f.Host
+	if len(e.mapper.mapped) > 0 && kept {
 		sim.fail("stale-outbox", "%s makes a second outbox, although its driver cannot free the first", e.server.name)
 	}
 	o := &outbox{owner: e, bytes: make([]byte, uint64(p.outbox.twins)*p.prefill.slotBytes), twins: map[uint64]*twin{}}
 	name := sha256.Sum256(fmt.Append(nil, sim.unique()))
-	sim.outboxes[string(name[:])], e.mapper.mapped[id] = o, o
-	return &messages.Outbox{Name: name[:], Bytes: uint64(len(o.bytes)) + ring.ProbeBytes, Slots: p.outbox.twins, Handle: name[:], Kept: p.outbox.kept}
+	sim.outboxes[string(name[:])], e.mapper.mapped[f.ID] = o, o
+	return &messages.Outbox{Name: name[:], Bytes: uint64(len(o.bytes)) + ring.ProbeBytes, Slots: p.outbox.twins, Handle: name[:], Kept: kept}
 }
 
 // orderUnmap takes the outbox from the server's later orders at once, whatever the driver is doing.
@@ -140,6 +168,8 @@ func (e *attachment) orderTwin(o ring.Order) {
 	}
 	t := box.twins[o.Offset]
 	switch {
+	case !o.Scatter && box.owner != e:
+		sim.fail("outside", "%s gathers for room %s into the outbox of another engine", e.server.name, o.Room)
 	case !o.Scatter && t != nil && t.reader != nil && !t.reader.p.dead:
 		sim.fail("shared-slot", "%s gathers for room %s into a twin that %s may still read", e.server.name, o.Room, t.reader.server.name)
 	case !o.Scatter:
@@ -192,7 +222,7 @@ func (sim *simulation) misplace(to messages.Node, m *messages.Ring) *messages.Ri
 	return m
 }
 
-// staleOutbox describes GPU memory that a server keeps without need, or returns "".
+// staleOutbox describes memory that a server keeps without need, or returns "".
 func (sim *simulation) staleOutbox() string {
 	for _, h := range sim.hosts {
 		for _, s := range h.process.servers {

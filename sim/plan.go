@@ -83,6 +83,9 @@ func draw(rng *rand.Rand) plan {
 	if p.rings.both() && rng.IntN(2) == 0 && (p.verifies || rng.IntN(4) == 0) { // a run that does not verify must not use them
 		p.addOutboxes(rng)
 	}
+	if p.rings.both() && rng.IntN(3) == 0 {
+		p.addHostOutboxes(rng)
+	}
 	return p
 }
 

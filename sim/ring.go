@@ -67,6 +67,8 @@ type rings struct {
 	rooms   map[ringRoom]*room
 	engines map[messages.Engine]*attachment
 	grants  []*grant // of rooms, in force
+
+	sharesHost bool // some generation has had the provider paths.SameHost
 }
 
 type ringRoom struct {
@@ -108,6 +110,7 @@ func (e *attachment) register() {
 	}
 	own, outbox := paths.Memory{Regions: e.regions}, &e.sim.plan.rings.outbox
 	own.Links, own.NoRing = outbox.links(e.server.prefill()), outbox.barred
+	own.HostOutbox = outbox.host && (e.server.prefill() || !outbox.off)
 	if e.sim.plan.verifies {
 		own.Verify = messages.Verify_VERIFY_ALL
 	}

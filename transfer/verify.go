@@ -189,8 +189,10 @@ func (r *Receiver) differs(w *writer, component string) {
 		what = "component " + component
 	}
 	r.result, r.way = checkDifferent, w.way
-	if w.way.path == string(paths.Direct) || w.way.byOutbox() {
-		r.emit(Damaged{Writer: w.engine, Grant: w.grant, Since: r.now.Sub(r.firstByteAt), Outbox: w.way.byOutbox()})
+	// Only the arrivals show an outbox in host memory, because its path is the ring.
+	byOutbox := w.way.byOutbox() || slices.ContainsFunc(w.counts, func(c count) bool { return c.stripe.number == paths.TwinStripe })
+	if w.way.path == string(paths.Direct) || byOutbox {
+		r.emit(Damaged{Writer: w.engine, Grant: w.grant, Since: r.now.Sub(r.firstByteAt), Outbox: byOutbox})
 	}
 	r.fail(r.causeOf(messages.CauseKind_CAUSE_CORRUPT, "%s from %s arrived changed at %s, by %s", what, w.engine.Short(), r.self.Short(), &w.way))
 }

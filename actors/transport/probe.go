@@ -8,6 +8,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/actors"
+	"kvferry/internal/paths"
 	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/pairing"
@@ -46,17 +47,24 @@ func (a *Actor) carryProbe(c actor.Context, effect ring.Effect) {
 		if e.Pause > 0 {
 			why = fmt.Sprintf("%s; it is tried again after %v", e.Why, e.Pause)
 		}
-		if e.Outbox {
-			a.env.Log.Warn("the path from GPU to GPU has failed", append(pair, zap.String("why", why))...)
-		} else {
-			a.env.Log.Warn("the direct path has failed", append(pair, zap.String("why", why))...)
-		}
+		a.env.Log.Warn(a.wayOf(e)+" has failed", append(pair, zap.String("why", why))...)
 		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To, Failure: why, Code: e.Code, Outbox: e.Outbox})
 	case ring.Reprobe:
 		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To, Outbox: e.Outbox})
 	default:
 		panic(fmt.Sprintf("transport: unknown effect %T of the rings", effect))
 	}
+}
+
+// wayOf names what has failed.
+func (a *Actor) wayOf(e ring.Probed) string {
+	switch r := a.rings.owners[e.From]; {
+	case !e.Outbox:
+		return "the direct path"
+	case r != nil && paths.Read(r.regions).Outbox() == "":
+		return "the outbox in host memory"
+	}
+	return "the path from GPU to GPU"
 }
 
 func (a *Actor) toRegistry(c actor.Context, m any) {

@@ -21,13 +21,14 @@ type Settings struct {
 	Verify       messages.Verify
 	Unsummed     string
 	Links        *messages.GpuLinks
+	HostOutbox   bool
 }
 
 // Read returns the Memory that a description lists. The released messages carry the settings in the last region.
 func Read(regions []*messages.Region) Memory {
 	m := Memory{Regions: regions}
 	r := m.last()
-	m.Settings = Settings{r.GetIndirect(), r.GetIndirectCode(), r.GetNoRing(), r.GetFlush(), r.GetVerify(), r.GetUnsummed(), r.GetLinks()}
+	m.Settings = Settings{r.GetIndirect(), r.GetIndirectCode(), r.GetNoRing(), r.GetFlush(), r.GetVerify(), r.GetUnsummed(), r.GetLinks(), r.GetHostOutbox()}
 	return m
 }
 
@@ -35,7 +36,8 @@ func Read(regions []*messages.Region) Memory {
 func (m Memory) Describe() []*messages.Region {
 	r := m.last()
 	r.Indirect, r.IndirectCode = m.Indirect, m.IndirectCode
-	r.NoRing, r.Flush, r.Verify, r.Unsummed, r.Links = m.NoRing, m.Flush, m.Verify, m.Unsummed, m.Links
+	r.NoRing, r.Flush, r.Verify, r.Unsummed = m.NoRing, m.Flush, m.Verify, m.Unsummed
+	r.Links, r.HostOutbox = m.Links, m.HostOutbox
 	return m.Regions
 }
 

@@ -20,6 +20,9 @@
 // twins. Once the receiver's engine has mapped it, a part is gathered into a twin and scattered from there, and the
 // provider moves nothing. The other steps stay. A pair prefers that to the direct path. outboxes.go has the rules.
 //
+// An engine without such an outbox gets one in host memory, with its first write to another ring of its host. That one works
+// in the same way, but saves only the provider's copy, and its path is still the ring.
+//
 // The Machine also orders the sums by which rooms are verified, for engines with and without a ring.
 //
 // The Machine never waits for an engine. It ends writes and closes grants at once, and only the slot of an

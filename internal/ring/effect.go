@@ -33,6 +33,7 @@ type (
 		ID     uint64
 		Outbox *messages.Outbox
 		Fabric bool // of a new outbox
+		Host   bool // the outbox lies in host memory
 	}
 	// Unmap undoes a Map that has succeeded. An engine that is detached unmaps everything by itself.
 	Unmap struct {
@@ -72,7 +73,7 @@ type (
 		Bytes      uint64
 		Arrivals   []rdma.Arrival
 		Provider   string     // unless no byte was sent
-		Path       paths.Path // the ring, unless some bytes have taken twins
+		Path       paths.Path // the ring, unless some bytes have taken twins on a GPU
 		TwinBytes  uint64     // those bytes
 	}
 	// Unscattered reports that the receiver has refused or stalled a part. Written may have reported its writes as landed.

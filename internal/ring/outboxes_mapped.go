@@ -78,7 +78,7 @@ func (ms *mappings) mappingFor(k *link, g *grant, ask *messages.RingAsk) *mappin
 		x.patience = ms.limits.mapPatience(ask.GetOnly() && !g.ring.memory.ReachedBy(k.provider))
 		x.id, x.dueAt = ms.newID(), ms.now.Add(x.patience)
 		ms.wakeBy(x.dueAt)
-		ms.emit(Map{Engine: g.To, ID: x.id, Outbox: o})
+		ms.emit(Map{Engine: g.To, ID: x.id, Outbox: o, Host: o.GetHost()})
 	}
 	ms.all = append(ms.all, x)
 	return x
@@ -86,7 +86,10 @@ func (ms *mappings) mappingFor(k *link, g *grant, ask *messages.RingAsk) *mappin
 
 // whyNotMap returns why an engine gets no order to map an outbox, or nil.
 func (ms *mappings) whyNotMap(g *grant, o *messages.Outbox) error {
-	if path := map[bool]paths.Path{false: paths.Peer, true: paths.Fabric}[o.GetFabric()]; !g.ring.memory.Allows(path) {
+	switch path := map[bool]paths.Path{false: paths.Peer, true: paths.Fabric}[o.GetFabric()]; {
+	case o.GetHost() && !g.ring.memory.HostOutbox:
+		return errors.New("it maps none in host memory")
+	case !o.GetHost() && !g.ring.memory.Allows(path):
 		return fmt.Errorf("%s is not in the setting paths of its node", path)
 	}
 	// Each order that waits behind one that hangs would keep another outbox alive.

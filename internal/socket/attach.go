@@ -65,7 +65,7 @@ func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 		out.Memory, out.SlotBytes = r.ring(out.Instance, a, files), a.GetRing().GetSlotBytes()
 		out.Unexported = messages.CutText(a.GetRing().GetUnexported(), paths.WhyBytesMost)
 		out.Unsummed, out.HostMemory = whyUnsummed(a.GetRing()), a.GetRing().GetHostMemory()
-		out.Links = r.links(a.GetRing().GetLinks())
+		out.Links, out.HostOutbox = r.links(a.GetRing().GetLinks()), a.GetRing().GetHostOutbox()
 	}
 	if err := r.err(); err != nil {
 		out.unmap()

@@ -62,7 +62,8 @@ type Attachment struct {
 	Unexported string             // why an engine with a ring has not exported its cache
 	Unsummed   string             // why it does not sum its cache
 	HostMemory bool               // its cache is not on a GPU
-	Links      *messages.GpuLinks // nil unless it carries out engine.Map
+	Links      *messages.GpuLinks // nil unless it carries out engine.Map for its GPU
+	HostOutbox bool               // it carries out engine.Map for host memory
 	Facts      []Fact             // sorted by name
 	Addresses  []string
 	ValueBytes int  // size of each room's inline value

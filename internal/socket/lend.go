@@ -16,7 +16,7 @@ import (
 
 // This file takes the descriptor of an outbox from a prefill engine to a decode engine of the same host. Prefill's node lends
 // it at an abstract socket, to its own user only. Decode's node borrows it, and passes it on with the Map. An open descriptor
-// keeps the GPU's memory alive, so each node closes its own as soon as it can.
+// keeps the memory alive, so each node closes its own as soon as it can.
 
 // links checks what an engine says of its GPU.
 func (r *refusal) links(l *api.GpuLinks) *messages.GpuLinks {

@@ -36,7 +36,7 @@ func Notification(w engine.Notice) *api.ToEngine {
 			Id: w.ID, Room: w.Room.Room, Columns: w.Columns, Pieces: w.Table.Pieces, Units: w.Table.Units,
 		}}}
 	case engine.Map:
-		m := &api.Map{Id: w.ID, Fabric: w.Fabric}
+		m := &api.Map{Id: w.ID, Fabric: w.Fabric, Host: w.Host}
 		if o := w.Outbox; o != nil {
 			m.Outbox = &api.Outbox{Name: o.GetName(), Bytes: o.GetBytes(), Slots: o.GetSlots(), Handle: o.GetHandle(), Fabric: o.GetFabric(), Kept: o.GetKept()}
 		}

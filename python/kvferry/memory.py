@@ -128,7 +128,8 @@ class Orders(Protocol):
     host_memory: bool  # the cache is not on a GPU
     compute_capability: int  # of an NVIDIA GPU, such as 90; otherwise 0
     unsummed: str  # why it carries out no sums, or nothing
-    links: Links | None  # None if it has no outboxes
+    links: Links | None  # None if it has no outboxes on a GPU
+    host_outbox: bool  # it can have outboxes in host memory
     cache: native.Cache  # for the connection, after `region`
 
     def export(self, for_older_node: bool, obstacle: str) -> Sequence[Private]:

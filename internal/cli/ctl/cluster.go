@@ -119,6 +119,10 @@ func pairDetail(p status.Pair) string {
 		notes = append(notes, railNotes(l)...)
 	}
 	for _, path := range p.Paths {
+		if path.HostOutbox {
+			notes = append(notes, "decode reads prefill's outbox in host memory")
+		}
+		notes = append(notes, prefixed("the node copies each slot: ", path.Copied))
 		notes = append(notes, prefixed("not direct: ", path.Why), prefixed("not over a link of the GPUs: ", path.Unlinked), prefixed("unchecked: ", path.Unchecked))
 	}
 	if f := p.LastFailure; f != nil {

@@ -22,6 +22,8 @@ const ringMiBLeast, ringMiBMost = 8, 16 << 10
 
 var ringSize = variable{"KVFERRY_RING_MIB", isRingSize, fmt.Sprintf("a whole number from %d to %d", ringMiBLeast, ringMiBMost)}
 
+var hostOutbox = variable{"KVFERRY_HOST_OUTBOX", func(value string) bool { return slices.Contains([]string{"", "0", "1"}, value) }, "0 or 1"}
+
 func isRingSize(value string) bool {
 	n, err := strconv.ParseUint(strings.TrimSpace(value), 10, 32)
 	return value == "" || err == nil && ringMiBLeast <= n && n <= ringMiBMost

@@ -52,6 +52,8 @@ func TestBadVariablesAreNamed(t *testing.T) {
 		"KVFERRY_TLS_CERT=/a":                                      "TLS needs tls-ca, tls-cert and tls-key",
 		"KVFERRY_RING_MIB=4":                                       "KVFERRY_RING_MIB",
 		"KVFERRY_RING_MIB=16385":                                   "KVFERRY_RING_MIB",
+		"KVFERRY_HOST_OUTBOX=off":                                  "KVFERRY_HOST_OUTBOX",
+		"KVFERRY_HOST_OUTBOX=0":                                    "",
 		"KVFERRY_RING_MIB=1G":                                      "KVFERRY_RING_MIB",
 		"VLLM_MOONCAKE_ABORT_REQUEST_TIMEOUT=0":                    "seconds above 0",
 		"VLLM_MOONCAKE_ABORT_REQUEST_TIMEOUT=inf":                  "seconds above 0",

@@ -86,8 +86,9 @@ type EngineSpec struct {
 	OwnPages   bool   // the engine allocates its pages and names them to the node, as SGLang and vLLM do
 	Ring       bool   // as OwnPages, and the engine copies its cache through a ring, as on a GPU
 
-	// Links, if set, gives an engine with a Ring outboxes.
-	Links *messages.GpuLinks
+	// Each of these gives an engine with a Ring outboxes: on its GPU, and in host memory.
+	Links      *messages.GpuLinks
+	HostOutbox bool
 
 	// LoopRooms, if set, makes this a benchmark engine with at most that many open rooms. Such an
 	// engine accepts RunLoop and rejects Open. Its memory is not filled with canaries (see

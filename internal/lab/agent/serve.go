@@ -213,8 +213,8 @@ func (s *server) attach(ctx context.Context, spec EngineSpec) (err error) {
 	var ring named.Ring
 	if spec.Ring { // it lasts as long as the process
 		ring.SlotBytes = ringSlotBytes
-		if spec.Links != nil {
-			ring.GPU = &named.GPU{Links: spec.Links, Copying: s.copying}
+		if spec.Links != nil || spec.HostOutbox {
+			ring.GPU = &named.GPU{Links: spec.Links, HostOutbox: spec.HostOutbox, Copying: s.copying}
 		}
 		if ring.Memory, err = node.NewMemory(spec.Instance+"-ring", ringSlots*ringSlotBytes); err != nil {
 			return err

@@ -80,7 +80,7 @@ func Attach(ctx context.Context, n *node.Node, role messages.Role, c node.Engine
 		a.Memory, a.SlotBytes, notify = []*node.Memory{r.Memory}, r.SlotBytes, e.copier.put
 	}
 	if r.GPU != nil {
-		a.Links = r.GPU.Links
+		a.Links, a.HostOutbox = r.GPU.Links, r.GPU.HostOutbox
 	}
 	if r.Probe != nil {
 		e.memory, layout.Engines[0].RegionBytes = append(slices.Clip(c.Memory), r.Probe), append(slices.Clip(own.RegionBytes), r.Probe.Len())

@@ -21,7 +21,8 @@ const OutboxName = "outbox-of-"
 // GPU gives an engine with a ring outboxes. Each is a memfd, which lives on while another process maps it. Its handle is
 // its path in /proc.
 type GPU struct {
-	Links *messages.GpuLinks
+	Links      *messages.GpuLinks
+	HostOutbox bool
 
 	// Driver, unless nil, is called before each Map. It may refuse or hang.
 	Driver func(engine.Map) error

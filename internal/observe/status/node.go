@@ -95,6 +95,10 @@ type Path struct {
 	Unchecked string `json:"unchecked,omitempty"` // why its caches are not verified
 	Unlinked  string `json:"unlinked,omitempty"`  // why not "peer" or "fabric", if the GPUs have a link or a setting asks for one
 
+	// For "ring" over "shm", one of these is set.
+	HostOutbox bool   `json:"host_outbox,omitempty"` // decode reads prefill's outbox in host memory
+	Copied     string `json:"copied,omitempty"`      // why prefill's node copies each slot instead
+
 	// For programs. Most reasons have no code.
 	WhyCode      string `json:"why_code,omitempty"`
 	UnlinkedCode string `json:"unlinked_code,omitempty"`

@@ -797,7 +797,8 @@ type Attach struct {
 	//	roll:       the fields concurrent, portable_hash, granted_limit_ms and opened_limit_ms. As with expect, an engine need
 	//	            not list this.
 	//	alive:      Alive. As with expect, an engine need not list this.
-	//	outbox:     Ring.links, Map, Mapped, Unmap and Order.outbox. As with expect, an engine need not list this.
+	//	outbox:     Ring.links, Map, Mapped, Unmap and Order.outbox. As with expect, an engine need not list this. A node
+	//	            that does not know Ring.host_outbox never sets Map.host.
 	//	cards:      Attach.cards and progress, Registering, and Ring.compute_capability. As with expect, an engine need not list this.
 	//	steps:      Stepped and Starved.rationed. As with expect, an engine need not list this.
 	Features []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
@@ -1137,8 +1138,9 @@ type Ring struct {
 	Sums              bool                   `protobuf:"varint,5,opt,name=sums,proto3" json:"sums,omitempty"`                                                    // the engine carries out Sum, so that its rooms can be verified
 	Unsummed          string                 `protobuf:"bytes,6,opt,name=unsummed,proto3" json:"unsummed,omitempty"`                                             // why it does not, for operators
 	HostMemory        bool                   `protobuf:"varint,7,opt,name=host_memory,json=hostMemory,proto3" json:"host_memory,omitempty"`                      // the cache is not on a GPU, so the setting verify treats it as a mapped one
-	Links             *GpuLinks              `protobuf:"bytes,8,opt,name=links,proto3" json:"links,omitempty"`                                                   // set if the engine carries out Map
+	Links             *GpuLinks              `protobuf:"bytes,8,opt,name=links,proto3" json:"links,omitempty"`                                                   // set if the engine carries out Map for its GPU
 	ComputeCapability uint32                 `protobuf:"varint,9,opt,name=compute_capability,json=computeCapability,proto3" json:"compute_capability,omitempty"` // of an NVIDIA GPU, such as 90 for 9.0; otherwise 0
+	HostOutbox        bool                   `protobuf:"varint,10,opt,name=host_outbox,json=hostOutbox,proto3" json:"host_outbox,omitempty"`                     // the engine carries out Map for host memory
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -1236,6 +1238,13 @@ func (x *Ring) GetComputeCapability() uint32 {
 	return 0
 }
 
+func (x *Ring) GetHostOutbox() bool {
+	if x != nil {
+		return x.HostOutbox
+	}
+	return false
+}
+
 // GpuLinks says which GPUs can read this engine's GPU over NVLink or xGMI. Each name has at most 32 bytes, and is unique
 // among all hosts.
 type GpuLinks struct {
@@ -1306,8 +1315,8 @@ func (x *GpuLinks) GetUnknown() string {
 	return ""
 }
 
-// Outbox is a ring on a prefill engine's GPU. Prefill gathers into its slots, which have Ring.slot_bytes each, and decode
-// scatters from there. Its last 4096 bytes are random, and never change.
+// Outbox is a second ring of a prefill engine, on its GPU or in host memory. Prefill gathers into its slots, which have
+// Ring.slot_bytes each, and decode scatters from there. Its last 4096 bytes are random, and never change.
 type Outbox struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // the SHA-256 of those bytes
@@ -1400,6 +1409,7 @@ type Map struct {
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`         // from the numbers of Order and Sum
 	Outbox        *Outbox                `protobuf:"bytes,2,opt,name=outbox,proto3" json:"outbox,omitempty"`  // the one to map
 	Fabric        bool                   `protobuf:"varint,3,opt,name=fabric,proto3" json:"fabric,omitempty"` // without `outbox`: export the new one by a fabric handle
+	Host          bool                   `protobuf:"varint,4,opt,name=host,proto3" json:"host,omitempty"`     // the outbox lies in host memory. Its descriptor is a memfd that is sealed against shrinking
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1451,6 +1461,13 @@ func (x *Map) GetOutbox() *Outbox {
 func (x *Map) GetFabric() bool {
 	if x != nil {
 		return x.Fabric
+	}
+	return false
+}
+
+func (x *Map) GetHost() bool {
+	if x != nil {
+		return x.Host
 	}
 	return false
 }
@@ -4318,7 +4335,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x04done\x18\x01 \x01(\x04R\x04done\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\x04R\x05total\"\t\n" +
 	"\aGoodbye\"\a\n" +
-	"\x05Alive\"\xa0\x02\n" +
+	"\x05Alive\"\xc1\x02\n" +
 	"\x04Ring\x12\x1d\n" +
 	"\n" +
 	"slot_bytes\x18\x01 \x01(\x04R\tslotBytes\x12\x14\n" +
@@ -4332,7 +4349,10 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\vhost_memory\x18\a \x01(\bR\n" +
 	"hostMemory\x121\n" +
 	"\x05links\x18\b \x01(\v2\x1b.kvferry.engine.v1.GpuLinksR\x05links\x12-\n" +
-	"\x12compute_capability\x18\t \x01(\rR\x11computeCapability\"d\n" +
+	"\x12compute_capability\x18\t \x01(\rR\x11computeCapability\x12\x1f\n" +
+	"\vhost_outbox\x18\n" +
+	" \x01(\bR\n" +
+	"hostOutbox\"d\n" +
 	"\bGpuLinks\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x16\n" +
 	"\x06linked\x18\x02 \x03(\fR\x06linked\x12\x16\n" +
@@ -4344,11 +4364,12 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x05slots\x18\x03 \x01(\rR\x05slots\x12\x16\n" +
 	"\x06handle\x18\x04 \x01(\fR\x06handle\x12\x16\n" +
 	"\x06fabric\x18\x05 \x01(\bR\x06fabric\x12\x12\n" +
-	"\x04kept\x18\x06 \x01(\bR\x04kept\"`\n" +
+	"\x04kept\x18\x06 \x01(\bR\x04kept\"t\n" +
 	"\x03Map\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x06outbox\x18\x02 \x01(\v2\x19.kvferry.engine.v1.OutboxR\x06outbox\x12\x16\n" +
-	"\x06fabric\x18\x03 \x01(\bR\x06fabric\"u\n" +
+	"\x06fabric\x18\x03 \x01(\bR\x06fabric\x12\x12\n" +
+	"\x04host\x18\x04 \x01(\bR\x04host\"u\n" +
 	"\x06Mapped\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x06outbox\x18\x02 \x01(\v2\x19.kvferry.engine.v1.OutboxR\x06outbox\x12\x14\n" +

@@ -53,6 +53,7 @@ func attach(a *socket.Attachment) *api.ToNode {
 		out.Ring = &api.Ring{SlotBytes: a.SlotBytes, Slots: uint32(out.Regions[len(out.Regions)-1] / a.SlotBytes), Unexported: a.Unexported}
 		out.Ring.Sums, out.Ring.Unsummed, out.Ring.HostMemory = a.Unsummed == "", a.Unsummed, a.HostMemory
 		out.Ring.Pci = a.Memory[len(a.Memory)-1].Near().PCI
+		out.Ring.HostOutbox = a.HostOutbox
 		if l := a.Links; l != nil {
 			out.Ring.Links = &api.GpuLinks{Id: l.GetId(), Linked: l.GetLinked(), Domain: l.GetDomain(), Unknown: l.GetUnknown()}
 		}

@@ -129,7 +129,7 @@ func notification(m *api.ToEngine) engine.Notice {
 			ID: o.GetId(), Room: messages.RoomID{Room: o.GetRoom()}, Columns: o.GetColumns(), Table: ring.Table{Pieces: o.GetPieces(), Units: o.GetUnits()},
 		}
 	case *api.ToEngine_Map:
-		m := engine.Map{ID: b.Map.GetId(), Fabric: b.Map.GetFabric()}
+		m := engine.Map{ID: b.Map.GetId(), Fabric: b.Map.GetFabric(), Host: b.Map.GetHost()}
 		if o := b.Map.GetOutbox(); o != nil {
 			m.Outbox = &messages.Outbox{Name: o.GetName(), Bytes: o.GetBytes(), Slots: o.GetSlots(), Handle: o.GetHandle(), Fabric: o.GetFabric(), Kept: o.GetKept()}
 		}

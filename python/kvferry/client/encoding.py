@@ -100,6 +100,7 @@ def attach(
         message.attach.ring.pci, message.attach.ring.host_memory = private[0].ring.pci, private[0].ring.host_memory
         message.attach.ring.compute_capability = private[0].ring.compute_capability
         message.attach.ring.sums, message.attach.ring.unsummed = not private[0].ring.unsummed, _error(private[0].ring.unsummed)
+        message.attach.ring.host_outbox = private[0].ring.host_outbox
         if (links := private[0].ring.links) is not None:
             message.MergeFrom(ToNode(attach={"ring": {"links": vars(links) | {"unknown": _error(links.unknown)}}}))
     set_regions(message.attach, regions)

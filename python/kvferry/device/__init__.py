@@ -21,8 +21,9 @@ A chunk goes from prefill's GPU to decode's through these files. Those without a
 11. client/link.py shows the room as complete, after the room's orders have ended.
 
 With the path peer or fabric, prefill's slot in step 7 is in an outbox on its GPU. Decode's scatter reads it there, and step 8 is left out.
-links.py tells the node which GPUs can do that. outboxes.py makes and maps outboxes by the calls of sharing.py, when
-internal/ring/outboxes.go and outboxes_mapped.go order it. internal/socket/lend.go passes their descriptors from node to node.
+links.py tells the node which GPUs can do that. Other ranks of one host save step 8 by an outbox in host memory.
+outboxes.py makes and maps outboxes by the calls of sharing.py, when internal/ring/outboxes.go and outboxes_mapped.go order it.
+internal/socket/lend.go passes their descriptors from node to node.
 
 If the node goes away meanwhile, client/attachment.py decides when the pages may be reused.
 """

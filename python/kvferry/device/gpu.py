@@ -84,14 +84,26 @@ def pin(address: int, length: int) -> None:
 
 
 def unpin(address: int) -> None:
-    """Is the reverse of `pin`."""
-    _call("HostUnregister", ctypes.c_void_p(address))
+    """Is the reverse of `pin`. It may wait for all work on the device. Raises RuntimeError."""
+    attempt("HostUnregister", ctypes.c_void_p(address))
 
 
 def copy(target: int, source: int, length: int, stream: int) -> None:
     """Queues a transfer by the copy engine. Raises RuntimeError."""
     pointers = map(ctypes.c_void_p, (target, source))
     _call("MemcpyAsync", *pointers, ctypes.c_size_t(length), ctypes.c_int(BY_ADDRESS), ctypes.c_void_p(stream))
+
+
+def copy_through(device: Any, target: int, source: int, length: int, stream: int) -> None:
+    """Queues a copy within host memory that the GPU must carry, where the driver would use the CPU. Raises RuntimeError.
+
+    stream: torch's current one, so that nothing else gets the GPU's buffer before the copy has ended.
+    """
+    import torch
+
+    buffer = torch.empty(length, dtype=torch.uint8, device=device)
+    copy(buffer.data_ptr(), source, length, stream)
+    copy(target, buffer.data_ptr(), length, stream)
 
 
 class Mark:

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
 from typing import Any
 
+from .. import linux
 from ..memory import Region
 from . import gpu
 
 log = logging.getLogger("kvferry")
-
-MADV_POPULATE_WRITE = 23  # Linux 5.14
 
 
 class Pinned:
@@ -21,8 +19,7 @@ class Pinned:
         self.region, self.pinned = region, False
         self.unpinned = ""  # why pinning has failed
         if device is None:
-            with contextlib.suppress(OSError):  # an older kernel
-                region.madvise(MADV_POPULATE_WRITE)  # page faults make the first copy into each page ten times slower
+            linux.populate(region.address, region.length)  # page faults make the first copy into each page ten times slower
             return
         try:
             gpu.pin(region.address, region.length)

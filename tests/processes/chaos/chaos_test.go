@@ -2,8 +2,9 @@
 // namespace. The test runs only when selected by name, and needs root, iproute2, nftables and curl.
 //
 // It injects each fault once into nodes whose engines name their own pages, half of them with rings; again with
-// pages that KVFerry allocates; and again with outboxes, by the paths peer and fabric. Those engines are also stopped and
-// killed within a copy. Each mode takes three or four minutes. Two prefill and two decode nodes run in separate
+// pages that KVFerry allocates; again with outboxes, by the paths peer and fabric; and again with outboxes in host memory, where
+// each prefill node has a local and a remote partner. Engines with outboxes are also stopped and killed within a copy.
+// Each mode takes three or four minutes. Two prefill and two decode nodes run in separate
 // network namespaces, connected at 100 Mbit/s. A router sends a request of up to 8 MB every 60 ms, and retries
 // failed ones. After each fault the test checks that:
 //
@@ -28,6 +29,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -78,17 +80,22 @@ func TestChaos(t *testing.T) {
 		*seed = rand.Uint64N(1 << 32)
 	}
 	t.Logf("seed %d", *seed)
-	for _, m := range []mode{ownPages, pooled, linked} {
+	for _, m := range []mode{ownPages, pooled, linked, paired} {
 		if chosen := chosenFor(m); len(chosen) > 0 {
 			t.Run(string(m), func(t *testing.T) { newCluster(t, *seed, m).suffer(chosen) })
 		}
 	}
 }
 
+var suitsPairs = regexp.MustCompile(`^(kill|SIGSTOP|all packets|partition 2)`)
+
 // chosenFor returns the faults of a mode that -fault selects.
 func chosenFor(m mode) []fault {
 	all := slices.Clone(faults)
-	if m == linked {
+	if m == paired { // the other faults of the network would hit two nodes
+		all = slices.DeleteFunc(all, func(f fault) bool { return !suitsPairs.MatchString(f.name) })
+	}
+	if m == linked || m == paired {
 		all = append(all, copyFaults...)
 	}
 	return slices.DeleteFunc(all, func(f fault) bool { return !strings.Contains(f.name, *only) })
@@ -123,6 +130,7 @@ func (c *cluster) warm() {
 	time.Sleep(warmUp)
 	count := c.end("no fault")
 	c.countSent("no fault")
+	c.requireHostOutboxes("no fault")
 	for i, p := range c.nodes {
 		c.base[i], _ = p.usage(c.t)
 		c.t.Logf("%s holds %v", p.name, c.base[i])

@@ -51,8 +51,18 @@ type mode string
 const (
 	pooled   mode = "pooled" // KVFerry allocates their pages
 	ownPages mode = "named"  // they name their own pages, and half of them have rings
-	linked   mode = "linked" // all have rings and outboxes
+	linked   mode = "linked" // all have rings, and outboxes on their GPUs
+	paired   mode = "paired" // all have rings, and each prefill node shares its namespace with one decode node
 )
+
+// placeOf returns the namespace and the gossip address of a host's node.
+func (c *cluster) placeOf(host int) (namespace, gossip string) {
+	machine, port := host, gossipPort
+	if c.mode == paired {
+		machine, port = host%len(prefills), gossipPort+10*host
+	}
+	return c.net.host(machine), fmt.Sprintf("%s:%d", address(machine), port)
+}
 
 // cluster holds the nodes, their network and the router.
 type cluster struct {

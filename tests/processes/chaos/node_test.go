@@ -1,7 +1,6 @@
 package chaos
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,7 +14,7 @@ import (
 // answerWait bounds the wait for a node's answer. It is generous even for a busy machine.
 const answerWait = time.Minute
 
-// gossipPort is the same for all nodes, because each has its own address.
+// gossipPort is that of each node that has an address of its own.
 const gossipPort = 7946
 
 // process is one incarnation of a node, with its engine.
@@ -37,15 +36,17 @@ func (c *cluster) launch(host int) *process {
 		c.t.Fatal(err)
 	}
 	defer log.Close() // the child has its own descriptor
-	flags := []string{"--bind", fmt.Sprintf("%s:%d", address(host), gossipPort), "--gossip-dead-memory", deadMemory.String(), "--log-level", "debug"}
+	namespace, bind := c.placeOf(host)
+	flags := []string{"--bind", bind, "--gossip-dead-memory", deadMemory.String(), "--log-level", "debug"}
 	for other := range hosts {
-		flags = append(flags, "--join", fmt.Sprintf("%s:%d", address(other), gossipPort))
+		_, gossip := c.placeOf(other)
+		flags = append(flags, "--join", gossip)
 	}
 	if c.mode == linked {
 		flags = append(flags, "--paths", linkedPaths[host], "--http", httpAddress)
 	}
 	p.Node, err = agent.Start(func(_ string, args []string) (agent.Process, error) {
-		cmd := exec.Command("ip", append([]string{"netns", "exec", c.net.host(host), c.program}, args...)...)
+		cmd := exec.Command("ip", append([]string{"netns", "exec", namespace, c.program}, args...)...)
 		cmd.Stderr, cmd.SysProcAttr = log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 		return agent.Exec(cmd)
 	}, p.name, flags...)
@@ -75,6 +76,9 @@ func (c *cluster) attach(p *process) {
 	engine.Ring = c.mode == ownPages && p.host%2 == 0 // so that rooms have a ring at both sides, at either, and at neither
 	if c.mode == linked {
 		engine.Ring, engine.Links = true, linksOf(p.host)
+	}
+	if c.mode == paired {
+		engine.Ring, engine.HostOutbox = true, true
 	}
 	p.ask(c.t, agent.Command{Op: agent.Attach, Engine: engine, Wait: answerWait})
 }

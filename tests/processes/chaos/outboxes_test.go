@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -68,7 +69,7 @@ func restartPrefills(c *cluster, _ int) {
 	}
 }
 
-// copyFaults hit a twin that is in use. Only the mode linked has them.
+// copyFaults hit a twin that is in use. Only the modes with outboxes have them.
 var copyFaults = []fault{
 	{name: "kill -9 of decode in a copy", lasts: time.Second, victim: "decode", begin: killInCopy, end: restart, spares: pairsWithoutVictim},
 	{name: "kill -9 of prefill in a copy", lasts: time.Second, victim: "prefill", begin: killInCopy, end: restart, spares: pairsWithoutVictim},
@@ -103,6 +104,20 @@ func (c *cluster) countSent(after string) (all sent) {
 		c.t.Errorf("%s: got the bytes %+v, want some by peer and by fabric", after, all)
 	}
 	return all
+}
+
+// requireHostOutboxes requires that in the mode paired, each decode node maps the outbox of its local partner and no other.
+func (c *cluster) requireHostOutboxes(after string) {
+	c.t.Helper()
+	if c.mode != paired {
+		return
+	}
+	for i, host := range decodes {
+		got, want := slices.Collect(maps.Keys(c.nodes[host].outboxes(c.t))), fmt.Sprint(c.nodes[prefills[i]].PID)
+		if !slices.Equal(got, []string{want}) {
+			c.t.Errorf("%s: %s maps the outboxes of the processes %v, want that of %s", after, nameOf(host), got, want)
+		}
+	}
 }
 
 var outboxFile = regexp.MustCompile(named.OutboxName + `(\d+)`)

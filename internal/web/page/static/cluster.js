@@ -80,6 +80,8 @@ function pairDetail(pair) {
     ...pair.links.flatMap(link => [
       !['up', 'idle'].includes(link.state) && `link from ${link.node} to ${link.peer} is ${link.state}`,
       link.why && `${link.provider}: ${link.why}`, link.last_error && `last link error: ${link.last_error}`, ...railNotes(link)]),
+    ...(pair.paths ?? []).map(({host_outbox}) => host_outbox && "decode reads prefill's outbox in host memory"),
+    ...(pair.paths ?? []).map(({copied}) => copied && `the node copies each slot: ${copied}`),
     ...(pair.paths ?? []).map(({why}) => why && `not direct: ${why}`),
     ...(pair.paths ?? []).map(({unlinked}) => unlinked && `not over a link of the GPUs: ${unlinked}`),
     ...(pair.paths ?? []).map(({unchecked}) => unchecked && `unchecked: ${unchecked}`),
