@@ -12,6 +12,7 @@ from typing import Any
 import numpy
 
 from .. import limits
+from ..device import COMPUTED
 from ..device.copier import Copy
 from ..room import Room, State
 from . import versions
@@ -124,12 +125,13 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
             if self._span is not None:
                 self._span.checksums.describe(self._row, self._span)
             value, self._last_sent = manager.rows.read(self._row) + manager.http, True
-        chunk = functools.partial(self._chunk, self.room, first, kv_indices, state_indices, value, after or indices_event)
+        chunk = functools.partial(self._chunk, self.room, first, kv_indices, state_indices, value)
         if indices_event is None or manager.waiter is None:
-            chunk()
+            chunk(after or indices_event)
         else:
             # A wait for SGLang's event spins. SGLang has just recorded it on this stream, so the thread sleeps on one of ours first.
-            manager.waiter.put(Copy(lambda: None, chunk, [*manager.waiter.now(), indices_event]))
+            # Without `after`, the pages are computed by then, and no second thread need wait.
+            manager.waiter.put(Copy(lambda: None, functools.partial(chunk, after or COMPUTED), [*manager.waiter.now(), indices_event]))
 
     @guarded
     def _chunk(

@@ -135,6 +135,23 @@ class Cases:
         self.check(sender, receiver, value)
         assert runtime.spins() == spins, "a thread spins"
 
+    def late_pages(self) -> None:
+        """The event of the page numbers also stands for the pages, here with numbers that are valid already."""
+        prefill, stream = self.prefill(), torch.cuda.current_stream()
+        sender, receiver, value = self.begin(prefill)
+        prefill.compute(stream, SOURCE, value)
+        sender.send(SOURCE, [], indices_event=stream.record_event())
+        self.check(sender, receiver, value)
+
+    def two_events(self) -> None:
+        """A chunk that has an event of its own waits for that too."""
+        prefill, stream = self.prefill(), torch.cuda.Stream()
+        sender, receiver, value = self.begin(prefill)
+        prefill.compute(stream, SOURCE, value)
+        setattr(sender, EVENT, stream.record_event())
+        sender.send(SOURCE, [], indices_event=torch.cuda.current_stream().record_event())
+        self.check(sender, receiver, value)
+
     def no_overlap(self) -> None:
         """Without overlap scheduling, as with pipeline stages, the last chunk too may come while it is computed."""
         prefill = self.prefill(overlaps=False)
@@ -191,7 +208,10 @@ class Cases:
         assert not message.devices and "can replace" in message.ring.unexported
 
 
-CASES = ("given_event", "no_event", "last_chunk", "late_numbers", "no_overlap", "earlier_writes", "tested", "exported", "memory_saver")
+CASES = (
+    *("given_event", "no_event", "last_chunk", "late_numbers", "late_pages", "two_events", "no_overlap", "earlier_writes", "tested"),
+    *("exported", "memory_saver"),
+)
 
 if __name__ == "__main__":
     torch.cuda.set_device(1)
