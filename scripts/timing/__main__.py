@@ -29,7 +29,8 @@ def main() -> int:
         compiler = ["gcc", "-O2", "-Wall", "-shared", "-fPIC", f"-I{sysconfig.get_path('include')}"]
         for command in (
             [sys.executable, "python/wheel/build_library.py"],
-            ["go", "build", "-o", f"{folder}/node", "./tests/support/timednode"],
+            ["go", "build", "-o", f"{folder}/card", "./tests/support/timednode"],
+            ["go", "build", "-o", f"{folder}/shm", "./cmd/kvferry"],
             [*compiler, "-o", f"{folder}/timed.so", f"{HERE}/gpu.c", f"{HERE}/meter.c"],
             [str(python), "-m", "timing.rooms", folder, str(given.rooms), "alone" if given.alone else "scheduler"],
         ):

@@ -53,6 +53,7 @@ class Gpu:
             outboxes: {"hashlib": SimpleNamespace(sha256=lambda data: SimpleNamespace(digest=lambda: b"n" * 32))},
         }
         changes[gpu] |= {"indexed": lambda device: device, "is_amd": lambda: False}
+        changes[gpu]["copy_through"] = lambda device, *given: gpu.copy(*given)
         for target, names in changes.items():
             mock.patch.multiple(target, **names).start()
 

@@ -26,6 +26,8 @@ CHUNK = 8192  # tokens
 WIRE = 45e9  # bytes a second, as in tests/support/timednode
 TAKES_MOST = 2  # of the GIL by decode's threads, for a room of one chunk
 START_SECONDS = 300
+# The cases, by the program of their nodes. Those of shm take the ring on one host, with and without an outbox.
+CASES = {"card": ("direct", "ring", "peer"), "shm": ("shm", "shm-copied")}
 
 ENGINE = CPU_VARIABLES | {"HF_HUB_OFFLINE": "1", "GLOO_SOCKET_IFNAME": "lo", "SGLANG_HOST_IP": "127.0.0.1", "TORCHDYNAMO_DISABLE": "1"}
 ENGINE["PYTHONPATH"] = f"{os.environ['PYTHONPATH']}:{STAND_IN}"
@@ -58,16 +60,21 @@ class Lab:
                 sys.exit(f"{logs}\ntime-rooms: {' and '.join(ended) + ' has ended' if ended else 'waited in vain'}, see above")
             time.sleep(0.1)
 
-    def nodes(self) -> None:
+    def nodes(self, program: str) -> None:
         settings, joins = {"KVFERRY_PATHS": "direct,ring,peer", "KVFERRY_VERIFY": "all", "KVFERRY_HTTP": "127.0.0.1:0"}, list[str]()
-        for name in "prefill-node", "decode-node":
+        for name in f"prefill-{program}", f"decode-{program}":
             address = f"127.0.0.1:{_free_ports('127.0.0.1')}"
             self.start(
                 name,
-                [f"{self.folder}/node", "run", "--bind", address, "--engine-socket", f"{self.folder}/{name}", "--name", name, *joins],
+                [f"{self.folder}/{program}", "run", "--bind", address, "--engine-socket", f"{self.folder}/{name}", "--name", name, *joins],
                 settings,
             )
             joins.append(f"--join={address}")
+
+    def node_seconds(self, program: str) -> float:
+        """Returns the CPU time that the two nodes of a program have taken."""
+        clocks = [~self.processes[f"{role}-{program}"].pid << 3 | 2 for role in ("prefill", "decode")]  # as clock_getcpuclockid does
+        return sum(map(time.clock_gettime, clocks))
 
     def side(self, name: str, *command: str, **variables: str) -> Side:
         own = {"SIDE_SOCKET": f"{self.folder}/{name}", "LD_PRELOAD": f"{self.folder}/timed.so", "OMP_NUM_THREADS": "1"}
@@ -103,14 +110,14 @@ def _kill(process: subprocess.Popen[bytes]) -> None:
     process.wait()
 
 
-def room(prefill: Side, decode: Side, tokens: int) -> tuple[float, int, float]:
-    """Returns a room's milliseconds, decode's takes of the GIL, and its milliseconds with it."""
+def room(prefill: Side, decode: Side, tokens: int, pause: float) -> tuple[float, int, float]:
+    """Returns a room's milliseconds, decode's takes of the GIL, and its milliseconds with it. pause: seconds for a chunk to arrive."""
     number, before, last = next(_numbers), decode("meter"), max(0, tokens - CHUNK)
     prefill("open", number, tokens)
     decode("receive", number, tokens)
     for first in range(0, last, CHUNK):  # each has arrived before the next is computed
         prefill("chunk", first, first + CHUNK, False)
-        time.sleep(0.035)
+        time.sleep(pause)
     time.sleep(random.uniform(0.005, 0.025) + 0.2 * bool(last))
     began = prefill("chunk", last, tokens, True)
     time.sleep(0.1 + tokens / 1e6)  # a command would compete for the GIL
@@ -118,22 +125,23 @@ def room(prefill: Side, decode: Side, tokens: int) -> tuple[float, int, float]:
     return (ended - began) / 1e6, after[0] - before[0], (after[1] - before[1]) / 1e6
 
 
-def time_path(lab: Lab, sides: dict[str, Side], path: str, count: int) -> bool:
+def time_path(lab: Lab, sides: dict[str, Side], program: str, path: str, count: int) -> bool:
     """Prints a row for each length. Reports whether decode has taken the GIL seldom enough."""
     for role, side in sides.items():
-        side("attach", f"{lab.folder}/{role}-node", role, path, path)
+        side("attach", f"{lab.folder}/{role}-{program}", role, path, path)
     lab.until(lambda: all(side("is_ready") for side in sides.values()))
-    for _ in range(2):
-        room(sides["prefill"], sides["decode"], 1024)
+    pause = 0.3 if path == "shm-copied" else 0.035
+    for _ in range(4):  # an outbox is made and mapped meanwhile
+        room(sides["prefill"], sides["decode"], 1024, pause)
     seldom = True
     for tokens in 1024, CHUNK, LONGEST:
-        times, takes, held = zip(
-            *(room(sides["prefill"], sides["decode"], tokens) for _ in range(count if tokens <= CHUNK else 2)), strict=True
-        )
+        before = lab.node_seconds(program)
+        rooms = [room(sides["prefill"], sides["decode"], tokens, pause) for _ in range(count if tokens <= CHUNK else 2)]
+        cpu = 1e3 * (lab.node_seconds(program) - before) / len(rooms)
+        times, takes, held = zip(*rooms, strict=True)
         wire = 1e3 * min(tokens, CHUNK) * TOKEN_BYTES / WIRE
-        print(
-            f"| {path} | {tokens:,} | {mean(times):.1f} | {mean(times) / wire:.1f} | {median(takes):g} | {median(held):.1f} |", flush=True
-        )
+        cells = f"{mean(times):.1f}", f"{mean(times) / wire:.1f}", f"{cpu:.1f}", f"{median(takes):g}", f"{median(held):.1f}"
+        print(f"| {path} | {tokens:,} | {' | '.join(cells)} |", flush=True)
         seldom &= tokens > CHUNK or median(takes) <= TAKES_MOST  # the threads also wake once a second
     for side in sides.values():
         side("detach")
@@ -148,10 +156,13 @@ def main(folder: str, count: str, mode: str) -> None:
             "decode": lab.side("decode", "timing.side") if mode == "alone" else lab.scheduler(),
             "prefill": lab.side("prefill", "timing.side"),
         }
-        lab.nodes()
-        print("| path | tokens | ms | of the last chunk's time on the wire | decode's takes of the GIL | its ms with the GIL |")
-        print("|---" * 6 + "|")
-        if often := [path for path in ("direct", "ring", "peer") if not time_path(lab, sides, path, int(count))]:
+        print("| path | tokens | ms | of the last chunk's on the wire | the nodes' CPU ms | decode's takes of the GIL | its ms with it |")
+        print("|---" * 7 + "|")
+        often = []
+        for program, paths in CASES.items():
+            lab.nodes(program)
+            often += [path for path in paths if not time_path(lab, sides, program, path, int(count))]
+        if often:
             sys.exit(f"time-rooms: by {' and '.join(often)}, decode takes the GIL more than {TAKES_MOST} times for a room")
 
 

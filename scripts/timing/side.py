@@ -44,6 +44,7 @@ class Side:
         caches = [Cache(part, 0, {layer: array(at * LAYERS + layer) for layer in range(LAYERS)}) for at, part in enumerate("kv")]
         model = Model(name, [Component(part, range(LAYERS), HEADS, HEAD_BYTES, "uint8") for part in "kv"])
         self._gpu.path, self._prefill = path, Prefill(f"prefill-{name}")
+        os.environ["KVFERRY_HOST_OUTBOX"] = "0" if path == "shm-copied" else "1"
         self._engine = DeviceEngine.of(socket, caches, role=role, instance=f"{role}-{name}", model=model, software="timed")
         self._waiter = Waiter(DEVICE, (), lambda copy, error: copy.end(error))
         self._pages = numpy.random.default_rng(len(role)).permutation(shape[0])
@@ -70,7 +71,7 @@ class Side:
         """Sends a chunk through the same threads as the plug-in for SGLang does. Returns when it began."""
         pages, event, began = [Pages(self._pages[first // PAGE : tokens // PAGE], first)], Event(), time.monotonic_ns()
         self._waiter.put(
-            Copy(lambda: None, lambda _: self._engine.chunk(self._room, tokens, pages, last=last, after=event), [Event(), event])
+            Copy(lambda: None, lambda _: self._engine.chunk(self._room, tokens, pages, last=last, after=COMPUTED), [Event(), event])
         )
         return began
 
