@@ -106,6 +106,15 @@ class Rank:
         older = {"graph": means.mover == "Triton", "ungraphed": ""}  # the other host may have release 0.3.0, which reads these
         return dataclasses.asdict(means) | older | {"exported": exported, "seconds": self._engine._link.took}
 
+    def allow_outbox(self, allowed: bool) -> None:
+        """Sets whether the next attachments may have outboxes in host memory."""
+        os.environ["KVFERRY_HOST_OUTBOX"] = str(int(allowed))
+
+    def has_outbox(self) -> bool:
+        """Reports whether the rank has made or mapped an outbox."""
+        ring: Any = self._engine._link._ring
+        return bool(ring._outboxes and ring._outboxes._mapped)
+
     def pair(self, peers: int) -> dict[str, Any]:
         """Waits until the rank works with all of the other side. Returns why it does not, and whether its rooms are verified."""
         began, refused, why = time.monotonic(), 0.0, ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
-from . import links, verdicts
+from . import host_outbox, links, verdicts
 from .nodes import Unavailable
 from .report import Failure, Finding, Report
 from .side import Asked, Way
@@ -31,6 +31,7 @@ def on_one_host(report: Report, prefill: Asked, decode: Asked, timed: bool) -> N
         report.add(Finding(f"with your settings, {way.text}: {RIGHT}"), *_why(way))
     if device == "shared":
         return
+    sides.both("allow_outbox", allowed=False)  # it has a step of its own
     with _step(report, "words of 16, 4 and 1 bytes, and views"), sides.trial(Way("ring", verify="all"), "views"):
         sides.move()
         report.add(Finding("words of 16, 4 and 1 bytes, and views: every byte is right"))
@@ -50,6 +51,7 @@ def on_one_host(report: Report, prefill: Asked, decode: Asked, timed: bool) -> N
             report.add(Finding(f"{name}: {RIGHT}"))
             if clock is not None:
                 clock.time(path, provider)
+    _try_outbox(report, sides, clock)
     if device == "cuda":
         if timed:
             _time_registration(report, sides, sharers=1 + (sides.hosts[0]["ranks"][0]["gpu"] == sides.hosts[1]["ranks"][0]["gpu"]))
@@ -83,6 +85,22 @@ def between_hosts(report: Report, prefill: Asked, decode: Asked, timed: bool) ->
         if timed and hosts[0]["program"] == hosts[1]["program"]:  # an older release lacks this step
             _time_registration(report, sides, sharers=1)
         links.attempt(report, sides, timed, one_host=False)
+
+
+def _try_outbox(report: Report, sides: Sides, clock: _Clock | None) -> None:
+    name = host_outbox.NAME
+    report.progress(name)
+    sides.both("allow_outbox", allowed=True)
+    try:
+        host_outbox.check(sides)
+        report.add(Finding(f"{name}: {RIGHT}"))
+        if clock is not None:
+            clock.time_outbox()
+    except Unavailable as why:  # servers then keep the copy, and fail no request
+        report.add(Finding(f"{name}: not available", why.detail))
+    except Wrong as wrong:
+        report.add(Finding(f"{name}: {wrong.text}; give the servers KVFERRY_HOST_OUTBOX=0", wrong.detail, "failure"))
+    sides.both("allow_outbox", allowed=False)
 
 
 def _time_registration(report: Report, sides: Sides, sharers: int) -> None:
@@ -131,16 +149,23 @@ class _Clock:
             _time_sums(report, sides)
 
     def time(self, path: str, provider: str) -> None:
-        sides, name = self._sides, f"{path} by {provider}"
-        with sides.trial(Way(path, provider), self._load):
+        parts = {"copies out": self._copies[0], "copies in": self._copies[1]} if path == "ring" else {}
+        if rate := self._provider(provider):
+            parts[f"{provider} between host memory"] = rate
+        self._time(f"{path} by {provider}", self._sides.trial(Way(path, provider), self._load), parts)
+
+    def time_outbox(self) -> None:
+        parts = {"copies out": self._copies[0], "copies in": self._copies[1]}
+        self._time(host_outbox.NAME, host_outbox.trial(self._sides, self._load), parts)
+
+    def _time(self, name: str, trial: contextlib.AbstractContextManager[None], parts: dict[str, float]) -> None:
+        sides = self._sides
+        with trial:
             name += "" if sides.verified else " without sums"
             sides.move()
             alone = sides.move(timed=True)
             busy = sides.move(timed=True, beside=True) if self._on_gpu else None
             moved = verdicts.moved_caches(self._reading, sides.in_turn("read")) if self._on_gpu else []
-        parts = {"copies out": self._copies[0], "copies in": self._copies[1]} if path == "ring" else {}
-        if rate := self._provider(provider):
-            parts[f"{provider} between host memory"] = rate
         self._report.add(Finding(f"{name}, {verdicts.alone(alone.gb_per_s, parts)}"))
         if busy is not None:
             self._report.add(Finding(f"{name}, {verdicts.beside(busy.gb_per_s, busy.products, self._products)}"))

@@ -160,7 +160,7 @@ def on_one_host(lab: Workplace) -> str:
     assert code == 0 and "WARNING" not in output and "leaves out the cards" not in output, output
     wanted = [f"{rank}: copies by Triton, pinned yes, sums yes, exported yes" for rank in ("prefill GPU 0", "decode GPU 1")]
     wanted += ["nearest card 1: mlx5_1:1", "and views: every byte is right", "prefill attaches ", "decode attaches ", "the sums alone, at "]
-    for way in "direct by verbs", "ring by verbs", "ring by shm", "ring by tcp":
+    for way in "direct by verbs", "ring by verbs", "ring by shm", "ring by tcp", "ring by shm through an outbox":
         wanted += [f"{way}: {RIGHT}", f"{way}, alone: ", f"{way}, beside matrix products: ", f"{way.split()[-1]} between host memory "]
     for path in "peer", "fabric":
         wanted += [
