@@ -29,6 +29,7 @@ def _outboxes(name: str) -> str:
 
 BY_PEER = _outboxes("a_room_goes_from_gpu_to_gpu_and_the_outbox_ends_with_prefill[peer]")
 UNMAPPING = _outboxes("an_unmapping_follows_the_open_copies_and_holds_up_nothing")
+HOST_PROBE = "test_host_outbox.py::test_an_outbox_has_its_probe_when_it_is_answered"
 ZEROING = "test_rooms.py::test_the_zeroing_of_the_buffer_does_not_overwrite_a_copy"
 # Without its waits the native thread fails the proof at attach, and torch copies.
 PROOF, BY_TORCH = "test_sums.py::test_sums_follow_the_formula[short rows]", "mover='torch'"
@@ -102,8 +103,10 @@ MUTANTS = [
            _copier("any_thread_exports_tensors_of_any_size"), "invalid device context"),
     Mutant("spare-on-first-device", "device/gpu.py", "with torch.cuda.device(device):", "if True:",
            _copier("any_thread_allocates_on_the_device_that_it_names"), CONTEXTS),
-    Mutant("probe-on-default-stream", OUTBOXES, "self._thread.queue", "0", _outboxes("an_outbox_has_its_probe_when_it_is_answered"),
-           "other bytes"),
+    Mutant("probe-on-default-stream", OUTBOXES, "gpu.copy(target, source, limits.PROBE_BYTES, self._thread.queue)",
+           "gpu.copy(target, source, limits.PROBE_BYTES, 0)", _outboxes("an_outbox_has_its_probe_when_it_is_answered"), "other bytes"),
+    Mutant("host-probe-on-default-stream", OUTBOXES, "(self._device, target, source, limits.PROBE_BYTES, self._thread.queue)",
+           "(self._device, target, source, limits.PROBE_BYTES, 0)", HOST_PROBE, "other bytes"),
     Mutant("outbox-on-first-device", "device/sharing.py", "Nvidia(gpu.indexed(device).index)", "Nvidia(0)", BY_PEER, "invalid argument"),
     Mutant("mapping-among-orders", OUTBOXES, "self._thread.put(Copy(begin, end))", "begin(); self._thread.put(Copy(lambda: None, end))",
            _outboxes("orders_do_not_wait_for_a_mapping_that_hangs"), "does not come true"),

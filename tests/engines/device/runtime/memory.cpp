@@ -126,6 +126,7 @@ cudaError_t cudaFreeHost(void* pointer) { return free_later(__func__, pointer, K
 cudaError_t cudaHostRegister(void* pointer, size_t length, unsigned) {
   Lock lock = enter();
   if (cudaError_t error = check_unsafe(__func__)) return error;
+  if (int error = injected(lock, __func__)) return fail(cudaError_t(error));
   uintptr_t address = uintptr_t(pointer);
   auto next = state().allocations.lower_bound(address);
   if (is_amd() && next != state().allocations.end() && next->first == address) return cudaSuccess;  // HIP does not check
@@ -139,6 +140,7 @@ cudaError_t cudaHostRegister(void* pointer, size_t length, unsigned) {
 cudaError_t cudaHostUnregister(void* pointer) {
   Lock lock = enter();
   if (cudaError_t error = check_unsafe(__func__)) return error;
+  if (int error = injected(lock, __func__)) return fail(cudaError_t(error));
   for (int device = 0; device < DEVICES; device++) wait_for_device(lock, device);
   auto found = state().allocations.find(uintptr_t(pointer));
   if (found == state().allocations.end() || found->second.kind != Kind::REGISTERED) return fail(cudaErrorHostMemoryNotRegistered);

@@ -48,6 +48,13 @@ def mixed_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
 
 
 @pytest.fixture(scope="session")
+def ring_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
+    """They have the default paths, and `pairs` can ask them."""
+    with with_paths(tmp_path_factory.mktemp("ring"), "direct,ring") as found:
+        yield found
+
+
+@pytest.fixture(scope="session")
 def direct_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
     with on_the_software_fabric(tmp_path_factory.mktemp("direct")) as found:
         yield found

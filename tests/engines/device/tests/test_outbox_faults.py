@@ -138,7 +138,7 @@ def test_a_link_that_is_not_used_is_named_and_logged_once(tmp_path: Path) -> Non
     hint = 'peer is not in the setting paths of both nodes; try it first with "python -m kvferry.selftest --device cuda"'
     with with_paths(tmp_path, "direct,ring") as nodes:
         request = stays_on_the_ring(nodes, hint)
-        assert not any(side.engine._link._ring._outboxes for side in (request.prefill, request.decode))
+        assert not any("shareable" in name for name in open_files(os.getpid()))
         attach_again(request.prefill)
         until(lambda: all(log_of(nodes, role).count("path of a pair") > 1 for role in DEVICES))
         for role in DEVICES:

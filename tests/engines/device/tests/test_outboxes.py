@@ -80,8 +80,8 @@ class Orders:
         self.node = LocalNode(self.ring.cache)
         self.node.socket.settimeout(PATIENCE_S)
 
-    def make(self, number: int) -> Any:
-        self.ring.map(ToEngine(map={"id": number}).map, None, self.node.connection)
+    def make(self, number: int, host: bool = False) -> Any:
+        self.ring.map(ToEngine(map={"id": number, "host": host}).map, None, self.node.connection)
         return self.node.receive().mapped.outbox
 
     def put(self, page: int, outbox: int, offset: int, scatter: bool = False, units: int = 1) -> None:

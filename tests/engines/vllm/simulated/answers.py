@@ -6,7 +6,7 @@ import secrets
 from functools import partial
 
 from ... import tiny
-from ...device import efa, mnnvl, peer
+from ...device import efa, host_outbox, mnnvl, peer
 from ...fault import build_without_copying, in_place_of
 from ...lab import ROOT
 from .. import multi, routers
@@ -44,6 +44,24 @@ def two_to_one(lab: Lab) -> str:
     """Two ranks, each with a GPU of its own, send to one."""
     prefill = lab.roomy_role("llama", tensor_parallel=2, options=("--disable-custom-all-reduce",))
     return _through_router(lab, "llama", lab.pair(prefill, lab.roomy_role("llama")))
+
+
+def by_host_outbox(lab: Lab) -> str:
+    """With the default settings, decode reads prefill's outbox in host memory."""
+    servers = lab.tiny_pair()
+    return host_outbox.partners(lambda _: serve_new(lab, servers), 1, [servers.decode])
+
+
+def partners(lab: Lab) -> str:
+    """Two ranks of prefill send to two decode servers of their host, and to a remote one."""
+    two = lab.roomy_role("llama", tensor_parallel=2, options=("--disable-custom-all-reduce",))
+    near, far = lab.roomy_role("llama"), lab.roomy_role("llama", environment=host_outbox.REMOTE)
+    prefill, first, second, remote = lab.servers("", two, near, near, far)
+    try:
+        return host_outbox.partners(lambda decode: serve_new(lab, Pair(prefill, decode)), 2, [first, second], [remote])
+    finally:
+        lab.retire(second)
+        lab.retire(remote)
 
 
 def microbatches(lab: Lab) -> str:
