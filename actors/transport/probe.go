@@ -8,7 +8,6 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/actors"
-	"kvferry/internal/paths"
 	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/pairing"
@@ -47,7 +46,7 @@ func (a *Actor) carryProbe(c actor.Context, effect ring.Effect) {
 		if e.Pause > 0 {
 			why = fmt.Sprintf("%s; it is tried again after %v", e.Why, e.Pause)
 		}
-		a.env.Log.Warn(a.wayOf(e)+" has failed", append(pair, zap.String("why", why))...)
+		a.env.Log.Warn(wayOf(e)+" has failed", append(pair, zap.String("why", why))...)
 		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To, Failure: why, Code: e.Code, Outbox: e.Outbox})
 	case ring.Reprobe:
 		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To, Outbox: e.Outbox})
@@ -57,14 +56,14 @@ func (a *Actor) carryProbe(c actor.Context, effect ring.Effect) {
 }
 
 // wayOf names what has failed.
-func (a *Actor) wayOf(e ring.Probed) string {
-	switch r := a.rings.owners[e.From]; {
-	case !e.Outbox:
-		return "the direct path"
-	case r != nil && paths.Read(r.regions).Outbox() == "":
+func wayOf(e ring.Probed) string {
+	switch {
+	case e.Host:
 		return "the outbox in host memory"
+	case e.Outbox:
+		return "the path from GPU to GPU"
 	}
-	return "the path from GPU to GPU"
+	return "the direct path"
 }
 
 func (a *Actor) toRegistry(c actor.Context, m any) {

@@ -162,6 +162,7 @@ type (
 	Probed struct {
 		From, To messages.Engine
 		Outbox   bool // it is not the direct path that has failed, but the outbox; without To, for all pairs
+		Host     bool // that outbox lies in host memory
 		Intact   bool
 		Why      string        // not
 		Code     string        // of Why, if it has one

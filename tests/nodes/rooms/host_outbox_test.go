@@ -60,6 +60,11 @@ func (l *local) takes(copied string) {
 	if read := l.read.Load() - before; (read > 0) != (copied == "") {
 		l.t.Errorf("decode has read %d bytes of an outbox, want some only if %q is empty", read, copied)
 	}
+	l.shown(copied)
+}
+
+func (l *local) shown(copied string) {
+	l.t.Helper()
 	l.uses("shm", "ready", "ring", "")
 	for _, n := range l.Nodes {
 		s, _ := n.Status(l.Cluster.Ctx(time.Second))
@@ -164,6 +169,10 @@ func TestADriverThatDoesNotPinLeavesThePairOnTheCopyForAPause(t *testing.T) {
 					time.Sleep(10 * time.Second)
 				}
 				l.takes(c.why + "; it is tried again after 10s")
+				if !c.hangs {
+					time.Sleep(time.Hour)
+					l.shown(c.why)
+				}
 				close(driver.mended)
 				time.Sleep(10 * time.Second)
 				l.settle()
@@ -171,6 +180,36 @@ func TestADriverThatDoesNotPinLeavesThePairOnTheCopyForAPause(t *testing.T) {
 				l.holds(1, 1)
 				l.AtRest()
 			})
+		})
+	}
+}
+
+func TestPrefillMakesNoOutboxInHostMemoryAfterItsPartnerHasGone(t *testing.T) {
+	for _, refuses := range []bool{false, true} {
+		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			l, frozen, resumed := newLocal(w), make(chan struct{}), make(chan struct{})
+			l.prefill.Driver = func(engine.Map) error {
+				l.made.Add(1)
+				return map[bool]error{true: errors.New("error 801")}[refuses]
+			}
+			l.decode.Copying = func([]byte) {
+				if l.damages.Swap(false) {
+					close(frozen)
+					<-resumed
+				}
+			}
+			l.start(w, harness.Ring).settle()
+			if !refuses { // decode dies with a twin
+				l.damages.Store(true)
+				go l.SendTo(l.ask())
+				<-frozen
+			}
+			w.Crash(l.Nodes[1])
+			time.Sleep(time.Hour)
+			close(resumed)
+			if made, held := l.made.Load(), l.Prefill[0].Outboxes(); made != 1 || held != 0 {
+				t.Errorf("prefill has been told to make %d outboxes and holds %d, want 1 and 0", made, held)
+			}
 		})
 	}
 }
