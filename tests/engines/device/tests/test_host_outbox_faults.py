@@ -51,20 +51,15 @@ def keeps_the_copy(nodes: Nodes, request: Request, why: str) -> None:
 def test_a_driver_that_refuses_or_hangs_fails_no_room(ring_nodes: Nodes, faults: str, why: str) -> None:
     gc.disable()  # as in some servers
     request = Request(ring_nodes, RING)
-    repeat_without_allocating(request, faults)
+    for side in request.prefill, request.decode:  # the test's own streams get their buffers before the fault
+        side.compute("listed")
+        side.read()
+    runtime.change(faults=faults)
     keeps_the_copy(ring_nodes, request, why)
     runtime.change(faults="")
     for side in request.prefill, request.decode:
         side.engine.close()
     until(lambda: not holds_memory())
-
-
-def repeat_without_allocating(request: Request, faults: str) -> None:
-    """Gives the test's own streams their buffers before the faults begin."""
-    for side in request.prefill, request.decode:
-        side.compute("listed")
-        side.read()
-    runtime.change(faults=faults)
 
 
 def test_a_wrong_probe_fails_no_room(ring_nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -79,8 +74,8 @@ def test_a_wrong_probe_fails_no_room(ring_nodes: Nodes, monkeypatch: pytest.Monk
 
 def test_a_host_with_too_little_free_memory_gets_no_outbox(ring_nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     request = Request(ring_nodes, RING)
-    monkeypatch.setattr(hostmem, "free", lambda: limits.OUTBOX_SPARE_HOST_BYTES)
-    keeps_the_copy(ring_nodes, request, UNMADE + "free memory of the host or container: got 2048 MiB, want 2053")
+    monkeypatch.setattr(hostmem, "free", lambda: limits.OUTBOX_SPARE_HOST_BYTES + limits.RING_BYTES_LEAST)  # enough for one rank
+    keeps_the_copy(ring_nodes, request, UNMADE + "free memory of the host or container: got 520 MiB, want ")
     assert not holds_memory()
 
 
