@@ -52,6 +52,17 @@ type checkJSON struct {
 	Unchecked  []string       `json:"unchecked,omitempty"` // only with --engine
 }
 
+// checkOfDeployments ends the help topic on deployments.
+const checkOfDeployments = `"kvferry check" warns if two deployments fit, but have:
+  - a component that only one side has
+  - an incomplete last row that is not sent
+  - copies smaller than 512 bytes
+  - writers that send much more than the others
+  - two page sizes of which neither divides the other
+
+Its output covers the first data-parallel rank of each side. If several ranks hold the same
+data, the receiver's position or the room number selects the writer. The output shows room 0.`
+
 func newCheckCommand() *cobra.Command {
 	var f deploymentFlags
 	var servers serverFlags
@@ -65,22 +76,12 @@ either. If they do not, it lists every reason.
 
 With --prefill and --decode, check judges only the geometry of two caches, whatever engine
 holds them. If they fit, it lists the writers of each decode rank and what they send.
-
 ` + deploymentHelp + `
-
-For such deployments, check also warns about:
-  - a component that only one side has
-  - an incomplete last row that is not sent
-  - copies smaller than 512 bytes
-  - writers that send much more than the others
-  - two page sizes of which neither divides the other
-
-The output covers the first data-parallel rank of each side. If several ranks hold the same
-data, the receiver's position or the room number selects the writer. The output shows room 0.
 
 Exit codes: 0 if the deployments work together; 1 if either is malformed; 2 if both are
 well-formed but cannot work.`,
-		Example: `  kvferry check --engine sglang --model deepseek-r1 --prefill-flags='--tp 8' --decode-flags='--tp 16 --dp 16 --enable-dp-attention'
+		Example: `  kvferry check --engine vllm --model qwen3-32b --prefill-flags='-tp 2' --decode-flags='-tp 4'
+  kvferry check --engine sglang --model deepseek-r1 --prefill-flags='--tp 8' --decode-flags='--tp 16 --dp 16 --enable-dp-attention'
   kvferry check --prefill prefill.yaml --decode decode.yaml
   kvferry check --model llama-3.1-70b --prefill tp=2,pp=2,page=16 --decode tp=4,page=64,layout=hnd
   kvferry check --model deepseek-v3 --prefill tp=8 --decode prod.yaml -o json`,

@@ -342,6 +342,18 @@ func TestHelpHasExamples(t *testing.T) {
 	}
 }
 
+func TestOnlyTheHelpTopicHasTheFormatOfDeployments(t *testing.T) {
+	const field, topic = "page_tokens:", "kvferry help deployments"
+	if code, stdout, _ := kvferry("help", "deployments"); code != 0 || !strings.Contains(stdout, field) {
+		t.Errorf("%s: got exit code %d and\n%s\nwant 0 and %q", topic, code, stdout, field)
+	}
+	for _, command := range []string{"check", "demo", "plan", "bench plan"} {
+		if _, stdout, _ := kvferry(strings.Fields(command + " --help")...); strings.Contains(stdout, field) || !strings.Contains(stdout, topic) {
+			t.Errorf("%s --help: got\n%s\nwant %q in place of the format", command, stdout, topic)
+		}
+	}
+}
+
 func TestNoRowTokensDividesTheSampleLength(t *testing.T) {
 	for rowTokens := 2; rowTokens <= 1<<16; rowTokens++ {
 		if sampleLength%rowTokens == 0 {

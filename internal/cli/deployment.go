@@ -20,7 +20,15 @@ type deploymentFlags struct {
 	output                 output
 }
 
-const deploymentHelp = `A deployment is a YAML or JSON file, a short form, or a published example.
+const deploymentHelp = `A deployment is a file, or a short form such as tp=2,page=16: see "kvferry help deployments".`
+
+// newDeploymentsTopic returns a command that only has help.
+func newDeploymentsTopic() *cobra.Command {
+	return &cobra.Command{Use: "deployments", Short: "The format of deployment files and short forms", Long: deploymentsTopic}
+}
+
+const deploymentsTopic = `The commands check, plan, demo and bench plan take deployments in --prefill and --decode.
+A deployment is a YAML or JSON file, a short form, or a published example.
 
 A file looks like this:
 
@@ -72,7 +80,9 @@ The defaults are tp=1, pp=1, dp=1 and layout=nhd; dtype and page depend on the m
 Without engine=, dcp=8 means cp=8,cp_split=tokens.
 
 --example takes the model and both sides from a published deployment. "kvferry models"
-lists the models and the examples. docs/kv.md explains every field.`
+lists the models and the examples. docs/kv.md explains every field.
+
+` + checkOfDeployments
 
 // add registers the flags. The current values of f become their defaults.
 func (f *deploymentFlags) add(c *cobra.Command) {
