@@ -84,7 +84,7 @@ def looped(lab: Lab) -> str:
     """An engine with both roles continues its own caches, also after it has let go of its memory, as for an update of the weights."""
     found = lab.program("engines.vllm.simulated.looped", str(lab.scratch()), TMPDIR=str(lab.scratch())).split()
     assert found == ["right"] * 4, f"want right answers, got {found}"
-    return "all answers are right, and both roles together pin at most 256 MiB"
+    return "all answers are right, and both roles together pin no more than one ring and half an outbox"
 
 
 def control(lab: Lab) -> str:

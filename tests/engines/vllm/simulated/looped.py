@@ -23,6 +23,7 @@ from ..servers import KVFERRY
 from ..tiny_pairs import wait
 from .lab import ROWS, SETTINGS, SHARE
 
+RINGS_BYTES, OUTBOX_BYTES = 256 << 20, 96 << 20
 _attach = Engine.attach
 
 
@@ -72,7 +73,7 @@ def main(folder: Path) -> None:
         pinned = runtime.totals(0)[2]
         exports = [one for each in connector._worker._engines() for one in each._link._files]
         assert bool(exports) != peer.is_chosen(), f"got {len(exports)} exports, want some unless the server has only the path peer"
-        assert pinned <= 256 << 20, f"both roles have pinned {pinned} bytes"
+        assert pinned <= RINGS_BYTES + 2 * OUTBOX_BYTES, f"both roles have pinned {pinned} bytes"  # each maps the outbox
         connector.unregister_kv_caches()  # as before vLLM takes the cache's memory away
         assert all(one.fd < 0 for one in exports), "an export would keep the memory"
         if exports:  # otherwise the rank stays attached
