@@ -9,15 +9,18 @@ import threading
 import time
 import traceback
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import advice
 from cluster import Cluster, Node, processes, start, until
 from faults import FAULTS
 from fleets import FLEETS, engines, ranks_with_both_roles
 
 RULES = Path(__file__).parents[2] / "examples/monitoring/alerts.yml"
-# What every window and every `for` of the rules is divided by. A window must still span several reconnections of a link.
-FASTER = {"[": 10, "for: ": 20}
+MANUAL = Path(__file__).parents[2] / "docs/troubleshooting.md"
+# What every window, offset and `for` of the rules is divided by. A window must still span several reconnections of a link.
+FASTER = {"[": 10, "offset ": 10, "for: ": 20}
 # A scrape of a stuck node takes 2 s.
 SCRAPE_S = 3
 # Longer than the longest `for`, so that every rule has had the time to fire.
@@ -32,11 +35,11 @@ def shrunk(rules):
     def divide(match):
         return f"{match[1]}{int(match[2]) * {'s': 1000, 'm': 60_000}[match[3]] // FASTER[match[1]]}ms"
 
-    return re.sub(r"(\[|for: )(\d+)([sm])\b", divide, rules)
+    return re.sub(r"(\[|offset |for: )(\d+)([sm])\b", divide, rules)
 
 
-def job_of(alert):
-    return "kvferry" if alert == "KVFerryNodeDown" else alert  # that rule names its job
+def job_of(fault):
+    return "kvferry" if "KVFerryNodeDown" in FAULTS[fault].alerts else fault  # that rule names its job
 
 
 def ask(path):
@@ -48,6 +51,15 @@ def firing(severity=".*"):
     """Returns the alerts that have ever fired, with their jobs."""
     series = ask(f'query?query=count_over_time(ALERTS{{alertstate="firing",severity=~"{severity}"}}[1h])')["result"]
     return {(one["metric"]["alertname"], one["metric"]["job"]) for one in series}
+
+
+def await_alerts(job, condition):
+    """Waits until condition is true of the set of alerts that fire for a job."""
+    end = time.monotonic() + FIRING_S
+    query = f'query?query=ALERTS{{alertstate="firing",job="{job}"}}'
+    while not condition(now := {one["metric"]["alertname"] for one in ask(query)["result"]}):
+        assert time.monotonic() < end, f"after {FIRING_S} s, the alerts of {job} are {now}"
+        time.sleep(2)
 
 
 def scraped():
@@ -72,20 +84,25 @@ def start_prometheus(folder, jobs):
     until(lambda: scraped() == sum(map(len, jobs.values())))
 
 
-def repeat(action, cluster, once, over):
-    """Runs an action on a thread, once or until over() is true."""
+def repeat(action, cluster, once):
+    """Runs an action on a thread, once or again and again. Returns a function that ends the repeats and waits for the thread."""
+    over = threading.Event()
 
     def run():
         try:
             action(cluster)
-            while not once and not over():
-                time.sleep(0.5)
+            while not once and not over.wait(0.5):
                 action(cluster)
         except Exception:
-            if not over():
-                errors.append(traceback.format_exc())
+            errors.append(traceback.format_exc())
 
-    threading.Thread(target=run, daemon=True).start()
+    def end():
+        over.set()
+        thread.join()
+
+    thread = threading.Thread(target=run, daemon=True)
+    thread.start()
+    return end
 
 
 def rollout(c):
@@ -119,34 +136,47 @@ def check_fleets(folder):
     stop_all()
 
 
-def check_faults(folder):
-    alerts = re.findall(r"alert: (\w+)", RULES.read_text())
-    assert sorted(alerts) == sorted(FAULTS), f"want one fault for each rule: {set(alerts) ^ set(FAULTS)}"
-    clusters = {job_of(alert): Cluster(folder, alert, **options) for alert, (_, _, options) in FAULTS.items()}
-    clusters[ROLLOUT] = Cluster(folder, ROLLOUT)
-    start_prometheus(folder, {job: [c.p, c.d] for job, c in clusters.items()})
+def endure(name, c):
+    """Makes a fault, waits for its alerts and follows their advice. Then a request must complete, and the alerts must end."""
+    fault, began = FAULTS[name], time.monotonic()
+    try:
+        c.end_fault = repeat(fault.action, c, fault.once)
+        await_alerts(job_of(name), lambda now: now >= set(fault.alerts))
+        fired = time.monotonic()
+        getattr(advice, name)(c)
+        assert (room := c.request()).state.name == "COMPLETE", f"a request after the advice: {room.cause}"
+        await_alerts(job_of(name), lambda now: not now)
+        raised = ", ".join(sorted(alert for alert, job in firing() if job == job_of(name)))
+        print(f"{name}: {raised} after {fired - began:.0f} s, and none {time.monotonic() - fired:.0f} s later\n", end="", flush=True)
+    except Exception:
+        errors.append(f"{name}: {traceback.format_exc()}")
 
-    print(f"{len(clusters)} healthy clusters serve requests for {HEALTHY_S} s", flush=True)
-    fired, end = set(), time.monotonic() + HEALTHY_S
-    repeat(rollout, clusters.pop(ROLLOUT), False, lambda: len(fired) == len(alerts))
+
+def check_faults(folder):
+    alerts = set(re.findall(r"alert: (\w+)", RULES.read_text()))
+    covered = {alert for fault in FAULTS.values() for alert in fault.alerts}
+    assert alerts == covered, f"want a fault for each rule: {alerts ^ covered}"
+    clusters = {name: Cluster(folder, name, **fault.options) for name, fault in FAULTS.items()}
+    rolling = Cluster(folder, ROLLOUT)
+    start_prometheus(folder, {ROLLOUT: [rolling.p, rolling.d]} | {job_of(name): [c.p, c.d] for name, c in clusters.items()})
+
+    print(f"{len(clusters) + 1} healthy clusters serve requests for {HEALTHY_S} s", flush=True)
+    end, end_rollout = time.monotonic() + HEALTHY_S, repeat(rollout, rolling, once=False)
     while time.monotonic() < end:
-        for job, c in clusters.items():
-            assert (room := c.request()).state.name == "COMPLETE", f"{job}: {room.cause}"
+        for name, c in clusters.items():
+            assert (room := c.request()).state.name == "COMPLETE", f"{name}: {room.cause}"
         time.sleep(1)
     assert not firing(), f"healthy clusters raise {firing()}"
 
-    began = time.monotonic()
-    for alert, (action, once, _) in FAULTS.items():
-        repeat(action, clusters[job_of(alert)], once, lambda alert=alert: alert in fired)
-    while len(fired) < len(alerts) and not errors and time.monotonic() < began + FIRING_S:
-        for alert in sorted({alert for alert, job in firing() if job == job_of(alert)} - fired):
-            print(f"{alert} fires after {time.monotonic() - began:.0f} s: {FAULTS[alert][0].__name__.replace('_', ' ')}", flush=True)
-            fired.add(alert)
-        time.sleep(1)
+    with ThreadPoolExecutor(len(clusters)) as pool:
+        pool.map(endure, clusters, clusters.values())
+    end_rollout()
     assert not errors, "\n".join(errors)
-    assert fired == set(alerts), f"silent after {FIRING_S} s: {sorted(set(alerts) - fired)}"
     assert not (raised := [alert for alert, job in firing() if job == ROLLOUT]), f"a rollout raises {raised}"
-    print(f"all {len(alerts)} rules have fired, and a rollout has raised none")
+    for alert, text in re.findall(r"^### (KVFerry\w+)$(.*?)(?=^#|\Z)", MANUAL.read_text(), re.MULTILINE | re.DOTALL):
+        run = {command for name, c in clusters.items() if alert in FAULTS[name].alerts for command in c.commands}
+        assert not (missing := set(re.findall(r"`kvferry (\w+)", text)) - run), f"advice.py does not run {missing} for {alert}"
+    print(f"all {len(alerts)} rules have fired and their advice has ended them, and a rollout has raised none")
 
 
 errors = []

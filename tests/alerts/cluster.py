@@ -53,12 +53,17 @@ class Node:
             self.reader = start(["cat"], stdin=read, stdout=log)
         if embedded or cards:
             command = [folder / "embedded", *[f"-card=127.0.0.1:{self.port + 3}"] * cards, name, bind, self.http, self.socket, *joins]
-        self.process = start(command, stderr=self.pipe)
+        self.command = command
+        self.start()
+
+    def start(self):
+        self.process = start(self.command, stderr=self.pipe)
 
 
 class Cluster:
     def __init__(self, folder, name, flags=(), embedded=False, cards=False, head_bytes=256):
         self.folder = folder
+        self.commands = set()  # that `shows` has run
         self.p = Node(folder, f"{name}-p", flags=flags, cards=cards)
         self.d = Node(folder, f"{name}-d", self.p, flags, embedded, cards)
         self.prefill = attach(self.p.socket, "prefill", "p", head_bytes)
@@ -67,6 +72,17 @@ class Cluster:
 
     def await_pair(self, decode):
         until(lambda: (pair := self.prefill.pairs.get(decode)) and pair.ready)
+
+    def shows(self, command, *texts, node=None, codes=(0,)):
+        """Runs a command of kvferry, by default at prefill's node. Checks its exit code, and that it prints each of the texts."""
+        words = command.split()
+        self.commands.add(words[0])
+        run = subprocess.run([program.path(), *words, f"--address={(node or self.p).http}"], capture_output=True, text=True, timeout=120)
+        printed = " ".join(run.stdout.split())
+        assert run.returncode in codes and all(text in printed for text in texts), (
+            f"kvferry {command}: want {texts} and an exit code in {codes}, got {run.returncode}:\n{run.stdout}{run.stderr}"
+        )
+        return printed
 
     def server(self, instance, node=None):
         """Starts a further decode server in a process of its own. It exits at the end of its input."""

@@ -1,4 +1,4 @@
-"""One fault for each alert. Each has a cluster of its own, and unless it lasts, it is repeated until its alert fires."""
+"""At least one fault for each alert. Each has a cluster of its own, and unless it lasts, it is repeated until its advice ends it."""
 
 import contextlib
 import os
@@ -7,17 +7,20 @@ import signal
 import socket
 import subprocess
 import time
+from collections import namedtuple
 
 from cluster import PAGES, TOKENS, attach, caches, until
 
 from kvferry import Pages, Size, State
 
-FAULTS = {}  # by alert: the function, whether once is enough, and the options of its cluster
+Fault = namedtuple("Fault", "action alerts once options")  # the options are those of its cluster
+FAULTS = {}  # by the name of the action
+FULL_LINK_ALERTS = "KVFerryTransfersFailing", "KVFerryLinkDead", "KVFerryNoCachesArrive", "KVFerryUnexpectedTraffic"
 
 
-def fault(alert, once=False, **options):
+def fault(*alerts, once=False, **options):
     def register(function):
-        FAULTS[alert] = function, once, options
+        FAULTS[function.__name__] = Fault(function, alerts, once, options)
         return function
 
     return register
@@ -27,6 +30,19 @@ def _filter(table, rule):
     """Adds a rule to the firewall of the test's own network namespace."""
     rules = f"table inet {table} {{ chain in {{ type filter hook input priority 0; {rule}; }}; }}"
     subprocess.run(["nft", "-f", "-"], input=rules, text=True, check=True)
+
+
+def unfilter(table):
+    subprocess.run(["nft", "delete", "table", "inet", table], check=True)
+
+
+def _throttle(nodes, mbit):
+    """Sends all packets between the nodes through one slow queue. HTTP and the other clusters pass beside it."""
+    lines = ["qdisc add dev lo root handle 1: htb", f"class add dev lo parent 1: classid 1:1 htb rate {mbit}mbit burst 128k cburst 128k"]
+    lines.append("qdisc add dev lo parent 1:1 bfifo limit 256k")
+    ends = [f"{end} {node.port + offset}" for node in nodes for offset in range(3) for end in ("sport", "dport")]
+    lines += [f"filter add dev lo parent 1: protocol ip prio 1 u32 match ip {end} 0xffff flowid 1:1" for end in ends]
+    subprocess.run(["tc", "-batch", "-"], input="\n".join(lines) + "\n", text=True, check=True)
 
 
 def _block_log(node):
@@ -61,9 +77,9 @@ def cards_cut_off(c):
 
 @fault("KVFerryServerSilent", once=True)
 def frozen_server(c):
-    server = c.server("frozen")
+    c.frozen = c.server("frozen")
     time.sleep(2)  # for its first sign of life
-    server.send_signal(signal.SIGSTOP)
+    c.frozen.send_signal(signal.SIGSTOP)
 
 
 @fault("KVFerryNodeStuck", once=True, embedded=True)
@@ -73,8 +89,7 @@ def blocked_logger(c):
     c.other = attach(c.p.socket, "prefill", "other")
 
 
-@fault("KVFerryNoCachesArrive")
-@fault("KVFerryRequestsMismatched")
+@fault("KVFerryNoCachesArrive", "KVFerryRequestsMismatched")
 def unlike_prompts(c):
     c.request(hash=b"b")
 
@@ -89,6 +104,19 @@ def prefill_restarts_during_requests(c):
     time.sleep(1)
     c.prefill = attach(c.p.socket, "prefill", "p")
     c.await_pair("d")
+
+
+@fault(*FULL_LINK_ALERTS, flags=["--providers=tcp"], head_bytes=256 << 10)
+def full_link(c):
+    """A cache takes 4 s on the link, and requests keep all pages in use. As in the engines, their limit is above `Standstill` (30 s)."""
+    if not hasattr(c, "rooms"):
+        c.rooms = {}  # by page
+        _throttle([c.p, c.d], mbit=8)
+    for page in range(PAGES):
+        if all(room.quiet for room in c.rooms.get(page, ())):
+            sent = c.send((page,), limit=35)
+            c.rooms[page] = sent, c.receive(sent, (page,), limit=35)
+            return
 
 
 @fault("KVFerryRequestsLate")
@@ -142,6 +170,7 @@ def sender_stopped_in_a_copy(c):
         c.decode.abort(received, "the client has left")
         time.sleep(1)
         if not received.quiet and received.state is State.FAILED:
+            c.quarantined = received
             return
         c.p.process.send_signal(signal.SIGCONT)
         until(lambda sent=sent, received=received: sent.quiet and received.quiet)
@@ -154,7 +183,7 @@ def data_connections_reset(c):
     sent = c.send()
     received = c.receive(sent)
     time.sleep(0.2)
-    subprocess.run(["nft", "delete", "table", "inet", "flap"], check=True)
+    unfilter("flap")
     until(lambda: sent.quiet and received.quiet)
 
 
@@ -172,8 +201,8 @@ def health_check_at_the_data_port(c):
 
 @fault("KVFerryBug", once=True)
 def engine_reports_more_tokens_than_the_prompt_has(c):
-    sent = c.send(computed=False)
-    c.prefill.chunk(sent, 2 * TOKENS, [Pages([0, 1])], last=True)
+    c.broken = c.send(computed=False)
+    c.prefill.chunk(c.broken, 2 * TOKENS, [Pages([0, 1])], last=True)
 
 
 @fault("KVFerryReportsLost", once=True)

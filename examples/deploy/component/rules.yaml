@@ -4,7 +4,7 @@ kind: PrometheusRule
 metadata:
   name: kvferry
 spec:
-  # docs/reference.md says what to do about each alert. Replace https://git.example.com/kvferry with the address of your copy.
+  # docs/troubleshooting.md says what to do about each alert. Replace https://git.example.com/kvferry with the address of your copy.
   groups:
     - name: kvferry
       rules:
@@ -15,8 +15,8 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: "Prometheus cannot scrape {{ $labels.instance }}."
-            runbook: docs/reference.md#kvferrynodedown
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrynodedown
+            runbook: docs/troubleshooting.md#kvferrynodedown
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferrynodedown
 
         # The other nodes count this, so it fires although the server's own node is gone.
         - alert: KVFerryServerLost
@@ -24,8 +24,8 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "A server has crashed or was cut off in the last 15 minutes."
-            runbook: docs/reference.md#kvferryserverlost
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryserverlost
+            runbook: docs/troubleshooting.md#kvferryserverlost
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferryserverlost
 
         # Servers may meet only at their next request, so having no partner is no fault by itself. It is one if requests fail,
         # or if the server has had requests and the job has no server of the other role left.
@@ -39,8 +39,8 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: "The server at {{ $labels.instance }} has no ready partner."
-            runbook: docs/reference.md#kvferrynopartner
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrynopartner
+            runbook: docs/troubleshooting.md#kvferrynopartner
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferrynopartner
 
         - alert: KVFerryServerSilent
           expr: max by (job, role, engine) (kvferry_engine_silent) > 0
@@ -48,8 +48,8 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: "A process of the {{ $labels.role }} server {{ $labels.engine }} is frozen."
-            runbook: docs/reference.md#kvferryserversilent
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryserversilent
+            runbook: docs/troubleshooting.md#kvferryserversilent
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferryserversilent
 
         - alert: KVFerryNodeStuck
           expr: kvferry_node_responsive == 0
@@ -57,8 +57,8 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: "The actors of {{ $labels.instance }} do not answer."
-            runbook: docs/reference.md#kvferrynodestuck
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrynodestuck
+            runbook: docs/troubleshooting.md#kvferrynodestuck
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferrynodestuck
 
         # The second half reads vLLM's own /metrics. It also counts the requests that the connector gives up without its node.
         - alert: KVFerryNoCachesArrive
@@ -70,9 +70,9 @@ spec:
           for: 1m
           labels: {severity: critical}
           annotations:
-            summary: "No request at {{ $labels.instance }} gets its KV cache. They fail, or decode computes each prompt."
-            runbook: docs/reference.md#kvferrynocachesarrive
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrynocachesarrive
+            summary: "No request at {{ $labels.instance }} gets its KV cache, because of a fault or a full link. They fail, or decode computes each prompt."
+            runbook: docs/troubleshooting.md#kvferrynocachesarrive
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferrynocachesarrive
 
         - alert: KVFerryTransfersFailing
           expr: |
@@ -81,9 +81,9 @@ spec:
           for: 10m
           labels: {severity: critical}
           annotations:
-            summary: "Over 1 % of rooms fail at {{ $labels.role }} because of the network, a stall or a peer."
-            runbook: docs/reference.md#kvferrytransfersfailing
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrytransfersfailing
+            summary: "Over 1 % of rooms fail at {{ $labels.role }} because of a full or broken link, a stall or a peer."
+            runbook: docs/troubleshooting.md#kvferrytransfersfailing
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferrytransfersfailing
 
         - alert: KVFerryRequestsLate
           expr: |
@@ -93,8 +93,8 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "Over 5 % of rooms expire at {{ $labels.role }} before data moves."
-            runbook: docs/reference.md#kvferryrequestslate
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryrequestslate
+            runbook: docs/troubleshooting.md#kvferryrequestslate
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferryrequestslate
 
         - alert: KVFerryOutOfCapacity
           expr: rate(kvferry_rank_failures_total{class="capacity"}[5m]) > 0
@@ -102,8 +102,8 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "Rooms fail on {{ $labels.instance }} because a pool or queue is full."
-            runbook: docs/reference.md#kvferryoutofcapacity
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryoutofcapacity
+            runbook: docs/troubleshooting.md#kvferryoutofcapacity
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferryoutofcapacity
 
         - alert: KVFerryRequestsMismatched
           expr: rate(kvferry_rank_failures_total{class="mismatch"}[5m]) > 0
@@ -111,8 +111,8 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "The two sides of rooms on {{ $labels.instance }} do not match."
-            runbook: docs/reference.md#kvferryrequestsmismatched
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryrequestsmismatched
+            runbook: docs/troubleshooting.md#kvferryrequestsmismatched
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferryrequestsmismatched
 
         - alert: KVFerryCacheCorrupt
           # The second line catches a difference before a node's first scrape.
@@ -122,8 +122,8 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: "A cache has arrived changed on {{ $labels.instance }}, by the path {{ $labels.path }}."
-            runbook: docs/reference.md#kvferrycachecorrupt
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrycachecorrupt
+            runbook: docs/troubleshooting.md#kvferrycachecorrupt
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferrycachecorrupt
 
         - alert: KVFerryPairNotReady
           expr: kvferry_pair_ready == 0 unless kvferry_pair_mismatched == 1
@@ -131,8 +131,8 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.prefill }} and {{ $labels.decode }} are not paired."
-            runbook: docs/reference.md#kvferrypairnotready
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrypairnotready
+            runbook: docs/troubleshooting.md#kvferrypairnotready
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferrypairnotready
 
         # Nodes that give up a link forget its pairs. If it loses only large packets, it even connects again, and only its requests show the fault.
         - alert: KVFerryLinkDead
@@ -142,9 +142,9 @@ spec:
           for: 15m
           labels: {severity: warning}
           annotations:
-            summary: "A link of {{ $labels.instance }} does not connect, or keeps failing requests."
-            runbook: docs/reference.md#kvferrylinkdead
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrylinkdead
+            summary: "A link of {{ $labels.instance }} does not connect, or is so full or faulty that requests keep failing."
+            runbook: docs/troubleshooting.md#kvferrylinkdead
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferrylinkdead
 
         - alert: KVFerrySlowPath
           expr: max by (job, prefill, decode) (kvferry_pair_fell_back) == 1
@@ -152,8 +152,8 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.prefill }} and {{ $labels.decode }} have fallen back from their fastest path."
-            runbook: docs/reference.md#kvferryslowpath
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryslowpath
+            runbook: docs/troubleshooting.md#kvferryslowpath
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferryslowpath
 
         - alert: KVFerryPagesQuarantined
           expr: kvferry_engine_quarantined_pages > 0
@@ -161,8 +161,8 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.engine }} cannot reuse the pages of failed rooms."
-            runbook: docs/reference.md#kvferrypagesquarantined
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrypagesquarantined
+            runbook: docs/troubleshooting.md#kvferrypagesquarantined
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferrypagesquarantined
 
         - alert: KVFerryLinksFlapping
           expr: increase(kvferry_fences_total[5m]) > 3
@@ -170,8 +170,8 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "Data connections of {{ $labels.instance }} keep being replaced."
-            runbook: docs/reference.md#kvferrylinksflapping
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrylinksflapping
+            runbook: docs/troubleshooting.md#kvferrylinksflapping
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferrylinksflapping
 
         - alert: KVFerryGossipUnhealthy
           expr: kvferry_gossip_health_score > 0
@@ -179,17 +179,17 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "Gossip probes of {{ $labels.instance }} go unanswered."
-            runbook: docs/reference.md#kvferrygossipunhealthy
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrygossipunhealthy
+            runbook: docs/troubleshooting.md#kvferrygossipunhealthy
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferrygossipunhealthy
 
         - alert: KVFerryUnexpectedTraffic
           expr: rate(kvferry_forged_messages_total[5m]) + rate(kvferry_refused_data_total[5m]) > 0
           for: 15m
           labels: {severity: warning}
           annotations:
-            summary: "{{ $labels.instance }} keeps refusing messages or data."
-            runbook: docs/reference.md#kvferryunexpectedtraffic
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryunexpectedtraffic
+            summary: "{{ $labels.instance }} keeps refusing messages or data, from a stranger or after timeouts on a full link."
+            runbook: docs/troubleshooting.md#kvferryunexpectedtraffic
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferryunexpectedtraffic
 
         - alert: KVFerryBug
           expr: |
@@ -198,13 +198,13 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "An actor crashed or the protocol was broken on {{ $labels.instance }}."
-            runbook: docs/reference.md#kvferrybug
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferrybug
+            runbook: docs/troubleshooting.md#kvferrybug
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferrybug
 
         - alert: KVFerryReportsLost
           expr: increase(kvferry_lost_log_lines_total[15m]) > 0 or increase(kvferry_lost_reports_total[15m]) > 0
           labels: {severity: warning}
           annotations:
             summary: "The log of {{ $labels.instance }} has blocked, and lines or reports of rooms were dropped."
-            runbook: docs/reference.md#kvferryreportslost
-            runbook_url: https://git.example.com/kvferry/docs/reference.md#kvferryreportslost
+            runbook: docs/troubleshooting.md#kvferryreportslost
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferryreportslost

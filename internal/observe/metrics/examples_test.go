@@ -21,6 +21,7 @@ import (
 const (
 	examples = "../../../examples/monitoring/"
 	manual   = "../../../docs/reference.md"
+	runbook  = "docs/troubleshooting.md"
 )
 
 var (
@@ -99,7 +100,10 @@ func read(t *testing.T, path string) string {
 type query struct {
 	Alert, Expr, Query string
 	Legend             string `yaml:"legendFormat"`
-	Annotations        struct{ Summary string }
+	Annotations        struct {
+		Summary, Runbook string
+		URL              string `yaml:"runbook_url"`
+	}
 }
 
 func queries(t *testing.T, name string) []query {
@@ -166,17 +170,32 @@ func TestTheCheckFindsEachKindOfWrongName(t *testing.T) {
 }
 
 func TestEachAlertHasAParagraphAndARuleTest(t *testing.T) {
-	alerts, page := queries(t, "alerts.yml"), read(t, manual)
+	alerts, page := queries(t, "alerts.yml"), read(t, "../../../"+runbook)
 	for _, a := range alerts {
+		if want := runbook + "#" + strings.ToLower(a.Alert); a.Annotations.Runbook != want || !strings.HasSuffix(a.Annotations.URL, "/"+want) {
+			t.Errorf("%s links to %s and %s, want %s", a.Alert, a.Annotations.Runbook, a.Annotations.URL, want)
+		}
 		if !regexp.MustCompile("### " + a.Alert + `\n\n\w`).MatchString(page) {
-			t.Errorf("%s has no paragraph in %s", a.Alert, manual)
+			t.Errorf("%s has no paragraph in %s", a.Alert, runbook)
 		}
 		if !strings.Contains(read(t, examples+"alerts_test.yml"), `labels: '{alertname="`+a.Alert+`"`) {
 			t.Errorf("%s fires in no rule test", a.Alert)
 		}
 	}
 	if got := strings.Count(page, "### KVFerry"); got != len(alerts) {
-		t.Errorf("%s describes %d alerts, want %d", manual, got, len(alerts))
+		t.Errorf("%s describes %d alerts, want %d", runbook, got, len(alerts))
+	}
+}
+
+// The rules of releases before 0.9.0 link to an anchor of the reference. Every forge makes one for a heading.
+func TestTheLinksOfDeployedRulesLeadToTheAdvice(t *testing.T) {
+	page := read(t, manual)
+	for _, name := range strings.Fields(`Bug CacheCorrupt GossipUnhealthy LinkDead LinksFlapping NoCachesArrive NoPartner NodeDown NodeStuck
+		OutOfCapacity PagesQuarantined PairNotReady ReportsLost RequestsLate RequestsMismatched ServerLost ServerSilent SlowPath
+		TransfersFailing UnexpectedTraffic`) {
+		if want := fmt.Sprintf("\n### [KVFerry%s](troubleshooting.md#kvferry%s)\n", name, strings.ToLower(name)); !strings.Contains(page, want) {
+			t.Errorf("%s lacks the heading %q", manual, want)
+		}
 	}
 }
 
