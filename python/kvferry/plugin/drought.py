@@ -19,7 +19,8 @@ _ADVICE = {
     "not-paired": "Run `kvferry pairs` on this host. If it lacks the prefill server, give all servers the same KVFERRY_GOSSIP_KEY_FILE, "
     "and let them listen on an address that the others reach",
     "prompt-differs": "Give both servers the same weights, adapters and tokenizer",
-    "expired": "Check that the router sends each request to a prefill server too, and look at that server's queue",
+    "expired": "If the link is too slow, send fewer requests at once. Otherwise check that the router sends each request to a prefill "
+    "server too, and look at that server's queue",
     "corrupt": "Caches arrive changed. Run `python -m kvferry.selftest` on both hosts, and look at their GPUs and cards",
     "no-node": "Look for the node's error earlier in this log",
 }
