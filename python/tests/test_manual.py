@@ -9,7 +9,7 @@ import pytest
 
 from kvferry import limits
 
-PAGE = (Path(__file__).parents[2] / "docs" / "failures.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs" / "timeouts.md").read_text()
 
 
 @pytest.mark.parametrize(

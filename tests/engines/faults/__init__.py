@@ -3,7 +3,7 @@
 The check pauses the network, drops one connection in silence, kills a server of each side, fills a decode server, and makes one hang.
 It also stops a server of each side that has a queue.
 It fails if a request is lost that no faulty server had, if an answer is wrong, or if an answer's cache has not arrived.
-It needs root and nft. docs/failures.md has its figures.
+It needs root and nft. docs/performance.md has its figures.
 
 The variable KVFERRY_TEST_FAULTS selects rows and backends, as in "pause-4 hung kvferry".
 """
