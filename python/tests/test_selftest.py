@@ -139,6 +139,30 @@ def test_a_cause_is_printed_but_stays_out_of_the_report(short_path, fault, text)
     assert text in report and CAUSE in output
 
 
+OTHER_SLOTS = """
+    from kvferry.client.connection import Connection
+    if "decode" in sys.orig_argv[-1]:
+        import ctypes
+        other, usual = ctypes.create_string_buffer(8 << 20), Connection.map
+        Connection.map = lambda self, outbox, address, length: usual(self, outbox, ctypes.addressof(other), length)
+"""
+
+
+@pytest.mark.parametrize(
+    ("fault", "variable", "code", "line"),
+    [
+        (OTHER_SLOTS, "1", 1, "FAILED: ring by shm through an outbox: .*; give the servers KVFERRY_HOST_OUTBOX=0"),
+        (OTHER_SLOTS, "0", 0, "through an outbox: not tried, because KVFERRY_HOST_OUTBOX is 0"),
+        ("limits.OUTBOX_SPARE_HOST_BYTES = 1 << 60", "", 0, "through an outbox: not available"),
+    ],
+    ids=["wrong bytes", "turned off", "no memory"],
+)
+@pytest.mark.long
+def test_the_outbox_in_host_memory_has_a_verdict_of_its_own(short_path, fault, variable, code, line):
+    report = Selftest(short_path, "--device", "cpu", "--no-speed", in_ranks=fault, KVFERRY_HOST_OUTBOX=variable).end(code)[1]
+    assert re.search(line, report) and f"ring by shm: {RIGHT}" in report, report
+
+
 @pytest.mark.slow
 def test_a_node_that_refuses_the_users_settings_is_reported(short_path):
     output, report = Selftest(short_path, KVFERRY_PROVIDERS="alice").end(1)

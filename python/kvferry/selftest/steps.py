@@ -6,7 +6,6 @@ import contextlib
 import os
 from collections.abc import Iterator
 
-from ..device import paths
 from . import host_outbox, links, verdicts
 from .nodes import Unavailable
 from .report import Failure, Finding, Report
@@ -91,7 +90,7 @@ def between_hosts(report: Report, prefill: Asked, decode: Asked, timed: bool) ->
 
 def _try_outbox(report: Report, sides: Sides, clock: _Clock | None) -> None:
     name = host_outbox.NAME
-    if not paths.allows_host_outbox(os.environ):
+    if os.environ.get("KVFERRY_HOST_OUTBOX") == "0":
         report.add(Finding(f"{name}: not tried, because KVFERRY_HOST_OUTBOX is 0"))
         return
     report.progress(name)

@@ -161,7 +161,7 @@ def on_one_host(lab: Workplace) -> str:
     wanted = [f"{rank}: copies by Triton, pinned yes, sums yes, exported yes" for rank in ("prefill GPU 0", "decode GPU 1")]
     wanted += ["nearest card 1: mlx5_1:1", "and views: every byte is right", "prefill attaches ", "decode attaches ", "the sums alone, at "]
     for way in "direct by verbs", "ring by verbs", "ring by shm", "ring by tcp", "ring by shm through an outbox":
-        wanted += [f"{way}: {RIGHT}", f"{way}, alone: ", f"{way}, beside matrix products: ", f"{way.split()[-1]} between host memory "]
+        wanted += [f"{way}: {RIGHT}", f"{way}, alone: ", f"{way}, beside matrix products: ", f"{way.split()[2]} between host memory "]
     for path in "peer", "fabric":
         wanted += [
             f"{path}: {RIGHT}",
@@ -173,7 +173,7 @@ def on_one_host(lab: Workplace) -> str:
     assert not (missing := [line for line in wanted if line not in output]), f"want {missing}:\n{output}"
     ways = {f"{width} {view} {scatter}" for width in (16, 4, 1) for view in (False, True) for scatter in (False, True)}
     assert set(seen.read_text().splitlines()) == ways, f"the kernel has run only as {set(seen.read_text().splitlines())}"
-    return f"six ways, and {len(ways)} ways through the kernel"
+    return f"seven ways, and {len(ways)} ways through the kernel"
 
 
 def with_faults(lab: Workplace) -> str:
