@@ -142,10 +142,11 @@ def test_a_decode_that_dies_with_a_twin_gives_prefill_a_new_outbox(ring_nodes: N
     made = log_of(ring_nodes).count("has made an outbox")
     decode.kill()
     assert prefill.cause()
-    until(lambda: log_of(ring_nodes).count("has made an outbox") == made + 1)
+    until(lambda: not maps(prefill))  # the new one comes only with the next write
     decode = Server(ring_nodes, "decode")
     until(lambda: move(prefill, decode) or maps(decode))
     assert maps(prefill) == 1
+    assert log_of(ring_nodes).count("has made an outbox") == made + 1
 
 
 @pytest.mark.parametrize("role", DEVICES)
