@@ -3,7 +3,9 @@ package ring
 import (
 	"errors"
 	"reflect"
+	"slices"
 	"testing"
+	"time"
 
 	"kvferry/internal/paths"
 	"kvferry/kv"
@@ -57,6 +59,57 @@ func TestWritesThatGoDirectAfterAWaitKeepTheirOwnCopies(t *testing.T) {
 			if err != nil || !reflect.DeepEqual(got, want) {
 				t.Errorf("%s, write %d: got %v, %v; want %v", name, e.Write, got, err, want)
 			}
+		}
+	}
+}
+
+// The pause of an outbox ends while a room waits for a slow probe. Its later writes try the outbox, which fails again.
+func TestARoomThatWaitsForAProbeOutlivesAFailedOutbox(t *testing.T) {
+	const provider = "verbs"
+	of := pair{engineNamed("p"), engineNamed("d")}
+	for _, state := range []partState{moving, telling, gathering, queued, pausing, asking} {
+		w := newLinked(t, barred)
+		w.warm()
+		var passed []rdma.WriteID
+		w.takes = func(_ *Machine, effect Effect) bool {
+			switch e := effect.(type) {
+			case Pass:
+				passed = append(passed, e.Write)
+			case Written:
+				t.Errorf("state %d of the probe: write %d has ended with %v", state, e.Write, e.Err)
+			}
+			return true
+		}
+		tx := w.sender.sender
+		k := tx.linkOf(nodes[1])
+		k.provider = provider
+		p := w.room("p", "d", 0).post
+		for _, cache := range []*messages.Region{p.Source.Regions[0], p.Target.Regions[0]} {
+			cache.Device = true
+			cache.Keys = []*messages.RegionKey{{Provider: provider, Region: 7}}
+		}
+		p.Copies = []kv.Copy{oneRow(layer(0), layer(0), 512)}
+		w.sender.outboxes.leaveOutbox(k, of, errors.New("no"))
+		w.step(w.sender, p)
+		probe := k.lanes[0].probe
+		tx.enter(probe, state, nil)
+
+		w.pass(reprobeFirst + time.Second)
+		p.Write++
+		w.step(w.sender, p)
+		if len(probe.flow.queue) != 1 {
+			t.Fatalf("state %d of the probe: the second write does not wait for the outbox", state)
+		}
+		w.sender.outboxes.leaveOutbox(k, of, errors.New("no"))
+		w.step(w.sender, Tick{})
+		if len(k.lanes) == 0 || k.lanes[0].probe != probe {
+			t.Fatalf("state %d of the probe: it has not gone on", state)
+		}
+		tx.ways.pass(k.lanes[0])
+		tx.endProbe(probe)
+		w.step(w.sender, Tick{})
+		if !slices.Equal(passed, []rdma.WriteID{0, 1}) {
+			t.Errorf("state %d of the probe: got the direct writes %v, want both", state, passed)
 		}
 	}
 }
