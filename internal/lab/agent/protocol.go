@@ -5,7 +5,8 @@
 // a [Command] per line of JSON to the child's standard input, and reads an [Event] per line from
 // its standard output. The child stops when its input ends, so it does not outlive its parent.
 //
-// Parent and child always come from the same source tree, so the protocol may change freely.
+// The protocol is no promise to users. But some tests start earlier releases as children, which refuse unknown fields.
+// So a new field of a Command is omitted while it is empty.
 package agent
 
 import (
@@ -88,7 +89,7 @@ type EngineSpec struct {
 
 	// Each of these gives an engine with a Ring outboxes: on its GPU, and in host memory.
 	Links      *messages.GpuLinks
-	HostOutbox bool
+	HostOutbox bool `json:",omitempty"`
 
 	// LoopRooms, if set, makes this a benchmark engine with at most that many open rooms. Such an
 	// engine accepts RunLoop and rejects Open. Its memory is not filled with canaries (see
