@@ -65,10 +65,13 @@ func (sim *simulation) latency() time.Duration {
 
 // spares reports whether to exempt an envelope from random loss. During a phase in which requests must
 // complete, random loss hits at most handshakeLossMost handshake messages or pings. With more losses, an
-// idle link could take so long to wake that a room times out.
+// idle link could take so long to wake that a room times out. In a mild run, the messages that form the
+// first pair count too, because meetWait covers only a few of their resends.
 func (sim *simulation) spares(e *messages.Envelope) bool {
 	const handshakeLossMost = 1
-	if !sim.healed && !sim.plan.mild() || e.GetHello() == nil && e.GetHelloAck() == nil && e.GetPing() == nil {
+	wakes := e.GetHello() != nil || e.GetHelloAck() != nil || e.GetPing() != nil
+	pairs := !sim.healed && (e.GetCatalog() != nil || e.GetReadiness() != nil)
+	if !sim.healed && !sim.plan.mild() || !wakes && !pairs {
 		return false
 	}
 	sim.handshakeLoss++

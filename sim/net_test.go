@@ -3,6 +3,8 @@ package sim
 import (
 	"testing"
 	"time"
+
+	"kvferry/messages"
 )
 
 func TestOverlappingCutsEachLastTheirOwnTime(t *testing.T) {
@@ -17,6 +19,26 @@ func TestOverlappingCutsEachLastTheirOwnTime(t *testing.T) {
 		}
 		if sim.runFor(2 * time.Second); sim.isCut(allPlanes, a, b) {
 			t.Errorf("after the cut of planes %b and the long cut have ended: want no cut", short)
+		}
+	}
+}
+
+func TestAMildRunLosesOneMessageThatItsRequestWaitsFor(t *testing.T) {
+	for _, e := range []*messages.Envelope{
+		{Body: &messages.Envelope_Hello{Hello: &messages.Hello{}}},
+		{Body: &messages.Envelope_HelloAck{HelloAck: &messages.HelloAck{}}},
+		{Body: &messages.Envelope_Ping{Ping: &messages.Ping{}}},
+		{Body: &messages.Envelope_Catalog{Catalog: &messages.Catalog{}}},
+		{Body: &messages.Envelope_Readiness{Readiness: &messages.Readiness{}}},
+	} {
+		mild, rough := &simulation{plan: plan{requests: 1}}, &simulation{plan: plan{requests: 2}}
+		for n := range 4 {
+			if got := mild.spares(e); got != (n > 0) {
+				t.Errorf("%T in a mild run, after %d losses: got spared %t", e.GetBody(), n, got)
+			}
+			if rough.spares(e) {
+				t.Errorf("%T in another run, after %d losses: it is spared", e.GetBody(), n)
+			}
 		}
 	}
 }
