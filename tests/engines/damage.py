@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-import json
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from .fault import COPIES, FUNCTION, in_place_of
+from .fault import COPIES, FUNCTION, beginning_with, build_copying, in_place_of
 from .lab import ROOT, Workplace
 
 _VARIABLE = "DAMAGE_FILE"
@@ -44,12 +42,7 @@ class Damage:
 @contextlib.contextmanager
 def nodes(lab: Workplace) -> Iterator[Damage]:
     """Gives such nodes to the servers that start in the meantime."""
-    folder, source = lab.scratch(), (ROOT / COPIES).read_text()
-    faulty, overlay, program = folder / "memcopy.go", folder / "overlay.json", folder / "kvferry"
-    assert FUNCTION in source, f"{COPIES} does not have the function that copies"
-    faulty.write_text(source.replace(FUNCTION, FUNCTION + _DAMAGE).replace("package memcopy\n", 'package memcopy\n\nimport "os"\n'))
-    overlay.write_text(json.dumps({"Replace": {str(ROOT / COPIES): str(faulty)}}))
-    command = ["go", "build", "-trimpath", "-ldflags", "-s -w", "-overlay", str(overlay), "-o", str(program), "./cmd/node"]
-    subprocess.run(command, cwd=ROOT, check=True)
-    with in_place_of(lab.program_path, program):
+    folder = lab.scratch()
+    source = beginning_with(ROOT / COPIES, FUNCTION, _DAMAGE).replace("package memcopy\n", 'package memcopy\n\nimport "os"\n')
+    with in_place_of(lab.program_path, build_copying(ROOT, folder / "kvferry", {COPIES: source})):
         yield Damage(folder / "damage")
