@@ -9,6 +9,7 @@ import collections
 import ctypes
 import functools
 import itertools
+import os
 import random
 import tempfile
 import time
@@ -168,6 +169,8 @@ def main() -> None:
     )
     nothing = mock.MagicMock(**{"__getitem__.return_value": lambda *arguments, **options: kernels.launch(lambda: None)})
     with (
+        # A rank makes this outbox once, beside its first request. Its probe would count as that request's work.
+        mock.patch.dict(os.environ, KVFERRY_HOST_OUTBOX="0"),
         tempfile.TemporaryDirectory() as folder,
         started(Path(folder)) as nodes,
         mock.patch.object(kernel, "copy_orders", nothing),

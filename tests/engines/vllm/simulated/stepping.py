@@ -26,6 +26,7 @@ from .lab import ROWS, SETTINGS
 
 CHUNKS = 3
 LENGTH = CHUNKS * tiny.CHUNK_TOKENS - 40
+COUNTED_S = 2  # a node counts its ended rooms only every 0.1 s
 DISTURBANCES = ("none", "preemption", "abort", "sample", "prefix", "weights")
 TO_PREFILL, FROM_PREFILL = {"do_remote_decode": True}, {"do_remote_prefill": True}
 
@@ -60,11 +61,11 @@ class Stepped:
         here = here or self._decode(prompt, self._answers.get(name))
         if disturbance == "none" and not at_once:
             here.result(ANSWER_S)
-            assert self._arrived() > before, "the cache waits for a step of prefill"
+            assert self._arrives(before), "the cache waits for a step of prefill"
         while not here.done() or self._core.scheduler.has_requests():
             self._step()
         check(self._model, [prompt], [here.result()])
-        return self._arrived() > before
+        return self._arrives(before)
 
     def _disturb(self, disturbance: str, name: str, prompt: Sequence[int], shared: dict[str, str]) -> None:
         scheduler = self._core.scheduler
@@ -98,6 +99,13 @@ class Stepped:
     def _decode(self, prompt: Sequence[int], params: object) -> Future[Answer]:
         body = GREEDY | {"max_tokens": tiny.TOKENS, "prompt": prompt, "kv_transfer_params": params}
         return self._thread.submit(post, f"{self._url}/v1/completions", body)
+
+    def _arrives(self, before: int) -> bool:
+        """Reports whether decode's node counts another cache."""
+        until = time.monotonic() + COUNTED_S
+        while self._arrived() == before and time.monotonic() < until:
+            time.sleep(0.02)
+        return self._arrived() > before
 
     def _arrived(self) -> int:
         """Returns the caches that decode's node has received."""
