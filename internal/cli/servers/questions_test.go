@@ -82,6 +82,8 @@ var openCases = []struct {
 	{"vllm", "Mistral-Large-4", "-pcp 4 -dcp 4 " + turn + "64", "-tp 4", blocksOutermost, false},
 	{"vllm", "kimi-k3", dspark + "-tp 8", dspark + "-tp 8 -dcp 8", blocksOutermost, false},
 
+	{"vllm", "qwen3-32b", dynamo + wrapped(pdKeys, ""), both + nixl, "will be MultiConnector", true},
+	{"vllm", "qwen3-32b", dynamo + wrapped(`"kv_connector":"MultiConnector",`, ""), both + nixl, "will be MultiConnector", false},
 	{"vllm", "Step-5-Preview", "", "", "NixlConnector", true},
 	{"vllm", "Step-5-Preview", nixl + module, nixl + module, "NixlConnector", false},
 	{"vllm", "Step-5-Preview", nixlInMulti, nixlInMulti, "MultiConnector", true},

@@ -284,6 +284,9 @@ var identity = []fact{
 	{"KVFERRY_WEIGHTS", func(s *server) string {
 		return cmp.Or(strings.TrimSpace(s.values["$KVFERRY_WEIGHTS"]), only(!s.on(moreVariables), "none"))
 	}},
+	{trustRouter.name, func(s *server) string {
+		return cmp.Or(s.values["$"+trustRouter.name], only(!s.on(moreVariables), "0"))
+	}},
 	{"--revision", func(s *server) string { return cmp.Or(s.values["revision"], "none") }},
 	{"the override of the model's configuration", func(s *server) string { return cmp.Or(s.under("overrides", ofCache), "none") }},
 	{"the cache's type (--kv-cache-dtype)", func(s *server) string { return s.format }},

@@ -22,7 +22,11 @@ const ringMiBLeast, ringMiBMost = 8, 16 << 10
 
 var ringSize = variable{"KVFERRY_RING_MIB", isRingSize, fmt.Sprintf("a whole number from %d to %d", ringMiBLeast, ringMiBMost)}
 
-var hostOutbox = variable{"KVFERRY_HOST_OUTBOX", func(value string) bool { return slices.Contains([]string{"", "0", "1"}, value) }, "0 or 1"}
+var hostOutbox = variable{"KVFERRY_HOST_OUTBOX", isZeroOrOne, "0 or 1"}
+
+var trustRouter = variable{"KVFERRY_TRUST_ROUTER", isZeroOrOne, "0 or 1"}
+
+func isZeroOrOne(value string) bool { return slices.Contains([]string{"", "0", "1"}, value) }
 
 func isRingSize(value string) bool {
 	n, err := strconv.ParseUint(strings.TrimSpace(value), 10, 32)

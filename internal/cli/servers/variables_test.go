@@ -54,6 +54,7 @@ func TestBadVariablesAreNamed(t *testing.T) {
 		"KVFERRY_RING_MIB=16385":                                   "KVFERRY_RING_MIB",
 		"KVFERRY_HOST_OUTBOX=off":                                  "KVFERRY_HOST_OUTBOX",
 		"KVFERRY_HOST_OUTBOX=0":                                    "",
+		"KVFERRY_TRUST_ROUTER=true":                                "KVFERRY_TRUST_ROUTER",
 		"KVFERRY_RING_MIB=1G":                                      "KVFERRY_RING_MIB",
 		"VLLM_MOONCAKE_ABORT_REQUEST_TIMEOUT=0":                    "seconds above 0",
 		"VLLM_MOONCAKE_ABORT_REQUEST_TIMEOUT=inf":                  "seconds above 0",
@@ -85,7 +86,7 @@ func TestTheSizesOfARingAreThoseOfThePlugIns(t *testing.T) {
 }
 
 func TestVariablesThatACommandHidesAreListedAndRefuseNothing(t *testing.T) {
-	for _, name := range []string{"KVFERRY_CLUSTER", "KVFERRY_GOSSIP_KEY_FILE", "KVFERRY_WEIGHTS", "SGLANG_ENABLE_DISAGG_SAMPLING_MASK"} {
+	for _, name := range []string{"KVFERRY_CLUSTER", "KVFERRY_GOSSIP_KEY_FILE", "KVFERRY_WEIGHTS", "KVFERRY_TRUST_ROUTER", "SGLANG_ENABLE_DISAGG_SAMPLING_MASK"} {
 		for hiding, want := range map[string]string{
 			"docker run -e NAME image":          "$" + name,
 			"docker run --env NAME image":       "$" + name,
@@ -119,6 +120,40 @@ func TestNoValueOfMooncakesPoolIsRefused(t *testing.T) {
 			v, err := judgeVariables(&sglang, variable, decode)
 			if err != nil || !v.Fit.Compatible() {
 				t.Errorf("%s: got %+v and %v, want a fit", variable, v, err)
+			}
+		}
+	}
+}
+
+func TestBothServersMustTrustTheRouterOrNeither(t *testing.T) {
+	const name = "KVFERRY_TRUST_ROUTER"
+	for _, e := range engines {
+		for _, c := range []struct{ prefill, decode, want string }{
+			{name + "=1", name + "=1", ""},
+			{name + "=0", "", ""},
+			{name + "=", name + "=0", ""},
+			{name + "=1", name + "=$TRUST", ""},
+			{name + "=1", "", name + ": prefill has 1, decode 0"},
+			{name + "=0", name + "=1", name + ": prefill has 0, decode 1"},
+		} {
+			v, err := judgeVariables(e, c.prefill, c.decode)
+			if err != nil || (len(v.Reasons) == 0) != (c.want == "") || !strings.Contains(fmt.Sprint(v.Reasons), c.want) {
+				t.Errorf("%s %q: got %+v and %v", e.name, c, v, err)
+			}
+		}
+		if _, err := judgeVariables(e, "", name+"=yes"); !strings.Contains(fmt.Sprint(err), name+`: got "yes", want 0 or 1`) {
+			t.Errorf("%s: got %v, want an error for the value", e.name, err)
+		}
+	}
+}
+
+// A node gets its server's variables, and warns of those that resemble its own settings.
+func TestTheNodeDoesNotWarnOfThePlugInsVariables(t *testing.T) {
+	for _, e := range engines {
+		for _, each := range e.variables {
+			loaded := settings.Load(pflag.NewFlagSet("", pflag.ContinueOnError), []string{each.name + "=1"})
+			if _, err := loaded.Config(); err != nil || len(loaded.Warnings) > 0 {
+				t.Errorf("%s: got %v and the warnings %q", each.name, err, loaded.Warnings)
 			}
 		}
 	}

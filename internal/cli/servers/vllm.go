@@ -61,15 +61,16 @@ var vllm = engine{
 	variables: []variable{
 		ringSize,
 		hostOutbox,
+		trustRouter,
 		{"VLLM_MOONCAKE_ABORT_REQUEST_TIMEOUT", isSeconds, "a number of seconds above 0"},
 		{"VLLM_GPU_NIC_PCIE_MAPPING", isCardMapping, "GPU=CARD,... such as 0000:17:00.0=0000:18:00.0"},
 	},
 	refusals: []refusal{
 		{"kv-transfer-config.kv-connector-module-path", func(s *server) bool { return transferMentions(s, ownConnector) && vllmConnector(s) != own }, ownModule},
-		{"kv-transfer-config.kv-connector", func(s *server) bool {
-			name := s.values["kv-transfer-config.kv-connector"]
-			return s.values["kv-transfer-config.kv-connector-module-path"] == ownModule && name != "NixlConnector" && (name != ownConnector || ofDynamo(s))
-		}, ownConnector + ", or under Dynamo NixlConnector, which KVFerry's module offers too"},
+		{"kv-transfer-config.kv-connector", func(s *server) bool { return vllmConnector(s) == own && inPdConnector(s) },
+			"MultiConnector, with a kv_connector_module_path only in its entries: PdConnector takes only vLLM's own NixlConnector"},
+		{"kv-transfer-config.kv-connector", func(s *server) bool { return hasWrongName(s) && !inPdConnector(s) },
+			"NixlConnector, which KVFerry's module offers too. " + ownConnector + " works unless the router knows connectors by name, as Dynamo and SMG do"},
 		{"kv-transfer-config.kv-connector", func(s *server) bool { return vllmConnector(s) == own && lacksNixlName(s) },
 			"NixlConnector, which KVFerry's module offers too: vLLM allows Step5 and DFly only under that name, and DFly in no MultiConnector"},
 		{"kv-transfer-config.kv-connector-extra-config.canonical-kv", func(s *server) bool { return needsCanonicalKV(s) && !mayClaimCanonicalKV(s) },
@@ -114,6 +115,8 @@ var vllm = engine{
 				"a request fails if its cache does not arrive from prefill"},
 	},
 	questions: []question{
+		{onEither(func(s *server) bool { return vllmConnector(s) != own && inPdConnector(s) }),
+			"whether kv_connector will be MultiConnector: PdConnector takes only vLLM's own NixlConnector"},
 		{onEither(func(s *server) bool { return vllmConnector(s) != own && needsNixlName(s) && !ofDynamo(s) }),
 			"whether kv_connector will be NixlConnector, with KVFerry's module: vLLM allows Step5 and DFly only under that name"},
 		{onEither(func(s *server) bool { return inMultiConnector(s) && s.lineage == step5 }),

@@ -43,6 +43,18 @@ func inMultiConnector(s *server) bool {
 	return s.values["kv-transfer-config.kv-connector"] == "MultiConnector"
 }
 
+// inPdConnector reports whether the connectors are in the wrapper of Dynamo's recipes for stores, which tests their classes.
+func inPdConnector(s *server) bool {
+	return s.values["kv-transfer-config.kv-connector"] == "PdConnector"
+}
+
+// hasWrongName reports whether KVFerry's module is asked for a name that it lacks, or that Dynamo refuses.
+func hasWrongName(s *server) bool {
+	name := s.values["kv-transfer-config.kv-connector"]
+	works := name == "NixlConnector" || name == ownConnector && !ofDynamo(s)
+	return s.values["kv-transfer-config.kv-connector-module-path"] == ownModule && !works
+}
+
 // ownSetting returns a key of KVFerry's configuration, which may be an entry of a MultiConnector.
 func ownSetting(s *server, key string) string {
 	return s.values[cmp.Or(only(inMultiConnector(s), nested), "kv-transfer-config")+"."+key]
