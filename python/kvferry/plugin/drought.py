@@ -30,8 +30,9 @@ _ANY_ADVICE = "Run `kvferry preflight` and `kvferry rooms --ended` on this host"
 class Drought:
     """Counts the requests since a cache last arrived."""
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
+    def __init__(self, clock: Callable[[], float] = time.monotonic, remedy: Callable[[Cause], str] = lambda cause: "") -> None:
+        """remedy: returns better advice for a cause than that for its kind, or ""."""
+        self._clock, self._remedy = clock, remedy
         self._missed = 0
         self._warned = -math.inf
 
@@ -48,5 +49,5 @@ class Drought:
         self._missed += 1
         if self._missed >= limits.DROUGHT_REQUESTS and (now := self._clock()) >= self._warned + limits.DROUGHT_WARNING_SECONDS:
             self._warned = now
-            advice = _ADVICE.get(cause.kind, _ANY_ADVICE)
+            advice = self._remedy(cause) or _ADVICE.get(cause.kind, _ANY_ADVICE)
             log.warning("NO KV CACHE ARRIVES: the last %d requests got none from prefill. %s. Last cause: %s", self._missed, advice, cause)

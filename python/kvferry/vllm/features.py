@@ -264,7 +264,8 @@ MEDIA = Feature(
     [
         *members(_CONFIG, "ModelConfig", "hf_config uses_mrope"),
         *defines(_CONFIG, "MultiModalConfig.get_limit_per_prompt"),
-        *members("vllm.multimodal.inputs", "MultiModalFeatureSpec", "modality identifier mm_position"),
+        *members("vllm.multimodal.inputs", "MultiModalFeatureSpec", "modality identifier mm_position data"),
+        *members("vllm.multimodal.inputs", "MultiModalFieldElem", "data"),
         *members("vllm.multimodal.inputs", "PlaceholderRange", "offset length"),
         since(_0_35, *uses(f"{_CONNECTORS}.utils", "get_transferred_mrope_position_delta", "MROPE_POSITION_DELTA_KEY")),
         either(

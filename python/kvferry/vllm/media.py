@@ -1,22 +1,27 @@
 """Decides what decode does with a prompt whose media only prefill has.
 
 vLLM lets a router give decode the token IDs without the images. Decode can then continue prefill's cache. It must never
-compute the media's placeholder tokens, because it would take them for text.
+compute the media's placeholder tokens, because it would take them for text. The same goes for Dynamo's stand-ins: constant
+embeddings that decode gets in place of an image, so that vLLM can work out the positions.
 """
 
 from __future__ import annotations
 
+import copy
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from .. import limits
 from ..plugin import identity
 from . import versions
 
 # The keys under which a model's configuration has its placeholder tokens.
 _PLACEHOLDER = re.compile(r"(image|img|video|audio|media|vision)_\w*token_(id|index)")
+# The fields of an image, video or sound from which models with M-RoPE compute positions.
+_POSITIONS = re.compile("grid|tgt_sizes|audio_feature_length|use_audio_in_video")
 
 
 @dataclass(frozen=True)
@@ -45,13 +50,76 @@ class Support:
         return cls(placeholders, model.multimodal_config.get_limit_per_prompt("image") == 0, model.uses_mrope, versions.shift_key())
 
 
+@dataclass(frozen=True)
+class Use:
+    """What decode does about the media of a request with a transfer."""
+
+    hashed: Media  # those that the prompt's hash has
+    lacked: int  # from `lacked`
+    obstacle: str  # why the request must fail, or ""
+    is_isolated: bool  # the names that decode has for the media may not be those of the cache, so it shares no block
+
+
+def decide(request: Any, own: Media, at_prefill: Media | None, support: Support, *, trusts_router: bool) -> Use:
+    """Returns the use of a request's media. own: those that decode has. at_prefill: as for `_obstacle`."""
+    end = lacked(request, at_prefill)
+    obstacle = "" if own.digest else _obstacle(request, at_prefill, support)
+    has_positions = trusts_router and bool(own.digest)  # stand-ins have them too
+    hashed = at_prefill if end and at_prefill is not None and at_prefill.digest and not has_positions else own
+    return Use(hashed, end, obstacle, is_isolated=bool(end or obstacle or has_positions))
+
+
 def of(request: Any) -> Media:
     """Returns the media that a request of vLLM has."""
     # The identifier of an image is a hash of its content and of the model's path.
-    items = [[f.modality, f.identifier, f.mm_position.offset, f.mm_position.length] for f in request.mm_features]
+    return _described(request, [feature.identifier for feature in request.mm_features])
+
+
+def positions(request: Any, support: Support) -> Media:
+    """Returns a request's media without their content, with only what decides the positions of tokens."""
+    return _described(request, [_shape(feature) if support.shifts_positions else None for feature in request.mm_features])
+
+
+def _described(request: Any, names: Sequence[Any]) -> Media:
+    items = [[f.modality, name, f.mm_position.offset, f.mm_position.length] for f, name in zip(request.mm_features, names, strict=True)]
     if not items:
         return Media()
     return Media(identity.digest(json.dumps(items).encode()).hex(), max(offset + length for _, _, offset, length in items))
+
+
+def _shape(feature: Any) -> Any:
+    """Returns the values from which M-RoPE computes an item's positions. If they are unknown, only an equal item is safe."""
+    fields = feature.data if isinstance(feature.data, Mapping) else {}
+    found = {name: fields[name].data for name in sorted(fields) if _POSITIONS.search(name)}
+    if not found or not all(hasattr(value, "tolist") for value in found.values()):
+        return feature.identifier
+    return {name: value.flatten().tolist() for name, value in found.items()}
+
+
+def lacked(request: Any, at_prefill: Media | None) -> int:
+    """Returns the token after the media that decode lacks, or 0. Decode must compute no token before it."""
+    if any(map(_is_stand_in, request.mm_features)):
+        return of(request).end
+    return at_prefill.end if at_prefill is not None and not request.mm_features else 0
+
+
+def _is_stand_in(feature: Any) -> bool:
+    """Reports whether an item is `image_embeds` with one value in a few rows that are spread over it."""
+    try:
+        embeddings = feature.data["image_embeds"].data
+        rows, width = embeddings.shape
+        value = embeddings[0, 0].item()
+        spread = {(rows - 1) * at // (limits.VLLM_STAND_IN_ROWS - 1) for at in range(limits.VLLM_STAND_IN_ROWS)}
+        return width > 1 and all(set(embeddings[row].tolist()) == {value} for row in spread)
+    except Exception:  # most items have no such field, and a client may give it any form
+        return False
+
+
+def rename(request: Any, secret: str) -> None:
+    """Gives a request's media names of their own. vLLM would keep the encoder's output for a stand-in under the real image's name."""
+    request.mm_features = [copy.copy(feature) for feature in request.mm_features]
+    for at, feature in enumerate(request.mm_features):
+        feature.identifier = f"{secret}-{at}"
 
 
 def portable(request: Any, count: int, digest: str) -> str:
@@ -63,7 +131,7 @@ def portable(request: Any, count: int, digest: str) -> str:
     return identity.digest(digest.encode(), json.dumps(places).encode()).hex() if 0 < len(places) <= count else ""
 
 
-def obstacle(request: Any, at_prefill: Media | None, support: Support) -> str:
+def _obstacle(request: Any, at_prefill: Media | None, support: Support) -> str:
     """Returns why decode must fail a request that has no media, or "" if it may continue prefill's cache.
 
     at_prefill: from prefill's answer. None if the router does not wait for that answer, or does not pass all of it on.

@@ -7,6 +7,7 @@ Only fields that common routers pass on are read and written:
                  remote_host and remote_port or remote_bootstrap_addr
 
 Prefill's answer also has remote_media, which decode needs only if it does not get the prompt's media.
+If nothing needs to move, that answer has only remote_media and both flags, which are false.
 The server's own HTTP process adds the fields of frontend.py.
 """
 
@@ -76,7 +77,7 @@ def read(params: Any) -> Send | Receive | None:
         raise ParamsError("remote_request_id: got none, want the one of prefill's answer, or a transfer_id")
     engine = _identifier(params, "remote_engine_id")
     instance = instance_of(engine) if engine else ""
-    return Receive(room_of(transfer or request or ""), instance, transfer is None, _media(params), _contact(params), refusal)
+    return Receive(room_of(transfer or request or ""), instance, transfer is None, remote_media(params), _contact(params), refusal)
 
 
 def answer(
@@ -97,9 +98,23 @@ def answer(
         "remote_host": host.strip("[]"),
         "remote_port": int(port),
         "remote_num_tokens": tokens,
-        "remote_media": f"{media.end}:{media.digest}" if media.digest else NO_MEDIA,
+        "remote_media": _written(media),
         **sizes,
     }
+
+
+def nothing(media: Media) -> dict[str, Any]:
+    """Returns the parameters with which decode computes the whole prompt. Dynamo fails a request if prefill's answer has none."""
+    return {"do_remote_prefill": False, "do_remote_decode": False, "remote_media": _written(media)}
+
+
+def is_nothing(params: Any) -> bool:
+    """Reports whether a request has the parameters of `nothing`."""
+    return isinstance(params, Mapping) and params.get("do_remote_prefill") is False and params.get("do_remote_decode") is False
+
+
+def _written(media: Media) -> str:
+    return f"{media.end}:{media.digest}" if media.digest else NO_MEDIA
 
 
 def room_of(transfer: str) -> int:
@@ -123,9 +138,9 @@ def sent_media(params: Mapping[Any, Any]) -> tuple[int, str]:
     return _counted(params.get(SENT_MEDIA))
 
 
-def _media(params: Mapping[Any, Any]) -> Media | None:
+def remote_media(params: Any) -> Media | None:
     """Returns prefill's media. An invalid value counts as unknown, because a ParamsError would make decode compute the prompt."""
-    value = params.get("remote_media")
+    value = params.get("remote_media") if isinstance(params, Mapping) else None
     if value == NO_MEDIA:
         return Media()
     end, digest = _counted(value)

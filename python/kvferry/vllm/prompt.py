@@ -5,13 +5,16 @@ from __future__ import annotations
 import array
 import copy
 import functools
-import secrets
+import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from ..plugin import identity
+from ..plugin import identity, trust
 from ..plugin.weights import Weights
 from ..room import NO_LABEL, Label
+
+# vLLM begins a salt with this if the first tokens of the prompt attend to each other (PrefixLM). That changes the cache.
+_BIDIRECTIONAL = re.compile("(prefix-lm:[0-9a-f]*)?")
 
 
 @dataclass(frozen=True)
@@ -35,15 +38,21 @@ class Description:
     media: str
     label: Label
     portable_media: str = ""
+    trusts_router: bool = False
 
     def prompt(self, weights: Weights, adapter: str = "") -> Prompt:
         """Returns the prompt as these weights compute it. adapter: from `Adapters`."""
         inputs = functools.partial(identity.Inputs, self.tokens, adapter, self.salt)
-        portable = inputs(self.portable_media).hash(weights) if self.portable_media else b""
-        return Prompt(self.length, inputs(self.media).hash(weights), self.label, portable)
+        exact = inputs(self.media).hash(weights)
+        if not self.trusts_router:
+            return Prompt(self.length, exact, self.label, inputs(self.portable_media).hash(weights) if self.portable_media else b"")
+        bidirectional = _BIDIRECTIONAL.match(self.salt)[0]  # type: ignore[index]
+        loose = identity.Inputs(self.tokens + bidirectional.encode(), adapter, trust.SALT, self.media).hash(weights)
+        # A server without the setting has no portable hash for text, and so compares the exact one.
+        return Prompt(self.length, loose if self.media else exact, self.label, loose)
 
 
-def describe(request: Any, media: str = "", left: int = 0, portable_media: str = "") -> Description:
+def describe(request: Any, media: str = "", left: int = 0, portable_media: str = "", *, trusts_router: bool = False) -> Description:
     """Describes a request of vLLM, alike on prefill and decode.
 
     media: `Media.digest`.
@@ -57,12 +66,12 @@ def describe(request: Any, media: str = "", left: int = 0, portable_media: str =
     is_whole = left and (request.sampling_params or request.pooling_params).skip_reading_prefix_cache
     length = 0 if is_whole or (left and is_mixed) else max(0, request.num_prompt_tokens - left)
     label = Label(request.request_id, (request.trace_headers or {}).get("traceparent", ""))
-    return Description(length, tokens, request.cache_salt or "", media, label, portable_media)
+    return Description(length, tokens, request.cache_salt or "", media, label, portable_media, trusts_router)
 
 
-def isolate(request: Any) -> None:
-    """Keeps a request from sharing blocks with any other through the prefix cache."""
-    request.cache_salt = secrets.token_hex(16)
+def isolate(request: Any, secret: str) -> None:
+    """Keeps a request from sharing blocks through the prefix cache with any that has another secret."""
+    request.cache_salt = secret
     request.block_hashes.clear()
     request.update_block_hashes()
 

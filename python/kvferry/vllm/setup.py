@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from .. import limits
+from ..plugin import trust
 from ..plugin.unsupported import UnsupportedError
 from . import features, media, turns, usage, versions
 from .cache.groups import Group
@@ -35,6 +36,7 @@ class Setup:
     adapters: int = 1  # the number of LoRA adapters that a worker holds
     numbers_prompts: bool = True  # the name of a request tells which prompt of a list it has
     media_support: media.Support = field(default_factory=media.Support)
+    trusts_router: bool = False  # see plugin/trust.py
     running: int = 0  # the most tokens in steps that have not ended; it matters only with windows or state
     lookahead: int = 0  # the tokens after its own that a draft model reads for a row of its cache
     vocabulary: int = 0
@@ -156,6 +158,7 @@ def read(config: Any, cache: Any, is_nested: bool = False) -> Setup:
         adapters=config.lora_config.max_cpu_loras if config.lora_config else 1,
         numbers_prompts=not vllm.envs.VLLM_USE_RUST_FRONTEND,
         media_support=media.Support.of(config.model_config),
+        trusts_router=trust.is_set(),
         running=config.scheduler_config.max_num_batched_tokens * config.max_concurrent_batches if is_partial else 0,
         lookahead=config.num_prefill_lookahead_tokens if drafts else 0,
         vocabulary=config.model_config.get_vocab_size() if drafts else 0,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import secrets
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
@@ -47,6 +48,7 @@ class _Request:
     description: prompt.Description
     lora: Any  # vLLM's LoRARequest, or None
     media: media.Media
+    moves_nothing: bool = False  # prefill leaves the whole prompt to decode
 
 
 class Scheduler:
@@ -62,6 +64,7 @@ class Scheduler:
         self._without_media: dict[str, int] = {}
         self._sends, self._receives = Sends(setup), Receives(setup.replayed, setup.copies_samples)
         self._unrouted: float = 0  # the requests without parameters; infinite after one with
+        self._unrouted_warning = limits.VLLM_UNROUTED_REQUESTS  # their number at the next warning
         self._lacks_blocks = False  # in this step, vLLM has asked about a request and then not admitted it
         self._shortage = Shortage()
         self._reported: set[tuple[str, str]] = set()  # see `_report_lost_step`
@@ -78,7 +81,7 @@ class Scheduler:
 
     def begin(self, request: Any) -> None:
         """Registers a new request."""
-        name, adapter = request.request_id, self.adapters.content(request.lora_request)
+        adapter = self.adapters.content(request.lora_request)
         try:
             wish = params.read(request.kv_transfer_params)
             if isinstance(wish, params.Send) and not self._setup.sends:
@@ -86,10 +89,13 @@ class Scheduler:
             if isinstance(wish, params.Receive) and not self._setup.receives:
                 raise params.ParamsError("do_remote_prefill: got true, want it only at a server with kv_role kv_consumer")
         except params.ParamsError as error:
-            log.warning("request %s is computed without KVFerry: %s", name, error)
+            log.warning("request %s is computed without KVFerry: %s", request.request_id, error)
+            self._begin_alone(request)
             return
-        self._count_unrouted(wish)
+        if not params.is_nothing(request.kv_transfer_params):
+            self._count_unrouted(wish)
         if wish is None:
+            self._begin_alone(request)
             return
         if isinstance(wish, params.Send) and wish.refusal and wish.transfer_id:
             self._sends.refuse(wish.transfer_id, wish.refusal)
@@ -99,23 +105,49 @@ class Scheduler:
             return
         if request.kv_transfer_params.get(params.WATCHED) and request.abort_immediately:
             return  # a paused core has refused it, and a router may retry
-        own = media.of(request)
-        hashed = wish.media if isinstance(wish, params.Receive) and wish.media and not own.digest else own
-        portable = media.portable(request, *params.sent_media(request.kv_transfer_params))
-        description = prompt.describe(request, hashed.digest, self._setup.left, portable)
-        self._requests[name] = _Request(description, request.lora_request, own)
-        found = description.prompt(self._weights, adapter)
-        place = names.place(name, self._setup.numbers_prompts, has_rounds=params.ROUNDS in request.kv_transfer_params)
+        own = media.positions(request, self._setup.media_support) if self._setup.trusts_router else media.of(request)
+        place = names.place(request.request_id, self._setup.numbers_prompts, has_rounds=params.ROUNDS in request.kv_transfer_params)
         if isinstance(wish, params.Receive):
-            self._sends.decodes = True
-            self._report_lost_step("a load begins only when decode's running step has ended", decode.obstacle(self._setup))
-            if place.is_first:
-                self._receives.begin(name, wish, found, self._clock() if place.is_sample else None)
-            if not own.digest:
-                self._begin_without_media(request, wish.media)
-        # Without a transfer, the answer has no parameters, and decode computes the prompt.
-        elif found.length:
-            self._begin_send(request, place, wish, found)
+            self._begin_receive(request, place, wish, own, adapter)
+            return
+        description = self._describe(request, own)
+        moves_nothing = place.is_first and not description.length
+        self._requests[request.request_id] = _Request(description, request.lora_request, own, moves_nothing)
+        if description.length:
+            self._begin_send(request, place, wish, description.prompt(self._weights, adapter))
+
+    def _describe(self, request: Any, hashed: media.Media) -> prompt.Description:
+        portable = media.portable(request, *params.sent_media(request.kv_transfer_params))
+        return prompt.describe(request, hashed.digest, self._setup.left, portable, trusts_router=self._setup.trusts_router)
+
+    def _begin_alone(self, request: Any) -> None:
+        """Registers a request without a transfer, which must fail if only prefill has its media."""
+        if self._setup.receives and (end := media.lacked(request, params.remote_media(request.kv_transfer_params))):
+            self._isolate(request, secrets.token_hex(limits.VLLM_SECRET_BYTES), end)
+
+    def _begin_receive(self, request: Any, place: names.Place, wish: params.Receive, own: media.Media, adapter: str) -> None:
+        name, setup = request.request_id, self._setup
+        use = media.decide(request, own, wish.media, setup.media_support, trusts_router=setup.trusts_router)
+        description = self._describe(request, use.hashed)
+        self._requests[name] = _Request(description, request.lora_request, own)
+        self._sends.decodes = True
+        self._report_lost_step("a load begins only when decode's running step has ended", decode.obstacle(setup))
+        if place.is_first:
+            sampled = self._clock() if place.is_sample else None
+            must_copy = use.is_isolated and place.is_sample and not setup.checksums  # see `Setup.copies_samples`
+            self._receives.begin(name, wish, description.prompt(self._weights, adapter), sampled, must_copy=must_copy)
+        if use.obstacle:
+            self._owner.fail(name, use.obstacle)
+        if use.is_isolated:
+            secret = secrets.token_hex(limits.VLLM_SECRET_BYTES)
+            self._isolate(request, self._receives.share(name, secret) if place.is_first and place.is_sample else secret, use.lacked)
+
+    def _isolate(self, request: Any, secret: str, lacked: int) -> None:
+        """Keeps a request's blocks from other requests, and decode from computing the tokens before `lacked`."""
+        if lacked:
+            self._without_media[request.request_id] = lacked
+            media.rename(request, secret)
+        prompt.isolate(request, secret)
 
     def _begin_send(self, request: Any, place: names.Place, wish: params.Send, found: prompt.Prompt) -> None:
         left = self._setup.left
@@ -136,25 +168,18 @@ class Scheduler:
             log.warning("requests lose up to one step because of %s: %s", cause, effect)
 
     def _count_unrouted(self, wish: params.Send | params.Receive | None) -> None:
-        """Warns once if a server that only decodes has had many requests, and none with a cache to fetch."""
+        """Warns if a server that only decodes has had many requests, and none with a cache to fetch."""
         if wish is not None and limits.VLLM_UNROUTED_REQUESTS <= self._unrouted < math.inf and not self._setup.sends:
             log.info("the first request with kv_transfer_params has come")
         self._unrouted = self._unrouted + 1 if wish is None else math.inf
-        if self._unrouted == limits.VLLM_UNROUTED_REQUESTS and not self._setup.sends:
+        if self._unrouted == self._unrouted_warning and not self._setup.sends:
+            self._unrouted_warning *= limits.VLLM_UNROUTED_FACTOR
             log.warning(
                 "NO KV CACHE ARRIVES: this decode server has computed its first %d prompts itself, because none had kv_transfer_params. "
-                "Unless they were probes or short prompts, send requests to the router, and give that the prefill servers too",
+                "Unless they were probes, a warm-up or short prompts, send requests to the router, and give that the prefill servers too. "
+                "A router may also not know the connector's name: set kv_connector to NixlConnector in both roles, and keep the module",
                 self._unrouted,
             )
-
-    def _begin_without_media(self, request: Any, at_prefill: media.Media | None) -> None:
-        """Keeps decode from taking placeholders for text. In the prefix cache, all images of one size would be equal."""
-        if reason := media.obstacle(request, at_prefill, self._setup.media_support):
-            self._owner.fail(request.request_id, reason)
-            prompt.isolate(request)
-        elif at_prefill is not None and at_prefill.digest:
-            self._without_media[request.request_id] = at_prefill.end
-            prompt.isolate(request)
 
     def defers(self, name: str) -> bool:
         """Reports whether prefill holds a request back, whatever its prefix. If so, that lasts for the rest of the step."""
@@ -296,7 +321,7 @@ class Scheduler:
         self._receives.finish(name, reason or "the request ended")
         keeps, transfer = self._sends.finish(name, reason, _computed(request), blocks, self._clock())
         if transfer is None:
-            return keeps, None
+            return keeps, params.nothing(known.media) if known.moves_nothing and not reason else None
         return keeps, params.answer(
             self._setup.instance, transfer, blocks, request.num_prompt_tokens, self._setup.sizes, known.media, self.gossip
         )

@@ -59,6 +59,8 @@ class _Room:
     requests: set[str] = field(default_factory=set)  # unfinished requests with this room number
     loading: str = ""  # the request that is loading, or will load when it has blocks
     used: bool = False
+    copies_samples: bool = False
+    secret: str = ""  # see `Receives.share`
     gathers_until: float = 0  # further samples may still come
     source: Receive | None = None  # the load, while other requests may copy it
     # By request. They go with the first step after the load, whose forward pass changes the state in the source.
@@ -100,15 +102,26 @@ class Receives:
         """Reports whether a request has got blocks for a load, and has not moved on."""
         return name in self._requests and self._requests[name].state is _State.LOADS
 
-    def begin(self, name: str, wish: params.Receive, prompt: Prompt, sampled: float | None = None) -> None:
-        """Registers a new request. sampled: the time, if it is one of several samples."""
+    def begin(self, name: str, wish: params.Receive, prompt: Prompt, sampled: float | None = None, *, must_copy: bool = False) -> None:
+        """Registers a new request.
+
+        sampled: the time, if it is one of several samples.
+        must_copy: the samples copy the load on any server. From the prefix cache they would get only the full blocks.
+        """
         if (room := self._rooms.get(wish.room)) is None:
             room = self._rooms[wish.room] = _Room(wish.room, _prefill(wish))
             self._new.append(room)
         room.requests.add(name)
-        if sampled is not None and self._copies_samples:
+        room.copies_samples |= self._copies_samples or must_copy
+        if sampled is not None and room.copies_samples:
             room.gathers_until = sampled + limits.VLLM_SAMPLES_SECONDS
         self._requests[name] = _Request(room, prompt)
+
+    def share(self, name: str, secret: str) -> str:
+        """Returns the secret that isolates all samples of a request, which is the first one's. A late sample thus finds their blocks."""
+        room = self._requests[name].room
+        room.secret = room.secret or secret
+        return room.secret
 
     def refuse(self, wish: params.Receive) -> None:
         """Tells prefill of a request that will not come, unless another one has brought its room."""
@@ -168,7 +181,7 @@ class Receives:
             else:
                 load = Receive(name, room.number, room.prefill, request.prompt, request.prefix, own, recomputes)
                 self._calls.append(load)
-                room.source = load if self._copies_samples else None
+                room.source = load if room.copies_samples else None
 
     def hear(self, name: str, failed: bool) -> None:
         """Records that a load has ended."""

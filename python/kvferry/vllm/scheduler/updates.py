@@ -21,6 +21,7 @@ KEEP_WEIGHTS = frozenset({
     "pin_lora", "probe_forward", "profile", "release_late_interaction_query_cache", "reset_encoder_cache", "reset_mm_cache",
     "save_sharded_state", "save_tensorized_model", "shutdown_weight_transfer_engine", "supports_draft_weight_updates",
     "synchronize_device", "update_max_model_len", "wake_up",
+    "liveness_probe",  # prime-rl's
 })  # fmt: skip
 # The others that vLLM itself calls.
 CHANGE_WEIGHTS = frozenset({

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import time
 from collections.abc import Callable
@@ -12,6 +13,7 @@ from ... import limits
 from ...client import Engine
 from ...device import COMPUTED
 from ...pair import Pair, is_gone
+from ...plugin import trust
 from ...plugin.drought import Drought
 from ...room import Cause, Prefill, Room, State
 from .. import checksums
@@ -57,7 +59,8 @@ class Receiver:
         self._follows = True  # the next load needs a newer event
         self._copied: dict[str, bool] = {}  # by request, whether that has succeeded
         self._tables, self._numbers, self._setup, self._is_first = tables, numbers, setup, is_first
-        self._drought = Drought()
+        self._remedy = functools.partial(trust.remedy, is_trusted=setup.trusts_router)
+        self._drought = Drought(remedy=self._remedy)
         self._loads: dict[str, _Load] = {}  # by request
         self._checksums: dict[str, bytes] = {}  # vLLM's own, by request
 
@@ -149,8 +152,9 @@ class Receiver:
                 self._checksums[name] = found
             if load.room.state is State.FAILED:
                 failed.add(name)
-                if not load.dropped:
-                    log.warning("request %s did not receive prefill's cache: %s", name, load.room.cause)
+                if not load.dropped and (cause := load.room.cause):
+                    remedy = self._remedy(cause)
+                    log.warning("request %s did not receive prefill's cache: %s%s", name, cause, remedy and f". {remedy}")
         copied, self._copied = self._copied, {}
         return finished | set(copied), failed | {name for name, succeeded in copied.items() if not succeeded}
 
