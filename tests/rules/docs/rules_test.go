@@ -3,7 +3,7 @@ package docs
 // pageNames lists the pages under docs. A new topic belongs in one of them.
 var pageNames = []string{
 	"getting-started", "first-day", "sglang", "vllm", "engines", "nvlink", "glossary", "kubernetes", "kv", "operating", "security", "rdma", "failures", "performance", "reference",
-	"switch", "troubleshooting", "upgrading", "paths", "compatibility", "other-engines", "go", "protocol", "testing", "benchmarks", "timeouts", "efa",
+	"switch", "troubleshooting", "upgrading", "paths", "compatibility", "other-engines", "go", "protocol", "testing", "benchmarks", "timeouts", "efa", "routers",
 }
 
 // rule states how the matching commands are tested. It sets exactly one of run, test, ci and isBenchmark.
