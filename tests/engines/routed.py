@@ -183,7 +183,7 @@ class Run:
 
 
 def texts(answer: Answer) -> list[str]:
-    """Returns the text of each choice without white space, which routers treat differently. A failed request has none."""
+    """Returns the text of each choice, in the form of `_bare`. A failed request has none."""
     if answer.status != HTTPStatus.OK:
         return []
     is_stream = isinstance(answer.content, str)
@@ -198,7 +198,8 @@ def texts(answer: Answer) -> list[str]:
 
 
 def _bare(text: str) -> str:
-    return "".join(text.split())
+    """Removes white space and broken characters, which routers treat differently."""
+    return re.sub(r"[\s\ufffd]", "", text)
 
 
 def _part(picture: Picture, image: Image.Image) -> dict[str, object]:

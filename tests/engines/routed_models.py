@@ -72,3 +72,23 @@ def for_text(kind: str, folder: Path) -> Model:
 def qwen(folder: Path) -> Model:
     """Writes a Qwen2.5-VL. An image has 48 tokens, and so crosses the end of a block."""
     return Model(vision.make(folder), QWEN_IMAGE, image_size=(224, 168))
+
+
+def qwen3(folder: Path) -> Model:
+    """Writes a Qwen3-VL, whose images have 48 tokens too. It takes the place of Qwen2.5-VL if SMG processes the images."""
+    earlier = AutoConfig.from_pretrained(vision.make(folder))  # it leaves its tokenizer
+    text = tiny.COMMON | {name: getattr(earlier.text_config, name) for name in ("vocab_size", "bos_token_id", "eos_token_id")}
+    text["rope_parameters"] = earlier.text_config.rope_parameters | {"mrope_section": [6, 5, 5], "mrope_interleaved": True}
+    encoder = {
+        "depth": 2, "hidden_size": 64, "intermediate_size": 128, "num_heads": 2, "out_hidden_size": 128, "deepstack_visual_indexes": [0],
+        "num_position_embeddings": 64, "initializer_range": 0.1,
+    }  # fmt: skip
+    tokens = {f"{name}_token_id": getattr(earlier, f"{name}_token_id") for name in ("vision_start", "vision_end", "image", "video")}
+    config = AutoConfig.for_model("qwen3_vl", text_config=text, vision_config=encoder, tie_word_embeddings=False, **tokens)
+    AutoModelForImageTextToText.from_config(config).float().save_pretrained(folder)
+    processor = {
+        "image_processor_type": "Qwen2VLImageProcessor", "processor_class": "Qwen3VLProcessor", "patch_size": 16, "temporal_patch_size": 2,
+        "size": {"shortest_edge": 4096, "longest_edge": 65536}, "merge_size": 2, "image_mean": [0.5] * 3, "image_std": [0.5] * 3,
+    }  # fmt: skip
+    (folder / "preprocessor_config.json").write_text(json.dumps(processor))
+    return Model(folder, QWEN_IMAGE, image_size=(256, 192))

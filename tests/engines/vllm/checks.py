@@ -11,7 +11,24 @@ from ..fault import build_without_copying
 from ..lab import ROOT, request_ids
 from ..models import WIDE_HEADS
 from ..table import Check
-from . import NEWEST, burst, deployments, faults, fleet, media, mixed, multi, platforms, reliances, rolling, strays, traffic, ttft, updates
+from . import (
+    NEWEST,
+    behind,
+    burst,
+    deployments,
+    faults,
+    fleet,
+    media,
+    mixed,
+    multi,
+    platforms,
+    reliances,
+    rolling,
+    strays,
+    traffic,
+    ttft,
+    updates,
+)
 from .backlog import backlog
 from .compare import compare
 from .getting_started import one_host, walk
@@ -114,6 +131,14 @@ CHECKS = (
     Check("kubernetes", platforms.kubernetes),
     Check("dynamo", platforms.dynamo),
     Check("llm-d", platforms.llm_d),
+    Check("routers", behind.with_images_by_http, only_by_name=True),
+    Check("routers-windows", behind.with_windows_by_http, only_by_name=True),
+    Check("routers-smg", behind.smg_with_grids, only_by_name=True),
+    Check("routers-smg-trusted", behind.smg_with_salts, only_by_name=True),
+    Check("routers-smg-windows", behind.smg_with_windows, only_by_name=True),
+    Check("routers-smg-name", behind.smg_with_unknown_name, only_by_name=True),
+    Check("routers-dynamo", behind.dynamo_with_images, only_by_name=True),
+    Check("routers-dynamo-windows", behind.dynamo_with_windows, only_by_name=True),
     Check("times", platforms.times),
     Check("rolling", rolling.update),
     Check("rolling-0.2.0", rolling.from_oldest),
