@@ -212,6 +212,7 @@ _SIGNS = [
     *members("sglang.srt.model_executor.model_runner", "ModelRunner", "kv_cache_dtype"),
     *_flags("Spec", "speculative_algorithm"),
     *defines(_MODEL, "is_deepseek_dsa is_deepseek_v4 AttentionArch.MLA ModelConfig.attention_arch ModelConfig.is_hybrid_swa"),
+    *members(_MODEL, "ModelConfig", "is_multimodal"),
     *defines(f"{_CONFIGS}.hybrid_arch", "mambaish_config"),
     *members(_SCHEDULER, "Scheduler", "sliding_window_size req_to_token_pool"),
     *members(_PREFILL, "PrefillBootstrapQueue", "draft_token_to_kv_pool"),
@@ -457,6 +458,14 @@ MEDIA = Feature(
     ],
     otherwise="a request with media fails unless both servers have equal paths and libraries, and neither has an encoder server",
 )
+TRUST = Feature(
+    "a trusted router",
+    [
+        *_request("multimodal_inputs"),
+        *members(_SCHEDULER, "MultimodalInputs", "mrope_positions mrope_position_delta"),
+        since(_1_0, *_request("bidir_prefix_len")),
+    ],
+)
 SAMPLES = Feature(
     "refusing several samples",
     [
@@ -550,8 +559,8 @@ CONTRACT = Contract(
     core=CORE,
     features=(
         STAGES, HOSTS, DEVICES, COPIES, TURNS, LATENTS, QUANTIZED, WINDOWS, STATE, INDEXERS, WHOLE_PAGES, COMPRESSED, DRAFTS, RINGS,
-        ADAPTERS, CHECKSUMS, WEIGHTS, PAUSES, RECOMPUTING, CHUNKS, REFUSALS, MEDIA, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED, SLEEP,
-        ARENAS, GOODBYE,
+        ADAPTERS, CHECKSUMS, WEIGHTS, PAUSES, RECOMPUTING, CHUNKS, REFUSALS, MEDIA, TRUST, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED,
+        SLEEP, ARENAS, GOODBYE,
     ),
     counterparts=news.COUNTERPARTS,
     unknown=messages.unknown,

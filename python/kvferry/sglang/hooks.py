@@ -147,19 +147,21 @@ def _bind(queue: Any, request: Any, side: Any) -> None:
         return
     if side is not None and not isinstance(side, (Sender, Receiver)):  # prefill answers the request itself, with a fake sender
         return
+    trusts_router = queue.kv_manager.trusts_router
     try:
         if side is None:
             if features.verdict().has(features.REFUSALS) and not refusals.may_return(request):
                 queue.kv_manager.refuse(refusals.of_request(request))
-        elif side.retracted and (obstacle := recompute.obstacle(request)):
+        elif side.retracted and (obstacle := recompute.obstacle(request, trusts_router=trusts_router)):
             side.give_up(obstacle)
         else:
             request.kvferry_blame = side.blame
             received = media.take(request)
             side.may_differ = may_differ(request, received)
-            side.begin(describe(request, adapters.loaded, queue.kv_manager.weights, side.retracted, received), request)
+            prompt = describe(request, adapters.loaded, queue.kv_manager.weights, side.retracted, received, trusts_router=trusts_router)
+            side.begin(prompt, request)
             if isinstance(side, Receiver):
-                media.isolate(request, received)
+                media.isolate(request, received, trusts_router=trusts_router)
     except Exception as error:  # an exception would stop the server
         log.exception("failed to set up room %s", request.bootstrap_room)
         if side is not None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import secrets
 import time
 import weakref
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
 from sglang.srt.configs.model_config import is_deepseek_dsa
@@ -19,10 +20,10 @@ from ..description import Model, Rank
 from ..device import COMPUTED, DeviceEngine, gpu
 from ..device.copier import Waiter
 from ..pair import Pair, is_gone
-from ..plugin import identity, weights
+from ..plugin import identity, trust, weights
 from ..plugin.drought import Drought
 from ..plugin.unsupported import UnsupportedError
-from ..room import Prefill
+from ..room import Cause, Prefill
 from . import checksums, features, flags, network, reach, recompute, usage, versions
 from .cache import kinds, layout, listed, rings, scales
 from .cache.pages import Places
@@ -53,6 +54,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
     rings: Rings
     weights: weights.Weights
     sums: checksums.Checksums | None = None  # with SGLang's flag for them
+    remedy: Callable[[Cause], str]  # see `trust.remedy`
     drought: Drought | None = None  # on the rank that warns
     waiter: Waiter | None = None  # the thread that waits for page numbers, if SGLang may pass them while it copies them from the GPU
 
@@ -60,6 +62,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         usage.check(server_args)  # a program may have started this process without the check of the flags
         self.kv_args = args
         self.server_args = server_args
+        self.trusts_router = trust.is_set()
         self._states = [str(state.value) for state in args.state_types]
         self.prefill = disaggregation_mode == DisaggregationMode.PREFILL
         self.role: Literal["prefill", "decode"] = "prefill" if self.prefill else "decode"
@@ -87,7 +90,9 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         place = Place.of(get_parallel())
         rank, size = place.rank, place.size
         self._first = not (rank.tp or rank.cp or rank.pp)
-        self.drought = Drought() if self._first else None
+        takes_media = scheduler.model_config.is_multimodal
+        self.remedy = functools.partial(trust.remedy, is_trusted=self.trusts_router, tokens_hide_media=takes_media)
+        self.drought = Drought(remedy=self.remedy) if self._first else None
         self.speaks_for_store = lambda: rank == Rank() and scheduler.enable_hicache_storage  # a store can be attached later
         if rank == Rank() and arguments.elastic_ep_backend:
             log.warning("with elastic expert parallelism, a lost rank ends all pairs of this server: no cache moves until the rank is back")

@@ -57,13 +57,14 @@ def take(request: Any) -> Received | None:
     return Received(found[2], found[3], found[4] == "1")
 
 
-def isolate(request: Any, received: Received | None) -> None:
-    """Keeps a request with links from sharing pages with any other at decode.
+def isolate(request: Any, received: Received | None, *, trusts_router: bool = False) -> None:
+    """Keeps a request from sharing pages with any other at decode, if prefill may have computed it from other media.
 
     A link may give each server other bytes, and prefill may leave it to an encoder. Decode would then keep prefill's cache
-    under the hash of its own image.
+    under the hash of its own image. Behind a trusted router, any request may have media that only prefill got.
+    That holds for every model, because flags can hide from decode that its model takes media.
     """
-    if received is not None and received.has_links:
+    if trusts_router or (received is not None and received.has_links):
         request.extra_key = f"{secrets.token_hex(16)}|{request.extra_key or ''}"
 
 

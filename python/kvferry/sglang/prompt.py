@@ -10,6 +10,7 @@ from typing import Any
 
 import numpy
 
+from ..plugin import trust
 from ..plugin.identity import Inputs, digest
 from ..plugin.weights import Weights
 from ..room import NO_LABEL, Label
@@ -29,13 +30,21 @@ class Prompt:
 
 
 def describe(
-    request: Any, adapters: Mapping[str, str], weights: Weights, retracted: bool = False, received: media.Received | None = None
+    request: Any,
+    adapters: Mapping[str, str],
+    weights: Weights,
+    retracted: bool = False,
+    received: media.Received | None = None,
+    *,
+    trusts_router: bool = False,
 ) -> Prompt:
     """Describes a request (SGLang's Req) as it enters a queue, alike on prefill and decode.
 
     adapters: what identifies each adapter on both sides, by the ID that this server gave it.
     retracted: the prompt is what decode sends to prefill again, with the tokens that it has generated.
     received: from `media.take`.
+    trusts_router: see `trust`. A server without that setting has no portable hash for text, so the two then compare `hash`.
+        It excludes `retracted`: see `recompute.obstacle`.
     """
     from sglang.srt.environ import envs
 
@@ -56,10 +65,37 @@ def describe(
     embeddings = b"" if request.input_embeds is None else numpy.asarray(request.input_embeds, "<f8").tobytes()
     inputs = Inputs(digest(numpy.asarray(tokens, "<i8").tobytes(), embeddings), adapter, json.dumps([key, request.cache_salt]))
     portable = b""
-    if received is not None:
-        unpadded = digest(numpy.asarray(request.origin_input_ids_unpadded, "<i8").tobytes(), embeddings)
-        portable = Inputs(unpadded, adapter, json.dumps([key, received.salt]), received.media).hash(weights)
+    if trusts_router:
+        # Of all that SGLang puts into the key, only the adapter and the kind of attention change the cache.
+        unpadded = digest(_unpadded(request), embeddings, *_attention(request))
+        portable = Inputs(unpadded, adapter, trust.SALT, _positions(request)).hash(weights)
+    elif received is not None:
+        portable = Inputs(digest(_unpadded(request), embeddings), adapter, json.dumps([key, received.salt]), received.media).hash(weights)
     return Prompt(length, inputs.hash(weights), Label(request.rid, _traceparent(request)), portable)
+
+
+def _unpadded(request: Any) -> bytes:
+    """Returns a request's tokens without the hashes of its media."""
+    return numpy.asarray(request.origin_input_ids_unpadded, "<i8").tobytes()
+
+
+def _attention(request: Any) -> list[bytes]:
+    """Returns where a prompt's first block of bidirectional attention ends, or nothing if its attention is causal."""
+    end = getattr(request, "bidir_prefix_len", -1)
+    return [] if end < 0 else [str(end).encode()]
+
+
+def _positions(request: Any) -> str:
+    """Returns what decides the positions of the generated tokens. Decode takes that from its own media, and not from prefill.
+
+    With M-RoPE, media shift all later positions. A model that generates images has a table of positions that goes beyond the prompt.
+    """
+    inputs, shifts, planned = request.multimodal_inputs, [0], []
+    if inputs is not None and inputs.mrope_position_delta is not None:
+        shifts = [int(shift) for shift in inputs.mrope_position_delta.flatten()]
+    if inputs is not None and inputs.mrope_positions is not None:
+        planned = inputs.mrope_positions[..., len(request.origin_input_ids) :].flatten().tolist()
+    return json.dumps([shifts, planned])
 
 
 def may_differ(request: Any, received: media.Received | None) -> bool:

@@ -15,7 +15,7 @@ from http import HTTPStatus
 from typing import Any
 
 from .. import limits
-from ..plugin import identity
+from ..plugin import identity, trust
 
 # The attributes of a request that its cache depends on, and that SGLang does not send to prefill again.
 _NOT_SENT = {
@@ -41,11 +41,13 @@ def next_room(number: int) -> int:
     return int.from_bytes(identity.digest(b"recompute", str(number).encode())[:8], "little") >> 1 or 1
 
 
-def obstacle(request: Any) -> str:
+def obstacle(request: Any, *, trusts_router: bool = False) -> str:
     """Returns why prefill cannot compute a request again, or "" if it can."""
     for name, what in _NOT_SENT.items():
         if getattr(request, name) is not None:
             return f"the request was retracted and cannot go on: SGLang computes its cache again from the tokens alone, but it has {what}"
+    if trusts_router:
+        return f"the request was retracted and cannot go on: with {trust.NAME}=1, it may have media that only prefill got"
     return ""
 
 

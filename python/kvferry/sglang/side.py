@@ -96,6 +96,8 @@ class Side:
             text = causes.without_names(self.given_up, manager.instance, manager.role)
         else:
             text = dflash.with_remedy(causes.for_client(cause, manager.instance, manager.role))
+            if remedy := manager.remedy(cause):
+                text += f". {remedy}"
             if not text.startswith(cause.text):  # SGLang logs that text, and no more is known if a client has left
                 log.warning("room %s has failed: %s", self.number, cause)
         code = codes.of(self.given_up) if cause is None else cause.code
