@@ -18,7 +18,7 @@ AT_ONCE = {"do_remote_prefill": True, "transfer_id": "t"}
 
 
 def image(content: str = "cat") -> list[Any]:
-    return [SimpleNamespace(modality="image", identifier=content, mm_position=SimpleNamespace(offset=2, length=4))]
+    return [SimpleNamespace(modality="image", identifier=content, data=None, mm_position=SimpleNamespace(offset=2, length=4))]
 
 
 def new(server: Server, name: str, params: Any, **fields: Any) -> Any:

@@ -357,7 +357,8 @@ def test_with_state_nothing_moves_if_decode_must_compute_all(length, fields):
     server = Server(groups=STATE)
     made = server.new("a", length, {**TO_PREFILL, "transfer_id": "x"}, **fields)
     assert (made.num_prompt_tokens, made.max_tokens) == (length, 5)
-    assert compute(server, made) is None, "no parameters may be returned: decode could wait for a cache that is never sent"
+    answer = compute(server, made)
+    assert answer == {"do_remote_prefill": False, "do_remote_decode": False, "remote_media": "none"}, "Dynamo needs parameters"
     assert server.step() == []
     assert server.schedule(server.new("b", length, FROM, **fields)) == 0
 

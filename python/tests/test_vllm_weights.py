@@ -95,7 +95,7 @@ def test_incomplete_weights_match_no_others(tmp_path: Path, call: Any) -> None:
 
 def test_other_calls_leave_the_weights_alone(tmp_path: Path) -> None:
     path = write(tmp_path, b"a")
-    updates = after(path, "synchronize_device", "start_draft_weight_update", *TRANSFER[1:], "wake_up")
+    updates = after(path, "synchronize_device", "liveness_probe", "start_draft_weight_update", *TRANSFER[1:], "wake_up")
     updates.note("sleep", [1])
     updates.note("start_weight_update", ok=False)
     assert updates.weights == after(path).weights

@@ -266,6 +266,8 @@ MEDIA = Feature(
         *defines(_CONFIG, "MultiModalConfig.get_limit_per_prompt"),
         *members("vllm.multimodal.inputs", "MultiModalFeatureSpec", "modality identifier mm_position data"),
         *members("vllm.multimodal.inputs", "MultiModalFieldElem", "data"),
+        *members(_CONFIG, "VllmConfig", "ec_transfer_config"),
+        since(_0_35, *members(_REQUEST, "Request", "skip_reading_external_kv")),
         *members("vllm.multimodal.inputs", "PlaceholderRange", "offset length"),
         since(_0_35, *uses(f"{_CONNECTORS}.utils", "get_transferred_mrope_position_delta", "MROPE_POSITION_DELTA_KEY")),
         either(

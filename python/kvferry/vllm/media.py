@@ -2,7 +2,8 @@
 
 vLLM lets a router give decode the token IDs without the images. Decode can then continue prefill's cache. It must never
 compute the media's placeholder tokens, because it would take them for text. The same goes for Dynamo's stand-ins: constant
-embeddings that decode gets in place of an image, so that vLLM can work out the positions.
+embeddings that decode gets in place of an image, so that vLLM can work out the positions. For that purpose SMG gives decode
+bare items, which have only their grids. They keep their real names, but vLLM would crash if it ran the encoder on one.
 """
 
 from __future__ import annotations
@@ -40,14 +41,21 @@ class Support:
     turned_off: bool = False  # the model takes media, but this server does not
     shifts_positions: bool = False  # media change the positions of later tokens (M-RoPE)
     shift_key: str = ""  # the key of kv_transfer_params from which vLLM takes that change; "": it takes none
+    fetches_embeddings: bool = False  # from an encoder server, so it can compute bare items
 
     @classmethod
-    def of(cls, model: Any) -> Support:
-        """model: vLLM's ModelConfig."""
+    def of(cls, config: Any) -> Support:
+        """config: VllmConfig."""
+        model = config.model_config
         if model.multimodal_config is None:
             return cls()
-        placeholders = frozenset(_placeholders(model.hf_config.to_dict()))
-        return cls(placeholders, model.multimodal_config.get_limit_per_prompt("image") == 0, model.uses_mrope, versions.shift_key())
+        return cls(
+            placeholders=frozenset(_placeholders(model.hf_config.to_dict())),
+            turned_off=model.multimodal_config.get_limit_per_prompt("image") == 0,
+            shifts_positions=model.uses_mrope,
+            shift_key=versions.shift_key(),
+            fetches_embeddings=config.ec_transfer_config is not None,
+        )
 
 
 @dataclass(frozen=True)
@@ -113,6 +121,29 @@ def _is_stand_in(feature: Any) -> bool:
         return width > 1 and all(set(embeddings[row].tolist()) == {value} for row in spread)
     except Exception:  # most items have no such field, and a client may give it any form
         return False
+
+
+def bare(request: Any, support: Support) -> int:
+    """Returns the token after a request's last bare item, or 0."""
+    places = [feature.mm_position for feature in request.mm_features if not support.fetches_embeddings and _is_bare(feature)]
+    return max((place.offset + place.length for place in places), default=0)
+
+
+def _is_bare(feature: Any) -> bool:
+    """Reports whether an item has a grid, and nothing to encode. Pixels and embeddings have several dimensions."""
+    fields = feature.data if isinstance(feature.data, Mapping) else {}
+    others = [fields[name].data for name in fields if not _POSITIONS.search(name)]
+    return any(name.endswith("_grid_thw") for name in fields) and all(getattr(value, "ndim", 2) < 2 for value in others)
+
+
+def first_computed(request: Any, cached: int, offered: int | None) -> int | None:
+    """Returns the first token that vLLM will compute of a request that it admits now, or None if it does not admit it.
+
+    cached: its tokens in the prefix cache. offered: those that KVFerry offers to load, or None if it defers the request.
+    """
+    if getattr(request, "skip_reading_external_kv", False):  # since 0.35, for the scores of a prompt
+        offered = 0
+    return None if offered is None else min(cached + offered, len(request._all_token_ids) - 1)
 
 
 def rename(request: Any, secret: str) -> None:

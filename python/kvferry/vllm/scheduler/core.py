@@ -25,6 +25,7 @@ log = logging.getLogger("kvferry")
 
 # The statuses of a request that finished normally.
 ENDED_WELL = ("FINISHED_STOPPED", "FINISHED_LENGTH_CAPPED", "FINISHED_REPETITION")
+_LACKS_MEDIA = "only prefill has its media, and decode would have to compute their tokens"
 
 
 class Owner(Protocol):
@@ -51,6 +52,12 @@ class _Request:
     moves_nothing: bool = False  # prefill leaves the whole prompt to decode
 
 
+@dataclass(frozen=True)
+class _Bare:
+    request: Any
+    end: int  # from `media.bare`
+
+
 class Scheduler:
     """Decides for all requests of a server."""
 
@@ -62,6 +69,7 @@ class Scheduler:
         self._requests: dict[str, _Request] = {}
         # Requests whose media only prefill has, each with the first token that decode may compute.
         self._without_media: dict[str, int] = {}
+        self._bare: dict[str, _Bare] = {}
         self._sends, self._receives = Sends(setup), Receives(setup.replayed, setup.copies_samples)
         self._unrouted: float = 0  # the requests without parameters; infinite after one with
         self._unrouted_warning = limits.VLLM_UNROUTED_REQUESTS  # their number at the next warning
@@ -122,7 +130,10 @@ class Scheduler:
 
     def _begin_alone(self, request: Any) -> None:
         """Registers a request without a transfer, which must fail if only prefill has its media."""
-        if self._setup.receives and (end := media.lacked(request, params.remote_media(request.kv_transfer_params))):
+        if not self._setup.receives:
+            return
+        self._watch_bare(request)
+        if end := media.lacked(request, params.remote_media(request.kv_transfer_params)):
             self._isolate(request, secrets.token_hex(limits.VLLM_SECRET_BYTES), end)
 
     def _begin_receive(self, request: Any, place: names.Place, wish: params.Receive, own: media.Media, adapter: str) -> None:
@@ -136,11 +147,16 @@ class Scheduler:
             sampled = self._clock() if place.is_sample else None
             must_copy = use.is_isolated and place.is_sample and not setup.checksums  # see `Setup.copies_samples`
             self._receives.begin(name, wish, description.prompt(self._weights, adapter), sampled, must_copy=must_copy)
+        self._watch_bare(request)
         if use.obstacle:
             self._owner.fail(name, use.obstacle)
         if use.is_isolated:
             secret = secrets.token_hex(limits.VLLM_SECRET_BYTES)
             self._isolate(request, self._receives.share(name, secret) if place.is_first and place.is_sample else secret, use.lacked)
+
+    def _watch_bare(self, request: Any) -> None:
+        if end := media.bare(request, self._setup.media_support):
+            self._bare[request.request_id] = _Bare(request, end)
 
     def _isolate(self, request: Any, secret: str, lacked: int) -> None:
         """Keeps a request's blocks from other requests, and decode from computing the tokens before `lacked`."""
@@ -195,8 +211,23 @@ class Scheduler:
         tokens = self._receives.match(name, computed, now) if self._sends.may_begin(name, now) else None
         if self._setup.stale_store and (computed, tokens) == (0, 1):
             tokens = 0  # vLLM computes the last token again, and after a load of only that one it would ask as after a failure
+        if self._computes_bare(name, computed, tokens):
+            self._fail_bare(name)
+            return None
         self._lacks_blocks |= tokens is not None
         return tokens
+
+    def _computes_bare(self, name: str, computed: int, tokens: int | None) -> bool:
+        bare = self._bare.get(name)
+        first = media.first_computed(bare.request, computed, tokens) if bare else None
+        return bare is not None and first is not None and first < bare.end
+
+    def _fail_bare(self, name: str) -> None:
+        """Fails a request before its step. vLLM may admit it all the same, and must then neither encode its items nor share its blocks."""
+        request = self._bare[name].request
+        request.mm_features = []
+        prompt.isolate(request, secrets.token_hex(limits.VLLM_SECRET_BYTES))
+        self._owner.fail(name, _LACKS_MEDIA)
 
     def _needs_its_load(self, name: str) -> bool:
         """Reports whether a request has got blocks for a load, and must not get others."""
@@ -231,7 +262,7 @@ class Scheduler:
         """
         for name in [name for name, end in self._without_media.items() if first.get(name, end) < end]:
             del self._without_media[name]
-            self._owner.fail(name, "only prefill has its media, and decode would have to compute their tokens")
+            self._owner.fail(name, _LACKS_MEDIA)
         lack = self._lack()
         self._lacks_blocks = False
         self._shortage.step(lack is not Lack.NONE, self._sends.held, self._clock())
@@ -316,6 +347,7 @@ class Scheduler:
         name, status = request.request_id, request.status.name
         reason = "" if status in ENDED_WELL else f"the request ended: {status.lower().replace('_', ' ')}"
         self._without_media.pop(name, None)
+        self._bare.pop(name, None)
         if (known := self._requests.pop(name, None)) is None:
             return False, None
         self._receives.finish(name, reason or "the request ended")
