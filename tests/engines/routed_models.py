@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import torch
 from PIL import Image
-from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText, AutoProcessor, AutoTokenizer
+from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText, AutoTokenizer
+from transformers.models.auto.image_processing_auto import AutoImageProcessor
 
 from . import tiny, vision
 from .models import ANSWER_TOKENS, TOKENIZER
@@ -42,10 +44,7 @@ class Model:
 
     def complete(self, prompt: str, images: Sequence[Image.Image] = ()) -> str:
         """Returns the most probable text after a prompt."""
-        if images:
-            inputs = AutoProcessor.from_pretrained(self.folder)(text=[prompt], images=list(images), return_tensors="pt")
-        else:
-            inputs = self._tokenizer([prompt], return_tensors="pt")
+        inputs = self._with_images(prompt, images) if images else self._tokenizer([prompt], return_tensors="pt")
         with torch.no_grad():
             tokens = self._model.generate(**inputs, max_new_tokens=ANSWER_TOKENS, do_sample=False, eos_token_id=None)
         return str(self._tokenizer.decode(tokens[0, -ANSWER_TOKENS:], skip_special_tokens=True))
@@ -53,6 +52,17 @@ class Model:
     def reply(self, text: str, images: Sequence[Image.Image]) -> str:
         """Returns the most probable answer to a message that has images, and then a text."""
         return self.complete(f"{self._placeholder * len(images)}{text}?", images)
+
+    def _with_images(self, prompt: str, images: Sequence[Image.Image]) -> dict[str, Any]:
+        """Returns the model's inputs. Qwen's whole processor needs torchvision, which only vLLM's servers have."""
+        config = self._model.config
+        pixels = AutoImageProcessor.from_pretrained(self.folder, backend="pil")(images=list(images), return_tensors="pt")
+        side = config.vision_config.patch_size * getattr(config.vision_config, "spatial_merge_size", 1)
+        token = self._tokenizer.convert_ids_to_tokens(config.image_token_id)
+        text = self._tokenizer([prompt.replace(token, token * (math.prod(self.image_size) // side**2))], return_tensors="pt")
+        if "image_grid_thw" in pixels:
+            text["mm_token_type_ids"] = (text["input_ids"] == config.image_token_id).long()
+        return {**text, **pixels}
 
 
 def for_text(kind: str, folder: Path) -> Model:

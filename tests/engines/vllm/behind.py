@@ -27,12 +27,18 @@ from .traffic import BACK_S
 AS_NIXL = KVFERRY | {"kv_connector": "NixlConnector"}
 # A step must have room for a whole image. Profiling the encoder only takes time.
 WITH_IMAGES = "--max-num-batched-tokens", "256", "--limit-mm-per-prompt", '{"image": 2, "video": 0}', "--skip-mm-profiling"
+# The default one, in Rust, does not start with the published packages.
+PYTHON_SERVICER = {"SMG_VLLM_SERVICER_IMPL": "python"}
 NO_WARM_UP = {"SMG_VLLM_SERVICER_WARMUP": "0"}
+# vLLM would compile its code for scores, which takes longer than all requests.
+NO_COMPILING = {"TORCHDYNAMO_DISABLE": "1"}
 WARNING = "NO KV CACHE ARRIVES"
 
 LAST_TOKEN = Served(0, "with windows, decode computes the last token of a prompt itself")
-ALL_SCORES = Served(0, "with windows, vLLM loads nothing for a request that wants the scores of its prompt")
-WITH_WINDOWS = {"one token": LAST_TOKEN, "echo with logprobs": ALL_SCORES, "prompt_logprobs": ALL_SCORES}
+ALL_SCORES = Served(0, "vLLM loads nothing for a request that wants the scores of its prompt")
+WITH_SCORES = {"echo with logprobs": ALL_SCORES, "prompt_logprobs": ALL_SCORES}
+WITH_WINDOWS = WITH_SCORES | {"one token": LAST_TOKEN}
+UNDER_DYNAMO = WITH_SCORES | {"echo": Served(0, "Dynamo asks for the scores of a prompt that it echoes")}
 NO_HANDOVER = Served(0, "SMG asks for no transfer if a request has several samples")
 
 # For routers that give decode something else in place of an image.
@@ -48,7 +54,7 @@ BEHIND_SMG = {request.name: NO_HANDOVER for request in (*TEXT, *REPLACED) if "n"
 
 def with_images_by_http(lab: Lab) -> str:
     """Qwen2.5-VL serves text and images behind each router that speaks HTTP."""
-    return _by_http(lab, routed_models.qwen(lab.scratch()), (*TEXT, *IMAGES), {})
+    return _by_http(lab, routed_models.qwen(lab.scratch()), (*TEXT, *IMAGES), WITH_SCORES)
 
 
 def with_windows_by_http(lab: Lab) -> str:
@@ -57,7 +63,7 @@ def with_windows_by_http(lab: Lab) -> str:
 
 
 def _by_http(lab: Lab, model: Model, requests: Sequence[Request], exceptions: Mapping[str, Result]) -> str:
-    servers, run = lab.pair(*(Role(model.folder, options=_options(model), core=core) for core in (0, 1))), Run()
+    servers, run = lab.pair(*(Role(model.folder, options=_options(model), environment=NO_COMPILING, core=core) for core in (0, 1))), Run()
     prefill, decode = servers.prefill, servers.decode
     with routers.before([prefill], [decode], lab.environment(), lab.scratch(), "--kv-connector", "nixl") as url:
         run.send(Router("vllm-router", url, model, decode.log, exceptions), requests)
@@ -129,7 +135,7 @@ def dynamo_with_windows(lab: Lab) -> str:
     """A model with windows serves under Dynamo, which fails a request if prefill's answer has no parameters."""
     model, run = routed_models.for_text("windows", lab.scratch()), Run()
     with _under_dynamo(lab, model) as (router, _):
-        run.send(dataclasses.replace(router, exceptions=WITH_WINDOWS))
+        run.send(dataclasses.replace(router, exceptions=UNDER_DYNAMO | WITH_WINDOWS))
     return run.finish()
 
 
@@ -151,7 +157,7 @@ def _lose_a_cache(run: Run, router: Router, servers: Pair) -> None:
 @contextlib.contextmanager
 def _behind_smg(lab: Lab, model: Model, connector: Mapping[str, object], settings: Mapping[str, str]) -> Iterator[tuple[Router, Pair]]:
     """Runs servers that speak gRPC, and SMG in front of them. settings: variables of both servers."""
-    variables = gateways.with_packages(lab.environment() | settings, gateways.SERVICER)
+    variables = gateways.with_packages(lab.environment() | PYTHON_SERVICER | settings, gateways.SERVICER)
     variables["PYTHONPATH"] += f":{named_vllm(lab.scratch())}"
     ports = dict(zip(ROLES, free_ports(2), strict=True))
     serve = "vllm.entrypoints.cli.main", "serve", str(model.folder), "--grpc", "--host", "127.0.0.1"
@@ -172,7 +178,7 @@ def _under_dynamo(lab: Lab, model: Model, *flags: str) -> Iterator[tuple[Router,
         _servers(lab, model, AS_NIXL | {"kv_role": "kv_both"}, variables, commands) as servers,
         gateways.dynamo(lab, variables, [servers.prefill.process, servers.decode.process]) as url,
     ):
-        yield Router("Dynamo", url, model, servers.decode.log, nested={"cache_salt": "nvext"}), servers
+        yield Router("Dynamo", url, model, servers.decode.log, UNDER_DYNAMO, nested={"cache_salt": "nvext"}), servers
 
 
 @contextlib.contextmanager
@@ -188,7 +194,9 @@ def _servers(
             flags = "--served-model-name", "m", *ON_CPU, *_options(model), "--kv-transfer-config", transfer
             (side_channel,) = free_ports(1)
             own = {"VLLM_CPU_OMP_THREADS_BIND": "nobind", "OMP_NUM_THREADS": "1", "VLLM_NIXL_SIDE_CHANNEL_PORT": str(side_channel)}
-            process = stack.enter_context(gateways.running(lab, side, [sys.executable, "-m", *command, *flags], {**variables, **own}))
+            process = stack.enter_context(
+                gateways.running(lab, side, [sys.executable, "-m", *command, *flags], {**variables, **NO_COMPILING, **own})
+            )
             servers.append(Server(process, port=0, node_port=0, role=Role(model.folder)))
         yield Pair(*servers)
 
