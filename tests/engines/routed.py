@@ -21,6 +21,7 @@ from .routed_models import Model
 
 # A node may log a cache after the client has its answer.
 LOGGED_S = 3
+GREEDY = {"temperature": 0, "max_tokens": ANSWER_TOKENS, "ignore_eos": True}
 # vLLM refuses several samples at temperature 0. With top_k, each still has the most probable tokens.
 SAMPLES = {"n": 3, "temperature": 1, "top_k": 1}
 # It shrinks no image of the list, so the answer is the same if a router drops it.
@@ -95,7 +96,7 @@ IMAGES = (
 
 @dataclass(frozen=True)
 class Router:
-    """A running router, in front of servers that have the model under the name "m"."""
+    """A running router, and what a test knows of its servers."""
 
     name: str  # the prompts depend on it, so routers that share servers meet no prefix cache
     url: str
@@ -112,7 +113,7 @@ class Router:
 
     def ask(self, request: Request) -> Answer:
         """Sends a request."""
-        body: dict[str, Any] = {"model": "m", "temperature": 0, "max_tokens": ANSWER_TOKENS, "ignore_eos": True, **request.fields}
+        body: dict[str, Any] = {"model": self.model.name, **GREEDY, **request.fields}
         for name in self.nested.keys() & body.keys():
             body.setdefault(self.nested[name], {})[name] = body.pop(name)
         if not request.is_chat:

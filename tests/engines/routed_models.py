@@ -27,12 +27,13 @@ _TEMPLATE = (
 class Model:
     """A model in a folder."""
 
-    def __init__(self, folder: Path, placeholder: str = "", image_size: tuple[int, int] = (0, 0)) -> None:
+    def __init__(self, folder: Path, placeholder: str = "", image_size: tuple[int, int] = (0, 0), name: str = "m") -> None:
         """Gives the model a template for chats.
 
         placeholder: stands for an image in a prompt; "": the model takes none. image_size: one that its processor does not change.
+        name: under which servers offer it.
         """
-        self.folder, self.image_size, self._placeholder = folder, image_size, placeholder
+        self.folder, self.name, self.image_size, self._placeholder = folder, name, image_size, placeholder
         template = _TEMPLATE.replace("IMAGE", placeholder)
         (folder / "chat_template.jinja").write_text(template)
         settings = folder / "tokenizer_config.json"

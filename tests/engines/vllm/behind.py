@@ -89,8 +89,11 @@ def smg_with_grids(lab: Lab) -> str:
 
 def smg_with_salts(lab: Lab) -> str:
     """LLaVA serves behind SMG by gRPC, which gives decode a salt in place of an image. That needs KVFERRY_TRUST_ROUTER."""
-    folder = llava.make(lab.scratch() / "llava-1.5")
-    model, run = Model(folder, "<image>", image_size=(llava.SIDE, llava.SIDE)), Run()
+    folder = llava.make(lab.scratch())
+    # SMG chooses its processor by the model's name, and reads the size of a patch from this file.
+    pixels = json.loads((folder / "processor_config.json").read_text())["image_processor"]
+    (folder / "preprocessor_config.json").write_text(json.dumps(pixels | {"patch_size": llava.PATCH}))
+    model, run = Model(folder, "<image>", image_size=(llava.SIDE, llava.SIDE), name="llava-1.5"), Run()
     with _behind_smg(lab, model, AS_NIXL, NO_WARM_UP | {"KVFERRY_TRUST_ROUTER": "1"}) as (router, servers):
         run.send(router, (*TEXT, *IMAGES, *REPLACED))
         _lose_a_cache(run, router, servers)
@@ -187,16 +190,13 @@ def _servers(
 ) -> Iterator[Pair]:
     """Starts servers that have no HTTP API, and does not wait for them. commands: by side, a module and its first arguments."""
     lab.stop()
+    own = NO_COMPILING | {"VLLM_CPU_OMP_THREADS_BIND": "nobind", "OMP_NUM_THREADS": "1", "VLLM_NIXL_SIDE_CHANNEL_HOST": "127.0.0.1"}
     with contextlib.ExitStack() as stack:
         servers = []
         for side, command in commands.items():
             transfer = json.dumps({"kv_role": ROLES[side], **connector})
-            flags = "--served-model-name", "m", *ON_CPU, *_options(model), "--kv-transfer-config", transfer
-            (side_channel,) = free_ports(1)
-            own = {"VLLM_CPU_OMP_THREADS_BIND": "nobind", "OMP_NUM_THREADS": "1", "VLLM_NIXL_SIDE_CHANNEL_PORT": str(side_channel)}
-            process = stack.enter_context(
-                gateways.running(lab, side, [sys.executable, "-m", *command, *flags], {**variables, **NO_COMPILING, **own})
-            )
+            flags = "--served-model-name", model.name, *ON_CPU, *_options(model), "--kv-transfer-config", transfer
+            process = stack.enter_context(gateways.running(lab, side, [sys.executable, "-m", *command, *flags], {**variables, **own}))
             servers.append(Server(process, port=0, node_port=0, role=Role(model.folder)))
         yield Pair(*servers)
 
