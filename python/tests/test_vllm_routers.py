@@ -182,6 +182,17 @@ def test_the_samples_of_a_request_without_its_media_copy_one_load(media):
     assert new(server, "0_d", params, mm_features=media).cache_salt != late.cache_salt
 
 
+@pytest.mark.parametrize("media", [stand_in(), []])
+def test_all_samples_fail_if_one_computes_media_that_it_lacks(media):
+    server, params = Server(), prefilled(Server(), mm_features=item())[1]
+    for name in ("0_d", "1_d", "2_d"):
+        new(server, name, params, mm_features=media)
+    server.step(**{"0_d": 8, "1_d": 0})  # the first has found the blocks that vLLM has just given the second
+    new(server, "3_d", params, mm_features=media)
+    server.step(**{"3_d": 8})
+    assert set(server.owner.failed) == {"0_d", "1_d", "2_d", "3_d"}
+
+
 @pytest.mark.parametrize(("at_decode", "is_computed"), [(item(), True), (stand_in(), False), ([], False)])
 def test_if_nothing_moves_decode_computes_only_media_that_it_has(at_decode, is_computed):
     scored = SimpleNamespace(skip_reading_prefix_cache=True)
@@ -238,7 +249,7 @@ def media(*arguments, **fields):
         (media(), media("uuid")),
         (media(), {"cache_salt": "mm:1"}),
         (media() | {"cache_salt": "tenant"}, {"cache_salt": "mm:1"}),
-        (media(), {"mm_features": stand_in(), "cache_salt": "tenant"}),
+        (media(), {"mm_features": stand_in(image_grid_thw=np.array([1, 8, 2])), "cache_salt": "tenant"}),
         ({"cache_salt": "prefix-lm:01"}, {"cache_salt": "prefix-lm:01:tenant"}),
     ],
 )
@@ -255,7 +266,6 @@ def test_a_trusted_router_may_change_media_and_salts(at_prefill, at_decode, supp
         ({}, media()),
         (media(), media(offset=3)),
         (media(), media(image_grid_thw=np.array([1, 8, 2]))),
-        (media(), {"mm_features": stand_in(image_grid_thw=np.array([1, 8, 2]))}),
         (media(second_per_grid_ts=np.array(1.0)), media(second_per_grid_ts=np.array(2.0))),
         (media(use_audio_in_video=np.array(True)), media()),
         (media(image_grid_thw=None), media("dog", image_grid_thw=None)),

@@ -11,8 +11,9 @@ from __future__ import annotations
 import copy
 import json
 import re
+import secrets
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from .. import limits
@@ -68,13 +69,23 @@ class Use:
     is_isolated: bool  # the names that decode has for the media may not be those of the cache, so it shares no block
 
 
+@dataclass
+class Isolation:
+    """Keeps the blocks of a request, or of its samples, from all other requests."""
+
+    lacked: int = 0  # from `lacked`
+    secret: str = field(default_factory=lambda: secrets.token_hex(limits.VLLM_SECRET_BYTES))
+    is_spoilt: bool = False  # decode has computed tokens whose media it lacks, and each sample may have those blocks
+
+
 def decide(request: Any, own: Media, at_prefill: Media | None, support: Support, *, trusts_router: bool) -> Use:
     """Returns the use of a request's media. own: those that decode has. at_prefill: as for `_obstacle`."""
     end = lacked(request, at_prefill)
     obstacle = "" if own.digest else _obstacle(request, at_prefill, support)
-    has_positions = trusts_router and bool(own.digest)  # stand-ins have them too
-    hashed = at_prefill if end and at_prefill is not None and at_prefill.digest and not has_positions else own
-    return Use(hashed, end, obstacle, is_isolated=bool(end or obstacle or has_positions))
+    # Not even a stand-in's grid counts. Dynamo ignores a photo's rotation, which changes no position after the image.
+    hashed = at_prefill if end and at_prefill is not None and at_prefill.digest else own
+    is_unverified = trusts_router and bool(own.digest)
+    return Use(hashed, end, obstacle, is_isolated=bool(end or obstacle or is_unverified))
 
 
 def of(request: Any) -> Media:

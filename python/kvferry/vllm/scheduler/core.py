@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import math
-import secrets
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
@@ -67,8 +66,7 @@ class Scheduler:
         self.gossip = ""  # the address of the first worker's node, once it is known
         self.steps = 0  # the number of the latest step
         self._requests: dict[str, _Request] = {}
-        # Requests whose media only prefill has, each with the first token that decode may compute.
-        self._without_media: dict[str, int] = {}
+        self._without_media: dict[str, media.Isolation] = {}  # the requests whose media only prefill has
         self._bare: dict[str, _Bare] = {}
         self._sends, self._receives = Sends(setup), Receives(setup.replayed, setup.copies_samples)
         self._unrouted: float = 0  # the requests without parameters; infinite after one with
@@ -134,7 +132,7 @@ class Scheduler:
             return
         self._watch_bare(request)
         if end := media.lacked(request, params.remote_media(request.kv_transfer_params)):
-            self._isolate(request, secrets.token_hex(limits.VLLM_SECRET_BYTES), end)
+            self._isolate(request, media.Isolation(end))
 
     def _begin_receive(self, request: Any, place: names.Place, wish: params.Receive, own: media.Media, adapter: str) -> None:
         name, setup = request.request_id, self._setup
@@ -151,19 +149,19 @@ class Scheduler:
         if use.obstacle:
             self._owner.fail(name, use.obstacle)
         if use.is_isolated:
-            secret = secrets.token_hex(limits.VLLM_SECRET_BYTES)
-            self._isolate(request, self._receives.share(name, secret) if place.is_first and place.is_sample else secret, use.lacked)
+            isolation = media.Isolation(use.lacked)
+            self._isolate(request, self._receives.share(name, isolation) if place.is_first and place.is_sample else isolation)
 
     def _watch_bare(self, request: Any) -> None:
         if end := media.bare(request, self._setup.media_support):
             self._bare[request.request_id] = _Bare(request, end)
 
-    def _isolate(self, request: Any, secret: str, lacked: int) -> None:
-        """Keeps a request's blocks from other requests, and decode from computing the tokens before `lacked`."""
-        if lacked:
-            self._without_media[request.request_id] = lacked
-            media.rename(request, secret)
-        prompt.isolate(request, secret)
+    def _isolate(self, request: Any, isolation: media.Isolation) -> None:
+        """Keeps a request's blocks from other requests, and decode from answering with media that it lacks."""
+        if isolation.lacked:
+            self._without_media[request.request_id] = isolation
+            media.rename(request, isolation.secret)
+        prompt.isolate(request, isolation.secret)
 
     def _begin_send(self, request: Any, place: names.Place, wish: params.Send, found: prompt.Prompt) -> None:
         left = self._setup.left
@@ -226,7 +224,7 @@ class Scheduler:
         """Fails a request before its step. vLLM may admit it all the same, and must then neither encode its items nor share its blocks."""
         request = self._bare[name].request
         request.mm_features = []
-        prompt.isolate(request, secrets.token_hex(limits.VLLM_SECRET_BYTES))
+        self._isolate(request, media.Isolation())
         self._owner.fail(name, _LACKS_MEDIA)
 
     def _needs_its_load(self, name: str) -> bool:
@@ -260,7 +258,9 @@ class Scheduler:
         first: the first token that the step computes for each of its requests.
         plan: needed if blocks may go ahead.
         """
-        for name in [name for name, end in self._without_media.items() if first.get(name, end) < end]:
+        for name, isolation in self._without_media.items():
+            isolation.is_spoilt |= first.get(name, isolation.lacked) < isolation.lacked
+        for name in [name for name, isolation in self._without_media.items() if isolation.is_spoilt]:
             del self._without_media[name]
             self._owner.fail(name, _LACKS_MEDIA)
         lack = self._lack()

@@ -11,6 +11,7 @@ from ... import limits
 from ...room import Prefill
 from .. import params
 from ..calls import NOT_NEEDED, Blocks, Call, Clone, Decline, Drop, Expect, Receive
+from ..media import Isolation
 from ..prompt import Prompt
 from ..setup import Setup
 
@@ -60,7 +61,7 @@ class _Room:
     loading: str = ""  # the request that is loading, or will load when it has blocks
     used: bool = False
     copies_samples: bool = False
-    secret: str = ""  # see `Receives.share`
+    isolation: Isolation | None = None  # see `Receives.share`
     gathers_until: float = 0  # further samples may still come
     source: Receive | None = None  # the load, while other requests may copy it
     # By request. They go with the first step after the load, whose forward pass changes the state in the source.
@@ -117,11 +118,12 @@ class Receives:
             room.gathers_until = sampled + limits.VLLM_SAMPLES_SECONDS
         self._requests[name] = _Request(room, prompt)
 
-    def share(self, name: str, secret: str) -> str:
-        """Returns the secret that isolates all samples of a request, which is the first one's. A late sample thus finds their blocks."""
+    def share(self, name: str, own: Isolation) -> Isolation:
+        """Returns the isolation of all samples of a request, which is the first one's. A late sample thus finds their blocks."""
         room = self._requests[name].room
-        room.secret = room.secret or secret
-        return room.secret
+        if room.isolation is None or room.isolation.lacked != own.lacked:
+            room.isolation = own
+        return room.isolation
 
     def refuse(self, wish: params.Receive) -> None:
         """Tells prefill of a request that will not come, unless another one has brought its room."""
