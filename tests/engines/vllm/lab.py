@@ -24,6 +24,7 @@ class Lab(Workplace):
     """Starts servers when a test asks for them, and keeps them for the next test that asks for the same."""
 
     longest = LONGEST  # the servers' --max-model-len
+    attention: Sequence[str] = ()  # the options that a model needs which is none of `tiny_role`
 
     def __init__(self, folder: Path, site: Path, release: Release) -> None:
         super().__init__(folder, site, release)

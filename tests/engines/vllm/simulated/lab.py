@@ -37,6 +37,7 @@ class Lab(lab.Lab):
     """Starts servers and programs on the simulated GPU."""
 
     longest = LONGEST
+    attention = "--attention-config", json.dumps(ROWS), "--mm-encoder-attn-backend", "TORCH_SDPA"
 
     def environment(self, order: str = device.LATE) -> dict[str, str]:
         """Returns the environment variables for subprocesses. order: when queued work runs."""
