@@ -30,8 +30,8 @@ def twice(lab: Lab, servers: Pair, model: Path) -> str:
     """Requests that are retracted twice get the right answers."""
     prompts = lab.prompts(seed=10, lengths=[5, 150])
     with _generating(servers, prompts) as answers:
-        for pause in range(2):
-            _pause(servers, answers, pause + 1, lambda: None)
+        for caches in (1, 2):
+            pause(servers, answers, caches, lambda: None)
     for prompt, answer in zip(prompts, (future.result() for future in answers.values()), strict=True):
         assert answer.tokens and len(answer.tokens) == TOKENS, str(answer)
         assert all(lab.oracle(model).likeliest(prompt, answer.tokens)), str(answer)
@@ -45,14 +45,14 @@ def retract(lab: Lab) -> str:
     summary = twice(lab, servers, old)
 
     with _generating(servers, [prompt]) as answers:
-        _pause(servers, answers, 1, lambda: [load(server, new) for server in (servers.prefill, servers.decode)])
+        pause(servers, answers, 1, lambda: [load(server, new) for server in (servers.prefill, servers.decode)])
     (answer,) = (future.result() for future in answers.values())
     assert answer.tokens, str(answer)
     before, after = (lab.oracle(model).likeliest(prompt, answer.tokens) for model in (old, new))
     assert False in before and all(after[before.index(False) :]), "the answer does not go on with the new weights alone"
 
     with _generating(servers, [prompt]) as answers:
-        _pause(servers, answers, 1, lambda: load(servers.decode, old, **BACK_TO_THE_START))
+        pause(servers, answers, 1, lambda: load(servers.decode, old, **BACK_TO_THE_START))
     (answer,) = (future.result() for future in answers.values())
     assert "the weights differ" in str(answer.content), str(answer)
     servers.prefill.forget()
@@ -70,7 +70,7 @@ def same_rank(lab: Lab) -> str:
     prompts, log = tiny.prompts(13, [PREFIX] * 3), servers.prefill.process.log  # an odd number, so turns alone would miss
     marks = []
     with _generating(servers, prompts) as answers:
-        _pause(servers, answers, 1, lambda: marks.append(len(log.read_text())))
+        pause(servers, answers, 1, lambda: marks.append(len(log.read_text())))
     for prompt, answer in zip(prompts, (future.result() for future in answers.values()), strict=True):
         assert answer.tokens and model.allows(prompt, answer.tokens, TIE), str(answer)
     found = sum(map(int, re.findall(r"#cached-token: (\d+)", log.read_text()[marks[0] :])))
@@ -91,7 +91,7 @@ def _generating(servers: Pair, prompts: Sequence[Sequence[int]]) -> Iterator[dic
         yield answers
 
 
-def _pause(servers: Pair, answers: Mapping[str, Future[Answer]], caches: int, meanwhile: Callable[[], object]) -> None:
+def pause(servers: Pair, answers: Mapping[str, Future[Answer]], caches: int, meanwhile: Callable[[], object]) -> None:
     """Pauses both servers as soon as each request has got this many caches, and runs."""
 
     def running() -> bool:

@@ -54,6 +54,7 @@ class Role:
     stages: int = 1
     page_tokens: int = 16
     options: tuple[str, ...] = ()
+    module: str = "sglang.launch_server"  # takes SGLang's flags, and starts the server
 
 
 @dataclass(frozen=True)
@@ -89,6 +90,7 @@ class Server:
 
     def __init__(self, process: Process, port: int, bootstrap_port: int) -> None:
         self.process = process
+        self.port = port
         self.bootstrap_port = bootstrap_port
         self.url = f"http://127.0.0.1:{port}"
 
@@ -222,7 +224,7 @@ def launch(deployment: Deployment, name: str, common: Mapping[str, str], logs: P
     port, nccl_port, bootstrap_port = free_ports(3)
     moving = f"--disaggregation-mode {name} --disaggregation-transfer-backend kvferry --disaggregation-bootstrap-port {bootstrap_port}"
     command = [
-        sys.executable, "-m", "sglang.launch_server",
+        sys.executable, "-m", role.module,
         "--model-path", str(model), "--host", "127.0.0.1", "--port", str(port), "--nccl-port", str(nccl_port),
         "--admin-api-key", "test", "--sleep-on-idle", *_device_flags(deployment, name).split(),
         "--tp-size", str(role.tensor_parallel), "--pp-size", str(role.stages), "--page-size", str(role.page_tokens),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import json
 import os
 import sys
 from typing import Any
@@ -35,10 +36,25 @@ def _replicate_heads(configs: Any) -> None:
     configs.adjust_config_with_unaligned_cpu_tp = lambda model_config, *_: model_config
 
 
+def _take_processed_items(messages: Any) -> None:
+    """HTTP takes no item with tensors, which only a program in the same process can pass. So an image may be such an item in JSON."""
+    normalize = messages.GenerateReqInput.normalize_batch_and_arguments
+
+    def with_tensors(request: Any) -> Any:
+        if isinstance(request.image_data, str) and request.image_data.startswith("{"):
+            tensor, item = sys.modules["torch"].tensor, json.loads(request.image_data)
+            request.image_data = [{name: tensor(value) if isinstance(value, list) else value for name, value in item.items()}]
+        return normalize(request)
+
+    messages.GenerateReqInput.normalize_batch_and_arguments = with_tensors
+
+
 # By module: a name that it has once it is loaded, and what to do then.
 _pending = {"torch": ("ops", _absent_operators), _BACKEND: ("TorchNativeAttnBackend", _fill_value)}
 if os.environ.get("ENGINES_REPLICATE_HEADS"):
     _pending["sglang.srt.configs.update_config"] = "adjust_config_with_unaligned_cpu_tp", _replicate_heads
+if os.environ.get("ENGINES_PROCESSED_ITEMS"):
+    _pending["sglang.srt.managers.io_struct"] = "GenerateReqInput", _take_processed_items
 _import = builtins.__import__
 
 
