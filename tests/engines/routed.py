@@ -8,6 +8,7 @@ import json
 import random
 import re
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -168,19 +169,22 @@ class Run:
 
     def __init__(self) -> None:
         self.mismatches: list[str] = []
-        self._summaries: list[str] = []
+        # By the name of a router.
+        self._requests: Counter[str] = Counter()
+        self._caches: Counter[str] = Counter()
 
     def send(self, router: Router, requests: Sequence[Request] = TEXT) -> None:
         """Sends requests one after another."""
         before = router.caches()
         found = [router.mismatch(request) for request in requests]
         self.mismatches += filter(None, found)
-        self._summaries.append(f"{router.name}: {len(requests)} requests, {router.caches() - before} caches")
+        self._requests[router.name] += len(requests)
+        self._caches[router.name] += router.caches() - before
 
     def finish(self) -> str:
         """Returns a summary. Raises if any request had another result than the stated one."""
         assert not self.mismatches, "\n".join([f"{len(self.mismatches)} requests have other results than stated", *self.mismatches])
-        return "; ".join(self._summaries)
+        return "; ".join(f"{name}: {count} requests, {self._caches[name]} caches" for name, count in self._requests.items())
 
 
 def texts(answer: Answer) -> list[str]:
