@@ -107,6 +107,7 @@ class Router:
     exceptions: Mapping[str, Result] = field(default_factory=dict)
     headers: Mapping[str, str] = field(default_factory=dict)
     nested: Mapping[str, str] = field(default_factory=dict)  # by field, the object in which this router expects it
+    echoes: bool = True  # with `echo`, an answer begins with the prompt. Dynamo's frontend leaves it out, whatever moves the cache
 
     def caches(self) -> int:
         """Returns how many caches have arrived at decode. A right answer proves no transfer, because decode may have computed it."""
@@ -127,7 +128,7 @@ class Router:
         """Returns the texts with which one server answers a request, in the form of `texts`."""
         text = self._text(request)
         answer = self.model.reply(text, self._images(request)) if request.is_chat else self.model.complete(text)
-        echo = text if request.fields.get("echo") else ""
+        echo = text if self.echoes and request.fields.get("echo") else ""
         return [_bare(echo + answer)] * request.fields.get("n", 1)
 
     def mismatch(self, request: Request) -> str:

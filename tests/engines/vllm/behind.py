@@ -38,7 +38,7 @@ LAST_TOKEN = Served(0, "with windows, decode computes the last token of a prompt
 ALL_SCORES = Served(0, "vLLM loads nothing for a request that wants the scores of its prompt")
 WITH_SCORES = {"echo with logprobs": ALL_SCORES, "prompt_logprobs": ALL_SCORES}
 WITH_WINDOWS = WITH_SCORES | {"one token": LAST_TOKEN}
-UNDER_DYNAMO = WITH_SCORES | {"echo": Served(0, "Dynamo asks for the scores of a prompt that it echoes")}
+UNDER_DYNAMO = WITH_SCORES | {"echo": Served(0, "Dynamo asks for the scores of the prompt if a request has `echo`")}
 NO_HANDOVER = Served(0, "SMG asks for no transfer if a request has several samples")
 
 # For routers that give decode something else in place of an image.
@@ -181,7 +181,7 @@ def _under_dynamo(lab: Lab, model: Model, *flags: str) -> Iterator[tuple[Router,
         _servers(lab, model, AS_NIXL | {"kv_role": "kv_both"}, variables, commands) as servers,
         gateways.dynamo(lab, variables, [servers.prefill.process, servers.decode.process]) as url,
     ):
-        yield Router("Dynamo", url, model, servers.decode.log, UNDER_DYNAMO, nested={"cache_salt": "nvext"}), servers
+        yield Router("Dynamo", url, model, servers.decode.log, UNDER_DYNAMO, nested={"cache_salt": "nvext"}, echoes=False), servers
 
 
 @contextlib.contextmanager
