@@ -63,7 +63,8 @@ def with_windows_by_http(lab: Lab) -> str:
 
 
 def _by_http(lab: Lab, model: Model, requests: Sequence[Request], exceptions: Mapping[str, Result]) -> str:
-    servers, run = lab.pair(*(Role(model.folder, options=_options(model), environment=NO_COMPILING, core=core) for core in (0, 1))), Run()
+    options = *_options(model), "--trust-request-mm-kwargs"
+    servers, run = lab.pair(*(Role(model.folder, options=options, environment=NO_COMPILING, core=core) for core in (0, 1))), Run()
     prefill, decode = servers.prefill, servers.decode
     with routers.before([prefill], [decode], lab.environment(), lab.scratch(), "--kv-connector", "nixl") as url:
         run.send(Router("vllm-router", url, model, decode.log, exceptions), requests)
