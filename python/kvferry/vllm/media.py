@@ -110,9 +110,14 @@ def _shape(feature: Any) -> Any:
     """Returns the values from which M-RoPE computes an item's positions. If they are unknown, only an equal item is safe."""
     fields = feature.data if isinstance(feature.data, Mapping) else {}
     found = {name: fields[name].data for name in sorted(fields) if _POSITIONS.search(name)}
-    if not found or not all(hasattr(value, "tolist") for value in found.values()):
+    if not found or not all(map(_is_tensor, found.values())):
         return feature.identifier
     return {name: value.flatten().tolist() for name, value in found.items()}
+
+
+def _is_tensor(value: Any) -> bool:
+    """A field may also hold a list, or nothing."""
+    return hasattr(value, "__array__")
 
 
 def lacked(request: Any, at_prefill: Media | None) -> int:
@@ -144,7 +149,7 @@ def _is_bare(feature: Any) -> bool:
     """Reports whether an item has a grid, and nothing to encode. Pixels and embeddings have several dimensions."""
     fields = feature.data if isinstance(feature.data, Mapping) else {}
     others = [fields[name].data for name in fields if not _POSITIONS.search(name)]
-    return any(name.endswith("_grid_thw") for name in fields) and all(getattr(value, "ndim", 2) < 2 for value in others)
+    return any(name.endswith("_grid_thw") for name in fields) and all(_is_tensor(value) and value.ndim < 2 for value in others)
 
 
 def first_computed(request: Any, cached: int, offered: int | None) -> int | None:

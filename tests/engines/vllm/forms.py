@@ -119,7 +119,8 @@ def stand_ins(lab: Lab) -> str:
         since, generated = len(servers.decode.log()), _generated(servers.decode)
         running = threads.submit(route, servers, chat(picture(4, uuid="d")), chat(stand_in("d"), max_tokens=lab.longest - 64))
         wait(lambda: _generated(servers.decode) > generated, "decode's first token")
-        servers.decode.command("/reset_prefix_cache?reset_running_requests=true")
+        for path in ("/pause?mode=keep&clear_cache=false", "/reset_prefix_cache?reset_running_requests=true", "/resume"):
+            servers.decode.command(path)
         check_failed(running.result(), servers.decode, since, LACKS)
     return "stand-ins get their caches, also for three samples; without one, or after a preemption, the request fails"
 
