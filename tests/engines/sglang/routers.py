@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from http import HTTPStatus
 from unittest import mock
 
+import torch
+from PIL import Image
+
 from .. import gateways, pods, routed_models
-from ..routed import IMAGES, TEXT, Refused, Result, Router, Run, Served
+from ..models import ANSWER_TOKENS
+from ..routed import IMAGES, TEXT, Refused, Request, Result, Router, Run, Served
 from ..routed_models import Model
 from . import VERSIONS, media, router
 from .lab import Lab
@@ -18,8 +22,6 @@ from .servers import Deployment, Pair, Role, launch
 from .trust import TRUSTING
 
 _FLAGS = "--served-model-name", "m", "--context-length", "1024"
-# In pixels. Such an image is one token high, and so shifts no position.
-_FLAT = 768, 32
 # The servicer in Rust needs another release of SMG. The planned warm-up only takes time.
 _SERVICER = {"SMG_SGLANG_SERVICER_IMPL": "python", "SMG_SGLANG_SERVICER_WARMUP": "0"}
 _ONE_ROOM = "the router gives all samples one room, which SGLang refuses"
@@ -27,7 +29,32 @@ _ONE_ROOM = "the router gives all samples one room, which SGLang refuses"
 # By router, the results that differ from the list's.
 _BY_HTTP: dict[str, Result] = {"samples": Refused(HTTPStatus.BAD_REQUEST, _ONE_ROOM)}
 _BY_GRPC: dict[str, Result] = {"samples": Served(3, "SMG gives each sample a room")}
-_BY_DYNAMO: dict[str, Result] = {}
+_BY_DYNAMO: dict[str, Result] = {"samples": Refused(HTTPStatus.BAD_REQUEST, "Dynamo refuses them for SGLang's prefill and decode")}
+
+
+class _WithoutEcho(Router):
+    """Dynamo in front of SGLang, which answers a request with `echo` without its prompt."""
+
+    def right(self, request: Request) -> list[str]:
+        return super().right(replace(request, fields={**request.fields, "echo": False}))
+
+
+class _WithoutMRope(Model):
+    """A Qwen that gives the tokens of an image the positions of text, as an SGLang server does that gets the image from SMG.
+
+    SGLang looks for the image only after it has replaced those tokens with the image's hash.
+    """
+
+    def complete(self, prompt: str, images: Sequence[Image.Image] = ()) -> str:
+        if not images:
+            return super().complete(prompt)
+        inputs = self._with_images(prompt, images)
+        tokens, pixels = inputs["input_ids"], {name: inputs[name] for name in ("pixel_values", "image_grid_thw")}
+        for _ in range(ANSWER_TOKENS):
+            with torch.no_grad():
+                logits = self._model(tokens, position_ids=torch.arange(tokens.shape[1]).expand(3, 1, -1), use_cache=False, **pixels).logits
+            tokens = torch.cat([tokens, logits[:, -1:].argmax(-1)], dim=1)
+        return str(self._tokenizer.decode(tokens[0, -ANSWER_TOKENS:], skip_special_tokens=True))
 
 
 def by_http(lab: Lab) -> str:
@@ -39,7 +66,11 @@ def by_http(lab: Lab) -> str:
         run.send(Router("SGLang's router", own.url, model, log, _BY_HTTP))
     bootstrap = {"SGLANG_BOOTSTRAP_PORT": str(servers.prefill.bootstrap_port)}
     with mock.patch.dict(os.environ, bootstrap), gateways.sidecar(lab, "sglang", servers.decode.port) as url:
-        run.send(Router("llm-d", url, model, log, _BY_HTTP, gateways.prefiller(servers.prefill.port)))
+        sidecar = Router("llm-d", url, model, log, headers=gateways.prefiller(servers.prefill.port))
+        run.send(sidecar, [request for request in TEXT if request.name not in _BY_HTTP])
+        # If prefill's refusal comes first, the sidecar cancels its request to decode, and answers with its own error.
+        for refused in (sidecar.ask(request) for request in TEXT if request.name in _BY_HTTP):
+            assert refused.status in (HTTPStatus.BAD_REQUEST, HTTPStatus.BAD_GATEWAY), f"llm-d: got {refused}, want a refusal"
     with _smg(lab, servers, "http", model) as url:
         run.send(Router("SMG by HTTP", url, model, log, _BY_HTTP))
     return run.finish()
@@ -54,13 +85,11 @@ def by_grpc(lab: Lab) -> str:
 
 
 def images_by_grpc(lab: Lab) -> str:
-    """By gRPC, SMG gives decode no image. With KVFERRY_TRUST_ROUTER=1, an image is served unless it shifts positions."""
-    model, run = routed_models.qwen3(lab.scratch()), Run()
-    flat = Model(model.folder, routed_models.QWEN_IMAGE, _FLAT)
-    shifted = Refused(HTTPStatus.INTERNAL_SERVER_ERROR, "decode cannot know by how much the image shifts positions")
+    """By gRPC, SMG gives decode no image. With KVFERRY_TRUST_ROUTER=1, the answers are those that prefill would give alone."""
+    qwen, run = routed_models.qwen3(lab.scratch()), Run()
+    model = _WithoutMRope(qwen.folder, routed_models.QWEN_IMAGE, qwen.image_size, qwen.name)
     with _behind_grpc(lab, model, lab.patched(lab.environment()) | TRUSTING, *media.ROLE.options) as smg:
-        run.send(replace(smg, model=flat), [*TEXT, *IMAGES])
-        run.send(smg, [replace(request, result=shifted) for request in IMAGES])
+        run.send(smg, [*TEXT, *IMAGES])
     return run.finish()
 
 
@@ -73,7 +102,7 @@ def dynamo(lab: Lab) -> str:
         _launched(lab, model, role, variables) as servers,
         gateways.dynamo(lab, variables, [servers.prefill.process, servers.decode.process]) as url,
     ):
-        run.send(Router("Dynamo", url, model, servers.decode.process.log.read_text, _BY_DYNAMO, nested={"cache_salt": "nvext"}))
+        run.send(_WithoutEcho("Dynamo", url, model, servers.decode.process.log.read_text, _BY_DYNAMO, nested={"cache_salt": "nvext"}))
     return run.finish()
 
 
