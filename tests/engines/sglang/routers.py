@@ -14,6 +14,7 @@ from PIL import Image
 
 from .. import gateways, pods, routed_models
 from ..models import ANSWER_TOKENS
+from ..requests import ANSWER_S
 from ..routed import IMAGES, TEXT, Refused, Request, Result, Router, Run, Served
 from ..routed_models import Model
 from . import VERSIONS, media, router
@@ -68,9 +69,9 @@ def by_http(lab: Lab) -> str:
     with mock.patch.dict(os.environ, bootstrap), gateways.sidecar(lab, "sglang", servers.decode.port) as url:
         sidecar = Router("llm-d", url, model, log, headers=gateways.prefiller(servers.prefill.port))
         run.send(sidecar, [request for request in TEXT if request.name not in _BY_HTTP])
-        # If prefill's refusal comes first, the sidecar cancels its request to decode, and answers with its own error.
+        # If prefill's refusal comes first, the sidecar cancels its request to decode. It then answers 502, or closes the connection.
         for refused in (sidecar.ask(request) for request in TEXT if request.name in _BY_HTTP):
-            assert refused.status in (HTTPStatus.BAD_REQUEST, HTTPStatus.BAD_GATEWAY), f"llm-d: got {refused}, want a refusal"
+            assert refused.status != HTTPStatus.OK and refused.seconds < ANSWER_S, f"llm-d: got {refused}, want a refusal"
     with _smg(lab, servers, "http", model) as url:
         run.send(Router("SMG by HTTP", url, model, log, _BY_HTTP))
     return run.finish()
