@@ -34,7 +34,7 @@ _BY_DYNAMO: dict[str, Result] = {"samples": Refused(HTTPStatus.BAD_REQUEST, "Dyn
 
 
 class _WithoutEcho(Router):
-    """Dynamo in front of SGLang, which answers a request with `echo` without its prompt."""
+    """Dynamo in front of SGLang, which answers a request with `echo` without its prompt, also with Mooncake."""
 
     def right(self, request: Request) -> list[str]:
         return super().right(replace(request, fields={**request.fields, "echo": False}))
@@ -80,7 +80,7 @@ def by_http(lab: Lab) -> str:
 def by_grpc(lab: Lab) -> str:
     """SMG tokenizes the requests, and its servicer takes the place of SGLang's HTTP server."""
     model, run = _model(lab), Run()
-    with _behind_grpc(lab, model, lab.environment()) as smg:
+    with _behind_grpc(lab, model, {}) as smg:
         run.send(smg)
     return run.finish()
 
@@ -89,7 +89,7 @@ def images_by_grpc(lab: Lab) -> str:
     """By gRPC, SMG gives decode no image. With KVFERRY_TRUST_ROUTER=1, the answers are those that prefill would give alone."""
     qwen, run = routed_models.qwen3(lab.scratch()), Run()
     model = _WithoutMRope(qwen.folder, routed_models.QWEN_IMAGE, qwen.image_size, qwen.name)
-    with _behind_grpc(lab, model, lab.patched(lab.environment()) | TRUSTING, *media.ROLE.options) as smg:
+    with _behind_grpc(lab, model, TRUSTING, *media.ROLE.options) as smg:
         run.send(smg, [*TEXT, *IMAGES])
     return run.finish()
 
@@ -118,10 +118,10 @@ def _smg(lab: Lab, servers: Pair, scheme: str, model: Model) -> contextlib.Abstr
 
 
 @contextlib.contextmanager
-def _behind_grpc(lab: Lab, model: Model, variables: Mapping[str, str], *flags: str) -> Iterator[Router]:
-    """Runs SMG in front of servers that have its servicer."""
+def _behind_grpc(lab: Lab, model: Model, settings: Mapping[str, str], *flags: str) -> Iterator[Router]:
+    """Runs SMG in front of servers that have its servicer. SMG gives up a silent prefill after 3 s, so they must compile nothing."""
     role = replace(lab.usual().prefill, options=(*_FLAGS, *flags), module="smg_grpc_servicer.sglang")
-    serving = gateways.with_packages(variables, gateways.SERVICER) | _SERVICER
+    serving = gateways.with_packages(lab.patched(lab.environment()), gateways.SERVICER) | _SERVICER | dict(settings)
     with _launched(lab, model, role, serving) as servers:
         for server in (servers.prefill, servers.decode):
             gateways.wait(lambda log=server.process.log: "The server is fired up" in log.read_text(), server.process)
