@@ -15,7 +15,7 @@ from PIL import Image
 from .. import gateways, pods, routed_models
 from ..models import ANSWER_TOKENS
 from ..requests import ANSWER_S
-from ..routed import IMAGES, TEXT, Refused, Request, Result, Router, Run, Served
+from ..routed import IMAGES, TEXT, Refused, Result, Router, Run, Served
 from ..routed_models import Model
 from . import VERSIONS, media, router
 from .lab import Lab
@@ -31,13 +31,6 @@ _ONE_ROOM = "the router gives all samples one room, which SGLang refuses"
 _BY_HTTP: dict[str, Result] = {"samples": Refused(HTTPStatus.BAD_REQUEST, _ONE_ROOM)}
 _BY_GRPC: dict[str, Result] = {"samples": Served(3, "SMG gives each sample a room")}
 _BY_DYNAMO: dict[str, Result] = {"samples": Refused(HTTPStatus.BAD_REQUEST, "Dynamo refuses them for SGLang's prefill and decode")}
-
-
-class _WithoutEcho(Router):
-    """Dynamo in front of SGLang, which answers a request with `echo` without its prompt, also with Mooncake."""
-
-    def right(self, request: Request) -> list[str]:
-        return super().right(replace(request, fields={**request.fields, "echo": False}))
 
 
 class _WithoutMRope(Model):
@@ -103,7 +96,9 @@ def dynamo(lab: Lab) -> str:
         _launched(lab, model, role, variables) as servers,
         gateways.dynamo(lab, variables, [servers.prefill.process, servers.decode.process]) as url,
     ):
-        run.send(_WithoutEcho("Dynamo", url, model, servers.decode.process.log.read_text, _BY_DYNAMO, nested={"cache_salt": "nvext"}))
+        run.send(
+            Router("Dynamo", url, model, servers.decode.process.log.read_text, _BY_DYNAMO, nested={"cache_salt": "nvext"}, echoes=False)
+        )
     return run.finish()
 
 
