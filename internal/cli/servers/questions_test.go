@@ -76,9 +76,12 @@ var openCases = []struct {
 	{"vllm", "deepseek-r1", "b200:", "-tp 8 -dcp 8 --attention-backend CUTLASS_MLA " + turn + "128", "divides the block size", true},
 	{"vllm", "deepseek-r1", "", "-tp 8 -dcp 8 " + turn + "16", "divides the block size", false},
 
-	{"vllm", "Mistral-Large-4", dspark + "-pcp 4 -dcp 4 " + turn + "64", dspark + "-tp 4", blocksOutermost, true},
+	{"vllm", "Mistral-Large-4", dspark + "-pcp 4 -dcp 4 " + turn + "64", "VLLM_KV_CACHE_LAYOUT=$LAYOUT " + dspark, blocksOutermost, true},
+	{"vllm", "Mistral-Large-4", dspark + "-pcp 4 -dcp 4 " + turn + "64", "source env.sh; vllm serve " + dspark, blocksOutermost, true},
+	{"vllm", "Mistral-Large-4", "VLLM_KV_CACHE_LAYOUT=LBHNC " + dspark + "-pcp 4 -dcp 4 " + turn + "64", dspark, blocksOutermost, true},
+	{"vllm", "Mistral-Large-4", "--spec-method eagle3", blocksOutermost + " --spec-method eagle3", blocksOutermost, true},
 	{"vllm", "Mistral-Large-4", dspark + "-pcp 4 -dcp 4 " + turn + "64", blocksOutermost + " " + dspark, blocksOutermost, false},
-	{"vllm", "Mistral-Large-4", dspark, blocksOutermost + " " + dspark, blocksOutermost, true},
+	{"vllm", "deepseek-r1", dspark + "-tp 8", dspark + "-tp 8 -dcp 8", blocksOutermost, true},
 	{"vllm", "Mistral-Large-4", "-pcp 4 -dcp 4 " + turn + "64", "-tp 4", blocksOutermost, false},
 	{"vllm", "kimi-k3", dspark + "-tp 8", dspark + "-tp 8 -dcp 8", blocksOutermost, false},
 
@@ -176,6 +179,28 @@ func TestKeysWithoutAnEffectAreWarnedOf(t *testing.T) {
 		}
 		if len(v.Reasons) > 0 || strings.Join(keys, " ") != key {
 			t.Errorf("%s: got the reasons %v and the warnings %v, want a warning of %q", flags, v.Reasons, v.Warnings, key)
+		}
+	}
+}
+
+func TestUnlikeGroupsOfMistralLarge4sDraftAreRefusedWithTheRemedy(t *testing.T) {
+	const contexts, layout = "-pcp 4 -dcp 4 " + turn + "64 ", blocksOutermost + " "
+	for _, c := range []struct{ prefill, decode, apart string }{
+		{contexts, "-tp 4 ", "prefill"},
+		{"", "-tp 4 -dcp 4 " + turn + "64 ", "decode"},
+		{layout, "", "prefill"},
+		{"", layout, "decode"},
+		{layout + contexts, "VLLM_KV_CACHE_LAYOUT=LBHNC ", "prefill"},
+	} {
+		v, err := Judge("vllm", "Mistral-Large-4", command(c.prefill+dspark), command(c.decode+dspark))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(v.Reasons) != 1 || !strings.Contains(v.Reasons[0].Text, blocksOutermost) || !strings.Contains(v.Reasons[0].Text, "only "+c.apart) {
+			t.Errorf("%+v: got the reasons %v, want one with the remedy", c, v.Reasons)
+		}
+		if strings.Contains(strings.Join(v.Unchecked, "\n"), blocksOutermost) {
+			t.Errorf("%+v: got %q as not checked, want the layout only as a reason", c, v.Unchecked)
 		}
 	}
 }

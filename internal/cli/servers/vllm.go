@@ -137,8 +137,9 @@ var vllm = engine{
 			"If not, the server does not start. Give it --cp-kv-cache-interleave-size 1"},
 		{onEither(func(s *server) bool { return turnsWithinBlocks(s) && !hasKnownBlock(s) }),
 			"whether --cp-kv-cache-interleave-size divides the block size that vLLM derives"},
-		{mayGroupDraftsApart, "whether the draft has sliding windows, as Mistral Large 4's may. Both sides then need VLLM_KV_CACHE_LAYOUT=BLHNC " +
-			"if one has it, or has --decode-context-parallel-size"},
+		{func(p, d *server) bool { return mayGroupDraftsApart(p, d) && !groupsDraftsApart(p, d) },
+			"whether the draft has sliding windows, as Mistral Large 4's has. Both sides then need VLLM_KV_CACHE_LAYOUT=BLHNC " +
+				"if one has it, or has --decode-context-parallel-size"},
 		{onEither(func(s *server) bool { return hasStripes(s) && (s.pooled || s.ownPages) }),
 			"whether vLLM itself runs this model with --decode-context-parallel-size"},
 		{mayRaiseBlocksApart, "whether vLLM gives both sides the same block size: it raises a --block-size that cannot hold a rank's state, " +
@@ -214,7 +215,7 @@ func declaresFP8(s *server) bool {
 
 // judgeVLLM adds the rules that need both sides.
 func judgeVLLM(p, d *server) (reasons []kv.Reason, open []string) {
-	return slices.Concat(unlikeStripes(p, d), unlikeDerivedBlocks(p, d)), refusedByPinned(p, d)
+	return slices.Concat(unlikeStripes(p, d), unlikeDerivedBlocks(p, d), unlikeDraftGroups(p, d)), refusedByPinned(p, d)
 }
 
 func shuffled(s *server) bool { return s.gpu.amd() && s.on("$VLLM_ROCM_SHUFFLE_KV_CACHE_LAYOUT") }

@@ -45,11 +45,47 @@ func lacksAllGather(s *server) bool {
 // mayLackPCP reports whether vLLM's model runner or kernels may reject prefill context parallelism that KVFerry allows.
 func mayLackPCP(s *server) bool { return s.compressed || s.latent && s.state }
 
+const layoutVariable = "VLLM_KV_CACHE_LAYOUT"
+
+func givenLayout(s *server) string { return s.values["$"+layoutVariable] }
+
+// hasBlocksOutermost reports whether a server with a draft has such a layout. vLLM chooses one under decode context parallelism.
+func hasBlocksOutermost(s *server) bool { return s.dcp > 1 || strings.HasPrefix(givenLayout(s), "B") }
+
 // mayGroupDraftsApart reports whether only one side may keep a draft's windows in a cache group of their own. vLLM does
-// that in a layout with blocks outermost, which it chooses for a draft under decode context parallelism, unless the model has state.
+// that in a layout with blocks outermost, unless the model has state.
 func mayGroupDraftsApart(p, d *server) bool {
-	hasBlocksOutermost := func(s *server) bool { return s.dcp > 1 || strings.HasPrefix(s.values["$VLLM_KV_CACHE_LAYOUT"], "B") }
 	return p.draft != "" && p.draft != "mtp" && !p.state && hasBlocksOutermost(p) != hasBlocksOutermost(d)
+}
+
+// groupsDraftsApart reports whether that is certain. Only Mistral Large 4's DSpark draft is known to have a window.
+func groupsDraftsApart(p, d *server) bool {
+	hasWindow := p.lineage == mistralLarge4 && p.draft == "dspark" && d.draft == "dspark"
+	return hasWindow && mayGroupDraftsApart(p, d) && hasKnownGroups(p) && hasKnownGroups(d)
+}
+
+// hasKnownGroups reports whether a command shows how vLLM groups a draft's layers. It does not if it hides the layout,
+// or names another than vLLM would choose under decode context parallelism.
+func hasKnownGroups(s *server) bool {
+	if s.dcp > 1 && givenLayout(s) == "" {
+		return true
+	}
+	return !s.hides(layoutVariable) && (s.dcp == 1 || strings.HasPrefix(givenLayout(s), "B"))
+}
+
+// unlikeDraftGroups refuses two servers of which only one keeps the draft's window in a cache group of its own.
+func unlikeDraftGroups(p, d *server) []kv.Reason {
+	if !groupsDraftsApart(p, d) {
+		return nil
+	}
+	apart := p
+	if hasBlocksOutermost(d) {
+		apart = d
+	}
+	const advice = "both sides must group the draft's layers alike: only %v keeps the window of this model's draft apart, " +
+		"because of its --%s or its layout. Give both sides %s=BLHNC"
+	return []kv.Reason{{Field: layoutVariable, Prefill: cmp.Or(givenLayout(p), "not set"), Decode: cmp.Or(givenLayout(d), "not set"),
+		Text: fmt.Sprintf(advice, apart.side, dcpFlag, layoutVariable)}}
 }
 
 // breaksNixlsRule reports whether vLLM refuses the ranks of decode context parallelism because of the connector's name.
@@ -78,7 +114,7 @@ func applyOldInterleave(s *server) {
 // With VLLM_KV_CACHE_LAYOUT, it need not ask the connector for a layout first.
 func mayKeepOddInterleave(s *server) bool {
 	mayBeOdd := s.state || isOddTurn(s, s.page)
-	return s.dcp > 1 && givenInterleave(s) == 0 && !vllmOpaque(s) && mayBeOdd && s.values["$VLLM_KV_CACHE_LAYOUT"] != ""
+	return s.dcp > 1 && givenInterleave(s) == 0 && !vllmOpaque(s) && mayBeOdd && givenLayout(s) != ""
 }
 
 // turnsWithinBlocks reports whether a cache that moves by rows has a given interleave, which must divide the block size.
