@@ -15,7 +15,9 @@ var Features = features
 
 const ProgressEvery = progressEvery
 
-func LenderAt(name []byte) string { return lenderAt(name) }
+func LenderAt(name []byte) string { return openAt(name) }
+
+func GuardedAt(secret []byte) string { return guardedAt(secret) }
 
 func Parse(b []byte, m proto.Message) error { return parse(b, m) }
 

@@ -3,7 +3,10 @@ package socket_test
 import (
 	"bytes"
 	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"os"
@@ -285,4 +288,80 @@ func TestInvalidLinksAreRefusedByName(t *testing.T) {
 		}
 	}
 	closeServer(t, s)
+}
+
+// exportInHost makes an outbox in host memory, and returns the Map that a decode node makes of it.
+func (g *gpu) exportInHost(id uint64, file *os.File) engine.Map {
+	g.t.Helper()
+	tell(g, engine.Map{ID: id, Host: true})
+	g.send(engine.Mapped{ID: id, Outbox: anOutbox()}, file)
+	return engine.Map{ID: 9, Outbox: g.mapped().Outbox, Host: true}
+}
+
+func stranger(t *testing.T, address string) *net.UnixConn {
+	t.Helper()
+	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: address, Net: "unix"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+func TestOnlyTheSecretOpensAnOutboxInHostMemory(t *testing.T) {
+	file, _ := exported(t)
+	secret := newGPU(t, prefillEngine(t)).exportInHost(1, file).Outbox.GetSocket()
+	address := socket.GuardedAt(secret)
+	listed, err := os.ReadFile("/proc/net/unix")
+	if err != nil || !bytes.Contains(listed, []byte(address)) || bytes.Contains(listed, []byte(hex.EncodeToString(secret))) {
+		t.Errorf("got %v, or a list of sockets that lacks %s or shows the secret", err, address)
+	}
+	hash := sha256.Sum256(secret)
+	for _, guess := range [][]byte{nil, secret[:len(secret)-1], make([]byte, len(secret)), hash[:len(secret)]} {
+		conn := stranger(t, address)
+		if _, err := conn.Write(guess); errors.Join(err, conn.CloseWrite()) != nil {
+			t.Fatal(err)
+		}
+		if files, err := socket.NewFrameReader(conn, 0).Read(&api.Outbox{}, 1); !errors.Is(err, io.EOF) {
+			t.Errorf("%x got %d descriptors and %v, want the end of the connection", guess, len(files), err)
+		}
+	}
+}
+
+func TestSilentStrangersKeepNoOutboxFromDecodeAndNoneAlive(t *testing.T) {
+	p, d := newGPU(t, prefillEngine(t)), newGPU(t, decodeEngine(t))
+	file, closed := exported(t)
+	m := p.exportInHost(1, file)
+	for range 20 { // one after another, they would outlast the borrower's limit
+		stranger(t, socket.GuardedAt(m.Outbox.GetSocket()))
+	}
+	tell(d, m)
+	take(t, d.lent, "descriptor").Close()
+	tell(p, engine.Unmap{ID: 1})
+	closed()
+
+	d.node.notify(m)
+	if got := d.mapped().Error; !strings.Contains(got, "connection refused") || strings.Contains(got, hex.EncodeToString(m.Outbox.GetSocket())) {
+		t.Errorf("got %q, want a refusal without the secret", got)
+	}
+}
+
+func TestAnOutboxInHostMemoryIsBorrowedFromAnOlderNode(t *testing.T) {
+	d := newGPU(t, decodeEngine(t))
+	o, l := fakeLender(t)
+	file, closed := exported(t)
+	go answer(l, file)
+	tell(d, engine.Map{ID: 1, Outbox: o, Host: true})
+	take(t, d.lent, "descriptor").Close()
+	closed()
+}
+
+func TestAnOlderNodeBorrowsAnOutboxOnAGPU(t *testing.T) {
+	file, _ := exported(t)
+	o := newGPU(t, prefillEngine(t)).export(1, file)
+	files, err := socket.NewFrameReader(stranger(t, fmt.Sprintf("@kvferry-outbox-%x", o.GetSocket())), 0).Read(&api.Outbox{}, 1)
+	if err != nil || len(files) != 1 {
+		t.Fatalf("got %d descriptors and %v, want one", len(files), err)
+	}
+	files[0].Close()
 }

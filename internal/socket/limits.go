@@ -70,9 +70,10 @@ const (
 	shareWaitSteps = 10
 
 	// borrowWait is how long a node waits for the descriptor of an outbox. The lending node answers at once, unless it is stopped.
+	// A lender waits as long for the secret.
 	borrowWait = 5 * time.Second
 
-	// lenderBytes is the size of the random name of a lending socket, which nobody can guess and take first.
+	// lenderBytes is the size of the random name or secret of a lending socket, which nobody can guess and take first.
 	lenderBytes = 16
 
 	// acceptPause is the delay before the next accept when the process has run out of descriptors.

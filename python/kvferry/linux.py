@@ -7,6 +7,8 @@ import mmap
 import os
 import platform
 
+from . import limits
+
 # These numbers are the same on x86-64 and arm64.
 F_ADD_SEALS = 1033
 F_GET_SEALS = 1034
@@ -59,7 +61,8 @@ def unmap(address: int, length: int) -> None:
 
 def populate(address: int, length: int) -> None:
     """Takes the page faults of a mapping now, if the kernel can. Unlike `mmap.madvise`, it gives up the GIL."""
-    _advise(address, length, _MADV_POPULATE_WRITE)
+    for at in range(0, length, limits.RESERVE_BYTES):  # during each call, no other thread can map or unmap memory
+        _advise(address + at, min(length - at, limits.RESERVE_BYTES), _MADV_POPULATE_WRITE)
 
 
 def _advise(address: int, length: int, advice: int) -> None:

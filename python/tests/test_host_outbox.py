@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from conftest import Node, until
-from kvferry import AttachError, linux, memory
+from kvferry import AttachError, limits, linux, memory
 from kvferry.device import sharing
 from kvferry.node import program
 from test_ring import Side, move, nodes, sides, started  # noqa: F401
@@ -86,6 +86,33 @@ def test_a_node_of_the_last_release_on_either_side_keeps_the_copy(sides, old, bu
     finally:
         first.kill()
         second.kill()
+
+
+@pytest.mark.parametrize("old", ["prefill", "decode"])
+def test_a_node_that_knows_no_secret_moves_every_cache(sides, old, built, short_path, monkeypatch):  # noqa: F811
+    until(lambda: not mapped())
+    with monkeypatch.context() as patch:
+        patch.setattr(program, "path", lambda: str(built("2d96f2dd") / "kvferry"))
+        first = Node(short_path, "old", [])
+    second = Node(short_path, "new", [first.address])
+    try:
+        prefill, decode = sides(on=(first, second) if old == "prefill" else (second, first))
+        if old == "prefill":
+            until(lambda: passes_the_rings_by(prefill, decode))
+        else:
+            until(lambda: not passes_the_rings_by(prefill, decode) and "update decode" in pairs(second))
+            assert not passes_the_rings_by(prefill, decode)
+            assert "kvferry-outbox-" not in second.log.read_text() + pairs(second)
+    finally:
+        first.kill()
+        second.kill()
+
+
+def test_other_threads_can_map_memory_while_an_outbox_is_populated(monkeypatch):
+    calls, length = [], 2 * limits.RESERVE_BYTES + 4096
+    monkeypatch.setattr(linux, "_advise", lambda address, length, advice: calls.append((address, length)))
+    linux.populate(4096, length)
+    assert calls == [(4096 + at * limits.RESERVE_BYTES, size) for at, size in enumerate([limits.RESERVE_BYTES] * 2 + [4096])]
 
 
 @pytest.mark.parametrize("role", [0, 1])
