@@ -73,6 +73,7 @@ func (n *Node) leavePeers(ctx context.Context) error {
 // release stops the components of the node. It also works on a partly started node.
 func (n *Node) release(ctx context.Context) error {
 	var errs []error
+	n.contacts.Close()
 	if n.web != nil {
 		n.web.Close()
 	}

@@ -23,6 +23,7 @@ type Contacts interface {
 	// Met reports whether a node has lately answered at an address.
 	Met(address string) bool
 	// Unmet reports a request that has waited for meetWait, and that other instances may still turn out to have.
+	// It also reports a request that fails for want of a lookup.
 	Unmet(address string, why error)
 }
 
@@ -33,6 +34,10 @@ var (
 	ErrRefused = errors.New("the port refuses connections")
 	// ErrHeldBack matches the error of a contact that waits for the node's own rate limit. It says nothing about the server.
 	ErrHeldBack = errors.New("the contact is held back")
+	// ErrLookupRuns matches the error of a contact that waits for a slow resolver. The contact may still succeed.
+	ErrLookupRuns = errors.New("the lookup of the name still runs")
+	// ErrLookupFailed matches the error of a contact whose name the resolver has not found. It says nothing about the server.
+	ErrLookupFailed = errors.New("the lookup of the name has failed")
 )
 
 // unknown reports whether no known instance has the name or the address that a request gives.
@@ -68,7 +73,12 @@ func (m *Machine) beginMeeting(q *request) {
 func (q *request) meets() bool { return !q.meetBy.IsZero() && q.unpaired() }
 
 // contactFailed reports whether the contact for a request has failed, or is forbidden.
-func (q *request) contactFailed() bool { return q.unmet != nil && !errors.Is(q.unmet, ErrHeldBack) }
+func (q *request) contactFailed() bool { return isFailure(q.unmet) }
+
+// isFailure reports whether an error of Meet is a result, and not the reason for a wait.
+func isFailure(err error) bool {
+	return err != nil && !errors.Is(err, ErrHeldBack) && !errors.Is(err, ErrLookupRuns)
+}
 
 // pollContact updates why the node has not joined a request's server. A failure counts while the next dial waits or runs.
 func (m *Machine) pollContact(q *request) {
@@ -76,8 +86,7 @@ func (m *Machine) pollContact(q *request) {
 		return
 	}
 	err := m.contact(q.from)
-	fails := err != nil && !errors.Is(err, ErrHeldBack)
-	if fails || !q.contactFailed() || !m.prefills.unknown(q.from) || m.config.Naming.Contacts.Met(q.from.Contact) {
+	if isFailure(err) || !q.contactFailed() || !m.prefills.unknown(q.from) || m.config.Naming.Contacts.Met(q.from.Contact) {
 		q.unmet = err
 	}
 	if errors.Is(q.unmet, ErrHeldBack) && m.now.Sub(q.since) < heldBackMost {
@@ -119,6 +128,14 @@ func (m *Machine) endMeeting(q *request) {
 		if q.unmet != nil {
 			m.config.Naming.Contacts.Unmet(q.from.Contact, q.unmet)
 		}
+	}
+}
+
+// warnOfLookup reports a request that fails for want of a lookup. Its cause reaches the client, so only the log has the resolver's error.
+func (m *Machine) warnOfLookup(q *request) {
+	lacksLookup := errors.Is(q.unmet, ErrLookupRuns) || errors.Is(q.unmet, ErrLookupFailed)
+	if lacksLookup && m.notMet(q) != nil {
+		m.config.Naming.Contacts.Unmet(q.from.Contact, q.unmet)
 	}
 }
 

@@ -33,6 +33,8 @@ type Config struct {
 type Contacts struct {
 	config        Config
 	failed, unmet rate.Sometimes
+	lookups       context.Context // ends with Close
+	cancelLookups context.CancelFunc
 
 	mu   sync.Mutex
 	book *book
@@ -40,20 +42,36 @@ type Contacts struct {
 
 // New returns Contacts that have contacted nobody.
 func New(c Config) *Contacts {
-	return &Contacts{config: c, book: newBook(), failed: rate.Sometimes{Interval: warnEvery}, unmet: rate.Sometimes{Interval: warnEvery}}
+	lookups, cancel := context.WithCancel(context.Background())
+	return &Contacts{
+		config: c, book: newBook(), lookups: lookups, cancelLookups: cancel,
+		failed: rate.Sometimes{Interval: warnEvery}, unmet: rate.Sometimes{Interval: warnEvery},
+	}
 }
+
+// Close cancels the lookups. It does not block.
+func (c *Contacts) Close() { c.cancelLookups() }
 
 // These reach the request's client. They do not tell a closed port from an open one, which only the log does.
 var (
 	errNoAnswer = fmt.Errorf("%w: check that the server runs, has the same gossip key, and that the firewall admits that port; %s", engine.ErrNoAnswer, adviseJoin)
 	errLoopback = fmt.Errorf("%w: if the server runs on another host, let it listen on all addresses; %s", engine.ErrNoAnswer, adviseJoin)
+
+	errLookupRuns   = fmt.Errorf("%w: check the name servers of decode's host", engine.ErrLookupRuns)
+	errLookupFailed = fmt.Errorf("%w: decode's log has the resolver's error", engine.ErrLookupFailed)
 )
+
+// lookupError keeps the resolver's error out of its text, because that error names a name server. Only Unmet shows it.
+type lookupError struct{ resolver error }
+
+func (lookupError) Error() string { return errLookupFailed.Error() }
+func (lookupError) Unwrap() error { return errLookupFailed }
 
 // adviseJoin is for the server whose own HTTP API has the port that requests name.
 const adviseJoin = "with SGLang's Rust HTTP server, set KVFERRY_JOIN"
 
-// Meet starts to contact host:port, unless it has done so lately. It returns why the contact has failed or
-// is not made, or nil. It does not block.
+// Meet starts to contact host:port, unless it has done so lately. It returns why the contact has failed, is
+// not made or waits for a slow lookup, or nil. It does not block.
 func (c *Contacts) Meet(address string) error {
 	host, port, err := c.parse(address)
 	if err != nil {
@@ -64,7 +82,7 @@ func (c *Contacts) Meet(address string) error {
 	dial, err := c.book.begin(time.Now(), address)
 	if dial {
 		go func() {
-			err := c.dial(host, port)
+			err := c.contact(address, host, port)
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			c.book.end(time.Now(), address, err)
@@ -89,6 +107,10 @@ func (c *Contacts) Forget() {
 
 // Unmet warns that a request waits in vain for the server at an address.
 func (c *Contacts) Unmet(address string, why error) {
+	var lookup lookupError
+	if errors.As(why, &lookup) {
+		why = fmt.Errorf("%w: %w", engine.ErrLookupFailed, lookup.resolver)
+	}
 	c.unmet.Do(func() {
 		c.config.Log.Warn("a request names a prefill server that this node does not know", zap.String("address", address), zap.Error(why))
 	})
@@ -109,9 +131,22 @@ func (c *Contacts) parse(address string) (host string, port uint16, err error) {
 	return "", 0, errors.New("the address is not host:port")
 }
 
+// contact looks up the host of an address, and dials it. It does not warn of a failed lookup, because servers that have
+// met in another way do not need the name.
+func (c *Contacts) contact(address, host string, port uint16) error {
+	found, err := c.lookup(host)
+	if err != nil {
+		return lookupError{err}
+	}
+	c.mu.Lock()
+	c.book.endLookup(address)
+	c.mu.Unlock()
+	return c.dial(host, found, port)
+}
+
 // dial joins the node at a host. It dials the addresses that it has checked, never the name, whose meaning could change.
-func (c *Contacts) dial(host string, port uint16) error {
-	all, err := c.config.Policy.choose(c.lookup(host))
+func (c *Contacts) dial(host string, found []netip.Addr, port uint16) error {
+	all, err := c.config.Policy.choose(found)
 	if err != nil {
 		return err
 	}
@@ -142,12 +177,11 @@ type refused struct{ error }
 
 func (r refused) Unwrap() []error { return []error{r.error, engine.ErrRefused} }
 
-func (c *Contacts) lookup(host string) []netip.Addr {
+func (c *Contacts) lookup(host string) ([]netip.Addr, error) {
 	if ip, err := netip.ParseAddr(host); err == nil {
-		return []netip.Addr{ip}
+		return []netip.Addr{ip}, nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), lookupWait)
+	ctx, cancel := context.WithTimeout(c.lookups, lookupWait)
 	defer cancel()
-	all, _ := c.config.Lookup(ctx, "ip", host) // choose reports a name without addresses
-	return all
+	return c.config.Lookup(ctx, "ip", host)
 }

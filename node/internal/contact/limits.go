@@ -11,8 +11,12 @@ const (
 	// addressesMost is how many addresses of one name are tried: enough for one of each IP version, twice.
 	addressesMost = 4
 
-	// lookupWait limits the lookup of a name. It leaves the dial some of the time for which a request waits.
-	lookupWait = 2 * time.Second
+	// lookupWait limits the lookup of a name. A resolver waits 5 s for each silent name server, and again for each search
+	// domain. A lookup may outlast its request, so that a later request finds the pair. The rate allows 272 open lookups.
+	lookupWait = time.Minute
+
+	// lookupSlow is how long a lookup runs until it counts as the reason why a request waits. A healthy one takes milliseconds.
+	lookupSlow = 2 * time.Second
 
 	// metKeep is how long an address that has answered is not dialed again, unless a member goes. No server restarts faster.
 	metKeep = 10 * time.Second
