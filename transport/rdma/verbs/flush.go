@@ -169,10 +169,12 @@ func (l *loop) read(c *card, regions []*region) error {
 	return nil
 }
 
-// await waits until request id and all earlier requests have completed.
+// await waits until request id and all earlier requests have completed. As in drain, only a poll that began after the
+// timeout ends the wait, because the process may have been paused.
 func (l *loop) await(c *card, id uint64) error {
 	var done []completion
 	for start := time.Now(); ; {
+		waited := time.Since(start)
 		var err error
 		if done, err = l.queue.poll(done[:0]); err != nil {
 			return err
@@ -187,7 +189,7 @@ func (l *loop) await(c *card, id uint64) error {
 				return nil
 			}
 		}
-		switch waited, most := time.Since(start), c.provider.config.drain; {
+		switch most := c.provider.config.drain; {
 		case waited > most:
 			return noLoop{fmt.Errorf("the read did not complete within %v", most)}
 		case waited > spinDefault:

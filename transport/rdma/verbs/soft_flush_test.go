@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	virtualtime "kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
 )
@@ -292,4 +293,29 @@ func TestAnArrivalCostsOneReadForEachDevice(t *testing.T) {
 	w.B.Revoke(g)
 	w.B.Revoke(w.grant)
 	w.Close()
+}
+
+// pausedQueue pauses its caller after a poll that finds nothing. The next poll finds request 1 complete.
+type pausedQueue struct {
+	queue
+	paused bool
+}
+
+func (q *pausedQueue) poll(to []completion) ([]completion, error) {
+	if q.paused {
+		return append(to, completion{ID: 1, Status: statusSuccess}), nil
+	}
+	q.paused = true
+	time.Sleep(2 * drainTimeout)
+	return to, nil
+}
+
+func TestAPauseOfTheProcessFailsNoReadBack(t *testing.T) {
+	virtualtime.Test(t, func(t *testing.T) {
+		c := &card{provider: &Provider{config: Config{drain: drainTimeout}}}
+		l := &loop{queue: &pausedQueue{}}
+		if err := l.await(c, 1); err != nil {
+			t.Error(err)
+		}
+	})
 }

@@ -40,6 +40,9 @@ const (
 	swarmRounds = 12
 	swarmCanary = 0xC5
 	swarmPoison = 0x5A
+
+	// swarmDrain limits the wait for a dead queue pair and for a read-back. Busy cores can exceed it, which a run takes as one more fault.
+	swarmDrain = 50 * time.Millisecond
 )
 
 // swarm is one run, in which a writes to b.
@@ -69,7 +72,7 @@ func newSwarm(t *testing.T, seed uint64) *swarm {
 	}
 	config := func(c *Config) {
 		c.ChunkBytes, c.QueuePairs = 4<<10<<s.rng.IntN(4), 1+s.rng.IntN(3)
-		c.drain = 50 * time.Millisecond
+		c.drain = time.Minute // until the memory is registered
 		c.StallTimeout, c.GoneTimeout, c.DestroyTimeout = 300*time.Millisecond, 600*time.Millisecond, 600*time.Millisecond
 		c.Log = nil
 	}
@@ -78,10 +81,16 @@ func newSwarm(t *testing.T, seed uint64) *swarm {
 	if seed%4 == 1 { // b uses device memory, where writes become visible late
 		s.f.visibleAfter = 30 * time.Millisecond
 		b = gpus{s.b}
+		s.f.lag = func() time.Duration { return 2 * swarmDrain } // registering reads back, here as slowly as on busy cores
 	}
 	s.World = rdmatest.NewWorld(t, s.a, b)
 	s.from, s.to = s.Register(s.A, swarmPage*swarmPages), s.Register(s.B, swarmPage*swarmPages)
 	s.to.Fill(swarmCanary)
+	for _, p := range []*Provider{s.a, s.b} {
+		p.mu.Lock()
+		p.config.drain = swarmDrain
+		p.mu.Unlock()
+	}
 	return s
 }
 
