@@ -122,3 +122,44 @@ func TestAFileMayHaveChunksAndUnsplitGroups(t *testing.T) {
 		}
 	}
 }
+
+func TestWindowsLineEndsChangeNothing(t *testing.T) {
+	for _, script := range []string{
+		"vllm serve Qwen/Qwen3-32B \\\n  --kv-cache-dtype fp8 \\\n  -tp 2\n",
+		"#!/bin/sh\n# prefill\nexport KVFERRY_WEIGHTS=a\nvllm serve Qwen/Qwen3-32B --kv-cache-dtype fp8\n\n",
+		"vllm serve Qwen/Qwen3-32B --dtype 'bfloat16'\n",
+		"args:\n- --disable-hybrid-kv-cache-manager\n",
+	} {
+		wantCode, want, _ := checkServers("vllm", "qwen3-32b", script, "-tp 2")
+		windows := strings.ReplaceAll(script, "\n", "\r\n")
+		for _, text := range []string{windows, strings.TrimRight(windows, "\n")} { // as from $(cat FILE)
+			if code, stdout, stderr := checkServers("vllm", "qwen3-32b", text, "-tp 2"); code != wantCode || stdout != want || stderr != "" {
+				t.Errorf("%q: got exit code %d and %s%s, want %d and %s", text, code, stdout, stderr, wantCode, want)
+			}
+		}
+	}
+}
+
+func TestFlagsAfterAPipeAreWarnedOf(t *testing.T) {
+	for _, c := range []struct {
+		rest, dropped string
+		code          int
+	}{
+		{`{{ .Values.extra | join " " }} --kv-cache-dtype fp8`, "--kv-cache-dtype", 0},
+		{"--port {{ port | default(8000) | int }} -tp=2 --api-key=s3cret --kv_cache_dtype=fp8", "-tp, --kv_cache_dtype", 0},
+		{"--allowed-media-domains a.test|b.test -sc.method mtp --no-enable-prefix-caching", "-sc.method, --no-enable-prefix-caching", 0},
+		{"--kv-cache-dtype fp8 --port <1|2> --block-size 16", "--block-size", 2},
+		{"2>&1 | grep -n --line-buffered x | tee -a log", "", 0},
+		{"| tee log; echo --block-size 16", "", 0},
+		{"& echo | cat --block-size 16", "", 0},
+		{"--allowed-media-domains 'a|b' --kv-cache-dtype fp8", "", 2},
+	} {
+		for _, format := range []string{"text", "json"} {
+			code, stdout, _ := checkServers("vllm", "qwen3-32b", "vllm serve Qwen/Qwen3-32B "+c.rest, "", "-o", format)
+			_, after, _ := strings.Cut(stdout, "prefill: a | ends the command, so these flags were not read: ")
+			if dropped, _, _ := strings.Cut(after, ". "); code != c.code || dropped != c.dropped {
+				t.Errorf("%s: got exit code %d and %s, want %d and a warning of %q", c.rest, code, stdout, c.code, c.dropped)
+			}
+		}
+	}
+}

@@ -72,7 +72,7 @@ func (e *engine) parse(text string) (v values, skipped []string, err error) {
 	}
 	// Without any flag, a word that was not understood is probably where the flags are.
 	unread := func(w string) bool {
-		return at < 0 && !assignment.MatchString(w) && w != "export" && w != end || expansion.MatchString(w)
+		return at < 0 && !assignment.MatchString(w) && w != "export" && !isEnd(w) || expansion.MatchString(w)
 	}
 	if i := slices.IndexFunc(words, unread); i >= 0 && !slices.ContainsFunc(words, isFlag) {
 		return nil, nil, fmt.Errorf("got %.80q and no flag, want the flags themselves: variables and scripts are not read", words[i])
@@ -117,7 +117,7 @@ func withOption(words []string, i int) (option, word string) {
 
 // isSourced reports whether the word at an index is a file from which the shell may take variables. That of a virtual environment sets none that matter.
 func isSourced(words []string, i int) bool {
-	return i > 0 && path.Base(words[i]) != "activate" && (words[i-1] == "source" || words[i-1] == "." && (i == 1 || words[i-2] == end))
+	return i > 0 && path.Base(words[i]) != "activate" && (words[i-1] == "source" || words[i-1] == "." && (i == 1 || isEnd(words[i-2])))
 }
 
 // holdsWords reports whether a word is a key under which a manifest has a part of a command.
@@ -188,13 +188,41 @@ func (e *engine) arguments(v values, words []string, at int) ([]string, error) {
 	if launcherIn(words) > 0 {
 		return nil, errors.New("got the commands of two servers, want one")
 	}
-	if i := slices.Index(words, end); i >= 0 {
+	if i := slices.IndexFunc(words, isEnd); i >= 0 {
+		if dropped := e.flagsInPipes(words[i:]); len(dropped) > 0 {
+			v[droppedFlags] = strings.Join(dropped, ", ")
+		}
 		words = words[:i]
 	}
 	if len(words) > 0 && !isFlag(words[0]) && !strings.ContainsAny(words[0], "<>") {
 		v["model"], words = words[0], words[1:]
 	}
 	return words, nil
+}
+
+// droppedFlags is the key of values that lists the engine's flags after a |.
+const droppedFlags = "dropped flags"
+
+// flagsInPipes returns the flags that bear on the cache among the words up to the end of a pipeline. A flag of one
+// letter is probably another program's, as in grep -n.
+func (e *engine) flagsInPipes(words []string) (names []string) {
+	for _, w := range words {
+		if w == end {
+			break
+		}
+		name, _, _ := strings.Cut(w, "=")
+		if isFlag(name) && len(name) > len("-n") && e.reads(name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// reads reports whether set records or refuses a flag.
+func (e *engine) reads(name string) bool {
+	recorded := values{}
+	err := e.set(recorded, name, nil)
+	return err != nil || len(recorded) > 0
 }
 
 // setAll records the flags among words.
@@ -208,7 +236,7 @@ func (e *engine) setAll(v values, words []string) error {
 			errs = append(errs, fmt.Errorf("got %.80q as one word, want each flag and each value as a word of its own", w))
 		case isFlag(w):
 			after := words[i+1:]
-			if n := slices.IndexFunc(after, func(w string) bool { return isFlag(w) || w == end }); n >= 0 {
+			if n := slices.IndexFunc(after, func(w string) bool { return isFlag(w) || isEnd(w) }); n >= 0 {
 				after = after[:n]
 			}
 			errs = append(errs, e.set(v, w, after))

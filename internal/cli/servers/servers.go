@@ -139,6 +139,11 @@ func Judge(engineName, model string, prefill, decode Command) (*Verdict, error) 
 		if len(s.skipped) > 0 {
 			v.Unchecked = append(v.Unchecked, fmt.Sprintf("what these stand for in %v's command: %s", s.side, strings.Join(s.skipped, ", ")))
 		}
+		if dropped := s.values[droppedFlags]; dropped != "" {
+			v.Unchecked = append(v.Unchecked, fmt.Sprintf("the flags after a | in %v's command", s.side))
+			v.Warnings = append(v.Warnings, kv.Reason{Field: fmt.Sprintf("--%v-flags", s.side), Text: fmt.Sprintf(
+				"%v: a | ends the command, so these flags were not read: %s. Put the | in quotes, or render the template first", s.side, dropped)})
+		}
 		if len(s.unseen) > 0 {
 			v.Unchecked = append(v.Unchecked, fmt.Sprintf("whether %v's host has what these name: %s", s.side, strings.Join(s.unseen, ", ")))
 		}

@@ -10,16 +10,19 @@ import (
 	"unicode"
 )
 
-// pasted undoes what web pages and Windows do to a command.
-var pasted = strings.NewReplacer("\r\n", "\n", "\u00a0", " ", "\ufeff", "", "\u200b", "")
+// pasted undoes what web pages and Windows do to a command. A shell's $(cat FILE) leaves the last \r without its \n.
+var pasted = strings.NewReplacer("\r\n", "\n", "\r", "\n", "\u00a0", " ", "\ufeff", "", "\u200b", "")
 
 var listOfWords = regexp.MustCompile(`^\[\s*["\]]`)
 
 // brokenJSONMost is how far into a word an error of JSON may lie for the word to count as other text. It keeps the time linear.
 const brokenJSONMost = 1 << 10
 
-// end is the word that split returns for the operators that end a command. No argument of a program can be equal to it.
-const end = "\x00"
+// split returns these words for the operators that end a command: pipe for |, and end for the others. No argument of
+// a program can be equal to them.
+const end, pipe = "\x00", "\x00|"
+
+func isEnd(word string) bool { return word == end || word == pipe }
 
 // split returns the words of a command as a shell finds them, but expands nothing. It also takes JSON values
 // that have lost their quotes, and words in a JSON list, as in a manifest.
@@ -36,7 +39,9 @@ func split(text string) (words []string, err error) {
 		case strings.HasPrefix(text, "&>"),
 			text[0] == '|' && len(words) > 0 && (words[len(words)-1] == "-" || holdsWords(words[len(words)-1])): // a block of YAML
 			text = text[1:]
-		case strings.IndexByte(";&|", text[0]) >= 0:
+		case text[0] == '|':
+			words, text = append(words, pipe), text[1:]
+		case text[0] == ';' || text[0] == '&':
 			words, text = append(words, end), text[1:]
 		case listOfWords.MatchString(text):
 			var list []string
