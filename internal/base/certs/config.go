@@ -145,6 +145,9 @@ func readPair(certFile, keyFile string) (tls.Certificate, error) {
 // HTTPClient returns the configuration for calling the node at host. All files are optional. Without
 // ServerName, the node's certificate must name host or, if CAFile is set, NodeName.
 func (f Files) HTTPClient(host string) (*tls.Config, error) {
+	if err := cmp.Or(smallfile.CheckPath(f.CertFile), smallfile.CheckPath(f.KeyFile)); err != nil {
+		return nil, err // the errors below quote both paths
+	}
 	c := &tls.Config{ServerName: cmp.Or(f.ServerName, host)}
 	if f.CertFile != "" || f.KeyFile != "" {
 		pair, err := readPair(f.CertFile, f.KeyFile)

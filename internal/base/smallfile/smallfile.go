@@ -12,8 +12,12 @@ import (
 // BytesMost is more than ten times the size of a system's bundle of all public certificate authorities.
 const BytesMost = 4 << 20
 
-// Read is like os.ReadFile, but fails for a file of more than BytesMost bytes.
+// Read is like os.ReadFile, but fails for a file of more than BytesMost bytes. Its error does not quote a key
+// that stands in place of the path.
 func Read(path string) ([]byte, error) {
+	if err := CheckPath(path); err != nil {
+		return nil, err
+	}
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err

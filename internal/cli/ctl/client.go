@@ -76,6 +76,9 @@ func (c *client) readToken(setting, file string) error {
 	if file == "" {
 		return nil
 	}
+	if err := smallfile.CheckTokenPath(file); err != nil {
+		return fmt.Errorf("%s: %w", setting, err)
+	}
 	text, err := smallfile.Read(file)
 	if err != nil {
 		return fmt.Errorf("%s: %w", setting, err)

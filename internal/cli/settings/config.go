@@ -155,7 +155,7 @@ func (s *Settings) readSecrets() {
 			err = fmt.Errorf("got %d bytes in %s, want one word of ASCII characters", len(token), s.tokenFile)
 		}
 		s.node.HTTPToken = token
-		s.reject("http-token-file", err)
+		s.reject("http-token-file", cmp.Or(smallfile.CheckTokenPath(s.tokenFile), err))
 	}
 }
 

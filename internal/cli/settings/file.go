@@ -20,6 +20,9 @@ import (
 // Example writes is about 6 KB.
 const fileBytesMost = 1 << 20
 
+// aliasBytesMost bounds the text that a file's aliases stand for. Without it, a small file could fill the memory.
+const aliasBytesMost = 1 << 20
+
 // problemsMost bounds the problems that are listed for a file. With so many, it is probably another program's.
 const problemsMost = 100
 
@@ -83,7 +86,7 @@ func readPairs(path string) (pairs []*yaml.Node, err error) {
 	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
 		var document yaml.Node
 		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
-			return pairs, nil
+			break
 		} else if err != nil {
 			return nil, fmt.Errorf("%s: %s", strings.TrimPrefix(err.Error(), "yaml: "), syntaxAdvice(text))
 		}
@@ -93,6 +96,35 @@ func readPairs(path string) (pairs []*yaml.Node, err error) {
 		}
 		pairs = append(pairs, root.Content...)
 	}
+	if err := checkAliases(pairs); err != nil {
+		return nil, err
+	}
+	return pairs, nil
+}
+
+// checkAliases returns an error if the aliases among the values stand for too much text.
+func checkAliases(pairs []*yaml.Node) error {
+	total := 0
+	for i := 1; i < len(pairs); i += 2 {
+		total += aliasBytes(pairs[i])
+		if total > aliasBytesMost {
+			return fmt.Errorf("line %d: got aliases that expand to %d bytes or more, want at most %d in all", pairs[i].Line, total, aliasBytesMost)
+		}
+	}
+	return nil
+}
+
+// aliasBytes returns the size of what textOf can reach through the aliases in a value. An empty item counts as one byte.
+func aliasBytes(value *yaml.Node) (size int) {
+	if value.Alias != nil {
+		size = len(value.Alias.Value)
+	}
+	for _, item := range cmp.Or(value.Alias, value).Content {
+		if value.Alias != nil || item.Alias != nil {
+			size += max(1, len(cmp.Or(item.Alias, item).Value))
+		}
+	}
+	return size
 }
 
 // syntaxAdvice names the likely cause of a syntax error. The parser's own message rarely does.

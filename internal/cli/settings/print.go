@@ -13,7 +13,7 @@ import (
 type Value struct {
 	Key    string `json:"key"`
 	Value  any    `json:"value"`
-	Means  string `json:"means,omitempty"` // what the value stands for, if it is zero or empty
+	Means  string `json:"means,omitempty"` // what the value stands for, if it is zero, empty or hidden
 	Source string `json:"source"`          // "default", a flag, a variable, or FILE:LINE
 }
 
@@ -26,6 +26,9 @@ func (s *Settings) Values() (values []Value) {
 		}
 		if reflect.ValueOf(k.field).Elem().IsZero() && v.Value != k.zero {
 			v.Means = k.zero
+		}
+		if k.holdsSecret() {
+			v.Value, v.Means = hidden, "hidden, because it looks like a secret and names no file"
 		}
 		values = append(values, v)
 	}

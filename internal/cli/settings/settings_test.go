@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"flag"
 	"fmt"
+	"io"
 	"os"
 	"reflect"
 	"regexp"
@@ -238,4 +239,67 @@ func TestTheDocsListEveryKey(t *testing.T) {
 	if err != nil || !strings.Contains(string(page), table+"\n") {
 		t.Errorf("%s lacks the current table (%v): run go test ./internal/cli/settings -update", path, err)
 	}
+}
+
+func TestAVariableThatDiffersOnlyByFileIsWarnedOf(t *testing.T) {
+	names := []string{FileFlag}
+	for _, k := range defaults().keys() {
+		names = append(names, k.name)
+	}
+	warnings := func(environ ...string) []string {
+		return Load(pflag.NewFlagSet("", pflag.ContinueOnError), environ).Warnings
+	}
+	for _, name := range names {
+		right := variableOf(name)
+		wrong := strings.TrimSuffix(right+"_FILE", "_FILE_FILE")
+		want := []string{wrong + " is not a setting: did you mean " + right + "?"}
+		if got := warnings(wrong+"=s3cret", right+"="); !slices.Equal(got, want) {
+			t.Errorf("%s: got %q, want %q", wrong, got, want)
+		}
+		if got := slices.Concat(warnings(wrong+"=a", right+"=missing"), warnings(wrong+"="), warnings(strings.TrimPrefix(wrong, envPrefix)+"=a")); len(got) > 0 {
+			t.Errorf("%s beside %s, empty, or without its prefix: got %q, want no warning", wrong, right, got)
+		}
+	}
+	if s := load(t, "tls-ca: a", "--tls-key=a", "KVFERRY_TLS_CA_FILE=a", "KVFERRY_TLS_KEY_FILE=a"); len(s.Warnings) > 0 {
+		t.Errorf("beside a key of the file and a flag: got %q, want no warning", s.Warnings)
+	}
+}
+
+func TestAliasesExpandToALimit(t *testing.T) {
+	text := "name: &a " + strings.Repeat("x", aliasBytesMost/16) + "\n"
+	list := func(item string, n int) string { return "[" + strings.Repeat(item+",", n) + "]\n" }
+	for name, file := range map[string]string{
+		"in a list":        text + "join: " + list("*a", 17),
+		"in two lists":     text + "join: " + list("*a", 9) + "paths: " + list("*a", 8),
+		"as values":        text + strings.Repeat("cluster: *a\n", 17),
+		"of a list":        text + "join: &b " + list("*a", 9) + "paths: *b",
+		"of empty items":   "join: &b " + list("''", 2000) + strings.Repeat("paths: *b\n", 600),
+		"across documents": text + "join: " + list("*a", 9) + "---\n" + text + "paths: " + list("*a", 8),
+	} {
+		if err := load(t, file).Err(); !regexp.MustCompile(`^f.yaml: line \d+: got aliases .* want at most 1048576 in all$`).MatchString(fmt.Sprint(err)) {
+			t.Errorf("%s: got %.200v", name, err)
+		}
+	}
+	if s := load(t, text+"join: "+list("*a", 16)); s.Err() != nil || len(s.node.Join) != 16 {
+		t.Errorf("at the limit: got %d seeds and %.200v", len(s.node.Join), s.Err())
+	}
+}
+
+// It does not call Config, which would open the files that the input names.
+func FuzzSettingsFile(f *testing.F) {
+	f.Add("name: &n a\njoin: [*n, 'b:1']\n---\nstall-after: 2s\nlog:\n  level: info\n")
+	f.Add("join: &a [*a, ~]\r\nrdma-partition-key: 0x8012\ntrace-endpoint: |\n  http://a@b\n")
+	path := f.TempDir() + "/f.yaml"
+	f.Fuzz(func(t *testing.T, text string) {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		s := Load(pflag.NewFlagSet("", pflag.ContinueOnError), []string{"KVFERRY_CONFIG=" + path})
+		for _, p := range s.problems {
+			if p.from.Source != path {
+				t.Errorf("got %v, want a problem that names the file", p)
+			}
+		}
+		s.Print(io.Discard)
+	})
 }

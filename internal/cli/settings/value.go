@@ -10,6 +10,8 @@ import (
 
 	"github.com/spf13/pflag"
 	"go.uber.org/zap/zapcore"
+
+	"kvferry/internal/base/smallfile"
 )
 
 // set parses text into the key's field. Empty text gives the zero value. Commas separate the items of a list.
@@ -104,9 +106,23 @@ func (k key) value() any {
 	return reflect.ValueOf(k.field).Elem().Interface()
 }
 
+// hidden stands in place of a secret.
+const hidden = "xxxxx"
+
+// holdsSecret reports whether the key has a secret in place of the path of its file.
+func (k key) holdsSecret() bool {
+	path, _ := k.value().(string)
+	switch {
+	case k.unit != "path", k.name == "engine-socket":
+		return false
+	case k.name == "http-token-file":
+		return smallfile.CheckTokenPath(path) != nil
+	}
+	return smallfile.CheckPath(path) != nil
+}
+
 // redact hides the parts of a URL that can hold credentials. It hides all of a malformed URL that may have such parts.
 func redact(text string) string {
-	const hidden = "xxxxx"
 	if !strings.ContainsAny(text, "@?") {
 		return text
 	}
