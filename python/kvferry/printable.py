@@ -1,8 +1,17 @@
-"""Escapes the characters that could forge a line of a log, control a terminal or reorder its text. Peers and clients can send them."""
+"""Makes the texts of peers and clients safe to show.
+
+They may be of any length, and have characters that forge a line of a log, control a terminal or reorder its text.
+"""
 
 from __future__ import annotations
 
 import logging
+import re
+
+from . import limits
+
+_CUT = "..."
+_LONG_WORD = re.compile(rf"\S{{{limits.SHOWN_CHARACTERS + 1},}}")
 
 
 def printable(text: str) -> str:
@@ -11,14 +20,34 @@ def printable(text: str) -> str:
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
+def brief(value: object) -> str:
+    """Returns a client's text in printable form, or its beginning if it is long. Never hash or compare the result."""
+    most = limits.SHOWN_CHARACTERS
+    shown = printable(str(value)[: most + 1])  # escaping megabytes would stall a scheduler
+    return shown if len(shown) <= most else shown[: most - len(_CUT)] + _CUT
+
+
+def brief_id(request_id: object) -> str:
+    """Does what `brief` does, but keeps the end. The node's log has that too, because routers put their addresses before an ID."""
+    most = limits.SHOWN_CHARACTERS
+    shown = printable(str(request_id)[-most - 1 :])
+    return shown if len(shown) <= most else _CUT + shown[len(_CUT) - most :]
+
+
 class Escaping(logging.Filter):
-    """Makes each message of a logger printable."""
+    """Makes each message of a logger printable, and cuts its long words and the long lines of its traceback.
+
+    That covers a client's numbers and addresses. Text that may have spaces looks like our own, so the caller passes it through `brief`.
+    """
 
     def filter(self, record: logging.LogRecord) -> bool:
         try:
             message = record.getMessage()
         except Exception:  # a handler reports this; from a filter it would reach the caller
             return True
-        if not message.isprintable():
-            record.msg, record.args = printable(message), ()
+        shown = printable(_LONG_WORD.sub(lambda word: brief(word[0]), message))
+        if shown != message:
+            record.msg, record.args = shown, ()
+        if record.exc_info:
+            record.exc_text = "\n".join(map(brief, logging.Formatter().formatException(record.exc_info).split("\n")))
         return True

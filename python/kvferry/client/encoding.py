@@ -10,6 +10,7 @@ from typing import Any
 from .. import codes, limits
 from ..description import Model, Rank, Size, Tensor
 from ..memory import DmaBuf, Exported, Private, Region
+from ..printable import brief
 from ..room import Label, Pages, Prefill, seconds
 from .messages import ToNode
 
@@ -332,9 +333,9 @@ def _whole(field: str, got: int, low: int, high: int) -> int:
     try:
         fits = low <= got <= high
     except TypeError:
-        raise TypeError(f"{field}: got {got!r}, want a whole number from {low} to {high}") from None
+        raise TypeError(f"{field}: got {brief(repr(got))}, want a whole number from {low} to {high}") from None
     if not fits:
-        raise ValueError(f"{field}: got {got}, want {low} to {high}")
+        raise ValueError(f"{field}: got {brief(got)}, want {low} to {high}")
     return got
 
 
@@ -361,10 +362,21 @@ def _milliseconds(limit: float, field: str) -> int:
 
 
 def _prefill(prefill: Prefill) -> dict[str, Any]:
-    fields: dict[str, Any] = {"instance": prefill.instance, "address": prefill.address, "contact": prefill.contact}
+    fields: dict[str, Any] = {"instance": _name(prefill.instance), "address": _name(prefill.address), "contact": _name(prefill.contact)}
     if prefill.dp is not None:
         fields["dp"] = prefill.dp
     return fields
+
+
+def _name(given: str) -> str:
+    """Returns a name from a request, or "" if no server can have it. The node also treats an invalid name as absent.
+
+    A message that is too long would end the attachment, and a name that is cut or repaired could be another server's.
+    """
+    try:
+        return given if given and len(str.encode(given)) <= limits.PREFILL_BYTES else ""
+    except UnicodeEncodeError:  # a lone surrogate
+        return ""
 
 
 def _tables(pages: Sequence[Pages]) -> list[dict[str, Any]]:

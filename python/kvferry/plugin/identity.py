@@ -26,7 +26,7 @@ class Inputs:
 
     def hash(self, weights: Weights) -> bytes:
         """Returns the hash of a room. Its last 32 bytes decide; the codes before them only explain a difference."""
-        parts = [self.tokens, *(text.encode() for text in (weights.identity, self.adapter, self.salt, self.media))]
+        parts = [self.tokens, *(text.encode(errors="surrogatepass") for text in (weights.identity, self.adapter, self.salt, self.media))]
         return b"".join([_WITH_PARTS, *map(code, parts), digest(*parts)])
 
 

@@ -9,6 +9,7 @@ import os
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from ..printable import brief
 from . import checkpoint
 
 log = logging.getLogger("kvferry")
@@ -87,7 +88,7 @@ def of_adapter(path_or_name: str, revision: str | None = None, download_dir: str
         return _FINGERPRINT + checkpoint.fingerprint(place)
     except Exception as error:  # the engine has loaded these weights, so they must not stop it
         text = "only the name of the weights %s is known: %s. If the other side has the model's files, set KVFERRY_WEIGHTS on both"
-        log.warning(text, path_or_name, error)
+        log.warning(text, brief(path_or_name), brief(error))
         return f"name {Path(path_or_name).name if os.path.exists(path_or_name) else path_or_name} {revision or ''}".strip()
 
 

@@ -11,6 +11,7 @@ from typing import Any
 from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 
 from ..plugin.reliance import Feature
+from ..printable import brief
 from . import adapters, checksums, chunks, features, guard, media, pool, recompute, refusals, registrable, release, stops, updates, versions
 from .manager import BootstrapServer, Manager
 from .names import BACKEND
@@ -165,4 +166,4 @@ def _bind(queue: Any, request: Any, side: Any) -> None:
     except Exception as error:  # an exception would stop the server
         log.exception("failed to set up room %s", request.bootstrap_room)
         if side is not None:
-            side.give_up(f"KVFerry's plug-in for SGLang failed: {error!r}")
+            side.give_up(f"KVFerry's plug-in for SGLang failed: {brief(repr(error))}")

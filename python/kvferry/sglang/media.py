@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any
 
 from .. import limits
+from ..printable import brief_id
 
 log = logging.getLogger("kvferry")
 
@@ -41,7 +42,7 @@ async def tokenize(original: Callable[..., Awaitable[Any]], tokenizer: Any, obj:
         try:
             tag = await asyncio.to_thread(_tag, [getattr(obj, name) for name in _FIELDS], obj.cache_salt)  # a video may be large
         except TypeError as error:
-            log.warning("request %s needs equal paths, libraries and settings on both servers: %s", obj.rid, error)
+            log.warning("request %s needs equal paths, libraries and settings on both servers: %s", brief_id(obj.rid), error)
     tokenized = await original(tokenizer, obj, *args, **options)
     if tag:
         tokenized.routing_key = (tokenized.routing_key or "") + tag

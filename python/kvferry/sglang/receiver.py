@@ -8,6 +8,7 @@ from concurrent.futures import Future
 from typing import Any
 
 from .. import codes, limits
+from ..printable import brief
 from ..room import State
 from . import network, recompute, refusals
 from .checksums import Span
@@ -46,7 +47,8 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         self._prompt, self._request = prompt, request
         rank = request.disagg_prefill_dp_rank
         if rank is not None and not 0 <= rank <= limits.RANK_MOST:  # the node checks the ranks that it can be sent
-            self.give_up(codes.Coded(f"disagg_prefill_dp_rank: got {rank}, want a data-parallel rank of prefill", codes.CLIENT_ERROR))
+            why = f"disagg_prefill_dp_rank: got {brief(rank)}, want a data-parallel rank of prefill"
+            self.give_up(codes.Coded(why, codes.CLIENT_ERROR))
             return
         self._prefill = network.prefill_at(self.address, rank)
         self.kv_mgr.greet(self.number, self._prefill)

@@ -78,7 +78,7 @@ class Caller:
             with contextlib.closing(http.client.HTTPConnection(address, timeout=self._timeout)) as connection:
                 connection.request("POST", "/generate", json.dumps(payload), {"content-type": "application/json"})
                 response = connection.getresponse()
-                text = response.read(limits.REFUSAL_CHARACTERS).decode(errors="replace")
+                text = response.read(limits.SHOWN_CHARACTERS).decode(errors="replace")
         except Exception as error:  # the request must fail, whatever the cause
             problem = repr(error)
         else:

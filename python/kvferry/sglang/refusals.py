@@ -23,6 +23,7 @@ from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 
 from .. import codes, limits
 from ..plugin.retries import Retries, is_final
+from ..printable import brief
 from . import causes, features
 
 log = logging.getLogger("kvferry")
@@ -45,9 +46,9 @@ class Refusal:
     def text(self, role: str) -> str:
         """Returns the reason that the other side gets. Servers of earlier releases look for its first words."""
         if self.status is None:
-            return codes.Coded(f"{causes.ABORTS[role]}: {self.message}", codes.ABORTED[role])
+            return codes.Coded(f"{causes.ABORTS[role]}: {brief(self.message)}", codes.ABORTED[role])
         code = codes.CLIENT_ERROR if HTTPStatus.BAD_REQUEST <= self.status < HTTPStatus.INTERNAL_SERVER_ERROR else codes.REFUSED
-        return codes.Coded(f"refused by {role} with status {self.status}: {self.message}", code)
+        return codes.Coded(f"refused by {role} with status {self.status}: {brief(self.message)}", code)
 
 
 def of_request(request: Any) -> Refusal:
@@ -169,7 +170,7 @@ def _check_part(tokenizer: Any, body: Any, part: Any) -> None:
 def _report(tokenizer: Any, body: Any, status: Any, message: str) -> None:
     """Refuses each room that an HTTP request names. status: None for an abort."""
     try:
-        if refusals := [Refusal(*entry, status and int(status), message[: limits.REFUSAL_CHARACTERS]) for entry in _entries(body)]:
+        if refusals := [Refusal(*entry, status and int(status), brief(message)) for entry in _entries(body)]:
             tell = functools.partial(_tell_scheduler, tokenizer, _NO_REQUEST, json.dumps([dataclasses.asdict(one) for one in refusals]))
             _retries.refused(refusals[0].room, status or HTTPStatus.BAD_REQUEST, tell)  # an abort is final
     except Exception:  # the client must get the original error

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
 from .. import codes, limits
+from ..printable import brief
 from ..room import Room, State
 from . import causes, dflash
 from .interface import KVPoll
@@ -116,6 +117,6 @@ def guarded(call: Call) -> Call:
             call(self, *args, **options)
         except Exception as error:
             log.exception("%s failed for room %s", call.__name__, self.number)
-            self.give_up(f"KVFerry's plug-in for SGLang failed: {error!r}")
+            self.give_up(f"KVFerry's plug-in for SGLang failed: {brief(repr(error))}")
 
     return cast(Call, guard)

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Awaitable
 from typing import Any
 
+from ..printable import brief
 from . import features, params, refusals, sent
 
 log = logging.getLogger("kvferry")
@@ -60,4 +61,4 @@ async def _add_media(wish: dict[str, Any], raw_request: Any) -> None:
         if items := list(sent.media_of([body.get("messages"), body.get("input")])):
             _media.set(await asyncio.to_thread(sent.Media, items, wish))  # a video may have hundreds of megabytes
     except Exception as error:  # such as a batch, which has no HTTP request. vLLM's own hashes are then compared
-        log.debug("the media of a request are unknown: %r", error)
+        log.debug("the media of a request are unknown: %s", brief(repr(error)))

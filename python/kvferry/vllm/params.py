@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from .. import limits
+from ..printable import brief
 from .media import Media
 
 # Longer than any identifier that routers make, and short enough to be hashed at once.
@@ -69,7 +70,7 @@ def read(params: Any) -> Send | Receive | None:
         raise ParamsError("do_remote_decode and do_remote_prefill: got both true, want one of them")
     if not sends and not receives:
         return None
-    refusal = _identifier(params, REFUSAL) or ""
+    refusal = brief(_identifier(params, REFUSAL) or "")  # behind another HTTP server than vLLM's own, a client can write it
     if sends:
         return Send(_identifier(params, "transfer_id"), refusal)
     transfer, request = _identifier(params, "transfer_id"), _identifier(params, "remote_request_id")

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 
-from .. import limits
 from ..plugin.retries import Retries
+from ..printable import brief
 from . import features, params
 
 log = logging.getLogger("kvferry")
@@ -73,7 +73,7 @@ class Half:
 
     def refuse(self, status: int, message: str) -> None:
         """Reports a refusal, unless a router may retry and does."""
-        reason = f"refused by {self.role} with status {status}: {message[: limits.REFUSAL_CHARACTERS]}"
+        reason = f"refused by {self.role} with status {status}: {brief(message)}"
         _retries.refused(self.room, status, functools.partial(self._report, reason))
 
     def _report(self, reason: str) -> None:

@@ -11,6 +11,7 @@ from typing import Any, Protocol
 
 from ... import limits
 from ...plugin.weights import Weights
+from ...printable import brief, brief_id
 from .. import ahead, media, params, prompt
 from ..calls import Blocks, Call, Lack, News
 from ..setup import Setup
@@ -95,7 +96,7 @@ class Scheduler:
             if isinstance(wish, params.Receive) and not self._setup.receives:
                 raise params.ParamsError("do_remote_prefill: got true, want it only at a server with kv_role kv_consumer")
         except params.ParamsError as error:
-            log.warning("request %s is computed without KVFerry: %s", request.request_id, error)
+            log.warning("request %s is computed without KVFerry: %s", brief_id(request.request_id), error)
             self._begin_alone(request)
             return
         if not params.is_nothing(request.kv_transfer_params):
@@ -334,7 +335,7 @@ class Scheduler:
         self._owner.empty_prefix_cache()
         for name, request in self._requests.items():
             if request.lora is not None and request.lora.lora_name == adapter:
-                self._renew(name, content, f"the adapter {adapter} was updated")
+                self._renew(name, content, f"the adapter {brief(adapter)} was updated")
 
     def _renew(self, name: str, adapter: str, reason: str) -> None:
         found = self._requests[name].description.prompt(self._weights, adapter)

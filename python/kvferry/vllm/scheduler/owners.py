@@ -15,6 +15,7 @@ from typing import Any
 
 from ... import limits
 from ...plugin.unsupported import UnsupportedError
+from ...printable import brief_id
 from .. import features
 from ..callers import caller
 from ..calls import Call
@@ -56,7 +57,7 @@ class VllmScheduler:
             return
         if name in self._failing:
             return
-        log.warning("request %s fails: %s", name, reason)
+        log.warning("request %s fails: %s", brief_id(name), reason)
         self._failing.add(name)
         self.requests[name].has_failed_kv_load = False  # 0.36 would admit it although a connector defers it
         if not self._is_patched:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ...plugin.weights import Weights, of_files
+from ...printable import brief
 
 log = logging.getLogger("kvferry")
 
@@ -94,7 +95,7 @@ class Updates:
                 self._settle(self._settled.failed(secrets.token_hex()))
             case _:
                 text = "the call of %s on the workers counts as an update of the weights: make it on both sides, or set a weight version"
-                log.warning(text, method)
+                log.warning(text, brief(method))
                 self._settle(self._settled.updated())
 
     def _configure(self, overrides: Mapping[str, Mapping[str, Any]]) -> None:

@@ -14,6 +14,7 @@ from ...description import Rank
 from ...device import DeviceEngine, drivers, gpu
 from ...device.cache import device
 from ...plugin import stopping
+from ...printable import brief
 from .. import cards, features, host, setup, versions
 from ..callers import caller
 from ..calls import Abort, Call, Clone, Decline, Drop, Expect, Fill, Open, Receive, Refuse, Send, Withdraw
@@ -114,7 +115,7 @@ class Worker:
             try:
                 self._acts[type(call)](call)
             except Exception:
-                log.exception("failed to execute %s", call)
+                log.exception("failed to execute %s", brief(call))
 
     def release(self) -> None:
         """Lets go of a cache that may be exported, before vLLM takes its memory away. No room is open by then."""

@@ -15,6 +15,7 @@ from ...device import COMPUTED
 from ...pair import Pair, is_gone
 from ...plugin import trust
 from ...plugin.drought import Drought
+from ...printable import brief, brief_id
 from ...room import Cause, Prefill, Room, State
 from .. import checksums
 from ..cache.tables import Tables
@@ -113,8 +114,8 @@ class Receiver:
         except ValueError as error:
             reason = str(error)
         except Exception as error:  # vLLM would wait for the load for ever
-            log.exception("failed to start the load of request %s", call.request)
-            reason = f"KVFerry's connector for vLLM failed: {error!r}"
+            log.exception("failed to start the load of request %s", brief_id(call.request))
+            reason = f"KVFerry's connector for vLLM failed: {brief(repr(error))}"
         self.engine.decline(call.room, call.prefill, reason)
         room = Room(call.room, 0, limit)
         room.quiet = True
@@ -154,7 +155,7 @@ class Receiver:
                 failed.add(name)
                 if not load.dropped and (cause := load.room.cause):
                     remedy = self._remedy(cause)
-                    log.warning("request %s did not receive prefill's cache: %s%s", name, cause, remedy and f". {remedy}")
+                    log.warning("request %s did not receive prefill's cache: %s%s", brief_id(name), cause, remedy and f". {remedy}")
         copied, self._copied = self._copied, {}
         return finished | set(copied), failed | {name for name, succeeded in copied.items() if not succeeded}
 
