@@ -6,7 +6,7 @@ import functools
 from dataclasses import replace
 
 from ..plugin.contract import Contract, Verdict
-from ..plugin.reliance import Feature, Need, Reliance, defines, either, members, since, takes, uses
+from ..plugin.reliance import Absent, Feature, Need, Reliance, defines, either, members, since, takes, uses
 from . import messages, news
 from .names import BY_NAME, DRAFT_STEP, RING
 
@@ -114,6 +114,18 @@ RING_NAMES = [
     *uses(_DECODE, "DecodePreallocQueue._reset_window_floors", "kv req_pool_idx"),
     *_states("draft_ring corrector_ring request_row"),
 ]
+LISTENER_TABLE = [
+    *members(_SCHEDULER, "Scheduler", "rust_server_endpoints"),
+    *uses("sglang.srt.rust_server.server", "RustServer.gather_server_endpoints", "dp_rank endpoint"),
+]
+_LISTENER_PORTS: list[Need] = [
+    *map(Absent, _1_0),
+    *members(_BASE, "KVArgs", "rust_http_port"),
+    *_flags("Parallel", "world_group"),
+    *_flags("ExecMoe", "ep_join_mode"),
+    *members("sglang.srt.distributed.parallel_state", "GroupCoordinator", "all_gather_object"),
+]
+REPLAY_RING = defines("sglang.srt.mem_cache.dsv41_request_window", "RequestWindow.state PackedWindowView.kv_buffer")
 # How the plug-in sees the messages that the scheduler handles.
 DISPATCHER = [
     *takes(_SCHEDULER, "TypeBasedDispatcher.__init__", "mapping"),
@@ -205,7 +217,7 @@ _CACHE = [
 _SIGNS = [
     *_flags("Parallel", "nnodes dcp_size attn_dcp_size"),
     *_flags("Disagg", "disaggregation_ib_device disaggregation_decode_enable_radix_cache disaggregation_enable_kv_checksum"),
-    *_flags("ExecFeatures", "enable_memory_saver"),
+    *_flags("ExecFeatures", "enable_memory_saver enable_encoder_swa_bounded_replay"),
     *_flags("ExecMoe", "elastic_ep_backend"),
     *_flags("Lora", "enable_lora lora_paths"),
     *_flags("Model", "kv_cache_dtype quantization_param_path"),
@@ -223,7 +235,6 @@ _SIGNS = [
 
 _REFUSED_FLAGS: list[Need] = [
     *_flags("Disagg", "enable_pd_role_switch disaggregation_decode_host_receive_threshold"),
-    *_flags("ExecFeatures", "enable_encoder_swa_bounded_replay"),
     *_flags("Memory", "enable_hisparse enable_unified_memory"),
     *members("sglang.srt.environ", "Envs", "SGLANG_DISAGG_STAGING_BUFFER"),
     since(_0_5_23, *LATER_FLAGS),
@@ -350,6 +361,16 @@ COMPRESSED = Feature(
         *_states("swa_ring c128_state"),
     ],
 )
+REPLAY = Feature(
+    "encoder replay",
+    [
+        *members(_SCHEDULER, "Scheduler", "token_to_kv_pool_allocator"),
+        *members("sglang.srt.mem_cache.allocator.base", "BaseTokenToKVPoolAllocator", "get_kvcache"),
+        *members(_COMPRESSED, "DeepSeekV4TokenToKVPool", "request_window sliding_window swa_kv_pool"),
+        *members(_COMPRESSED, "DeepSeekV4SingleKVPool", "kv_buffer k_with_scale_buffer_dtype rope_storage_dtype"),
+        since(_1_0, *REPLAY_RING),
+    ],
+)
 DRAFTS = Feature(
     "draft models",
     [
@@ -417,6 +438,11 @@ RECOMPUTING = Feature(
         *uses(_SCHEDULER, "Req.build_rebootstrap_payload", "input_ids rid bootstrap_room routed_dp_rank disagg_prefill_dp_rank"),
     ],
     otherwise="a request fails if decode drops its cache, as in a pause with `retract`",
+)
+LISTENERS = Feature(
+    "recomputing behind the Rust HTTP server",
+    [*members("sglang.srt.environ", "Envs", "SGLANG_RUST_SERVER"), either(LISTENER_TABLE, _LISTENER_PORTS)],
+    otherwise="with that server and DP attention at prefill, a retracted request fails unless rank 0 has computed it",
 )
 CHUNKS = Feature(
     "holding back pages that may still change",
@@ -558,9 +584,9 @@ CONTRACT = Contract(
     tested=("1.0.1", "0.5.23", "0.5.21"),
     core=CORE,
     features=(
-        STAGES, HOSTS, DEVICES, COPIES, TURNS, LATENTS, QUANTIZED, WINDOWS, STATE, INDEXERS, WHOLE_PAGES, COMPRESSED, DRAFTS, RINGS,
-        ADAPTERS, CHECKSUMS, WEIGHTS, PAUSES, RECOMPUTING, CHUNKS, REFUSALS, MEDIA, TRUST, SAMPLES, ADMISSION, MAMBA_2, MAMBA_1, SHARED,
-        SLEEP, ARENAS, GOODBYE,
+        STAGES, HOSTS, DEVICES, COPIES, TURNS, LATENTS, QUANTIZED, WINDOWS, STATE, INDEXERS, WHOLE_PAGES, COMPRESSED, REPLAY, DRAFTS,
+        RINGS, ADAPTERS, CHECKSUMS, WEIGHTS, PAUSES, RECOMPUTING, LISTENERS, CHUNKS, REFUSALS, MEDIA, TRUST, SAMPLES, ADMISSION, MAMBA_2,
+        MAMBA_1, SHARED, SLEEP, ARENAS, GOODBYE,
     ),
     counterparts=news.COUNTERPARTS,
     unknown=messages.unknown,

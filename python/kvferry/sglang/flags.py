@@ -17,7 +17,6 @@ _POOL = "SGLANG_MOONCAKE_CUSTOM_MEM_POOL"
 
 _OFF = {
     "enable_amd_monokernel": "its kernels need the whole GPU, and can hang beside a copy",
-    "enable_encoder_swa_bounded_replay": "prefill then keeps its window in a layout that KVFerry cannot compare with decode's",
     "enable_hisparse": "its pages are spread over the GPU and the host",
     "enable_unified_memory": "SGLang may move a page while it is transferred",
     "enable_kv_cache_sharding": "its pages are spread over ranks",
@@ -46,6 +45,10 @@ def check(arguments: Any) -> None:
     for name, why in _OFF.items():
         if getattr(given, name, False):
             raise UnsupportedError(f"--{name.replace('_', '-')}: got it with KVFerry, want it off: {why}")
+    if given.enable_encoder_swa_bounded_replay and versions.predates_replay():
+        raise UnsupportedError(
+            f"--enable-encoder-swa-bounded-replay: got it with SGLang {features.installed()}, want it off, or SGLang 1.0"
+        )
     if getattr(given, "disaggregation_decode_allocation_policy", "") == "prefill_complete":
         raise UnsupportedError("--disaggregation-decode-allocation-policy: got prefill_complete with KVFerry, want the default")
     if (threshold := given.disaggregation_decode_host_receive_threshold) != (off := versions.no_host_receive()):

@@ -52,6 +52,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
     rows: Rows
     places: Places
     rings: Rings
+    http: bytes  # the end of each room's value: where prefill takes a retracted request
     weights: weights.Weights
     sums: checksums.Checksums | None = None  # with SGLang's flag for them
     remedy: Callable[[Cause], str]  # see `trust.remedy`
@@ -79,7 +80,6 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         self.unbound: Receiver | None = None  # the newest receiver, until the hook on the queue gives it its request
         self._greeted, self._greeted_until = set[str](), 0.0  # the addresses of recent requests
         self.caller = recompute.Caller(self.limit)
-        self.http = recompute.pack(network.http_address(server_args) if self.prefill else "")  # the end of each room's value
         self.is_paused_in_place = False
         self.update_succeeded = False  # whether the running update of the weights has loaded them
         self.session: weights.Weights | None = None  # the weights when the open series of updates began
@@ -90,6 +90,8 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         place = Place.of(get_parallel())
         rank, size = place.rank, place.size
         self._first = not (rank.tp or rank.cp or rank.pp)
+        listeners = network.listeners(arguments, scheduler, self.kv_args, rank.dp) if self.prefill and size.dp > 1 else {}
+        self.http = recompute.pack(listeners.get(rank.dp, network.http_address(arguments)) if self.prefill else "")
         takes_media = scheduler.model_config.is_multimodal
         self.remedy = functools.partial(trust.remedy, is_trusted=self.trusts_router, tokens_hide_media=takes_media)
         self.drought = Drought(remedy=self.remedy) if self._first else None
@@ -162,7 +164,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             (whole and getattr(self.kv_args, "kv_layout", None)) or "",
             scheduler.tp_worker.model_runner.model_config,
         )
-        window = versions.window(scheduler)
+        window = versions.window(scheduler, replays=self.server_args.enable_encoder_swa_bounded_replay)
         gather: layout.Gather = lambda own: [own]  # noqa: E731
         if place.size.pp > 1:
             gather = (get_parallel().attn_cp_group if place.split_layers else get_parallel().pp_group).all_gather_object

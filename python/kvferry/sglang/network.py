@@ -7,6 +7,7 @@ import os
 import socket
 from typing import Any
 
+from sglang.srt.environ import envs
 from sglang.srt.runtime_context import get_parallel
 from sglang.srt.utils.network import get_local_ip_auto
 
@@ -14,6 +15,7 @@ from .. import node
 from ..client import Engine
 from ..node import config, hosts
 from ..room import Prefill
+from . import features
 from .interface import NetworkAddress
 
 log = logging.getLogger("kvferry")
@@ -110,6 +112,24 @@ def http_address(arguments: Any) -> str:
     if host in hosts.WILDCARDS:
         host = _first_host(arguments) if arguments.nnodes > 1 else get_local_ip_auto()
     return _address(host, arguments.port)
+
+
+def listeners(arguments: Any, scheduler: Any, kv_args: Any, dp: int) -> dict[int, str]:
+    """Returns the address of each data-parallel rank's own HTTP server, if there are such. All ranks must call this together.
+
+    SGLang's Rust server has one for each rank, and passes no request on to another. dp: the caller's rank.
+    """
+    verdict = features.verdict()
+    if not verdict.has(features.LISTENERS) or not envs.SGLANG_RUST_SERVER.get():
+        return {}
+    if verdict.takes(features.LISTENER_TABLE):
+        return {one["dp_rank"]: one["endpoint"].removeprefix("http://") for one in scheduler.rust_server_endpoints}
+    if arguments.ep_join_mode:  # a rank that joins a running server would wait alone
+        return {}
+    # In SGLang 0.5, only the rank that listens knows its port.
+    host = get_local_ip_auto() if arguments.host in hosts.WILDCARDS else arguments.host
+    own = {dp: _address(host, kv_args.rust_http_port)} if kv_args.rust_http_port else {}
+    return {rank: address for one in get_parallel().world_group.all_gather_object(own) for rank, address in one.items()}
 
 
 def addresses(host: str, port: int) -> list[str]:

@@ -48,6 +48,8 @@ def _of_flags(given: Any) -> Iterator[tuple[Feature, str]]:
         yield features.TURNS, f"--dcp-size {given.dcp_size}"
     if given.kv_cache_dtype not in _UNQUANTIZED:
         yield features.QUANTIZED, f"--kv-cache-dtype {given.kv_cache_dtype}"
+    if given.enable_encoder_swa_bounded_replay:
+        yield features.REPLAY, "--enable-encoder-swa-bounded-replay"
     if given.speculative_algorithm not in (None, "NGRAM"):
         yield features.DRAFTS, f"--speculative-algorithm {given.speculative_algorithm}"
     if given.disaggregation_enable_kv_checksum:

@@ -83,10 +83,13 @@ def orders_its_passes() -> bool:
     return verdict().version in features.CONTRACT.tested and _agrees()
 
 
-def window(scheduler: Any) -> int:
-    """Returns the tokens that layers with a sliding window keep, or 0. A draft model may read further back than the model."""
+def window(scheduler: Any, *, replays: bool = False) -> int:
+    """Returns the tokens that layers with a sliding window keep, or 0. A draft model may read further back than the model.
+
+    replays: the server has --enable-encoder-swa-bounded-replay, with which only the pool may know of the window.
+    """
     if not scheduler.sliding_window_size:
-        return 0
+        return int(scheduler.token_to_kv_pool_allocator.get_kvcache().sliding_window) if replays else 0
     verdict().require(features.WINDOWS, f"one of {scheduler.sliding_window_size} tokens")
     if not verdict().takes(features.RETAINED_WINDOWS):
         return int(scheduler.sliding_window_size)
@@ -94,6 +97,11 @@ def window(scheduler: Any) -> int:
 
     retained = kv_storage_of(scheduler.req_to_token_pool, scheduler.token_to_kv_pool_allocator).retained_window_lengths()
     return int(max([scheduler.sliding_window_size, *retained.values()]))
+
+
+def predates_replay() -> bool:
+    """Reports whether SGLang is older than the ring of encoder replay that the plug-in describes."""
+    return verdict().has(features.REPLAY) and not verdict().takes(features.REPLAY_RING)
 
 
 def trims_windows() -> bool:

@@ -14,7 +14,7 @@ from .. import tiny
 from ..lab import request_ids
 from ..requests import Answer, get
 from .lab import Lab
-from .servers import IDLE_S, Deployment, Pair, Role
+from .servers import IDLE_S, Deployment, Pair, Role, Server
 from .traffic import check_free
 from .updates import BACK_TO_THE_START, call, load
 
@@ -29,7 +29,7 @@ TIE = 0.01
 def twice(lab: Lab, servers: Pair, model: Path) -> str:
     """Requests that are retracted twice get the right answers."""
     prompts = lab.prompts(seed=10, lengths=[5, 150])
-    with _generating(servers, prompts) as answers:
+    with generating(servers, prompts) as answers:
         for caches in (1, 2):
             pause(servers, answers, caches, lambda: None)
     for prompt, answer in zip(prompts, (future.result() for future in answers.values()), strict=True):
@@ -44,14 +44,14 @@ def retract(lab: Lab) -> str:
     (prompt,) = lab.prompts(seed=12, lengths=[150])
     summary = twice(lab, servers, old)
 
-    with _generating(servers, [prompt]) as answers:
+    with generating(servers, [prompt]) as answers:
         pause(servers, answers, 1, lambda: [load(server, new) for server in (servers.prefill, servers.decode)])
     (answer,) = (future.result() for future in answers.values())
     assert answer.tokens, str(answer)
     before, after = (lab.oracle(model).likeliest(prompt, answer.tokens) for model in (old, new))
     assert False in before and all(after[before.index(False) :]), "the answer does not go on with the new weights alone"
 
-    with _generating(servers, [prompt]) as answers:
+    with generating(servers, [prompt]) as answers:
         pause(servers, answers, 1, lambda: load(servers.decode, old, **BACK_TO_THE_START))
     (answer,) = (future.result() for future in answers.values())
     assert "the weights differ" in str(answer.content), str(answer)
@@ -69,7 +69,7 @@ def same_rank(lab: Lab) -> str:
     servers = lab.pair(Deployment(model.folder, *roles, environment=lab.patched()))
     prompts, log = tiny.prompts(13, [PREFIX] * 3), servers.prefill.process.log  # an odd number, so turns alone would miss
     marks = []
-    with _generating(servers, prompts) as answers:
+    with generating(servers, prompts) as answers:
         pause(servers, answers, 1, lambda: marks.append(len(log.read_text())))
     for prompt, answer in zip(prompts, (future.result() for future in answers.values()), strict=True):
         assert answer.tokens and model.allows(prompt, answer.tokens, TIE), str(answer)
@@ -79,7 +79,7 @@ def same_rank(lab: Lab) -> str:
 
 
 @contextmanager
-def _generating(servers: Pair, prompts: Sequence[Sequence[int]]) -> Iterator[dict[str, Future[Answer]]]:
+def generating(servers: Pair, prompts: Sequence[Sequence[int]]) -> Iterator[dict[str, Future[Answer]]]:
     """Yields decode's answers to requests that prefill has answered, by request ID. Waits for them at the end."""
     bodies = [servers.body(prompt) | {"sampling_params": servers.sampling | {"max_new_tokens": TOKENS}} for prompt in prompts]
     with ThreadPoolExecutor(len(bodies)) as threads:
@@ -93,10 +93,20 @@ def _generating(servers: Pair, prompts: Sequence[Sequence[int]]) -> Iterator[dic
 
 def pause(servers: Pair, answers: Mapping[str, Future[Answer]], caches: int, meanwhile: Callable[[], object]) -> None:
     """Pauses both servers as soon as each request has got this many caches, and runs."""
+    wait_running(servers.decode, answers, caches)
+    for server in (servers.decode, servers.prefill):
+        call(server, "pause_generation", mode="retract")
+    meanwhile()
+    for server in (servers.decode, servers.prefill):
+        call(server, "continue_generation")
+
+
+def wait_running(decode: Server, answers: Mapping[str, Future[Answer]], caches: int) -> None:
+    """Waits until each request has got this many caches, and runs."""
 
     def running() -> bool:
-        arrived = request_ids(servers.decode.process.log.read_text(), "decode")
-        loads = get(f"{servers.decode.url}/v1/loads").content["loads"]
+        arrived = request_ids(decode.process.log.read_text(), "decode")
+        loads = get(f"{decode.url}/v1/loads").content["loads"]
         return all(arrived.count(name) == caches for name in answers) and sum(rank["num_running_reqs"] for rank in loads) == len(answers)
 
     until = time.monotonic() + IDLE_S
@@ -104,8 +114,3 @@ def pause(servers: Pair, answers: Mapping[str, Future[Answer]], caches: int, mea
         ended = [str(answer.result()) for answer in answers.values() if answer.done()]
         assert not ended and time.monotonic() < until, f"decode does not run all requests: {ended}"
         time.sleep(0.02)
-    for server in (servers.decode, servers.prefill):
-        call(server, "pause_generation", mode="retract")
-    meanwhile()
-    for server in (servers.decode, servers.prefill):
-        call(server, "continue_generation")

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, Literal
+from unittest import mock
 
 import pytest
 import torch
@@ -29,8 +30,8 @@ from sglang.srt.runtime_context import get_parallel
 
 from kvferry import Engine, Model, Pages, Prefill, State, node
 from kvferry.plugin.unsupported import UnsupportedError
-from kvferry.sglang import versions
-from kvferry.sglang.cache import kinds, layout, listed
+from kvferry.sglang import flags, versions
+from kvferry.sglang.cache import kinds, layout, listed, owners
 from kvferry.sglang.cache.pages import Places
 from kvferry.sglang.cache.part import Pools
 from kvferry.sglang.cache.place import Place
@@ -259,12 +260,36 @@ def check_retained_window() -> None:
         assert versions.window(scheduler) == max(WINDOW, reach)
 
 
+def check_replay() -> None:
+    """Checks that the settings which KVFerry states for the ring of encoder replay are still those of decode's pages."""
+    from sglang.srt.mem_cache.deepseek_v4_memory_pool import DeepSeekV4SingleKVPool, KVLayout
+
+    assert versions.window(SimpleNamespace(sliding_window_size=None)) == 0, "without the flag, no pool is asked"
+    for form in (KVLayout.V4, KVLayout.V41):
+        pool = DeepSeekV4SingleKVPool(256, 128, torch.float8_e4m3fn, 448, 64, 1, "cpu", enable_memory_saver=False, kv_layout=form)
+        stated = owners.of(pool)[0].settings()
+        assert stated >= owners.RING_SETTINGS, f"settings of decode's pages: got {sorted(stated)}, want {sorted(owners.RING_SETTINGS)}"
+
+
+def check_replay_refused() -> None:
+    """Checks that SGLang 0.5 is refused with encoder replay. No test builds its ring."""
+    given = SimpleNamespace(enable_encoder_swa_bounded_replay=True)
+    with (
+        mock.patch("sglang.srt.arg_groups.model_override_base.resolving_view", return_value=given),
+        pytest.raises(UnsupportedError, match=r"--enable-encoder-swa-bounded-replay: got it with SGLang 0\.5"),
+    ):
+        flags.check(given)
+
+
 if __name__ == "__main__":
     sockets = [node.for_server("127.0.0.1", port) for port in free_ports(2)]
     check_new_state()
     check_listed()
-    if not engine.IS_0_5:
+    if engine.IS_0_5:
+        check_replay_refused()
+    else:
         check_retained_window()
+        check_replay()
     moved = [move(name, *sockets, staged) for staged in (False, True) for name in POOLS]
     print(f"{len(POOLS)} kinds of pools, shared and staged, {sum(moved)} bytes compared")
     compared = sum(states.check(sockets, staged) for staged in (False, True))

@@ -18,6 +18,10 @@ from .listed import Buffer
 
 # The attributes of a pool that may decide the order or the meaning of its bytes.
 _SETTINGS = re.compile("layout|dtype|fp[48]|page8|shuffl|interleav")
+# With encoder replay, DeepSeek-V4.1's prefill keeps its window in a ring, whose pages are like those of decode's pool.
+_RING, _PAGED = ("request_window", "state"), ("swa_kv_pool",)
+# The ring states its format and its type, but not these constants of SGLang's DeepSeekV4SingleKVPool.
+RING_SETTINGS = frozenset({"k_with_scale_buffer_dtype torch.int8", "rope_storage_dtype torch.bfloat16"})
 
 
 @dataclass(frozen=True)
@@ -31,14 +35,24 @@ class Owner:
     def has(self, buffer: Buffer) -> bool:
         return bool(0 <= buffer.address - self.tensor.data_ptr() <= self.tensor.nbytes - buffer.length)
 
+    @property
+    def _is_ring(self) -> bool:
+        return self.path[: len(_RING)] == _RING
+
+    @property
+    def shared_path(self) -> tuple[str | int, ...]:
+        """The path by which both servers know the tensor."""
+        return _PAGED + self.path[len(_RING) :] if self._is_ring else self.path
+
     def settings(self) -> set[str]:
         """Returns the settings of the holders, each as a name and a value."""
-        return {
+        stated = {
             f"{name} {value}"
             for holder in self.holders
             for name, value in _attributes(holder)
             if _SETTINGS.search(name) and isinstance(value, (bool, str, enum.Enum, torch.dtype))
         }
+        return stated | RING_SETTINGS if self._is_ring else stated
 
 
 def of(*pools: Any) -> list[Owner]:

@@ -134,9 +134,9 @@ def facts(everywhere: Sequence[Found], pools: Pools) -> dict[str, str]:
 
 def _name(buffer: Buffer, owner: owners.Owner, stacked: bool) -> str:
     """Returns a name that the same buffer of the other layers has too. stacked: its tensor has other buffers of the list."""
-    positions = [at for at, step in enumerate(owner.path) if isinstance(step, int)]
+    positions = [at for at, step in enumerate(owner.shared_path) if isinstance(step, int)]
     by_layer = positions if buffer.layer is not None else [] if stacked else positions[-1:]
-    return ".".join([buffer.kind, *(str(step) for at, step in enumerate(owner.path) if at not in by_layer)])
+    return ".".join([buffer.kind, *(str(step) for at, step in enumerate(owner.shared_path) if at not in by_layer)])
 
 
 def _share(buffer: Buffer, pool: Any, place: Place) -> Share:

@@ -173,7 +173,14 @@ AMD_LATENTS = LATENTS.replace("cutedsl_mla", "triton")
 CORRECTED_HEADS, CORRECTED_LATENTS = (flags.replace("DFlash-", "Corrected-") for flags in (HEADS, LATENTS))
 FA4 = "--attention-backend fa4 --page-size 128"
 DP = "--tp-size 2 --attn-dp-size 2 --enable-dp-lm-head"
-REPLAY = "--enable-encoder-swa-bounded-replay"
+V41, REPLAY = "DeepSeek-V4.1", "--enable-encoder-swa-bounded-replay --cuda-graph-backend-prefill disabled"
+NEW_FORMAT, OLD_FORMAT = ({"SGLANG_DSV4_KV_LAYOUT": name} for name in ("v41_new", "v41"))
+# The flags of InferenceX's AgentX recipe for DeepSeek-V4.1: those of prefill alone, and those of both servers.
+AGENTX_PREFILL = f"{REPLAY} --enable-hierarchical-cache --hicache-write-policy write_back --hicache-io-backend direct"
+AGENTX = (
+    f"{DP} --dsv4-attn-backend flashmla_mega --enable-decoder-swa-bounded-replay"
+    " --speculative-algorithm DSPARK --speculative-dspark-block-size 4"
+)
 ON, OFF = {RING: "1"}, {RING: "0"}
 
 # The architectures and layouts of SGLang's cookbook.
@@ -190,7 +197,10 @@ COOKBOOK = [
     _case("k3.1-amd-wrong-turn", K31, both=TURNS, gpus=AMD, fault="turn", symptom="dsa buffer 0: .* bytes are wrong"),
     _case("m3.1", "MiniMax-M3.1", both=f"{TP} {DSPARK}", gpus=BLACKWELL),
     _case("m3.1-unlike-tp", "MiniMax-M3.1", TP, refused="tensor-parallel size 2", gpus=BLACKWELL),
-    _case("v4.1-encoder-replay", "DeepSeek-V4.1", REPLAY, refused=f"{REPLAY}: got it", gpus=BLACKWELL),
+    _case("v4.1-replay-agentx", V41, AGENTX_PREFILL, both=AGENTX, gpus=BLACKWELL, variables=(NEW_FORMAT, NEW_FORMAT)),
+    _case("v4.1-replay-prefixes", V41, f"{TP} {REPLAY}", PREFIXES, gpus=BLACKWELL),
+    _case("v4.1-replay-hopper", V41, REPLAY, TP),
+    _case("v4.1-replay-unlike-formats", V41, REPLAY, refused="layout of swa differs", gpus=BLACKWELL, variables=(NEW_FORMAT, OLD_FORMAT)),
     _case("longcat-draft", "LongCat-Flash", TP, both=MTP),
     _case("longcat-2", "LongCat-2"),
     _case("nanbeige", "Nanbeige", TP),

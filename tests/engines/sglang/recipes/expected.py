@@ -228,6 +228,10 @@ class Transfer:
             there, here = source.indices, target.indices
             if target.kind == "swa" and target.rank.allocator.swa_req_ring:  # SGLang's kernels use the request's row, and it lists 0
                 there, here = (numpy.array([one.rank.request.kv.req_pool_idx]) for one in (source, target))
+            if target.kind == "swa" and (ring := getattr(source.pool, "request_window", None)) is not None:
+                # The ring's own arithmetic says where the window's pages lie, and not the list that SGLang passes on.
+                starts = numpy.arange(0, self._length, ring.page_size)
+                there = ring.row_loc(source.rank.request.kv.req_pool_idx, starts) // ring.page_size
             if target.kind in ("qsa_compressed", "minimax_dense_kv"):  # SGLang also lists the pages that decode has
                 here = here[self._prefix // target.rank.allocator.page_size :]
             _items(want, target.item)[here] = _items(source.bytes, source.item)[there[len(there) - len(here) :]]

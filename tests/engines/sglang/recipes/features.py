@@ -15,7 +15,7 @@ from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.sglang import features
 
 from .__main__ import RefusedError, prepare, run
-from .cases import CP, EAGLE3, FP8, GLM, HEADS, LLAMA, ON, OSS, STAGES, SUMS, TP, TURNS, V3, V4, Case, _case
+from .cases import CP, EAGLE3, FP8, GLM, HEADS, LLAMA, ON, OSS, REPLAY, STAGES, SUMS, TP, TURNS, V3, V4, V41, Case, _case
 
 # The flags or the model's configuration show these features, so the servers are refused before they build anything.
 EARLY = [
@@ -30,6 +30,7 @@ EARLY = [
     _case(features.STATE.name, "Qwen3.5"),
     _case(features.INDEXERS.name, GLM),
     _case(features.COMPRESSED.name, V4),
+    _case(features.REPLAY.name, V41, REPLAY),
     _case(features.DRAFTS.name, LLAMA, EAGLE3),
     _case(features.RINGS.name, LLAMA, HEADS, variables=(ON, {})),
     _case(features.ADAPTERS.name, LLAMA, "--enable-lora --max-lora-rank 8 --lora-target-modules all"),

@@ -154,7 +154,8 @@ class Rank:
                         self.draft = self._build(self.draft_config, self.runner.pools).pools.token_to_kv_pool
             pools = self.runner.pools
             self.pool, self.requests, self.allocator = pools.token_to_kv_pool, pools.req_to_token_pool, pools.token_to_kv_pool_allocator
-            self.window = self.runner.sliding_window_size if self.config.is_hybrid_swa else None
+            has_pages = self.config.is_hybrid_swa and getattr(self.pool, "needs_paged_swa_allocator", True)  # as in SGLang's builder
+            self.window = self.runner.sliding_window_size if has_pages else None
             kv_storage_of(self.requests, self.allocator).bind_window_retention(self.window, None)
             self._corrects = Path(get_spec().speculative_draft_model_path or "").name.startswith("Corrected")
             self.ring, self.corrector = self._ring(), self._corrector()
