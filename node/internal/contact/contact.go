@@ -33,6 +33,7 @@ type Config struct {
 type Contacts struct {
 	config        Config
 	failed, unmet rate.Sometimes
+	unresolved    rate.Sometimes  // apart from unmet, so that a lookup that still runs does not hide the resolver's error
 	lookups       context.Context // ends with Close
 	cancelLookups context.CancelFunc
 
@@ -45,7 +46,7 @@ func New(c Config) *Contacts {
 	lookups, cancel := context.WithCancel(context.Background())
 	return &Contacts{
 		config: c, book: newBook(), lookups: lookups, cancelLookups: cancel,
-		failed: rate.Sometimes{Interval: warnEvery}, unmet: rate.Sometimes{Interval: warnEvery},
+		failed: rate.Sometimes{Interval: warnEvery}, unmet: rate.Sometimes{Interval: warnEvery}, unresolved: rate.Sometimes{Interval: warnEvery},
 	}
 }
 
@@ -107,11 +108,13 @@ func (c *Contacts) Forget() {
 
 // Unmet warns that a request waits in vain for the server at an address.
 func (c *Contacts) Unmet(address string, why error) {
+	warning := &c.unmet
 	var lookup lookupError
 	if errors.As(why, &lookup) {
+		warning = &c.unresolved
 		why = fmt.Errorf("%w: %w", engine.ErrLookupFailed, lookup.resolver)
 	}
-	c.unmet.Do(func() {
+	warning.Do(func() {
 		c.config.Log.Warn("a request names a prefill server that this node does not know", zap.String("address", address), zap.Error(why))
 	})
 }

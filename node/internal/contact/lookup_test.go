@@ -100,6 +100,17 @@ func TestOnlyTheWarningForAnUnmetRequestHasTheResolversError(t *testing.T) {
 	}
 }
 
+func TestARunningAndAFailedLookupEachGetOneWarning(t *testing.T) {
+	n := newNetwork(t, true)
+	for range 3 {
+		n.Unmet(byName, errLookupRuns)
+		n.Unmet(byName, lookupError{errors.New("i/o timeout")})
+	}
+	if all := n.logs.All(); len(all) != 2 || !strings.Contains(fmt.Sprint(all[1].ContextMap()), "i/o timeout") {
+		t.Errorf("got the warnings %v, want one of each", all)
+	}
+}
+
 func TestOpenLookupsAreBoundedAndEndWithClose(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		n := newSlowNetwork(t, time.Hour, nil)
