@@ -8,7 +8,7 @@ import logging
 import sys
 from typing import Any
 
-from . import features, frontend, host, refusals, setup, stops, turns, usage
+from . import drafts, features, frontend, host, refusals, setup, stops, turns, usage
 from .callers import caller
 
 log = logging.getLogger("kvferry")
@@ -29,6 +29,7 @@ def connector_class() -> Any:
 def _loaded() -> Any:
     verdict = features.verdict()
     _log_with_vllm()
+    log.addFilter(drafts.add_remedy)
     verdict.enforce()
     from .connector import KVFerryConnector  # this could fail in a vLLM that the check refuses
 
