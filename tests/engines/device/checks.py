@@ -12,7 +12,7 @@ from . import HERE, environment
 
 # Each test has a limit of its own. This one is for a program that hangs between them.
 LIMIT_S = 900
-SLOW = [str(HERE / "tests" / name) for name in ("test_outbox_faults.py", "test_host_outbox_faults.py", "test_paths.py")]
+SLOW = [str(HERE / "tests" / f"test_{name}.py") for name in ("outbox_faults", "host_outbox_faults", "paths", "sleep")]
 OF_THE_DEVICE = [str(HERE / "tests" / f"test_{name}.py") for name in ("capture", "collectives", "memory", "order")]
 
 

@@ -7,6 +7,7 @@ from . import pretend  # isort: skip
 import contextlib
 import importlib
 import itertools
+import logging
 import os
 import random
 import sys
@@ -35,7 +36,7 @@ from ... import recipes
 from ...recipes import Recipe
 from ...turns import in_turn
 from .. import NEWEST
-from . import architectures, canonical, cases, contexts, flags, models, oracle, presets, server
+from . import architectures, canonical, cases, contexts, flags, models, oracle, presets, server, specialized
 from .case import B200, FP8, SHORT, case, draft
 from .cases import GLM, LLAMA, QWEN, V3
 from .oracle import Side
@@ -72,10 +73,17 @@ def started(recipe: Recipe, scales: Sequence[Callable[[str, int], float]] = (lam
             until = time.monotonic() + PATIENCE_S
             while not (pair := engine.pairs.get(f"kv_producer-{number}")) or not pair.ready:
                 if pair and any(reason.field not in ("roster", "link") for reason in pair.reasons):
-                    raise Refused(pair.line()[1])
+                    raise Refused(_logged(*pair.line()))
                 assert time.monotonic() < until, f"the servers have not met: {pair}"
                 time.sleep(0.01)
         yield servers
+
+
+def _logged(level: int, text: str) -> str:
+    """Returns a line as the plug-in's log shows it."""
+    record = logging.makeLogRecord({"levelno": level, "msg": text})
+    logging.getLogger("kvferry").filter(record)
+    return record.getMessage()
 
 
 def move(prefill: Server, decode: Server, lengths: Sequence[int] = SHORT) -> int:
@@ -127,7 +135,7 @@ def verdict(recipe: Recipe, *scales: Callable[[str, int], float]) -> str:
     """Returns why a deployment is refused, or "" if its cache moves."""
     lengths = getattr(recipe, "lengths", SHORT)
     try:
-        with fitting(lengths), started(recipe, *([scales] if scales else [])) as servers:
+        with fitting(lengths), specialized.allowed(recipe), started(recipe, *([scales] if scales else [])) as servers:
             compared = move(*servers, lengths)
             model = servers[1].ranks[0].connector._worker._described.model
             print(f"  {compared} bytes in {', '.join(one.name + '*' * one.open_row for one in model.components)}", file=sys.stderr)
