@@ -11,6 +11,7 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
+from kvferry.plugin import trust
 from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.sglang import features
 
@@ -35,6 +36,7 @@ EARLY = [
     _case(features.RINGS.name, LLAMA, HEADS, variables=(ON, {})),
     _case(features.ADAPTERS.name, LLAMA, "--enable-lora --max-lora-rank 8 --lora-target-modules all"),
     _case(features.CHECKSUMS.name, LLAMA, both=SUMS),
+    _case(features.TRUST.name, LLAMA, variables=({trust.NAME: "1"},) * 2),
 ]
 # Only the pools show this one.
 LATE = [_case(features.WHOLE_PAGES.name, "MiniMax-M3", both="--page-size 128")]
