@@ -60,6 +60,8 @@ var (
 
 	errLookupRuns   = fmt.Errorf("%w: check the name servers of decode's host", engine.ErrLookupRuns)
 	errLookupFailed = fmt.Errorf("%w: decode's log has the resolver's error", engine.ErrLookupFailed)
+
+	errSlowAndUnanswered = fmt.Errorf("the lookup of the name was slow, and then %v", errNoAnswer) // it does not match engine.ErrNoAnswer
 )
 
 // lookupError keeps the resolver's error out of its text, because that error names a name server. Only Unmet shows it.
@@ -134,45 +136,64 @@ func (c *Contacts) parse(address string) (host string, port uint16, err error) {
 	return "", 0, errors.New("the address is not host:port")
 }
 
-// contact looks up the host of an address, and dials it. It does not warn of a failed lookup, because servers that have
-// met in another way do not need the name.
+// contact looks up the host of an address, and dials it. A slow or failed lookup causes no warning and no verdict on the
+// server, because servers that have met in another way do not need the name.
 func (c *Contacts) contact(address, host string, port uint16) error {
+	began := time.Now()
 	found, err := c.lookup(host)
 	if err != nil {
 		return lookupError{err}
 	}
+	wasSlow := time.Since(began) >= lookupSlow
 	c.mu.Lock()
 	c.book.endLookup(address)
 	c.mu.Unlock()
-	return c.dial(host, found, port)
-}
-
-// dial joins the node at a host. It dials the addresses that it has checked, never the name, whose meaning could change.
-func (c *Contacts) dial(host string, found []netip.Addr, port uint16) error {
-	all, err := c.config.Policy.choose(found)
+	allowed, err := c.config.Policy.choose(found)
 	if err != nil {
 		return err
 	}
-	closed := true
+	failures := c.dial(allowed, port)
+	switch {
+	case failures == nil:
+		return nil
+	case wasSlow:
+		return errSlowAndUnanswered
+	}
+	c.failed.Do(func() {
+		c.config.Log.Warn("cannot join the prefill server that a request names",
+			zap.String("host", host), zap.Uint16("port", port), zap.Error(failures[len(failures)-1]))
+	})
+	return unanswered(allowed[0], failures)
+}
+
+// dial joins the first node that answers, and returns nil or each address's error. It dials the addresses that the policy has
+// checked, never the name, whose meaning could change.
+func (c *Contacts) dial(all []netip.Addr, port uint16) []error {
+	var failures []error
 	for _, ip := range all {
 		to := netip.AddrPortFrom(ip, port)
-		if err = c.config.Join(to); err == nil {
+		err := c.config.Join(to)
+		if err == nil {
 			c.config.Log.Debug("joined the server that a request names", zap.Stringer("address", to))
 			return nil
 		}
-		closed = closed && strings.HasSuffix(err.Error(), syscall.ECONNREFUSED.Error()) // memberlist keeps only the text
+		failures = append(failures, err)
 	}
-	c.failed.Do(func() {
-		c.config.Log.Warn("cannot join the prefill server that a request names", zap.String("host", host), zap.Uint16("port", port), zap.Error(err))
-	})
-	err = errNoAnswer
-	if all[0].IsLoopback() {
+	return failures
+}
+
+// unanswered returns the error of a contact whose dials have all failed.
+func unanswered(first netip.Addr, failures []error) error {
+	err := errNoAnswer
+	if first.IsLoopback() {
 		err = errLoopback
 	}
-	if closed {
-		return refused{err}
+	for _, failure := range failures {
+		if !strings.HasSuffix(failure.Error(), syscall.ECONNREFUSED.Error()) { // memberlist keeps only the text
+			return err
+		}
 	}
-	return err
+	return refused{err}
 }
 
 // refused also matches engine.ErrRefused, but keeps the text of its error.

@@ -57,6 +57,18 @@ func TestASlowLookupLeadsToAContact(t *testing.T) {
 	}
 }
 
+func TestADialAfterASlowLookupFailsNoRequestThatAPairMayHave(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		n := newSlowNetwork(t, 2*lookupSlow, nil)
+		n.config.Join = func(netip.AddrPort) error { return errors.New("EOF") }
+		_ = n.Meet(byName)
+		err := n.meetAfter(2 * lookupSlow)
+		if err == nil || errors.Is(err, engine.ErrNoAnswer) || !strings.Contains(err.Error(), "same gossip key") || n.logs.Len() > 0 {
+			t.Errorf("got %v and the warnings %v, want advice, but no verdict on the server and no warning", err, n.logs.All())
+		}
+	})
+}
+
 func TestOnlyASlowLookupIsSaidToRun(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		n := newSlowNetwork(t, 2*lookupSlow, nil)
