@@ -34,6 +34,11 @@ def brief_id(request_id: object) -> str:
     return shown if len(shown) <= most else _CUT + shown[len(_CUT) - most :]
 
 
+def _both_ends(line: str) -> str:
+    """Returns a line of a traceback without its middle if it is long. Errors of drivers and our own end with their advice."""
+    return printable(line) if len(line) <= 2 * limits.SHOWN_CHARACTERS else brief(line) + brief_id(line)
+
+
 class Escaping(logging.Filter):
     """Makes each message of a logger printable, and cuts its long words and the long lines of its traceback.
 
@@ -49,5 +54,5 @@ class Escaping(logging.Filter):
         if shown != message:
             record.msg, record.args = shown, ()
         if record.exc_info:
-            record.exc_text = "\n".join(map(brief, logging.Formatter().formatException(record.exc_info).split("\n")))
+            record.exc_text = "\n".join(map(_both_ends, logging.Formatter().formatException(record.exc_info).split("\n")))
         return True

@@ -23,6 +23,7 @@ from kvferry import Label, Pages, Prefill, Room, State, limits
 from kvferry.client import encoding
 from kvferry.plugin import weights
 from kvferry.plugin.identity import Inputs
+from kvferry.plugin.weights import Weights
 from kvferry.printable import brief, brief_id
 from kvferry.room import NO_LABEL
 from kvferry.vllm import params, refusals
@@ -143,7 +144,15 @@ def test_the_log_cuts_long_words_and_tracebacks_but_not_its_own_sentences(caplog
     log.warning("room %s has failed at %s", 10**4000, "h" * 300)
     log.error("failed", exc_info=KeyError(TEXTS["words"]))
     assert caplog.messages[0] == sentence and len(caplog.messages[1]) < 3 * MOST
-    assert "KeyError" in caplog.text and all(map(is_cut, caplog.text.splitlines()))
+    assert "KeyError" in caplog.text and max(map(len, caplog.records[2].exc_text.splitlines())) == 2 * MOST
+    log.error("failed", exc_info=RuntimeError(advice := "what a driver says " * 20))
+    assert advice in caplog.text
+
+
+def test_a_version_of_the_weights_is_cut(caplog: pytest.LogCaptureFixture) -> None:
+    with caplog.at_level("INFO", "kvferry"):
+        Weights("files", TEXTS["words"]).log()
+    assert len(caplog.messages[0]) < 2 * MOST
 
 
 def test_a_cause_cuts_a_room_number(pair: Pair, text: str) -> None:

@@ -19,6 +19,8 @@ var (
 	isHex = regexp.MustCompile(`^[0-9a-fA-F]{32,}$`).MatchString
 	// isFileName matches a name with an extension, or one that is too short and plain for a token.
 	isFileName = regexp.MustCompile(`^([\w.-]*\.[a-z]{1,6}|[a-z._-]{0,15})$`).MatchString
+	// isPlain matches a path that consists of words. Random text mixes its cases, or has other signs.
+	isPlain = regexp.MustCompile(`^[~$]?((([A-Z]?[a-z]*|[A-Z]*)[0-9]*|[a-z0-9]{1,12})([/._-]|$))*$`).MatchString
 )
 
 // CheckPath returns an error if path names no file and looks like the content of a key's file: PEM, base64 or hex.
@@ -32,18 +34,19 @@ func CheckPath(path string) error {
 	return nil
 }
 
-// CheckTokenPath is like CheckPath for a token's file. A token can be any word, so a path without a slash
-// must look like a file's name.
+// CheckTokenPath is like CheckPath for a token's file. A token can be any word, so the path must consist of
+// words, and without a slash it must look like a file's name.
 func CheckTokenPath(path string) error {
-	if !strings.Contains(path, "/") && !isFileName(path) && !isOnDisk(path) {
+	isPath := isPlain(path) && (strings.Contains(path, "/") || isFileName(path))
+	if !isPath && !isOnDisk(path) {
 		return errSecret
 	}
 	return CheckPath(path)
 }
 
-// isEncoded reports whether a word looks like random bytes. Many paths are valid base64, but few of them have capitals.
+// isEncoded reports whether a word looks like random bytes. Many paths are valid base64 too.
 func isEncoded(word string) bool {
-	return isHex(word) || isBase64(word) && word != strings.ToLower(word)
+	return isHex(word) || isBase64(word) && word != strings.ToLower(word) && !isPlain(word)
 }
 
 // isOnDisk reports whether the first name in a path exists. For a path without a slash, that is the file itself.

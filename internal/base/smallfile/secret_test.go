@@ -26,6 +26,22 @@ func TestRandomKeysAreNotQuoted(t *testing.T) {
 	}
 }
 
+func TestRandomTokensAreNotQuoted(t *testing.T) {
+	t.Chdir(t.TempDir())
+	tokens := []string{"S3cr3t/P@ss-w0rd!2026", "Zk39dLq0Xw8Ht5Vb.qwerty"}
+	random := rand.NewChaCha8([32]byte{})
+	for range 2000 {
+		secret := make([]byte, 16)
+		_, _ = random.Read(secret) // never fails
+		tokens = append(tokens, base64.RawStdEncoding.EncodeToString(secret), base64.RawURLEncoding.EncodeToString(secret))
+	}
+	for _, token := range tokens {
+		if err := CheckTokenPath(token); !errors.Is(err, errSecret) {
+			t.Errorf("%s: got %v", token, err)
+		}
+	}
+}
+
 func TestAFileWithTheNameOfASecretIsRead(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for _, name := range []string{"q83vEjRWeJCrze8SNFZ4kA==", "q83v/jRWeJCrze8SNFZ4kA==", strings.Repeat("a1", 16), "-----BEGIN", "s3cret"} {
@@ -42,6 +58,7 @@ func TestOtherWrongPathsAreQuoted(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for _, path := range []string{
 		"missing", "http-token", "Node1.key", "keys/node/tls.key", "/nowhere/secrets/kvferry/gossips", "~/token", "$HOME/token",
+		"/Users/alice/keys/gossip", "/Secrets/kvferry/gossip1", "keys2/Prefill0/gossipkey", "/k8s/token", "./token",
 		filepath.Join(t.TempDir(), "No/Such/Folder/Token"),
 	} {
 		if _, err := Read(path); !errors.Is(err, fs.ErrNotExist) || !strings.Contains(err.Error(), path) || CheckTokenPath(path) != nil {

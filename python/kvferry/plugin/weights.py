@@ -60,7 +60,7 @@ class Weights:
     def log(self) -> None:
         """Logs the identity, with the code by which a failed room names it."""
         text = "the weights have the code %s: %s, version %r, then %d updates without files or a version"
-        log.info(text, code(self.identity).hex(), self.files, self.version, self.unlabelled)
+        log.info(text, code(self.identity).hex(), self.files, brief(self.version), self.unlabelled)
         if self.doubt:
             log.warning("an update of the weights has failed, so no cache moves until a whole update succeeds or a version is set")
 
