@@ -39,6 +39,7 @@ def walk(lab: Workplace, engine: str, model: Path, environment: Mapping[str, str
     if missing := [program for program in ("curl", "chromium", "prometheus") if not shutil.which(program)]:
         raise Skip(f"not installed: {', '.join(missing)}")
     page = (ROOT / "docs" / "getting-started.md").read_text()
+    page = page[page.index("\n## Two hosts\n") :]  # `make serve` has a test of its own
     page, others = re.subn(rf"(?s)### With (?!{engine}\n).*?(?=\n### )", "", page)
     assert others == 1, f"got {others} sections for other engines than {engine}, want 1"
     (_, _, install), *blocks = re.findall(r"```sh\n# on (A|B|each host)(, keeps running)?\n(.*?)\n```", page, re.DOTALL)

@@ -43,7 +43,7 @@ func TestAnAPIServerAcceptsTheComponent(t *testing.T) {
 
 	const kustomization = "printf 'resources: [servers.yaml]\\n' >kustomization.yaml"
 	succeed("mkdir " + dir + "/mine && cp tests/processes/kubernetes/testdata/servers.yaml " + dir + "/mine && cd " + dir + "/mine && " + kustomization)
-	if out := succeed("DEPLOYMENT=" + dir + "/mine\n" + commands(t)[2]); strings.Contains(out, "Warning") {
+	if out := succeed("DEPLOYMENT=" + dir + "/mine\n" + commands(t)["Add the component"]); strings.Contains(out, "Warning") {
 		t.Error(out)
 	}
 

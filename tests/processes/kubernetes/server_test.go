@@ -7,10 +7,12 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -32,13 +34,19 @@ func (run shell) mustIn(t *testing.T) func(script string) string {
 	}
 }
 
-// commands returns the page's commands for the example, for RDMA and for the component.
-func commands(t *testing.T) (blocks []string) {
-	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(read(t, "docs/kubernetes.md"), -1) {
-		blocks = append(blocks, block[1])
+// commands returns the page's blocks of commands, by the heading that each stands under.
+func commands(t *testing.T) map[string]string {
+	blocks, heading := map[string]string{}, ""
+	for _, m := range regexp.MustCompile("(?ms)^#+ ([^\n]*)|^```sh\n(.*?)```").FindAllStringSubmatch(read(t, "docs/kubernetes.md"), -1) {
+		if m[1] != "" {
+			heading = m[1]
+		} else {
+			blocks[heading] += m[2]
+		}
 	}
-	if len(blocks) != 3 {
-		t.Fatalf("got %d blocks of commands, want 3", len(blocks))
+	want := []string{"Add the component", "Image and key", "RDMA", "The example"}
+	if got := slices.Sorted(maps.Keys(blocks)); !slices.Equal(got, want) {
+		t.Fatalf("got commands under the headings %q, want %q", got, want)
 	}
 	return blocks
 }
@@ -117,11 +125,11 @@ func TestAnAPIServerAcceptsTheExample(t *testing.T) {
 	succeed, blocks := run.mustIn(t), commands(t)
 	// The server warns of unknown fields in a patch, and of pods that break the restricted Pod Security Standard.
 	succeed("kubectl label namespace default pod-security.kubernetes.io/warn=restricted")
-	if out := succeed(blocks[0]); strings.Contains(out, "Warning") {
+	if out := succeed(blocks["Image and key"] + blocks["The example"]); strings.Contains(out, "Warning") {
 		t.Error(out)
 	}
 	succeed("kubectl label namespace default pod-security.kubernetes.io/warn-")
-	if out := succeed(blocks[1]); strings.Contains(out, "Warning") {
+	if out := succeed(blocks["RDMA"]); strings.Contains(out, "Warning") {
 		t.Error(out)
 	}
 
