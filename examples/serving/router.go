@@ -70,15 +70,16 @@ type router struct {
 	Workers  map[string]*slot `json:"workers"`
 	Requests []*request       `json:"requests"`
 
-	seed   string
-	lastID uint64
-	active int
+	seed    string
+	layouts layouts
+	lastID  uint64
+	active  int
 }
 
-func routerProps(seed string) *actor.Props {
+func routerProps(seed string, layouts layouts) *actor.Props {
 	stop := actor.NewOneForOneStrategy(0, 0, func(any) actor.Directive { return actor.StopDirective })
 	return actor.PropsFromProducer(func() actor.Actor {
-		return &router{seed: seed, Workers: map[string]*slot{
+		return &router{seed: seed, layouts: layouts, Workers: map[string]*slot{
 			"prefill-1": {Role: "prefill"}, "prefill-2": {Role: "prefill"},
 			"decode-1": {Role: "decode"}, "decode-2": {Role: "decode"},
 		}}
@@ -93,7 +94,8 @@ func (r *router) Receive(c actor.Context) {
 			c.Send(c.Self(), spawn{name})
 		}
 	case spawn:
-		w := &worker{name: m.name, role: r.Workers[m.name].Role, seed: r.seed}
+		role := r.Workers[m.name].Role
+		w := &worker{name: m.name, role: role, config: nodeConfig(m.name, r.seed), layout: r.layouts[role]}
 		r.Workers[m.name].pid = c.Spawn(actor.PropsFromFunc(w.Receive))
 	case ready:
 		r.Workers[m.name].Up = r.Workers[m.name].pid != nil

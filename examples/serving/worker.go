@@ -2,8 +2,9 @@ package main
 
 import (
 	"context"
+	"errors"
 	"log"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -60,48 +61,82 @@ type (
 	}
 )
 
-// worker is an actor that owns a node with one engine. The node lives as long as the actor.
+// worker is an actor that owns a node, with one engine for each rank. The node lives as long as the actor.
 type worker struct {
-	name, role, seed string
+	name, role string
+	config     node.Config
+	layout     *node.Layout
 
-	root    *actor.RootContext
-	router  *actor.PID
-	stopped atomic.Bool
+	root   *actor.RootContext
+	router *actor.PID
+	alive  context.Context // ends when the worker stops
+	stop   context.CancelCauseFunc
+	jobs   sync.WaitGroup
 
-	node    *node.Node
-	prefill *node.Prefill
-	decode  *node.Decode
+	node  *node.Node
+	ranks []*actor.PID
 }
 
-// Receive runs each job in a goroutine, because Transfer blocks and an actor must stay responsive.
+// Receive passes each job to all ranks, which therefore get the jobs in the same order. The rest of a job
+// runs in a goroutine, so that the worker stays responsive.
 func (w *worker) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
 		w.root, w.router = c.ActorSystem().Root, c.Parent()
-		if err := w.start(context.Background()); err != nil {
+		w.alive, w.stop = context.WithCancelCause(context.Background())
+		err := w.start(c)
+		if err != nil {
 			panic(err) // the router replaces this worker
 		}
 		w.report(ready{w.name})
 	case prefillJob:
-		go w.runPrefill(m)
+		q := node.SendRequest{Room: m.room, Attempt: m.attempt, Tokens: uint64(len(m.prompt)), Wait: peerWait}
+		ctx, cancel := w.whileAlive(m.ctx)
+		rooms := openOnRanks[*node.Send](ctx, c, w.ranks, q)
+		w.jobs.Go(func() {
+			defer cancel()
+			err := rooms.use(func(ranks []*node.Send) error { return w.prefill(ctx, m, ranks) })
+			if err != nil { // the router needs no message: the rooms of decode fail too
+				log.Printf("%s: request %d: %v", w.name, m.room, err)
+			}
+		})
 	case decodeJob:
-		go w.runDecode(m)
+		q := node.ReceiveRequest{Room: m.room, Attempt: m.attempt, Prefill: m.prefill, Length: m.tokens, Wait: peerWait}
+		ctx, cancel := w.whileAlive(m.ctx)
+		rooms := openOnRanks[*node.Receive](ctx, c, w.ranks, q)
+		w.jobs.Go(func() {
+			defer cancel()
+			end := finished{ticket: m.ticket}
+			end.err = rooms.use(func(ranks []*node.Receive) (err error) {
+				end.bytes, err = w.decode(ctx, m, ranks)
+				return err
+			})
+			w.report(end)
+		})
 	case crash:
 		panic(w.name + " crashes on request")
 	case *actor.Stopping:
-		w.stopped.Store(true)
+		w.stop(errors.New(w.name + " has stopped"))
+		w.jobs.Wait() // the jobs use the node's memory
 		if w.node != nil {
-			// With a context that has ended, Close cuts off the open rooms instead of waiting for them.
-			now, cancel := context.WithCancel(context.Background())
-			cancel()
-			_ = w.node.Close(now)
+			_ = w.node.Close(w.alive) // with a context that has ended, Close waits for no peer
 		}
+	}
+}
+
+// whileAlive returns a context that ends with ctx, or when the worker stops.
+func (w *worker) whileAlive(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	release := context.AfterFunc(w.alive, func() { cancel(context.Cause(w.alive)) })
+	return ctx, func() {
+		release()
+		cancel(nil)
 	}
 }
 
 // report sends a message to the router, from any goroutine. A stopped worker sends nothing, like a dead machine.
 func (w *worker) report(message any) {
-	if !w.stopped.Load() {
+	if w.alive.Err() == nil {
 		w.root.Send(w.router, message)
 	}
 }
@@ -110,66 +145,71 @@ func nodeConfig(name string, join ...string) node.Config {
 	return node.Config{Name: name, Bind: "127.0.0.1:0", Join: join, Providers: []string{"tcp"}}
 }
 
-// start joins the cluster and attaches the engine. Prefill and decode engines then pair by themselves.
-func (w *worker) start(ctx context.Context) error {
-	model, err := node.ParseDeployment([]byte(deployment))
+// start joins the cluster and starts the ranks. Prefill and decode engines then pair by themselves.
+func (w *worker) start(c actor.Context) (err error) {
+	w.node, err = node.Start(w.alive, w.config)
 	if err != nil {
 		return err
 	}
-	if w.node, err = node.Start(ctx, nodeConfig(w.name, w.seed)); err != nil {
-		return err
+	for _, engine := range w.layout.Engines {
+		rank, err := w.attach(node.EngineConfig{Instance: w.name, Layout: w.layout, Rank: engine.Rank})
+		if err != nil {
+			return err
+		}
+		w.ranks = append(w.ranks, c.Spawn(actor.PropsFromFunc(rank.Receive)))
 	}
-	engine := node.EngineConfig{Instance: w.name, Deployment: model, Pages: poolPages}
+	return nil
+}
+
+// attach attaches the engine of one rank, and returns the rank's actor.
+func (w *worker) attach(config node.EngineConfig) (actor.Actor, error) {
 	if w.role == "prefill" {
-		w.prefill, err = w.node.AttachPrefill(ctx, engine)
-	} else {
-		w.decode, err = w.node.AttachDecode(ctx, engine)
+		engine, err := w.node.AttachPrefill(w.alive, config)
+		return prefillRank{engine}, err
 	}
+	engine, err := w.node.AttachDecode(w.alive, config)
+	return decodeRank{engine}, err
+}
+
+// prefill computes the cache of a prompt. Each full page travels while the next is computed.
+func (w *worker) prefill(ctx context.Context, job prefillJob, ranks []*node.Send) error {
+	tokens := uint64(len(job.prompt))
+	for done := uint64(1); done <= tokens; done++ {
+		writeToken(ranks, done-1, job.prompt[done-1])
+		w.report(prefilled{job.ticket, done})
+		err := compute(ctx, tokenTime)
+		if err != nil {
+			return err
+		}
+		if done%pageTokens == 0 || done == tokens {
+			for _, rank := range ranks {
+				rank.Chunk(done)
+			}
+		}
+	}
+	_, err := complete(ctx, ranks)
 	return err
 }
 
-// runPrefill computes the cache of a prompt. Each full page travels while the next is computed.
-func (w *worker) runPrefill(job prefillJob) {
-	q := node.SendRequest{Room: job.room, Attempt: job.attempt, Tokens: uint64(len(job.prompt)), Wait: peerWait}
-	_, err := w.prefill.Transfer(job.ctx, q, func(ctx context.Context, cache *node.Source) error {
-		for i := range q.Tokens {
-			if err := cache.WriteToken(i, keysAndValues(job.prompt[i])); err != nil {
-				return err
-			}
-			if (i+1)%pageTokens == 0 {
-				cache.Chunk(i + 1)
-			}
-			w.report(prefilled{job.ticket, i + 1})
-			if err := compute(ctx, tokenTime); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	if err != nil { // the router needs no message: the Transfer of decode fails too
-		log.Printf("%s: request %d: %v", w.name, job.room, err)
+// decode waits until every byte of the cache has arrived, and generates the answer. It returns the number of bytes.
+func (w *worker) decode(ctx context.Context, job decodeJob, ranks []*node.Receive) (uint64, error) {
+	bytes, err := complete(ctx, ranks)
+	if err != nil {
+		return bytes, err
 	}
-}
-
-// runDecode waits for the cache and generates the answer. The callback runs only if every byte has
-// arrived, and the pages are freed when it returns.
-func (w *worker) runDecode(job decodeJob) {
-	q := node.ReceiveRequest{Room: job.room, Attempt: job.attempt, Prefill: job.prefill, Length: job.tokens, Wait: peerWait}
-	result, err := w.decode.Transfer(job.ctx, q, func(ctx context.Context, cache *node.Cache) error {
-		tokens, kv := make([]byte, job.tokens), make([]byte, tokenBytes)
-		for i := range job.tokens {
-			if err := cache.ReadToken(i, kv); err != nil {
-				return err
-			}
-			tokens[i] = attend(kv)
+	tokens := make([]byte, job.tokens)
+	for i := range job.tokens {
+		tokens[i], err = readToken(ranks, i)
+		if err != nil {
+			return bytes, err
 		}
-		for _, word := range generate(tokens) {
-			w.report(generated{job.ticket, word})
-			if err := compute(ctx, wordTime); err != nil {
-				return err
-			}
+	}
+	for _, word := range generate(tokens) {
+		w.report(generated{job.ticket, word})
+		err = compute(ctx, wordTime)
+		if err != nil {
+			return bytes, err
 		}
-		return nil
-	})
-	w.report(finished{job.ticket, result.Bytes, err})
+	}
+	return bytes, nil
 }
