@@ -69,7 +69,7 @@ func TestBurstsOfTwiceThePoolFailNoRequest(t *testing.T) {
 			}
 			nodetest.Run(t, func(t *testing.T, cluster *nodetest.Cluster) {
 				p := startPair(t, cluster, layouts)
-				ctx := jittery{t.Context()}
+				ctx := jittery{context.Background()} // deriving from a context that can end would delay the worker too
 				random, room := rand.New(rand.NewPCG(1, 2)), uint64(0)
 				for range bursts {
 					before := room
