@@ -45,9 +45,10 @@
 // # Rooms
 //
 // [Prefill.Transfer] and [Decode.Transfer] take pages, move the cache, wait for the outcome and free the
-// pages. Their callbacks reach the bytes through a [Cache]. Many transfers may run concurrently.
-// [Prefill.Open] and [Decode.Receive] offer the same steps one by one. A program that has its own page
-// allocator sets [OwnPages].
+// pages. Their callbacks reach the bytes through a [Cache]. Many transfers may run concurrently,
+// but they open their rooms in no fixed order. [Prefill.Open] and [Decode.Receive] offer the same steps one
+// by one, so an instance with several ranks uses those. A program that has its own page allocator sets
+// [OwnPages], and calls Transfer with any number of ranks.
 //
 // # Errors
 //

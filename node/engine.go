@@ -54,6 +54,7 @@ type SendRequest struct {
 	// RequestID is the caller's own ID for the request. Logs, traces and "kvferry room" show it.
 	RequestID string
 	// Place names the request's pages, and Hash identifies its prompt. Both are only for engines with OwnPages.
+	// Hash is compared only if OwnPages.Hashes is set. Otherwise the engine ignores it, and warns once.
 	Place *Placement
 	Hash  string
 }
@@ -75,6 +76,7 @@ type ReceiveRequest struct {
 	// the first chunk. Its default and cap are those of SendRequest.Wait.
 	Wait time.Duration
 	// RequestID, Place and Hash work as in SendRequest.
+	// Hash is compared only if OwnPages.Hashes is set. Otherwise the engine ignores it, and warns once.
 	RequestID string
 	Place     *Placement
 	Hash      string

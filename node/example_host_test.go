@@ -34,6 +34,7 @@ func Example_actorSystem() {
 	defer decode.Node().Close(ctx)
 
 	// Transfer blocks, so an actor calls it from a goroutine and passes the result on as a message.
+	// That suits one rank. Several ranks must open their rooms in order, as in examples/serving/rank.go.
 	worker := system.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
 		if request, ok := c.Message().(node.ReceiveRequest); ok {
 			sender := c.Sender()

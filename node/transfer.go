@@ -32,6 +32,10 @@ func (s *Source) ChunkLayers(to uint64, layers int) { s.room.ChunkLayers(to, lay
 // If compute fails or panics, or ctx ends, Transfer aborts the room and passes that error or panic on.
 // If the room fails first, the context of compute ends, and Transfer returns the room's error. The pages
 // are freed in every case. With [OwnPages], compute may be nil if the pages are already filled.
+//
+// Without OwnPages, the ranks of an instance must open their rooms in the same order, and concurrent calls
+// of Transfer keep no order. The ranks could fill their pools with different requests, which then wait
+// until they expire. So with several ranks, call [Prefill.Open] from one goroutine for each rank.
 func (p *Prefill) Transfer(ctx context.Context, q SendRequest, compute func(context.Context, *Source) error) (_ Result, err error) {
 	if compute == nil && p.named == nil {
 		return Result{}, invalid("compute: got nil, want a function that fills the pages")
@@ -85,6 +89,10 @@ func (p *Prefill) Transfer(ctx context.Context, q SendRequest, compute func(cont
 //
 // The pages are freed when Transfer returns or use panics, so generate the request's tokens inside use.
 // With [OwnPages], the pages remain the caller's. use may be nil.
+//
+// Without OwnPages, the ranks of an instance must open their rooms in the same order, and concurrent calls
+// of Transfer keep no order. The ranks could fill their pools with different requests, which then wait
+// until they expire. So with several ranks, call [Decode.Receive] from one goroutine for each rank.
 func (d *Decode) Transfer(ctx context.Context, q ReceiveRequest, use func(context.Context, *Cache) error) (_ Result, err error) {
 	if err := d.enter(); err != nil {
 		return Result{}, err

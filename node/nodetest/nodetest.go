@@ -15,6 +15,7 @@
 // [Cluster.Cut] and [Cluster.Kill] cause faults. docs/go.md has an example that kills a node and starts it again.
 //
 // The rules of [testing/synctest] apply: the test's goroutines must end, and must not wait for real I/O.
+// There is no seed, so two runs of a test may order their events differently.
 package nodetest
 
 import (
@@ -25,6 +26,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest"
 
@@ -127,18 +129,32 @@ func (c *Cluster) Kill(n *node.Node) {
 }
 
 // Restart kills a node if it still runs, and starts one with the same name, address and settings. That one has
-// no engines, and a new actor system and provider. A Cut of the old node also applies to it.
+// no engines, and a new provider and actor system; see System. A Cut of the old node also applies to it.
 func (c *Cluster) Restart(n *node.Node) *node.Node {
 	c.t.Helper()
-	config, ok := c.configs[n]
-	if !ok {
-		c.t.Fatalf("restart: got node %s, want one that this cluster has started and not yet replaced", n.Self())
-	}
+	config := c.configOf(n, "restart")
 	delete(c.configs, n)
 	c.Kill(n)
 	c.connect(&config.Embed, hostOf(n))
 	config.Join = slices.DeleteFunc(slices.Clone(c.seeds), func(seed string) bool { return seed == config.Bind })
 	return c.Start(config)
+}
+
+// System returns the actor system of a node of Start, Prefill, Decode or Restart. The test's own actors in it
+// reach those of other nodes over the cluster's network.
+func (c *Cluster) System(n *node.Node) *actor.ActorSystem {
+	c.t.Helper()
+	return c.configOf(n, "system").Embed.System
+}
+
+// configOf returns the config that started a node. If there is none, it fails the test and names the call.
+func (c *Cluster) configOf(n *node.Node, call string) node.Config {
+	c.t.Helper()
+	config, ok := c.configs[n]
+	if !ok {
+		c.t.Fatalf("%s: got node %s, want one that this cluster has started and not yet replaced", call, n.Self())
+	}
+	return config
 }
 
 // Prefill starts a node with one prefill engine.

@@ -6,6 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/asynkron/protoactor-go/actor"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
 	"kvferry/node"
 	"kvferry/node/nodetest"
 	"kvferry/transport/rdma"
@@ -72,6 +75,22 @@ func TestEitherNodeCanBeKilledAndRestartedRepeatedly(t *testing.T) {
 			sent := x.send(t.Context(), room+1, fill)
 			check(t, errors.Join(<-x.receive(t.Context(), room+1, verify), <-sent))
 		}
+	})
+}
+
+func TestATestsOwnActorsRunOnARestartedNode(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
+		stays, old := c.Start(c.Config()), c.Start(c.Config())
+		system := c.System(c.Restart(old))
+		echo := system.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
+			if m, ok := c.Message().(*wrapperspb.StringValue); ok {
+				c.Respond(m)
+			}
+		}))
+		// A new PID has no cached process, so the message must cross the network.
+		remote := actor.NewPID(echo.Address, echo.Id)
+		_, err := c.System(stays).Root.RequestFuture(remote, wrapperspb.String("hello"), time.Minute).Result()
+		check(t, err)
 	})
 }
 
