@@ -81,9 +81,7 @@ func TestAnotherModuleCanImportThisOneAsDocumented(t *testing.T) {
 	extent.Long(t, "builds two modules")
 	root, err := filepath.Abs("../../..")
 	check(t, err)
-	_, section, _ := strings.Cut(read(t, "docs/go.md"), "\n## Import the module\n")
-	section, _, _ = strings.Cut(section, "\n## ")
-	recipes := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(section, -1)
+	recipes := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(read(t, "docs/go.md"), -1)
 	if len(recipes) != 2 {
 		t.Fatalf("got %d recipes, want replace and workspace", len(recipes))
 	}
@@ -104,6 +102,21 @@ func TestAnotherModuleCanImportThisOneAsDocumented(t *testing.T) {
 		if out, err := cmd.CombinedOutput(); err != nil || strings.Count(string(out), "--- PASS") != 2 {
 			t.Errorf("%s: %v\n%s", script, err, out)
 		}
+	}
+}
+
+func TestTheFirstTwoScreensOfThePageMoveACache(t *testing.T) {
+	const twoScreens = 60 // lines
+	top := strings.Join(strings.Split(read(t, "docs/go.md"), "\n")[:twoScreens], "\n")
+	program := regexp.MustCompile("(?s)```go\n(package main\n.*?)```").FindStringSubmatch(top)
+	if program == nil {
+		t.Fatalf("the first %d lines have no whole program", twoScreens)
+	}
+	path := filepath.Join(t.TempDir(), "main.go")
+	check(t, os.WriteFile(path, []byte(program[1]), 0o600))
+	out, err := exec.CommandContext(t.Context(), "go", "run", path).CombinedOutput()
+	if err != nil || string(out) != "hello\n" {
+		t.Errorf("got %v and %q, want hello", err, out)
 	}
 }
 
@@ -146,9 +159,9 @@ func TestTheReplaceDirectiveCanNameARepository(t *testing.T) {
 
 func TestThePageShowsOnlyCodeThatRuns(t *testing.T) {
 	words := func(code string) string { return strings.Join(strings.Fields(code), " ") }
-	examples := regexp.MustCompile("(?s)\\]\\(\\.\\./(\\S+_test\\.go)\\):\n\n```go\n(.*?)```").FindAllStringSubmatch(read(t, "docs/go.md"), -1)
-	if len(examples) != 4 {
-		t.Errorf("got %d examples, want memory, shutdown, a supervised restart and a killed node", len(examples))
+	examples := regexp.MustCompile("(?s)\\]\\(\\.\\./(\\S+\\.go)\\):\n\n```go\n(.*?)```").FindAllStringSubmatch(read(t, "docs/go.md"), -1)
+	if len(examples) != 5 {
+		t.Errorf("got %d examples, want a rank, a killed node, memory, shutdown and a supervised restart", len(examples))
 	}
 	for _, m := range examples {
 		if !strings.Contains(words(read(t, m[1])), words(m[2])) {
