@@ -152,6 +152,13 @@ def test_a_bare_item_never_reaches_the_encoder(params, fields):
     assert not made.mm_features and made.cache_salt
 
 
+def test_the_samples_of_a_request_with_a_bare_item_copy_one_load():
+    server, params = Server(), prefilled(Server(), mm_features=item())[1]
+    samples = [new(server, f"{at}_d", params, mm_features=bare()) for at in range(2)]
+    server.now += limits.VLLM_SAMPLES_SECONDS
+    assert [server.schedule(one) for one in samples] == [11, 11] and not server.owner.failed
+
+
 def test_a_server_that_fetches_embeddings_computes_bare_items():
     server = Server(media_support=Support(fetches_embeddings=True))
     assert server.schedule(new(server, "d", None, mm_features=bare())) == 0

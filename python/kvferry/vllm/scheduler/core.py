@@ -25,7 +25,7 @@ log = logging.getLogger("kvferry")
 
 # The statuses of a request that finished normally.
 ENDED_WELL = ("FINISHED_STOPPED", "FINISHED_LENGTH_CAPPED", "FINISHED_REPETITION")
-_LACKS_MEDIA = "only prefill has its media, and decode would have to compute their tokens"
+_LACKS_MEDIA = "only prefill has its media, and decode would have to compute their tokens. Constant image_embeds count as no image"
 
 
 class Owner(Protocol):
@@ -142,11 +142,11 @@ class Scheduler:
         self._requests[name] = _Request(description, request.lora_request, own)
         self._sends.decodes = True
         self._report_lost_step("a load begins only when decode's running step has ended", decode.obstacle(setup))
+        self._watch_bare(request)
         if place.is_first:
             sampled = self._clock() if place.is_sample else None
-            must_copy = use.is_isolated and place.is_sample and not setup.checksums  # see `Setup.copies_samples`
+            must_copy = (use.is_isolated or name in self._bare) and place.is_sample and not setup.checksums  # see `Setup.copies_samples`
             self._receives.begin(name, wish, description.prompt(self._weights, adapter), sampled, must_copy=must_copy)
-        self._watch_bare(request)
         if use.obstacle:
             self._owner.fail(name, use.obstacle)
         if use.is_isolated:
