@@ -35,8 +35,14 @@ func TestPrefillComesBack(t *testing.T) {
 			t.Fatal(err)
 		}
 		request.Room = 2
-		go again.Transfer(t.Context(), node.SendRequest{Room: 2, Tokens: 10, Place: node.Place(0)}, nil)
-		if _, err := decode.Transfer(t.Context(), request, nil); err != nil {
+		sent := make(chan error)
+		go func() {
+			send := node.SendRequest{Room: 2, Tokens: 10, Place: node.Place(0)}
+			_, err := again.Transfer(t.Context(), send, nil) // nil only with OwnPages
+			sent <- err
+		}()
+		_, err = decode.Transfer(t.Context(), request, nil)
+		if err := errors.Join(<-sent, err); err != nil {
 			t.Error(err)
 		}
 	})
