@@ -48,7 +48,8 @@ parallel = Bag(nnodes={hosts}, world_size=2, distributed_executor_backend=execut
 host.node_socket(Bag(parallel_config=parallel, kv_transfer_config=Bag(engine_id="{name}")))
 """
 SGLANG = """
-for name in "kvferry.sglang.interface", "sglang.srt.runtime_context", "sglang.srt.utils.network":
+own = "kvferry.sglang.interface", "kvferry.sglang.features"
+for name in *own, "sglang.srt.environ", "sglang.srt.runtime_context", "sglang.srt.utils.network":
     sys.modules[name] = mock.Mock(get_local_ip_auto=lambda: os.environ["FOUND"])
 sys.modules["kvferry.sglang"] = package = ModuleType("kvferry.sglang")
 package.__path__ = [os.path.join(node.__path__[0], "..", "sglang")]

@@ -17,7 +17,7 @@ from test_vllm_prefill import STATE, WINDOWS, is_empty, kinds
 from test_vllm_scheduler import FROM, SETUP, SIZE, TO_PREFILL, Server
 
 LENGTH, KNOWN = 11, TO_PREFILL | {"transfer_id": "t"}
-IMAGE = SimpleNamespace(modality="image", identifier="a", mm_position=SimpleNamespace(offset=0, length=4))
+IMAGE = SimpleNamespace(modality="image", identifier="a", data=None, mm_position=SimpleNamespace(offset=0, length=4))
 
 
 class Prefill(Server):
