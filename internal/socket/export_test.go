@@ -13,7 +13,10 @@ import (
 
 var Features = features
 
-const ProgressEvery = progressEvery
+const (
+	ProgressEvery = progressEvery
+	BorrowWait    = borrowWait
+)
 
 func LenderAt(name []byte) string { return openAt(name) }
 

@@ -332,6 +332,7 @@ func TestSilentStrangersKeepNoOutboxFromDecodeAndNoneAlive(t *testing.T) {
 	p, d := newGPU(t, prefillEngine(t)), newGPU(t, decodeEngine(t))
 	file, closed := exported(t)
 	m := p.exportInHost(1, file)
+	connected := time.Now()
 	for range 20 { // one after another, they would outlast the borrower's limit
 		stranger(t, socket.GuardedAt(m.Outbox.GetSocket()))
 	}
@@ -339,6 +340,9 @@ func TestSilentStrangersKeepNoOutboxFromDecodeAndNoneAlive(t *testing.T) {
 	take(t, d.lent, "descriptor").Close()
 	tell(p, engine.Unmap{ID: 1})
 	closed()
+	if waited := time.Since(connected); waited >= socket.BorrowWait {
+		t.Errorf("the descriptor was open for %v, want it closed before the silent connections time out", waited)
+	}
 
 	d.node.notify(m)
 	if got := d.mapped().Error; !strings.Contains(got, "connection refused") || strings.Contains(got, hex.EncodeToString(m.Outbox.GetSocket())) {
