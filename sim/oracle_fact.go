@@ -70,19 +70,22 @@ func (r *request) troubles() trouble {
 	return all[[2]string{p, p}] | all[[2]string{d, d}] | all[[2]string{min(p, d), max(p, d)}]
 }
 
+// stalledMost returns how much of a pool stalled requests may hold, if prefill limits their share.
+func stalledMost(size int) int { return 3 * size / 4 }
+
 // noteFull marks the requests of a prefill server if together they need more than the share of stalled requests.
 func (s *server) noteFull() {
 	if !s.prefill() {
 		return
 	}
 	pools := s.sim.plan.layout(s.instance, false).Pools(s.rank)
-	needed, full := make([]int, len(pools)), 4*len(s.jobs) > 3*slots
+	needed, full := make([]int, len(pools)), len(s.jobs) > stalledMost(slots)
 	for i, space := range s.sim.plan.groups(s.instance).spaces(pools) {
 		for _, j := range s.jobs {
 			_, n := j.need(&pools[i])
 			needed[space] += n
 		}
-		full = full || 4*needed[space] > 3*int(pools[i].Pages)
+		full = full || needed[space] > stalledMost(int(pools[i].Pages))
 	}
 	for _, j := range s.jobs {
 		j.request.full = j.request.full || full && len(s.jobs) > 1

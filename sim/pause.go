@@ -14,6 +14,7 @@ import (
 const (
 	pausesEvery = 5                // one seed in so many has pauses
 	pauseMost   = 10 * time.Second // the longest pause that must fail no request
+	pausedMost  = 3                // the requests of one pause
 
 	// retransmitMost is how long after a pause TCP may take to send again, and silenceMost when the provider tcp gives up.
 	retransmitMost = time.Second
@@ -103,7 +104,7 @@ func networkPauses(sim *simulation) {
 	}
 	begins := sim.between(0, 200*time.Millisecond)
 	lasts := pick(sim.rng, pauseMost, sim.between(0, pauseMost))
-	for range 1 + sim.chance(3) {
+	for range 1 + sim.chance(pausedMost) {
 		at := pick(sim.rng, sim.between(0, begins+1), begins+sim.between(0, lasts+time.Second))
 		sim.later(at, sim.pausedRequest(lasts).begin)
 	}
@@ -117,11 +118,21 @@ func networkPauses(sim *simulation) {
 	sim.mutes = 0
 }
 
-// pausedRequest draws a request that is small enough to share the pools with two others. Its halves may come at different times.
+// pausedTokens returns the longest request for a pause. All of them together stay within the share of stalled requests,
+// because beyond it prefill may fail one whose grant is held back.
+func (p *plan) pausedTokens(prefill string) uint64 {
+	pages, pageTokens := p.prefill.pages, prefillPageTokens
+	if prefill == backPrefillName {
+		pages, pageTokens = p.decode.pages, decodePageTokens
+	}
+	return uint64(min(tokensMost/4, stalledMost(pages)/pausedMost*pageTokens))
+}
+
+// pausedRequest draws a request that is small enough to share the pools with the others. Its halves may come at different times.
 func (sim *simulation) pausedRequest(pause time.Duration) *request {
 	r := sim.anyRequest()
 	r.paused = true
-	r.length = min(r.length, tokensMost/4)
+	r.length = min(r.length, sim.plan.pausedTokens(r.prefill.instance))
 	r.prefix = min(r.prefix, r.length)
 	r.lastChunkDelay = pick(sim.rng, 0, 0, sim.between(0, pause+1))
 	if sim.chance(3) == 0 {
