@@ -33,7 +33,8 @@ def served(lab: Lab) -> str:
     with _running(lab, model) as ranks:
         for rank, prompt in zip(ranks, tiny.prompts(14, [40] * RANKS), strict=True):
             _check_served(rank, model, prompt)
-        _retract(ranks, model)
+        for rank, prompt in zip(ranks, tiny.prompts(13, [pauses.PREFIX] * RANKS), strict=True):
+            _retract(rank, model, prompt)
         for rank, prompt in zip(ranks, tiny.prompts(15, [40] * RANKS), strict=True):
             _leave(rank, prompt)
             _check_served(rank, model, prompt)
@@ -47,21 +48,21 @@ def _check_served(rank: Pair, model: tiny.Tiny, prompt: Sequence[int]) -> None:
     traffic.check_arrived(rank.decode, answer.content["meta_info"]["id"])
 
 
-def _retract(ranks: Sequence[Pair], model: tiny.Tiny) -> None:
-    """Has decode retract one request of each rank."""
-    prompts, decode, log = tiny.prompts(13, [pauses.PREFIX] * RANKS), ranks[0].decode, ranks[0].prefill.process.log
-    answers = {}
-    with contextlib.ExitStack() as generating:
-        for rank, prompt in zip(ranks, prompts, strict=True):
-            answers |= generating.enter_context(pauses.generating(rank, [prompt]))
-        pauses.wait_running(decode, answers, caches=1)
-        call(decode, "pause_generation", mode="retract")
+def _retract(rank: Pair, model: tiny.Tiny, prompt: Sequence[int]) -> None:
+    """Has decode retract a request of one rank.
+
+    The ranks take turns. SGLang parks an idle rank for a second at a time, so one answer could end before the next request runs.
+    """
+    log = rank.prefill.process.log
+    with pauses.generating(rank, [prompt]) as answers:
+        pauses.wait_running(rank.decode, answers, caches=1)
+        call(rank.decode, "pause_generation", mode="retract")
         mark = len(log.read_text())
-        call(decode, "continue_generation")
-    for prompt, answer in zip(prompts, (future.result() for future in answers.values()), strict=True):
-        assert answer.tokens and model.allows(prompt, answer.tokens, pauses.TIE), str(answer)
-    found, want = sum(map(int, re.findall(r"#cached-token: (\d+)", log.read_text()[mark:]))), pauses.PREFIX * RANKS
-    assert found == want, f"tokens that prefill has found in its caches: got {found}, want {want}"
+        call(rank.decode, "continue_generation")
+    (answer,) = (future.result() for future in answers.values())
+    assert answer.tokens and model.allows(prompt, answer.tokens, pauses.TIE), str(answer)
+    found = sum(map(int, re.findall(r"#cached-token: (\d+)", log.read_text()[mark:])))
+    assert found == len(prompt), f"tokens that prefill has found in its caches: got {found}, want {len(prompt)}"
 
 
 def _leave(rank: Pair, prompt: Sequence[int]) -> None:
