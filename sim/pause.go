@@ -14,7 +14,8 @@ import (
 const (
 	pausesEvery = 5                // one seed in so many has pauses
 	pauseMost   = 10 * time.Second // the longest pause that must fail no request
-	pausedMost  = 3                // the requests of one pause
+
+	requestsPerPause = 3 // at most
 
 	// retransmitMost is how long after a pause TCP may take to send again, and silenceMost when the provider tcp gives up.
 	retransmitMost = time.Second
@@ -104,7 +105,7 @@ func networkPauses(sim *simulation) {
 	}
 	begins := sim.between(0, 200*time.Millisecond)
 	lasts := pick(sim.rng, pauseMost, sim.between(0, pauseMost))
-	for range 1 + sim.chance(pausedMost) {
+	for range 1 + sim.chance(requestsPerPause) {
 		at := pick(sim.rng, sim.between(0, begins+1), begins+sim.between(0, lasts+time.Second))
 		sim.later(at, sim.pausedRequest(lasts).begin)
 	}
@@ -118,14 +119,18 @@ func networkPauses(sim *simulation) {
 	sim.mutes = 0
 }
 
-// pausedTokens returns the longest request for a pause. All of them together stay within the share of stalled requests,
-// because beyond it prefill may fail one whose grant is held back.
+// pausedTokens returns the longest request for a pause. If prefill limits the share of stalled requests, all of them together
+// stay within it, because beyond it prefill may fail one whose grant is held back.
 func (p *plan) pausedTokens(prefill string) uint64 {
+	const fitsPools = tokensMost / 4
+	if !p.sheds {
+		return fitsPools
+	}
 	pages, pageTokens := p.prefill.pages, prefillPageTokens
 	if prefill == backPrefillName {
 		pages, pageTokens = p.decode.pages, decodePageTokens
 	}
-	return uint64(min(tokensMost/4, stalledMost(pages)/pausedMost*pageTokens))
+	return uint64(min(fitsPools, stalledMost(pages)/requestsPerPause*pageTokens))
 }
 
 // pausedRequest draws a request that is small enough to share the pools with the others. Its halves may come at different times.

@@ -6,6 +6,7 @@ import "testing"
 func TestTheRequestsOfAPauseStayWithinTheShareOfStalledRequests(t *testing.T) {
 	for seed := range uint64(2000) {
 		p := draw(newRand(seed))
+		p.sheds = true
 		prefills := p.prefills
 		if p.bothRoles {
 			prefills = append(prefills, backPrefillName)
@@ -17,12 +18,20 @@ func TestTheRequestsOfAPauseStayWithinTheShareOfStalledRequests(t *testing.T) {
 				needed := make([]int, len(pools))
 				for i, space := range p.groups(instance).spaces(pools) {
 					_, n := pools[i].Need(0, tokens)
-					needed[space] += pausedMost * n
+					needed[space] += requestsPerPause * n
 					if most := stalledMost(int(pools[i].Pages)); tokens == 0 || needed[space] > most {
 						t.Fatalf("seed %d, %s: requests of %d tokens need %d pages, want 1 to %d", seed, instance, tokens, needed[space], most)
 					}
 				}
 			}
 		}
+	}
+}
+
+// In this run, three requests would fill a pool of six pages, and the pause cuts one of prefill's stages off from decode.
+func TestAPauseFailsNoRequestOfASmallPool(t *testing.T) {
+	r := Run(179908778759420, Options{})
+	if r.Failed != nil {
+		t.Error(r.Failed)
 	}
 }

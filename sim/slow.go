@@ -31,7 +31,7 @@ func linksSlowDown(sim *simulation) {
 		lasts = slowMost
 	}
 	sim.slowUntil = sim.now + lasts
-	for range pausedMost {
+	for range requestsPerPause {
 		r := sim.pausedRequest(0)
 		r.limit = sickLimit
 		r.slow = true
