@@ -93,7 +93,6 @@ type ToNode struct {
 	//	*ToNode_Done
 	//	*ToNode_Reach
 	//	*ToNode_Goodbye
-	//	*ToNode_Roll
 	//	*ToNode_Alive
 	//	*ToNode_Mapped
 	//	*ToNode_Stepped
@@ -229,15 +228,6 @@ func (x *ToNode) GetGoodbye() *Goodbye {
 	return nil
 }
 
-func (x *ToNode) GetRoll() *Roll {
-	if x != nil {
-		if x, ok := x.Body.(*ToNode_Roll); ok {
-			return x.Roll
-		}
-	}
-	return nil
-}
-
 func (x *ToNode) GetAlive() *Alive {
 	if x != nil {
 		if x, ok := x.Body.(*ToNode_Alive); ok {
@@ -309,10 +299,6 @@ type ToNode_Goodbye struct {
 	Goodbye *Goodbye `protobuf:"bytes,10,opt,name=goodbye,proto3,oneof"`
 }
 
-type ToNode_Roll struct {
-	Roll *Roll `protobuf:"bytes,11,opt,name=roll,proto3,oneof"`
-}
-
 type ToNode_Alive struct {
 	Alive *Alive `protobuf:"bytes,12,opt,name=alive,proto3,oneof"`
 }
@@ -344,8 +330,6 @@ func (*ToNode_Done) isToNode_Body() {}
 func (*ToNode_Reach) isToNode_Body() {}
 
 func (*ToNode_Goodbye) isToNode_Body() {}
-
-func (*ToNode_Roll) isToNode_Body() {}
 
 func (*ToNode_Alive) isToNode_Body() {}
 
@@ -764,7 +748,7 @@ type Attach struct {
 	// The host:port names that requests use for this server. Decode finds a prefill instance by
 	// matching Prefill.address against these names. The names of a decode instance are not used.
 	Addresses  []string `protobuf:"bytes,11,rep,name=addresses,proto3" json:"addresses,omitempty"`
-	ValueBytes uint32   `protobuf:"varint,12,opt,name=value_bytes,json=valueBytes,proto3" json:"value_bytes,omitempty"` // size of each room's inline value, 0 to 196608, or to 65536 at a node without the feature roll; equal on both sides, unless a fact "value_bytes" replaces that rule: then decode gives the most that it accepts
+	ValueBytes uint32   `protobuf:"varint,12,opt,name=value_bytes,json=valueBytes,proto3" json:"value_bytes,omitempty"` // size of each room's inline value, 0 to 196608; equal on both sides, unless a fact "value_bytes" replaces that rule: then decode gives the most that it accepts
 	Hashes     bool     `protobuf:"varint,13,opt,name=hashes,proto3" json:"hashes,omitempty"`                           // Open and Receive carry the hash of the prompt; equal on both sides
 	// For routers that contact decode only after prefill has answered. A prefill engine sets this to
 	// offer its requests in advance, and a decode engine sets it to receive Offered.
@@ -777,8 +761,7 @@ type Attach struct {
 	// rooms are not quiet yet. The new node contacts these peers even if they have no engines, so that it
 	// can announce them in Shared again.
 	Awaited []string `protobuf:"bytes,16,rep,name=awaited,proto3" json:"awaited,omitempty"`
-	// The features that this attachment cannot do without. A node refuses one that it does not know. A
-	// node from before features ignores the field, so look for each in Attached.features too.
+	// The features that this attachment cannot do without. A node refuses one that it does not know.
 	//
 	//	groups:     Component.group and Pages.group.
 	//	both-roles: a prefill and a decode attachment that both list this may have the same memory.
@@ -2533,7 +2516,7 @@ type Open struct {
 	// A second hash, for prompts whose `hash` can differ between servers that could share the cache. If both sides give one,
 	// only these are compared. Up to 64 bytes; only with Attach.hashes.
 	PortableHash []byte `protobuf:"bytes,11,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"`
-	Concurrent   bool   `protobuf:"varint,12,opt,name=concurrent,proto3" json:"concurrent,omitempty"` // only nodes of release 0.3.0 read it
+	Concurrent   bool   `protobuf:"varint,12,opt,name=concurrent,proto3" json:"concurrent,omitempty"` // ignored
 	// For reports: the model begins the request now, which has waited this long in the engine's queue.
 	QueuedUs      *uint64 `protobuf:"varint,13,opt,name=queued_us,json=queuedUs,proto3,oneof" json:"queued_us,omitempty"`
 	StalledUs     uint64  `protobuf:"varint,14,opt,name=stalled_us,json=stalledUs,proto3" json:"stalled_us,omitempty"` // the part of queued_us in which the engine stood idle, because it waited for decode
@@ -2925,14 +2908,14 @@ type Receive struct {
 	RequestId   []byte                 `protobuf:"bytes,10,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"` // as in Open
 	Traceparent []byte                 `protobuf:"bytes,11,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
 	// Prefill has already opened the room. If the named instance does not know it, the room fails in about a
-	// second instead of at its limit. A node from before this field waits for the limit.
+	// second instead of at its limit.
 	Opened       bool   `protobuf:"varint,12,opt,name=opened,proto3" json:"opened,omitempty"`
 	PortableHash []byte `protobuf:"bytes,13,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"` // as in Open
 	// The router has sent the request to both sides at once. The room fails if another prefill instance than the named one
 	// has had the request for 5 s.
 	Concurrent bool `protobuf:"varint,14,opt,name=concurrent,proto3" json:"concurrent,omitempty"`
 	// If not 0, it takes the place of limit_ms once prefill has opened a `concurrent` room. For another room, a longer time than
-	// limit_ms limits all the writing, and limit_ms only the silence of each prefill rank. Nodes up to release 0.7.0 ignore it there.
+	// limit_ms limits all the writing, and limit_ms only the silence of each prefill rank.
 	OpenedLimitMs uint32 `protobuf:"varint,15,opt,name=opened_limit_ms,json=openedLimitMs,proto3" json:"opened_limit_ms,omitempty"`
 	Recomputes    bool   `protobuf:"varint,16,opt,name=recomputes,proto3" json:"recomputes,omitempty"` // if the room fails, the engine computes the prompt itself. Prefill learns that from Granted
 	unknownFields protoimpl.UnknownFields
@@ -3081,51 +3064,6 @@ func (x *Receive) GetRecomputes() bool {
 	return false
 }
 
-// Roll is ignored. Engines of release 0.3.0 send it.
-type Roll struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Rooms         []uint64               `protobuf:"fixed64,1,rep,packed,name=rooms,proto3" json:"rooms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Roll) Reset() {
-	*x = Roll{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Roll) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Roll) ProtoMessage() {}
-
-func (x *Roll) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Roll.ProtoReflect.Descriptor instead.
-func (*Roll) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
-}
-
-func (x *Roll) GetRooms() []uint64 {
-	if x != nil {
-		return x.Rooms
-	}
-	return nil
-}
-
 // Expect reports that a request waits in the engine's queue, and has no pages yet. Prefill then keeps its
 // cache beyond the lease. One rank is enough. The expectation ends with a Receive or an Abort that names
 // the room, or after limit_ms. It gets no reply. (decode)
@@ -3140,7 +3078,7 @@ type Expect struct {
 
 func (x *Expect) Reset() {
 	*x = Expect{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3152,7 +3090,7 @@ func (x *Expect) String() string {
 func (*Expect) ProtoMessage() {}
 
 func (x *Expect) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3165,7 +3103,7 @@ func (x *Expect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expect.ProtoReflect.Descriptor instead.
 func (*Expect) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Expect) GetRoom() uint64 {
@@ -3200,7 +3138,7 @@ type Stepped struct {
 
 func (x *Stepped) Reset() {
 	*x = Stepped{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3212,7 +3150,7 @@ func (x *Stepped) String() string {
 func (*Stepped) ProtoMessage() {}
 
 func (x *Stepped) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3225,7 +3163,7 @@ func (x *Stepped) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stepped.ProtoReflect.Descriptor instead.
 func (*Stepped) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
 }
 
 // Starved reports whether the engine cannot admit a request for lack of pages. Only then do the starved leases
@@ -3242,7 +3180,7 @@ type Starved struct {
 
 func (x *Starved) Reset() {
 	*x = Starved{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3254,7 +3192,7 @@ func (x *Starved) String() string {
 func (*Starved) ProtoMessage() {}
 
 func (x *Starved) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3267,7 +3205,7 @@ func (x *Starved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Starved.ProtoReflect.Descriptor instead.
 func (*Starved) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Starved) GetStarved() bool {
@@ -3300,7 +3238,7 @@ type Abort struct {
 
 func (x *Abort) Reset() {
 	*x = Abort{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3312,7 +3250,7 @@ func (x *Abort) String() string {
 func (*Abort) ProtoMessage() {}
 
 func (x *Abort) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3325,7 +3263,7 @@ func (x *Abort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Abort.ProtoReflect.Descriptor instead.
 func (*Abort) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Abort) GetHandle() uint64 {
@@ -3383,7 +3321,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3395,7 +3333,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3408,7 +3346,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Attached) GetVersion() uint32 {
@@ -3470,7 +3408,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3482,7 +3420,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3495,7 +3433,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Held) GetHandle() uint64 {
@@ -3523,7 +3461,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3535,7 +3473,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3548,7 +3486,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Refused) GetReasons() []*Reason {
@@ -3577,7 +3515,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3589,7 +3527,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3602,7 +3540,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Reason) GetField() string {
@@ -3648,7 +3586,7 @@ type Pair struct {
 
 func (x *Pair) Reset() {
 	*x = Pair{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3660,7 +3598,7 @@ func (x *Pair) String() string {
 func (*Pair) ProtoMessage() {}
 
 func (x *Pair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3673,7 +3611,7 @@ func (x *Pair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pair.ProtoReflect.Descriptor instead.
 func (*Pair) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Pair) GetPrefill() string {
@@ -3724,7 +3662,7 @@ type PairReason struct {
 
 func (x *PairReason) Reset() {
 	*x = PairReason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3736,7 +3674,7 @@ func (x *PairReason) String() string {
 func (*PairReason) ProtoMessage() {}
 
 func (x *PairReason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3749,7 +3687,7 @@ func (x *PairReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PairReason.ProtoReflect.Descriptor instead.
 func (*PairReason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PairReason) GetField() string {
@@ -3791,15 +3729,15 @@ func (x *PairReason) GetText() string {
 type Granted struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Handle        uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
-	Prefix        uint64                 `protobuf:"varint,2,opt,name=prefix,proto3" json:"prefix,omitempty"`         // the largest Receive.prefix among the ranks that this rank writes to; 0 from a node before this field
-	Recomputes    bool                   `protobuf:"varint,3,opt,name=recomputes,proto3" json:"recomputes,omitempty"` // this rank writes to some ranks, and all have set Receive.recomputes; false if a node predates that field
+	Prefix        uint64                 `protobuf:"varint,2,opt,name=prefix,proto3" json:"prefix,omitempty"`         // the largest Receive.prefix among the ranks that this rank writes to
+	Recomputes    bool                   `protobuf:"varint,3,opt,name=recomputes,proto3" json:"recomputes,omitempty"` // this rank writes to some ranks, and all have set Receive.recomputes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3811,7 +3749,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3824,7 +3762,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{40}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Granted) GetHandle() uint64 {
@@ -3860,7 +3798,7 @@ type Sources struct {
 
 func (x *Sources) Reset() {
 	*x = Sources{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3872,7 +3810,7 @@ func (x *Sources) String() string {
 func (*Sources) ProtoMessage() {}
 
 func (x *Sources) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3885,7 +3823,7 @@ func (x *Sources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sources.ProtoReflect.Descriptor instead.
 func (*Sources) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{41}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Sources) GetHandle() uint64 {
@@ -3908,7 +3846,7 @@ type Complete struct {
 	Handle uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
 	Bytes  uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"` // sent or received by this rank
 	Value  []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`  // at decode: the inline value
-	// At decode: 1 + the data-parallel rank of prefill that has written. It is 0 if prefill has one rank, or the node predates this field.
+	// At decode: 1 + the data-parallel rank of prefill that has written. It is 0 if prefill has one rank.
 	PrefillDpNumber uint32 `protobuf:"varint,4,opt,name=prefill_dp_number,json=prefillDpNumber,proto3" json:"prefill_dp_number,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -3916,7 +3854,7 @@ type Complete struct {
 
 func (x *Complete) Reset() {
 	*x = Complete{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3928,7 +3866,7 @@ func (x *Complete) String() string {
 func (*Complete) ProtoMessage() {}
 
 func (x *Complete) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3941,7 +3879,7 @@ func (x *Complete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Complete.ProtoReflect.Descriptor instead.
 func (*Complete) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{42}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Complete) GetHandle() uint64 {
@@ -3986,7 +3924,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3998,7 +3936,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4011,7 +3949,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{43}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Failed) GetHandle() uint64 {
@@ -4059,7 +3997,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4071,7 +4009,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4084,7 +4022,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{44}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Quiet) GetHandle() uint64 {
@@ -4096,7 +4034,7 @@ func (x *Quiet) GetHandle() uint64 {
 
 // Released answers an engine that has shut down only its sending side while it had rooms. All its rooms, those
 // in Attached.held too, are quiet, and the node has let go of its memory. It follows Refused and is the last
-// message. Until then Shared may still arrive. A node from before this message closes the connection at once.
+// message. Until then Shared may still arrive.
 type Released struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -4105,7 +4043,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4117,7 +4055,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4130,7 +4068,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{45}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{44}
 }
 
 // Offered reports that prefill has begun a request. The engine may receive it into spare pages
@@ -4149,7 +4087,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4161,7 +4099,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4174,7 +4112,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{46}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -4225,7 +4163,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[47]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4237,7 +4175,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[47]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4250,7 +4188,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{47}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Shared) GetNode() string {
@@ -4264,7 +4202,7 @@ var File_kvferry_engine_v1_engine_proto protoreflect.FileDescriptor
 
 const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
-	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xe4\x05\n" +
+	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xbb\x05\n" +
 	"\x06ToNode\x123\n" +
 	"\x06attach\x18\x01 \x01(\v2\x19.kvferry.engine.v1.AttachH\x00R\x06attach\x12-\n" +
 	"\x04open\x18\x02 \x01(\v2\x17.kvferry.engine.v1.OpenH\x00R\x04open\x120\n" +
@@ -4276,12 +4214,11 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x04done\x18\b \x01(\v2\x17.kvferry.engine.v1.DoneH\x00R\x04done\x120\n" +
 	"\x05reach\x18\t \x01(\v2\x18.kvferry.engine.v1.ReachH\x00R\x05reach\x126\n" +
 	"\agoodbye\x18\n" +
-	" \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbye\x12-\n" +
-	"\x04roll\x18\v \x01(\v2\x17.kvferry.engine.v1.RollH\x00R\x04roll\x120\n" +
+	" \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbye\x120\n" +
 	"\x05alive\x18\f \x01(\v2\x18.kvferry.engine.v1.AliveH\x00R\x05alive\x123\n" +
 	"\x06mapped\x18\r \x01(\v2\x19.kvferry.engine.v1.MappedH\x00R\x06mapped\x126\n" +
 	"\astepped\x18\x0e \x01(\v2\x1a.kvferry.engine.v1.SteppedH\x00R\asteppedB\x06\n" +
-	"\x04body\"\xa6\a\n" +
+	"\x04bodyJ\x04\b\v\x10\f\"\xa6\a\n" +
 	"\bToEngine\x129\n" +
 	"\battached\x18\x01 \x01(\v2\x1b.kvferry.engine.v1.AttachedH\x00R\battached\x126\n" +
 	"\arefused\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.RefusedH\x00R\arefused\x12-\n" +
@@ -4525,9 +4462,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x0fopened_limit_ms\x18\x0f \x01(\rR\ropenedLimitMs\x12\x1e\n" +
 	"\n" +
 	"recomputes\x18\x10 \x01(\bR\n" +
-	"recomputes\"\x1c\n" +
-	"\x04Roll\x12\x14\n" +
-	"\x05rooms\x18\x01 \x03(\x06R\x05rooms\"m\n" +
+	"recomputes\"m\n" +
 	"\x06Expect\x12\x12\n" +
 	"\x04room\x18\x01 \x01(\x04R\x04room\x124\n" +
 	"\aprefill\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\x12\x19\n" +
@@ -4625,7 +4560,7 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(Role)(0),           // 0: kvferry.engine.v1.Role
 	(*ToNode)(nil),      // 1: kvferry.engine.v1.ToNode
@@ -4657,87 +4592,85 @@ var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(*Prefill)(nil),     // 27: kvferry.engine.v1.Prefill
 	(*Reach)(nil),       // 28: kvferry.engine.v1.Reach
 	(*Receive)(nil),     // 29: kvferry.engine.v1.Receive
-	(*Roll)(nil),        // 30: kvferry.engine.v1.Roll
-	(*Expect)(nil),      // 31: kvferry.engine.v1.Expect
-	(*Stepped)(nil),     // 32: kvferry.engine.v1.Stepped
-	(*Starved)(nil),     // 33: kvferry.engine.v1.Starved
-	(*Abort)(nil),       // 34: kvferry.engine.v1.Abort
-	(*Attached)(nil),    // 35: kvferry.engine.v1.Attached
-	(*Held)(nil),        // 36: kvferry.engine.v1.Held
-	(*Refused)(nil),     // 37: kvferry.engine.v1.Refused
-	(*Reason)(nil),      // 38: kvferry.engine.v1.Reason
-	(*Pair)(nil),        // 39: kvferry.engine.v1.Pair
-	(*PairReason)(nil),  // 40: kvferry.engine.v1.PairReason
-	(*Granted)(nil),     // 41: kvferry.engine.v1.Granted
-	(*Sources)(nil),     // 42: kvferry.engine.v1.Sources
-	(*Complete)(nil),    // 43: kvferry.engine.v1.Complete
-	(*Failed)(nil),      // 44: kvferry.engine.v1.Failed
-	(*Quiet)(nil),       // 45: kvferry.engine.v1.Quiet
-	(*Released)(nil),    // 46: kvferry.engine.v1.Released
-	(*Offered)(nil),     // 47: kvferry.engine.v1.Offered
-	(*Shared)(nil),      // 48: kvferry.engine.v1.Shared
+	(*Expect)(nil),      // 30: kvferry.engine.v1.Expect
+	(*Stepped)(nil),     // 31: kvferry.engine.v1.Stepped
+	(*Starved)(nil),     // 32: kvferry.engine.v1.Starved
+	(*Abort)(nil),       // 33: kvferry.engine.v1.Abort
+	(*Attached)(nil),    // 34: kvferry.engine.v1.Attached
+	(*Held)(nil),        // 35: kvferry.engine.v1.Held
+	(*Refused)(nil),     // 36: kvferry.engine.v1.Refused
+	(*Reason)(nil),      // 37: kvferry.engine.v1.Reason
+	(*Pair)(nil),        // 38: kvferry.engine.v1.Pair
+	(*PairReason)(nil),  // 39: kvferry.engine.v1.PairReason
+	(*Granted)(nil),     // 40: kvferry.engine.v1.Granted
+	(*Sources)(nil),     // 41: kvferry.engine.v1.Sources
+	(*Complete)(nil),    // 42: kvferry.engine.v1.Complete
+	(*Failed)(nil),      // 43: kvferry.engine.v1.Failed
+	(*Quiet)(nil),       // 44: kvferry.engine.v1.Quiet
+	(*Released)(nil),    // 45: kvferry.engine.v1.Released
+	(*Offered)(nil),     // 46: kvferry.engine.v1.Offered
+	(*Shared)(nil),      // 47: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
 	25, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
 	26, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
 	29, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
-	34, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
-	31, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
-	33, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
+	33, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
+	30, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
+	32, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
 	16, // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
 	28, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
 	6,  // 9: kvferry.engine.v1.ToNode.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	30, // 10: kvferry.engine.v1.ToNode.roll:type_name -> kvferry.engine.v1.Roll
-	7,  // 11: kvferry.engine.v1.ToNode.alive:type_name -> kvferry.engine.v1.Alive
-	12, // 12: kvferry.engine.v1.ToNode.mapped:type_name -> kvferry.engine.v1.Mapped
-	32, // 13: kvferry.engine.v1.ToNode.stepped:type_name -> kvferry.engine.v1.Stepped
-	35, // 14: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
-	37, // 15: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
-	39, // 16: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
-	41, // 17: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
-	42, // 18: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
-	43, // 19: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
-	44, // 20: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
-	45, // 21: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	48, // 22: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	47, // 23: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
-	14, // 24: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
-	46, // 25: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
-	6,  // 26: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	15, // 27: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
-	11, // 28: kvferry.engine.v1.ToEngine.map:type_name -> kvferry.engine.v1.Map
-	13, // 29: kvferry.engine.v1.ToEngine.unmap:type_name -> kvferry.engine.v1.Unmap
-	5,  // 30: kvferry.engine.v1.ToEngine.registering:type_name -> kvferry.engine.v1.Registering
-	0,  // 31: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
-	3,  // 32: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
-	3,  // 33: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
-	19, // 34: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	22, // 35: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
-	18, // 36: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
-	8,  // 37: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
-	9,  // 38: kvferry.engine.v1.Ring.links:type_name -> kvferry.engine.v1.GpuLinks
-	10, // 39: kvferry.engine.v1.Map.outbox:type_name -> kvferry.engine.v1.Outbox
-	10, // 40: kvferry.engine.v1.Mapped.outbox:type_name -> kvferry.engine.v1.Outbox
-	17, // 41: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
-	20, // 42: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	21, // 43: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	23, // 44: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	24, // 45: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	27, // 46: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	24, // 47: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	27, // 48: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
-	27, // 49: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	36, // 50: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	24, // 51: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	38, // 52: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	40, // 53: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	27, // 54: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	55, // [55:55] is the sub-list for method output_type
-	55, // [55:55] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	7,  // 10: kvferry.engine.v1.ToNode.alive:type_name -> kvferry.engine.v1.Alive
+	12, // 11: kvferry.engine.v1.ToNode.mapped:type_name -> kvferry.engine.v1.Mapped
+	31, // 12: kvferry.engine.v1.ToNode.stepped:type_name -> kvferry.engine.v1.Stepped
+	34, // 13: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
+	36, // 14: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
+	38, // 15: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
+	40, // 16: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
+	41, // 17: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
+	42, // 18: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
+	43, // 19: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
+	44, // 20: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
+	47, // 21: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	46, // 22: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	14, // 23: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
+	45, // 24: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
+	6,  // 25: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
+	15, // 26: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
+	11, // 27: kvferry.engine.v1.ToEngine.map:type_name -> kvferry.engine.v1.Map
+	13, // 28: kvferry.engine.v1.ToEngine.unmap:type_name -> kvferry.engine.v1.Unmap
+	5,  // 29: kvferry.engine.v1.ToEngine.registering:type_name -> kvferry.engine.v1.Registering
+	0,  // 30: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
+	3,  // 31: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
+	3,  // 32: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
+	19, // 33: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
+	22, // 34: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	18, // 35: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
+	8,  // 36: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
+	9,  // 37: kvferry.engine.v1.Ring.links:type_name -> kvferry.engine.v1.GpuLinks
+	10, // 38: kvferry.engine.v1.Map.outbox:type_name -> kvferry.engine.v1.Outbox
+	10, // 39: kvferry.engine.v1.Mapped.outbox:type_name -> kvferry.engine.v1.Outbox
+	17, // 40: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
+	20, // 41: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	21, // 42: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	23, // 43: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	24, // 44: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	27, // 45: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	24, // 46: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	27, // 47: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	27, // 48: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	35, // 49: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	24, // 50: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	37, // 51: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	39, // 52: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	27, // 53: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	54, // [54:54] is the sub-list for method output_type
+	54, // [54:54] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -4756,7 +4689,6 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToNode_Done)(nil),
 		(*ToNode_Reach)(nil),
 		(*ToNode_Goodbye)(nil),
-		(*ToNode_Roll)(nil),
 		(*ToNode_Alive)(nil),
 		(*ToNode_Mapped)(nil),
 		(*ToNode_Stepped)(nil),
@@ -4789,7 +4721,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   48,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
