@@ -2,8 +2,11 @@ package clusterbench
 
 import (
 	"errors"
+	"math"
 	"os"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"kvferry/internal/lab/agent"
 )
@@ -32,8 +35,18 @@ second
 }
 
 func TestMemoryExcludesPools(t *testing.T) {
-	if got := residentBytes("VmRSS:\t 7 kB\nRssAnon:\t 1 kB\nRssFile:\t 2 kB\nRssShmem:\t 4 kB\n"); got != 3<<10 {
-		t.Errorf("got %d bytes, want 3 KiB", got)
+	const size = 64 << 20
+	for flags, want := range map[int]float64{unix.MAP_PRIVATE: size, unix.MAP_SHARED: 0} {
+		before, beforeErr := usageOf(os.Getpid())
+		memory, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, flags|unix.MAP_ANONYMOUS|unix.MAP_POPULATE)
+		if err != nil {
+			t.Fatal(err)
+		}
+		after, afterErr := usageOf(os.Getpid())
+		err = errors.Join(beforeErr, afterErr, unix.Munmap(memory))
+		if got := float64(after.memory) - float64(before.memory); err != nil || math.Abs(got-want) > size/4 {
+			t.Errorf("a mapping with the flags %#x: got %.0f more bytes and %v, want about %.0f", flags, got, err, want)
+		}
 	}
 }
 

@@ -4,10 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"strings"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -15,39 +14,28 @@ import (
 type usage struct {
 	at          time.Time
 	cpu         time.Duration
-	memory      uint64 // bytes
+	memory      uint64 // resident bytes, with the program's code and without shared memory, which holds the pools
 	descriptors int
 }
 
 func usageOf(pid int) (usage, error) {
+	proc, err := procfs.NewProc(pid)
+	if err != nil {
+		return usage{}, err
+	}
 	var cpu unix.Timespec
 	cpuErr := unix.ClockGettime(int32(^pid<<3|2), &cpu) // the ID that clock_getcpuclockid(3) returns
-	status, statusErr := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	n, err := descriptorsOf(pid)
-	return usage{time.Now(), time.Duration(cpu.Nano()), residentBytes(string(status)), n}, errors.Join(cpuErr, statusErr, err)
-}
-
-// residentBytes returns the resident memory in a /proc/PID/status. It includes the program's code, and
-// excludes shared memory, which holds the pools.
-func residentBytes(status string) (bytes uint64) {
-	for line := range strings.Lines(status) {
-		var key string
-		var kib uint64
-		if _, err := fmt.Sscan(line, &key, &kib); err == nil && (key == "RssAnon:" || key == "RssFile:") {
-			bytes += kib << 10
-		}
-	}
-	return bytes
+	status, statusErr := proc.NewStatus()
+	n, err := proc.FileDescriptorsLen()
+	return usage{time.Now(), time.Duration(cpu.Nano()), status.RssAnon + status.RssFile, n}, errors.Join(cpuErr, statusErr, err)
 }
 
 func descriptorsOf(pid int) (int, error) {
-	dir := fmt.Sprintf("/proc/%d/fd", pid)
-	// Since Linux 6.2, the directory's size is the number of descriptors. Stat is far cheaper than ReadDir.
-	if info, err := os.Stat(dir); err == nil && info.Size() > 0 {
-		return int(info.Size()), nil
+	proc, err := procfs.NewProc(pid)
+	if err != nil {
+		return 0, err
 	}
-	all, err := os.ReadDir(dir)
-	return len(all), err
+	return proc.FileDescriptorsLen()
 }
 
 // samplePeaks updates the peak descriptors of members until ctx ends.
