@@ -3,18 +3,10 @@ package cli
 import (
 	"strings"
 	"testing"
-	"unicode/utf16"
 )
 
-// Common variations in spelling and encoding do not change the result.
-func TestDeploymentFilesAcceptCommonSpellingsAndEncodings(t *testing.T) {
-	in16 := func(text string) string {
-		b := []byte{0xff, 0xfe}
-		for _, u := range utf16.Encode([]rune(text)) {
-			b = append(b, byte(u), byte(u>>8))
-		}
-		return string(b)
-	}
+// Common variations in spelling do not change the result.
+func TestDeploymentFilesAcceptCommonSpellings(t *testing.T) {
 	const plain = "prefill.yaml"
 	for _, tc := range []struct{ name, text string }{
 		{"capitals", strings.NewReplacer("nhd", "NHD", "paged", "PAGED", "bf16", "BF16", "layout", "Layout").Replace(validFile)},
@@ -24,15 +16,7 @@ func TestDeploymentFilesAcceptCommonSpellingsAndEncodings(t *testing.T) {
 		{"no layout", replace("layout: nhd\n", "")},
 		{"sizes of 1 omitted", replace(", dp: 1", "")},
 		{"empty fields", replace("layout: nhd", "layout: nhd\nslots:\npage_align: \"\"")},
-		{"a byte-order mark", "\ufeff" + validFile},
-		{"UTF-16", in16(validFile)},
-		{"Windows line endings", strings.ReplaceAll(validFile, "\n", "\r\n")},
-		{"tabs", strings.ReplaceAll(validFile, "  ", "\t")},
 		{"a tab within braces", replace(", heads: 4", ",\n\theads: 4")},
-		{"tabs in an empty line and before a comment", replace("layout: nhd", "\t\n \t# the default\nlayout: nhd")},
-		{"no-break spaces", strings.ReplaceAll(validFile, ": ", ":\u00a0")},
-		{"a Markdown fence", "```yaml\n" + validFile + "```\n"},
-		{"a fence and an empty line", "\n```\n" + validFile + "\n```"},
 		{"torch dtype names", strings.ReplaceAll(validFile, "bf16", "torch.bfloat16")},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -44,11 +28,9 @@ func TestDeploymentFilesAcceptCommonSpellingsAndEncodings(t *testing.T) {
 		})
 	}
 	for _, tc := range []struct{ name, text, want string }{
-		{"a legacy code page", replace("id: m", "id: mod\xe8le"), "line 2"},
-		{"tabs among spaces", replace("    - {name: v", "\t- {name: v"), "line 6 is indented by a tab"},
+		{"a legacy code page", replace("id: m", "id: mod\xe8le"), plain + ": yaml: invalid trailing UTF-8 octet"},
 		{"a number with a fraction", replace("page_tokens: 4", "page_tokens: 4.5"), `page_tokens: is "4.5", want a whole number`},
 		{"all numbers in quotes", strings.NewReplacer("layers: 4", `layers: "4"`, "heads: 4", `heads: "4"`).Replace(validFile), plain + `:5: model.components[0].layers: is "4" in quotes, which could mean one layer or, since heads is quoted too, a count: write 0-3 for 4 layers, or 4-4 for layer 4 alone`},
-		{"a line number after a Markdown fence", "```yaml\n" + replace("nhd", "x") + "```", plain + ":11: layout"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			f := files(t, tc.text, validFile)

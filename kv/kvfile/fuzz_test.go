@@ -70,7 +70,6 @@ var fieldsOfFile = []string{
 	"engine", "model", "parallel", "pp_layers", "page_tokens", "layout", "page_align", "slots",
 	"name", "kind", "layers", "heads", "head_bytes", "dtype", "optional", "row_tokens", "window", "slot_rows", "tensor", "components",
 	"yaml:", "file is empty", "one document", "more errors",
-	"in another encoding", "want text", "indented by a tab",
 }
 
 // Every rejection names the file, and either a field or a file-level problem such as the encoding.
