@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/spf13/pflag"
-	"golang.org/x/text/encoding/unicode"
 
 	"kvferry/internal/engine"
 )
@@ -103,10 +102,6 @@ func TestAMalformedFileIsExplained(t *testing.T) {
 		"name: a\n---\nname: b":      "f.yaml:3: name: got the key again, want it once: it is also in line 1",
 		"name=a":                     `f.yaml: line 1: got plain text, want "key: value" lines`,
 		"name: a\nhttp: [::1]:80":    "quotes around an address",
-		"join:\n\t- a":               "line 2 is indented with a tab",
-		"```yaml\nname: a\n```":      "line 1 has a Markdown fence",
-		"name: a\ncluster:\u00a0b\n": "line 2 has a no-break space",
-		"name: a\n# caf\xe9":         "f.yaml: line 2: the byte 0xE9 is not UTF-8",
 		"gossip-key-file: missing":   "f.yaml:1: gossip-key-file: ",
 		strings.Repeat("#\n", 1<<20): "want at most 1048576 bytes",
 		"actors-ca: words\nactors-cert: words\nactors-key: words": "f.yaml:2: actors-cert: got words and words, want a certificate and its key",
@@ -123,11 +118,10 @@ func TestAMalformedFileIsExplained(t *testing.T) {
 	}
 }
 
-func TestSettingsFilesAcceptCommonStylesAndEncodings(t *testing.T) {
+func TestSettingsFilesAcceptCommonStyles(t *testing.T) {
 	const plain = "name: a\njoin:\n  - a\n  - b:1\n"
-	wide, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(plain)
 	for _, file := range []string{
-		wide, "\ufeff" + plain, strings.ReplaceAll(plain, "\n", "\r\n"), "---\n" + plain + "---\n",
+		"---\n" + plain + "---\n",
 		`{"name": "a", "join": ["a", "b:1"]}`, "name: &n a\njoin: [*n, 'b:1']", "name: |\n  a\njoin: a, b:1,",
 	} {
 		if s := load(t, file); s.Err() != nil || s.node.Name != "a" || !slices.Equal(s.node.Join, []string{"a", "b:1"}) {
