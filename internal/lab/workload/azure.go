@@ -13,6 +13,12 @@ import (
 
 const azureHeader = "TIMESTAMP,ContextTokens,GeneratedTokens"
 
+// errLoneCR refuses lines that a CR alone separates. Package csv takes them for one line, which would lose requests.
+var errLoneCR = errors.New("got a carriage return within a line, want UTF-8 text whose lines end in LF or CR LF")
+
+// hasLoneCR reports whether a CR stands between other characters of a line or a field.
+func hasLoneCR(text string) bool { return strings.ContainsRune(strings.TrimSpace(text), '\r') }
+
 // azure reads the TIMESTAMP and ContextTokens columns of a CSV file, in any column order. It also
 // validates GeneratedTokens, to detect rows whose fields are shifted.
 type azure struct {
@@ -45,6 +51,9 @@ func newAzure(text *bufio.Reader) (*azure, error) {
 		columns, wrong := findColumns(string(b))
 		if wrong != nil {
 			return nil, fmt.Errorf("line %d: %w", line, wrong)
+		}
+		if columns.count > 0 && hasLoneCR(string(b)) {
+			return nil, fmt.Errorf("line %d: %w", line, errLoneCR)
 		}
 		if columns.count > 0 {
 			return &azure{rows: columns.reader(text), title: line, columns: columns}, nil
@@ -113,6 +122,9 @@ func (a *azure) request() (int, Request, error) {
 		}
 		if strings.Join(row, "") == "" {
 			continue
+		}
+		if slices.ContainsFunc(row, hasLoneCR) {
+			return line, Request{}, errLoneCR
 		}
 		if strings.HasPrefix(row[0], markdownFence) {
 			return line, Request{}, errFence

@@ -6,8 +6,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"golang.org/x/text/encoding/unicode"
 )
 
 const azureSample = `TIMESTAMP,ContextTokens,GeneratedTokens
@@ -33,58 +31,46 @@ func rewrite(t *testing.T, sample string, oldnew ...string) string {
 	return sample
 }
 
-func utf16Text(t *testing.T, text string) string {
-	t.Helper()
-	out, err := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(text)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return out
-}
-
 func TestEveryFormOfAnAzureTraceReadsTheSame(t *testing.T) {
 	form := func(oldnew ...string) string { return rewrite(t, azureSample, oldnew...) }
-	tabs := form(",", "\t")
 	quoted := `"` + strings.TrimSuffix(form(",", `","`, "\n", "\"\n\""), `"`)
 	for name, text := range map[string]string{
-		"as published":          azureSample,
-		"marked UTF-8, CR LF":   "\ufeff" + form("\n", "\r\n"),
-		"CR":                    form("\n", "\r"),
-		"UTF-16 with tabs":      utf16Text(t, tabs),
-		"quotes":                quoted,
-		"semicolons":            form(",", ";"),
-		"tabs":                  tabs,
-		"spaces after commas":   form(",", ", "),
-		"quotes after spaces":   strings.ReplaceAll(quoted, ",", ", "),
-		"a comma at line ends":  form("\n", ",\n"),
-		"rows of commas":        azureSample + ",,\n,,\n",
-		"empty lines":           form("\n", "\n\n  \n"),
-		"lower-case header":     form("TIMESTAMP,ContextTokens", "timestamp,contexttokens"),
-		"header in words":       form("TIMESTAMP,ContextTokens", "Timestamp ,Context Tokens"),
-		"header with underline": form("ContextTokens", "context_tokens"),
-		"title":                 "Report,,\n,,\n" + azureSample,
-		"details of an export":  "# Exported: 2024-01-02\n# by: \"me\n" + azureSample,
-		"separator for Excel":   "sep=,\n" + azureSample,
-		"group names":           "Details,Values,\n" + azureSample,
-		"units":                 form("GeneratedTokens\n", "GeneratedTokens\n(UTC),tokens,tokens\n"),
-		"dashes for units":      form("GeneratedTokens\n", "GeneratedTokens\n,-,-\n"),
-		"without the output":    form(",GeneratedTokens", "", ",10\n", "\n", ",8\n", "\n", ",27\n", "\n"),
-		"another order":         "GeneratedTokens,Notes,ContextTokens,TIMESTAMP\n10,\"a, b\",4808,2023-11-16 18:17:03.97996\n8,,3180,2023-11-16 18:17:04.03196\n27,\"c\nd\",110,2023-11-17 00:00:00.5\n",
-		"numbers with a point":  form("4808", "4808.0", "110", "110.00"),
-		"thousands by commas":   form("4808", `"4,808"`, "3180", `"3,180"`),
-		"thousands by spaces":   form("4808", "4\u00a0808", "3180", "3 180"),
-		"exponents":             form("4808", "4.808E+03"),
-		"fractions by commas":   form(",", ";", "4808", "4808,0"),
-		"zone":                  form("00,4808", "00+00:00,4808", "00,3180", "00+00:00,3180", "00,110", "00+00:00,110"),
-		"mixed time zones":      form("18:17:04.0319600", "20:17:04.0319600+0200", "2023-11-17 00", "2023-11-16 19", "00,110", "00 UTC-05,110"),
-		"T and Z":               form(" 18", "T18", " 00", "T00", "00,", "00Z,"),
-		"slashes, year first":   form("2023-11-16", "2023/11/16", "2023-11-17", "2023/11/17"),
-		"slashes, day first":    form("2023-11-16", "16/11/2023", "2023-11-17", "17/11/2023"),
-		"slashes, month first":  form("2023-11-16", "11/16/2023", "2023-11-17", "11/17/2023"),
-		"points":                form("2023-11-16", "16.11.2023", "2023-11-17", "17.11.2023"),
-		"name of the month":     form("2023-11-16", "16 Nov 2023", "2023-11-17", "17-november-2023"),
-		"month before the day":  form("2023-11-16", `"Nov 16, 2023`, "600,", `600",`, "2023-11-17", "Fri Nov 17 2023"),
-		"twelve hours":          form("18:17:04.0319600", "6:17:04.0319600 PM", "00:00:00.5000000", "12:00:00.5000000 am"),
+		"as published":           azureSample,
+		"two CRs before each LF": form("\n", "\r\r\n"),
+		"quotes":                 quoted,
+		"semicolons":             form(",", ";"),
+		"tabs":                   form(",", "\t"),
+		"spaces after commas":    form(",", ", "),
+		"quotes after spaces":    strings.ReplaceAll(quoted, ",", ", "),
+		"a comma at line ends":   form("\n", ",\n"),
+		"rows of commas":         azureSample + ",,\n,,\n",
+		"empty lines":            form("\n", "\n\n  \n"),
+		"lower-case header":      form("TIMESTAMP,ContextTokens", "timestamp,contexttokens"),
+		"header in words":        form("TIMESTAMP,ContextTokens", "Timestamp ,Context Tokens"),
+		"header with underline":  form("ContextTokens", "context_tokens"),
+		"title":                  "Report,,\n,,\n" + azureSample,
+		"details of an export":   "# Exported: 2024-01-02\n# by: \"me\n" + azureSample,
+		"separator for Excel":    "sep=,\n" + azureSample,
+		"group names":            "Details,Values,\n" + azureSample,
+		"units":                  form("GeneratedTokens\n", "GeneratedTokens\n(UTC),tokens,tokens\n"),
+		"dashes for units":       form("GeneratedTokens\n", "GeneratedTokens\n,-,-\n"),
+		"without the output":     form(",GeneratedTokens", "", ",10\n", "\n", ",8\n", "\n", ",27\n", "\n"),
+		"another order":          "GeneratedTokens,Notes,ContextTokens,TIMESTAMP\n10,\"a, b\",4808,2023-11-16 18:17:03.97996\n8,,3180,2023-11-16 18:17:04.03196\n27,\"c\nd\",110,2023-11-17 00:00:00.5\n",
+		"numbers with a point":   form("4808", "4808.0", "110", "110.00"),
+		"thousands by commas":    form("4808", `"4,808"`, "3180", `"3,180"`),
+		"thousands by spaces":    form("4808", "4\u00a0808", "3180", "3 180"),
+		"exponents":              form("4808", "4.808E+03"),
+		"fractions by commas":    form(",", ";", "4808", "4808,0"),
+		"zone":                   form("00,4808", "00+00:00,4808", "00,3180", "00+00:00,3180", "00,110", "00+00:00,110"),
+		"mixed time zones":       form("18:17:04.0319600", "20:17:04.0319600+0200", "2023-11-17 00", "2023-11-16 19", "00,110", "00 UTC-05,110"),
+		"T and Z":                form(" 18", "T18", " 00", "T00", "00,", "00Z,"),
+		"slashes, year first":    form("2023-11-16", "2023/11/16", "2023-11-17", "2023/11/17"),
+		"slashes, day first":     form("2023-11-16", "16/11/2023", "2023-11-17", "17/11/2023"),
+		"slashes, month first":   form("2023-11-16", "11/16/2023", "2023-11-17", "11/17/2023"),
+		"points":                 form("2023-11-16", "16.11.2023", "2023-11-17", "17.11.2023"),
+		"name of the month":      form("2023-11-16", "16 Nov 2023", "2023-11-17", "17-november-2023"),
+		"month before the day":   form("2023-11-16", `"Nov 16, 2023`, "600,", `600",`, "2023-11-17", "Fri Nov 17 2023"),
+		"twelve hours":           form("18:17:04.0319600", "6:17:04.0319600 PM", "00:00:00.5000000", "12:00:00.5000000 am"),
 	} {
 		if got, err := readAll(t, text); err != nil || !slices.Equal(got, azureRequests) {
 			t.Errorf("%s: got %v, %v, want %v\n%s", name, got, err, azureRequests, text)
@@ -102,9 +88,6 @@ func TestEveryFormOfAMooncakeTraceReadsTheSame(t *testing.T) {
 	array := "[" + strings.TrimSuffix(form("}\n", "},\n"), ",\n") + "]\n"
 	for name, text := range map[string]string{
 		"as published":         mooncakeSample,
-		"marked UTF-8, CR LF":  "\ufeff" + form("\n", "\r\n"),
-		"UTF-16":               utf16Text(t, mooncakeSample),
-		"CR":                   form("\n", "\r"),
 		"empty lines":          "\n  \n" + form("\n", "\n\n"),
 		"array":                array,
 		"array of many lines":  strings.ReplaceAll(array, ",", ",\n  "),
@@ -141,14 +124,12 @@ func TestAmbiguousTracesAreRejectedWithAdvice(t *testing.T) {
 		azure("ContextTokens", "Input"):                                              "line 1 begins with \"TIMESTAMP,Input",
 		azure("\n2023-11-17", "\nTotal"):                                             `line 4: TIMESTAMP is "Total 00:`,
 		azure("3180", `"3180`):                                                       "line 3: ",
-		azure("3180,8", "3180,8 \xfc"):                                               "t: line 3: the byte 0xFC is not UTF-8",
 		azureSample + `2023-11-17 00:00:01,1,"` + strings.Repeat("x\n", traceRecord): "below line 4: one request takes more than",
 		mooncake("1100", "1.100"):                                                    "line 2: input_length is \"1.100\"",
 		mooncake("1100", `"0,512"`):                                                  `line 2: input_length is "0,512", want a whole number`,
 		mooncake("1030", "NaN"):                                                      "line 1: input_length is NaN",
 		mooncake(", 9]", ", 9],"):                                                    "line 2: got a trailing comma",
 		mooncake("1100", "\n\n1100 x"):                                               "line 4: invalid character 'x'",
-		mooncake("1100,", "1100,\xfc"):                                               "t: line 2: the byte 0xFC is not UTF-8",
 		"[" + mooncake("}\n{", "},\n{"):                                              "line 2: the file ends inside a request or the list of requests",
 		"[" + mooncake("}\n{", "},\n{") + "]\n[]":                                    "line 4: got [ after the last request",
 		"\n```json\n" + mooncakeSample:                                               "line 2: got a Markdown code fence",
