@@ -88,20 +88,14 @@ func check(file string, now []Name, today func(is string) string, add bool) erro
 	return fmt.Errorf("public names are not recorded in %s:\n\n%s\n%s", filepath.Base(file), &lines, recordAdvice)
 }
 
-const recordAdvice = `A recorded name must stay for good. Make these names private, or add them to the lists with:
+const recordAdvice = `Users may rely on a recorded name. Make these names private, or add them to the lists with:
 
   scripts/record-names`
 
-const advice = `Users depend on these names. Restore each one next to its replacement:
-  - moved type: keep an alias, such as type Pool = engine.Pool
-  - replaced function or method: keep it as a wrapper, and name the new one in a "Deprecated:" comment
-  - new parameter: add a new function, or a field to a Config
-  - new interface method: put it in a new interface, not in one that users implement
-  - replaced flag: keep its type and default, and use MarkDeprecated to hide it and name the new flag
-  - replaced JSON key, metric or field of a message: write both the old and the new one
-  - moved Python name: import it in its old module
-  - new Python argument: put it last, with a default
-The released names are listed in tests/released.`
+const advice = `A program that follows the last release's manual may use these names, and so may its nodes in a rolling update.
+Leave each as it is, and make your change in another way.
+If a name was never released, or is meant to break, delete its line from the list in tests/released.
+The changelog must then give the upgrade step for a released one.`
 
 // Broken returns one line for each released name that is missing or changed. A missing package or
 // command gets a single line.
