@@ -96,11 +96,10 @@ def test_0_5_has_one_tensor_for_all_state(states, given, want):
 
 
 def admitted(caplog, prefill, decode, length=PAGE + 1, prefixes=(0, 0)):
-    """Returns decode's warning. prefill is None for a plug-in that describes nothing."""
+    """Returns decode's warning."""
     for _ in range(2):
-        if prefill:
-            prefill.sums.describe(0, Span(prefill.sums, length, prefixes[0]))
-            decode.rows[:] = prefill.rows
+        prefill.sums.describe(0, Span(prefill.sums, length, prefixes[0]))
+        decode.rows[:] = prefill.rows
         decode.rows[0, 0] = 5
         decode.sums.admit(0, Span(decode.sums, length, prefixes[1]))
     assert len(caplog.messages) == (decode.rows[0, 0] == 0)
@@ -121,18 +120,9 @@ def test_unlike_ranks_warn_once_and_compare_nothing(caplog, prefill):
     assert "only equal pages" in admitted(caplog, Rank(**prefill), Rank([part("k")]))
 
 
-@pytest.mark.parametrize(
-    ("is_old", "length", "prefixes", "warning"),
-    [
-        (False, 9, (8, 8), ""),
-        (False, 9, (0, 8), "prefix cache"),
-        (True, 16, (0, 0), ""),
-        (True, 9, (0, 0), "unused rows"),
-        (True, 16, (0, 8), "prefix cache"),
-    ],
-)
-def test_only_sums_of_the_same_tokens_are_compared(caplog, is_old, length, prefixes, warning):
-    got = admitted(caplog, None if is_old else Rank(), Rank(), length, prefixes)
+@pytest.mark.parametrize(("prefixes", "warning"), [((8, 8), ""), ((0, 8), "prefix cache")])
+def test_only_sums_of_the_same_tokens_are_compared(caplog, prefixes, warning):
+    got = admitted(caplog, Rank(), Rank(), 9, prefixes)
     assert warning in got and bool(got) == bool(warning)
 
 

@@ -66,18 +66,16 @@ class Checksums:
             log.warning("%s does not check every cache on this rank: %s", FLAG, reason)
 
     def _obstacle(self, layout: int, prefix: int, span: Span) -> str:
-        """Returns why prefill's sum cannot be compared, or "". A layout of 0 comes from a plug-in that describes nothing."""
+        """Returns why prefill's sum cannot be compared, or ""."""
         if self._takes_turns:
             return "SGLang cannot sum the pages of ranks that take turns with the tokens (--dcp-size)"
-        if layout not in (0, self._layout):
+        if layout != self._layout:
             return (
                 "SGLang compares only equal pages, and the sum comes from a prefill rank with other heads, layers, page size, "
                 "draft model or SGLang version. With pipeline stages, only the last one's sum arrives"
             )
-        if not layout and span.length % self._page_tokens:
-            return "a prefill server has an older KVFerry, whose sum includes the unused rows of a prompt's last page"
         if prefix != span.prefix:
-            return "a prefill rank has not learned how many tokens decode's prefix cache holds, as happens with an older KVFerry"
+            return "a prefill rank has not learned how many tokens decode's prefix cache holds"
         return ""
 
     def select(self, span: Span, pages: Any, states: Any) -> tuple[Any, Any]:
