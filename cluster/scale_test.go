@@ -42,7 +42,7 @@ func TestAnExchangeRepairsMissedNews(t *testing.T) {
 		h.net.HealAll()
 		h.awaitEngines(3*time.Second, h.nodes[1:], "n0", Engines{Prefill: true})
 
-		cutPackets() // no digest arrives, as among nodes of an older version
+		cutPackets() // no digest arrives
 		h.nodes[0].Announce(Engines{Decode: true})
 		h.awaitEngines(2*exchangeEvery, h.nodes[1:], "n0", Engines{Decode: true})
 	})

@@ -142,7 +142,7 @@ func TestWhatCountsAsLost(t *testing.T) {
 		{two + "node-dies", "d/tp0 d/tp1", 1},
 		{two + "kill d/1of2, goodbye d/0of2, detach d/0of2", "d/tp1", 1},
 
-		{"start d, detach d", "", 0}, // an old client
+		{"start d, detach d", "", 0}, // a client that says no goodbye
 		{"start d, goodbye d, detach d", "", 0},
 		{"start d, goodbye d, wait 20m, node-dies", "", 0},
 		{"hold, start d, goodbye d, deliver, node-dies", "", 0},

@@ -66,9 +66,9 @@ func TestFailuresBackOffAlthoughRenewalsComeBetween(t *testing.T) {
 	}
 }
 
-// An older peer answers the request like any ping, and then sees a broken session.
+// A peer may answer the request like any ping, and then see a broken session.
 func TestARenewalDoesNotDependOnThePeer(t *testing.T) {
-	for peer, want := range map[string]time.Duration{"older": 50 * time.Millisecond, "deaf": 600 * time.Millisecond} {
+	for peer, want := range map[string]time.Duration{"unwilling": 50 * time.Millisecond, "deaf": 600 * time.Millisecond} {
 		w, p, d := busyPair(t, "on")
 		for range 12 {
 			took, trace := outage(t, w, p, d, func() {

@@ -16,7 +16,7 @@ type linkPolicy uint8
 const (
 	onDemand linkPolicy = iota
 	keepOpen            // pairing.Limits.KeepOpen
-	alwaysOn            // an older version, which announces nothing and connects to every member
+	alwaysOn            // a node.Tree without OnDemand, which announces nothing and connects to every member
 )
 
 func (k linkPolicy) String() string { return [...]string{"on demand", "kept open", "always on"}[k] }

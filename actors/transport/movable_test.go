@@ -82,17 +82,17 @@ func TestAnAMDCacheGoesDirectOnlyIfItIsNamedAndStaysOnTheGPU(t *testing.T) {
 		why            string
 		registered     int // regions of the GPU that a card has seen
 	}{
-		"NVIDIA":                  {files{"vendor": "0x10de\n"}, false, nil, nil, "", 3},
-		"by default":              {files{"vendor": "0x1002\n", counter: "5\n"}, true, nil, nil, "names direct", 0},
-		"of an older server":      {files{"vendor": "0x1002\n", counter: "5\n"}, false, nil, nil, "names direct", 0},
-		"hidden from the node":    {nil, true, nil, nil, "names direct", 0},
-		"only a provider named":   {files{counter: "5\n"}, true, nil, []string{"verbs"}, "names direct", 0},
-		"named in paths":          {files{counter: "5\n"}, true, both, nil, "", 3},
-		"named in require":        {files{counter: "5\n"}, true, nil, []string{"direct"}, "", 3},
-		"without the counter":     {files{"vendor": "0x1002\n"}, true, both, nil, "cannot check", 0},
-		"everything moves":        {files{counter: "5\n", "moves_from": "1"}, true, both, nil, "moved a spare buffer", 1},
-		"an older server's moves": {files{"vendor": "0x1002\n", counter: "5\n", "moves_from": "1"}, false, both, nil, "moved a spare buffer", 1},
-		"only the cache moves":    {files{counter: "5\n", "moves_from": "100000000"}, true, both, nil, "moved a part of the cache", 2},
+		"NVIDIA":                {files{"vendor": "0x10de\n"}, false, nil, nil, "", 3},
+		"by default":            {files{"vendor": "0x1002\n", counter: "5\n"}, true, nil, nil, "names direct", 0},
+		"not marked":            {files{"vendor": "0x1002\n", counter: "5\n"}, false, nil, nil, "names direct", 0},
+		"hidden from the node":  {nil, true, nil, nil, "names direct", 0},
+		"only a provider named": {files{counter: "5\n"}, true, nil, []string{"verbs"}, "names direct", 0},
+		"named in paths":        {files{counter: "5\n"}, true, both, nil, "", 3},
+		"named in require":      {files{counter: "5\n"}, true, nil, []string{"direct"}, "", 3},
+		"without the counter":   {files{"vendor": "0x1002\n"}, true, both, nil, "cannot check", 0},
+		"everything moves":      {files{counter: "5\n", "moves_from": "1"}, true, both, nil, "moved a spare buffer", 1},
+		"not marked, and moves": {files{"vendor": "0x1002\n", counter: "5\n", "moves_from": "1"}, false, both, nil, "moved a spare buffer", 1},
+		"only the cache moves":  {files{counter: "5\n", "moves_from": "100000000"}, true, both, nil, "moved a part of the cache", 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			sysfs, card := t.TempDir(), newScripted("verbs")

@@ -92,7 +92,7 @@ func TestTheRingIsNearItsGPU(t *testing.T) {
 	}{
 		"with an export":    {"0000:18:00.0", "0000:18:00.0", true},
 		"without an export": {"0000:18:00.0", "0000:18:00.0", false},
-		"an older engine":   {"", "0000:17:00.0", true},
+		"not named":         {"", "0000:17:00.0", true},
 		"on a CPU":          {"", "", false},
 	} {
 		a, files := exportInParts(t)

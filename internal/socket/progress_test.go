@@ -27,10 +27,10 @@ func (h slowHost) Attach(ctx context.Context, a *socket.Attachment, notify func(
 	return h.host.Attach(ctx, a, notify)
 }
 
-// Only an engine that asks hears of the progress, since older ones take the first message for the answer. A node that
+// Only an engine that asks hears of the progress, since others take the first message for the answer. A node that
 // waits for something else says nothing.
 func TestAnEngineHearsOfTheRegistration(t *testing.T) {
-	for name, c := range map[string]struct{ asks, registers bool }{"asks": {true, true}, "older": {false, true}, "waits": {true, false}} {
+	for name, c := range map[string]struct{ asks, registers bool }{"asks": {true, true}, "does not ask": {false, true}, "waits": {true, false}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			h := slowHost{newHost(), c.registers, make(chan struct{})}

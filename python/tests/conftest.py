@@ -159,7 +159,7 @@ def short_path() -> Iterator[Path]:
 
 @pytest.fixture(scope="session")
 def built(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
-    """Returns a function that returns the source of an earlier release, given its commit. The program kvferry is in that folder."""
+    """Returns a function that returns the source of a release, given its commit. The program kvferry is in that folder."""
 
     @functools.cache
     def build(commit: str) -> Path:

@@ -65,8 +65,8 @@ KEY = "this node contacts no address from a request: give all servers the same K
         ("not-paired", f"decode is not paired with prefill instance {P} at 10.0.0.1:8998: late", "decode is not paired with prefill: late"),
         (
             "not-paired",
-            f"{P} and {D} do not work together: node {NODE} is too old for the cache of instance {D}",
-            "prefill and decode do not work together: a node is too old for the cache of decode",
+            f"{P} and {D} do not work together: node {NODE} has no path to the cache of instance {D}",
+            "prefill and decode do not work together: a node has no path to the cache of decode",
         ),
         ("corrupt", f"component v from {AT_P} arrived changed, by direct over verbs", "the cache arrived changed"),
         ("not-paired", "verbs: dial tcp 10.0.0.1:20003: refused", "verbs: dial tcp an address: refused"),

@@ -65,7 +65,7 @@ func (h host) engineNodes() (nodes []localNode) {
 	for _, file := range files {
 		if name, ok := strings.CutSuffix(file.Name(), ".node"); ok {
 			if address := readNodeFile(filepath.Join(h.folder, file.Name())); address != "" {
-				given, _ := smallfile.Read(filepath.Join(h.folder, name+".name")) // older servers write none
+				given, _ := smallfile.Read(filepath.Join(h.folder, name+".name")) // without it, the name of the file serves
 				nodes = append(nodes, localNode{cmp.Or(string(given), name), address})
 			}
 		}

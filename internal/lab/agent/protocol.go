@@ -5,7 +5,7 @@
 // a [Command] per line of JSON to the child's standard input, and reads an [Event] per line from
 // its standard output. The child stops when its input ends, so it does not outlive its parent.
 //
-// The protocol is no promise to users. But some tests start earlier releases as children, which refuse unknown fields.
+// The protocol is no promise to users. But some tests start the last release as a child, which refuses unknown fields.
 // So a new field of a Command is omitted while it is empty.
 package agent
 

@@ -780,8 +780,7 @@ type Attach struct {
 	//	roll:       the fields concurrent, portable_hash, granted_limit_ms and opened_limit_ms. As with expect, an engine need
 	//	            not list this.
 	//	alive:      Alive. As with expect, an engine need not list this.
-	//	outbox:     Ring.links, Map, Mapped, Unmap and Order.outbox. As with expect, an engine need not list this. A node
-	//	            that does not know Ring.host_outbox never sets Map.host.
+	//	outbox:     Ring.links, Map, Mapped, Unmap and Order.outbox. As with expect, an engine need not list this.
 	//	cards:      Attach.cards and progress, Registering, and Ring.compute_capability. As with expect, an engine need not list this.
 	//	steps:      Stepped and Starved.rationed. As with expect, an engine need not list this.
 	Features []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`

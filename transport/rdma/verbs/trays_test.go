@@ -117,7 +117,7 @@ func TestPortsThatManageNVSwitchesStayOut(t *testing.T) {
 	}
 }
 
-// A node of an earlier release takes only the front-end card of a host with planes.
+// One node is told to take only the front-end card of a host with planes.
 func TestAHostWithPlanesServesAPeerThatUsesOnlyItsFrontEnd(t *testing.T) {
 	for _, narrow := range []string{"a", "b"} {
 		f := newSoft()
