@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 import time
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,7 @@ import numpy as np
 import pytest
 
 from conftest import LAYERS, MODEL, PAGES, TOKENS, Node, Pair, Side, freeze, until
-from kvferry import AttachError, Component, Engine, Model, Offer, Pages, Prefill, Rank, Region, Size, State, Tensor
+from kvferry import AttachError, Component, Engine, Model, Offer, Pages, Prefill, Rank, Region, Size, State, Tensor, native
 from kvferry.client import encoding
 from kvferry.client.link import Link
 
@@ -372,3 +373,26 @@ def test_attach_names_the_invalid_argument(change: dict[str, Any], why: str) -> 
     fields: dict[str, Any] = {"role": "decode", "instance": "d", "model": MODEL, "tensors": [], "software": "test"}
     with pytest.raises(AttachError, match=why):
         Engine.attach("/nowhere", **fields | change)
+
+
+def cut(side: Side) -> None:
+    """Ends the connection of an engine, which attaches again."""
+    side.engine._link._connection._sock.shutdown(socket.SHUT_RDWR)
+
+
+def test_the_engine_attaches_again_after_it_could_not_start_a_thread(own_pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    start, fails = native.library().open, [None]
+    monkeypatch.setattr(native.library(), "open", lambda *given: fails.pop() if fails else start(*given))
+    cut(own_pair.decode)
+    until(lambda: not fails)
+    until(lambda: own_pair.decode.engine.connected)
+
+
+def test_an_invalid_call_without_a_node_does_not_suppress_other_failure_notices(own_pair: Pair) -> None:
+    prefill, decode, number = own_pair.prefill.engine, own_pair.decode.engine, next(own_pair.numbers)
+    cut(own_pair.decode)
+    until(lambda: not decode.connected)
+    rooms = [decode.receive(one, Prefill(), length=4, pages=[Pages([1])]) for one in (0, number)]
+    assert [room.state for room in rooms] == [State.FAILED] * 2
+    until(lambda: decode.connected)
+    assert prefill.open(number, length=4).wait(10), "prefill still waits for a room that has failed at decode"

@@ -26,13 +26,13 @@ from kvferry import Rank, Size, node
 from kvferry.plugin import stopping
 from kvferry.client import encoding
 socket, instance, rank, ranks = sys.argv[1:]
-if instance == "old":
+if instance == "mute":
     attach = encoding.attach
-    def as_released(*arguments):
+    def without_goodbye(*arguments):
         message, regions = attach(*arguments)
         message.attach.ClearField("goodbye")
         return message, regions
-    encoding.attach = as_released
+    encoding.attach = without_goodbye
 at = types.SimpleNamespace(socket=node.for_server("127.0.0.1", instance) if socket == "own" else socket)
 engine = Side(at, "decode", instance, rank=Rank(dp=int(rank)), size=Size(dp=int(ranks))).engine
 stopping.listen()
@@ -186,7 +186,7 @@ def test_planned_ends_leave_no_trace(cluster):
     for own, end in ((False, "engine.close()"), (False, "raise KeyboardInterrupt"), (True, "sys.exit()")):
         execute(cluster.start("d", own)[0], end)
         cluster.expect(CLEAN, 0)
-    cluster.start("old")[0].kill()  # it cannot say whether it was meant to end
+    cluster.start("mute")[0].kill()  # it cannot say whether it was meant to end
     cluster.expect(CLEAN, 0)
     cluster.start("d")
     cluster.host.process.terminate()

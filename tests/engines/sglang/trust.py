@@ -112,7 +112,7 @@ def rollout(lab: Lab) -> str:
                 if (first is trusting) == (second is trusting):
                     _check_right(servers, answer, picture.answer())
                 else:
-                    _check_refused(answer, "[prompt-differs]" if second is old else f"{NAME}=1")
+                    _check_refused(answer, f"{NAME}=1")
         for servers in (plain, Pair(trusting.prefill, plain.decode, deployment)):
             _check_refused(_send(servers, flat.whole(), flat.tokens()), f"set {NAME}=1 on both")
         _check_refused(_send(plain, picture.embeddings(), picture.grid()), f"set {NAME}=1 on both")

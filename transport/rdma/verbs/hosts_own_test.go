@@ -24,8 +24,8 @@ func TestGPUsThatShareTheirNearestCardsTakeOneEach(t *testing.T) {
 // A GPU only prefers its own card, so the others of its group still stand in.
 func TestGPUsWithOwnCardsStayDirect(t *testing.T) {
 	nothing := func(*hosts) {}
-	earlier := fourOnANode
-	earlier.Listed = false
+	unlisted := fourOnANode
+	unlisted.Listed = false
 	for name, c := range map[string]struct {
 		change func(*setup)
 		fault  func(*hosts)
@@ -35,8 +35,8 @@ func TestGPUsWithOwnCardsStayDirect(t *testing.T) {
 		"down at decode":      {func(*setup) {}, func(h *hosts) { h.decode.SetDown(1, true) }},
 		"dropping":            {func(*setup) {}, func(h *hosts) { h.decode.SetDropping(1, true) }},
 		"unlike TP":           {func(s *setup) { s.Decode.GPUs = all8[:4] }, nothing},
-		"an earlier prefill":  {func(s *setup) { s.Prefill.Pod, s.Decode.GPUs = earlier, all8[:4] }, nothing},
-		"an earlier decode":   {func(s *setup) { s.Decode.Pod, s.Prefill.GPUs = earlier, all8[:4] }, nothing},
+		"prefill sees no GPU": {func(s *setup) { s.Prefill.Pod, s.Decode.GPUs = unlisted, all8[:4] }, nothing},
+		"decode sees no GPU":  {func(s *setup) { s.Decode.Pod, s.Prefill.GPUs = unlisted, all8[:4] }, nothing},
 	} {
 		for _, crossing := range []verbs.Crossing{verbs.Silent, verbs.Unresolved, verbs.Routed} {
 			t.Run(name+", "+string(crossing), func(t *testing.T) {
