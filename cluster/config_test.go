@@ -24,7 +24,6 @@ func TestConfigErrorsNameTheInvalidField(t *testing.T) {
 		{"address", func(c *Config) { c.Address = "[::]:1" }},
 		{"label", func(c *Config) { c.Label = "a b" }},
 		{"protocol versions", func(c *Config) { c.VersionMin, c.VersionMax = 3, 2 }},
-		{"key", func(c *Config) { c.Key = make([]byte, 20) }},
 		{"seed", func(c *Config) { c.Seeds = []string{"a:b:c:d/"} }},
 		{"seed", func(c *Config) { c.Seeds = []string{""} }},
 		{"probe timeout", func(c *Config) { c.Timing.ProbeTimeout = time.Second }},
@@ -78,7 +77,7 @@ func TestReadKeyReturnsAKeyOrTheCause(t *testing.T) {
 
 func TestMemberlistLogKeepsItsLevels(t *testing.T) {
 	core, logs := observer.New(zap.DebugLevel)
-	log := bridge(zap.New(core), nil, &loadMeter{})
+	log := bridge(zap.New(core), nil, &loadMeter{}, "")
 	for _, line := range []string{"[DEBUG] memberlist: a", "[INFO] memberlist: b", "[WARN] memberlist: c", "[ERR] memberlist: d", "[ERR] e", "plain"} {
 		log.Print(line)
 	}
@@ -94,7 +93,7 @@ func TestMemberlistLogKeepsItsLevels(t *testing.T) {
 func TestMemberlistWarningsNameTheLikelySetting(t *testing.T) {
 	core, logs := observer.New(zap.DebugLevel)
 	leaving := make(chan struct{})
-	log := bridge(zap.New(core), leaving, &loadMeter{})
+	log := bridge(zap.New(core), leaving, &loadMeter{}, "")
 	log.Print("[WARN] memberlist: Refuting a suspect message (from: a-1)")
 	log.Print("[WARN] memberlist: Was able to connect to a-1 over TCP but UDP probes failed, network may be misconfigured")
 	if n := logs.FilterMessageSnippet("--advertise").Len(); n != 2 {

@@ -15,11 +15,11 @@ import (
 // logs the failure at most once a minute.
 func TestAJoiningNodeLogsAGossipKeyMismatch(t *testing.T) {
 	const key = "0123456789abcdef"
-	a := startNode(t, "a", "127.0.0.1:0", func(c *cluster.Config) { c.Key = []byte(key) })
+	a := startNode(t, "a", "127.0.0.1:0", func(c *cluster.Config) { c.Keys = keyring(t, key) })
 	for name, change := range map[string]func(*cluster.Config){
-		"key":     func(c *cluster.Config) { c.Key = []byte("another key, 16.") },
+		"key":     func(c *cluster.Config) { c.Keys = keyring(t, "another key, 16.") },
 		"no-key":  func(*cluster.Config) {},
-		"cluster": func(c *cluster.Config) { c.Key, c.Label = []byte(key), "other" },
+		"cluster": func(c *cluster.Config) { c.Keys, c.Label = keyring(t, key), "other" },
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := startNode(t, name, "127.0.0.1:0", seeds(a), change)

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"fmt"
 	"log"
 	"strings"
 	"sync"
@@ -13,9 +14,9 @@ import (
 
 // bridge returns a logger that forwards memberlist's lines, "[LEVEL] memberlist: text", to zap. The leaving
 // channel closes when this node begins to stop. From then on, all lines are logged at debug level, because
-// memberlist mistakes the closing ports for a network fault.
-func bridge(to *zap.Logger, leaving <-chan struct{}, load *loadMeter) *log.Logger {
-	return log.New(&bridgeWriter{to: to.WithOptions(zap.WithCaller(false)), leaving: leaving, load: load}, "", 0)
+// memberlist mistakes the closing ports for a network fault. remedy is Config.Remedy.
+func bridge(to *zap.Logger, leaving <-chan struct{}, load *loadMeter, remedy string) *log.Logger {
+	return log.New(&bridgeWriter{to: to.WithOptions(zap.WithCaller(false)), leaving: leaving, load: load, remedy: remedy}, "", 0)
 }
 
 // warnAgain is how long repeats of a warning are suppressed. A partly broken network causes the same warning
@@ -29,6 +30,7 @@ type bridgeWriter struct {
 	to      *zap.Logger
 	leaving <-chan struct{} // closed when this node begins to leave
 	load    *loadMeter
+	remedy  string
 	again   recentKeys
 }
 
@@ -106,6 +108,9 @@ func (w *bridgeWriter) Write(line []byte) (int, error) {
 	// Ignore a trailing port number when detecting repeats, because it changes with each connection.
 	if level >= zapcore.WarnLevel && w.again.checkAndRecord(strings.TrimRight(string(text), "0123456789")) {
 		return len(line), nil
+	}
+	if _, from, _ := bytes.Cut(text, []byte(" from=")); w.remedy != "" && len(from) > 0 && isAboutKeys(string(text)) {
+		text = fmt.Appendf(nil, "refusing a node at %s: if it is one of your servers, %s", from, w.remedy)
 	}
 	for sign, hint := range hints {
 		if bytes.HasPrefix(text, []byte(sign)) {

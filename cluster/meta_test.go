@@ -90,7 +90,7 @@ func TestMetadataListsTheInstancesThatFit(t *testing.T) {
 		{[]string{long, long, long, long, long, long, long, "d"}, []string{long, long, long, long, long, long, long, "d"}},
 		{[]string{long, long, long, long, long, long, long, long, "d"}, []string{long, long, long, long, long, long, long, "d"}},
 	} {
-		b := appendInstances([]byte(golden), c.names)
+		b := appendNames([]byte(golden), c.names, MetaMax)
 		if m, err := parseMeta(b); err != nil || m != metaMember() {
 			t.Errorf("got %+v, %v", m, err)
 		}

@@ -8,7 +8,7 @@ import (
 )
 
 // This test relies on the race detector.
-func TestServeIsSafeForConcurrentUse(t *testing.T) {
+func TestAnnounceIsSafeForConcurrentUse(t *testing.T) {
 	g, err := Start(context.Background(), Config{Name: "a", Bind: "127.0.0.1:0", Address: "127.0.0.1:1"}, func(Event) {})
 	if err != nil {
 		t.Fatal(err)
@@ -16,7 +16,7 @@ func TestServeIsSafeForConcurrentUse(t *testing.T) {
 	defer g.Close()
 	var all sync.WaitGroup
 	for i := range 8 {
-		all.Go(func() { g.Serve([]string{"instance-" + strconv.Itoa(i)}) })
+		all.Go(func() { g.Announce(Engines{Instances: []string{"instance-" + strconv.Itoa(i)}}) })
 	}
 	all.Wait()
 }

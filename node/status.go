@@ -46,11 +46,11 @@ func (n *Node) WaitPaired(ctx context.Context, prefill, decode string) error {
 	if statusErr != nil {
 		return fmt.Errorf("wait for %s and %s to be paired: %w", prefill, decode, err)
 	}
-	return fmt.Errorf("wait for %s and %s to be paired: %w: %s", prefill, decode, err, whyUnpaired(status, prefill, decode))
+	return fmt.Errorf("wait for %s and %s to be paired: %w: %s", prefill, decode, err, whyUnpaired(status, prefill, decode, n.env.Remedy))
 }
 
 // whyUnpaired explains why two instances are not paired.
-func whyUnpaired(s Status, prefill, decode string) string {
+func whyUnpaired(s Status, prefill, decode, remedy string) string {
 	for _, p := range s.Pairs {
 		if p.Prefill != prefill || p.Decode != decode {
 			continue
@@ -59,7 +59,10 @@ func whyUnpaired(s Status, prefill, decode string) string {
 		if reasons := decide.ReasonTexts(p.Reasons); len(reasons) > 0 {
 			text += ": " + strings.Join(reasons, "; ")
 		}
+		if p.PrefillHave < p.PrefillWant || p.DecodeHave < p.DecodeWant {
+			return decide.WithRemedy(text, remedy)
+		}
 		return text
 	}
-	return "at least one of the two instances has no known engine"
+	return decide.WithRemedy("at least one of the two instances has no known engine", remedy)
 }

@@ -31,8 +31,17 @@ func (m *Machine) explainUnpaired(q *request, o *messages.Outcome) *messages.Out
 		return o
 	}
 	explained := proto.CloneOf(o)
-	explained.Cause.Text = messages.CutText(cause.Text+": "+why, messages.CauseTextMost)
+	explained.Cause.Text = messages.CutText(WithRemedy(cause.Text+": "+why, m.config.Remedy), messages.CauseTextMost)
 	return explained
+}
+
+// WithRemedy adds Config.Remedy to the reason why a pair is missing. The node cannot tell a server that it refuses from one
+// that does not run.
+func WithRemedy(why, remedy string) string {
+	if remedy == "" {
+		return why
+	}
+	return why + ". If a server or one of its hosts runs but has not joined, " + remedy
 }
 
 // whyUnpaired explains why this instance has no pair with a peer. If the peer is "", any instance may be meant.

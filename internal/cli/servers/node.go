@@ -30,6 +30,10 @@ var ofNodes = []fact{
 	{"KVFERRY_GOSSIP_KEY_FILE", hasAny("$KVFERRY_GOSSIP_KEY_FILE")},
 	{"KVFERRY_TLS_CERT", hasAny("$KVFERRY_TLS_CERT")},
 	{"KVFERRY_ACTORS_CERT", hasAny("$KVFERRY_ACTORS_CERT", "$KVFERRY_TLS_CERT")},
+	{"KVFERRY_CONTACT_NETWORKS, without a key", func(s *server) string {
+		isSecured := hasAny("$KVFERRY_GOSSIP_KEY_FILE", "$KVFERRY_ACTORS_CERT", "$KVFERRY_TLS_CERT")(s) == "one"
+		return only(!isSecured, hasAny("$KVFERRY_CONTACT_NETWORKS")(s))
+	}},
 }
 
 func hasAny(variables ...string) func(*server) string {

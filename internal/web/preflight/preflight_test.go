@@ -36,7 +36,7 @@ func TestPlan(t *testing.T) {
 			}
 		}
 		var got []string
-		for _, c := range Plan([]string{"a", "b", "c"}, routes, nil, nil) {
+		for _, c := range Plan([]string{"a", "b", "c"}, routes, nil, nil, Outside{}) {
 			text := c.From + map[string]string{"fit": "+", "data": ">"}[c.Kind] + c.To
 			if !c.OK && c.Kind != "data" {
 				text = "!" + text

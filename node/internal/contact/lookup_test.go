@@ -63,7 +63,7 @@ func TestADialAfterASlowLookupFailsNoRequestThatAPairMayHave(t *testing.T) {
 		n.config.Join = func(netip.AddrPort) error { return errors.New("EOF") }
 		_ = n.Meet(byName)
 		err := n.meetAfter(2 * lookupSlow)
-		if err == nil || errors.Is(err, engine.ErrNoAnswer) || !strings.Contains(err.Error(), "same gossip key") || n.logs.Len() > 0 {
+		if err == nil || errors.Is(err, engine.ErrNoAnswer) || !strings.Contains(err.Error(), "same KVFERRY_GOSSIP_KEY_FILE") || n.logs.Len() > 0 {
 			t.Errorf("got %v and the warnings %v, want advice, but no verdict on the server and no warning", err, n.logs.All())
 		}
 	})

@@ -12,7 +12,7 @@ import (
 
 // Policy says which addresses a node may dial on a request's word.
 type Policy struct {
-	// Keyed is set if gossip is encrypted. An address then gets only the cluster's name and ciphertext, and
+	// Keyed is set if gossip is encrypted with the operator's key. An address then gets only the cluster's name and ciphertext, and
 	// cannot answer without the key.
 	Keyed bool
 
@@ -35,8 +35,14 @@ func ParseNetworks(texts []string) (all []netip.Prefix, err error) {
 	return all, nil
 }
 
-var errClosed = errors.New("this node contacts no address from a request: give all servers the same KVFERRY_GOSSIP_KEY_FILE, " +
-	"or list the servers' networks in KVFERRY_CONTACT_NETWORKS")
+// Remedy says how servers on several hosts get to meet.
+const Remedy = "give all servers the same KVFERRY_GOSSIP_KEY_FILE, or set KVFERRY_CONTACT_NETWORKS on both roles, with all servers' networks"
+
+// errClosed also reaches the users of one host, whose nodes have failed to meet by themselves.
+var errClosed = errors.New("this node contacts no address from a request: " + Remedy + ". " + OnOneHost)
+
+// OnOneHost is the remedy for servers that need no setting.
+const OnOneHost = "If they all run on this host, it is enough to restart them together, as one user with one TMPDIR"
 
 // open returns an error if the policy allows no address at all. Not even a name is looked up then.
 func (p Policy) open() error {

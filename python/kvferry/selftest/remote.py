@@ -80,7 +80,7 @@ class Mail:
 
 def meet(report: Report, role: str, own: Address, peer: Address | None, folder: Path, logs: Path) -> Mail:
     """Starts the node for messages, and waits for the other host's. Raises Failure."""
-    environment = nodes.isolated(os.environ, folder, nodes.CREDENTIALS) | {"KVFERRY_CLUSTER": "selftest-messages"}
+    environment = nodes.between_hosts(os.environ, folder) | {"KVFERRY_CLUSTER": "selftest-messages"}
     mail = Mail(role, nodes.Node(f"{role}-messages", own, str(peer or ""), environment | {"KVFERRY_PROVIDERS": "tcp"}, folder, logs))
     ports = f"ports {own.port} to {own.port + limits.SELFTEST_PORTS - 1} of {own.ip}"
     if not ipaddress.ip_address(own.ip).is_loopback and not environment.get("KVFERRY_GOSSIP_KEY_FILE"):

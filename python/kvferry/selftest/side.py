@@ -58,8 +58,8 @@ class Side:
         self._role, self._folder, self._logs, self._own = role, folder, logs, own
         self._environment = nodes.isolated(os.environ, folder)
         if own is not None:
-            inherited = *nodes.SETTINGS, *nodes.CREDENTIALS, "KVFERRY_DATA_ADDRESS"
-            self._environment = nodes.isolated(os.environ, folder, inherited) | {"KVFERRY_CLUSTER": "selftest"}
+            inherited = *nodes.SETTINGS, "KVFERRY_DATA_ADDRESS"
+            self._environment = nodes.between_hosts(os.environ, folder, inherited) | {"KVFERRY_CLUSTER": "selftest"}
         self._ranks: list[_Rank] = []
         self._benched: list[_Rank] = []  # the first rank, while it has a substitute
         self._node: nodes.Node | None = None

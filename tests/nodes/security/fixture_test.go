@@ -2,6 +2,7 @@
 package security
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -140,7 +141,7 @@ func (f *fixture) config(dir string, options ...func(*node.Config)) node.Config 
 func (f *fixture) start(c node.Config) member {
 	f.Helper()
 	core, logs := observer.New(zap.InfoLevel)
-	c.Bind, c.HTTP, c.Providers, c.Join, c.Log = "127.0.0.1:0", "127.0.0.1:0", []string{"tcp"}, nil, zap.New(core)
+	c.Bind, c.HTTP, c.Providers, c.Join, c.Log = cmp.Or(c.Bind, "127.0.0.1:0"), "127.0.0.1:0", []string{"tcp"}, nil, zap.New(core)
 	if len(f.nodes) > 0 {
 		c.Join = []string{f.nodes[0].GossipAddress()}
 		c.Links.AllEngines = true // a node without engines would otherwise open no connection
@@ -198,3 +199,8 @@ func (f *fixture) healthy() {
 	f.Helper()
 	f.check(f.move())
 }
+
+func isComplaint(e observer.LoggedEntry) bool { return e.Level >= zap.WarnLevel }
+
+// oneLine undoes the wrapping of a command's output.
+func oneLine(err error) string { return strings.Join(strings.Fields(fmt.Sprint(err)), " ") }

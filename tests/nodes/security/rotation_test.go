@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"kvferry/tests/support/extent"
+
+	"kvferry/node"
 )
 
 // rotate changes the files of one node after the other. Rooms move until the node has reloaded, and for
@@ -28,16 +30,29 @@ func (f *fixture) rotate(message string, change func(dir string)) {
 }
 
 func TestGossipKeysRotateUnderRunningRooms(t *testing.T) {
-	f := secured(t)
+	t.Run("with certificates", func(t *testing.T) { rotateKeys(t, func(*node.Config) {}) })
+	t.Run("without", func(t *testing.T) { rotateKeys(t, keyAlone) })
+}
+
+func rotateKeys(t *testing.T, option func(*node.Config)) {
+	f := secured(t, option)
 	old, next := f.read("keys/gossip.key"), f.read("other/gossip.key")
 	f.rotate("gossip keys not reloaded", func(dir string) { f.write(dir + "/gossip.key") })
 	for _, keys := range [][][]byte{{old, next}, {next, old}, {next}} {
 		f.rotate("gossip keys reloaded", func(dir string) { f.write(dir+"/gossip.key", keys...) })
+		if f.config("keys/a", option).Certificates == nil { // a new connection, as after an idle time
+			for _, key := range [][]byte{old, next} {
+				isListed := slices.ContainsFunc(keys, func(k []byte) bool { return slices.Equal(k, key) })
+				if got := f.reaches(f.proving(key, old, next), f.a); (got == "actors queries") != isListed {
+					t.Errorf("a key that is listed (%t) reaches %q", isListed, got)
+				}
+			}
+		}
 	}
 	if f.a.undecrypted()+f.b.undecrypted() > 0 {
 		t.Error("a node could not decrypt gossip during the rotation")
 	}
-	c := f.start(f.config("keys/c"))
+	c := f.start(f.config("keys/c", option))
 	f.eventually("the refusal of the old key", func() bool { return f.a.undecrypted() > 0 })
 	if len(c.Members()) != 1 || len(f.a.Members()) != 2 {
 		t.Fatal("a node joined with the old key")

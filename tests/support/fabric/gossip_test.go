@@ -175,12 +175,12 @@ func TestEngineUpdateDoesNotUndoALeave(t *testing.T) {
 	for _, wait := range []time.Duration{0, 20 * time.Millisecond, 110 * time.Millisecond, 210 * time.Millisecond, 310 * time.Millisecond} {
 		virtual.Test(t, func(t *testing.T) {
 			all := startFive(t, fabric.New(11))
-			all[4].Serve([]string{"p"})
+			all[4].Announce(cluster.Engines{Instances: []string{"p"}})
 			time.Sleep(3 * time.Second)
 			for _, g := range all {
 				g.events()
 			}
-			all[4].Serve(nil)
+			all[4].Announce(cluster.Engines{})
 			time.Sleep(wait)
 			since := time.Now()
 			if err := all[4].Leave(context.Background()); err != nil {
