@@ -18,9 +18,7 @@ const (
 	BorrowWait    = borrowWait
 )
 
-func LenderAt(name []byte) string { return openAt(name) }
-
-func GuardedAt(secret []byte) string { return guardedAt(secret) }
+func LenderAt(secret []byte) string { return addressOf(secret) }
 
 func Parse(b []byte, m proto.Message) error { return parse(b, m) }
 
