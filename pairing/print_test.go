@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"kvferry/messages"
+	"kvferry/transport/rdma"
 )
 
 // kindOf returns the trace category of a Link effect.
@@ -15,6 +16,9 @@ func kindOf(e LinkEffect) string {
 	return "link"
 }
 
+// exact prints a generation with its nonces.
+func exact(g rdma.Generation) string { return fmt.Sprintf("%d/%x.%x", g.Number, g.Low, g.High) }
+
 func printLink(peer messages.Node, e LinkEffect) string {
 	switch e := e.(type) {
 	case Transmit:
@@ -24,19 +28,19 @@ func printLink(peer messages.Node, e LinkEffect) string {
 		if e.Dial {
 			dial = "dial " + string(e.Endpoint)
 		}
-		return fmt.Sprintf("connect %s %s by %s: %s", peer, e.Generation, e.Provider, dial)
+		return fmt.Sprintf("connect %s %s by %s: %s", peer, exact(e.Generation), e.Provider, dial)
 	case FenceSession:
-		return fmt.Sprintf("fence %s %s", peer, e.Generation)
+		return fmt.Sprintf("fence %s %s", peer, exact(e.Generation))
 	case Deliver:
 		return fmt.Sprintf("deliver from %s: %s", peer, printBody(e.Body))
 	case Up:
-		return fmt.Sprintf("up %s %s by %s", peer, e.Generation, e.Provider)
+		return fmt.Sprintf("up %s %s by %s", peer, exact(e.Generation), e.Provider)
 	case Down:
-		return fmt.Sprintf("down %s %s: %s", peer, e.Generation, e.Cause.GetText())
+		return fmt.Sprintf("down %s %s: %s", peer, exact(e.Generation), e.Cause.GetText())
 	case SuspectChanged:
 		return fmt.Sprintf("suspect %s: %v", peer, e.Suspect)
 	case FencedHere:
-		return fmt.Sprintf("fenced %s %s", peer, e.Generation)
+		return fmt.Sprintf("fenced %s %s", peer, exact(e.Generation))
 	case Lost:
 		return fmt.Sprintf("lost %s: %s", peer, e.Cause.GetText())
 	case Probed:
@@ -67,7 +71,7 @@ func printEnvelope(e *messages.Envelope) string {
 	case *messages.Envelope_Hello:
 		return s + fmt.Sprintf("hello generation %d nonce %x above %d seen %d", b.Hello.GetGeneration(), b.Hello.GetNonce(), b.Hello.GetNumberAbove(), b.Hello.GetNumberSeen())
 	case *messages.Envelope_HelloAck:
-		return s + fmt.Sprintf("hello-ack %s by %s version %d", b.HelloAck.GetGeneration().Rdma(), b.HelloAck.GetProvider(), b.HelloAck.GetVersion())
+		return s + fmt.Sprintf("hello-ack %s by %s version %d", exact(b.HelloAck.GetGeneration().Rdma()), b.HelloAck.GetProvider(), b.HelloAck.GetVersion())
 	case *messages.Envelope_Ping:
 		if b.Ping.GetIdle() {
 			s += "idle-"
@@ -75,9 +79,9 @@ func printEnvelope(e *messages.Envelope) string {
 		if b.Ping.GetRenew() {
 			s += "renew-"
 		}
-		return s + fmt.Sprintf("ping %d %s seen %d", b.Ping.GetSequence(), b.Ping.GetGeneration().Rdma(), b.Ping.GetNumberSeen())
+		return s + fmt.Sprintf("ping %d %s seen %d", b.Ping.GetSequence(), exact(b.Ping.GetGeneration().Rdma()), b.Ping.GetNumberSeen())
 	case *messages.Envelope_Pong:
-		return s + fmt.Sprintf("pong %d %s", b.Pong.GetSequence(), b.Pong.GetGeneration().Rdma())
+		return s + fmt.Sprintf("pong %d %s", b.Pong.GetSequence(), exact(b.Pong.GetGeneration().Rdma()))
 	case *messages.Envelope_Bye:
 		return s + "bye: " + b.Bye.GetReason()
 	case *messages.Envelope_ByeAck:
@@ -141,7 +145,7 @@ func printDirectory(e DirectoryEffect) string {
 	case ProbeNode:
 		return fmt.Sprintf("probe %s", e.Node)
 	case FenceNode:
-		return fmt.Sprintf("fence %s %s: %s", e.Node, e.Generation, e.Reason)
+		return fmt.Sprintf("fence %s %s: %s", e.Node, exact(e.Generation), e.Reason)
 	case Ignored:
 		return fmt.Sprintf("ignored from %s: %s: got %s, want %s", e.From, e.Field, e.Got, e.Want)
 	}
