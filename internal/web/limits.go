@@ -34,6 +34,9 @@ const (
 	// skip a socket while others close.
 	ownerReads = 3
 
+	// paddedDigits is the length of a number in a search for rooms alone. A node keeps this much of a request ID.
+	paddedDigits = 128
+
 	// requestBytesMost limits the headers of a request, and also its body.
 	requestBytesMost = 16 << 10
 

@@ -49,6 +49,7 @@ type client struct {
 	transport *http.Transport
 	base      *url.URL
 	token     string
+	tokenErr  error  // why the file of tokenVariable gives no token
 	node      string // restricts queries to this node, if set
 }
 
@@ -68,6 +69,10 @@ func (o *options) newClient(address string) (*client, error) {
 	if err := o.secure(c, full == address); err != nil {
 		return nil, err
 	}
+	if o.tokenFile == "" {
+		// The variable may name the node's own file, which not every user can read. Only a change fails for that.
+		c.tokenErr = c.readToken(tokenVariable, os.Getenv(tokenVariable))
+	}
 	return c, c.readToken("--token-file", o.tokenFile)
 }
 
@@ -83,10 +88,11 @@ func (c *client) readToken(setting, file string) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", setting, err)
 	}
-	c.token = strings.TrimSpace(string(text))
-	if c.token == "" || printable.Text(c.token) != c.token {
+	token := strings.TrimSpace(string(text))
+	if token == "" || printable.Text(token) != token {
 		return fmt.Errorf("%s: %s has no token, want one line of text", setting, file)
 	}
+	c.token = token
 	return nil
 }
 
@@ -152,10 +158,8 @@ func get[T any](ctx context.Context, c *client, path string, query url.Values) (
 
 // command sends a POST request, and returns the body of a successful response.
 func (c *client) command(ctx context.Context, path string, arguments map[string]any) (io.ReadCloser, error) {
-	if c.token == "" { // queries ignore tokenVariable, because it may name the node's own file, which not every user can read
-		if err := c.readToken(tokenVariable, os.Getenv(tokenVariable)); err != nil {
-			return nil, err
-		}
+	if c.tokenErr != nil {
+		return nil, c.tokenErr
 	}
 	request, err := json.Marshal(arguments)
 	if err != nil {

@@ -58,7 +58,7 @@ func (o *options) addTo(c *cobra.Command) {
 	}
 	f := c.Flags()
 	f.StringVar(&o.address, "address", "", "`host:port` or URL of a node's HTTP API (default $"+addressVariable+",\nor else this host's node, usually "+o.host.standard+")")
-	f.StringVar(&o.tokenFile, "token-file", "", "`file` with the token that a node requires for changes\nfrom another host or user (default $"+tokenVariable+")")
+	f.StringVar(&o.tokenFile, "token-file", "", "`file` with the token that a node requires from another host or user\nfor changes, request IDs and the log (default $"+tokenVariable+")")
 	o.addTLSFlags(f)
 	f.StringVar(&o.node, "node", "", nodeUsage)
 	f.StringVarP(&o.output, "output", "o", "text", "text or json")

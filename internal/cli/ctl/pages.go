@@ -26,7 +26,7 @@ func pagesCommand(o *options) *cobra.Command {
 	limit := c.Flags().Int("limit", 10, "maximum number of holders per engine")
 	return o.shows(c, func(ctx context.Context, c *client) (view, error) {
 		pages, err := c.pages(ctx, *limit)
-		return view{json: pages, missing: pages.Missing, draw: func(s *screen) { drawPages(s, pages.Pools) }}, err
+		return view{json: pages, missing: pages.Missing, hidden: pages.Hidden, draw: func(s *screen) { drawPages(s, pages.Pools) }}, err
 	})
 }
 

@@ -21,6 +21,7 @@ type RoomDetail struct {
 	Pools   []status.Pool    `json:"pools"`             // with only these rooms as holders
 	Omitted int              `json:"omitted,omitempty"` // further rooms that match the ID
 	Missing []status.Missing `json:"missing,omitempty"`
+	Hidden  string           `json:"hidden,omitempty"` // see status.Rooms
 }
 
 func roomCommand(o *options) *cobra.Command {
@@ -42,7 +43,7 @@ The exit code is 2 if no room matches.`,
 	return o.shows(c, func(ctx context.Context, node *client) (view, error) {
 		id := c.Flags().Arg(0)
 		d, err := node.roomDetail(ctx, id)
-		return view{json: d, missing: d.Missing, notFound: len(d.Rooms) == 0, draw: func(s *screen) { d.draw(s, id) }}, err
+		return view{json: d, missing: d.Missing, hidden: d.Hidden, notFound: len(d.Rooms) == 0, draw: func(s *screen) { d.draw(s, id) }}, err
 	})
 }
 
@@ -50,7 +51,7 @@ The exit code is 2 if no room matches.`,
 // may know the request by another ID.
 func (c *client) roomDetail(ctx context.Context, id string) (RoomDetail, error) {
 	found, err := c.rooms(ctx, "all", id, detailEntries)
-	d := RoomDetail{Rooms: []status.Room{}, Pools: []status.Pool{}, Missing: found.Missing}
+	d := RoomDetail{Rooms: []status.Room{}, Pools: []status.Pool{}, Missing: found.Missing, Hidden: found.Hidden}
 	if err != nil || len(found.Rooms) == 0 {
 		return d, err
 	}

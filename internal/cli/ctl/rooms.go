@@ -40,7 +40,7 @@ is furthest behind and the bytes of all ranks.`,
 			g.Go(func() (err error) { failures, err = c.rooms(ctx, "failed", "", 1); return })
 		}
 		err := g.Wait()
-		return view{json: list, missing: list.Missing, draw: func(s *screen) {
+		return view{json: list, missing: list.Missing, hidden: list.Hidden, draw: func(s *screen) {
 			drawRooms(s, list, state, *limit)
 			drawLastFailure(s, failures.Rooms)
 		}}, err

@@ -18,6 +18,7 @@ type view struct {
 	json     any
 	draw     func(*screen)
 	missing  []status.Missing
+	hidden   string // see status.Rooms
 	notFound bool
 }
 
@@ -60,6 +61,10 @@ func (v view) drawAll(s *screen) {
 	}
 	s.gap()
 	v.draw(s)
+	if v.hidden != "" {
+		s.gap()
+		s.hang("", v.hidden)
+	}
 }
 
 func (o *options) printOnce(w io.Writer, v view) error {

@@ -196,7 +196,9 @@ func TestPageWorksByKeyboardAndKeepsTextAsText(t *testing.T) {
 	c, prefill, decode := twoNodes(t, 1)
 	c.Receive(prefill, decode, 1, request)
 	c.Abort(prefill, decode, 2, request, reason+"\u202e\x1b")
-	proxy := httptest.NewServer(http.StripPrefix("/kv", httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: decode.Node.HTTPAddress()})))
+	proxy := httptest.NewServer(http.StripPrefix("/kv", &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+		r.SetURL(&url.URL{Scheme: "http", Host: decode.Node.HTTPAddress()}) // without X-Forwarded-For, so the page shows all
+	}}))
 	t.Cleanup(proxy.Close)
 	p := open(t, proxy.URL+"/kv/")
 	for _, region := range []string{"#live", "#pages", "#ended", "#failures"} {
@@ -225,6 +227,27 @@ func TestPageWorksByKeyboardAndKeepsTextAsText(t *testing.T) {
 	p.Visit(p.base + "?again#room=999")
 	p.WaitText("#room", "No room matches")
 	p.check(`getComputedStyle($("html")).colorScheme == "dark"`)
+}
+
+func TestPageTellsAStrangerWhatIsHidden(t *testing.T) {
+	const line = "Request IDs, the details of failures, and the log are hidden. To see them"
+	c, prefill, decode := twoNodes(t, 1)
+	c.Receive(prefill, decode, 7001, "private-id")
+	c.Abort(prefill, decode, 7002, "private-id", "a private reason")
+	proxy := httptest.NewServer(httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: decode.Node.HTTPAddress()})) // declares itself
+	t.Cleanup(proxy.Close)
+	p := open(t, proxy.URL+"/")
+	p.WaitText("#notices", line, "ssh -L")
+	p.WaitText("#live", "7001", "waits for prefill to have the request")
+	p.WaitText("#pages", "7001")
+	p.WaitText("#failures", "caller", "7002", "aborted (details hidden)")
+	p.WaitText("#pairs", "Last failure", "aborted (details hidden)")
+	p.audit("hidden")
+	p.Visit(p.base + "#room=7002")
+	p.WaitText("#room", line, "kind aborted")
+	p.check(`!document.body.textContent.includes("private")`)
+	p.Visit(p.base + "#room=private-id")
+	p.WaitText("#room", "want a room number", line)
 }
 
 func TestUpdatesDoNotDisturbTheReader(t *testing.T) {

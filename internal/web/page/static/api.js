@@ -32,7 +32,7 @@ export async function loadOverview(lastCluster) {
   const rooms = async (state, limit = recentEntries(lastCluster)) => ({...await get('rooms', {state, limit}), limit});
   const answers = await Promise.all([get('cluster'), rooms('live', limits.entries), rooms('ended'), rooms('failed'), get('pages', {limit: limits.holders})]);
   const [cluster, live, ended, failed, {pools}] = answers;
-  return {cluster, live, ended, failed, pools, missing: missingOf(answers), time: Date.now()};
+  return {cluster, live, ended, failed, pools, missing: missingOf(answers), hidden: live.hidden, time: Date.now()};
 }
 
 // loadRoom finds the rooms with an ID, and then asks for each by its number, because the other side may
@@ -44,6 +44,6 @@ export async function loadRoom(id) {
   const answers = await Promise.all(matches.slice(0, limits.detailRooms).map(find));
   return {
     entries: answers.flatMap(answer => answer.rooms), pools: pages.pools,
-    omitted: matches.length - answers.length, missing: missingOf([found, pages, ...answers]),
+    omitted: matches.length - answers.length, missing: missingOf([found, pages, ...answers]), hidden: found.hidden,
   };
 }

@@ -3,7 +3,7 @@ import {limits, loadOverview, loadRoom} from './api.js';
 import {nodes, pages, pairs, summary, throughputOf} from './cluster.js';
 import {h, render} from './dom.js';
 import {map} from './map.js';
-import {badge, clock, empty, lostNotices, missingNotices} from './parts.js';
+import {badge, clock, empty, hiddenNotice, lostNotices, missingNotices} from './parts.js';
 import {roomDetail} from './room.js';
 import {endedRooms, failures, legend, liveRooms} from './rooms.js';
 
@@ -25,7 +25,7 @@ function drawState() {
   document.body.classList.toggle('still', paused || Boolean(error));
   render($('#notices'), error
     ? h('p.notice.bad', h('strong', 'The node does not answer. '), overview && `This is the state at ${clock(overview.time)}. `, `Retrying. (${error.message})`)
-    : [lostNotices(overview?.cluster.engines ?? []), missingNotices(overview?.missing ?? [])]);
+    : [lostNotices(overview?.cluster.engines ?? []), missingNotices(overview?.missing ?? []), hiddenNotice(overview?.hidden)]);
 }
 
 async function refreshOverview() {

@@ -48,6 +48,7 @@ export const empty = (title, ...hint) => h('div.empty', h('strong', title), h('p
 export const omitted = (n, what, command) => n > 0 && h('p.more', `${what} not shown: ${number(n)}. See `, h('code', command), '.');
 export const missingNotices = missing => groups(missing, m => m.why).map(same =>
   h('p.notice', h('strong', `Incomplete: no data from ${distinct(same.map(m => m.node)).join(', ')}. `), same[0].why));
+export const hiddenNotice = line => line && h('p.notice', line);
 
 export const isLost = engine => engine.state === 'lost';
 export const lostNotices = engines => groups(engines.filter(isLost), e => e.instance).map(ranks => h('p.notice.bad',

@@ -1,6 +1,6 @@
 // One room on both sides.
 import {h} from './dom.js';
-import {badge, bytes, clock, count, distinct, duration, empty, engineOf, groups, missingNotices, most, number, roomID, sum} from './parts.js';
+import {badge, bytes, clock, count, distinct, duration, empty, engineOf, groups, hiddenNotice, missingNotices, most, number, roomID, sum} from './parts.js';
 import {bar, explain, groupRooms, roles, stages, stateBadge, summary} from './rooms.js';
 
 const advice = {
@@ -14,9 +14,9 @@ const advice = {
   bug: 'An engine or KVFerry broke the protocol. Please report it, with the logs of both nodes.',
 };
 
-export function roomDetail({entries, pools, omitted, missing}) {
+export function roomDetail({entries, pools, omitted, missing, hidden}) {
   return [
-    h('div', missingNotices(missing)),
+    h('div', missingNotices(missing), hiddenNotice(hidden)),
     groupRooms(entries).map(room => oneRoom(room, pools)),
     !entries.length && empty('No room matches', 'Use the “id” in the body of the answer, or at least 8 characters of it: routers replace or drop the header X-Request-Id. ' +
       'Nodes remember only their live and most recent rooms.'),
