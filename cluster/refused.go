@@ -28,7 +28,7 @@ func resultOf(text string) joinResult {
 	switch {
 	case isAboutKeys(text):
 		return unreadable
-	case strings.Contains(text, io.EOF.Error()), strings.Contains(text, syscall.ECONNRESET.Error()):
+	case strings.Contains(text, io.EOF.Error()), strings.Contains(text, syscall.ECONNRESET.Error()), strings.Contains(text, syscall.EPIPE.Error()):
 		return hungUp
 	}
 	return notRefused
@@ -37,7 +37,7 @@ func resultOf(text string) joinResult {
 // isAboutKeys reports whether a text of memberlist says that two nodes do not share a key.
 func isAboutKeys(text string) bool {
 	text = strings.ToLower(text)
-	return strings.Contains(text, "decrypt") || strings.Contains(text, "encrypt")
+	return strings.Contains(text, "decrypt") || strings.Contains(text, "encrypted")
 }
 
 // joinFailure returns the cause of a failed join, from memberlist's error. It explains a refusal by the remedy, if there is one.

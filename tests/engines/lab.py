@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import base64
 import functools
 import re
+import secrets
 import subprocess
 import sys
 import tempfile
@@ -81,6 +83,12 @@ class Workplace:
     def environment(self) -> dict[str, str]:
         """Returns the environment variables for subprocesses."""
         raise NotImplementedError
+
+    def shared_key(self) -> dict[str, str]:
+        """Returns variables with a new key, for servers of two releases or with two temporary folders. Their nodes stay on loopback."""
+        key = self.scratch() / "gossip.key"
+        key.write_bytes(base64.b64encode(secrets.token_bytes(32)))
+        return {"KVFERRY_GOSSIP_KEY_FILE": str(key), "KVFERRY_BIND": "127.0.0.1:0"}
 
     def program(
         self, module: str, *arguments: str, path: Sequence[Path] = (), base: Mapping[str, str] | None = None, **settings: str

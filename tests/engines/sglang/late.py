@@ -30,6 +30,7 @@ Send = Callable[[Server, Mapping[str, object]], Answer]
 def served(lab: Lab) -> str:
     """Each request gets its cache: after lost packets, after a slow upload, and at a new decode server that is paused or busy."""
     deployment = strays.deployment(lab)
+    deployment = replace(deployment, environment={**deployment.environment, **lab.shared_key()})
     servers = lab.pair(deployment)
     with several([(_apart(lab, deployment), "decode") for _ in range(2)], lab.environment(), lab.scratch()) as (old, new):
         faults = _ask(lab, "a plain request", servers, servers.prefill, Server.generate)
@@ -46,8 +47,7 @@ def served(lab: Lab) -> str:
 
 def _apart(lab: Lab, deployment: Deployment) -> Deployment:
     """Returns a deployment whose nodes meet others only through requests, as on another host."""
-    own = {"TMPDIR": str(lab.scratch()), "KVFERRY_CONTACT_NETWORKS": "127.0.0.0/8"}
-    return replace(deployment, environment={**deployment.environment, **own})
+    return replace(deployment, environment={**deployment.environment, "TMPDIR": str(lab.scratch())})
 
 
 def _ask(lab: Lab, name: str, servers: Pair, late: Server, send: Send) -> list[str]:

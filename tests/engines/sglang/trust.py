@@ -97,7 +97,8 @@ def control(lab: Lab) -> str:
 
 def rollout(lab: Lab) -> str:
     """Servers without the setting, of this source and of the last release, work with each other and with servers that have it."""
-    deployment, variables = _deployment(lab, lab.environment() | TRUSTING), lab.environment()
+    variables = lab.environment() | lab.shared_key()
+    deployment = _deployment(lab, variables | TRUSTING)
     released = variables["PYTHONPATH"].replace(str(lab.site), str(rolling.install_release(lab, rolling.RELEASE)))
     others = _deployment(lab, variables), _deployment(lab, variables | {"PYTHONPATH": released})
     trusting, model = lab.pair(deployment), deployment.model

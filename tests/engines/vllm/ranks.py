@@ -59,17 +59,17 @@ def separate_folders(lab: Lab) -> str:
     """Ranks with one engine_id all serve if each has its own command and temporary folder, as in Slurm's containers."""
     lab.stop()
     rpc, *gossip = free_ports(5)
-    seed = f"127.0.0.1:{gossip[0]}"
+    seed, key = f"127.0.0.1:{gossip[0]}", lab.shared_key()
     connector = KVFERRY | {"kv_role": "kv_both", "kv_load_failure_policy": "fail"}
     ports = dict(zip(("KVFERRY_ACTOR_PORT", "KVFERRY_DATA_PORT", "KVFERRY_VERBS_PORT"), map(str, gossip[1:]), strict=True))
-    receiver = lab.tiny_role("llama", connector=connector, environment={"KVFERRY_BIND": seed, **ports})
+    receiver = lab.tiny_role("llama", connector=connector, environment=key | {"KVFERRY_BIND": seed, **ports})
     # vLLM takes --data-parallel-rank only for a model that says it has experts.
     flags = f"--data-parallel-size {RANKS} --data-parallel-address 127.0.0.1 --data-parallel-rpc-port {rpc}"
     senders = [
         lab.tiny_role(
             "llama",
             options=(*flags.split(), "--data-parallel-rank", str(rank), "--hf-overrides", '{"num_experts": 2}'),
-            environment={"TMPDIR": str(lab.scratch()), "KVFERRY_JOIN": seed},
+            environment=key | {"TMPDIR": str(lab.scratch()), "KVFERRY_JOIN": seed},
             connector=connector | {"engine_id": "prefill"},
             core=rank,
         )

@@ -127,6 +127,7 @@ def _launch(lab: Lab, hosts: Sequence[network.Host], side: str, connector: Mappi
         "PYTHONPATH": f"{common['PYTHONPATH']}:{path}", "TMPDIR": str(folder), "VLLM_HOST_IP": host.address,
         "VLLM_NIXL_SIDE_CHANNEL_HOST": host.address, "KVFERRY_BIND": f"{host.address}:{GOSSIP}",
         "KVFERRY_JOIN": f"{hosts[0].address}:{GOSSIP}" * (side == "decode"),
+        "KVFERRY_CONTACT_NETWORKS": ",".join(one.address for one in hosts),
     }  # fmt: skip
     command = host.command(sys.executable, *flags.split(), "--kv-transfer-config", json.dumps(transfer))
     return _Server(Process(side, command, common | VARIABLES | variables, folder / f"{side}.log"), host.address)

@@ -48,7 +48,7 @@ def beside_last_release(lab: Lab) -> str:
     if f"vllm=={lab.release.version}" not in NEWEST:
         raise Skip("its cases need the newest vLLM")
     site = rolling.install_release(lab, rolling.RELEASE)
-    return lab.program("engines.vllm.deployed.released", str(site), base=lab.host_environment(), **settings)
+    return lab.program("engines.vllm.deployed.released", str(site), base=lab.host_environment(), **settings, **lab.shared_key())
 
 
 def stale(lab: Lab) -> str:
