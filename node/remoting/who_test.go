@@ -80,7 +80,7 @@ func TestQueriesAreBoundedAndUseTLS(t *testing.T) {
 	}
 	r := listen(remoting.Config{Bind: "127.0.0.1:0", Answer: bulkAnswerer{}, TLS: &remoting.TLS{CAFile: dir + "/ca.pem", CertFile: dir + "/cert.pem", KeyFile: dir + "/key.pem"}})
 	plain := start(t, "127.0.0.1:0", "")
-	if _, err := r.Query(t.Context(), plain.address, []byte{1}); err == nil || !strings.Contains(err.Error(), "uses TLS and the peer does not") {
+	if _, err := r.Query(t.Context(), plain.address, []byte{1}); err == nil || !strings.Contains(err.Error(), "has certificates and the peer has none") {
 		t.Errorf("a node without TLS: got %v", err)
 	}
 	brief, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)

@@ -18,7 +18,7 @@ func TestTheEncryptedRouteRefusesPlaintext(t *testing.T) {
 		o.TLS = nil
 		return openProvider(o)
 	}
-	if err := s.connectTLS(t.Context()); err == nil || !strings.Contains(err.Error(), "the peer uses TLS") {
+	if err := s.connectTLS(t.Context()); err == nil || !strings.Contains(err.Error(), "the peer has certificates") {
 		t.Errorf("got %v, want a refusal", err)
 	}
 }
