@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -157,6 +158,38 @@ def test_an_adapter_is_read_when_the_workers_read_it(tmp_path: Path) -> None:
     write(tmp_path / "a", b"b")
     server.scheduler.use(NEW)
     assert held.content(lora(path)) != old
+
+
+def test_unchanged_adapters_are_read_once_however_few_slots_there_are(tmp_path: Path) -> None:
+    held = Server(adapters=2).scheduler.adapters
+    loras = [lora(write(tmp_path / str(number), bytes([number])), str(number), number) for number in range(4)]
+    with mock.patch.object(adapters, "of_adapter", wraps=vars(adapters)["of_adapter"]) as read:
+        contents = [held.content(one) for one in loras * 15]
+    assert (read.call_count, contents) == (4, contents[:4] * 15) and len(set(contents)) == 4
+
+
+@pytest.mark.parametrize("change", ["in place", "replaced", "another folder"])
+def test_changed_files_count_only_once_the_workers_have_dropped_the_adapter(tmp_path: Path, change: str) -> None:
+    held, path = Server(adapters=2).scheduler.adapters, write(tmp_path / "a", b"a")
+    old, file = held.content(lora(path)), Path(path, "weights.bin")
+    times, other = file.stat(), write(tmp_path / "b", b"b")
+    if change == "in place":
+        write(tmp_path / "a", b"b")
+    elif change == "replaced":
+        Path(other, file.name).replace(file)
+    os.utime(file, ns=(times.st_atime_ns, times.st_mtime_ns))  # as rsync does
+    now = lora(other if change == "another folder" else path)
+    assert held.content(now) == old, "the workers still have the old weights"
+    held.remove(now.lora_int_id)
+    assert held.content(now) != old
+
+
+def test_a_fingerprint_that_has_failed_is_taken_again(tmp_path: Path) -> None:
+    held, one = Server().scheduler.adapters, lora(write(tmp_path, b"a"))
+    with mock.patch("kvferry.plugin.checkpoint.fingerprint", side_effect=OSError("the mount is stale")):
+        failed = held.content(one)
+    held.remove(one.lora_int_id)
+    assert held.content(one) == Server().scheduler.adapters.content(one) != failed
 
 
 def test_reloads_of_an_adapter_without_files_are_counted() -> None:
