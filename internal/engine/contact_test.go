@@ -77,3 +77,24 @@ func TestAnOutageFailsNoRequestThatItsServerHasLate(t *testing.T) {
 		})
 	}
 }
+
+// A request without a contact address waits for its whole limit, and never has a room.
+func TestARequestThatExpiresWithoutItsServerNamesTheRemedy(t *testing.T) {
+	const remedy = "set a key"
+	for name, tc := range map[string]struct {
+		before, names string
+		want          bool
+	}{
+		"no pair":                {"", "from=p", true},
+		"a pair with another":    {"fits p=q;", "from=p", true},
+		"pairs that may have it": {"fits p=q; fits p=r;", "at=alias:1", false},
+	} {
+		p := &player{t: t, now: time.Unix(1000, 0)}
+		p.playAll("engine; denies")
+		p.m.config.Remedy = remedy
+		p.playAll(tc.before + "receive handle=1 room=1 pages=0:1 length=2 limit=1s " + tc.names + "; run for=2s")
+		if !strings.Contains(p.output, "tell 1: failed") || strings.Contains(p.output, remedy) != tc.want {
+			t.Errorf("%s: got\n%swant a failure, with the remedy: %t", name, p.output, tc.want)
+		}
+	}
+}
