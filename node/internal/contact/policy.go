@@ -42,7 +42,7 @@ const Remedy = "give all servers the same KVFERRY_GOSSIP_KEY_FILE, or set KVFERR
 var errClosed = errors.New("this node contacts no address from a request: " + Remedy + ". " + OnOneHost)
 
 // OnOneHost is the remedy for servers that need no setting.
-const OnOneHost = "If they all run on this host, it is enough to restart them together, as one user with one TMPDIR"
+const OnOneHost = "If they all run on this host with neither, it is enough to restart them together, as one user with one writable TMPDIR"
 
 // open returns an error if the policy allows no address at all. Not even a name is looked up then.
 func (p Policy) open() error {

@@ -108,7 +108,7 @@ func TestAStrangerCannotJoinAndIsToldTheRemedy(t *testing.T) {
 				f.expectRemedy("preflight", oneLine(f.kvferry("preflight --address "+m.HTTPAddress())))
 			}
 			if c.joiner == nil {
-				f.expectRemedy("the log", fmt.Sprint(joiner.logs.FilterLevelExact(zap.ErrorLevel).All()), "restart them together")
+				f.expectRemedy("the log", fmt.Sprint(joiner.logs.FilterLevelExact(zap.ErrorLevel).All()), "with neither", "restart them together", "writable")
 			}
 			f.expectNoBlame(seed, joiner)
 		})
