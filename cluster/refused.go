@@ -3,6 +3,7 @@ package cluster
 import (
 	"io"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"syscall"
@@ -84,7 +85,9 @@ func (r refusals) sure(now time.Time) []string {
 
 // noteJoin records the result of a join, and logs the remedy once a minute while a seed refuses this node.
 func (g *Gossip) noteJoin(address string, result joinResult) {
-	if g.config.Remedy == "" {
+	// Loopback is always admitted, and another key gets an answer. So a node that hangs up there has another cluster name.
+	at, _ := netip.ParseAddrPort(address)
+	if g.config.Remedy == "" || result == hungUp && at.Addr().IsLoopback() {
 		return
 	}
 	g.mu.Lock()

@@ -131,6 +131,23 @@ func TestPreflightFailsOnASeedThatRefusesAWorkingPair(t *testing.T) {
 	f.healthy()
 }
 
+// Each server of a host has all others as its seeds, also those of another cluster.
+func TestAnotherClusterOnTheHostFailsNoPreflight(t *testing.T) {
+	f := newFixture(t)
+	t.Setenv("TMPDIR", f.dir)
+	other := f.start(node.Config{Name: "other", Cluster: "other"})
+	f.nodes = nil
+	defer other.Close(f.ctx)
+	f.pair(node.Config{Name: "a"}, node.Config{Name: "b"})
+	for range 2 { // one closed connection never counts as a refusal
+		_ = f.kvferry("join " + other.GossipAddress() + " --address " + f.a.HTTPAddress())
+	}
+	f.check(f.kvferry("preflight --address " + f.a.HTTPAddress()))
+	if errors := f.a.logs.FilterLevelExact(zap.ErrorLevel).All(); len(errors) > 0 {
+		t.Error(errors)
+	}
+}
+
 func TestAKeyThatOthersCouldHaveWrittenIsNotUsed(t *testing.T) {
 	for name, spoil := range map[string]func(folder string) error{
 		"open to others": func(folder string) error { return os.Chmod(folder, 0o777) },
