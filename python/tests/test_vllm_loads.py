@@ -74,3 +74,11 @@ def test_routed_experts_are_refused_before_0_35(monkeypatch, experts, hooks):
     monkeypatch.setattr(versions.features, "verdict", lambda: SimpleNamespace(load=lambda name: SimpleNamespace(**hooks)))
     with pytest.raises(UnsupportedError, match="--enable-return-routed-experts") if experts and not hooks else contextlib.nullcontext():
         setup.check(config)
+
+
+@pytest.mark.parametrize("receives", [False, True])
+@pytest.mark.parametrize("experts", [False, True])
+def test_decode_warns_that_routed_experts_need_a_field(receives, experts):
+    config = SimpleNamespace(aux_output_config=SimpleNamespace(enable_return_routed_experts=experts))
+    warnings = setup.flag_warnings(config, SimpleNamespace(receives=receives, drops_steps=False))
+    assert ["routed_experts_prompt_start" in line for line in warnings] == [True] * (receives and experts)

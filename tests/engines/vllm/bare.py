@@ -109,7 +109,7 @@ class Engine:
         hasher = get_hash_fn_by_name("sha256")
         init_none_hash(hasher)
         self._hasher = get_request_block_hasher(BLOCK, hasher)
-        groups = _planned(places)
+        groups = cache_config(places)
         self.scheduler = (AsyncScheduler if ahead else Scheduler)(
             vllm_config=config, kv_cache_config=groups, structured_output_manager=StructuredOutputManager(config),
             block_size=BLOCK, hash_block_size=BLOCK,
@@ -139,6 +139,8 @@ class Engine:
         self.computed: dict[str, int] = {}
         # By request, the number of tokens that its client has received.
         self.generated: Counter[str] = Counter()
+        # By request, the names of the events in its last output. vLLM's metrics count those.
+        self.events: dict[str, list[str]] = {}
 
     def ask(self, name: str, prompt: Sequence[int], params: object = None, tokens: int = 1, priority: int = 0) -> None:
         """Adds a request with params as its `kv_transfer_params`."""
@@ -199,6 +201,7 @@ class Engine:
             for outputs in self.scheduler.update_from_output(*self._run.popleft()).values():
                 for output in outputs.outputs:
                     self.generated[output.request_id] += len(output.new_token_ids)
+                    self.events[output.request_id] = [event.type.name for event in output.events or ()]
                     if output.finish_reason is not None:
                         self.answers[output.request_id] = output.kv_transfer_params
 
@@ -262,7 +265,7 @@ def _create(kind: type, **arguments: Any) -> Any:
     return kind(**{name: value for name, value in arguments.items() if name in known})
 
 
-def _planned(places: Places) -> Any:
+def cache_config(places: Places) -> Any:
     """Returns the KVCacheConfig that vLLM's planning would give."""
     groups = caches.groups(places)
     cache = _create(KVCacheConfig, num_blocks=BLOCKS, kv_cache_tensors=[], kv_cache_groups=groups, global_kv_cache_groups=tuple(groups))

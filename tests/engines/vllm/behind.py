@@ -126,10 +126,10 @@ def smg_with_unknown_name(lab: Lab) -> str:
     return f"{run.finish()}; decode warns {sent} requests after the warm-up"
 
 
-def dynamo_with_images(lab: Lab) -> str:
-    """Qwen2.5-VL serves under Dynamo, which gives decode constant embeddings in place of an image."""
+def dynamo_with_images(lab: Lab, *flags: str) -> str:
+    """Qwen2.5-VL serves under Dynamo, which gives decode constant embeddings in place of an image. flags: of both servers."""
     model, run = routed_models.qwen(lab.scratch()), Run()
-    with _under_dynamo(lab, model, "--enable-multimodal", "--enable-mm-embeds") as (router, servers):
+    with _under_dynamo(lab, model, "--enable-multimodal", "--enable-mm-embeds", *flags) as (router, servers):
         run.send(router, (*TEXT, *IMAGES, *REPLACED))
         _lose_a_cache(run, router, servers)
     return run.finish()

@@ -1,4 +1,4 @@
-"""Counts vLLM's lookups of prefixes while prefill holds requests back, and the tokens that those requests compute later."""
+"""Counts vLLM's lookups of prefixes while requests wait, and the tokens that those requests compute later."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ def check(model: Path) -> None:
     lookups = _lookups_while_held(_without(model, features.DEFERRED))
     assert lookups, "the test does not see vLLM's lookups"
     _admitted_all_the_same(Both(model))
+    _samples_wait(Both(model, ahead=1))
 
 
 def _without(model: Path, missing: object) -> Both:
@@ -65,6 +66,21 @@ def _admitted_all_the_same(both: Both) -> None:
         both.prefill.step()
     assert (got := both.prefill.computed.get(name)) == BLOCK, f"computed tokens: got {got}, want {BLOCK}"
     both.take((prompt, both.until(both.prefill, name)))
+    both.check_free()
+
+
+def _samples_wait(both: Both) -> None:
+    """While the first sample's cache loads, the others cost no lookup. Then they have its blocks."""
+    prompt, transfer = both.prompt(3 * BLOCK + 2), {"transfer_id": secrets.token_hex()}
+    names = both.ask_samples(prompt, FROM_PREFILL | transfer, 3)
+    pool = both.decode.scheduler.kv_cache_manager.block_pool
+    with mock.patch.object(pool, "get_cached_block", wraps=pool.get_cached_block) as look_up:
+        both.decode.step()
+    assert not look_up.called, f"got {look_up.call_count} lookups while samples wait, want 0"
+    both.ask(both.prefill, prompt, TO_PREFILL | transfer)
+    for name in names:
+        both.until(both.decode, name)
+    assert (computed := [both.decode.computed[name] for name in names]) == [1, 2, 2], f"decode has computed {computed} tokens"
     both.check_free()
 
 

@@ -359,7 +359,7 @@ class Cases(Both):
         crowds.check(self._model)
 
     def held_back(self) -> None:
-        """A request that prefill holds back costs no lookup of its prefix, and has all of that prefix when its turn comes."""
+        """A request that waits for prefill's allowance or for a load costs no lookup of its prefix, and has all of it later."""
         deferred.check(self._model)
 
     def fault_tolerance(self) -> None:
@@ -375,7 +375,7 @@ class Cases(Both):
         with mock.patch("kvferry.vllm.scheduler.prefill.Fill", side_effect=Fill) as fill:
             cases.both_at_once()
         assert not fill.called, "blocks have gone ahead"
-        assert sum("--enable-fault-tolerance" in call.args[0] for call in warning.call_args_list) == 2, "each server warns once"
+        assert sum("--enable-fault-tolerance: a step" in str(call) for call in warning.call_args_list) == 2, "each server warns once"
         cases.check_free()
 
     def full_caches(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -66,10 +67,24 @@ class Withheld(Both):
         preempted = self.ask(self.decode, prompt, self._with_image(prompt), tokens=50)
         self.step_until(lambda: self.decode.generated[preempted])
         self.decode.drain()
-        self.decode.preempt()
+        with mock.patch.multiple(self.decode.scheduler, log_stats=True, collect_stats=True, create=True):  # 0.36 has the second name
+            self.decode.preempt()
         before = self.decode.generated[preempted]
         self.until(self.decode, preempted)
         assert self.decode.generated[preempted] == before, "decode went on after it had lost the cache"
+        assert "PREEMPTED" in self.decode.events[preempted], "vLLM's metric does not count the preemption"
+
+    def after_an_exception(self, owner: object, method: str) -> None:
+        """While a hook raises, a request without its media gets no token, and a text is computed."""
+        prompt = self.prompt(LENGTH)
+        self.take((prompt, params := self._with_image(prompt)))
+        with mock.patch.object(owner, method, side_effect=AttributeError), mock.patch.object(logging.getLogger("kvferry"), "exception"):
+            asked = (prompt, {"remote_media": params["remote_media"]}), (self.prompt(LENGTH), None)
+            names = [self.ask(self.decode, *each) for each in asked]
+            for name in names:
+                self.until(self.decode, name)
+        got = [self.decode.generated[name] for name in names]
+        assert got == [0, 1], f"after an exception in {method}: got {got} tokens, want none without the media and one for the text"
 
     def at_once_without_media(self) -> None:
         """A router that does not wait for prefill's answer leaves decode with placeholders alone."""
@@ -101,4 +116,7 @@ def check(model: Path) -> None:
             cases.check_free()
         cases.without_media()
         cases.at_once_without_media()
+        connector = cases.decode.own
+        for owner, method in (connector._scheduler, "_begin"), (connector._scheduler, "_match"), (connector, "_step"):
+            cases.after_an_exception(owner, method)
         cases.check_free()

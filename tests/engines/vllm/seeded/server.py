@@ -145,7 +145,7 @@ class Server:
 
     def _create(self, is_async: bool) -> Any:
         model, config = self.model, self.config
-        cache = bare._planned(model.places)
+        cache = bare.cache_config(model.places)
         config.cache_config.num_gpu_blocks = cache.num_blocks = self._chance.choice([18, 24, 40]) * len(cache.kv_cache_groups)
         cache.__class__ = _with_zeroing(type(cache), model.is_zeroed)
         vars(cache).pop("needs_kv_cache_zeroing", None)
