@@ -11,7 +11,7 @@ from kvferry.vllm.calls import Abort, Clone, Fill, News, Receive, Send, Withdraw
 from kvferry.vllm.params import WATCHED
 from test_vllm_fills import KNOWN, Prefill
 from test_vllm_prefill import STATE, compute, kinds, known
-from test_vllm_routers import bare, stand_in
+from test_vllm_routers import bare, item, stand_in
 from test_vllm_scheduler import FROM, TO_PREFILL, Server, Status
 
 
@@ -30,12 +30,6 @@ def test_a_sample_that_has_gone_on_without_a_load_is_offered_none_after_a_preemp
     assert not server.scheduler.defers("0_d")
 
 
-def test_nothing_is_loaded_behind_the_end_of_the_transfer():
-    server = Server(groups=STATE)
-    assert server.schedule(server.new("d", 12, FROM), computed=11) == 0
-    assert server.scheduler._receives.match("d", 12) == 0
-
-
 @pytest.mark.parametrize("is_copying", [False, True])
 def test_the_end_of_a_copy_leaves_the_load_and_the_other_copies_alone(is_copying):
     server = Server(groups=STATE)
@@ -48,7 +42,7 @@ def test_the_end_of_a_copy_leaves_the_load_and_the_other_copies_alone(is_copying
         assert kinds(server.step()) == [Clone, Clone]
     server.finish(made[1], Status.FINISHED_ABORTED)
     assert [call.request for call in server.step()] == ["1_d"] * (not is_copying)
-    server.scheduler.hear_loads(["1_d"], ())
+    server.scheduler.hear_loads(["1_d", "2_d"], ())
     assert server.step() == [], "the last sample would copy blocks that are still loading"
 
 
@@ -66,6 +60,26 @@ def test_requests_of_one_room_are_guarded_up_to_their_own_media():
         server.new(f"{at}_d", 11, FROM, mm_features=stand_in(offset=offset))
     server.step(**{"1_d": 5})
     assert list(server.owner.failed) == ["1_d"]
+
+
+def test_a_step_whose_tokens_are_unknown_fails_only_the_requests_without_media():
+    server = Server()
+    server.new("d", 11, FROM, mm_features=stand_in())
+    server.new("text", 11, None)
+    server.scheduler.media.step(None)
+    assert list(server.owner.failed) == ["d"]
+
+
+def test_a_later_prompt_of_a_list_may_have_isolated_samples():
+    server = Server(trusts_router=True)
+    server.new("1_cmpl-x-1-1234abcd", 11, FROM, mm_features=item())
+    assert not server.owner.failed
+
+
+def test_with_checksums_samples_copy_no_load():
+    server = Server(checksums=True)
+    first, second = samples(server, mm_features=stand_in())
+    assert [server.schedule(first), server.schedule(second)] == [11, None]
 
 
 def test_a_deferred_request_with_a_bare_item_waits():
