@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import functools
 import itertools
@@ -155,6 +156,13 @@ def short_path() -> Iterator[Path]:
     """A temporary folder that leaves room for a socket's path. pytest's own grow with the test's name and the number of runs."""
     with tempfile.TemporaryDirectory() as folder:
         yield Path(folder)
+
+
+@pytest.fixture
+def key(short_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Gives all nodes that the test starts one key, so that they meet although each has a temporary folder of its own."""
+    (short_path / "key").write_bytes(base64.b64encode(os.urandom(32)))
+    monkeypatch.setenv("KVFERRY_GOSSIP_KEY_FILE", str(short_path / "key"))
 
 
 @pytest.fixture(scope="session")

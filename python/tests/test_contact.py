@@ -59,7 +59,7 @@ def is_open(address):
 def test_the_first_request_gets_its_cache(start, port, allowed):
     """Except at the HTTP port without a key, which many open for Prometheus."""
     bootstrap = f"127.0.0.1:{_free_ports('127.0.0.1')}"
-    prefill, decode = start("prefill", allowed.get("key", ""), addresses=[bootstrap]), start("decode", **allowed)
+    prefill, decode = start("prefill", **allowed, addresses=[bootstrap]), start("decode", **allowed)
     prefill.engine.reach(listen=bootstrap)
     until(lambda: is_open(bootstrap))
     assert prefill.engine.gossip == prefill.node.address and not decode.engine.pairs
@@ -153,9 +153,9 @@ def test_two_servers_with_one_name_are_told_so(start, caplog, role, age):
     assert caplog.text.count("trying again") <= 3
 
 
-def test_the_hosts_of_a_server_join_without_settings_and_after_a_restart(start):
+def test_the_hosts_of_a_server_join_without_seeds_and_after_a_restart(start):
     bootstrap = f"127.0.0.1:{_free_ports('127.0.0.1')}"
-    first, second = (start("prefill", rank=Rank(dp=dp), size=Size(dp=2)) for dp in range(2))
+    first, second = (start("prefill", networks="127.0.0.0/8", rank=Rank(dp=dp), size=Size(dp=2)) for dp in range(2))
     first.engine.reach(join=first.engine.gossip, listen=bootstrap)
     second.engine.reach(join=first.engine.gossip)
     until(lambda: is_open(bootstrap))

@@ -99,7 +99,7 @@ def started(log: Path) -> dict[str, str]:
     return json.loads(re.findall("node started.*?({.*})", log.read_text())[0]) | {"bind": re.findall(r"runs at (\S+)", text)[0]}
 
 
-def test_ranks_with_one_engine_id_are_all_members(machine: Host) -> None:
+def test_ranks_with_one_engine_id_are_all_members(machine: Host, key: None) -> None:
     variables = {"VLLM_HOST_IP": "10.1.0.1", "KVFERRY_JOIN": "10.1.0.1:7946"}
     logs = [machine.run(VLLM.format(hosts=1, name=f"e_dp{rank}"), **variables) for rank in range(3)]
     seed = machine.run("node.for_server('10.1.0.1', 1)", KVFERRY_BIND="10.1.0.1:7946")
@@ -238,7 +238,7 @@ def test_a_name_takes_an_address_only_if_it_could_repeat(listens, settings, want
     ids=["sglang", "sglang behind a proxy", "vllm", "vllm with one variable for all hosts"],
 )
 @pytest.mark.one_in(2)
-def test_hosts_with_one_name_all_become_members(code, variables, name, machine: Host) -> None:
+def test_hosts_with_one_name_all_become_members(code, variables, name, machine: Host, key: None) -> None:
     addresses = "10.1.0.1", "10.2.0.1"
     seed = machine.run("node.for_server('10.1.0.1', 2)", KVFERRY_BIND="10.1.0.1:7946")
     logs = [machine.run(code, FOUND=address, KVFERRY_JOIN="10.1.0.1:7946", **variables) for address in addresses]

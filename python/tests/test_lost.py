@@ -104,7 +104,7 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(short_path):
+def cluster(short_path, key):
     made = Cluster(short_path)
     yield made
     made.close()

@@ -91,7 +91,7 @@ class Server:
 
 
 @pytest.fixture
-def server(short_path: Path, request: pytest.FixtureRequest) -> Iterator[Server]:
+def server(short_path: Path, key: None, request: pytest.FixtureRequest) -> Iterator[Server]:
     with contextlib.ExitStack() as stack:
         yield Server(short_path, getattr(request, "param", "prefill"), stack)
 

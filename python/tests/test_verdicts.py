@@ -88,7 +88,7 @@ class Pod:
 
 
 @pytest.fixture
-def start(short_path):
+def start(short_path, key):
     pods = []
 
     def one(name, *roles):
