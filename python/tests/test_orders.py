@@ -115,10 +115,10 @@ def test_a_wrong_sum_is_refused_alone(shared, piece, fields, why):
 @pytest.mark.parametrize(("piece", "fields", "why"), WRONG_COPIES)
 def test_a_wrong_copy_is_refused_alone(shared, piece, fields, why, scatter):
     made, rounds = shared
-    right = copy_of([whole(), whole()], False, id=7, offset=(6 << 20) - (1 << 13))
+    right = copy_of([whole(), whole()], False, id=1 << 62, offset=(6 << 20) - (1 << 13))
     refused, copied = made.run(wrong := copy_of([whole(), piece], scatter, **fields), right)
     assert list(refused.orders) == [wrong.id] and why in refused.error
-    assert (list(copied.orders), copied.error) == ([7], "") and [wrong.id] not in rounds
+    assert (list(copied.orders), copied.error) == ([right.id], "") and [wrong.id] not in rounds
 
 
 def test_a_sum_follows_the_earlier_copies_and_holds_up_later_ones_for_one_round(bench):
