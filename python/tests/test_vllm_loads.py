@@ -82,3 +82,60 @@ def test_decode_warns_that_routed_experts_need_a_field(receives, experts):
     config = SimpleNamespace(aux_output_config=SimpleNamespace(enable_return_routed_experts=experts))
     warnings = setup.flag_warnings(config, SimpleNamespace(receives=receives, drops_steps=False))
     assert ["routed_experts_prompt_start" in line for line in warnings] == [True] * (receives and experts)
+
+
+class Plain:
+    """A model that does not prune."""
+
+
+class Qwen3VL:
+    supports_multimodal_pruning = True
+
+
+class Qwen25VL:
+    supports_multimodal_pruning = True
+
+
+class Derived(Qwen25VL):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("change", "is_refused"),
+    [
+        ({}, True),
+        ({"model": Derived}, True),
+        ({"model": Qwen3VL}, False),
+        ({"model": Qwen3VL, "hooks": {}}, True),
+        ({"model": Plain, "hooks": {}}, False),
+        ({"hooks": {}}, True),
+        ({"rate": 0.0}, False),
+        ({"rate": None}, False),
+        ({"has_mrope": False}, False),
+        ({"decodes": False}, False),
+        ({"connector": "MultiConnector"}, False),  # its role need not be that of KVFerry's entry
+    ],
+)
+def test_pruning_is_refused_only_where_decode_would_keep_wrong_positions(monkeypatch, change, is_refused):
+    server = {"model": Qwen25VL, "rate": 0.5, "has_mrope": True, "decodes": True, "connector": "KVFerryConnector"}
+    server = SimpleNamespace(**server | {"hooks": {"has_unordered_loads": None}} | change)  # no hooks: before 0.36
+    config = SimpleNamespace(
+        aux_output_config=SimpleNamespace(enable_return_routed_experts=False),
+        parallel_config=SimpleNamespace(prefill_context_parallel_size=1, decode_context_parallel_size=1),
+        attention_config=SimpleNamespace(hisparse_config=None),
+        kv_transfer_config=SimpleNamespace(kv_connector=server.connector, is_kv_consumer=server.decodes),
+        model_config=SimpleNamespace(
+            is_encoder_decoder=False, uses_mrope=server.has_mrope, multimodal_config=SimpleNamespace(video_pruning_rate=server.rate)
+        ),
+    )
+    names = {
+        "KVConnectorBase_V1": SimpleNamespace(**server.hooks),
+        "Qwen2_5_VLForConditionalGeneration": Qwen25VL,
+        "get_model_cls": lambda _: server.model,
+        "supports_multimodal_pruning": lambda model: getattr(model, "supports_multimodal_pruning", False),
+    }
+    monkeypatch.setattr(setup, "usage", mock.Mock())
+    monkeypatch.setattr(versions, "installed", lambda: "0.36.0")
+    monkeypatch.setattr(versions.features, "verdict", lambda: mock.Mock(load=names.__getitem__))
+    with pytest.raises(UnsupportedError, match=r"--video-pruning-rate: got 0\.5, want 0") if is_refused else contextlib.nullcontext():
+        setup.check(config)

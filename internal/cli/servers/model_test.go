@@ -173,3 +173,17 @@ func TestAFoldersNameChangesNoVerdict(t *testing.T) {
 		}
 	}
 }
+
+func TestPruningIsJudgedByTheClassOfAConfig(t *testing.T) {
+	const folder = "Qwen2.5-VL-7B"
+	for class, want := range map[string]string{
+		"Qwen2_5_VLForConditionalGeneration": "reason: --video-pruning-rate",
+		"Qwen3VLForConditionalGeneration":    "unchecked: M-RoPE",
+	} {
+		withModels(t, map[string]string{folder + "/config.json": `{"architectures": ["` + class + `"], "text_config": ` + narrow + `}`})
+		flags := Command{Flags: pruning + "0.5"}
+		if got := summaryOf(Judge("vllm", folder, flags, flags)); !fits(got, want) {
+			t.Errorf("%s: got %s, want %s", class, got, want)
+		}
+	}
+}

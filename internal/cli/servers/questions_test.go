@@ -97,6 +97,11 @@ var openCases = []struct {
 	{"vllm", "Mistral-Large-4", "", "", "their sizes are unknown", true},
 	{"vllm", "kimi-k3.1", "", "", "whether", false},
 
+	{"vllm", "qwen3.5-122b", pruning + "0.5", pruning + "0.5", "M-RoPE", true},
+	{"vllm", "Qwen/Qwen3-VL-8B-Instruct", pruning + "0.5", pruning + "0.5", "M-RoPE", true},
+	{"vllm", "Qwen/Qwen2.5-VL-7B-Instruct", "", pruning + "$RATE", "M-RoPE", true},
+	{"vllm", "qwen3.5-122b", pruning + "0.5", pruning + "0", "M-RoPE", false},
+
 	{"sglang", "qwen3-32b", ring + withDFlash, ring + withDFlash, ringVariable, true},
 	{"sglang", "qwen3-32b", withDFlash, withDFlash, "draft", false},
 	{"sglang", "qwen3-32b", ring + withDFlash, ring + withDFlash, "equally long", false},

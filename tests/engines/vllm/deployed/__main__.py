@@ -38,7 +38,7 @@ from ...turns import in_turn
 from .. import NEWEST
 from . import architectures, canonical, cases, contexts, flags, models, oracle, presets, server, specialized
 from .case import B200, FP8, SHORT, case, draft
-from .cases import GLM, LLAMA, QWEN, V3
+from .cases import GLM, LLAMA, QWEN, V3, VL2, VL3
 from .oracle import Side
 from .server import Server
 
@@ -46,7 +46,7 @@ PATIENCE_S = 120
 # This many consecutive runs of .ci/run take every case that is no public deployment. More cases need more turns, or CI gets slower.
 TURNS = 24
 # `kvferry check` gets the configuration of these test models, because it does not know their names.
-NOT_BUILT_IN = ("Mistral-Small-4", "Muse-Spark", "Nemotron-4", "Ring-1T", "Ring-2.6")
+NOT_BUILT_IN = ("Mistral-Small-4", "Muse-Spark", "Nemotron-4", "Ring-1T", "Ring-2.6", VL2, VL3)
 _numbers = itertools.count()
 
 
@@ -218,12 +218,15 @@ OTHERS = {
 OF_NEWEST = ("canonical", "control-of-prefill-ranks")
 
 
-def judge(program: str, recipe: Recipe) -> None:
-    """Raises AssertionError unless the plug-in and `kvferry check` both give a deployment its verdict."""
+def judge(program: str, recipe: Recipe, commands: Recipe | None = None) -> None:
+    """Raises AssertionError unless the plug-in and `kvferry check` both give a deployment its verdict.
+
+    commands: what `kvferry check` gets in place of the recipe.
+    """
     refusal = verdict(recipe)
     with tempfile.TemporaryDirectory() as folder:
         config = models.write(recipe.model, Path(folder)) if recipe.model in NOT_BUILT_IN else ""
-        assert not (wrong := recipes.disagreement(program, recipe, refusal, config)), wrong
+        assert not (wrong := recipes.disagreement(program, commands or recipe, refusal, config)), wrong
 
 
 def summary(public: Sequence[Recipe], own: Sequence[Recipe]) -> str:

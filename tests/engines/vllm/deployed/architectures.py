@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from .case import AS_NIXL, B200, BY_CHANNEL, FP8, GB300, TEXT, case, draft
+from .cases import PRUNED, VL3
 from .presets import AITER, K31, MI355X
 
 # By the key of a test model in models.py, the recipes whose architecture it has. scripts/vllm-recipes.py lists all others.
@@ -58,4 +59,5 @@ CASES = (
     case("ring-2.6", "Ring-2.6", "-tp 2", "-tp 4", B200),
     case("step-3.5", "Step-3.7-Flash", "-tp 2", "-tp 4", H200),
     case("step-5-as-nixl", "Step-5-Preview", AS_NIXL, AS_NIXL, GB300),
+    case("pruning-of-qwen3-vl", VL3, PRUNED, PRUNED),
 )

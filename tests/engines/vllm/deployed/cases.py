@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from .case import B200, FP8, case, draft
+from .case import B200, FP8, TEXT, case, draft
 
 INT8 = "--kv-cache-dtype int8_per_token_head"
 NVFP4 = "--kv-cache-dtype nvfp4"
 DCP = "-tp 4 -dcp 4"
 SUMS = '--kv-transfer-config {"kv_connector":"NixlConnector","kv_role":"kv_both","enable_kv_checksum":true}'
 EXPERTS = "--enable-return-routed-experts"
+PRUNING = "--video-pruning-rate"
+PRUNED = f"{TEXT} {PRUNING} 0.5"
 
 LLAMA, QWEN, V3, GLM = "Llama-3.1-70B", "Qwen3.5-122B-A10B", "DeepSeek-R1", "GLM-5.2"
+VL2, VL3 = "Qwen2.5-VL", "Qwen3-VL"
 CASES = (
     case("fp8-across-cards", LLAMA, f"{FP8} -tp 2 --block-size 64", f"{FP8} -tp 4 --block-size 16", ("h100", "b200")),
     case("fp8-e5m2", LLAMA, "--kv-cache-dtype fp8_e5m2 -tp 2", "--kv-cache-dtype fp8_e5m2"),
@@ -53,6 +56,8 @@ CASES = (
     case("checksums-at-prefill", LLAMA, SUMS, "", refused="enable_kv_checksum"),
     case("checksums-with-state-and-ngram", QWEN, SUMS, f"{SUMS} {draft('ngram', 3)}", refused="enable_kv_checksum"),
     case("prefill-context", V3, "-pcp 2", ""),
+    case("pruning", VL2, PRUNED, PRUNED, refused=PRUNING),
+    case("pruning-at-prefill", VL2, PRUNED, TEXT),
 )  # fmt: skip
 
 V41, NEMOTRON = f"{FP8} --language-model-only", "Nemotron-3-Super-120B-A12B"
@@ -73,4 +78,5 @@ OF_DYNAMO = (
     case("ring-with-unlike-tp", "DeepSeek-V4.1", NO_REPLAY, f"{NO_REPLAY} -tp 2", B200, "layout of"),
     case("windows-with-a-default", "gpt-oss-120b", "--block-size 16", ""),
     case("routed-experts", "Qwen3-235B-A22B", "", EXPERTS, refused=EXPERTS),
+    case("pruning", VL3, PRUNED, PRUNED, refused=PRUNING),
 )

@@ -161,7 +161,7 @@ def main(program: str, names: Sequence[str]) -> None:
         print(time.strftime("%T"), recipe.id, file=sys.stderr, flush=True)
         commands = replace(recipe, prefill=f"{LAUNCHER} {recipe.prefill}", decode=f"{LAUNCHER} {recipe.decode}", unchecked=PINNED)
         try:
-            assert not (wrong := recipes.disagreement(program, commands, deployed.verdict(recipe))), wrong
+            deployed.judge(program, recipe, commands)
         except Exception as error:  # Keep running the other cases.
             traceback.print_exc(-8)
             failed.append(f"{recipe.id}: {error}")

@@ -26,6 +26,10 @@ def _windows(tokens: int, *kinds: int) -> dict[str, Any]:
     return {"sliding_window": tokens, "layer_types": types, "num_hidden_layers": len(kinds)}
 
 
+def _mrope(*sections: int) -> dict[str, Any]:
+    return {"rope_parameters": {"rope_type": "default", "rope_theta": 10000.0, "mrope_section": list(sections)}}
+
+
 def _kimi(heads: int, layers: int) -> dict[str, Any]:
     linear = {"kda_layers": list(range(1, layers)), "full_attn_layers": [layers], "num_heads": heads}
     linear |= {"head_dim": 128, "short_conv_kernel_size": 4, "use_full_rank_gate": True}  # the last selects Kimi-K3's own layer
@@ -79,6 +83,8 @@ MODELS: dict[str, tuple[str, str, dict[str, Any]]] = {
     ),
     "llama": ("LlamaForCausalLM", "llama", _heads(64, 8)),
     r"qwen3\.5": ("Qwen3_5MoeForCausalLM", "qwen3_5_moe_text", _heads(32, 2, 256) | _EXPERTS | _LINEAR | {"mtp_num_hidden_layers": 1}),
+    r"qwen2\.5-vl": ("Qwen2_5_VLForConditionalGeneration", "qwen2_5_vl", {"text_config": _heads(8, 4) | _mrope(16, 24, 24)}),
+    "qwen3-vl": ("Qwen3VLForConditionalGeneration", "qwen3_vl", {"text_config": _heads(8, 4) | _mrope(24, 20, 20)}),
     "qwen3-235": ("Qwen3MoeForCausalLM", "qwen3_moe", _heads(64, 4) | _EXPERTS),
     "qwen3": ("Qwen3ForCausalLM", "qwen3", _heads(64, 8)),
     "qwen4": (
