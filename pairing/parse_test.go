@@ -26,6 +26,9 @@ func drawDescribed(t *rapid.T) Described {
 		DP:   size("dp"), PP: size("pp"), CP: size("cp"), TP: size("tp"), Split: rapid.SampledFrom(splits).Draw(t, "split"),
 		Model: kv.Model{ID: name.Draw(t, "id"), Revision: rapid.String().Filter(func(s string) bool { return len(s) <= maxName }).Draw(t, "revision")},
 	}
+	for range rapid.IntRange(0, 2).Draw(t, "traits") {
+		d.Model.Traits = append(d.Model.Traits, kv.Trait{Group: name.Draw(t, "group"), Name: name.Draw(t, "trait"), Given: "g", Used: "u"})
+	}
 	d.Kv.Rank = kv.Rank{
 		DP: rapid.IntRange(0, d.DP-1).Draw(t, "rank dp"), PP: rapid.IntRange(0, d.PP-1).Draw(t, "rank pp"),
 		CP: rapid.IntRange(0, d.CP-1).Draw(t, "rank cp"), TP: rapid.IntRange(0, d.TP-1).Draw(t, "rank tp"),

@@ -29,6 +29,9 @@ func (r *refusal) instance(a *api.Attach) *kv.Instance {
 	for _, c := range a.GetModel().GetComponents() {
 		out.Model.Components = append(out.Model.Components, r.component(c))
 	}
+	for _, t := range a.GetModel().GetTraits() { // see pairing.FitTraits for their limits
+		out.Model.Traits = append(out.Model.Traits, kv.Trait{Group: t.GetGroup(), Name: t.GetName(), Given: t.GetGiven(), Used: t.GetUsed()})
+	}
 	for _, t := range a.GetTensors() {
 		engine.Shards = append(engine.Shards, shard(t))
 	}

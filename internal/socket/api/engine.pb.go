@@ -1982,6 +1982,7 @@ type Model struct {
 	Revision      string                 `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	Facts         []*Fact                `protobuf:"bytes,3,rep,name=facts,proto3" json:"facts,omitempty"`
 	Components    []*Component           `protobuf:"bytes,4,rep,name=components,proto3" json:"components,omitempty"`
+	Traits        []*Trait               `protobuf:"bytes,5,rep,name=traits,proto3" json:"traits,omitempty"` // only those of an instance's first rank count. They need no feature: a node may ignore them
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2044,6 +2045,82 @@ func (x *Model) GetComponents() []*Component {
 	return nil
 }
 
+func (x *Model) GetTraits() []*Trait {
+	if x != nil {
+		return x.Traits
+	}
+	return nil
+}
+
+// Trait is a setting that refuses a pair only if both sides have its group, were given unlike values, and use unlike values.
+type Trait struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Group         string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Given         string                 `protobuf:"bytes,3,opt,name=given,proto3" json:"given,omitempty"`
+	Used          string                 `protobuf:"bytes,4,opt,name=used,proto3" json:"used,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Trait) Reset() {
+	*x = Trait{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Trait) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Trait) ProtoMessage() {}
+
+func (x *Trait) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Trait.ProtoReflect.Descriptor instead.
+func (*Trait) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *Trait) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *Trait) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Trait) GetGiven() string {
+	if x != nil {
+		return x.Given
+	}
+	return ""
+}
+
+func (x *Trait) GetUsed() string {
+	if x != nil {
+		return x.Used
+	}
+	return ""
+}
+
 // Fact is a setting that must be equal on both sides because it changes the meaning of rows, such
 // as the resolved RoPE parameters, scales or an adapter.
 type Fact struct {
@@ -2056,7 +2133,7 @@ type Fact struct {
 
 func (x *Fact) Reset() {
 	*x = Fact{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2068,7 +2145,7 @@ func (x *Fact) String() string {
 func (*Fact) ProtoMessage() {}
 
 func (x *Fact) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2081,7 +2158,7 @@ func (x *Fact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fact.ProtoReflect.Descriptor instead.
 func (*Fact) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Fact) GetName() string {
@@ -2128,7 +2205,7 @@ type Component struct {
 
 func (x *Component) Reset() {
 	*x = Component{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2140,7 +2217,7 @@ func (x *Component) String() string {
 func (*Component) ProtoMessage() {}
 
 func (x *Component) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2153,7 +2230,7 @@ func (x *Component) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Component.ProtoReflect.Descriptor instead.
 func (*Component) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Component) GetName() string {
@@ -2273,7 +2350,7 @@ type Tensor struct {
 
 func (x *Tensor) Reset() {
 	*x = Tensor{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2285,7 +2362,7 @@ func (x *Tensor) String() string {
 func (*Tensor) ProtoMessage() {}
 
 func (x *Tensor) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2298,7 +2375,7 @@ func (x *Tensor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tensor.ProtoReflect.Descriptor instead.
 func (*Tensor) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Tensor) GetComponent() string {
@@ -2369,7 +2446,7 @@ type Layer struct {
 
 func (x *Layer) Reset() {
 	*x = Layer{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2381,7 +2458,7 @@ func (x *Layer) String() string {
 func (*Layer) ProtoMessage() {}
 
 func (x *Layer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2394,7 +2471,7 @@ func (x *Layer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layer.ProtoReflect.Descriptor instead.
 func (*Layer) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Layer) GetLayer() uint32 {
@@ -2438,7 +2515,7 @@ type Pages struct {
 
 func (x *Pages) Reset() {
 	*x = Pages{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2450,7 +2527,7 @@ func (x *Pages) String() string {
 func (*Pages) ProtoMessage() {}
 
 func (x *Pages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2463,7 +2540,7 @@ func (x *Pages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pages.ProtoReflect.Descriptor instead.
 func (*Pages) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Pages) GetWindow() uint64 {
@@ -2525,7 +2602,7 @@ type Open struct {
 
 func (x *Open) Reset() {
 	*x = Open{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2537,7 +2614,7 @@ func (x *Open) String() string {
 func (*Open) ProtoMessage() {}
 
 func (x *Open) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2550,7 +2627,7 @@ func (x *Open) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Open.ProtoReflect.Descriptor instead.
 func (*Open) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Open) GetHandle() uint64 {
@@ -2674,7 +2751,7 @@ type Chunk struct {
 
 func (x *Chunk) Reset() {
 	*x = Chunk{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2686,7 +2763,7 @@ func (x *Chunk) String() string {
 func (*Chunk) ProtoMessage() {}
 
 func (x *Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2699,7 +2776,7 @@ func (x *Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
 func (*Chunk) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Chunk) GetHandle() uint64 {
@@ -2782,7 +2859,7 @@ type Prefill struct {
 
 func (x *Prefill) Reset() {
 	*x = Prefill{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2794,7 +2871,7 @@ func (x *Prefill) String() string {
 func (*Prefill) ProtoMessage() {}
 
 func (x *Prefill) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2807,7 +2884,7 @@ func (x *Prefill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prefill.ProtoReflect.Descriptor instead.
 func (*Prefill) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Prefill) GetInstance() string {
@@ -2850,7 +2927,7 @@ type Reach struct {
 
 func (x *Reach) Reset() {
 	*x = Reach{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2862,7 +2939,7 @@ func (x *Reach) String() string {
 func (*Reach) ProtoMessage() {}
 
 func (x *Reach) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2875,7 +2952,7 @@ func (x *Reach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reach.ProtoReflect.Descriptor instead.
 func (*Reach) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Reach) GetJoin() string {
@@ -2923,7 +3000,7 @@ type Receive struct {
 
 func (x *Receive) Reset() {
 	*x = Receive{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2935,7 +3012,7 @@ func (x *Receive) String() string {
 func (*Receive) ProtoMessage() {}
 
 func (x *Receive) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2948,7 +3025,7 @@ func (x *Receive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receive.ProtoReflect.Descriptor instead.
 func (*Receive) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Receive) GetHandle() uint64 {
@@ -3077,7 +3154,7 @@ type Expect struct {
 
 func (x *Expect) Reset() {
 	*x = Expect{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3089,7 +3166,7 @@ func (x *Expect) String() string {
 func (*Expect) ProtoMessage() {}
 
 func (x *Expect) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3102,7 +3179,7 @@ func (x *Expect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expect.ProtoReflect.Descriptor instead.
 func (*Expect) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Expect) GetRoom() uint64 {
@@ -3137,7 +3214,7 @@ type Stepped struct {
 
 func (x *Stepped) Reset() {
 	*x = Stepped{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3149,7 +3226,7 @@ func (x *Stepped) String() string {
 func (*Stepped) ProtoMessage() {}
 
 func (x *Stepped) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3162,7 +3239,7 @@ func (x *Stepped) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stepped.ProtoReflect.Descriptor instead.
 func (*Stepped) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
 }
 
 // Starved reports whether the engine cannot admit a request for lack of pages. Only then do the starved leases
@@ -3179,7 +3256,7 @@ type Starved struct {
 
 func (x *Starved) Reset() {
 	*x = Starved{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3191,7 +3268,7 @@ func (x *Starved) String() string {
 func (*Starved) ProtoMessage() {}
 
 func (x *Starved) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3204,7 +3281,7 @@ func (x *Starved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Starved.ProtoReflect.Descriptor instead.
 func (*Starved) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Starved) GetStarved() bool {
@@ -3237,7 +3314,7 @@ type Abort struct {
 
 func (x *Abort) Reset() {
 	*x = Abort{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3249,7 +3326,7 @@ func (x *Abort) String() string {
 func (*Abort) ProtoMessage() {}
 
 func (x *Abort) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3262,7 +3339,7 @@ func (x *Abort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Abort.ProtoReflect.Descriptor instead.
 func (*Abort) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Abort) GetHandle() uint64 {
@@ -3320,7 +3397,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3332,7 +3409,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3345,7 +3422,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Attached) GetVersion() uint32 {
@@ -3407,7 +3484,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3419,7 +3496,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3432,7 +3509,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Held) GetHandle() uint64 {
@@ -3460,7 +3537,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3472,7 +3549,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3485,7 +3562,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Refused) GetReasons() []*Reason {
@@ -3514,7 +3591,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3526,7 +3603,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3539,7 +3616,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Reason) GetField() string {
@@ -3585,7 +3662,7 @@ type Pair struct {
 
 func (x *Pair) Reset() {
 	*x = Pair{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3597,7 +3674,7 @@ func (x *Pair) String() string {
 func (*Pair) ProtoMessage() {}
 
 func (x *Pair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3610,7 +3687,7 @@ func (x *Pair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pair.ProtoReflect.Descriptor instead.
 func (*Pair) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Pair) GetPrefill() string {
@@ -3661,7 +3738,7 @@ type PairReason struct {
 
 func (x *PairReason) Reset() {
 	*x = PairReason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3673,7 +3750,7 @@ func (x *PairReason) String() string {
 func (*PairReason) ProtoMessage() {}
 
 func (x *PairReason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3686,7 +3763,7 @@ func (x *PairReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PairReason.ProtoReflect.Descriptor instead.
 func (*PairReason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PairReason) GetField() string {
@@ -3736,7 +3813,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3748,7 +3825,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3761,7 +3838,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Granted) GetHandle() uint64 {
@@ -3797,7 +3874,7 @@ type Sources struct {
 
 func (x *Sources) Reset() {
 	*x = Sources{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3809,7 +3886,7 @@ func (x *Sources) String() string {
 func (*Sources) ProtoMessage() {}
 
 func (x *Sources) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3822,7 +3899,7 @@ func (x *Sources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sources.ProtoReflect.Descriptor instead.
 func (*Sources) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{40}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Sources) GetHandle() uint64 {
@@ -3853,7 +3930,7 @@ type Complete struct {
 
 func (x *Complete) Reset() {
 	*x = Complete{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3865,7 +3942,7 @@ func (x *Complete) String() string {
 func (*Complete) ProtoMessage() {}
 
 func (x *Complete) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3878,7 +3955,7 @@ func (x *Complete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Complete.ProtoReflect.Descriptor instead.
 func (*Complete) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{41}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Complete) GetHandle() uint64 {
@@ -3923,7 +4000,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3935,7 +4012,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3948,7 +4025,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{42}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Failed) GetHandle() uint64 {
@@ -3996,7 +4073,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4008,7 +4085,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4021,7 +4098,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{43}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Quiet) GetHandle() uint64 {
@@ -4042,7 +4119,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4054,7 +4131,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4067,7 +4144,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{44}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{45}
 }
 
 // Offered reports that prefill has begun a request. The engine may receive it into spare pages
@@ -4086,7 +4163,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4098,7 +4175,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4111,7 +4188,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{45}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -4162,7 +4239,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4174,7 +4251,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4187,7 +4264,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{46}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Shared) GetNode() string {
@@ -4343,14 +4420,20 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x03pci\x18\x04 \x01(\tR\x03pci\x12\x1d\n" +
 	"\n" +
 	"part_bytes\x18\x05 \x01(\x04R\tpartBytes\x12!\n" +
-	"\fpart_offsets\x18\x06 \x03(\x04R\vpartOffsets\"\xa0\x01\n" +
+	"\fpart_offsets\x18\x06 \x03(\x04R\vpartOffsets\"\xd2\x01\n" +
 	"\x05Model\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12-\n" +
 	"\x05facts\x18\x03 \x03(\v2\x17.kvferry.engine.v1.FactR\x05facts\x12<\n" +
 	"\n" +
 	"components\x18\x04 \x03(\v2\x1c.kvferry.engine.v1.ComponentR\n" +
-	"components\"0\n" +
+	"components\x120\n" +
+	"\x06traits\x18\x05 \x03(\v2\x18.kvferry.engine.v1.TraitR\x06traits\"[\n" +
+	"\x05Trait\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
+	"\x05given\x18\x03 \x01(\tR\x05given\x12\x12\n" +
+	"\x04used\x18\x04 \x01(\tR\x04used\"0\n" +
 	"\x04Fact\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\"\xeb\x02\n" +
@@ -4559,7 +4642,7 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(Role)(0),           // 0: kvferry.engine.v1.Role
 	(*ToNode)(nil),      // 1: kvferry.engine.v1.ToNode
@@ -4581,61 +4664,62 @@ var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(*Summed)(nil),      // 17: kvferry.engine.v1.Summed
 	(*Device)(nil),      // 18: kvferry.engine.v1.Device
 	(*Model)(nil),       // 19: kvferry.engine.v1.Model
-	(*Fact)(nil),        // 20: kvferry.engine.v1.Fact
-	(*Component)(nil),   // 21: kvferry.engine.v1.Component
-	(*Tensor)(nil),      // 22: kvferry.engine.v1.Tensor
-	(*Layer)(nil),       // 23: kvferry.engine.v1.Layer
-	(*Pages)(nil),       // 24: kvferry.engine.v1.Pages
-	(*Open)(nil),        // 25: kvferry.engine.v1.Open
-	(*Chunk)(nil),       // 26: kvferry.engine.v1.Chunk
-	(*Prefill)(nil),     // 27: kvferry.engine.v1.Prefill
-	(*Reach)(nil),       // 28: kvferry.engine.v1.Reach
-	(*Receive)(nil),     // 29: kvferry.engine.v1.Receive
-	(*Expect)(nil),      // 30: kvferry.engine.v1.Expect
-	(*Stepped)(nil),     // 31: kvferry.engine.v1.Stepped
-	(*Starved)(nil),     // 32: kvferry.engine.v1.Starved
-	(*Abort)(nil),       // 33: kvferry.engine.v1.Abort
-	(*Attached)(nil),    // 34: kvferry.engine.v1.Attached
-	(*Held)(nil),        // 35: kvferry.engine.v1.Held
-	(*Refused)(nil),     // 36: kvferry.engine.v1.Refused
-	(*Reason)(nil),      // 37: kvferry.engine.v1.Reason
-	(*Pair)(nil),        // 38: kvferry.engine.v1.Pair
-	(*PairReason)(nil),  // 39: kvferry.engine.v1.PairReason
-	(*Granted)(nil),     // 40: kvferry.engine.v1.Granted
-	(*Sources)(nil),     // 41: kvferry.engine.v1.Sources
-	(*Complete)(nil),    // 42: kvferry.engine.v1.Complete
-	(*Failed)(nil),      // 43: kvferry.engine.v1.Failed
-	(*Quiet)(nil),       // 44: kvferry.engine.v1.Quiet
-	(*Released)(nil),    // 45: kvferry.engine.v1.Released
-	(*Offered)(nil),     // 46: kvferry.engine.v1.Offered
-	(*Shared)(nil),      // 47: kvferry.engine.v1.Shared
+	(*Trait)(nil),       // 20: kvferry.engine.v1.Trait
+	(*Fact)(nil),        // 21: kvferry.engine.v1.Fact
+	(*Component)(nil),   // 22: kvferry.engine.v1.Component
+	(*Tensor)(nil),      // 23: kvferry.engine.v1.Tensor
+	(*Layer)(nil),       // 24: kvferry.engine.v1.Layer
+	(*Pages)(nil),       // 25: kvferry.engine.v1.Pages
+	(*Open)(nil),        // 26: kvferry.engine.v1.Open
+	(*Chunk)(nil),       // 27: kvferry.engine.v1.Chunk
+	(*Prefill)(nil),     // 28: kvferry.engine.v1.Prefill
+	(*Reach)(nil),       // 29: kvferry.engine.v1.Reach
+	(*Receive)(nil),     // 30: kvferry.engine.v1.Receive
+	(*Expect)(nil),      // 31: kvferry.engine.v1.Expect
+	(*Stepped)(nil),     // 32: kvferry.engine.v1.Stepped
+	(*Starved)(nil),     // 33: kvferry.engine.v1.Starved
+	(*Abort)(nil),       // 34: kvferry.engine.v1.Abort
+	(*Attached)(nil),    // 35: kvferry.engine.v1.Attached
+	(*Held)(nil),        // 36: kvferry.engine.v1.Held
+	(*Refused)(nil),     // 37: kvferry.engine.v1.Refused
+	(*Reason)(nil),      // 38: kvferry.engine.v1.Reason
+	(*Pair)(nil),        // 39: kvferry.engine.v1.Pair
+	(*PairReason)(nil),  // 40: kvferry.engine.v1.PairReason
+	(*Granted)(nil),     // 41: kvferry.engine.v1.Granted
+	(*Sources)(nil),     // 42: kvferry.engine.v1.Sources
+	(*Complete)(nil),    // 43: kvferry.engine.v1.Complete
+	(*Failed)(nil),      // 44: kvferry.engine.v1.Failed
+	(*Quiet)(nil),       // 45: kvferry.engine.v1.Quiet
+	(*Released)(nil),    // 46: kvferry.engine.v1.Released
+	(*Offered)(nil),     // 47: kvferry.engine.v1.Offered
+	(*Shared)(nil),      // 48: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
-	25, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
-	26, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
-	29, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
-	33, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
-	30, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
-	32, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
+	26, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
+	27, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
+	30, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
+	34, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
+	31, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
+	33, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
 	16, // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
-	28, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
+	29, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
 	6,  // 9: kvferry.engine.v1.ToNode.goodbye:type_name -> kvferry.engine.v1.Goodbye
 	7,  // 10: kvferry.engine.v1.ToNode.alive:type_name -> kvferry.engine.v1.Alive
 	12, // 11: kvferry.engine.v1.ToNode.mapped:type_name -> kvferry.engine.v1.Mapped
-	31, // 12: kvferry.engine.v1.ToNode.stepped:type_name -> kvferry.engine.v1.Stepped
-	34, // 13: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
-	36, // 14: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
-	38, // 15: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
-	40, // 16: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
-	41, // 17: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
-	42, // 18: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
-	43, // 19: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
-	44, // 20: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	47, // 21: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	46, // 22: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	32, // 12: kvferry.engine.v1.ToNode.stepped:type_name -> kvferry.engine.v1.Stepped
+	35, // 13: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
+	37, // 14: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
+	39, // 15: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
+	41, // 16: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
+	42, // 17: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
+	43, // 18: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
+	44, // 19: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
+	45, // 20: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
+	48, // 21: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	47, // 22: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
 	14, // 23: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
-	45, // 24: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
+	46, // 24: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
 	6,  // 25: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
 	15, // 26: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
 	11, // 27: kvferry.engine.v1.ToEngine.map:type_name -> kvferry.engine.v1.Map
@@ -4645,31 +4729,32 @@ var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	3,  // 31: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
 	3,  // 32: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
 	19, // 33: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	22, // 34: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	23, // 34: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
 	18, // 35: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
 	8,  // 36: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
 	9,  // 37: kvferry.engine.v1.Ring.links:type_name -> kvferry.engine.v1.GpuLinks
 	10, // 38: kvferry.engine.v1.Map.outbox:type_name -> kvferry.engine.v1.Outbox
 	10, // 39: kvferry.engine.v1.Mapped.outbox:type_name -> kvferry.engine.v1.Outbox
 	17, // 40: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
-	20, // 41: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	21, // 42: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	23, // 43: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	24, // 44: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	27, // 45: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	24, // 46: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	27, // 47: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
-	27, // 48: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	35, // 49: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	24, // 50: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	37, // 51: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	39, // 52: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	27, // 53: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	54, // [54:54] is the sub-list for method output_type
-	54, // [54:54] is the sub-list for method input_type
-	54, // [54:54] is the sub-list for extension type_name
-	54, // [54:54] is the sub-list for extension extendee
-	0,  // [0:54] is the sub-list for field type_name
+	21, // 41: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	22, // 42: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	20, // 43: kvferry.engine.v1.Model.traits:type_name -> kvferry.engine.v1.Trait
+	24, // 44: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	25, // 45: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	28, // 46: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	25, // 47: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	28, // 48: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	28, // 49: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	36, // 50: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	25, // 51: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	38, // 52: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	40, // 53: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	28, // 54: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	55, // [55:55] is the sub-list for method output_type
+	55, // [55:55] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -4711,16 +4796,16 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToEngine_Unmap)(nil),
 		(*ToEngine_Registering)(nil),
 	}
-	file_kvferry_engine_v1_engine_proto_msgTypes[24].OneofWrappers = []any{}
 	file_kvferry_engine_v1_engine_proto_msgTypes[25].OneofWrappers = []any{}
 	file_kvferry_engine_v1_engine_proto_msgTypes[26].OneofWrappers = []any{}
+	file_kvferry_engine_v1_engine_proto_msgTypes[27].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   47,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -80,6 +80,9 @@ func model(a *socket.Attachment) *api.Model {
 	for _, f := range a.Facts {
 		m.Facts = append(m.Facts, &api.Fact{Name: f.Name, Value: f.Value})
 	}
+	for _, t := range a.Layout.Model.Traits {
+		m.Traits = append(m.Traits, &api.Trait{Group: t.Group, Name: t.Name, Given: t.Given, Used: t.Used})
+	}
 	for i := range a.Layout.Model.Components {
 		c := &a.Layout.Model.Components[i]
 		out := &api.Component{

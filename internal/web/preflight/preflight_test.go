@@ -17,6 +17,7 @@ func TestPlan(t *testing.T) {
 		"a two-node instance":   {"p/m/1/a d/m/1/bc", "", "a b c p+d a>c a>b"},
 		"two models on purpose": {"p/m/1/a d/m/1/b p2/n/1/b d2/n/1/c", "", "a b c p+d p2+d2 a>b b>c"},
 		"a rollout":             {"p/m/1/a d/m/1/b p2/m/2/b d2/m/2/c", "", "a b c p+d p2+d2 a>b b>c"},
+		"main beside none":      {"p/m/main/a d/m/main/b p2/m//b d2/m//c", "", "a b c p+d !p+d2 !p2+d p2+d2 a>c a>b b>c"}, // one model, whose pairs are not ready
 		"a stray model":         {"p/m/1/a d/m/1/b d2/n/1/b", "", "a b c p+d !p+d2 a>b"},
 		"one side only":         {"p/m/1/a", "c", "a b !c !p+ a>b b>a"},
 	} {
