@@ -26,6 +26,8 @@ var hostOutbox = variable{"KVFERRY_HOST_OUTBOX", isZeroOrOne, "0 or 1"}
 
 var trustRouter = variable{"KVFERRY_TRUST_ROUTER", isZeroOrOne, "0 or 1"}
 
+var unlikeModels = variable{"KVFERRY_UNLIKE_MODELS", isZeroOrOne, "0 or 1"}
+
 func isZeroOrOne(value string) bool { return slices.Contains([]string{"", "0", "1"}, value) }
 
 func isRingSize(value string) bool {
