@@ -29,6 +29,7 @@ from . import (
     strays,
     traffic,
     trust,
+    unlike,
     updates,
 )
 from .lab import Lab
@@ -133,6 +134,8 @@ CHECKS = (
     Check("stopped", stopped),
     Check("tp-1-to-2", deployments.one_to_two),
     Check("mismatch", deployments.mismatch),
+    Check("unlike", unlike.overrides),
+    Check("unlike-more", unlike.others, only_by_name=True),
     Check("prefixes", deployments.prefixes),
     Check("tp-2-to-1", deployments.two_to_one),
     Check("padded-heads", deployments.padded_heads),

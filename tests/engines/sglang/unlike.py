@@ -1,0 +1,50 @@
+"""SGLang servers that are other models of one cache are refused, and the nearest good pairs are served."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from pathlib import Path
+
+from .. import variants
+from .deployments import ask_all
+from .lab import Lab
+from .servers import Deployment
+
+
+def overrides(lab: Lab) -> str:
+    """An override is refused. Other shards, a configuration that was saved again, and harmless overrides pair."""
+    usual = lab.usual()
+    refusal = refused(lab, _at_decode(usual, None, *_override(variants.UNLIKE)), "rms_norm_eps of the model's configuration")
+    good = _at_decode(usual, variants.saved_again(usual.model, lab.scratch()), "--context-length", "2048", *_override(variants.HARMLESS))
+    return f"{refusal}; {ask_all(lab, lab.pair(good), usual.model)}"
+
+
+def others(lab: Lab) -> str:
+    """An edited file, new rows and unlike modules of adapters are refused. The variable lets a pair through."""
+    usual = lab.usual()
+    found = [
+        refused(lab, _at_decode(usual, variants.copy(usual.model, lab.scratch(), variants.UNLIKE)), "rms_norm_eps"),
+        refused(lab, _at_decode(usual, variants.copy(usual.model, lab.scratch(), rows=[7, 8])), "the second sample of the weights"),
+    ]
+    ignored = replace(_at_decode(usual, None, *_override({"ignored": 1})), environment=dict([variants.REMEDY.split("=")]))
+    found.append(ask_all(lab, lab.pair(ignored), usual.model))
+    adapters = "--enable-lora", "--lora-backend", "torch_native", "--max-lora-rank", "8", "--lora-target-modules"
+    with_adapters = replace(usual, prefill=replace(usual.prefill, options=(*adapters, "o_proj")))
+    found.append(refused(lab, _at_decode(with_adapters, None, *adapters, "down_proj"), "--lora-target-modules"))
+    return "; ".join(found)
+
+
+def refused(lab: Lab, deployment: Deployment, setting: str) -> str:
+    """Raises unless a request fails at both servers with the setting and the remedy."""
+    for answer in lab.pair(deployment).ask(lab.prompts(seed=1, lengths=[5])[0]):
+        assert answer.tokens is None and setting in str(answer.content) and variants.REMEDY in str(answer.content), str(answer)
+    return f"{setting} is refused"
+
+
+def _at_decode(deployment: Deployment, model: Path | None, *options: str) -> Deployment:
+    return replace(deployment, decode=replace(deployment.decode, options=options), decode_model=model)
+
+
+def _override(settings: object) -> tuple[str, str]:
+    return "--json-model-override-args", json.dumps(settings)
