@@ -1,11 +1,13 @@
 """The hooks on SGLang's updates of the weights, where updates fail, come in parts or come during a pause."""
 
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from kvferry.plugin.weights import Weights
 from kvferry.sglang import guard, updates
+from test_weights import save, tensors
 
 
 class Server:
@@ -131,3 +133,46 @@ def test_a_new_version_alone_counts_as_an_update():
         failed.clear()
         updates.relabel(lambda *_: None, server.scheduler, SimpleNamespace(new_version=version))
         assert (server.key("tenant", None) != key, bool(failed)) == (is_update, is_update), version
+
+
+def started(load_format: str, folder: str) -> Server:
+    server = Server()
+    server.manager.server_args = SimpleNamespace(load_format=load_format, revision=None, download_dir=None, weight_version="default")
+    server.manager.weights = updates.at_start(server.manager.server_args, folder)
+    return server
+
+
+def load(server: Server, folder: str) -> None:
+    request = SimpleNamespace(model_path=folder, weight_version=None)
+    updates.from_disk(lambda updater, _: updates.succeeded(lambda *_: None, updater), server, request)
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> str:
+    return save(tmp_path, tensors())
+
+
+def test_dummy_weights_equal_only_dummy_weights(folder: str) -> None:
+    assert not same(started("dummy", folder), started("auto", folder))
+    assert same(started("dummy", folder), started("dummy", folder))
+    assert same(started("safetensors", folder), started("auto", folder))
+
+
+def test_a_declared_name_also_stands_for_dummy_weights(folder: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("KVFERRY_WEIGHTS", "mine")
+    assert same(started("dummy", folder), started("auto", folder))
+
+
+def test_a_dummy_server_that_has_loaded_the_files_equals_one_that_started_from_them(folder: str) -> None:
+    server = started("dummy", folder)
+    load(server, folder)
+    assert same(server, started("auto", folder))
+    assert not same(server, started("dummy", folder))
+
+
+@pytest.mark.parametrize("update", SUCCESSES | FAILURES)
+def test_an_update_that_succeeds_makes_a_dummy_server_equal_to_a_real_one(update: str, folder: str) -> None:
+    dummy, real = started("dummy", folder), started("auto", folder)
+    for server in (dummy, real):
+        (SUCCESSES | FAILURES)[update](server)
+    assert same(dummy, real) == (update in SUCCESSES)
