@@ -1,12 +1,15 @@
 """The hooks on SGLang's updates of the weights, where updates fail, come in parts or come during a pause."""
 
+import contextlib
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
+from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.plugin.weights import Weights
 from kvferry.sglang import guard, updates
+from kvferry.sglang.cache import cells
 from test_weights import save, tensors
 
 
@@ -176,3 +179,10 @@ def test_an_update_that_succeeds_makes_a_dummy_server_equal_to_a_real_one(update
     for server in (dummy, real):
         (SUCCESSES | FAILURES)[update](server)
     assert same(dummy, real) == (update in SUCCESSES)
+
+
+@pytest.mark.parametrize("width", [1, 3, 4, 16])
+def test_a_row_whose_first_token_lies_among_our_cells_is_refused(width: int) -> None:
+    buffers = SimpleNamespace(output_ids=SimpleNamespace(numpy=lambda: SimpleNamespace(shape=(8, width))))
+    with pytest.raises(UnsupportedError, match=f"got {width} cells") if width < 4 else contextlib.nullcontext():
+        cells.of(buffers)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 import secrets
 import subprocess
 import sys
@@ -97,6 +98,28 @@ class Calls:
         receiver.clear()
         assert room not in self.decode.manager.receivers
         return receiver._request
+
+    def spans_updates(self, room: int) -> None:
+        """Decode refuses a cache only if it keeps prefixes and prefill alone was updated. All requests use the same rows."""
+        prefill, decode = self.prefill.manager, self.decode.manager
+        cases = itertools.product((True, False), ([prefill], [], [decode], [prefill, decode]))
+        for at, (keeps_prefixes, updated) in enumerate(cases):
+            sender, receiver = self.both(room + 2 * at)
+            is_refused = keeps_prefixes and updated == [prefill]
+            with contextlib.ExitStack() as undo:
+                undo.enter_context(mock.patch.object(decode, "keeps_prefixes", keeps_prefixes))
+                for manager in updated:
+                    undo.enter_context(mock.patch.object(manager, "weights", manager.weights.updated()))
+                receiver.send_metadata(self.pages(), 1, [])
+                until(sender, KVPoll.WaitingForInput)
+                sender.init(3, 2)
+                self.compute(sender)
+                until(receiver, KVPoll.Failed if is_refused else KVPoll.Success)
+            assert not is_refused or "at prefill alone" in why(receiver)
+            until(sender, KVPoll.Success)
+            wait(lambda receiver=receiver: receiver.quiet, "decode does not get its pages back")
+            for side in (sender, receiver):
+                side.clear()
 
     def gets_no_caches(self, room: int) -> None:
         """After three failed requests in a row, decode warns."""
@@ -413,7 +436,7 @@ def main(path: str, names: Sequence[str]) -> None:
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
         calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.monokernel, calls.more_than_tokens,
-        calls.cause_comes_late, calls.not_recomputed, calls.gets_no_caches, calls.ib_devices,
+        calls.cause_comes_late, calls.not_recomputed, calls.gets_no_caches, calls.spans_updates, calls.ib_devices,
         timeouts.as_in_recipes, timeouts.bootstrap, timeouts.waiting, timeouts.aborted_at_decode,
         endings.aborts, endings.refusals, endings.retries, endings.unqueued, endings.batches, endings.greetings,
         endings.routes, endings.rust_server, statuses.lacking_rank, statuses.unlike_prompts, crowds.crowd_moves, crowds.crowd_leaves,

@@ -155,6 +155,7 @@ CHECKS = (
     Check("dp-attention", beside.dp_attention),
     Check("retract-ranks", pauses.same_rank),
     Check("rust-server", rust.served, only_by_name=True),
+    Check("trained", updates.trained, only_by_name=True),
     Check("corrupt", corrupt.handled),
     Check("staging", staging),
     Check("selftest-engine", lambda lab: selftest.on_cpu(lab, "sglang")),

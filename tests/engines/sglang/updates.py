@@ -5,16 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from dataclasses import replace
 from http import HTTPStatus
 from pathlib import Path
 
 from ..lab import request_ids, wrong
+from ..requests import Answer
 from . import router
+from .deployments import CACHING
 from .lab import Lab
-from .servers import Pair, Server
+from .servers import Pair, Server, several
 from .traffic import check_free, wait, wait_for_room
 
 BACK_TO_THE_START = {"weight_version": "default"}
+DUMMY = "--load-format", "dummy"
 # The lengths of queued prompts. Each fills a page, and so leaves a prefix.
 QUEUE = 17, 20, 24, 33
 # So many long prompts are more than decode's cache holds.
@@ -44,6 +48,48 @@ def from_disk(lab: Lab) -> str:
     _expect_answer(lab, servers, old, prompt)
     check_free(servers)
     return f"the caches of {len(QUEUE)} queued requests arrived after an update in place, and each refusal names the weights"
+
+
+def trained(lab: Lab) -> str:
+    """A pair starts with dummy weights, as under a trainer, beside a real prefill server. Decode has a prefix cache."""
+    usual, old, new = lab.usual(), lab.usual().model, lab.tuned()
+    dummy = replace(usual, prefill=replace(usual.prefill, options=DUMMY), decode=replace(usual.decode, options=(*DUMMY, CACHING)))
+    first, alone, both = lab.prompts(seed=10, lengths=[70, 70, 70])
+    lab.stop()
+    with several([(dummy, "prefill"), (usual, "prefill"), (dummy, "decode")], lab.environment(), lab.scratch()) as running:
+        trainee, real = (Pair(prefill, running[2], usual) for prefill in running[:2])
+        answer = trainee.ask(first)[1]
+        assert answer.status == HTTPStatus.OK, f"two servers with dummy weights: {answer}"
+        _expect_refusal(real, first)
+        load(real.decode, old, load_format="auto", flush_cache=False)
+        _expect_answer(lab, real, old, first)
+        _expect_refusal(trainee, first)
+        load(trainee.prefill, old, load_format="auto", flush_cache=False)
+
+        answer = _spanning(trainee, alone, [trainee.prefill], new)
+        _expect_answer(lab, real, old, [*alone, alone[0]])  # its prefix is that of the request before
+        assert answer.status == HTTPStatus.INTERNAL_SERVER_ERROR and "at prefill alone" in str(answer.content), str(answer)
+        errors = wrong(lab.oracle(new), [both], [_spanning(real, both, [real.prefill, real.decode], new)])
+        assert not errors, errors[0]
+        for servers in (trainee, real):
+            check_free(servers)
+    return "dummy weights pair only with their like, and decode keeps no prefix from an update of prefill alone"
+
+
+def _spanning(servers: Pair, prompt: list[int], updated: Sequence[Server], model: Path) -> Answer:
+    """Queues a request at both servers, and updates some in place before prefill computes it. Returns decode's answer."""
+    body = servers.body(prompt)
+    with ThreadPoolExecutor(2) as threads:
+        threads.submit(servers.prefill.generate, body)
+        wait_for_room(servers.prefill, body)
+        call(servers.prefill, "pause_generation", mode="in_place")
+        answer = threads.submit(servers.decode.generate, body)
+        wait_for_room(servers.decode, body)
+        with _paused([servers.decode], "in_place"):
+            for server in updated:
+                load(server, model, load_format="auto", flush_cache=False)
+        call(servers.prefill, "continue_generation")
+        return answer.result()
 
 
 @contextmanager
