@@ -31,6 +31,7 @@ KINDS: dict[str, tuple[str, dict[str, Any]]] = {
         "gemma3_text",
         {"tie_word_embeddings": True, "sliding_window": 32, "layer_types": ["sliding_attention", "full_attention"]},
     ),
+    "experts": ("mixtral", {"num_local_experts": 8, "num_experts_per_tok": 2, "intermediate_size": 64, "sliding_window": 32}),
     "unlike-blocks": (
         "gemma4_text",
         {

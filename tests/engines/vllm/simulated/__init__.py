@@ -16,7 +16,7 @@ from ...table import Check, also_by, by
 from .. import GPU_OF_DYNAMO, NEWEST, corrupt, forms, reliances, strays, updates
 from ..checks import SEEDED
 from ..deployed import script
-from . import answers, checksums, early, faults, features, formats, mutants, selftest
+from . import answers, checksums, early, experts, faults, features, formats, mutants, selftest
 from .lab import Lab
 
 __all__ = ["CHECKS", "Lab"]
@@ -139,6 +139,7 @@ CHECKS = (
     *(Check(f"checksums-{kind}", partial(checksums.verified, kind=kind)) for kind in ("windows", "state")),
     Check("corrupt", partial(corrupt.handled, kind="llama", policy="fail")),
     *(Check(f"corrupt-state-{policy}", partial(corrupt.handled, kind="state", policy=policy)) for policy in ("recompute", "fail")),
+    Check("experts", experts.joined, only_by_name=True),
     *forms.ON_ANY_DEVICE,
     Check("features", features.plain),
     Check("features-refused", features.refused),

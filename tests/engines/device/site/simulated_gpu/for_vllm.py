@@ -9,6 +9,8 @@ from types import ModuleType
 HOOKS = {
     "vllm.platforms": "for_vllm.install",
     "vllm.model_executor.layers.vocab_parallel_embedding": "vllm_embedding.install",
+    "vllm.model_executor.layers.fused_moe.router.fused_topk_router": "vllm_experts.routing",
+    "vllm.model_executor.layers.fused_moe.unquantized_fused_moe_method": "vllm_experts.computing",
     "vllm.v1.attention.backends.flash_attn": "vllm_attention.flash_attention",
     "vllm.v1.attention.backends.mla.triton_mla": "vllm_latents.install",
     "vllm.v1.worker.gpu.ubatch_utils": "for_vllm.without_cublas",
