@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from types import SimpleNamespace
 from typing import Any
 
@@ -20,6 +21,27 @@ def multi(*inner: str | dict[str, Any]) -> dict[str, Any]:
     return {"kv_connector": "MultiConnector", "kv_connector_extra_config": {"connectors": connectors}}
 
 
+class LMCacheMPConnector: ...
+
+
+class Renamed(LMCacheMPConnector): ...
+
+
+class RenamedAgain(Renamed): ...
+
+
+class Unrelated: ...
+
+
+def own(kind: type) -> dict[str, Any]:
+    return {"kv_connector": kind.__name__, "kv_connector_module_path": __name__}
+
+
+def class_of(transfer: Any) -> type:
+    """Loads only the connectors of this module. For the others it raises."""
+    return getattr(sys.modules[transfer.kv_connector_module_path], transfer.kv_connector)
+
+
 @pytest.mark.parametrize(
     ("outer", "want"),
     [
@@ -28,6 +50,9 @@ def multi(*inner: str | dict[str, Any]) -> dict[str, Any]:
         (multi("KVFerryConnector", multi("OffloadingConnector", LMCACHE)), LMCACHE),
         (multi("KVFerryConnector", "LMCacheMPConnectorUpstream"), "LMCacheMPConnectorUpstream"),
         (multi("KVFerryConnector", "LMCacheConnectorV1", "MooncakeStoreConnector"), ""),
+        (multi("KVFerryConnector", own(Renamed)), LMCACHE),
+        (multi("KVFerryConnector", multi(own(Unrelated), own(RenamedAgain))), LMCACHE),
+        (multi("KVFerryConnector", own(Unrelated)), ""),
         ({"kv_connector_extra_config": {}}, ""),
     ],
 )
@@ -35,8 +60,8 @@ def multi(*inner: str | dict[str, Any]) -> dict[str, Any]:
 @pytest.mark.parametrize("receives", [True, False])
 def test_decode_warns_if_a_store_overrides_its_policy(outer: dict[str, Any], want: str, policy: str, receives: bool) -> None:
     transfer = SimpleNamespace(**outer, kv_load_failure_policy=policy)
-    assert stores.keeping_old_blocks(transfer) == want
-    assert len(stores.warnings(transfer, receives)) == (bool(want) and receives and policy == "recompute")
+    assert stores.keeping_old_blocks(transfer, class_of) == want
+    assert len(stores.warnings(transfer, want, receives)) == (bool(want) and receives and policy == "recompute")
 
 
 def loading(store: str) -> Server:

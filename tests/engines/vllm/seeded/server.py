@@ -136,7 +136,7 @@ class Server:
         config.cache_config.enable_prefix_caching = self.model.has_state or chance.random() < 0.75
         connector = {"kv_connector": "KVFerryConnector", "kv_connector_module_path": "kvferry.vllm", "kv_role": role}
         if is_nested:
-            kind = store.LMCacheMPConnector if self.has_lmcache else store.Store
+            kind = store.Renamed if self.has_lmcache else store.Store
             other = {"kv_connector": kind.__name__, "kv_connector_module_path": store.__name__, "kv_role": "kv_both"}
             connector = {"kv_connector": "MultiConnector", "kv_role": role, "kv_connector_extra_config": {"connectors": [connector, other]}}
         policy = "recompute" if self.recomputes else "fail"

@@ -102,3 +102,7 @@ class LMCacheMPConnector(Store):
 
     def request_finished_all_groups(self, request: Any, block_ids: Any) -> tuple[bool, None]:
         return True, None
+
+
+class Renamed(LMCacheMPConnector):
+    """Shows only by its base class that it has those habits."""
