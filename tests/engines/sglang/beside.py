@@ -12,9 +12,8 @@ from typing import TYPE_CHECKING
 
 from .. import device, tiny
 from ..lab import wrong
-from .deployments import CACHING
 from .lab import Lab
-from .servers import Deployment, Pair, Role
+from .servers import CACHING, Deployment, Pair, Role
 from .traffic import abort, check_arrived, check_free
 
 if TYPE_CHECKING:

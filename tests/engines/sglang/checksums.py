@@ -15,8 +15,7 @@ from ..device.mutants import mutated
 from ..lab import wrong
 from ..requests import Answer
 from . import eagle, flips, traffic
-from .deployments import CACHING
-from .servers import Deployment, Pair, Role, gpu_environment
+from .servers import CACHING, Deployment, Pair, Role, gpu_environment
 
 if TYPE_CHECKING:
     from .simulated import Lab

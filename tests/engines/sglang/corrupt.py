@@ -7,9 +7,8 @@ from http import HTTPStatus
 
 from .. import damage
 from ..lab import wrong
-from .deployments import CACHING
 from .lab import Lab
-from .servers import STAGED
+from .servers import CACHING, STAGED
 from .traffic import check_free
 
 # Enough to change the answer, if decode used the cache.

@@ -10,10 +10,8 @@ from ..lab import wrong
 from ..models import FIFTEEN_LAYERS, FOUR_LAYERS, ONE_HEAD, THREE_LAYERS, prompts
 from . import pauses, refusals
 from .lab import Lab
-from .servers import Deployment, Pair, Role
+from .servers import CACHING, Deployment, Pair, Role
 
-# Decode's prefix cache is off by default.
-CACHING = "--disaggregation-decode-enable-radix-cache"
 # Nodes exchange their engines' descriptions within a second of starting.
 NOTIFIED_S = 30
 # The reasons expected for a decode server with 3 of 4 layers and a different dtype.

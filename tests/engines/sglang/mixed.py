@@ -15,9 +15,8 @@ from .. import mixed, vision
 from ..requests import Answer
 from . import media, strays
 from .beside import CHUNKS
-from .deployments import CACHING
 from .lab import Lab
-from .servers import Deployment
+from .servers import CACHING, Deployment
 from .traffic import check_arrived, check_free
 
 TOKENS, LONGEST_AT_PREFILL = 48, 400

@@ -42,6 +42,8 @@ ON_THE_SIMULATED_GPU = (
     " --cuda-graph-backend-prefill disabled --cuda-graph-bs-decode 1 2 4 --disable-custom-all-reduce"
     " --max-total-tokens 4096 --max-running-requests 4 --context-length 512 --mem-fraction-static 0.5"
 )
+# Decode's prefix cache is off by default.
+CACHING = "--disaggregation-decode-enable-radix-cache"
 # SGLang 1.0 updates weights only for a client that has a key.
 ADMIN = {"Authorization": "Bearer test"}
 

@@ -18,10 +18,9 @@ from .. import rolling, vision
 from ..device.mutants import Mutant, mutated
 from ..requests import Answer
 from . import media, pauses
-from .deployments import CACHING
 from .forms import FLAT, WIDE, Form, Picture
 from .lab import Lab
-from .servers import Deployment, Pair, Role, gpu_environment, several
+from .servers import CACHING, Deployment, Pair, Role, gpu_environment, several
 from .traffic import check_arrived, check_free
 
 NAME = "KVFERRY_TRUST_ROUTER"

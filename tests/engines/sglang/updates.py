@@ -12,9 +12,8 @@ from pathlib import Path
 from ..lab import request_ids, wrong
 from ..requests import Answer
 from . import router
-from .deployments import CACHING
 from .lab import Lab
-from .servers import Pair, Server, several
+from .servers import CACHING, Pair, Server, several
 from .traffic import check_free, wait, wait_for_room
 
 BACK_TO_THE_START = {"weight_version": "default"}
