@@ -9,6 +9,8 @@ from pathlib import Path
 
 from safetensors.numpy import load_file, save_file
 
+from .routed import Request, Router
+
 # Another model has this setting.
 UNLIKE = {"rms_norm_eps": 0.5}
 # These change no cache of a Llama.
@@ -34,3 +36,10 @@ def copy(model: Path, above: Path, settings: Mapping[str, object] | None = None,
 def saved_again(model: Path, above: Path) -> Path:
     """Writes the same model, with other shards and other words in its configuration."""
     return copy(model, above, {"mlp_bias": None, "attention_bias": None, "transformers_version": "4.40.0", "use_cache": False}, shards=3)
+
+
+def refused_behind(router: Router) -> str:
+    """Raises unless a request moves no cache to a decode server that has UNLIKE, and that server's log says why."""
+    answer, log = router.ask(Request("plain")), router.decode_log()
+    assert not router.caches() and "rms_norm_eps of the model's configuration differs" in log and REMEDY in log, f"got {answer}"
+    return f"{router.name}: no cache moves, decode names the override, and the status is {answer.status}"

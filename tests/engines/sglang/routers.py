@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -12,7 +13,7 @@ from unittest import mock
 import torch
 from PIL import Image
 
-from .. import gateways, pods, routed_models
+from .. import gateways, pods, routed_models, variants
 from ..models import ANSWER_TOKENS
 from ..requests import ANSWER_S
 from ..routed import IMAGES, TEXT, Refused, Result, Router, Run, Served
@@ -89,17 +90,27 @@ def images_by_grpc(lab: Lab) -> str:
 
 def dynamo(lab: Lab) -> str:
     """Dynamo's frontend and workers, with the release of SGLang that Dynamo pins."""
-    model, run = _model(lab), Run()
-    role = Role(page_tokens=1, options=_FLAGS, module="kvferry.dynamo.sglang")
+    run = Run()
+    with _under_dynamo(lab) as router:
+        run.send(router)
+    return run.finish()
+
+
+def dynamo_with_another_model(lab: Lab) -> str:
+    """Under Dynamo too, no cache moves to a decode server with an override."""
+    with _under_dynamo(lab, "--json-model-override-args", json.dumps(variants.UNLIKE)) as router:
+        return variants.refused_behind(router)
+
+
+@contextlib.contextmanager
+def _under_dynamo(lab: Lab, *at_decode: str) -> Iterator[Router]:
+    model, role = _model(lab), Role(page_tokens=1, options=_FLAGS, module="kvferry.dynamo.sglang")
     variables = pods.with_dynamo(lab.patched(lab.environment()), lab, VERSIONS["0.5.21"]) | gateways.DYNAMO_ON_LOOPBACK
     with (
-        _launched(lab, model, role, variables) as servers,
+        _launched(lab, model, role, variables, *at_decode) as servers,
         gateways.dynamo(lab, variables, [servers.prefill.process, servers.decode.process]) as url,
     ):
-        run.send(
-            Router("Dynamo", url, model, servers.decode.process.log.read_text, _BY_DYNAMO, nested={"cache_salt": "nvext"}, echoes=False)
-        )
-    return run.finish()
+        yield Router("Dynamo", url, model, servers.decode.process.log.read_text, _BY_DYNAMO, nested={"cache_salt": "nvext"}, echoes=False)
 
 
 def _model(lab: Lab) -> Model:
@@ -125,10 +136,11 @@ def _behind_grpc(lab: Lab, model: Model, settings: Mapping[str, str], *flags: st
 
 
 @contextlib.contextmanager
-def _launched(lab: Lab, model: Model, role: Role, variables: Mapping[str, str]) -> Iterator[Pair]:
+def _launched(lab: Lab, model: Model, role: Role, variables: Mapping[str, str], *at_decode: str) -> Iterator[Pair]:
     """Runs a pair that does not serve HTTP, and so may not be ready yet."""
     lab.stop()
-    deployment, logs = Deployment(model.folder, role, role, environment={"SGLANG_HOST_IP": "127.0.0.1"}), lab.scratch()
+    decode = replace(role, options=(*role.options, *at_decode))
+    deployment, logs = Deployment(model.folder, role, decode, environment={"SGLANG_HOST_IP": "127.0.0.1"}), lab.scratch()
     with contextlib.ExitStack() as stack:
         started = {}
         for name in deployment.servers():

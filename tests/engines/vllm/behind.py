@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from http import HTTPStatus
 
-from .. import gateways, pods, routed_models
+from .. import gateways, pods, routed_models, variants
 from ..processes import free_ports
 from ..routed import IMAGES, LARGEST, SAMPLES, TEXT, Picture, Refused, Request, Result, Router, Run, Served, with_images
 from ..routed_models import Model
@@ -143,6 +143,13 @@ def dynamo_with_windows(lab: Lab) -> str:
     return run.finish()
 
 
+def dynamo_with_another_model(lab: Lab) -> str:
+    """Under Dynamo too, no cache moves to a decode server with an override."""
+    model = routed_models.for_text("llama", lab.scratch())
+    with _under_dynamo(lab, model, at_decode=("--hf-overrides", json.dumps(variants.UNLIKE))) as (router, _):
+        return variants.refused_behind(router)
+
+
 def _lose_a_cache(run: Run, router: Router, servers: Pair) -> None:
     """A request fails if the cache of its image is lost, because decode lacks the image. The same request is right afterwards."""
     request, node = with_images("image whose cache is lost", Picture()), servers.prefill.node()
@@ -174,10 +181,11 @@ def _behind_smg(lab: Lab, model: Model, connector: Mapping[str, object], setting
 
 
 @contextlib.contextmanager
-def _under_dynamo(lab: Lab, model: Model, *flags: str) -> Iterator[tuple[Router, Pair]]:
+def _under_dynamo(lab: Lab, model: Model, *flags: str, at_decode: Sequence[str] = ()) -> Iterator[tuple[Router, Pair]]:
     """Runs Dynamo's workers, with the vLLM that it pins, and its frontend."""
     variables = pods.with_dynamo(lab.environment() | gateways.DYNAMO_ON_LOOPBACK, lab, OF_DYNAMO)
     commands = {side: ["dynamo.vllm", "--model", str(model.folder), "--disaggregation-mode", side, *flags] for side in ROLES}
+    commands["decode"] += at_decode
     with (
         _servers(lab, model, AS_NIXL | {"kv_role": "kv_both"}, variables, commands) as servers,
         gateways.dynamo(lab, variables, [servers.prefill.process, servers.decode.process]) as url,

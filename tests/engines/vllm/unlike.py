@@ -20,7 +20,7 @@ def overrides(lab: Lab) -> str:
     """An override is refused. Other shards, a configuration that was saved again, and harmless overrides pair."""
     model, prefill = lab.tiny("llama"), lab.tiny_role("llama")
     refusal = _refused(lab, prefill, _decode(lab, None, *_override(variants.UNLIKE)), "rms_norm_eps of the model's configuration")
-    good = _decode(lab, variants.saved_again(model.folder, lab.scratch()), "--max-model-len", "512", *_override(variants.HARMLESS))
+    good = _decode(lab, variants.saved_again(model.folder, lab.scratch()), "--max-model-len", "192", *_override(variants.HARMLESS))
     check_moved(model, lab.pair(prefill, good), asked := fresh())
     return f"{refusal}; {len(asked)} caches of the same model arrive"
 

@@ -13,7 +13,7 @@ from ...device import checks as device
 from ...device import direct, mnnvl
 from ...report import Skip
 from ...table import Check, also_by, by
-from .. import GPU_OF_DYNAMO, NEWEST, corrupt, forms, reliances, strays, updates
+from .. import GPU_OF_DYNAMO, NEWEST, corrupt, forms, reliances, strays, unlike, updates
 from ..checks import SEEDED
 from ..deployed import script
 from . import answers, checksums, early, experts, faults, features, formats, mutants, selftest
@@ -139,6 +139,7 @@ CHECKS = (
     *(Check(f"checksums-{kind}", partial(checksums.verified, kind=kind)) for kind in ("windows", "state")),
     Check("corrupt", partial(corrupt.handled, kind="llama", policy="fail")),
     *(Check(f"corrupt-state-{policy}", partial(corrupt.handled, kind="state", policy=policy)) for policy in ("recompute", "fail")),
+    Check("unlike", unlike.overrides),
     Check("experts", experts.joined, only_by_name=True),
     *forms.ON_ANY_DEVICE,
     Check("features", features.plain),
