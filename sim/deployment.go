@@ -71,6 +71,7 @@ type deployment struct {
 	replicas          []replica // of the decode instances that are compatible with prefill
 	naming            bool      // servers allocate pages and name them in calls; otherwise engines are pooled
 	hashes, state     bool      // requests carry hashes; the model has state
+	requiresHashes    bool      // see engine.Naming.Hashes
 	layouts           map[layoutKey]*kv.Instance
 
 	prefillGroups, decodeGroups grouping
@@ -146,7 +147,7 @@ func (d *deployment) model() kv.Model {
 	}
 	if d.naming {
 		m.Components = append(m.Components, kv.Component{Name: "near", Kind: kv.Paged, Layers: []int{0, 1}, Heads: 2, HeadBytes: 1, Window: 5, Chunked: d.chunked, DType: kv.UINT8})
-		m.Facts = engine.Facts(nil, valueBytes, d.hashes)
+		m.Facts = engine.Facts(nil, valueBytes, d.requiresHashes)
 	}
 	return m
 }

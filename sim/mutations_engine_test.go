@@ -139,7 +139,7 @@ var engineMutations = []mutation{
 	},
 	{
 		name: "vote-hash-ignored", rule: "outcome: the decider does not compare the ranks' hashes",
-		edits: []edit{{"transfer/receiver_decide.go", "case string(vote.GetHash()) != c.Hash:", "case false:"}},
+		edits: []edit{{"transfer/receiver_decide.go", "case voted != own:", "case false:"}},
 	},
 	{
 		name: "vote-prefill-ignored", rule: "outcome: the decider does not compare which prefill the ranks name",

@@ -80,6 +80,10 @@ var namingMutations = []mutation{
 		edits: []edit{{"transfer/sender_own.go", "case hash != own:", "case hash != own && s.unpinned:"}},
 	},
 	{
+		name: "optional-hash-dropped", rule: "opening: an engine that requires no hash drops the one that it gets",
+		edits: []edit{{"internal/engine/naming.go", `q.prompt.OptionalHash = "", q.prompt.Hash`, `q.prompt.OptionalHash = "", ""`}},
+	},
+	{
 		name: "early-grant-not-compared", rule: "opening: a writer does not compare its prompt with a grant that came first",
 		edits: []edit{{"transfer/sender_open.go", "\ts.comparePrompts()\n", ""}},
 	},

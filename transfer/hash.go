@@ -18,20 +18,24 @@ const (
 
 var hashParts = [...]string{"tokens", weightsPart: "weights", adaptersPart: "adapters", "cache salts", "media"}
 
-// hashes are a Prompt's Hash and PortableHash.
-type hashes struct{ plain, portable string }
+// hashes are a Prompt's Hash, PortableHash and OptionalHash.
+type hashes struct{ plain, portable, optional string }
 
 func readHashes(m interface {
 	GetHash() []byte
 	GetPortableHash() []byte
+	GetOptionalHash() []byte
 }) hashes {
-	return hashes{string(m.GetHash()), string(m.GetPortableHash())}
+	return hashes{string(m.GetHash()), string(m.GetPortableHash()), string(m.GetOptionalHash())}
 }
 
 // compared returns the hashes of two sides that must be equal.
 func compared(a, b hashes) (string, string) {
-	if a.portable != "" && b.portable != "" {
+	switch {
+	case a.portable != "" && b.portable != "":
 		return a.portable, b.portable
+	case a.optional != "" && b.optional != "":
+		return a.optional, b.optional
 	}
 	return a.plain, b.plain
 }

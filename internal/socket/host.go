@@ -67,7 +67,7 @@ type Attachment struct {
 	Facts      []Fact             // sorted by name
 	Addresses  []string
 	ValueBytes int  // size of each room's inline value
-	Hashes     bool // rooms carry a hash of their prompt
+	Hashes     bool // rooms must carry a hash of their prompt
 	Offers     bool // decode is notified when prefill begins a request
 	Goodbye    bool // the engine announces a planned end
 	BothRoles  bool // an attachment of the other role that sets this too may have the same memory

@@ -749,7 +749,7 @@ type Attach struct {
 	// matching Prefill.address against these names. The names of a decode instance are not used.
 	Addresses  []string `protobuf:"bytes,11,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	ValueBytes uint32   `protobuf:"varint,12,opt,name=value_bytes,json=valueBytes,proto3" json:"value_bytes,omitempty"` // size of each room's inline value, 0 to 196608; equal on both sides, unless a fact "value_bytes" replaces that rule: then decode gives the most that it accepts
-	Hashes     bool     `protobuf:"varint,13,opt,name=hashes,proto3" json:"hashes,omitempty"`                           // Open and Receive carry the hash of the prompt; equal on both sides
+	Hashes     bool     `protobuf:"varint,13,opt,name=hashes,proto3" json:"hashes,omitempty"`                           // Open and Receive must carry the hash of the prompt; equal on both sides
 	// For routers that contact decode only after prefill has answered. A prefill engine sets this to
 	// offer its requests in advance, and a decode engine sets it to receive Offered.
 	Offers bool `protobuf:"varint,14,opt,name=offers,proto3" json:"offers,omitempty"`
@@ -2577,7 +2577,7 @@ type Open struct {
 	Handle  uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`                  // the engine's ID for the room in all later messages; never reused
 	Room    uint64                 `protobuf:"varint,2,opt,name=room,proto3" json:"room,omitempty"`                      // the number that both sides were given for the request; not 0
 	Length  uint64                 `protobuf:"varint,3,opt,name=length,proto3" json:"length,omitempty"`                  // the prompt's exact length in tokens
-	Hash    []byte                 `protobuf:"bytes,4,opt,name=hash,proto3" json:"hash,omitempty"`                       // covers everything that the cache depends on; up to 64 bytes; only with Attach.hashes
+	Hash    []byte                 `protobuf:"bytes,4,opt,name=hash,proto3" json:"hash,omitempty"`                       // covers everything that the cache depends on; up to 64 bytes; compared if both sides give one
 	LimitMs uint32                 `protobuf:"varint,5,opt,name=limit_ms,json=limitMs,proto3" json:"limit_ms,omitempty"` // the room's time limit, at least 1; restarts at the last chunk
 	// Optional, for logs and traces. They are bytes so that no value can make the frame invalid.
 	// The node keeps the last 128 bytes of each.
@@ -2590,7 +2590,7 @@ type Open struct {
 	// If not 0, it takes the place of limit_ms for all but the wait for decode's pages before the last chunk.
 	GrantedLimitMs uint32 `protobuf:"varint,10,opt,name=granted_limit_ms,json=grantedLimitMs,proto3" json:"granted_limit_ms,omitempty"`
 	// A second hash, for prompts whose `hash` can differ between servers that could share the cache. If both sides give one,
-	// only these are compared. Up to 64 bytes; only with Attach.hashes.
+	// only these are compared. Up to 64 bytes.
 	PortableHash []byte `protobuf:"bytes,11,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"`
 	Concurrent   bool   `protobuf:"varint,12,opt,name=concurrent,proto3" json:"concurrent,omitempty"` // ignored
 	// For reports: the model begins the request now, which has waited this long in the engine's queue.
@@ -4155,7 +4155,7 @@ type Offered struct {
 	Room          uint64                 `protobuf:"varint,1,opt,name=room,proto3" json:"room,omitempty"`
 	Prefill       *Prefill               `protobuf:"bytes,2,opt,name=prefill,proto3" json:"prefill,omitempty"`
 	Length        uint64                 `protobuf:"varint,3,opt,name=length,proto3" json:"length,omitempty"`
-	Hash          []byte                 `protobuf:"bytes,4,opt,name=hash,proto3" json:"hash,omitempty"`                            // prefill's hash; the engine must compare it with the hash of its own request
+	Hash          []byte                 `protobuf:"bytes,4,opt,name=hash,proto3" json:"hash,omitempty"`                            // prefill's hash, with Attach.hashes; the engine must compare it with the hash of its own request
 	RequestId     string                 `protobuf:"bytes,5,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"` // prefill's request ID, for a Receive that has none yet
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
