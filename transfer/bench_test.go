@@ -28,8 +28,8 @@ func BenchmarkRoom(b *testing.B) {
 	}
 	p, r := messages.Engine{Instance: "p", Incarnation: 1}, messages.Engine{Instance: "d", Incarnation: 2}
 	pairing := &messages.Pairing{Fit: fit, Prefill: "p", Decode: "d",
-		PrefillEngine: []messages.Member{{Engine: p, Kv: &fit.Prefill().Engines[0]}},
-		DecodeEngine:  []messages.Member{{Engine: r, Kv: &fit.Decode().Engines[0]}},
+		PrefillEngine: []messages.Member{{Engine: p, Kv: &fit.Prefill().Engines[0], Regions: unverified}},
+		DecodeEngine:  []messages.Member{{Engine: r, Kv: &fit.Decode().Engines[0], Regions: unverified}},
 	}
 	limits, _ := Limits{}.Resolve()
 	pages := kv.AllTokens(kv.PageTable{Pages: pageList(tokens / page)}, 0)

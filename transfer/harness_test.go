@@ -170,7 +170,7 @@ func (w *harness) members(prefill bool, i *kv.Instance) []messages.Member {
 			en.fillSource()
 		}
 		w.engines = append(w.engines, en)
-		out = append(out, messages.Member{Engine: en.id, Node: en.node, Kv: e})
+		out = append(out, messages.Member{Engine: en.id, Node: en.node, Kv: e, Regions: unverified})
 	}
 	return out
 }
@@ -369,3 +369,6 @@ func (w *harness) tick(d time.Duration) {
 }
 
 func (w *harness) LandedAt(n messages.Node) time.Time { return w.landed[n] }
+
+// unverified are the regions of an engine whose rooms need no sums. verify_test.go covers the others.
+var unverified = []*messages.Region{{Verify: messages.Verify_VERIFY_OFF}}

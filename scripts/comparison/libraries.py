@@ -17,8 +17,9 @@ class Library:
         return replace(self, variables=self.variables | variables)
 
 
-MAPPED = Library(sides.MappedKVFerry)
-RING = Library(sides.KVFerry)
+# KVFerry runs unverified, because the other libraries verify nothing.
+MAPPED = Library(sides.MappedKVFerry).having(KVFERRY_VERIFY="off")
+RING = Library(sides.KVFerry, MAPPED.variables)
 
 # Over TCP, NIXL's writes are faster than its reads. On one host it reads the other process's memory.
 NIXL_TCP = Library(sides.NixlWrite).having(

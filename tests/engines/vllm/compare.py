@@ -146,7 +146,7 @@ def _fleets(lab: Lab) -> Iterator[list[Fleet]]:
     lab.stop()
     fleets, meters = [], lab.scratch()
     environment = UNBOUND | {metered.FOLDER: str(meters), "KVFERRY_VERIFY": "auto"}
-    lab.verdicts.expect("unchecked")  # as the default leaves host memory
+    lab.verdicts.expect("unchecked")  # as the default leaves host memory on one host
     try:
         for name, connector in CONNECTORS.items():
             failing = {**connector, "kv_load_failure_policy": "fail"}
