@@ -52,6 +52,8 @@ func (c contacts) Met(address string) bool {
 
 func (contacts) Unmet(string, error) {}
 
+func (contacts) Alone() {}
+
 // hostOf returns the host of an instance's first rank, or nil.
 func (sim *simulation) hostOf(instance string) *host {
 	return find(sim.hosts, func(h *host) bool { return h.has(instance) })

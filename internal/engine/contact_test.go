@@ -98,3 +98,21 @@ func TestARequestThatExpiresWithoutItsServerNamesTheRemedy(t *testing.T) {
 		}
 	}
 }
+
+// SGLang and vLLM give a contact address with each room whose prefill is unknown, and so have other warnings.
+func TestDecodeWarnsOnlyIfNothingLeadsItToAPrefillInstance(t *testing.T) {
+	const receive = "receive handle=1 room=1 pages=0:1 length=2 limit=1h at=host:1"
+	for commands, want := range map[string]bool{
+		receive + "; run for=7s":                          true,
+		receive + "; run for=5s":                          false,
+		receive + " contact=host:1; run for=7s":           false,
+		"seen p=p at=host:2; " + receive + "; run for=7s": false,
+		"run for=7s": false,
+	} {
+		p := &player{t: t, now: time.Unix(1000, 0)}
+		p.playAll("engine contacts=open; " + commands)
+		if got := strings.Contains(p.output, "no prefill instance is known"); got != want {
+			t.Errorf("%s: got a warning: %t, want %t", commands, got, want)
+		}
+	}
+}
