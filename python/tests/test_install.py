@@ -64,7 +64,7 @@ def test_the_selftest_passes_with_a_ring(short_path: Path) -> None:
     assert "ring by shm: every byte is right; " in report and "ring by tcp: every byte is right; " in report
     assert "ring by shm through an outbox: every byte is right; " in report and "ring by shm through an outbox without sums, " in report
     assert "ring by verbs: every byte is right; " in report or "ring by verbs: not available: provider verbs" in report
-    assert "ring by tcp without sums, alone: " in report and "tcp between host memory " in report
+    assert "ring by tcp, alone: " in report and "tcp between host memory " in report
     assert "Every byte is where it belongs." in report
 
 
