@@ -136,6 +136,7 @@ CHECKS = (
     Check("mismatch", deployments.mismatch),
     Check("unlike", unlike.overrides),
     Check("unlike-more", unlike.others, only_by_name=True),
+    Check("unlike-adapters", unlike.adapters, only_by_name=True),
     Check("unlike-dynamo", routers.dynamo_with_another_model, only_by_name=True),
     Check("prefixes", deployments.prefixes),
     Check("tp-2-to-1", deployments.two_to_one),

@@ -21,7 +21,7 @@ def overrides(lab: Lab) -> str:
 
 
 def others(lab: Lab) -> str:
-    """An edited file, new rows and unlike modules of adapters are refused. The variable lets a pair through."""
+    """An edited file and new rows are refused. The variable lets a pair through."""
     usual = lab.usual()
     found = [
         refused(lab, _at_decode(usual, variants.copy(usual.model, lab.scratch(), variants.UNLIKE)), "rms_norm_eps"),
@@ -29,10 +29,16 @@ def others(lab: Lab) -> str:
     ]
     ignored = replace(_at_decode(usual, None, *_override({"ignored": 1})), environment=dict([variants.REMEDY.split("=")]))
     found.append(ask_all(lab, lab.pair(ignored), usual.model))
-    adapters = "--enable-lora", "--lora-backend", "torch_native", "--max-lora-rank", "8", "--lora-target-modules"
-    with_adapters = replace(usual, prefill=replace(usual.prefill, options=(*adapters, "o_proj")))
-    found.append(refused(lab, _at_decode(with_adapters, None, *adapters, "down_proj"), "--lora-target-modules"))
     return "; ".join(found)
+
+
+def adapters(lab: Lab) -> str:
+    """Servers that apply adapters to unlike modules are refused. The order of the modules does not matter."""
+    flags = "--enable-lora", "--lora-backend", "torch_native", "--max-lora-rank", "8", "--lora-target-modules"
+    usual, variables = lab.usual(), lab.patched() | {"ENGINES_ADAPTERS": "1"}
+    both = replace(usual, prefill=replace(usual.prefill, options=(*flags, "o_proj", "down_proj")), environment=variables)
+    refusal = refused(lab, _at_decode(both, None, *flags, "down_proj"), "--lora-target-modules")
+    return f"{refusal}; {ask_all(lab, lab.pair(_at_decode(both, None, *flags, 'down_proj', 'o_proj')), usual.model)}"
 
 
 def refused(lab: Lab, deployment: Deployment, setting: str) -> str:

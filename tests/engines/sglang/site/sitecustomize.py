@@ -49,12 +49,29 @@ def _take_processed_items(messages: Any) -> None:
     messages.GenerateReqInput.normalize_batch_and_arguments = with_tensors
 
 
+class _Unpinned:
+    """Stands for torch in SGLang's code for adapters, which pins memory. That needs a GPU."""
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(sys.modules["torch"], name)
+        makes_tensors = name in ("tensor", "zeros", "empty", "ones")
+        return (lambda *args, pin_memory=False, **more: found(*args, **more)) if makes_tensors else found
+
+
+def _unpin(module: Any) -> None:
+    sys.modules["torch"].Tensor.pin_memory = lambda tensor, *_: tensor
+    module.torch = _Unpinned()
+
+
 # By module: a name that it has once it is loaded, and what to do then.
 _pending = {"torch": ("ops", _absent_operators), _BACKEND: ("TorchNativeAttnBackend", _fill_value)}
 if os.environ.get("ENGINES_REPLICATE_HEADS"):
     _pending["sglang.srt.configs.update_config"] = "adjust_config_with_unaligned_cpu_tp", _replicate_heads
 if os.environ.get("ENGINES_PROCESSED_ITEMS"):
     _pending["sglang.srt.managers.io_struct"] = "GenerateReqInput", _take_processed_items
+if os.environ.get("ENGINES_ADAPTERS"):
+    _pending["sglang.srt.lora.layers"] = "get_lora_layer", _unpin
+    _pending["sglang.srt.lora.backend.torch_backend"] = "TorchNativeLoRABackend", _unpin
 _import = builtins.__import__
 
 
