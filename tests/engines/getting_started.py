@@ -70,5 +70,5 @@ def _check_request(lab: Workplace, model: Path, host: Host, url: str) -> None:
     answer = json.loads((host.home / "answer.json").read_text())
     quick_start.check_answer(lab, model, answer)
     room = json.loads(host.run("kvferry rooms --ended -o json", []))["rooms"][0]["room"]
-    host.run(f"kvferry room {room}", [r"checksums  (equal|unchecked)\n"])
+    host.run(f"kvferry room {room}", [r"checksums  equal\n"])
     host.run(f"{BROWSER} {url}", [room, re.escape(answer["id"])])

@@ -35,7 +35,7 @@ type engineFigure struct {
 	GBPerS float64 `json:"gb_per_s"` // room size divided by the median latency
 }
 
-// Engine compares engines at the engine sockets with engines inside the nodes. Its rooms are not verified.
+// Engine compares engines at the engine sockets with engines inside the nodes.
 func (b *Bench) Engine(ctx context.Context) (EngineSize, error) {
 	s := EngineSize{Model: b.deployment.Model.ID, Tokens: b.tokens, RoomBytes: b.RoomBytes}
 	sockets, err := os.MkdirTemp("", "kvferry-bench-")
@@ -43,7 +43,6 @@ func (b *Bench) Engine(ctx context.Context) (EngineSize, error) {
 		return s, err
 	}
 	defer os.RemoveAll(sockets)
-	b.flags = append(b.flags, "--verify", "off")
 	err = b.withNodes(ctx, sockets, func() error { return b.compareEngines(ctx, sockets, &s) })
 	return s, err
 }

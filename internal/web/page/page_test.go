@@ -331,10 +331,12 @@ func TestPageFromEmptyToLargeToGone(t *testing.T) {
 
 func TestRoomsShowLongNamesInOneLineAndTheirChecksums(t *testing.T) {
 	const prefillPod, decodePod = "llama-70b-prefill-7d9f8b6c5-x2x4z", "llama-70b-decode-5c6b8f9d7-q7k2m"
-	c, prefill, decode := twoNodes(t, 1)
-	verify := func(c *node.Config) { c.Verify = "all" }
-	longPrefill := c.Attach(c.Start(prefillPod, verify), "prefill", prefillPod+"_8100_d3976104", 1)
-	longDecode := c.Attach(c.Start(decodePod, verify), "decode", decodePod+"_8200_510cbfff", 2)
+	browser.Find(t)
+	c, off := incident.New(t), func(c *node.Config) { c.Verify = "off" }
+	prefill, decode := c.Attach(c.Start("gpu-1", off), "prefill", "prefill-a", 1), c.Attach(c.Start("gpu-2"), "decode", "decode-a", 2)
+	c.Pair(prefill, decode)
+	longPrefill := c.Attach(c.Start(prefillPod), "prefill", prefillPod+"_8100_d3976104", 1)
+	longDecode := c.Attach(c.Start(decodePod), "decode", decodePod+"_8200_510cbfff", 2)
 	c.Pair(longPrefill, longDecode)
 	c.Abort(prefill, decode, 7001, "", "the client disconnected")
 	c.Abort(longPrefill, longDecode, 7002, "", "the client disconnected")

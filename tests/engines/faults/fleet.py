@@ -130,7 +130,6 @@ class Fleet:
             "TMPDIR": str(self._lab.scratch()),  # so the nodes meet by their first request
             "KVFERRY_GOSSIP_KEY_FILE": str(self._key),
             "KVFERRY_PROVIDERS": "tcp",
-            "KVFERRY_VERIFY": "off",  # the other backends verify nothing
         }
         return self.engine.launch(self.backend, side, variables)
 

@@ -10,6 +10,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/node"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
@@ -72,6 +73,7 @@ func TestEachRequestGetsItsOwnMetadata(t *testing.T) {
 // A metadata row that arrives with another room's number is detected.
 func TestStrayMetadataFailsOnlyItsRoom(t *testing.T) {
 	withFixture(t, func(f *fixture) {
+		f.configure(func(_ string, c *node.Config) { c.Verify = "off" }) // or the sums would notice first
 		var stray atomic.Pointer[[]byte]
 		f.Fate = func(from, _ string, _ *rdma.Write) mem.Fate {
 			if row := stray.Load(); from == "10.0.0.1" && row != nil {

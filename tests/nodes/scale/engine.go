@@ -33,7 +33,10 @@ func (p *process) attach() {
 		Engine: id, Role: h.role, Model: layout.Model, DP: layout.DP, PP: layout.PP, CP: layout.CP, TP: layout.TP, Split: layout.Split, Kv: *h.kv,
 	}
 	for _, size := range h.kv.RegionBytes {
-		d.Regions = append(d.Regions, &messages.Region{Bytes: size, Keys: []*messages.RegionKey{{Provider: provider, Region: 1}}})
+		d.Regions = append(d.Regions, &messages.Region{
+			Bytes: size, Keys: []*messages.RegionKey{{Provider: provider, Region: 1}},
+			Verify: messages.Verify_VERIFY_OFF, // there are no bytes to sum
+		})
 	}
 	p.toDirectory(pairing.Attach{Description: pairing.Describe(d)})
 }
