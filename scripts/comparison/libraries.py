@@ -17,9 +17,8 @@ class Library:
         return replace(self, variables=self.variables | variables)
 
 
-# KVFerry runs unverified, because the other libraries verify nothing.
-MAPPED = Library(sides.MappedKVFerry).having(KVFERRY_VERIFY="off")
-RING = Library(sides.KVFerry, MAPPED.variables)
+MAPPED = Library(sides.MappedKVFerry)
+RING = Library(sides.KVFerry)
 
 # Over TCP, NIXL's writes are faster than its reads. On one host it reads the other process's memory.
 NIXL_TCP = Library(sides.NixlWrite).having(
