@@ -276,3 +276,36 @@ func TestPlanNeverTruncates(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheLayoutOfOptionalComponentsThatTheOtherSideLacksMayBeOneSided(t *testing.T) {
+	type side struct{ optional, required, facts string }
+	for name, tc := range map[string]struct {
+		one, other side
+		want       bool
+	}{
+		"all optional":            {side{"x.a x.b", "", "layout of x"}, side{}, true},
+		"one is required":         {side{"x.a", "x.b", "layout of x"}, side{"", "x.b", ""}, false},
+		"the other side has them": {side{"x.a", "", "layout of x"}, side{"x.a", "", ""}, false},
+		"no such component":       {side{"xy.a", "", "layout of x"}, side{}, false},
+		"another fact":            {side{"x.a", "", "x"}, side{}, false},
+	} {
+		var both [2]*Instance
+		for at, s := range []side{tc.one, tc.other} {
+			d := attentionOf(6, 4, 2)
+			for _, component := range strings.Fields(s.optional + " " + s.required) {
+				c := d.Model.Components[0]
+				c.Name, c.Optional = component, component != s.required
+				d.Model.Components = append(d.Model.Components, c)
+			}
+			if s.facts != "" {
+				d.Model.Facts = []Fact{{s.facts, "a"}}
+			}
+			both[at] = mustInstance(t, d)
+		}
+		for _, f := range []*Fit{Match(both[0], both[1]), Match(both[1], both[0])} {
+			if f.Compatible() != tc.want {
+				t.Errorf("%s: got %v, want compatible %t", name, f.Reasons(), tc.want)
+			}
+		}
+	}
+}
