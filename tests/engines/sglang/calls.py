@@ -39,7 +39,7 @@ from sglang.srt.server_args import ServerArgs
 from kvferry import Label, NodeError, Pair, Reason, limits
 from kvferry.plugin import drought
 from kvferry.plugin.unsupported import UnsupportedError
-from kvferry.sglang import adapters, features, hooks, network, prompt, recompute
+from kvferry.sglang import adapters, features, hooks, network, prompt, recompute, shift
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
 
@@ -119,6 +119,31 @@ class Calls:
             until(sender, KVPoll.Success)
             wait(lambda receiver=receiver: receiver.quiet, "decode does not get its pages back")
             for side in (sender, receiver):
+                side.clear()
+
+    def shifts(self, room: int) -> None:
+        """Decode takes prefill's shift of M-RoPE only if both have one. All requests use the same rows."""
+        cases = [
+            (-70, -5, "give", -5), (-70, -5, "", -70), (None, -5, "", -5), (0, -5, "", 0), (-70, -5, "take", -5), (-70, None, "", None),
+        ]  # fmt: skip
+        inputs = features.verdict().load("MultimodalInputs")
+        for at, (at_prefill, at_decode, older, want) in enumerate(cases):  # older: what a server of the last release does not do
+            sides = []
+            for server, kind, own in (self.prefill, Sender, at_prefill), (self.decode, Receiver, at_decode):
+                request = server.request(room + 2 * at)
+                if own is not None:
+                    request.multimodal_inputs = inputs(mm_items=[], mrope_position_delta=torch.tensor([[own]]))
+                sides.append(server.side(kind, request))
+            sender, receiver = sides
+            with mock.patch.object(shift, older) if older else contextlib.nullcontext():
+                receiver.send_metadata(self.pages(), 1, [])
+                until(sender, KVPoll.WaitingForInput)
+                sender.init(3, 3)
+                self.compute(sender)
+                until(receiver, KVPoll.Success)
+            assert (got := shift.of(request)) == want, f"with {at_prefill} and {at_decode}: got {got}, want {want}"
+            until(sender, KVPoll.Success)
+            for side in sides:
                 side.clear()
 
     def gets_no_caches(self, room: int) -> None:
@@ -436,7 +461,8 @@ def main(path: str, names: Sequence[str]) -> None:
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
         calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.monokernel, calls.more_than_tokens,
-        calls.cause_comes_late, calls.not_recomputed, calls.gets_no_caches, calls.spans_updates, calls.ib_devices,
+        calls.cause_comes_late, calls.not_recomputed, calls.gets_no_caches, calls.spans_updates, calls.shifts,
+        calls.ib_devices,
         timeouts.as_in_recipes, timeouts.bootstrap, timeouts.waiting, timeouts.aborted_at_decode,
         endings.aborts, endings.refusals, endings.retries, endings.unqueued, endings.batches, endings.greetings,
         endings.routes, endings.rust_server, statuses.lacking_rank, statuses.unlike_prompts, crowds.crowd_moves, crowds.crowd_leaves,

@@ -30,6 +30,8 @@ ROLES = "prefill", "decode"
 RETRACTED_TOKENS = 300
 
 WITHOUT_SHIFT = Mutant("the shift", "sglang/prompt.py", "trust.SALT, _positions(request))", "trust.SALT)")
+# With prefill's shift, a decode that has another grid answers rightly.
+WITH_OWN_SHIFT = Mutant("prefill's shift", "sglang/shift.py", "if row[cells.HAS_SHIFT] and", "if False and")
 WITHOUT_ISOLATION = Mutant("the isolation", "sglang/media.py", "if trusts_router or (", "if (")
 # A retracted request is then handled as without the setting.
 WITHOUT_OBSTACLE = Mutant(
@@ -78,13 +80,17 @@ def served(lab: Lab) -> str:
     for outcome in itertools.chain(_shifted(servers, model), _after_another_image(servers, model), _retracted(servers, model)):
         outcome.check_safe(servers)
     check_free(servers)
+    warnings = [
+        server.process.log.read_text().count("no request uses decode's prefix cache") for server in (servers.prefill, servers.decode)
+    ]
+    assert warnings == [0, 1], f"got {warnings} warnings of the prefix cache, want one at decode"
     return "grids, tokens alone and unlike salts are served; other tokens, another shift and a retracted request fail"
 
 
 def control(lab: Lab) -> str:
     """The requests that need a safeguard get wrong tokens without it."""
     cases = {WITHOUT_SHIFT: _shifted, WITHOUT_ISOLATION: _after_another_image, WITHOUT_OBSTACLE: _retracted}
-    with _without(lab, list(cases), lab.environment()) as variables:
+    with _without(lab, [*cases, WITH_OWN_SHIFT], lab.environment()) as variables:
         deployment = _deployment(lab, variables | TRUSTING)
         servers = lab.pair(deployment)
         for lacking, case in cases.items():

@@ -12,6 +12,8 @@ from ...plugin.unsupported import UnsupportedError
 
 # 1 if prefill's weights were updated after it had queued the request.
 UPDATED = -3
+# 1 if the request's media shift the positions of later tokens at prefill, and by how much.
+HAS_SHIFT, SHIFT = -2, -1
 _CELLS_LEAST = 1 - UPDATED
 
 
