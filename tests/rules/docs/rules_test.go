@@ -38,6 +38,7 @@ var commandRules = []rule{
 	{match: `kvferry profile`, test: "TestProfileSavesEachKindWithoutAskingAnActor"},
 	{match: `useradd|install |systemctl`, test: "TestTheServiceInstallsAndStartsAsDocumented"},
 
+	{page: "docs/operating.md", match: `kvferry keygen`, run: true},
 	{match: `(kvferry|go run ./cmd/node) run`, run: true, serves: true},
 	{match: `kvferry (config|doctor)`, run: true},
 	{match: `(kvferry|go run ./cmd/node) demo`, run: true, with: "--rooms 2 --layers 2"},

@@ -32,6 +32,7 @@ func main() {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
 	c := node.Config{Name: os.Args[1], Bind: "127.0.0.1:0", Join: os.Args[4:], Providers: []string{"verbs"}}
+	c.GossipKey = []byte("sixteen bytes ok")
 	c.Verbs.Sysfs, c.Verbs.ChunkBytes = os.Args[3], 4096
 	c.Log = must(zap.NewDevelopment(zap.IncreaseLevel(zap.WarnLevel), zap.AddStacktrace(zap.PanicLevel)))
 	e := node.EngineConfig{Pages: 32, Deployment: &node.Deployment{PageTokens: 16, Model: node.Model{ID: "m", Components: []node.Component{
