@@ -7,41 +7,16 @@ import (
 	"strings"
 	"testing"
 	"time"
-)
 
-// freePorts returns the first of four consecutive free ports. It does not reserve them.
-func freePorts(t *testing.T) int {
-	t.Helper()
-	for range 100 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		port := l.Addr().(*net.TCPAddr).Port
-		_ = l.Close()
-		ok := port < 65000
-		for above := range 4 {
-			l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port+above))
-			if err != nil {
-				ok = false
-				continue
-			}
-			_ = l.Close()
-		}
-		if ok {
-			return port
-		}
-	}
-	t.Fatal("no four ports in a row are free")
-	return 0
-}
+	"kvferry/tests/support/ports"
+)
 
 // If a configured port is in use, Start fails and names the port and its setting. It neither waits for
 // the port nor falls back to another. With port 0, the node advertises the ports that it listens on.
 func TestStartFailsAndNamesAPortThatIsInUse(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	port := freePorts(t)
+	port := ports.Free(t, 4)
 	for above, setting := range []string{"bind", "actor port", "data port"} {
 		t.Run(setting, func(t *testing.T) {
 			taken := fmt.Sprintf("127.0.0.1:%d", port+above)

@@ -6,7 +6,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -19,6 +18,7 @@ import (
 	"time"
 
 	"kvferry/tests/support/extent"
+	"kvferry/tests/support/ports"
 )
 
 var serve = flag.Bool("serve", false, "run make serve, which installs SGLang and downloads a model")
@@ -113,26 +113,11 @@ func paste(t *testing.T, command string) []byte {
 	return out
 }
 
-// freePortPair returns a free port whose successor is free too.
-func freePortPair(t *testing.T) int {
-	free := func(port int) bool {
-		l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
-		return err == nil && l.Close() == nil
-	}
-	for port := 11000; port < 12000; port += 2 {
-		if free(port) && free(port+1) {
-			return port
-		}
-	}
-	t.Fatal("no two free ports")
-	return 0
-}
-
 func TestMakeServeAnswersFromATransferredCacheAndLeavesNoProcess(t *testing.T) {
 	if !*serve {
 		extent.Skip(t, "needs -serve, as in .ci/run serve")
 	}
-	port := freePortPair(t)
+	port := ports.Free(t, 2)
 	first := makeServe(t, port)
 	first.find(t, `Answer: .*(Paris)`)
 	first.find(t, `(?s)Room \d+: complete.*checksums +equal.*DECODE.*(all data arrived)`)

@@ -3,8 +3,6 @@ package api
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -15,32 +13,15 @@ import (
 
 	"kvferry/internal/observe/status"
 	"kvferry/node"
+	"kvferry/tests/support/ports"
 )
 
 func address(port int) string { return fmt.Sprint("127.0.0.1:", port) }
 
-// freePorts returns the first of n free ports, below the range from which the kernel assigns ports.
-func freePorts(t *testing.T, n int) int {
-search:
-	for range 100 {
-		first := 12000 + rand.IntN(6000)
-		for i := range n {
-			l, err := net.Listen("tcp", address(first+i))
-			if err != nil {
-				continue search
-			}
-			l.Close()
-		}
-		return first
-	}
-	t.Fatal("found no free ports")
-	return 0
-}
-
 func TestNodesFourPortsApartStart(t *testing.T) {
 	for name, waves := range map[string][][]int{"ascending": {{0}, {1}}, "descending": {{1}, {0}}, "at once": {{0, 1, 2, 3, 4, 5}}} {
 		t.Run(name, func(t *testing.T) {
-			c, first := newCluster(t), freePorts(t, 25)
+			c, first := newCluster(t), ports.Free(t, 25)
 			for _, wave := range waves {
 				var starting sync.WaitGroup
 				nodes, errs := make([]*node.Node, len(wave)), make([]error, len(wave))
@@ -63,7 +44,7 @@ func TestNodesFourPortsApartStart(t *testing.T) {
 }
 
 func TestListenerMovesOnlyIfItIsOptionalAndItsPortIsNeeded(t *testing.T) {
-	c, port := newCluster(t), freePorts(t, 4)
+	c, port := newCluster(t), ports.Free(t, 4)
 	a := c.start("a", func(c *node.Config) { c.HTTP, c.HTTPOptional = address(port), true })
 	if c.start("elsewhere", func(c *node.Config) { c.Bind = fmt.Sprint("127.0.0.2:", port) }); a.HTTPAddress() != address(port) {
 		t.Error("the listener moved for a node on another IP address")
@@ -78,7 +59,7 @@ func TestListenerMovesOnlyIfItIsOptionalAndItsPortIsNeeded(t *testing.T) {
 }
 
 func TestANodeThatFailsToStartTakesNoOthersPort(t *testing.T) {
-	c, first := newCluster(t), freePorts(t, 9)
+	c, first := newCluster(t), ports.Free(t, 9)
 	core, logs := observer.New(zap.InfoLevel)
 	a := c.start("a", func(c *node.Config) {
 		c.Bind = address(first)

@@ -19,6 +19,7 @@ import (
 	"kvferry/node"
 	"kvferry/node/nodetest"
 	"kvferry/tests/support/harness"
+	"kvferry/tests/support/ports"
 )
 
 const ownKeyFile = "kvferry-%d/gossip.key"
@@ -178,10 +179,7 @@ func TestProcessesThatStartAtOnceShareOneKey(t *testing.T) {
 	self, err := os.Executable()
 	f.check(err)
 	t.Setenv("TMPDIR", t.TempDir())
-	seed := f.start(node.Config{Name: "seed", ContactNetworks: []string{"127.0.0.1"}}) // it only holds a port
-	address := seed.GossipAddress()
-	f.check(seed.Close(f.ctx))
-	f.nodes = nil
+	address := ports.Address(ports.Free(t, 4))
 	const processes = 4
 	running, stop := context.WithCancel(f.ctx)
 	var all sync.WaitGroup

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/tests/support/ports"
+
 	"go.yaml.in/yaml/v3"
 )
 
@@ -103,7 +105,7 @@ func TestPrometheusFindsEachNodeOnce(t *testing.T) {
 	if err := os.WriteFile(dir+"/prometheus.yml", config, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	address := fmt.Sprint("127.0.0.1:", freePort(t))
+	address := fmt.Sprint("127.0.0.1:", ports.Free(t, 1))
 	start(t, dir, "prometheus --web.listen-address "+address)
 
 	var want []string
