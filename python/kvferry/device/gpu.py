@@ -67,7 +67,31 @@ def allocate(length: int, device: Any) -> Any:
     address = ctypes.c_void_p()
     with torch.cuda.device(device):
         attempt("Malloc", ctypes.byref(address), ctypes.c_size_t(length))
-    storage = torch._C._construct_storage_from_data_pointer(address.value, indexed(device), length)
+    return _tensor_at(address.value or 0, length, device)
+
+
+def mapped(pinned: Any, device: Any) -> Any:
+    """Returns a tensor of a GPU for pinned bytes, which the caller must keep. Raises RuntimeError."""
+    import torch
+
+    with torch.cuda.device(device):
+        first, last = (device_address(pinned.data_ptr() + at) for at in (0, len(pinned) - 1))
+    if last - first != len(pinned) - 1:  # the bytes were pinned in parts
+        raise RuntimeError(f"{len(pinned)} pinned bytes: got the addresses {first:#x} to {last:#x} on the GPU, want one range")
+    return _tensor_at(first, len(pinned), device)
+
+
+def device_address(pinned: int) -> int:
+    """Returns the address at which this thread's device sees pinned memory. It need not be the host's. Raises RuntimeError."""
+    address = ctypes.c_void_p()
+    attempt("HostGetDevicePointer", ctypes.byref(address), ctypes.c_void_p(pinned), ctypes.c_uint(0))
+    return address.value or 0
+
+
+def _tensor_at(address: int, length: int, device: Any) -> Any:
+    import torch
+
+    storage = torch._C._construct_storage_from_data_pointer(address, indexed(device), length)
     return torch.empty(0, dtype=torch.uint8, device=device).set_(storage, 0, (length,), (1,))
 
 

@@ -25,6 +25,9 @@ def main() -> None:
     )
     parser.add_argument("--no-speed", action="store_true", help="check the bytes, but measure no rates")
     parser.add_argument(
+        "--hisparse", action="store_true", help="on one host with a GPU: also try a pool in host memory, as HiSparse has it"
+    )
+    parser.add_argument(
         "--listen",
         metavar="ADDRESS[:PORT]",
         help=f"wait at this address of this host for another one. It takes {limits.SELFTEST_PORTS} ports, from {limits.SELFTEST_PORT} on",
@@ -37,6 +40,9 @@ def main() -> None:
         parser.error(f"got flags for servers ({' '.join(arguments.flags)}), want --engine with them")
     if arguments.engine and (arguments.listen is not None or arguments.peer is not None):
         parser.error("--engine runs on one host, so it takes neither --listen nor --peer")
+    on_one_gpu_host = arguments.device.startswith("cuda") and arguments.listen is None and arguments.peer is None
+    if arguments.hisparse and (arguments.engine or not on_one_gpu_host):
+        parser.error("--hisparse: want it with --device cuda, and without --engine, --listen and --peer")
     try:
         os.environ |= nodes.configured(os.environ)
     except Failure as failure:
@@ -50,7 +56,7 @@ def main() -> None:
         parser.error(str(error))
     if arguments.device == "cpu" and importlib.util.find_spec("numpy") is None:
         parser.error("--device: got cpu, which needs numpy: pip install numpy, or leave --device out")
-    sys.exit(command.main(arguments.device, not arguments.no_speed, own, peer))
+    sys.exit(command.main(arguments.device, not arguments.no_speed, own, peer, arguments.hisparse))
 
 
 if __name__ == "__main__":

@@ -7,17 +7,22 @@ from collections.abc import Iterable
 from typing import Any
 
 from .. import Engine, Layer, Region, Tensor
-from ..device import Cache, DeviceEngine
+from ..device import Cache, DeviceEngine, gpu
+from ..device.host_pool import HostPool
 from .load import STRIPS, Array, Load
 
 
 class Memory:
     """The cache of a load, in one piece."""
 
-    def __init__(self, load: Load, role: str, rank: int, device: str) -> None:
-        """device: "shared" for memory that the node maps, "cpu", or a GPU. Prefill's cache gets the content of its requests."""
+    def __init__(self, load: Load, role: str, rank: int, device: str, pinned: bool = False) -> None:
+        """device: "shared" for memory that the node maps, "cpu", or a GPU. Prefill's cache gets the content of its requests.
+
+        pinned: the GPU's cache lies in host memory, as with HiSparse. Only the CPU then reads and writes it here.
+        """
         self.load, self.role, self._device = load, role, device
-        self._on_gpu = device.startswith("cuda")
+        self._on_gpu = device.startswith("cuda") and not pinned
+        self._pool: HostPool | None = None
         self.bytes: Any
         if self._on_gpu:
             import torch
@@ -26,6 +31,8 @@ class Memory:
             self.bytes = spare[-spare.data_ptr() % mmap.PAGESIZE :][: load.memory]
         else:
             self.bytes = Region(load.memory) if device == "shared" else mmap.mmap(-1, load.memory, mmap.MAP_PRIVATE)
+        if pinned:
+            self._pin()
         for array in load.arrays() if role == "prefill" and load.lengths else ():
             self.write(array.offset, self._stored(array, (load.source(array, page, rank) for page in range(load.pages))))
 
@@ -34,7 +41,7 @@ class Memory:
         arrays = {part: [array for array in load.arrays() if array.part == part] for part in load.parts}
         if self._device != "shared":
             caches = [Cache.of(part.name, {array.layer: self._view(array) for array in some}) for part, some in arrays.items()]
-            return DeviceEngine.of(socket, caches, **options)
+            return DeviceEngine.of(socket, caches, host_pool=self._pool, **options)
         tensors = []
         for part, some in arrays.items():
             layers, page = [Layer(array.layer, self.bytes, array.offset, load.pages) for array in some], some[0].page
@@ -78,13 +85,25 @@ class Memory:
                 wrong.append(array.part.name)
         return list(dict.fromkeys(wrong))
 
+    def _pin(self) -> None:
+        """Pins the cache as SGLang does its pool, for as long as the process lives."""
+        import torch
+
+        whole = torch.frombuffer(self.bytes, dtype=torch.uint8)
+        gpu.pin(whole.data_ptr(), len(whole))
+        self._pool = HostPool("HiSparse", [whole], self._device)
+
     def _stored(self, array: Array, pages: Iterable[bytes]) -> bytes:
         return b"".join(self.load.stored(array, self.role, page) for page in pages)
 
     def _view(self, array: Array) -> Any:
         """Returns an array as `Cache.of` takes it."""
         flat, load, part = self.bytes, self.load, array.part
-        if not self._on_gpu:
+        if self._pool is not None:
+            import torch
+
+            flat = self._pool.on_gpu(torch.frombuffer(flat, dtype=torch.uint8))
+        elif not self._on_gpu:
             import numpy
 
             flat = numpy.frombuffer(flat, numpy.uint8)

@@ -16,7 +16,7 @@ from .report import Failure, Finding, Report, public, show
 from .side import Side
 
 
-def main(device: str, timed: bool, own: Address | None, peer: Address | None) -> int:
+def main(device: str, timed: bool, own: Address | None, peer: Address | None, hisparse: bool = False) -> int:
     """Returns the exit code: 1 if anything has failed, and otherwise 0. own, peer: for a test between two hosts."""
     report, logs = Report(), None
     logging.getLogger("kvferry").addHandler(logging.NullHandler())
@@ -29,7 +29,7 @@ def main(device: str, timed: bool, own: Address | None, peer: Address | None) ->
                 logs = Path(tempfile.mkdtemp(prefix="kvferry-selftest-"))
                 folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvferry-", ignore_cleanup_errors=True)))
                 stack.callback(processes.end_orphans)
-                _run(report, stack, device, timed, own, peer, folder, logs)
+                _run(report, stack, device, timed, own, peer, folder, logs, hisparse)
             finally:
                 signals.ignore()
         except (Exception, KeyboardInterrupt) as error:
@@ -53,9 +53,10 @@ def _run(
     peer: Address | None,
     folder: Path,
     logs: Path,
+    hisparse: bool,
 ) -> None:
     if own is None:
-        steps.on_one_host(report, Side("prefill", device, folder, logs), Side("decode", device, folder, logs), timed)
+        steps.on_one_host(report, Side("prefill", device, folder, logs), Side("decode", device, folder, logs), timed, hisparse)
         return
     role = "decode" if peer is None else "prefill"
     side, mail = Side(role, device, folder, logs, own), remote.meet(report, role, own, peer, folder, logs)

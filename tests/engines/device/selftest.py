@@ -51,6 +51,18 @@ WATCHED = """
     kernel._move = watched
 """
 
+# Leaves out the other ways, which take minutes.
+ONLY_THE_POOL = """
+elif "kvferry.selftest" in sys.orig_argv:
+    from kvferry.selftest import steps
+    steps.WAYS["verbs"], steps._Clock, steps._try_outbox = (), lambda *_: None, lambda *_: None
+"""
+
+OTHER_POOL = """
+    other = lambda length: globals().setdefault("kept", torch.zeros(length, dtype=torch.uint8, pin_memory=True)).data_ptr()
+    gpu.mapped = lambda pinned, device: gpu._tensor_at(other(len(pinned)), len(pinned), device)
+"""
+
 NO_EXPORT = """
     from kvferry.device import drivers
     drivers.Nvidia.export = lambda *args: open("/no/such/driver")
@@ -157,7 +169,7 @@ def on_one_host(lab: Workplace) -> str:
     seen = lab.scratch() / "seen"
     with _fabric(lab, {}) as variables:
         code, output = _end(_start(lab, WATCHED.format(str(seen)), variables | {"FABRIC_HOST": "prefill"}, links="fabric"))
-    assert code == 0 and "WARNING" not in output and "leaves out the cards" not in output, output
+    assert code == 0 and "WARNING" not in output and "leaves out the cards" not in output and "HiSparse" not in output, output
     wanted = [f"{rank}: copies by Triton, pinned yes, sums yes, exported yes" for rank in ("prefill GPU 0", "decode GPU 1")]
     wanted += ["nearest card 1: mlx5_1:1", "and views: every byte is right", "prefill attaches ", "decode attaches ", "the sums alone, at "]
     for way in "direct by verbs", "ring by verbs", "ring by shm", "ring by tcp", "ring by shm through an outbox":
@@ -174,6 +186,17 @@ def on_one_host(lab: Workplace) -> str:
     ways = {f"{width} {view} {scatter}" for width in (16, 4, 1) for view in (False, True) for scatter in (False, True)}
     assert set(seen.read_text().splitlines()) == ways, f"the kernel has run only as {set(seen.read_text().splitlines())}"
     return f"seven ways, and {len(ways)} ways through the kernel"
+
+
+def with_host_pool(lab: Workplace) -> str:
+    """With its flag, the selftest moves a cache into pinned memory, and fails if the GPU sees other memory there."""
+    lab.verdicts.expect("different")
+    name = "into a host pool, as with HiSparse"
+    code, output = _end(_start(lab, ONLY_THE_POOL, {}, "--hisparse"))
+    assert code == 0 and f"{name}: {RIGHT}" in output and f"{name}, alone: " in output, output
+    code, output = _end(_start(lab, OTHER_POOL + ONLY_THE_POOL, {}, "--hisparse", "--no-speed"))
+    assert code == 1 and f"FAILED: {name}: an engine cannot attach" in output and "the host pool of HiSparse" in output, output
+    return "the selftest passes with a host pool, and names one that the GPU does not reach"
 
 
 def with_faults(lab: Workplace) -> str:

@@ -100,14 +100,15 @@ class Calls:
         return receiver._request
 
     def spans_updates(self, room: int) -> None:
-        """Decode refuses a cache only if it keeps prefixes and prefill alone was updated. All requests use the same rows."""
+        """Decode refuses a cache only if it shares prefixes and prefill alone was updated. All requests use the same rows."""
         prefill, decode = self.prefill.manager, self.decode.manager
-        cases = itertools.product((True, False), ([prefill], [], [decode], [prefill, decode]))
-        for at, (keeps_prefixes, updated) in enumerate(cases):
+        cases = [*itertools.product((True, False), ([prefill], [], [decode], [prefill, decode]), [False]), (True, [prefill], True)]
+        for at, (keeps_prefixes, updated, trusts_router) in enumerate(cases):
             sender, receiver = self.both(room + 2 * at)
-            is_refused = keeps_prefixes and updated == [prefill]
+            is_refused = keeps_prefixes and updated == [prefill] and not trusts_router
             with contextlib.ExitStack() as undo:
                 undo.enter_context(mock.patch.object(decode, "keeps_prefixes", keeps_prefixes))
+                undo.enter_context(mock.patch.object(decode, "trusts_router", trusts_router))
                 for manager in updated:
                     undo.enter_context(mock.patch.object(manager, "weights", manager.weights.updated()))
                 receiver.send_metadata(self.pages(), 1, [])
@@ -420,6 +421,13 @@ class Calls:
         with pytest.raises(UnsupportedError, match="--enable-amd-monokernel: got it with KVFerry"):
             ServerArgs(model_path="model", enable_amd_monokernel=True, **moving).check_server_args()
 
+    def newer_flags(self, room: int) -> None:
+        """SGLang 0.5 is refused with HiSparse or the role switch, and with the reason."""
+        moving = {"disaggregation_mode": "decode", "disaggregation_transfer_backend": "kvferry"}
+        for flag in ("enable_pd_role_switch", "enable_hisparse") if features.installed().startswith("0.") else ():
+            with pytest.raises(UnsupportedError, match=rf"--{flag.replace('_', '-')}: got it with SGLang 0\.5.*or SGLang 1\.0: this one"):
+                ServerArgs(model_path="model", **{flag: True}, **moving).check_server_args()
+
     def node_dies(self, room: int) -> None:
         """Open requests fail and their pages are released. The server restarts its node, and the next request succeeds."""
         sender, receiver = self.both(room)
@@ -462,7 +470,7 @@ def main(path: str, names: Sequence[str]) -> None:
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
         calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.monokernel, calls.more_than_tokens,
         calls.cause_comes_late, calls.not_recomputed, calls.gets_no_caches, calls.spans_updates, calls.shifts,
-        calls.ib_devices,
+        calls.ib_devices, calls.newer_flags,
         timeouts.as_in_recipes, timeouts.bootstrap, timeouts.waiting, timeouts.aborted_at_decode,
         endings.aborts, endings.refusals, endings.retries, endings.unqueued, endings.batches, endings.greetings,
         endings.routes, endings.rust_server, statuses.lacking_rank, statuses.unlike_prompts, crowds.crowd_moves, crowds.crowd_leaves,

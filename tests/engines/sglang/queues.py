@@ -44,7 +44,8 @@ class Server:
         arguments.aux_data_ptrs, arguments.aux_data_lens, arguments.aux_item_lens = self.metadata.get_buf_infos()
         server = SimpleNamespace(
             host="127.0.0.1", port=port, served_model_name=None, model_path=path, nnodes=1, disaggregation_decode_enable_radix_cache=False,
-            revision=None, download_dir=None, weight_version="default", enable_memory_saver=False, disaggregation_enable_kv_checksum=False,
+            revision=None, download_dir=None, weight_version="default", enable_hisparse=False,
+            enable_memory_saver=False, disaggregation_enable_kv_checksum=False,
             elastic_ep_backend=None, quantization_param_path=None, enable_encoder_swa_bounded_replay=False, load_format="auto",
         )  # fmt: skip
         self.manager = Manager(arguments, mode, server)

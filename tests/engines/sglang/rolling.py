@@ -9,16 +9,36 @@ from dataclasses import replace
 from http import HTTPStatus
 
 from .. import rolling, vision
+from ..lab import wrong
 from ..requests import post
 from . import media
 from .lab import Lab
-from .servers import STAGED, Deployment, Pair, Server, start
+from .servers import STAGED, Deployment, Pair, Server, several, start
+from .traffic import check_arrived
 
 
 def update(lab: Lab) -> str:
     """Servers with the last release's package and with this one work together, both ways."""
     lab.stop()
     return rolling.run(lab, _SGLang(lab))
+
+
+def beside_last_release(lab: Lab) -> str:
+    """The usual servers pair with those of the last release, both ways. Unlike `update`, it runs on each tested SGLang."""
+    deployment, variables = replace(lab.usual(), environment=lab.shared_key()), lab.environment()
+    released = variables["PYTHONPATH"].replace(str(lab.site), str(rolling.install_release(lab, rolling.RELEASE)))
+    new, asked = lab.pair(deployment), lab.prompts(seed=1, lengths=[5, 70, 300])
+    with several([(deployment, role) for role in rolling.ROLES], variables | {"PYTHONPATH": released}, lab.scratch()) as old:
+        assert all(f'"commit": "{rolling.RELEASE}' in server.process.log.read_text() for server in old), "a server has another package"
+        for servers in Pair(old[0], new.decode, deployment), Pair(new.prefill, old[1], deployment):
+            answers = [servers.ask(prompt)[1] for prompt in asked]
+            errors = wrong(lab.oracle(deployment.model), asked, answers)
+            assert not errors, "\n".join(errors)
+            for answer in answers:
+                check_arrived(servers.decode, answer.content["meta_info"]["id"])
+    for server in new.prefill, new.decode:
+        assert "KVFerry runs without" not in server.process.log.read_text(), f"{server.process.name} warns of a missing feature"
+    return f"{len(asked)} caches arrive from {rolling.RELEASE}, and as many there"
 
 
 class _SGLang:

@@ -32,7 +32,7 @@ from ... import recipes
 from ...processes import free_ports
 from ...turns import TURNS, in_turn
 from ..queues import wait, why
-from . import cards, cases, families, faults, parts, ranks, rings, tree
+from . import cards, cases, families, faults, hisparse, parts, ranks, rings, tree
 from .cases import Case
 from .expected import Transfer
 from .ranks import Rank
@@ -42,6 +42,7 @@ ROLES = "prefill", "decode"
 LENGTHS = 599, 512
 # One is shorter than a draft's window, and one goes round its ring twice.
 RING_LENGTHS = 333, 1021
+HOST_LENGTH = 514  # HiSparse rounds the compressed rows of such a prompt down to whole pages
 GENERATED = 41  # tokens before a retraction
 CHUNK = 300
 PREFIX = 256  # at a decode server that has a prefix cache
@@ -100,7 +101,7 @@ def start(case: Case, folder: Path, sockets: Sequence[str], undo: contextlib.Exi
     for at, role in enumerate(ROLES):
         fault = faults.injected(case.fault if role == "decode" else "")
         with side(case, at), fault, mock.patch.object(node, "for_server", return_value=sockets[at]):
-            servers.append(ranks.start(role, arguments[at], undo))
+            servers.append(ranks.start(role, arguments[at], undo, hisparse.Rank if arguments[at].enable_hisparse else Rank))
             parts.check(servers[-1], wanted_parts(case, at))
     return [[rank for rank in server if rank.dp == server[-1].dp] for server in servers]
 
@@ -119,6 +120,8 @@ def run(case: Case, folder: Path, sockets: Sequence[str], undo: contextlib.ExitS
     with side(case, 1), faults.injected(case.fault):
         for length in LENGTHS + RING_LENGTHS * has_rings:
             compared += request(case, prefill, decode, length, prefix)
+        if decode[0].on_host:  # SGLang has every retracted request computed again
+            compared += request(case, prefill, decode, HOST_LENGTH, prefix, GENERATED)
         if has_rings:
             compared += request(case, prefill, decode, LENGTHS[0] + GENERATED, prefix, GENERATED)
             rings.check_resumed(decode[0], LENGTHS[0] + GENERATED)
@@ -129,7 +132,8 @@ def run(case: Case, folder: Path, sockets: Sequence[str], undo: contextlib.ExitS
 
 def request(case: Case, prefill: Sequence[Rank], decode: Sequence[Rank], length: int, prefix: int, generated: int = 0) -> int:
     """Moves and checks one request, and returns how many bytes it has compared. generated: its tokens from before a retraction."""
-    room, transfer = secrets.randbits(63) | 1, Transfer(prefill, decode, length, prefix, whole_pages=case.unknown)
+    kind = hisparse.Transfer if decode[0].on_host else Transfer
+    room, transfer = secrets.randbits(63) | 1, kind(prefill, decode, length, prefix, whole_pages=case.unknown)
     for rank in prefill:
         rank.begin(room, length, seed=length)
     for rank in decode:

@@ -16,7 +16,7 @@ from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.sglang import features
 
 from .__main__ import RefusedError, prepare, run
-from .cases import CP, EAGLE3, FP8, GLM, HEADS, LLAMA, ON, OSS, REPLAY, STAGES, SUMS, TP, TURNS, V3, V4, V41, Case, _case
+from .cases import CP, EAGLE3, FP8, GLM, HEADS, LLAMA, ON, OSS, REPLAY, SPARSE, STAGES, SUMS, SWITCH, TP, TURNS, V3, V4, V41, Case, _case
 
 # The flags or the model's configuration show these features, so the servers are refused before they build anything.
 EARLY = [
@@ -34,6 +34,8 @@ EARLY = [
     _case(features.REPLAY.name, V41, REPLAY),
     _case(features.DRAFTS.name, LLAMA, EAGLE3),
     _case(features.RINGS.name, LLAMA, HEADS, variables=(ON, {})),
+    _case(features.HISPARSE.name, GLM, "", SPARSE),
+    _case(features.ROLES.name, LLAMA, SWITCH),
     _case(features.ADAPTERS.name, LLAMA, "--enable-lora --max-lora-rank 8 --lora-target-modules all"),
     _case(features.CHECKSUMS.name, LLAMA, both=SUMS),
     _case(features.TRUST.name, LLAMA, variables=({trust.NAME: "1"},) * 2),
