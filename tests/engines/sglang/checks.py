@@ -32,6 +32,7 @@ from . import (
     trust,
     unlike,
     updates,
+    video,
 )
 from .lab import Lab
 from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Role, role_environment
@@ -152,6 +153,7 @@ CHECKS = (
     Check("burst", burst.answered),
     Check("faults", fleet.survives),
     Check("images", media.images),
+    Check("video", video.served, only_by_name=True),
     Check("trust", trust.served, only_by_name=True),
     Check("trust-rollout", trust.rollout, only_by_name=True),
     Check("trust-control", trust.control, only_by_name=True),
