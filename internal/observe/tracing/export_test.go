@@ -16,6 +16,7 @@ import (
 	"time"
 
 	sdk "go.opentelemetry.io/otel/sdk/trace"
+	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 	otlp "go.opentelemetry.io/proto/otlp/collector/trace/v1"
 	"go.uber.org/goleak"
 	"go.uber.org/zap"
@@ -195,5 +196,22 @@ func BenchmarkRecord(b *testing.B) {
 				}
 			}
 		})
+	}
+}
+
+func TestMalformedAttributesGetAWarningAndTheOthersStay(t *testing.T) {
+	for _, attributes := range []string{",team=blue", "team=blue,", "team=blue,word", "team=blue,,x=y"} {
+		t.Setenv("OTEL_RESOURCE_ATTRIBUTES", attributes)
+		core, logged := observer.New(zap.WarnLevel)
+		spans := tracetest.NewInMemoryExporter()
+		tracer := start(t, Config{Exporter: spans, Ratio: 1}, zap.New(core))
+		tracer.Record(oneRoom())
+		tracer.Close()
+		if got := logged.FilterMessageSnippet("OTEL_RESOURCE_ATTRIBUTES").Len(); got != 1 {
+			t.Errorf("%q: got %d warnings, want 1", attributes, got)
+		}
+		if got := spans.GetSpans(); len(got) == 0 || !strings.Contains(got[0].Resource.String(), "team=blue") {
+			t.Errorf("%q: got the spans %v, want some with the good attribute", attributes, got)
+		}
 	}
 }
