@@ -20,12 +20,12 @@ func (a *Actor) tellPartners(c actor.Context, changed bool) {
 		a.partnersAt = now.Add(partnersDelay)
 	case !a.partnersAt.IsZero() && !now.Before(a.partnersAt):
 		a.partnersAt = time.Time{}
-		c.Send(a.config.Engines, partnersOf(a.directory.Pairs()))
+		c.Send(a.config.Engines, partnersOf(a.directory.Pairs(), a.directory.Losses(now)))
 	}
 }
 
-func partnersOf(pairs []pairing.PairStatus) *engine.Partners {
-	all := &engine.Partners{}
+func partnersOf(pairs []pairing.PairStatus, lost []pairing.Loss) *engine.Partners {
+	all := &engine.Partners{Lost: lost}
 	for _, p := range pairs {
 		all.Pairs = append(all.Pairs, engine.Partner{Prefill: p.Prefill, Decode: p.Decode, Why: strings.Join(engine.ReasonTexts(p.Reasons), "; ")})
 	}

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -8,10 +9,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"kvferry/messages"
+	"kvferry/pairing"
 )
 
 // Partners lists the pairs of a node's instances. It only explains failures, and may be a second old.
-type Partners struct{ Pairs []Partner }
+type Partners struct {
+	Pairs []Partner
+	Lost  []pairing.Loss
+}
 
 // Partner is one pair. Why is empty if it is ready.
 type Partner struct{ Prefill, Decode, Why string }
@@ -26,12 +31,15 @@ func (m *Machine) explainUnpaired(q *request, o *messages.Outcome) *messages.Out
 	if m.partners == nil || paused || m.Pairs[peer] != nil || cause.GetKind() != messages.CauseKind_CAUSE_EXPIRED || cause.GetOrigin() != m.self.String() {
 		return o
 	}
-	why := m.whyUnpaired(peer)
+	why, remedy := m.whyLost(cmp.Or(peer, m.meant(q.from))), ""
+	if why == "" {
+		why, remedy = m.whyUnpaired(peer), m.config.Remedy
+	}
 	if why == "" {
 		return o
 	}
 	explained := proto.CloneOf(o)
-	explained.Cause.Text = messages.CutText(WithRemedy(cause.Text+": "+why, m.config.Remedy), messages.CauseTextMost)
+	explained.Cause.Text = messages.CutText(WithRemedy(cause.Text+": "+why, remedy), messages.CauseTextMost)
 	return explained
 }
 
@@ -42,6 +50,28 @@ func WithRemedy(why, remedy string) string {
 		return why
 	}
 	return why + ". If a server or one of its hosts runs but has not joined, " + remedy
+}
+
+// whyLost explains that a peer is lost, or returns "". If the peer is "", a loss counts only if it has left no partner.
+func (m *Machine) whyLost(peer string) string {
+	hasPartner := slices.ContainsFunc(m.partners.Pairs, func(p Partner) bool {
+		_, isOwn := m.peerIn(p.Prefill, p.Decode)
+		return isOwn
+	})
+	for _, l := range slices.Backward(m.partners.Lost) {
+		isOfOtherRole := (l.Role == messages.Role_ROLE_PREFILL) != m.prefill
+		if isOfOtherRole && (l.Engine.Instance == peer || peer == "" && !hasPartner) {
+			return fmt.Sprintf("%s instance %s is lost: %s", m.otherRole(), l.Engine.Instance, l.Why)
+		}
+	}
+	return ""
+}
+
+func (m *Machine) otherRole() string {
+	if m.prefill {
+		return "decode"
+	}
+	return "prefill"
 }
 
 // whyUnpaired explains why this instance has no pair with a peer. If the peer is "", any instance may be meant.
@@ -59,7 +89,7 @@ func (m *Machine) whyUnpaired(peer string) string {
 		}
 		known = append(known, other)
 	}
-	role := map[bool]string{true: "decode", false: "prefill"}[m.prefill]
+	role := m.otherRole()
 	switch {
 	case len(known) == 0:
 		return "this node knows no " + role + " instance"

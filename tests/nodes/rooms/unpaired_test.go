@@ -96,3 +96,50 @@ func TestOneServedNamePairsInEachFormThatServersAnnounce(t *testing.T) {
 		})
 	}
 }
+
+func TestARoomForALostServerSaysSoAndFailsAsForAnUnknownOne(t *testing.T) {
+	for _, others := range []int{0, 1} {
+		nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
+			d := c.Decode(pipelined(t, 4, 1))
+			var last *node.Prefill
+			for _, name := range []string{"prefill-a", "prefill-b"}[1-others:] {
+				named := pipelined(t, 4, 1)
+				named.Instance = name
+				last = c.Prefill(named)
+				if err := d.Node().WaitPaired(t.Context(), name, "decode"); err != nil {
+					t.Fatal(err)
+				}
+			}
+			c.Kill(last.Node())
+			time.Sleep(time.Minute)
+			ask := func(room uint64, prefill string) (time.Duration, error) {
+				began := time.Now()
+				_, err := d.Transfer(t.Context(), node.ReceiveRequest{Room: room, Length: 40, Prefill: prefill}, func(context.Context, *node.Cache) error { return nil })
+				return time.Since(began).Round(time.Second), err
+			}
+			took, lost := ask(1, "prefill-b")
+			usual, unknown := ask(2, "prefill-c")
+			if !errors.Is(lost, node.ErrExpired) || took != usual || !strings.Contains(lost.Error(), "prefill instance prefill-b is lost: its node has died") {
+				t.Errorf("beside %d others: got %v after %v, want it to expire as lost after %v", others, lost, took, usual)
+			}
+			if !errors.Is(unknown, node.ErrExpired) || strings.Contains(unknown.Error(), "is lost") {
+				t.Errorf("beside %d others: got %v for another name, want no loss", others, unknown)
+			}
+		})
+	}
+}
+
+func TestPrefillSaysThatItsOnlyDecodeServerIsLost(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
+		p, d := c.Prefill(pipelined(t, 4, 1)), c.Decode(pipelined(t, 4, 1))
+		if err := p.Node().WaitPaired(t.Context(), "prefill", "decode"); err != nil {
+			t.Fatal(err)
+		}
+		c.Kill(d.Node())
+		time.Sleep(time.Minute)
+		_, err := p.Transfer(t.Context(), node.SendRequest{Room: 1, Tokens: 40}, func(context.Context, *node.Source) error { return nil })
+		if !errors.Is(err, node.ErrExpired) || !strings.Contains(err.Error(), "decode instance decode is lost") {
+			t.Errorf("got %v, want it to expire as lost", err)
+		}
+	})
+}
