@@ -17,6 +17,8 @@ import (
 	"text/tabwriter"
 
 	"github.com/spf13/cobra"
+
+	"kvferry/internal/base/printable"
 )
 
 // output is the --output flag.
@@ -32,10 +34,10 @@ func (o *output) add(c *cobra.Command) {
 // because print returns the first one.
 func (o output) print(w io.Writer, asJSON func(io.Writer) error, asText func(io.Writer)) error {
 	if o == "json" {
-		return asJSON(w)
+		return asJSON(printable.JSONTo(w))
 	}
 	buffered := bufio.NewWriter(w)
-	asText(buffered)
+	asText(printable.LinesTo(buffered))
 	return buffered.Flush()
 }
 

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"al.essio.dev/pkg/shellescape"
 	"github.com/coreos/go-systemd/v22/daemon"
 	"go.uber.org/zap"
 
@@ -50,7 +51,7 @@ func passOrphaning(leashed context.Context, n *node.Node) (stop func() bool) {
 func (s *service) run(ctx context.Context, hangups <-chan os.Signal) error {
 	n := s.node
 	if address := localAddress(n.HTTPAddress()); address != "" {
-		n.Log().Info("inspect this node", zap.String("page", "http://"+address+"/"), zap.String("command", "kvferry members --address "+address))
+		n.Log().Info("inspect this node", zap.String("page", "http://"+address+"/"), zap.String("command", "kvferry members --address "+shellescape.Quote(address)))
 	}
 	s.notify(daemon.SdNotifyReady, "STATUS=running")
 	go s.feedWatchdog()

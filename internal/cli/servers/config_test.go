@@ -3,6 +3,7 @@ package servers
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -22,4 +23,22 @@ func FuzzModelConfig(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestAConfigIsReadOnceForBothServers(t *testing.T) {
+	folder := t.TempDir()
+	text := `{"num_hidden_layers":4,"num_attention_heads":8,"hidden_size":1024,"x":[` + strings.Repeat(`{"a":1},`, 20_000) + "0]}"
+	if err := os.WriteFile(filepath.Join(folder, "config.json"), []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	once := testing.AllocsPerRun(1, func() { _, _ = readConfig(filepath.Join(folder, "config.json")) })
+	all := testing.AllocsPerRun(1, func() {
+		p, d := &server{values: map[string]string{}}, &server{values: map[string]string{"revision": "main"}}
+		if err := new(Verdict).findModels(folder, p, d); err != nil {
+			t.Error(err)
+		}
+	})
+	if all > 1.5*once {
+		t.Errorf("got %v allocations, want about the %v of one reading", all, once)
+	}
 }

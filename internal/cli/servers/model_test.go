@@ -65,7 +65,7 @@ func TestAConfigGivesTheCacheOrSaysWhyNot(t *testing.T) {
 		`{"a"`: "want a JSON object",
 	} {
 		withModels(t, map[string]string{"m/config.json": text})
-		c, err := lookUp("m", "")
+		c, err := configs{}.lookUp("m", "")
 		var got []string
 		for _, part := range c.model.Components {
 			got = append(got, fmt.Sprintf("%s %dx%dx%d", part.Name, len(part.Layers), part.Heads, part.HeadBytes))

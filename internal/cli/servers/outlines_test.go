@@ -20,7 +20,7 @@ func TestANameGivesALineage(t *testing.T) {
 		"mistralai/Mistral-Large-4-1T-A52B-Eagle3": "",
 		"nvidia/Nemotron-4-340B-Instruct":          "",
 	} {
-		c, err := lookUp(name, "")
+		c, err := configs{}.lookUp(name, "")
 		if got := c.knownTraits().lineage; err != nil || got != want || (c.unknown == notFound) != (want == "") {
 			t.Errorf("%s: got the lineage %q, %q and %v, want %q", name, got, c.unknown, err, want)
 		}
