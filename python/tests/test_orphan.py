@@ -1,4 +1,4 @@
-"""What a server's node does after the rank that has started it has ended. Each rank is a process and an instance, as in vLLM."""
+"""What a server's node does after the rank that has started it has ended. Each rank is a process."""
 
 from __future__ import annotations
 
@@ -9,23 +9,25 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
 
 from conftest import TOKENS, Node, Side, freeze, until
-from kvferry import Pages, Prefill, Room, State
+from kvferry import Pages, Prefill, Room, State, limits
 from kvferry.plugin import stopping
 
-# Arguments: role, instance. It executes the lines of its input, and answers each with an empty one.
+# Arguments: role, instance, rank, ranks. It executes the lines of its input, and answers each with an empty one.
 RANK = """
 import sys, types
 from conftest import Side
-from kvferry import node
+from kvferry import Rank, Size, node
 from kvferry.plugin import stopping
 from test_orphan import begin
-side = Side(types.SimpleNamespace(socket=node.for_server("127.0.0.1", "s")), *sys.argv[1:])
+role, instance, rank, ranks = sys.argv[1:]
+at = types.SimpleNamespace(socket=node.for_server("127.0.0.1", "s"))
+side = Side(at, role, instance, rank=Rank(dp=int(rank)), size=Size(dp=int(ranks)))
 stopping.listen()
 for line in sys.stdin:
     exec(line)
@@ -33,6 +35,9 @@ for line in sys.stdin:
 """
 DRAIN_S, SILENCE_S = 1, 4
 ENDED_S = 20
+# The instance, rank and number of ranks of each process.
+AS_IN_VLLM = ("s_dp0", 0, 1), ("s_dp1", 0, 1)
+AS_IN_SGLANG = ("s", 0, 2), ("s", 1, 2)
 
 
 def begin(side: Side, number: int, prefill: str) -> Room:
@@ -59,7 +64,7 @@ def end(rank: subprocess.Popen[str]) -> None:
 class Server:
     """Two ranks with a node of their own, which the first has started, and a peer of the other role."""
 
-    def __init__(self, folder: Path, role: str, stack: contextlib.ExitStack) -> None:
+    def __init__(self, folder: Path, role: str, ranks: Sequence[tuple[str, int, int]], stack: contextlib.ExitStack) -> None:
         self.role, self._stack = role, stack
         other = Node(folder, "peer", [])
         stack.callback(other.kill)
@@ -71,18 +76,18 @@ class Server:
             "KVFERRY_DRAIN_TIMEOUT": f"{DRAIN_S}s",
             "KVFERRY_SILENCE_TIMEOUT": f"{SILENCE_S}s",
         }
-        self.ranks = [self._start(f"s_dp{at}") for at in range(2)]
+        self.ranks = [self._start(*rank) for rank in ranks]
+        until(lambda: {name for name, pair in self.peer.engine.pairs.items() if pair.ready} == {rank[0] for rank in ranks})
         self.node = os.pidfd_open(int(next(folder.glob("kvferry-*/*.node")).read_text().split()[0]))
         stack.callback(os.close, self.node)
 
-    def _start(self, instance: str) -> subprocess.Popen[str]:
+    def _start(self, instance: str, number: int, ranks: int) -> subprocess.Popen[str]:
         rank = subprocess.Popen(
-            [sys.executable, "-c", RANK, self.role, instance],
+            [sys.executable, "-c", RANK, self.role, instance, str(number), str(ranks)],
             cwd=Path(__file__).parent, env=self._variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
         )  # fmt: skip
         self._stack.enter_context(rank)
         self._stack.callback(rank.kill)
-        until(lambda: instance in self.peer.engine.pairs and self.peer.engine.pairs[instance].ready)
         execute(rank, "pass")
         return rank
 
@@ -93,7 +98,13 @@ class Server:
 @pytest.fixture
 def server(short_path: Path, key: None, request: pytest.FixtureRequest) -> Iterator[Server]:
     with contextlib.ExitStack() as stack:
-        yield Server(short_path, getattr(request, "param", "prefill"), stack)
+        yield Server(short_path, getattr(request, "param", "prefill"), AS_IN_VLLM, stack)
+
+
+@pytest.fixture
+def one_instance(short_path: Path, key: None) -> Iterator[Server]:
+    with contextlib.ExitStack() as stack:
+        yield Server(short_path, "prefill", AS_IN_SGLANG, stack)
 
 
 @pytest.mark.parametrize("server", ["prefill", "decode"], indirect=True)
@@ -115,6 +126,31 @@ def test_the_last_rank_of_a_planned_stop_finishes_its_rooms_and_its_queue(server
     end(rank)
     assert server.node_ends(ENDED_S)
     assert "server lost" not in server.peer.node.log.read_text()
+
+
+@pytest.mark.parametrize("first", ["stopping.goodbye()", "side.engine.close()"])
+@pytest.mark.parametrize("slow", ["is killed", "says goodbye"])
+@pytest.mark.one_in(4)
+@pytest.mark.slow
+def test_a_rank_that_is_slow_to_follow_a_goodbye_keeps_its_node_and_is_no_loss(one_instance: Server, first: str, slow: str) -> None:
+    server, log = one_instance, one_instance.peer.node.log
+    execute(server.ranks[0], first)
+    end(server.ranks[0])
+    time.sleep(4 * DRAIN_S)  # enough for the node to leave, and for another to start
+    if slow == "says goodbye":
+        execute(server.ranks[1], "stopping.goodbye()")
+    server.ranks[1].kill()
+    until(lambda: log.read_text().count('"reason": "left"') == log.read_text().count("member up"))
+    assert "server lost" not in log.read_text()
+    assert log.read_text().count("member up") == 1
+
+
+@pytest.mark.long
+def test_a_rank_that_follows_no_goodbye_gets_a_new_node_before_a_starting_rank_gives_up(one_instance: Server) -> None:
+    execute(one_instance.ranks[0], "stopping.goodbye()")
+    end(one_instance.ranks[0])
+    assert one_instance.node_ends(limits.START_SECONDS)
+    until(lambda: one_instance.peer.node.log.read_text().count("member up") == 2)
 
 
 @pytest.mark.parametrize("event", ["killed rank", "silent rank", "SIGTERM"])
@@ -149,8 +185,11 @@ def test_a_stopping_rank_starts_a_new_node_only_if_it_needs_one(server: Server, 
     assert any(children) != is_done
 
 
+@pytest.mark.parametrize("fixture", ["server", "one_instance"])
+@pytest.mark.one_in(2)
 @pytest.mark.slow
-def test_after_a_crash_the_node_waits_for_no_rank(server: Server) -> None:
+def test_after_a_crash_the_node_waits_for_no_rank(request: pytest.FixtureRequest, fixture: str) -> None:
+    server: Server = request.getfixturevalue(fixture)
     server.ranks[0].kill()
     assert server.node_ends(ENDED_S)
     until(lambda: "server lost" in server.peer.node.log.read_text())
