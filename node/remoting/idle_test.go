@@ -192,3 +192,28 @@ func TestMessagesAndWhoReachAPeerThatIsSlowToAccept(t *testing.T) {
 	}
 	peer.await(t, 1)
 }
+
+func TestAConnectionThatWasSlowToOpenStaysOpenLonger(t *testing.T) {
+	const idle = 100 * time.Millisecond
+	r, _ := started(t)
+	r.SetIdleAfter(idle)
+	peer, l := startCounter(t, "127.0.0.1:0"), listen(t)
+	r.system.Root.Send(actor.NewPID(l.Addr().String(), peer.pid.Id), &messages.Envelope{Number: 1})
+	time.Sleep(5 * idle)
+	accepted := time.Now()
+	go peer.server.Serve(l)
+	peer.await(t, 1)
+	Eventually(t, "the connection is closed", func() bool { return r.Connections() == 0 })
+	if got, want := time.Since(accepted), busyIdles*idle; got < want {
+		t.Errorf("got a connection that closed after %v, want at least %v", got, want)
+	}
+}
+
+func TestAnUnusedConnectionClosesBeforeItsFirstKeepalive(t *testing.T) {
+	if got := keepOpen(actorIdle, 50*time.Millisecond); got != actorIdle {
+		t.Errorf("quick to open: got %v, want %v", got, actorIdle)
+	}
+	if got := keepOpen(actorIdle, handshakeTimeout); got >= keepaliveTimeDefault {
+		t.Errorf("slow to open: got %v, want less than %v", got, keepaliveTimeDefault)
+	}
+}
