@@ -92,3 +92,13 @@ print(google.protobuf.__version__)
 @pytest.mark.slow
 def test_messages_work_with_each_protobuf_version(version: str) -> None:
     assert run(sys.executable, "-c", MESSAGES, PYTHONPATH=str(protobufs / version)).strip() == version
+
+
+def test_the_command_starts_from_a_path_with_a_space_and_becomes_the_program(tmp_path: Path) -> None:
+    folder = tmp_path / "My Projects"
+    run(sys.executable, "-m", "venv", "--without-pip", folder)
+    run(sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", folder / "bin" / "python", "install", "--no-deps", wheel)
+    assert run(folder / "bin" / "kvferry", "version").startswith("kvferry ")  # without protobuf, so the package is not imported
+    (program,) = folder.glob("lib/*/site-packages/kvferry/bin/kvferry")
+    program.write_text("#!/bin/sh\necho $PPID\n")
+    assert int(run(folder / "bin" / "kvferry")) == os.getpid()
