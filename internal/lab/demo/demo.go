@@ -110,8 +110,8 @@ func newRunner(s *Plan) *runner {
 
 func (p *runner) run(ctx context.Context, launch agent.Launcher) (*Result, error) {
 	defer p.cluster.Close(killWait)
-	for _, note := range p.notes {
-		fmt.Fprintln(p.Notes, "scaled:", note)
+	for _, line := range p.introduction() {
+		fmt.Fprintln(p.Notes, line)
 	}
 	began := p.now()
 	if err := p.cluster.Start(ctx, launch); err != nil {

@@ -114,3 +114,17 @@ func TestPoolsHoldSeveralRoomsHoweverManyRoomsThereAre(t *testing.T) {
 		}
 	}
 }
+
+func TestTheDemoBeginsPlainlyAndListsItsSizesOnlyIfTheUserSetsOne(t *testing.T) {
+	for name, change := range map[string]func(*Config){"": nil, "layers": func(c *Config) { c.Layers = 2 }, "scale": func(c *Config) { c.Scale = 0.05 }} {
+		s, err := sizeOf(t, "llama-3.1-8b", "tp=2", "tp=1", 8<<30, change)
+		if err != nil {
+			t.Fatal(err)
+		}
+		lines := s.introduction()
+		isPlain := len(lines) == 2 && !strings.Contains(lines[1], "scaled")
+		if !strings.HasPrefix(lines[0], "This demo starts ") || isPlain != (name == "") {
+			t.Errorf("with the size %q: got %q", name, lines)
+		}
+	}
+}
