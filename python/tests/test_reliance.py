@@ -165,6 +165,12 @@ def test_newer_names_are_needed_unless_all_marks_of_their_release_are_absent(sou
         check(source, [since(queue("gone add"), *queue("gone absent"))]).enforce()
 
 
+def test_an_older_engine_passes_however_many_of_the_newer_names_it_has(source):
+    newer = queue("add made field gone")
+    verdict = check(source, [since(queue("lost"), *newer)])
+    assert not verdict.missing and not verdict.takes(newer)
+
+
 def test_a_class_is_located_where_it_has_moved(source):
     verdict = check(
         source, [*members("engine.queues.gone", "Queue", "add"), *defines("engine.queues.a", "Twin"), *defines("engine.queues.b", "Twin")]

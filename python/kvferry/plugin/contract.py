@@ -58,7 +58,7 @@ def _resolve(needs: Iterable[Need], source: Source) -> tuple[list[Reliance], lis
                 tried.append(_resolve(way, source))
                 if not tried[-1][1]:
                     break
-            has, lacks = min(tried, key=lambda way: _distance(way[0], way[1], source))
+            has, lacks = min(tried, key=lambda way: (bool(way[1]), _distance(way[0], way[1], source)))
             held, missing = held + has, missing + lacks
         elif not need.holds(source):
             missing.append(need)
