@@ -102,8 +102,8 @@ func (n *node) accepts(provider string) bool {
 	return slices.Contains(n.allowed, provider) && (n.Providers == nil || slices.Contains(n.Providers, provider))
 }
 
-// misfits returns where one node demands what the other rules out, whatever hardware they have.
-func misfits(p, d *node) (reasons []kv.Reason) {
+// misfits returns where one node demands what the other rules out, whatever hardware they have. With HiSparse, no cache goes direct.
+func misfits(p, d *node, hasHiSparse bool) (reasons []kv.Reason) {
 	refuse := func(field, what string) {
 		reasons = append(reasons, kv.Reason{Field: field, Prefill: p.text, Decode: d.text,
 			Text: fmt.Sprintf("both sides must allow %s: prefill has %s, decode %s", what, p.text, d.text)})
@@ -121,6 +121,8 @@ func misfits(p, d *node) (reasons []kv.Reason) {
 		refuse("KVFERRY_PROVIDERS", "one provider")
 	case !direct && !ring && !linked:
 		refuse("KVFERRY_PATHS", "one path")
+	case hasHiSparse && !ring && !linked:
+		refuse("--enable-hisparse", "the ring, which --enable-hisparse needs")
 	}
 	return reasons
 }

@@ -40,6 +40,8 @@ from kvferry import Label, NodeError, Pair, Reason, limits
 from kvferry.plugin import drought
 from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.sglang import adapters, features, hooks, network, prompt, recompute, shift
+from kvferry.sglang.cache import scales
+from kvferry.sglang.manager import Manager
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
 
@@ -428,6 +430,19 @@ class Calls:
             with pytest.raises(UnsupportedError, match=rf"--{flag.replace('_', '-')}: got it with SGLang 0\.5.*or SGLang 1\.0: this one"):
                 ServerArgs(model_path="model", **{flag: True}, **moving).check_server_args()
 
+    def switches(self, room: int) -> None:
+        """A server cannot switch its role while it sleeps. Its next manager has the same weights, and does not read its scales again."""
+        former, scheduler = self.decode.manager, self.decode.scheduler
+        for released in {"kv_cache"}, {"weights"}, set():
+            scheduler.weight_updater = SimpleNamespace(offload_tags=released)
+            assert former.supports_role_switch == (not released)
+        former.teardown()
+        self.decode.manager = self.decode.queue.kv_manager = Manager(former.kv_args, DisaggregationMode.DECODE, former.server_args)
+        with mock.patch.object(scales, "facts", side_effect=AssertionError("the scales are read again")):
+            self.decode.manager.attach(self.decode.queue)
+        assert self.decode.manager.weights is former.weights
+        wait(lambda: any(pair.ready for pair in self.decode.manager.engine.pairs.values()), "the servers do not pair again")
+
     def node_dies(self, room: int) -> None:
         """Open requests fail and their pages are released. The server restarts its node, and the next request succeeds."""
         sender, receiver = self.both(room)
@@ -474,7 +489,7 @@ def main(path: str, names: Sequence[str]) -> None:
         timeouts.as_in_recipes, timeouts.bootstrap, timeouts.waiting, timeouts.aborted_at_decode,
         endings.aborts, endings.refusals, endings.retries, endings.unqueued, endings.batches, endings.greetings,
         endings.routes, endings.rust_server, statuses.lacking_rank, statuses.unlike_prompts, crowds.crowd_moves, crowds.crowd_leaves,
-        calls.alone, calls.behind_a_proxy, calls.node_dies,
+        calls.alone, calls.behind_a_proxy, calls.node_dies, calls.switches,
     ]  # fmt: skip
     if unknown := set(names) - {case.__name__ for case in cases}:
         sys.exit(f"no such scenario: {', '.join(sorted(unknown))}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import signal
@@ -10,9 +11,13 @@ from dataclasses import replace
 from http import HTTPStatus
 from pathlib import Path
 
+import torch
+from safetensors.torch import save_file
+
 from ..device import direct
 from ..lab import wrong
-from ..requests import get, post
+from ..models import FOUR_LAYERS
+from ..requests import Answer, get, post
 from . import updates
 from .lab import Lab
 from .servers import ADMIN, Deployment, Pair, Server
@@ -21,18 +26,26 @@ from .traffic import check_arrived, check_free, wait
 FLAGS = "--enable-pd-role-switch", "--skip-server-warmup"
 # Each server may become decode. SGLang sizes its cache for both roles.
 ON_A_CPU = "--mem-fraction-static", "0.7", "--disaggregation-decode-retraction-backup", "cpu_tensor"
+ADAPTERS = "--enable-lora", "--lora-backend", "torch_native", "--max-lora-rank", "8", "--lora-target-modules", "o_proj"
 SWITCH_S = 280
 
 
 def swapped(lab: Lab) -> str:
-    """Servers keep their nodes, their weights and their traits. No switch counts as a loss, but a kill just after one does."""
+    """Servers keep their nodes, their weights and their adapters. No switch counts as a loss, but a kill just after one does."""
     usual, old, new = lab.usual(), lab.usual().model, lab.tuned()
-    deployment = _switching(replace(usual, decode=replace(usual.decode, tensor_parallel=2)), *ON_A_CPU)
+    uneven = replace(usual, decode=replace(usual.decode, tensor_parallel=2), environment=lab.patched() | {"ENGINES_ADAPTERS": "1"})
+    deployment = _switching(uneven, *ON_A_CPU, *ADAPTERS)
     servers = lab.pair(deployment)
     nodes = {server: server.node().pid for server in (servers.prefill, servers.decode)}
     _serve(lab, servers, old)
+    for server in nodes:
+        updates.call(server, "load_lora_adapter", lora_name="same", lora_path=str(_adapter(lab, seed=1)))
+        updates.call(server, "load_lora_adapter", lora_name="unlike", lora_path=str(_adapter(lab, seed=server.port)))
+    adapted = _ask_adapter(lab, servers, "same").tokens
     servers = _swap(lab, servers, deployment)
     _serve(lab, servers, old)
+    assert adapted and _ask_adapter(lab, servers, "same").tokens == adapted, "an adapter gives other tokens after a switch"
+    assert "[prompt-differs]" in str(_ask_adapter(lab, servers, "unlike").content), "unlike adapters pass after a switch"
     updates.load(servers.decode, new)
     servers = _swap(lab, servers, deployment)
     (prompt,) = lab.prompts(seed=2, lengths=[70])
@@ -97,6 +110,23 @@ def _serve(lab: Lab, servers: Pair, model: Path) -> None:
     assert not errors, "\n".join(errors)
     for answer in answers:
         check_arrived(servers.decode, answer.content["meta_info"]["id"])
+
+
+def _adapter(lab: Lab, seed: int) -> Path:
+    """Writes a random adapter for the usual model."""
+    folder, chance, width = lab.scratch(), torch.Generator().manual_seed(seed), FOUR_LAYERS.heads * FOUR_LAYERS.head_size
+    tensors = {
+        f"base_model.model.model.layers.{layer}.self_attn.o_proj.lora_{half}.weight": torch.randn(shape, generator=chance)
+        for layer in range(FOUR_LAYERS.layers)
+        for half, shape in (("A", (8, width)), ("B", (width, 8)))
+    }
+    save_file(tensors, folder / "adapter_model.safetensors")
+    (folder / "adapter_config.json").write_text(json.dumps({"peft_type": "LORA", "r": 8, "lora_alpha": 8, "target_modules": ["o_proj"]}))
+    return folder
+
+
+def _ask_adapter(lab: Lab, servers: Pair, name: str) -> Answer:
+    return servers.send(servers.body(lab.prompts(seed=3, lengths=[40])[0]) | {"lora_path": name})[1]
 
 
 def _lost(server: Server) -> int:

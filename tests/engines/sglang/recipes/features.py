@@ -34,7 +34,7 @@ EARLY = [
     _case(features.REPLAY.name, V41, REPLAY),
     _case(features.DRAFTS.name, LLAMA, EAGLE3),
     _case(features.RINGS.name, LLAMA, HEADS, variables=(ON, {})),
-    _case(features.HISPARSE.name, GLM, "", SPARSE),
+    _case(features.HISPARSE.name, LLAMA, "", SPARSE),
     _case(features.ROLES.name, LLAMA, SWITCH),
     _case(features.ADAPTERS.name, LLAMA, "--enable-lora --max-lora-rank 8 --lora-target-modules all"),
     _case(features.CHECKSUMS.name, LLAMA, both=SUMS),

@@ -46,6 +46,9 @@ class Rank(ranks.Rank):
             self.queue._publish_destination(
                 queued, dst_kv_indices=rows, prefix_len=0, total_prefix_len=0, fill_len=length, metadata_buffer_preassigned=True
             )
+            ready, arguments, options = queued.pending_metadata  # SGLang holds the send until the running pass has ended
+            ready.synchronize()
+            self.side.send_metadata(*arguments, **options)
         table = tables[0][row].cpu()
         self.host_pages = (table[table >= 0][::page] // page).numpy()
         self.pages = list((self.places[:: self.allocator.page_size] // self.allocator.page_size).numpy())
@@ -72,7 +75,7 @@ class Rank(ranks.Rank):
             enable_hisparse=True, hisparse_coordinator=self.coordinator, device_module=torch.cuda, forward_stream=torch.cuda.Stream()
         )
         queue.transfer_queue.enable_staging = False
-        vars(queue).update(published_destinations=0, _num_published_destinations=0, _defer_publish=True, _record_receive=lambda *_: None)
+        vars(queue).update(published_destinations=0, _num_published_destinations=0, _defer_publish=False, _storage=mock.Mock())
         return queue
 
 
