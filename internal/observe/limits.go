@@ -31,7 +31,7 @@ const (
 	// runsShown is how many runs of page numbers are listed for one holder in each pool.
 	runsShown = 16
 
-	// partialIDLeast is the shortest text that matches inside a request ID. Engines add prefixes and
-	// suffixes to the ID that a client knows.
+	// partialIDLeast is the shortest text that matches inside a word of a request ID, and the shortest number that
+	// matches any part of one.
 	partialIDLeast = 8
 )

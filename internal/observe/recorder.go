@@ -147,6 +147,7 @@ func (r *Recorder) Ended(q status.RoomQuery) []*engine.Report {
 	if q.Ended {
 		found = append(found, r.search(&r.ended, q)...)
 	}
+	found = slices.DeleteFunc(found, farther(q.ID, found))
 	slices.SortStableFunc(found, func(a, b *engine.Report) int { return b.Ended.Compare(a.Ended) })
 	return found[:min(len(found), q.Limit)]
 }
@@ -161,8 +162,8 @@ func (r *Recorder) search(list *ring[*engine.Report], q status.RoomQuery) (found
 		found = append(found, report)
 	}
 	r.mu.Unlock()
-	matches := matcher(q.ID)
-	return slices.DeleteFunc(found, func(report *engine.Report) bool { return !matches(report.Room, report.Label) })
+	compare := matcher(q.ID)
+	return slices.DeleteFunc(found, func(report *engine.Report) bool { return compare(report.Room, report.Label) == noMatch })
 }
 
 // signal wakes any number of waiters. The zero value is ready to use.

@@ -94,9 +94,9 @@ func TestPairsAreBounded(t *testing.T) {
 func TestRoomsAreFoundByNumberAttemptOrRequest(t *testing.T) {
 	for id, want := range map[string]bool{
 		"": true, "42": true, "42.1": true, "cmpl-0123456789-0": true, "0123456789": true,
-		"4": false, "42.0": false, "42.": false, "42.x": false, "0123": false,
+		"4": false, "42.0": false, "42.": false, "42.x": false, "0123": false, "0": false,
 	} {
-		if got := matcher(id)(messages.RoomID{Room: 42, Attempt: 1}, engine.Label{RequestID: "cmpl-0123456789-0"}); got != want {
+		if got := matcher(id)(messages.RoomID{Room: 42, Attempt: 1}, engine.Label{RequestID: "cmpl-0123456789-0"}) != noMatch; got != want {
 			t.Errorf("%q: got %t", id, got)
 		}
 	}

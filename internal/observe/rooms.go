@@ -2,9 +2,8 @@ package observe
 
 import (
 	"cmp"
+	"math"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"kvferry/internal/engine"
@@ -12,48 +11,43 @@ import (
 	"kvferry/messages"
 )
 
-// matcher returns a function that reports whether a room has the ID of a status.RoomQuery.
-func matcher(id string) func(messages.RoomID, engine.Label) bool {
-	roomText, attemptText, hasAttempt := strings.Cut(id, ".")
-	room, roomErr := strconv.ParseUint(roomText, 10, 64)
-	attempt, attemptErr := strconv.ParseUint(attemptText, 10, 32)
-	return func(r messages.RoomID, l engine.Label) bool {
-		if id == "" || l.RequestID == id || len(id) >= partialIDLeast && l.Names(id) {
-			return true
-		}
-		return roomErr == nil && r.Room == room && (!hasAttempt || attemptErr == nil && uint64(r.Attempt) == attempt)
-	}
-}
-
 // SelectRooms chooses the live rooms of a query. It skips an ended room that only waits for its caller to
 // free the pages.
 func SelectRooms(q status.RoomQuery) engine.Selection {
-	matches := matcher(q.ID)
-	return engine.Selection{Limit: q.Limit, Match: func(id messages.RoomID, l engine.Label, h engine.Holder) bool {
-		return h != engine.HeldByCaller && matches(id, l)
+	compare, limit := matcher(q.ID), q.Limit
+	if q.ID != "" {
+		limit = math.MaxInt // the closest match may be the newest
+	}
+	return engine.Selection{Limit: limit, Match: func(id messages.RoomID, l engine.Label, h engine.Holder) bool {
+		return h != engine.HeldByCaller && compare(id, l) != noMatch
 	}}
 }
 
-// Rooms lists the live rooms of a node's engines, oldest first and up to a limit, and then the ended rooms.
-func Rooms(node string, now time.Time, engines []*engine.Inspection, ended []*engine.Report, limit int) status.Rooms {
+// Rooms lists the live rooms of a node's engines, oldest first and up to the query's limit, and then the ended rooms.
+func Rooms(node string, now time.Time, engines []*engine.Inspection, ended []*engine.Report, q status.RoomQuery) status.Rooms {
 	list := status.Rooms{Rooms: []status.Room{}}
-	var live []*engine.Live
+	var live []*engine.Report
 	for _, in := range engines {
-		live, list.Omitted = append(live, in.Requests...), list.Omitted+in.Omitted
+		list.Omitted += in.Omitted
+		for _, l := range in.Requests {
+			live = append(live, &l.Report)
+		}
 	}
-	slices.SortStableFunc(live, func(a, b *engine.Live) int { return a.Called.Compare(b.Called) })
-	list.Omitted += max(0, len(live)-limit)
+	isFarther := farther(q.ID, slices.Concat(live, ended))
+	live = slices.DeleteFunc(live, isFarther)
+	slices.SortStableFunc(live, func(a, b *engine.Report) int { return a.Called.Compare(b.Called) })
+	list.Omitted += max(0, len(live)-q.Limit)
 	type side struct {
 		engine messages.Engine
 		room   messages.RoomID
 	}
 	listed := map[side]bool{} // a failed room is in both lists until it releases its pages
-	for _, l := range live[:min(len(live), limit)] {
-		listed[side{l.Engine, l.Room}] = true
-		list.Rooms = append(list.Rooms, roomOf(node, now, &l.Report))
+	for _, r := range live[:min(len(live), q.Limit)] {
+		listed[side{r.Engine, r.Room}] = true
+		list.Rooms = append(list.Rooms, roomOf(node, now, r))
 	}
 	for _, r := range ended {
-		if !listed[side{r.Engine, r.Room}] {
+		if !listed[side{r.Engine, r.Room}] && !isFarther(r) {
 			list.Rooms = append(list.Rooms, roomOf(node, now, r))
 		}
 	}

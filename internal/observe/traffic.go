@@ -80,7 +80,7 @@ func (r *Recorder) Traffic(now time.Time, prefill, decode string) status.Traffic
 		}
 	}
 	if f := t.failure; f != nil {
-		sum.LastFailure = &status.Failure{Room: f.Room.Room, Time: f.Ended, Cause: *causeOf(f)}
+		sum.LastFailure = &status.Failure{Room: f.Room.Room, Attempt: f.Room.Attempt, Time: f.Ended, Cause: *causeOf(f)}
 	}
 	return sum
 }

@@ -160,6 +160,7 @@ func TestAStrangersSearchTellsNothingOfRequestIDs(t *testing.T) {
 	c.Send(p, 2, "12345678")
 	c.Send(p, 3, strings.Repeat("x", 200)+"12345678") // a node cuts it, and then compares less
 	c.Send(p, 4, "7")
+	c.Send(p, 5, "job-87654321-0")
 	c.Send(p, 12345678, "")
 	search := func(client reader, query string) string {
 		code, body := client.get(t, n, "/v1/rooms?"+query)
@@ -174,12 +175,15 @@ func TestAStrangersSearchTellsNothingOfRequestIDs(t *testing.T) {
 		return fmt.Sprint(rooms, "+", list.Omitted)
 	}
 	for query, want := range map[string]struct{ owner, stranger string }{
-		"id=12345678":             {"[1 2 3 12345678]+0", "[12345678]+0"},
-		"id=12345678&limit=1":     {"[1]+3", "[12345678]+0"},
-		"id=0012345678":           {"[1 12345678]+0", "[12345678]+0"},
-		"id=12345678.0":           {"[1 12345678]+0", "[12345678]+0"},
+		"id=12345678":             {"[2 12345678]+0", "[12345678]+0"},
+		"id=12345678&limit=1":     {"[2]+1", "[12345678]+0"},
+		"id=0012345678":           {"[12345678]+0", "[12345678]+0"},
+		"id=12345678.0":           {"[12345678]+0", "[12345678]+0"},
 		"id=12345678.1":           {"[]+0", "[]+0"},
 		"id=7":                    {"[4]+0", "[]+0"},
+		"id=87654321":             {"[5]+0", "[]+0"},
+		"id=87654321&limit=1":     {"[5]+0", "[]+0"},
+		"id=job":                  {"[5]+0", "403"},
 		"id=4":                    {"[4]+0", "[4]+0"},
 		"id=12345678.0a":          {"[1]+0", "403"},
 		"id=chatcmpl-00":          {"[1]+0", "403"},

@@ -1,0 +1,74 @@
+package observe
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"kvferry/internal/engine"
+	"kvferry/internal/observe/status"
+)
+
+// search returns the numbers of the rooms that a node lists for an ID. The rooms are numbered from 1000 on.
+func search(id string, limit int, liveIDs, endedIDs []string) (found []uint64) {
+	q, recorder, in := status.RoomQuery{Live: true, Ended: true, ID: id, Limit: limit}, NewRecorder("a"), &engine.Inspection{}
+	selection := SelectRooms(q)
+	for i, request := range slices.Concat(liveIDs, endedIDs) {
+		r := ended(uint64(1000+i), true)
+		r.Label = engine.NewLabel(request, "")
+		if i >= len(liveIDs) {
+			recorder.RoomEnded(r)
+		} else if len(in.Requests) < selection.Limit && selection.Match(r.Room, r.Label, engine.HeldByRoom) {
+			in.Requests = append(in.Requests, &engine.Live{Report: *r})
+		}
+	}
+	for _, r := range Rooms("a", time.Now(), []*engine.Inspection{in}, recorder.Ended(q), q).Rooms {
+		found = append(found, r.Room)
+	}
+	return found
+}
+
+func TestAnIDWithACounterFindsOnlyItsRequest(t *testing.T) {
+	// Each form has the ID in the answer, and the engine's own. X is the client's ID.
+	forms := map[string][2]string{
+		"SGLang":                       {"X", "X"},
+		"SGLang, a batch":              {"X", "X_0"},
+		"vLLM, a completion":           {"cmpl-X", "cmpl-X-0-1f14e45f"},
+		"vLLM, a chat":                 {"chatcmpl-X", "chatcmpl-X-1f14e45f"},
+		"vLLM, a chat of many prompts": {"chatcmpl-X", "chatcmpl-X_1-1f14e45f"},
+		"vLLM, one of many samples":    {"cmpl-X", "1_cmpl-X-0-1f14e45f"},
+		"vLLM, a beam":                 {"cmpl-X", "cmpl-X-0-9f14e45fceea167a-beam-1-1f14e45f"},
+		"vLLM, without a random tail":  {"cmpl-X", "cmpl-X-0"},
+	}
+	clients := []string{"bench-5f3a9c1e-%d", "request%d", "%d-of-a-bench", "r%d", strings.Repeat("long.", 40) + "_%d"}
+	for name, form := range forms {
+		for _, client := range clients {
+			of := func(form string, i int) string { return strings.Replace(form, "X", fmt.Sprintf(client, i), 1) }
+			var all []string
+			for i := range 120 {
+				all = append(all, of(form[1], i))
+			}
+			reversed := slices.Clone(all)
+			slices.Reverse(reversed)
+			for _, id := range []string{of(form[0], 1), of("X", 1), of(form[1], 1)} {
+				got := slices.Concat(search(id, 2, nil, all), search(id, 2, reversed, nil), search(id, 2, all[:5], all[5:]), search(id, 2, reversed[:115], reversed[115:]))
+				if want := []uint64{1001, 1118, 1001, 1118}; !slices.Equal(got, want) {
+					t.Errorf("%s, %q: got the rooms %v, want %v", name, id, got, want)
+				}
+			}
+		}
+	}
+}
+
+func TestASearchKeepsAllOfItsClosestMatches(t *testing.T) {
+	ids := []string{"my-job-12", "my-job-12_0", "0_cmpl-my-job-3-0-aa", "1_cmpl-my-job-3-0-aa", "a-8f14e45fceea167a", "b-ceea167a00", "00001000-x"}
+	for id, want := range map[string][]uint64{
+		"my-job-12": {1000}, "cmpl-my-job-3": {1002, 1003}, "my-job-1": {1000, 1001}, "ceea167a": {1004}, "8f14e45f": {1004}, "00001000": {1000}, "3": nil,
+	} {
+		if got := search(id, 9, ids, nil); !slices.Equal(got, want) {
+			t.Errorf("%q: got the rooms %v, want %v", id, got, want)
+		}
+	}
+}
