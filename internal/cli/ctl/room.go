@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -22,6 +23,8 @@ type RoomDetail struct {
 	Omitted int              `json:"omitted,omitempty"` // further rooms that match the ID
 	Missing []status.Missing `json:"missing,omitempty"`
 	Hidden  string           `json:"hidden,omitempty"` // see status.Rooms
+
+	attempts []status.Room // like Rooms, with the other attempts of those rooms
 }
 
 func roomCommand(o *options) *cobra.Command {
@@ -48,7 +51,7 @@ The exit code is 2 if no room matches.`,
 }
 
 // roomDetail finds the rooms with an ID, and then asks for each by its number, because the other side
-// may know the request by another ID.
+// may know the request by another ID. That also finds the room's other attempts.
 func (c *client) roomDetail(ctx context.Context, id string) (RoomDetail, error) {
 	found, err := c.rooms(ctx, "all", id, detailEntries)
 	d := RoomDetail{Rooms: []status.Room{}, Pools: []status.Pool{}, Missing: found.Missing, Hidden: found.Hidden}
@@ -56,20 +59,28 @@ func (c *client) roomDetail(ctx context.Context, id string) (RoomDetail, error) 
 		return d, err
 	}
 	matches := groupBy(found.Rooms, idOf)
-	answers := make([]status.Rooms, min(len(matches), detailRooms))
+	shown := matches[:min(len(matches), detailRooms)]
+	numbers := groupBy(slices.Concat(shown...), numberOf)
+	answers := make([]status.Rooms, len(numbers))
 	var pages status.Pages
 	var g errgroup.Group
 	g.Go(func() (err error) { pages, err = c.pages(ctx, detailEntries); return })
 	for i := range answers {
-		exact := fmt.Sprintf("%d.%d", matches[i][0].Room, matches[i][0].Attempt)
-		g.Go(func() (err error) { answers[i], err = c.rooms(ctx, "all", exact, detailEntries); return })
+		g.Go(func() (err error) {
+			answers[i], err = c.rooms(ctx, "all", numberOf(numbers[i][0]), detailEntries)
+			return
+		})
 	}
 	if err := g.Wait(); err != nil {
 		return d, err
 	}
-	d.Omitted, d.Missing = len(matches)-len(answers), append(d.Missing, pages.Missing...)
-	for _, a := range answers {
-		d.Rooms, d.Missing = append(d.Rooms, a.Rooms...), append(d.Missing, a.Missing...)
+	d.Omitted, d.Missing = len(matches)-len(shown), append(d.Missing, pages.Missing...)
+	for i, a := range answers {
+		isOther := func(r status.Room) bool { return r.Room != numbers[i][0].Room } // its request ID is that number
+		d.attempts, d.Missing = append(d.attempts, slices.DeleteFunc(a.Rooms, isOther)...), append(d.Missing, a.Missing...)
+	}
+	for _, match := range shown {
+		d.Rooms = append(d.Rooms, slices.DeleteFunc(slices.Clone(d.attempts), func(r status.Room) bool { return idOf(r) != idOf(match[0]) })...)
 	}
 	slices.SortFunc(d.Missing, func(a, b status.Missing) int { return strings.Compare(a.Node, b.Node) })
 	d.Missing = slices.CompactFunc(d.Missing, func(a, b status.Missing) bool { return a.Node == b.Node })
@@ -98,12 +109,28 @@ func (d RoomDetail) draw(s *screen, id string) {
 		s.hang("", fmt.Sprintf(`No room matches %s. Use the "id" in the body of the answer, or at least 8 characters of it: routers replace `+
 			`or drop the header X-Request-Id. Nodes remember only their live and most recent rooms, and a dead node none.`, id))
 	}
+	for _, room := range groupBy(d.attempts, numberOf) {
+		drawAttempts(s, room)
+	}
 	for _, sides := range groupRooms(d.Rooms) {
 		drawRoom(s, sides, d.Pools)
 	}
 	if d.Omitted > 0 {
 		s.gap()
-		s.printf("Matching rooms not shown: %d. Give more of the ID.", d.Omitted)
+		s.printf("Matching rooms not shown: at least %d. Give more of the ID.", d.Omitted)
+	}
+}
+
+// drawAttempts lists the attempts of a room, if it has several.
+func drawAttempts(s *screen, entries side) {
+	slices.SortStableFunc(entries, func(a, b status.Room) int { return cmp.Compare(a.Attempt, b.Attempt) })
+	var attempts []string
+	for _, attempt := range groupBy(entries, idOf) {
+		r := attempt.slowest()
+		attempts = append(attempts, fmt.Sprintf("%d.%d %s", r.Room, r.Attempt, cmp.Or(r.Outcome, "live")))
+	}
+	if len(attempts) > 1 {
+		s.printf("Room %d has %d attempts: %s.", entries[0].Room, len(attempts), strings.Join(attempts, ", "))
 	}
 }
 

@@ -56,6 +56,8 @@ func (s side) bytes() (sum uint64) {
 
 func idOf(r status.Room) string { return roomID(r.Room, r.Attempt) }
 
+func numberOf(r status.Room) string { return fmt.Sprint(r.Room) }
+
 func roomID(room uint64, attempt uint32) string {
 	if attempt == 0 {
 		return fmt.Sprint(room)
@@ -74,10 +76,16 @@ func ago(t time.Time) string { return duration(time.Since(t).Seconds()) + " ago"
 // summary says where the time of a complete room went. It is "" unless this is prefill's side.
 func (s side) summary() string {
 	for _, r := range s {
-		if t := r.Summary; t != nil {
-			return fmt.Sprintf("the transfer added %s; waited for prefill's queue %s, for decode %s, for the model %s",
-				duration(t.Added), duration(t.Queue), duration(t.Decode), duration(t.Model))
+		t := r.Summary
+		if t == nil {
+			continue
 		}
+		text := fmt.Sprintf("the transfer added %s; waited for prefill's queue %s, for decode %s, for the model %s",
+			duration(t.Added), duration(t.Queue), duration(t.Decode), duration(t.Model))
+		if r.LatePrefill > 0 {
+			text += ", for prefill to get the request " + duration(r.LatePrefill)
+		}
+		return text
 	}
 	return ""
 }
@@ -94,4 +102,4 @@ func explain(r status.Room) string {
 	return waits
 }
 
-func clock(t time.Time) string { return t.Local().Format(time.TimeOnly) }
+func clock(t time.Time) string { return t.Local().Format(time.TimeOnly + " MST") }

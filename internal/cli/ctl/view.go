@@ -56,8 +56,16 @@ func (o *options) shows(c *cobra.Command, q query) *cobra.Command {
 }
 
 func (v view) drawAll(s *screen) {
+	var unlisted []string
 	for _, m := range v.missing {
-		s.hang("Incomplete: ", "node "+m.Node+" is missing: "+m.Why)
+		if m.OnlyPairs {
+			unlisted = append(unlisted, m.Node)
+		} else {
+			s.hang("Incomplete: ", "node "+m.Node+" is missing: "+m.Why)
+		}
+	}
+	if len(unlisted) > 0 {
+		s.hang("Incomplete: ", "the pairs are too many to list together. Add --node NAME to see those of "+strings.Join(unlisted, ", ")+".")
 	}
 	s.gap()
 	v.draw(s)
@@ -99,7 +107,7 @@ func (o *options) printFrame(c *cobra.Command, v view, failure error) error {
 		return writeJSON(w, v.json, "")
 	}
 	s := newScreen(w)
-	s.printf("%s at %s", c.CommandPath(), time.Now().Format(time.TimeOnly))
+	s.printf("%s at %s", c.CommandPath(), clock(time.Now()))
 	v.drawAll(s)
 	if s.height == 0 {
 		s.gap()
