@@ -262,12 +262,17 @@ func TestUpdatesDoNotDisturbTheReader(t *testing.T) {
 	p := open(t, urlOf(decode.Node))
 	p.WaitText("#ended", "7020")
 	p.tabTo("#ended a")
-	p.Eval(`$("#ended").scrollTop = 100; scrollTo(0, 300); getSelection().selectAllChildren($("#live li")); window.selected = String(getSelection())`)
+	p.Press("Enter") // the list goes on behind the dialog
+	p.WaitText("#room", "7020")
+	p.Eval(`$("#ended").scrollTop = 100; scrollTo(0, 300)`)
 	complete(7021, 7050) // pushes the focused room out of the list
 	p.WaitText("#ended", "7050")
-	p.check(`$(".outdated a:focus")?.textContent == "7020"`)
-	p.check(`selected.includes("selected") && String(getSelection()) == selected`)
 	p.check(`$("#ended").scrollTop == 100 && scrollY == 300`)
+	p.Press("Escape")
+	p.Wait(`$(".outdated a:focus")?.textContent == "7020"`)
+	p.Eval(`getSelection().selectAllChildren($("#live li")); window.selected = String(getSelection())`)
+	p.awaitUpdate()
+	p.check(`selected.includes("selected") && String(getSelection()) == selected`)
 	p.Eval("getSelection().removeAllRanges()")
 
 	sendsNoRequests := func(when string) {
@@ -321,12 +326,12 @@ func TestPageFromEmptyToLargeToGone(t *testing.T) {
 	if err := a.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	p.WaitText("#notices", "The node does not answer", "This is the state at")
+	p.WaitText(".stale", "The node does not answer", "This is the state at")
 	p.WaitText(".state", "Offline")
 	p.audit("gone")
 	c.Start("gpu-9", func(c *node.Config) { c.HTTP, c.Join = address, nil })
 	p.WaitText("header", "seen from gpu-9", "Updating")
-	p.check(`!$("#notices").innerText`)
+	p.check(`!$("#notices").innerText && !$(".stale").innerText`)
 }
 
 func TestRoomsShowLongNamesInOneLineAndTheirChecksums(t *testing.T) {

@@ -1,5 +1,5 @@
 // Reads the node's HTTP API.
-import {distinct} from './parts.js';
+import {attemptID, distinct} from './parts.js';
 
 export const limits = {
   refreshMs: 1000,
@@ -36,14 +36,17 @@ export async function loadOverview(lastCluster) {
 }
 
 // loadRoom finds the rooms with an ID, and then asks for each by its number, because the other side may
-// know the request by another ID.
+// know the request by another ID. That also finds the room's other attempts.
 export async function loadRoom(id) {
   const find = id => get('rooms', {state: 'all', id, limit: limits.detailEntries});
   const [found, pages] = await Promise.all([find(id), get('pages', {limit: limits.detailEntries})]);
-  const matches = distinct(found.rooms.map(r => `${r.room}.${r.attempt}`));
-  const answers = await Promise.all(matches.slice(0, limits.detailRooms).map(find));
+  const matches = distinct(found.rooms.map(attemptID));
+  const shown = matches.slice(0, limits.detailRooms);
+  const numbers = distinct(shown.map(match => match.split('.')[0]));
+  const answers = await Promise.all(numbers.map(find));
+  const attempts = answers.flatMap((answer, i) => answer.rooms.filter(r => r.room === numbers[i])); // a request ID may be that number too
   return {
-    entries: answers.flatMap(answer => answer.rooms), pools: pages.pools,
-    omitted: matches.length - answers.length, missing: missingOf([found, pages, ...answers]), hidden: found.hidden,
+    entries: shown.flatMap(match => attempts.filter(r => attemptID(r) === match)), attempts, pools: pages.pools,
+    omitted: matches.length - shown.length, missing: missingOf([found, pages, ...answers]), hidden: found.hidden,
   };
 }

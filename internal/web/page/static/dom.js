@@ -12,13 +12,19 @@ export function h(selector, ...children) {
   return {tag, key, style, attributes, children};
 }
 
-// render makes content the children of a region. It leaves a region alone while text in it is selected.
-// The row that contains `focused` keeps its place even if it is no longer part of content.
-export function render(region, content, focused = document.activeElement) {
+// draw makes content the children of a region. The row that contains `focused` keeps its place even if it is no
+// longer part of content.
+export const draw = (region, content, focused = document.activeElement) => patchChildren(region, [content], focused);
+
+// isInUse reports whether the reader points at the rows of a list, or has the focus in them.
+export const isInUse = region => region.matches('.steady:is(:hover, :focus-within):has(li, tbody tr)');
+
+// render is like draw, but leaves a region alone while it is in use, or while text in it is selected.
+export function render(region, content, focused) {
   const selection = getSelection();
-  const held = !selection.isCollapsed && selection.containsNode(region, true);
+  const held = isInUse(region) || !selection.isCollapsed && selection.containsNode(region, true);
   region.classList.toggle('held', held);
-  if (!held) patchChildren(region, [content], focused);
+  if (!held) draw(region, content, focused);
 }
 
 const keys = new WeakMap();

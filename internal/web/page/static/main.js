@@ -1,9 +1,9 @@
 // Keeps the page up to date, and handles its controls.
 import {limits, loadOverview, loadRoom} from './api.js';
 import {nodes, pages, pairs, summary, throughputOf} from './cluster.js';
-import {h, render} from './dom.js';
+import {draw, h, isInUse, render} from './dom.js';
 import {map} from './map.js';
-import {badge, clock, empty, hiddenNotice, lostNotices, missingNotices} from './parts.js';
+import {badge, clock, empty, hiddenNotice, lacksPairs, lostNotices, missingNotices, pairsNotice} from './parts.js';
 import {roomDetail} from './room.js';
 import {endedRooms, failures, legend, liveRooms} from './rooms.js';
 
@@ -19,13 +19,36 @@ let samples = []; // of the throughput
 let paused = false;
 let shown; // the room in the dialog: {id, opener, detail}
 
+// staleNotice says why the figures are not live.
+function staleNotice() {
+  const age = overview && `This is the state at ${clock(overview.time)}. `;
+  if (paused) return h('p.notice', h('strong', 'Paused. '), age);
+  return error && h('p.notice.bad', h('strong', 'The node does not answer. '), age, `Retrying. (${error.message})`);
+}
+
+// drawState draws the alarms, which nothing may hold back.
 function drawState() {
-  each('.state', state => render(state, paused ? badge('Paused') : error ? badge('Offline', 'bad') : badge(overview ? 'Updating' : 'Connecting', 'busy')));
-  each('.pause', button => render(button, paused ? 'Resume' : 'Pause'));
+  each('.state', state => draw(state, paused ? badge('Paused') : error ? badge('Offline', 'bad') : badge(overview ? 'Updating' : 'Connecting', 'busy')));
+  each('.pause', button => draw(button, paused ? 'Resume' : 'Pause'));
+  each('.stale', banner => draw(banner, staleNotice()));
   document.body.classList.toggle('still', paused || Boolean(error));
-  render($('#notices'), error
-    ? h('p.notice.bad', h('strong', 'The node does not answer. '), overview && `This is the state at ${clock(overview.time)}. `, `Retrying. (${error.message})`)
-    : [lostNotices(overview?.cluster.engines ?? []), missingNotices(overview?.missing ?? []), hiddenNotice(overview?.hidden)]);
+  draw($('#notices'), overview &&
+    [lostNotices(overview.cluster.engines), missingNotices(overview.missing), pairsNotice(overview.cluster), hiddenNotice(overview.hidden)]);
+}
+
+// keepingPlace runs an update, and then scrolls so that the list in use stays where it is, although parts above it have grown.
+function keepingPlace(update) {
+  const list = [...document.querySelectorAll('.steady:hover'), ...document.querySelectorAll('.steady')].find(isInUse);
+  const before = list?.getBoundingClientRect();
+  update();
+  if (before?.bottom > 0 && before.top < innerHeight) scrollBy(0, list.getBoundingClientRect().top - before.top);
+}
+
+function drawOverview() {
+  for (const [id, view] of Object.entries(views)) render($(`#${id}`), view(overview, samples), shown?.opener);
+  // These lists never shrink, because the page below them would jump with every update.
+  each('#live, #pages', list => list.style.setProperty('min-height', `${list.offsetHeight}px`));
+  drawState();
 }
 
 async function refreshOverview() {
@@ -35,14 +58,11 @@ async function refreshOverview() {
     [overview, error] = [answer, null];
   } catch (failure) {
     error = failure;
-    return drawState();
+    return keepingPlace(drawState);
   }
-  samples = [...samples, throughputOf(overview.cluster)].slice(-limits.samples);
+  samples = lacksPairs(overview.cluster) ? [] : [...samples, throughputOf(overview.cluster)].slice(-limits.samples);
   document.title = `${overview.cluster.self} · KVFerry`;
-  for (const [id, view] of Object.entries(views)) render($(`#${id}`), view(overview, samples), shown?.opener);
-  // These lists never shrink, because the page below them would jump with every update.
-  each('#live, #pages', list => list.style.setProperty('min-height', `${list.offsetHeight}px`));
-  drawState();
+  keepingPlace(drawOverview);
 }
 
 async function refreshRoom() {

@@ -11,10 +11,11 @@ export const number = n => n.toLocaleString('en');
 export const count = (n, noun) => `${number(n)} ${noun}${n === 1 ? '' : 's'}`;
 export const percent = (part, whole) => `${whole > 0 ? 100 * part / whole : 0}%`;
 
-// clock formats a time, with its date unless that is today.
+// clock formats a time with its zone, and with its date unless that is today.
 export function clock(time) {
   const date = new Date(time);
-  return date.toDateString() === new Date().toDateString() ? date.toLocaleTimeString('en-GB') : date.toLocaleString('sv');
+  const day = date.toDateString() === new Date().toDateString() ? '' : `${date.toLocaleDateString('sv')} `;
+  return day + date.toLocaleTimeString('en-GB', {timeZoneName: 'short'});
 }
 
 function scaled(value, step, [unit, ...larger]) {
@@ -41,14 +42,20 @@ export const toneOf = state => tones[state] ?? 'warn';
 export const badge = (text, tone = toneOf(text)) => h('span.badge', {class: tone}, h('span', {'aria-hidden': true}, symbols[tone]), text);
 
 export const roomID = r => r.attempt ? `${r.room}.${r.attempt}` : r.room;
+export const attemptID = r => `${r.room}.${r.attempt ?? 0}`; // a number alone names all attempts
 export const engineOf = e => `${e.instance}/${e.rank}`;
-export const roomLink = r => h('a.id', {href: `#room=${roomID(r)}`}, roomID(r));
+export const roomLink = (r, text = roomID(r)) => h('a.id', {href: `#room=${attemptID(r)}`}, text);
 export const meter = (part, whole) => h('span.meter', h('span', {style: {width: percent(part, whole)}}));
 export const empty = (title, ...hint) => h('div.empty', h('strong', title), h('p', hint));
 export const omitted = (n, what, command) => n > 0 && h('p.more', `${what} not shown: ${number(n)}. See `, h('code', command), '.');
-export const missingNotices = missing => groups(missing, m => m.why).map(same =>
+export const missingNotices = missing => groups(missing.filter(m => !m.only_pairs), m => m.why).map(same =>
   h('p.notice', h('strong', `Incomplete: no data from ${distinct(same.map(m => m.node)).join(', ')}. `), same[0].why));
 export const hiddenNotice = line => line && h('p.notice', line);
+
+// lacksPairs reports whether the cluster has more pairs than it lists.
+export const lacksPairs = cluster => Boolean(cluster.missing?.some(m => m.only_pairs));
+export const pairsAdvice = ['See those of one node with ', h('code', 'kvferry pairs --node NAME'), '.'];
+export const pairsNotice = cluster => lacksPairs(cluster) && h('p.notice', h('strong', 'Incomplete: the pairs are too many to list together. '), pairsAdvice);
 
 export const isLost = engine => engine.state === 'lost';
 export const lostNotices = engines => groups(engines.filter(isLost), e => e.instance).map(ranks => h('p.notice.bad',

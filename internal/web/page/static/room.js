@@ -1,6 +1,6 @@
 // One room on both sides.
 import {h} from './dom.js';
-import {badge, bytes, clock, count, distinct, duration, empty, engineOf, groups, hiddenNotice, missingNotices, most, number, roomID, sum} from './parts.js';
+import {attemptID, badge, bytes, clock, count, distinct, duration, empty, engineOf, groups, hiddenNotice, missingNotices, most, number, roomID, roomLink, sum} from './parts.js';
 import {bar, explain, groupRooms, roles, stages, stateBadge, summary} from './rooms.js';
 
 const advice = {
@@ -11,17 +11,24 @@ const advice = {
   network: 'A write failed. Look at the pair’s last link error, and run kvferry preflight.',
   peer: 'A node or an engine died or left. Look at the nodes and their events.',
   mismatch: 'The deployments or the requests of the two sides differ. Look at the pair.',
+  corrupt: 'The bytes at decode were not those at prefill. The cause names the path. Run the selftest on both hosts, and see KVFerryCacheCorrupt in the manual.',
   bug: 'An engine or KVFerry broke the protocol. Please report it, with the logs of both nodes.',
 };
 
-export function roomDetail({entries, pools, omitted, missing, hidden}) {
+export function roomDetail({entries, attempts, pools, omitted, missing, hidden}) {
   return [
-    h('div', missingNotices(missing), hiddenNotice(hidden)),
+    h('div', missingNotices(missing), hiddenNotice(hidden), groups(attempts, r => r.room).map(attemptsNotice)),
     groupRooms(entries).map(room => oneRoom(room, pools)),
     !entries.length && empty('No room matches', 'Use the “id” in the body of the answer, or at least 8 characters of it: routers replace or drop the header X-Request-Id. ' +
       'Nodes remember only their live and most recent rooms.'),
-    omitted > 0 && h('p.more', `Matching rooms not shown: ${omitted}. Give more of the ID.`),
+    omitted > 0 && h('p.more', `Matching rooms not shown: at least ${omitted}. Give more of the ID.`),
   ];
+}
+
+function attemptsNotice(entries) {
+  const leads = groupRooms(entries).map(room => room.lead).sort((a, b) => a.attempt - b.attempt);
+  return leads.length > 1 && h('p.notice', h('strong', `Room ${leads[0].room} has ${leads.length} attempts:`),
+    leads.map(r => [' ', roomLink(r, attemptID(r)), ' ', badge(r.outcome ?? 'live')]));
 }
 
 function oneRoom(room, pools) {

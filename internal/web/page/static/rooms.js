@@ -56,9 +56,10 @@ export function explain(r) {
 
 // summary returns where the time of a complete room went, if one of the ranks knows.
 export function summary(ranks) {
-  const t = ranks.find(r => r.summary)?.summary;
+  const {summary: t, late_prefill_seconds: late} = ranks.find(r => r.summary) ?? {};
   return t && `the transfer added ${duration(t.added_seconds)}; waited for prefill’s queue ${duration(t.queue_seconds)}, ` +
-    `for decode ${duration(t.decode_seconds)}, for the model ${duration(t.model_seconds)}`;
+    `for decode ${duration(t.decode_seconds)}, for the model ${duration(t.model_seconds)}` +
+    (late ? `, for prefill to get the request ${duration(late)}` : '');
 }
 
 function waterfall(rooms) {
@@ -73,7 +74,7 @@ function waterfall(rooms) {
 export const liveRooms = ({live}) => [
   waterfall(groupRooms(live.rooms)),
   !live.rooms.length && empty('No live rooms', 'A room is the transfer of one request’s cache. Nothing is waiting.'),
-  omitted(live.omitted, 'Newer entries', 'kvferry rooms --limit'),
+  omitted(live.omitted, 'Ranks of newer rooms', 'kvferry rooms --limit'),
 ];
 
 // recent returns the newest rooms. If the answer reached its limit, some entries of the oldest room may be
