@@ -13,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 
+	"al.essio.dev/pkg/shellescape"
+
 	"kvferry/internal/base/smallfile"
 	"kvferry/internal/observe/status"
 )
@@ -145,11 +147,11 @@ func (h host) choose(name string) (localNode, error) {
 	for _, n := range nodes {
 		switch n.name {
 		case "":
-			choices = append(choices, "--address "+n.address)
+			choices = append(choices, "--address "+shellescape.Quote(n.address))
 		case name:
 			return n, nil
 		default:
-			choices = append(choices, "--node "+n.name)
+			choices = append(choices, "--node "+shellescape.Quote(n.name))
 		}
 	}
 	if len(nodes) == 1 || name != "" && nodes[0].name == "" {

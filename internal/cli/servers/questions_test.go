@@ -109,6 +109,7 @@ var openCases = []struct {
 	{"sglang", "qwen3-32b", ring + withDFlash, ring + withDFlash + "--speculative-num-draft-tokens 20", "equally long", true},
 	{"sglang", "qwen3-32b", "", withDFlash, "corrector", true},
 	{"sglang", "qwen3-32b", withDFlash, "", "corrector", false},
+	{"sglang", "qwen3-32b", "--enable-pd-role-switch", "", "swapped roles", true},
 	{"sglang", "Inkling", "--tp 2", "", "convolutions", true},
 	{"sglang", "Inkling", "--tp 2", "--tp 2", "convolutions", false},
 }
