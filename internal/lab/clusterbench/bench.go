@@ -10,6 +10,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/internal/base/hostmem"
+	"kvferry/internal/base/kernel"
 	"kvferry/kv"
 	"kvferry/kv/kvfile"
 )
@@ -65,8 +66,11 @@ func (c *Config) pages() uint32 {
 	return uint32(poolRooms * ((c.Tokens + PageTokens - 1) / PageTokens))
 }
 
-// deployment returns the shape of all instances. It fails if the cluster does not fit into free memory.
+// deployment returns the shape of all instances. It fails if the cluster does not fit into free memory, or cannot be measured.
 func (c *Config) deployment() (*kv.Deployment, error) {
+	if !kernel.IsLinux { // the measurements come from /proc
+		return nil, kernel.ErrNotLinux
+	}
 	model, err := kvfile.Model(Model)
 	if err != nil {
 		return nil, err

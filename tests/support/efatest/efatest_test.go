@@ -1,4 +1,4 @@
-//go:build cgo
+//go:build cgo && linux && !kvferry_portable
 
 package efatest
 

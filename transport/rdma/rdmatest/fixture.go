@@ -10,6 +10,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"kvferry/internal/base/kernel"
 	"kvferry/transport/rdma"
 )
 
@@ -73,11 +74,16 @@ func watchLeaks(t *testing.T) (check func()) {
 }
 
 func openFiles(t *testing.T) int {
-	dir, err := os.ReadDir("/proc/self/fd")
+	dir, err := os.Open(kernel.OpenFiles)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return len(dir)
+	defer dir.Close()
+	names, err := dir.Readdirnames(0) // ReadDir may stat an entry, which fails if it has just been closed
+	if err != nil {
+		t.Fatal(err)
+	}
+	return len(names)
 }
 
 func count(evs []rdma.Event, is func(rdma.Event) bool) int {

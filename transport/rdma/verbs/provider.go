@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"kvferry/internal/base/kernel"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/verbs/control"
@@ -49,6 +50,9 @@ var _ rdma.Provider = (*Provider)(nil)
 // Listen starts a provider. It returns ErrNoDevice on a host without RDMA, a *LoadError if
 // libibverbs is missing, and other errors for an invalid Config or an unusable port.
 func Listen(c Config) (*Provider, error) {
+	if !kernel.IsLinux {
+		return nil, fmt.Errorf("verbs: %w", kernel.ErrNotLinux)
+	}
 	if err := c.resolve(); err != nil {
 		return nil, err
 	}

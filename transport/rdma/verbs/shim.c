@@ -1,4 +1,4 @@
-//go:build cgo && linux
+//go:build cgo && linux && !kvferry_portable
 
 #define _GNU_SOURCE
 #include "shim.h"
