@@ -18,6 +18,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"kvferry/internal/base/kernel"
 	"kvferry/internal/base/printable"
 )
 
@@ -83,6 +84,14 @@ func inRange[T int | int64](flag string, got, low, high T) error {
 func oneOf(flag, got string, want ...string) error {
 	last := len(want) - 1
 	return require(slices.Contains(want, got), flag, strconv.Quote(got), "%s or %s", strings.Join(want[:last], ", "), want[last])
+}
+
+// inThisBuild refuses a --provider that needs Linux, before a child process meets that error.
+func inThisBuild(provider string) error {
+	if kernel.IsLinux || slices.Contains([]string{"", "tcp", "mem"}, provider) {
+		return nil
+	}
+	return fmt.Errorf("provider %s %w", provider, kernel.ErrNotLinux)
 }
 
 // interruptible wraps a command so that SIGINT or SIGTERM cancels its context. A second signal

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
+	"kvferry/internal/base/kernel"
 	"kvferry/internal/base/report"
 	"kvferry/transport/rdma/verbs"
 )
@@ -61,6 +62,9 @@ docs/rdma.md explains how to set up a host and what RDMA errors mean.`,
   kvferry doctor --device mlx5_0 --device mlx5_1:1/3 --near 0000:19:00.0 -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
+			if !kernel.IsLinux {
+				return fmt.Errorf("doctor examines RDMA, which %w", kernel.ErrNotLinux)
+			}
 			f.environ = os.Environ()
 			return doctor(c.OutOrStdout(), &f, openVerbs)
 		},

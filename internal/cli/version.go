@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"kvferry/internal/base/kernel"
 	"kvferry/internal/base/release"
 	"kvferry/internal/socket"
 	"kvferry/messages"
@@ -24,10 +25,13 @@ func newVersionCommand() *cobra.Command {
 }
 
 func describeVersion() string {
-	rdma := "with"
-	if !release.RDMA {
-		rdma = "without"
+	build := "built with RDMA"
+	switch {
+	case !kernel.IsLinux:
+		build = "built without RDMA: a " + kernel.Portable
+	case !release.RDMA:
+		build = "built without RDMA"
 	}
-	return fmt.Sprintf("kvferry %s (commit %s), node protocols %d-%d, engine protocol %d, built %s RDMA",
-		release.Number, cmp.Or(release.Commit(), "unknown"), messages.ProtocolVersionMin, messages.ProtocolVersion, socket.Version, rdma)
+	return fmt.Sprintf("kvferry %s (commit %s), node protocols %d-%d, engine protocol %d, %s",
+		release.Number, cmp.Or(release.Commit(), "unknown"), messages.ProtocolVersionMin, messages.ProtocolVersion, socket.Version, build)
 }
