@@ -113,6 +113,14 @@ def test_a_build_that_would_lack_rdma_unasked_fails(clone, how, message):
     assert not list(clone.glob("dist/*"))
 
 
+@pytest.mark.parametrize("system", ["Darwin", "Windows"])
+def test_a_build_on_another_system_says_that_it_needs_linux(clone, tmp_path, system):
+    write(tmp_path, {"site/sitecustomize.py": f"import platform\nplatform.system = lambda: {system!r}\n"})
+    done = build(clone, PYTHONPATH=str(tmp_path / "site"))
+    assert done.returncode != 0 and f"system: got {system}, want Linux" in done.stderr
+    assert not list(clone.glob("dist/*"))
+
+
 @pytest.mark.parametrize(("how", "cgo"), [({}, "true"), ({SETTING: "1"}, "false")])
 def test_the_setting_decides_on_rdma(clone, how, cgo):
     assert program_says(clone, **how)[-1] == cgo
