@@ -102,7 +102,7 @@ func TestTheProgramWorksOrSaysThatItNeedsLinux(t *testing.T) {
 		expect(t, likeAMac(kvferry(line)...), 0, want)
 	}
 	for _, line := range []string{
-		"doctor", "bench host", "bench cluster", "bench engine", "bench transport --provider shm",
+		"doctor", "demo --provider shm", "bench host", "bench cluster", "bench engine", "bench transport --provider shm",
 		"run --providers shm", "run --providers verbs", "run --providers efa",
 		"run --rdma-device mlx5_0", "run --engine-socket engine.sock",
 	} {
