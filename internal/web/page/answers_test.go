@@ -137,6 +137,7 @@ func TestAListHoldsStillUnderThePointerAndTheFocus(t *testing.T) {
 	p := open(t, urlOf(decode.Node))
 	p.Resize(1000, 700)
 	p.WaitText("#ended", first)
+	p.Press("Tab")
 	point := func(x, y any) {
 		p.Call("Input.dispatchMouseEvent", browser.Args{"type": "mouseMoved", "x": x, "y": y}, nil)
 	}
@@ -272,4 +273,75 @@ func TestEveryClassHasAdviceAndEveryTimeAZone(t *testing.T) {
 	p.Wait(`$("#failures").innerText`)
 	p.Eval(`$(".pause").click()`)
 	p.check(`/state at \d\d:\d\d:\d\d GMT\+9/.test(document.body.innerText)`)
+}
+
+// pointAt sends mouse events to the middle of an element.
+func (p tab) pointAt(selector string, events ...string) {
+	p.t.Helper()
+	box := fmt.Sprintf("$(%q).getBoundingClientRect()", selector)
+	x, y := p.Eval(box+".x + "+box+".width / 2"), p.Eval(box+".y + "+box+".height / 2")
+	for _, kind := range events {
+		p.Call("Input.dispatchMouseEvent", browser.Args{"type": kind, "x": x, "y": y, "button": "left", "clickCount": 1}, nil)
+	}
+}
+
+func (p tab) hover(selector string) { p.pointAt(selector, "mouseMoved") }
+func (p tab) click(selector string) {
+	p.pointAt(selector, "mouseMoved", "mousePressed", "mouseReleased")
+}
+
+func TestAListGoesOnWhenTheMouseHasLeftIt(t *testing.T) {
+	c, prefill, decode := twoNodes(t, 1)
+	c.Abort(prefill, decode, 7000, "", "enough")
+	c.Model = harness.ModelOf(3, 8, 128)
+	c.Attach(decode.Node, "decode", "decode-next", 1)
+	p := open(t, urlOf(decode.Node))
+	p.Resize(1360, 2400)
+	p.WaitText("#map", "mismatched")
+	room := uint64(7000)
+	goesOn := func(list string) {
+		t.Helper()
+		p.hover("h1")
+		room++
+		c.Abort(prefill, decode, room, "", "enough")
+		p.WaitText(list, fmt.Sprint(room))
+	}
+	p.Press("Tab")
+	p.click("#failures a")
+	p.WaitText("dialog[open] #room", "enough")
+	p.click("#close")
+	goesOn("#failures")
+	p.click("#failures a")
+	p.WaitText("dialog[open] #room", "enough")
+	p.Press("Escape")
+	goesOn("#failures")
+	p.click("#ended li")
+	goesOn("#ended")
+	p.click("#map .faults a")
+	goesOn("#pairs")
+}
+
+func TestThePointerHidesNoLostServer(t *testing.T) {
+	c, prefill, decode := twoNodes(t, 1)
+	c.Abort(prefill, decode, 7, "", "enough")
+	var answer atomic.Pointer[status.Cluster]
+	healthy, broken := fleet(1), fleet(1)
+	healthy.Members, broken.Members = []status.Member{{Name: "gpu-1", State: "alive"}}, []status.Member{{Name: "gpu-1", State: "dead"}}
+	broken.Engines[0].State, broken.Engines[0].Why, broken.Engines[0].LostAt = status.Lost, "its process has ended", time.Now()
+	answer.Store(healthy)
+	p := openWith(t, decode.Node, "/v1/cluster", &answer)
+	p.Resize(1360, 700)
+	p.WaitText("#failures", "enough")
+	p.hover("#failures li")
+	answer.Store(broken)
+	p.WaitText("#notices", "is lost")
+	p.check(`$("#notices").getBoundingClientRect().top >= $("header").getBoundingClientRect().bottom`)
+
+	answer.Store(healthy)
+	p.Wait(`!$("#notices").innerText`)
+	p.Eval(`$("#nodes").scrollIntoView()`)
+	p.hover("#nodes tbody tr")
+	answer.Store(broken)
+	p.WaitText("#notices", "is lost")
+	p.check(`$("#nodes").innerText.includes("dead")`)
 }

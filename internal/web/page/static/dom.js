@@ -16,8 +16,9 @@ export function h(selector, ...children) {
 // longer part of content.
 export const draw = (region, content, focused = document.activeElement) => patchChildren(region, [content], focused);
 
-// isInUse reports whether the reader points at the rows of a list, or has the focus in them.
-export const isInUse = region => region.matches('.steady:is(:hover, :focus-within):has(li, tbody tr)');
+// isInUse reports whether the reader points at the rows of a list, or has moved the focus there with Tab. The focus that a
+// click leaves behind does not count, because the list would then hold still for good.
+export const isInUse = region => region.matches('.steady:is(:hover, .tabbing :focus-within):has(li, tbody tr)');
 
 // render is like draw, but leaves a region alone while it is in use, or while text in it is selected.
 export function render(region, content, focused) {

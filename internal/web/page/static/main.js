@@ -37,10 +37,14 @@ function drawState() {
 }
 
 // keepingPlace runs an update, and then scrolls so that the list in use stays where it is, although parts above it have grown.
+// It does not scroll a new notice out of view.
 function keepingPlace(update) {
   const list = [...document.querySelectorAll('.steady:hover'), ...document.querySelectorAll('.steady')].find(isInUse);
   const before = list?.getBoundingClientRect();
+  const notices = $('#notices');
+  const noticesHeight = notices.offsetHeight;
   update();
+  if (notices.offsetHeight > noticesHeight && notices.getBoundingClientRect().bottom > 0) return;
   if (before?.bottom > 0 && before.top < innerHeight) scrollBy(0, list.getBoundingClientRect().top - before.top);
 }
 
@@ -135,6 +139,8 @@ dialog.addEventListener('close', () => {
   shown = null;
   history.pushState(null, '', location.pathname + location.search);
 });
+addEventListener('keydown', event => event.key === 'Tab' && document.body.classList.add('tabbing'));
+addEventListener('pointerdown', () => document.body.classList.remove('tabbing'));
 addEventListener('hashchange', route);
 addEventListener('resize', () => each('#live, #pages', list => list.style.removeProperty('min-height')));
 
