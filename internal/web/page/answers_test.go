@@ -143,15 +143,16 @@ func TestAListHoldsStillUnderThePointerAndTheFocus(t *testing.T) {
 	}
 	holds := func(list string) {
 		t.Helper()
-		p.Eval(fmt.Sprintf(`window.look = () => [$(%q).innerText, Math.round($(%[1]q).getBoundingClientRect().top)].join(); window.before = look()`, list))
+		p.Eval(fmt.Sprintf(`window.look = () => [$(%q).innerText, $(%[1]q).getBoundingClientRect().top]; window.before = look()`, list))
+		const same = "(look()[0] == before[0] && Math.abs(look()[1] - before[1]) < 4)" // each update scrolls by whole pixels
 		next()
 		p.awaitUpdate()
-		if p.Eval("look() == before") != true {
-			t.Errorf("%s has changed from %q to %q", list, p.Eval("before"), p.Eval("look()"))
+		if p.Eval(same) != true {
+			t.Errorf("%s has changed from %#v to %#v", list, p.Eval("before"), p.Eval("look()"))
 		}
 		point(0, 0)
 		p.Eval("document.activeElement.blur()")
-		p.Wait("look() != before && !$('.held')")
+		p.Wait("!" + same + " && !$('.held')")
 	}
 	for _, list := range []string{"#ended", "#live", "#pairs"} {
 		p.Eval(fmt.Sprintf(`$(%q).scrollIntoView({block: "end"})`, list))
