@@ -60,7 +60,8 @@ func (m *Machine) whyLost(peer string) string {
 	})
 	for _, l := range slices.Backward(m.partners.Lost) {
 		isOfOtherRole := (l.Role == messages.Role_ROLE_PREFILL) != m.prefill
-		if isOfOtherRole && (l.Engine.Instance == peer || peer == "" && !hasPartner) {
+		isRecent := m.now.Sub(l.At) < pairing.LossShown
+		if isOfOtherRole && isRecent && (l.Engine.Instance == peer || peer == "" && !hasPartner) {
 			return fmt.Sprintf("%s instance %s is lost: %s", m.otherRole(), l.Engine.Instance, l.Why)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"kvferry/node"
 	"kvferry/node/nodetest"
+	"kvferry/pairing"
 )
 
 func pipelined(t *testing.T, layers, pp int) node.EngineConfig {
@@ -124,6 +125,10 @@ func TestARoomForALostServerSaysSoAndFailsAsForAnUnknownOne(t *testing.T) {
 			}
 			if !errors.Is(unknown, node.ErrExpired) || strings.Contains(unknown.Error(), "is lost") {
 				t.Errorf("beside %d others: got %v for another name, want no loss", others, unknown)
+			}
+			time.Sleep(pairing.LossShown)
+			if _, old := ask(3, "prefill-b"); strings.Contains(old.Error(), "is lost") {
+				t.Errorf("beside %d others: got %v, want no loss that the node no longer shows", others, old)
 			}
 		})
 	}

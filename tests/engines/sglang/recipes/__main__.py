@@ -1,4 +1,4 @@
-"""Runs the cases that the command line names, or all. The first argument is the program kvferry."""
+"""Runs the cases that the command line names, also by a pattern, or all. The first argument is the program kvferry."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ import tempfile
 import time
 import traceback
 from collections.abc import Iterator, Sequence
+from fnmatch import fnmatch
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -193,7 +194,7 @@ def prepare() -> list[str]:
 def main(program: str, names: Sequence[str]) -> None:
     sockets = prepare()
     chosen = [
-        [case for case in some if case.recipe.id in names] if names else in_turn(some, turns)
+        [case for case in some if any(fnmatch(case.recipe.id, name) for name in names)] if names else in_turn(some, turns)
         for some, turns in (([*map(cases.scaled, recipes.read("sglang"))], TURNS), (cases.ALL, cases.SHARES))
     ]
     problems, compared = [], 0
