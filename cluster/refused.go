@@ -85,9 +85,9 @@ func (r refusals) sure(now time.Time) []string {
 
 // noteJoin records the result of a join, and logs the remedy once a minute while a seed refuses this node.
 func (g *Gossip) noteJoin(address string, result joinResult) {
-	// Loopback is always admitted, and another key gets an answer. So a node that hangs up there has another cluster name.
+	// This host is always admitted, and another key gets an answer. So a node that hangs up here has another cluster name.
 	at, _ := netip.ParseAddrPort(address)
-	if g.config.Remedy == "" || result == hungUp && at.Addr().IsLoopback() {
+	if g.config.Remedy == "" || result == hungUp && thisMachine.has(at.Addr()) {
 		return
 	}
 	g.mu.Lock()

@@ -135,13 +135,25 @@ func TestPreflightFailsOnASeedThatRefusesAWorkingPair(t *testing.T) {
 }
 
 // Each server of a host has all others as its seeds, also those of another cluster.
-func TestAnotherClusterOnTheHostFailsNoPreflight(t *testing.T) {
+func TestAnotherClusterOnTheHostFailsNoPreflight(t *testing.T) { besideAnotherCluster(t, "127.0.0.1:0") }
+
+func TestAnotherClusterAtTheHostsOwnAddressFailsNoPreflight(t *testing.T) {
+	if !inOwnNetwork(t) {
+		return
+	}
+	if out, err := exec.Command("ip", "address", "add", "10.8.0.1/24", "dev", "lo").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	besideAnotherCluster(t, "10.8.0.1:0")
+}
+
+func besideAnotherCluster(t *testing.T, bind string) {
 	f := newFixture(t)
 	t.Setenv("TMPDIR", f.dir)
-	other := f.start(node.Config{Name: "other", Cluster: "other"})
+	other := f.start(node.Config{Name: "other", Cluster: "other", Bind: bind})
 	f.nodes = nil
 	defer other.Close(f.ctx)
-	f.pair(node.Config{Name: "a"}, node.Config{Name: "b"})
+	f.pair(node.Config{Name: "a", Bind: bind}, node.Config{Name: "b", Bind: bind})
 	for range 2 { // one closed connection never counts as a refusal
 		_ = f.kvferry("join " + other.GossipAddress() + " --address " + f.a.HTTPAddress())
 	}
