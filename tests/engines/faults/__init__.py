@@ -1,11 +1,12 @@
 """Tests what faults cost the clients of a router under load, with KVFerry and with the engine's own backend.
 
 The check pauses the network, drops one connection in silence, kills a server of each side, fills a decode server, and makes one hang.
-It also stops a server of each side that has a queue.
+It also stops a server of each side that has a queue, and lets a prefill host vanish.
 It fails if a request is lost that no faulty server had, if an answer is wrong, or if an answer's cache has not arrived.
+With vLLM's policy `recompute`, only a request that a faulty server had may be answered without its cache.
 It needs root and nft. docs/performance.md has its figures.
 
-The variable KVFERRY_TEST_FAULTS selects rows and backends, as in "pause-4 hung kvferry".
+The variable KVFERRY_TEST_FAULTS selects rows and backends, as in "pause-4 hung kvferry". The row "pause-40" runs only if it is named.
 """
 
 from __future__ import annotations
@@ -30,9 +31,9 @@ DECODES = 2
 LOGGED_S = 10
 
 
-def run(lab: Workplace, engine: Engine) -> str:
+def run(lab: Workplace, engine: Engine, check: str = "faults") -> str:
     """KVFerry loses no request that reaches two healthy servers. The other backend runs only if the check is named, and may lose any."""
-    rows, backends = _selected([KVFERRY, engine.other] if "faults" in lab.named else [KVFERRY])
+    rows, backends = _selected([KVFERRY, engine.other] if check in lab.named else [KVFERRY])
     outcomes: dict[tuple[Row, str], Outcome] = {}
     complaints: list[str] = []
     for backend in backends:
@@ -43,7 +44,8 @@ def run(lab: Workplace, engine: Engine) -> str:
                     complaints += _prepare(fleet, row)
                     decodes = fleet.side("decode")
                     outcome = outcomes[row, backend] = _measure(fleet, row)
-                    print(f"  {_line([row.name, backend, *outcome.cells()])}", *_errors(outcome), sep="\n    ", flush=True)
+                    figures = f"  {_line([row.name, backend, *outcome.cells()])} load average {os.getloadavg()[0]:.1f}"
+                    print(figures, *_errors(outcome), sep="\n    ", flush=True)
                     if backend == KVFERRY:
                         complaints += [f"{row.name}: {one}" for one in _complaints(engine, row, outcome, decodes)]
             except Exception:
@@ -59,11 +61,12 @@ def run(lab: Workplace, engine: Engine) -> str:
 
 
 def _selected(backends: Sequence[str]) -> tuple[Sequence[Row], Sequence[str]]:
-    """Returns the rows and backends that the variable names. If it names none of a kind, all of that kind run."""
+    """Returns the rows and backends that the variable names. If it names none of a kind, the usual ones run."""
     words = set(os.environ.get(SELECTION, "").lower().split())
     known = [*(row.name for row in ROWS), *(backend.lower() for backend in backends)]
     assert words.issubset(known), f"{SELECTION}: got {', '.join(sorted(words.difference(known)))}, want some of {', '.join(known)}"
-    return [row for row in ROWS if row.name in words] or ROWS, [one for one in backends if one.lower() in words] or backends
+    usual = [row for row in ROWS if not row.beyond_limits]
+    return [row for row in ROWS if row.name in words] or usual, [one for one in backends if one.lower() in words] or backends
 
 
 def _prepare(fleet: Fleet, row: Row) -> list[str]:
@@ -90,6 +93,7 @@ def _measure(fleet: Fleet, row: Row) -> Outcome:
         while len(routed(router)) < len(prefills) + len(decodes):
             assert time.monotonic() < until, f"the router uses only {routed(router)}"
             time.sleep(0.2)
+        before = fleet.arrived()
         load = Load(fleet.engine, router, row.load_s)
         time.sleep(BEFORE_S)
         fault = row.cause(Setup(fleet, router, load))
@@ -98,17 +102,22 @@ def _measure(fleet: Fleet, row: Row) -> Outcome:
     seen = set().union(*map(load.seen_by, decodes))
     unseen = [request for request in load.requests if request.answer.result().tokens and request.mark not in seen]
     assert not unseen, f"no decode server has logged the mark {unseen[0].mark} of a request that was answered"
-    return judge(fleet.engine.model, load.requests, fault)
+    after = fleet.arrived()
+    # A decode server that has ended takes its count with it.
+    arrived = sum(after.values()) - sum(before.values()) if len(after) == len(decodes) else None
+    return judge(fleet.engine.model, load.requests, fault, arrived)
 
 
 def _complaints(engine: Engine, row: Row, outcome: Outcome, decodes: Sequence[Any]) -> list[str]:
     """Returns what KVFerry must not do, and has done."""
+    unaffected = [] if row.beyond_limits else outcome.unaffected
+    need_cache = unaffected if engine.recomputes else outcome.right
     kinds = {
         "have wrong tokens": outcome.wrong,
-        "have reached no faulty server, and are lost": outcome.lost,
+        "have reached no faulty server, and are lost": [] if row.beyond_limits else outcome.lost,
         "have had no response": [answer for answer in outcome.misdirected if row.all_end and answer.status == NO_ANSWER],
         "have failed at a stopping server, and were sent again": outcome.repeated,
-        "were answered without a cache": _without_cache(engine, outcome.right, decodes),
+        "were answered without a cache": _without_cache(engine, need_cache, decodes),
     }
     return [f"{len(answers)} requests {what}, such as {answers[0]}" for what, answers in kinds.items() if answers]
 

@@ -15,10 +15,13 @@ from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 from typing import Any, Protocol
 
+import psutil
+
 from .. import pace, servers, tiny
 from ..lab import Workplace
 from ..requests import Answer, get
 from ..stops import GONE_S
+from . import network
 
 KVFERRY = "KVFerry"
 # The tokens that a server's cache holds. A decode server that takes nothing makes prefill's full within a row.
@@ -33,6 +36,7 @@ class Engine(Protocol):
     model: tiny.Tiny
     other: str  # the name of the engine's own backend
     route: str  # of the router, for requests
+    recomputes: bool  # decode computes a cache that has not arrived, so a right answer proves no transfer
 
     def launch(self, backend: str, side: str, variables: Mapping[str, str]) -> Any:
         """Starts a server whose steps follow pace.py, and that logs each request."""
@@ -48,6 +52,9 @@ class Engine(Protocol):
 
     def request_id(self, answer: Answer) -> str:
         """Returns how the ID begins under which decode's node logs an answer's room."""
+
+    def arrived(self, backend: str, decode: Any) -> int | None:
+        """Returns how many caches have arrived at a server since its start, or None if the engine does not count them."""
 
 
 class Fleet:
@@ -70,6 +77,11 @@ class Fleet:
     def http_ports(self) -> list[int]:
         """Returns the ports at which the router reaches the servers."""
         return [port_of(server.url) for server in self._running.values()]
+
+    def arrived(self) -> dict[str, int]:
+        """Returns the caches that have arrived so far, by the URL of each running decode server that counts them."""
+        counts = {server.url: self.engine.arrived(self.backend, server) for server in self.side("decode")}
+        return {url: count for url, count in counts.items() if count is not None}
 
     def start(self, counts: Mapping[str, int]) -> None:
         """Starts that many servers on each side. They start pair by pair, because the time for a start is that of a pair."""
@@ -109,6 +121,19 @@ class Fleet:
             yield
         finally:
             switch.unlink()
+
+    @contextlib.contextmanager
+    def vanished(self, server: Any) -> Iterator[None]:
+        """Runs a block while a server and its node stand still and lose all packets, as when their host has no power. Then kills them."""
+        main = psutil.Process(server.process.pid)
+        processes = [main, *main.children(recursive=True)]
+        try:
+            for process in processes:
+                process.suspend()
+            with network.cut_off(processes):
+                yield
+        finally:
+            self.kill(server)
 
     def tails(self) -> str:
         """Returns the end of each server's log."""

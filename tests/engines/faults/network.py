@@ -7,8 +7,11 @@ import ctypes
 import os
 import re
 import shutil
+import socket
 import subprocess
 from collections.abc import Collection, Iterator
+
+import psutil
 
 from ..report import Skip
 
@@ -46,6 +49,18 @@ def paused(spared: Collection[int]) -> contextlib.AbstractContextManager[None]:
 def silenced(connection: Connection) -> contextlib.AbstractContextManager[None]:
     """Drops the packets of one connection during a block, in both directions. Neither end gets a reset."""
     return _filtered(*(f"tcp sport {one} tcp dport {other} counter drop" for one, other in (connection, connection[::-1])))
+
+
+def cut_off(processes: Collection[psutil.Process]) -> contextlib.AbstractContextManager[None]:
+    """Drops the packets of all sockets that these processes have, during a block and in both directions. Nobody gets a reset."""
+    rules = set()
+    for one in (one for process in processes for one in process.net_connections("inet") if one.laddr):
+        protocol = "tcp" if one.type == socket.SOCK_STREAM else "udp"
+        for near, far in (("sport", "dport"), ("dport", "sport")):
+            # The kernel may give a connection's port to another process too, for another destination.
+            other_end = f"{protocol} {far} {one.raddr.port}" if one.raddr else ""
+            rules.add(f"{protocol} {near} {one.laddr.port} {other_end} counter drop")
+    return _filtered(*sorted(rules))
 
 
 def slow(mbit: int, spared: Collection[int]) -> None:

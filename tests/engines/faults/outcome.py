@@ -25,6 +25,8 @@ class Outcome:
     misdirected: Sequence[Answer]  # not complete, and sent to the faulty server
     gap_s: float | None  # the longest time without a right answer since the fault. None: the answers have not come back
     repeated: Sequence[Answer] = ()  # see `Fault.repeated`
+    unaffected: Sequence[Answer] = ()  # those of `right` that no faulty server had
+    arrived: int | None = None  # the caches that decode has received, also for requests that are lost or repeated. None: unknown
 
     def cells(self) -> list[str]:
         """Returns the figures for the columns of `HEADINGS`."""
@@ -32,13 +34,14 @@ class Outcome:
         wrong = f", {len(self.wrong)} with wrong tokens" if self.wrong else ""
         gap = "never" if self.gap_s is None else f"{self.gap_s:.1f}"
         slowest = max((answer.seconds for answer in self.right), default=0)
-        return [f"{failed} of {failed + len(self.right)}{wrong}", str(len(self.lost)), gap, f"{slowest:.1f}"]
+        arrived = "-" if self.arrived is None else str(self.arrived)
+        return [f"{failed} of {failed + len(self.right)}{wrong}", str(len(self.lost)), arrived, gap, f"{slowest:.1f}"]
 
 
-HEADINGS = "requests lost", "of those, at healthy servers", "answers again after, s", "slowest answer, s"
+HEADINGS = "requests lost", "of those, at healthy servers", "caches arrived", "answers again after, s", "slowest answer, s"
 
 
-def judge(model: tiny.Tiny, requests: Sequence[Request], fault: Fault) -> Outcome:
+def judge(model: tiny.Tiny, requests: Sequence[Request], fault: Fault, arrived: int | None) -> Outcome:
     """Returns the outcome of requests that have all ended."""
     right, wrong, lost, misdirected = [], [], [], []
     for request in requests:
@@ -49,7 +52,8 @@ def judge(model: tiny.Tiny, requests: Sequence[Request], fault: Fault) -> Outcom
             (right if model.allows(request.prompt, tokens, TIE) else wrong).append(request)
     answers = ([request.answer.result() for request in kind] for kind in (right, wrong, lost, misdirected))
     repeated = [request.answer.result() for request in requests if request.mark in fault.repeated]
-    return Outcome(*answers, _gap(requests, right, fault), repeated)
+    unaffected = [request.answer.result() for request in right if request.mark not in fault.misdirected]
+    return Outcome(*answers, _gap(requests, right, fault), repeated, unaffected, arrived)
 
 
 def _gap(requests: Sequence[Request], right: Sequence[Request], fault: Fault) -> float | None:

@@ -59,7 +59,7 @@ def pause(setup: Setup, seconds: float) -> Fault:
         began = time.monotonic()
         time.sleep(seconds)
         crossed = [one for one in setup.load.requests if one.sent > began and one.answer.done() and one.answer.result().tokens]
-    assert not crossed, f"{len(crossed)} requests were served within the pause, so their caches have not crossed the network"
+    assert setup.fleet.engine.recomputes or not crossed, f"{len(crossed)} requests were served within the pause, past the network"
     return Fault(began)
 
 
@@ -87,6 +87,16 @@ def killed(setup: Setup, side: str) -> Fault:
     # A dead server logs nothing, so any request that the healthy one lacks may have gone there while the router used it.
     early = {request.mark for request in setup.load.requests if request.sent < dropped}
     return Fault(began, frozenset(early - setup.load.seen_by(healthy)))
+
+
+def vanished_prefill(setup: Setup) -> Fault:
+    """The host of one of two prefill servers falls silent for good, towards the router too."""
+    healthy, victim = setup.fleet.side("prefill")
+    began = time.monotonic()
+    with setup.fleet.vanished(victim):
+        setup.load.wait_until_ended()
+    # A silent server logs nothing, so any request that the healthy one lacks may have gone there.
+    return Fault(began, frozenset({request.mark for request in setup.load.requests} - setup.load.seen_by(healthy)))
 
 
 def stopped(setup: Setup, side: str) -> Fault:
@@ -160,9 +170,11 @@ class Row:
     prefills: int = 1
     # Decode knows at once that a cache cannot come, so even a misdirected request must not wait for a time-out.
     all_end: bool = False
+    # KVFerry takes healthy servers for dead, so it may lose any cache. Such a row runs only if it is named.
+    beyond_limits: bool = False
 
 
-# In this order, only the two servers that are stopped have to start again.
+# In this order, only the two servers that are stopped have to start again, and one pair for the last row.
 ROWS = (
     # The prompts that wait are more than prefill's cache holds, so some have no room yet.
     Row("stopped-prefill", "a prefill server with a queue is stopped", functools.partial(stopped, side="prefill"), 13, prefills=2),
@@ -172,8 +184,11 @@ ROWS = (
     Row("behind", "a decode server is behind", behind, 15),
     # The hung server's prompts fill prefill's cache once. If they filled it twice, others would wait for 60 s, as long as their clients do.
     Row("hung", "a decode server hangs", hung, 11),
+    Row("pause-40", "the network pauses for 40 s", functools.partial(pause, seconds=40), 55, beyond_limits=True),
     Row("silent", "one connection is dropped in silence", silent_connection, 18),
     # The prompts that wait fit into prefill's cache, so all reach decode before its stop.
     Row("stopped-decode", "a decode server with a queue is stopped", functools.partial(stopped, side="decode"), 8),
     Row("killed-decode", "a decode server is killed", functools.partial(killed, side="decode"), 10),
+    # The load lasts for three times KVFerry's peer-timeout.
+    Row("vanished-prefill", "a prefill host vanishes", vanished_prefill, 48, prefills=2),
 )

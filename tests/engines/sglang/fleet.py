@@ -35,6 +35,7 @@ class _SGLang:
 
     other = "Mooncake"
     route = "/generate"
+    recomputes = False
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
@@ -66,3 +67,6 @@ class _SGLang:
 
     def request_id(self, answer: Answer) -> str:
         return str(answer.content["meta_info"]["id"])
+
+    def arrived(self, backend: str, decode: Server) -> None:
+        """Counts nothing, because SGLang answers no request without its cache."""

@@ -1,4 +1,4 @@
-"""vLLM's servers and router for `faults` and `backlog`, with KVFerry or NIXL. Decode fails a request whose cache does not arrive."""
+"""vLLM's servers and router for `faults` and `backlog`, with KVFerry or NIXL."""
 
 from __future__ import annotations
 
@@ -18,6 +18,8 @@ CONNECTORS = {
     KVFERRY: servers.KVFERRY,
     "NIXL": {"kv_connector": "NixlConnector", "kv_connector_module_path": f"{__package__}.nixl", "kv_buffer_device": "cpu"},
 }
+# By backend, decode's metric for the caches that have arrived.
+ARRIVED = {KVFERRY: "vllm:kvferry_load_seconds_count", "NIXL": "vllm:nixl_xfer_time_seconds_count"}
 FLAGS = (
     "--skip-tokenizer-init --max-num-batched-tokens 512 --max-num-seqs 32 --kv-cache-memory-bytes 16M --shutdown-timeout 120"
     f" --worker-cls {__package__}.paced.Worker --enable-log-requests --disable-uvicorn-access-log"
@@ -36,14 +38,23 @@ def survives(lab: Lab) -> str:
     return faults.run(lab, VLLM(lab))
 
 
+def survives_by_recomputing(lab: Lab) -> str:
+    """The same holds with the policy `recompute`, and those requests still get their caches from prefill."""
+    lab.stop()
+    return faults.run(lab, VLLM(lab, recomputes=True), "faults-recompute")
+
+
 class VLLM:
     """Implements `faults.fleet.Engine`. The router asks the servers in turn, which both connectors support."""
 
     other = "NIXL"
     route = "/v1/completions"
 
-    def __init__(self, lab: Lab, cache_tokens: Mapping[str, int] = CACHE_TOKENS, flags: Sequence[str] = ()) -> None:
-        """cache_tokens: by side. flags: override FLAGS."""
+    def __init__(
+        self, lab: Lab, cache_tokens: Mapping[str, int] = CACHE_TOKENS, flags: Sequence[str] = (), *, recomputes: bool = False
+    ) -> None:
+        """cache_tokens: by side. flags: override FLAGS. recomputes: otherwise decode fails a request whose cache does not arrive."""
+        self.recomputes = recomputes
         self._lab = lab
         self._cache_tokens = cache_tokens
         self._flags = flags
@@ -55,7 +66,7 @@ class VLLM:
             self.model.folder,
             options=(*FLAGS.split(), *self._flags, "--num-gpu-blocks-override", str(blocks)),
             environment={**VARIABLES, **variables},
-            connector=CONNECTORS[backend] | {"kv_load_failure_policy": "fail"},
+            connector=CONNECTORS[backend] | {"kv_load_failure_policy": "recompute" if self.recomputes else "fail"},
         )
         return self._lab.launch(side, side, role)
 
@@ -74,3 +85,6 @@ class VLLM:
 
     def request_id(self, answer: Answer) -> str:
         return str(answer.content["id"])
+
+    def arrived(self, backend: str, decode: Server) -> int:
+        return int(decode.metrics()[ARRIVED[backend]])
