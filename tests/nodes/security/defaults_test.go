@@ -135,7 +135,9 @@ func TestPreflightFailsOnASeedThatRefusesAWorkingPair(t *testing.T) {
 }
 
 // Each server of a host has all others as its seeds, also those of another cluster.
-func TestAnotherClusterOnTheHostFailsNoPreflight(t *testing.T) { besideAnotherCluster(t, "127.0.0.1:0") }
+func TestAnotherClusterOnTheHostFailsNoPreflight(t *testing.T) {
+	besideAnotherCluster(t, "127.0.0.1:0")
+}
 
 func TestAnotherClusterAtTheHostsOwnAddressFailsNoPreflight(t *testing.T) {
 	if !inOwnNetwork(t) {
