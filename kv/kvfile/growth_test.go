@@ -43,7 +43,7 @@ func TestTenTimesTheFileTakesTenTimesTheTime(t *testing.T) {
 		want string
 	}{
 		{"components", func(n int) string {
-			return head + repeated(n, func(i int) string { return component(fmt.Sprintf("component-of-the-model-%d", i), "4") }) + "page_tokens: 16\n"
+			return head + repeated(n, func(i int) string { return fmt.Sprintf("    - {name: c%d}\n", i) }) + "page_tokens: 16\n"
 		}, "model.components: has 40000 entries, want 1 to 256"},
 		{"layers in quotes", func(n int) string {
 			return strings.Replace(one, "layers: 4", `layers: "`+repeated(n, func(i int) string { return fmt.Sprint(i%100, ",") })+`0"`, 1)

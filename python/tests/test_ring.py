@@ -216,7 +216,7 @@ def test_a_new_node_gets_a_new_ring_after_the_old_orders_have_ended(sides, tmp_p
 
 @pytest.mark.parametrize("exported", [False, True])
 def test_the_pages_of_an_exported_cache_are_free_only_when_its_lost_node_has_exited(sides, monkeypatch, tmp_path, exported):
-    def pretend(regions, device, slots, replaceable):
+    def pretend(regions, device, slots, *_):
         probe = np.zeros(slots * limits.PROBE_BYTES, np.uint8)
         regions[0].probe = Memory(probe.ctypes.data, probe.nbytes, probe)
         for region in (everything := [*regions, regions[0].probe]):

@@ -252,7 +252,7 @@ def test_a_cache_of_a_real_size_is_attached_and_given_back(short_path):
     fault = """
         if "kvferry.selftest" in sys.orig_argv:
             from kvferry.selftest import steps
-            def on_one_host(report, prefill, decode, timed):
+            def on_one_host(report, prefill, decode, timed, hisparse):
                 sides = steps.Sides(report, prefill, decode)
                 for host in sides.hosts:
                     host["cards"] = [{"used": True, "driver": "mlx5_core"}]
