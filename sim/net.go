@@ -78,6 +78,20 @@ func (sim *simulation) spares(e *messages.Envelope) bool {
 	return sim.handshakeLoss > handshakeLossMost
 }
 
+// sparesRoom reports whether to exempt a room's envelope from random loss. Once the faults have healed, a room loses messages
+// only for a while. The pause before a resend grows to half of promptly, so later losses would look like a hang.
+func (sim *simulation) sparesRoom(e *messages.Envelope) bool {
+	const lossSpan = promptly / 3
+	if !sim.healed || e.GetRoom() == nil {
+		return false
+	}
+	id := e.GetRoom().ID()
+	if _, hasLost := sim.firstLossAt[id]; !hasLost {
+		sim.firstLossAt[id] = sim.now
+	}
+	return sim.now-sim.firstLossAt[id] > lossSpan
+}
+
 // noteOrder notes when an envelope arrives behind a later one. Its link drops it, so it is as good as lost.
 func (sim *simulation) noteOrder(from, to *host, e *messages.Envelope) {
 	path := &from.paths[to.index]
@@ -103,7 +117,7 @@ func (sim *simulation) transmit(from, to *host, e *messages.Envelope) {
 	case sim.loseNext != nil && sim.loseNext(e):
 		sim.loseNext = nil
 		return
-	case n < sim.loss && !sim.spares(e):
+	case n < sim.loss && !sim.spares(e) && !sim.sparesRoom(e):
 		sim.covered.add(coverLostMessage)
 		sim.noteTrouble(delayed, from, to)
 		sim.faultAt = sim.now

@@ -42,3 +42,21 @@ func TestAMildRunLosesOneMessageThatItsRequestWaitsFor(t *testing.T) {
 		}
 	}
 }
+
+func TestAfterHealingARoomLosesNoLateResend(t *testing.T) {
+	of := func(room uint64) *messages.Envelope {
+		return &messages.Envelope{Body: &messages.Envelope_Room{Room: &messages.Room{Room: room}}}
+	}
+	for _, healed := range []bool{false, true} {
+		sim := &simulation{healed: healed, firstLossAt: map[messages.RoomID]time.Duration{}}
+		for _, at := range []time.Duration{0, time.Second, 4 * time.Second, 11 * time.Second} {
+			sim.now = at
+			if got, want := sim.sparesRoom(of(1)), healed && at > 5*time.Second; got != want {
+				t.Errorf("healed %t, %v after the first loss: got spared %t", healed, at, got)
+			}
+		}
+		if sim.sparesRoom(of(2)) {
+			t.Errorf("healed %t: the first message of another room is spared", healed)
+		}
+	}
+}
