@@ -31,9 +31,12 @@ func (m *Machine) explainUnpaired(q *request, o *messages.Outcome) *messages.Out
 	if m.partners == nil || paused || m.Pairs[peer] != nil || cause.GetKind() != messages.CauseKind_CAUSE_EXPIRED || cause.GetOrigin() != m.self.String() {
 		return o
 	}
-	why, remedy := m.whyLost(cmp.Or(peer, m.meant(q.from))), ""
+	meant := cmp.Or(peer, m.meant(q.from))
+	why, remedy := m.whyLost(meant), m.config.Remedy
 	if why == "" {
-		why, remedy = m.whyUnpaired(peer), m.config.Remedy
+		why = m.whyUnpaired(peer)
+	} else if meant != "" {
+		remedy = "" // the request's own server had joined
 	}
 	if why == "" {
 		return o

@@ -1,0 +1,33 @@
+package engine
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"kvferry/messages"
+	"kvferry/pairing"
+)
+
+// The lost server may have served another model, and its replacement may be unable to join.
+func TestALossHidesTheRemedyOnlyIfTheRequestNamesThatServer(t *testing.T) {
+	const remedy = "set a key"
+	now := time.Unix(1000, 0)
+	lost := []pairing.Loss{
+		{Engine: messages.Engine{Instance: "p"}, Role: messages.Role_ROLE_PREFILL, At: now},
+		{Engine: messages.Engine{Instance: "d"}, Role: messages.Role_ROLE_DECODE, At: now},
+	}
+	for _, tc := range []struct {
+		engine, names string
+		want          bool
+	}{{"engine", "p", false}, {"engine", "", true}, {"engine prefill", "", true}} {
+		p := &player{t: t, now: now}
+		p.playAll(tc.engine + "; tick")
+		p.m.config.Remedy, p.m.partners = remedy, &Partners{Lost: lost}
+		expired := &messages.Outcome{Cause: &messages.Cause{Kind: messages.CauseKind_CAUSE_EXPIRED, Origin: p.m.self.String()}}
+		got := p.m.explainUnpaired(&request{from: Prefill{Instance: tc.names}}, expired).GetCause().GetText()
+		if !strings.Contains(got, "is lost") || strings.Contains(got, remedy) != tc.want {
+			t.Errorf("%s, naming %q: got %q, want the loss, with the remedy: %t", tc.engine, tc.names, got, tc.want)
+		}
+	}
+}
