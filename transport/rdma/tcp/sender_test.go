@@ -101,6 +101,19 @@ func TestAHelloThatDoesNotMatchTheSessionIsRefused(t *testing.T) {
 	refusedHello(t, p, "a stripe too many", hello{from: "x", to: "b", generation: g, stripe: 1, stripes: 2})
 }
 
+// Such a hello waits for a session that never comes, and the session waits for its own dialer.
+func TestAHelloWithAWrongNonceGetsNoWelcome(t *testing.T) {
+	for _, guess := range []rdma.Generation{{Number: 5, Low: 3, High: 2}, {Number: 5, Low: 1, High: 3}} {
+		p := listen(t, Config{HandshakeTimeout: 50 * time.Millisecond})
+		if err := p.Connect(rdma.Connection{Session: rdma.SessionID{Peer: "x", Generation: rdma.Generation{Number: 5, Low: 1, High: 2}}, Self: "b"}); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := readWelcome(dialled(t, p, hello{from: "x", to: "b", generation: guess, stripes: 1})); err == nil {
+			t.Errorf("the nonces %d and %d are welcome", guess.Low, guess.High)
+		}
+	}
+}
+
 // refusedHello checks that the provider closes a connection without a welcome and emits Stale.
 // It first waits until the provider has attached the earlier connections.
 func refusedHello(t *testing.T, p *Provider, what string, h hello, before ...net.Conn) {
