@@ -80,6 +80,7 @@ func TestEachSideHasItsOwnModel(t *testing.T) {
 	withModels(t, map[string]string{
 		"a/config.json": narrow, "b/config.json": narrow, "wide/config.json": `{"hidden_size": 4096, ` + qwen + `}`,
 		"qwen3-32b/config.json": narrow, "half/config.json": strings.Replace(narrow, "bfloat16", "float16", 1),
+		"copy/a/config.json": narrow, "edited/a/config.json": strings.Replace(narrow, "{", `{"rms_norm_eps": 0.5, `, 1),
 		"modelopt/config.json": narrow, "modelopt/hf_quant_config.json": `{"quantization": {"kv_cache_quant_algo": "FP8"}}`,
 		"broken/config.json": narrow, "broken/hf_quant_config.json": `{`,
 		"scheme/config.json":               `{"quantization_config": {"kv_cache_scheme": {"num_bits": 8}}, ` + qwen + `}`,
@@ -97,6 +98,8 @@ func TestEachSideHasItsOwnModel(t *testing.T) {
 		{"", "org/Small", "org/Small -tp 3", "reason: heads"},
 		{"", "org/Small --revision 2", "org/Small --revision 2", "unchecked: it has mamba_d_state"},
 		{"", "a", "b", "unchecked: whether a and b have the same weights"},
+		{"", "a", "copy/a", "works"},
+		{"", "a", "edited/a", "unchecked: have the same weights and configuration"},
 		{"", "half", "half --dtype half", "works"},
 		{"", "a", "a --dtype half", "reason: the cache's type"},
 
