@@ -90,7 +90,8 @@ def meet(report: Report, role: str, own: Address, peer: Address | None, folder: 
     try:
         wait(lambda: mail.is_connected() or None, "the other host", limits.SELFTEST_PEER_SECONDS)
     except Failure as failure:
-        raise Failure(failure.text, failure.detail or "both hosts need the same key, and must reach each other by TCP and UDP") from None
+        advice = "the hosts must reach each other by TCP and UDP, and have the same key if either has one"
+        raise Failure(failure.text, failure.detail or advice) from None
     return mail
 
 
