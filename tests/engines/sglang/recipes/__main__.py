@@ -49,6 +49,8 @@ CHUNK = 300
 PREFIX = 256  # at a decode server that has a prefix cache
 NOTICED = "pooled-stages"  # the case that also checks the checker: it has rows, whole pages, a ring and state
 DRAFT = re.compile(r"(?<=-model-path )\S+")
+# A warning that traits are left out. SGLang finds no class for ERNIE here, and so cannot name its implementation.
+DROPPED = re.compile("compared with the other side's: (?!.*Cannot find model module.*Ernie)")
 
 
 class RefusedError(Exception):
@@ -111,6 +113,8 @@ def run(case: Case, folder: Path, sockets: Sequence[str], undo: contextlib.ExitS
     """Starts both servers and moves requests. Returns how many bytes it has compared."""
     logged = undo.enter_context(warnings())
     prefill, decode = start(case, folder, sockets, undo)
+    dropped = [record.getMessage() for record in logged if DROPPED.search(record.getMessage())]
+    assert not dropped, f"the servers would pair without these traits: {dropped}"
     hints = sum(f"Set {RING}=1" in record.getMessage() for record in logged)
     assert hints == case.hints, f"lines that say how to get the ring: got {hints}, want {case.hints}"
     if case.recipe.refused == RING:  # `move` then checks the client's answer
