@@ -11,7 +11,7 @@ from ..models import WIDE_HEADS, prompts
 from ..requests import Answer
 from . import routers, tiny_pairs
 from .lab import Lab
-from .servers import BLOCK, KVFERRY, STAGES_ON_CPU, Pair, Role
+from .servers import BLOCK, KVFERRY, STAGES_ON_CPU, UNCOMPILED, Pair, Role
 from .tiny_pairs import check_moved, fresh, wait
 from .traffic import LENGTHS, all_moved, base, check, check_free, together
 
@@ -19,8 +19,6 @@ from .traffic import LENGTHS, all_moved, base, check, check_free, together
 SAMPLED: dict[str, object] = {"temperature": 1, "top_k": 1}
 # Dynamo accepts only connector names that it knows.
 FOR_DYNAMO = KVFERRY | {"kv_connector": "NixlConnector"}
-# With several ranks, the first request would wait for a C++ compiler. That can take a minute on a new machine.
-UNCOMPILED = {"TORCHDYNAMO_DISABLE": "1"}
 
 
 def one_to_two(lab: Lab) -> str:

@@ -14,7 +14,7 @@ from ..requests import NO_ANSWER
 from . import routers
 from .lab import Lab
 from .params import WRONG
-from .servers import KVFERRY, Pair, Role
+from .servers import KVFERRY, UNCOMPILED, Pair, Role
 from .tiny_pairs import wait
 from .traffic import base, check, check_free, wait_until_moving
 
@@ -56,7 +56,7 @@ def stopped(lab: Lab) -> str:
     """A server that is stopped leaves no trace, although vLLM kills its workers. One that is killed is shown as lost."""
     lab.stop()  # earlier tests have killed nodes
     model = lab.model(WIDE_HEADS)
-    summary = stops.run(lambda: lab.pair(Role(model), Role(model, tensor_parallel=2)), ranks=2)
+    summary = stops.run(lambda: lab.pair(Role(model), Role(model, tensor_parallel=2, environment=UNCOMPILED)), ranks=2)
     lab.stop()
     return summary
 

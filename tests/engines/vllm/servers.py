@@ -36,6 +36,8 @@ ON_CPU = (
 )  # fmt: skip
 # On CPUs, a later stage gets its input buffers only in a warm-up, which needs a compiling mode. TORCHDYNAMO_DISABLE=1 skips the work.
 STAGES_ON_CPU = "--no-enforce-eager", "--compilation-config", '{"mode": 1, "backend": "eager"}'
+# With several ranks, the first request would wait for a C++ compiler. That can take a minute on a new machine.
+UNCOMPILED = {"TORCHDYNAMO_DISABLE": "1"}
 # The oracle's sampling parameters.
 GREEDY: dict[str, object] = {
     "model": "m", "temperature": 0, "max_tokens": ANSWER_TOKENS, "ignore_eos": True, "return_token_ids": True,
