@@ -28,6 +28,8 @@ IN_STREAM = {"stream": True, "logprobs": 100}
 BACKOFF_S, RETRY_WAIT_S = 1, 10
 # The word engine_id alone proves nothing: vLLM logs its settings.
 NAMESAKES = "two servers have one (name|engine_id)"
+# These take the place of a key, so every server needs them.
+NETWORKS = {"KVFERRY_CONTACT_NETWORKS": "127.0.0.0/8"}
 
 
 def _servers(lab: Lab) -> Pair:
@@ -43,7 +45,7 @@ def _roles(lab: Lab, *hosts: str) -> list[Role]:
     roles = []
     for core, (name, options) in enumerate(sides):
         host = {"TMPDIR": str(lab.scratch()), "KVFERRY_NAME": hosts[core]} if hosts else {}  # nodes of one folder find each other
-        settings = host | {"KVFERRY_CONTACT_NETWORKS": "127.0.0.0/8"}
+        settings = host | NETWORKS
         roles.append(lab.tiny_role("llama", options=options, connector=OBSERVED | {"engine_id": name}, environment=settings, core=core))
     return roles
 
@@ -155,7 +157,7 @@ def ended(lab: Lab) -> str:
             assert there.result().status == HTTPStatus.BAD_REQUEST, str(there.result())
             check_failed(here.result(), servers.decode, since, "refused by prefill with status 400")
             took.append(here.result().seconds)
-    (other,) = lab.servers("other", lab.tiny_role("llama"))
+    (other,) = lab.servers("other", lab.tiny_role("llama", environment=NETWORKS))
     wait_until_moving(wrong := Pair(other, servers.decode))
     since = len(servers.decode.log())
     answer = routers.both(wrong, fresh(40)[0], remote_engine_id="named")
