@@ -149,7 +149,7 @@ cudaError_t cudaHostUnregister(void* pointer) {
 }
 
 cudaError_t cudaHostGetDevicePointer(void** mapped, void* pointer, unsigned) {
-  Lock lock(state().mutex);
+  Lock lock = enter();
   if (is_on_device(uintptr_t(pointer)) || !allocation_at(uintptr_t(pointer))) return fail(cudaErrorInvalidValue);
   *mapped = pointer;
   return cudaSuccess;
