@@ -102,7 +102,8 @@ func TestANodeBehindABridgeAdvertisesAReachableAddress(t *testing.T) {
 // memory. If that fails, they log the reason once and use the next provider. A node without another
 // provider is rejected with a reason.
 func TestIsolatedNodesOfOneHostFindAProvider(t *testing.T) {
-	a := serve(t, nil, agent.Prefill, "a", "--bind", "127.0.0.1:0")
+	key := commonKey(t) // in a user namespace, a node has another user's number, and so would make another key
+	a := serve(t, nil, agent.Prefill, "a", "--bind", "127.0.0.1:0", "--gossip-key-file", key)
 	for name, before := range map[string][]string{
 		"ipc":  {"unshare", "--ipc"},
 		"pid":  {"unshare", "--pid", "--fork", "--kill-child", "--mount-proc"},
@@ -111,7 +112,7 @@ func TestIsolatedNodesOfOneHostFindAProvider(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			output(t, append(before[:len(before):len(before)], "true")...)
-			b := serve(t, before, agent.Decode, name, "--bind", "127.0.0.1:0", "--join", a.address)
+			b := serve(t, before, agent.Decode, name, "--bind", "127.0.0.1:0", "--join", a.address, "--gossip-key-file", key)
 			awaitLog(t, b.logged, "link up", `"a#`)
 			up := b.lines("link up")[0]
 			why := append(b.lines("does not reach"), a.lines("does not reach", `"`+name+"#")...)
