@@ -61,6 +61,8 @@ KINDS: dict[str, tuple[str, dict[str, Any]]] = {
 # Logits that differ by no more than this count as equal. On CPUs, one vLLM server alone is off by up to 0.01 with this model,
 # depending on the batch.
 TIES = {"state": 0.02}
+# The same for the other models. In float32, an engine and transformers can put logits that are 1e-5 apart in either order.
+ROUNDING = 1e-3
 
 
 class Tiny:
@@ -71,7 +73,7 @@ class Tiny:
         torch.manual_seed(seed)
         torch.set_num_threads(1)
         name, settings = KINDS[kind]
-        self.folder, self.tie = folder, TIES.get(kind, 0.0)
+        self.folder, self.tie = folder, TIES.get(kind, ROUNDING)
         self._model = AutoModelForCausalLM.from_config(AutoConfig.for_model(name, **COMMON | settings)).float().eval()
         if self._model.config.tie_word_embeddings:  # otherwise each answer repeats the prompt's last token
             self._model.get_input_embeddings().weight.data *= 0.05

@@ -25,7 +25,7 @@ def check(model: tiny.Tiny, asked: Sequence[Sequence[int]], answers: Sequence[An
     """Raises if an answer differs from that of transformers."""
     for prompt, answer in zip(asked, answers, strict=True):
         got, want = answer.tokens or [], model.answer(prompt)
-        ties = got != want and len(got) == len(want) and model.tie and model.allows(prompt, got)
+        ties = got != want and len(got) == len(want) and model.allows(prompt, got)
         assert got == want or ties, f"prompt {prompt}: want {want}, got {answer}"
 
 
