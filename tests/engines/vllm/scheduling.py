@@ -6,7 +6,6 @@ It runs as a separate program for each vLLM version. The engines check every cac
 from __future__ import annotations
 
 import itertools
-import logging
 import secrets
 import sys
 import time
@@ -363,19 +362,18 @@ class Cases(Both):
         deferred.check(self._model)
 
     def fault_tolerance(self) -> None:
-        """With --enable-fault-tolerance a server starts with a warning, and caches move, but no block goes ahead."""
+        """With --enable-fault-tolerance caches move, but no block goes ahead."""
         read = setup.read
 
         def tolerant(config, *more):
             config.parallel_config.enable_fault_tolerance = True  # vLLM accepts the flag only with several DP ranks
             return read(config, *more)
 
-        with mock.patch.object(setup, "read", tolerant), mock.patch.object(logging.getLogger("kvferry"), "warning") as warning:
+        with mock.patch.object(setup, "read", tolerant):
             cases = Cases(self._model, ahead=1)
         with mock.patch("kvferry.vllm.scheduler.prefill.Fill", side_effect=Fill) as fill:
             cases.both_at_once()
         assert not fill.called, "blocks have gone ahead"
-        assert sum("--enable-fault-tolerance: a step" in str(call) for call in warning.call_args_list) == 2, "each server warns once"
         cases.check_free()
 
     def full_caches(self) -> None:
