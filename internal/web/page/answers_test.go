@@ -276,6 +276,22 @@ func TestEveryClassHasAdviceAndEveryTimeAZone(t *testing.T) {
 	p.check(`/state at \d\d:\d\d:\d\d GMT\+9/.test(document.body.innerText)`)
 }
 
+func TestEveryHourHasTwoDigits(t *testing.T) {
+	_, _, decode := twoNodes(t, 1)
+	p := open(t, urlOf(decode.Node))
+	p.Call("Emulation.setTimezoneOverride", browser.Args{"timezoneId": "Asia/Tokyo"}, nil)
+	p.Visit(p.base + "?again")
+	p.Eval(`void import(new URL("parts.js", $("script[type=module]").src)).then(parts => { window.clock = parts.clock })`)
+	p.Wait(`"clock" in window`)
+	for hour := range 24 {
+		at := time.Date(2001, 9, 9, hour, 4, 5, 0, time.FixedZone("", 9*60*60))
+		got, want := p.Eval(fmt.Sprintf("clock(%d)", at.UnixMilli())), at.Format(time.DateTime)+" GMT+9"
+		if got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}
+
 // pointAt sends mouse events to the middle of an element.
 func (p tab) pointAt(selector string, events ...string) {
 	p.t.Helper()

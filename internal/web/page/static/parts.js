@@ -15,7 +15,7 @@ export const percent = (part, whole) => `${whole > 0 ? 100 * part / whole : 0}%`
 export function clock(time) {
   const date = new Date(time);
   const day = date.toDateString() === new Date().toDateString() ? '' : `${date.toLocaleDateString('sv')} `;
-  return day + date.toLocaleTimeString('en-GB', {timeZoneName: 'short'});
+  return day + date.toLocaleTimeString('en-GB', {hour: '2-digit', minute: '2-digit', second: '2-digit', timeZoneName: 'short'});
 }
 
 function scaled(value, step, [unit, ...larger]) {
