@@ -19,7 +19,8 @@ func uncheckedTraits(p, d *server) []string {
 	for _, s := range []*server{p, d} {
 		hasScales := strings.Contains(s.format, "fp8")
 		for key := range s.values {
-			isRead := ofTraits.MatchString(key) || hasScales && strings.HasSuffix(key, "attention-backend") && ignoresScales(s.values[key])
+			decidesOnScales := key == "quantization" || strings.HasSuffix(key, "attention-backend") && ignoresScales(s.values[key])
+			isRead := ofTraits.MatchString(key) || hasScales && decidesOnScales
 			if isRead && p.values[key] != d.values[key] {
 				unlike[key] = true
 			}

@@ -18,6 +18,8 @@ func TestUnlikeTraitsAreNotChecked(t *testing.T) {
 		{"sglang", "--lora-target-modules o_proj", "--lora-target-modules all", "unchecked: lora-target-modules"},
 		{"sglang", "--kv-cache-dtype fp8_e4m3", "--kv-cache-dtype fp8_e4m3 --attention-backend torch_native", "unchecked: attention-backend"},
 		{"sglang", "", "--attention-backend torch_native", "works"},
+		{"sglang", "--kv-cache-dtype fp8_e4m3", "--kv-cache-dtype fp8_e4m3 --quantization w8a8_fp8", "unchecked: quantization"},
+		{"sglang", "", "--quantization w8a8_fp8", "works"},
 	} {
 		got := summaryOf(Judge(c.engine, "qwen3-32b", Command{Flags: c.prefill}, Command{Flags: c.decode}))
 		if !fits(got, c.want) {
