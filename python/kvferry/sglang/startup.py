@@ -1,4 +1,4 @@
-"""What happens before SGLang loads a model: the checks of its version and flags, and the installation of the hooks.
+"""What happens before SGLang loads a model: the checks of its version and flags, a note of its checkpoint, and installing the hooks.
 
 A server with another backend is neither checked nor hooked.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from ..plugin import replaced
 from . import dflash, features, flags, usage
 from .names import BACKEND, DRAFT_STEP
 
@@ -30,12 +31,16 @@ def register() -> None:
 
 
 def check(original: Callable[..., Any], arguments: Any, *args: Any, **options: Any) -> Any:
-    """Refuses an unsupported version or flag in the process that launches the server."""
+    """Refuses an unsupported version or flag in the process that launches the server, and notes its checkpoint.
+
+    SGLang calls this once in each launch, before it starts a process. A launcher may use the same arguments again.
+    """
     if _moves(arguments):
         features.verdict().enforce()
         flags.check(arguments)
         usage.check(arguments)
         flags.check_with_model(arguments)
+        _note_checkpoint(arguments)
     return original(arguments, *args, **options)
 
 
@@ -67,6 +72,14 @@ def publish(original: Callable[..., Any], server_args: Any, *args: Any, **option
         hooks.install()
         dflash.admit(server_args)
     return context
+
+
+def _note_checkpoint(arguments: Any) -> None:
+    from sglang.srt.arg_groups.model_override_base import resolving_view
+
+    given = resolving_view(arguments)
+    if given.load_format != "dummy":
+        replaced.take_note(arguments, given.model_path)
 
 
 def _moves(arguments: Any) -> bool:

@@ -10,6 +10,7 @@ from typing import Any
 
 from . import drafts, features, frontend, host, refusals, setup, stops, turns, usage
 from .callers import caller
+from .scheduler import updates
 
 log = logging.getLogger("kvferry")
 
@@ -22,6 +23,7 @@ def connector_class() -> Any:
         setup.check(config)
         usage.check_updates(config, sys.argv)
         host.name_server(config)
+        updates.note_checkpoint(config)
     return found
 
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+import os
 import secrets
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from ...plugin import replaced
 from ...plugin.weights import Weights, of_files
 from ...printable import brief
 
@@ -33,30 +35,49 @@ CHANGE_WEIGHTS = frozenset({
 
 @dataclass(frozen=True)
 class Checkpoint:
-    """Where vLLM loads weights from. The fields have the names of vLLM's settings."""
+    """Where vLLM loads weights from. All fields but the last have the names of vLLM's settings."""
 
     model: str
     revision: str | None = None
     download_dir: str | None = None
     load_format: str = "auto"
+    before_loading: replaced.Note | None = None
 
     @classmethod
     def of(cls, config: Any) -> Checkpoint:
         """Returns the checkpoint that a server starts with. config: VllmConfig."""
         model, load = config.model_config, config.load_config
-        return cls(model.model_weights or model.model, model.revision, load.download_dir, load.load_format)
+        # A rank that elastic expert parallelism adds has the server's note, but may start after any number of updates.
+        joins_later = os.environ.get("VLLM_ELASTIC_EP_SCALE_UP_LAUNCH") == "1"
+        note = None if joins_later else replaced.note_of(model)
+        return cls(model.model_weights or model.model, model.revision, load.download_dir, load.load_format, note)
 
     def files(self) -> str:
         """Returns the description of the weights that loading gives. The format dummy makes up weights and reads no file."""
         return of_files("dummy" if self.load_format == "dummy" else self.model, self.revision, self.download_dir)
 
 
+def note_checkpoint(config: Any) -> None:
+    """Notes the checkpoint of a server before it is loaded. config: a VllmConfig that is being built.
+
+    vLLM builds further configurations around a server's ModelConfig, also after loading. Only the first one takes the note.
+    """
+    model = config.model_config
+    if model is None or model.runner_type == "draft" or replaced.note_of(model) is not None:
+        return
+    checkpoint = Checkpoint.of(config)
+    if checkpoint.load_format != "dummy":
+        replaced.take_note(model, checkpoint.model)
+
+
 class Updates:
     """The weights of all workers of a scheduler."""
 
     def __init__(self, checkpoint: Checkpoint) -> None:
+        """Raises UnsupportedError if the checkpoint was replaced during the start."""
         self._checkpoint = checkpoint
         self._settled = Weights(checkpoint.files())  # after the last complete update
+        replaced.check(checkpoint.before_loading, checkpoint.model, self._settled.files)
         self.weights = self._settled
         self._is_draft = False  # the weight transfer is for the draft model, which has no part in the caches that move
 
