@@ -15,6 +15,8 @@ Blocks = Sequence[Sequence[int]]  # of a request from its first token on, by cac
 NOT_NEEDED = "decode computes the prompt itself"
 # Why prefill aborts a room at all ranks, after one of them has reported its end with the real cause.
 FAILED_ELSEWHERE = "the room has failed at another rank"
+# Why decode gives up a load after vLLM has survived a failed step.
+LOST_STEP = "a step of decode has failed"
 
 
 class Lack(enum.IntEnum):
@@ -141,12 +143,21 @@ class Decline:
     reason: str
 
 
-Call = Open | Fill | Withdraw | Send | Abort | Refuse | Expect | Receive | Clone | Drop | Decline
+@dataclass(frozen=True)
+class Repeat:
+    """vLLM may have dropped an earlier step. A worker executes these calls only if it has missed that step."""
+
+    step: int
+    calls: Sequence[Call]
+
+
+Call = Open | Fill | Withdraw | Send | Abort | Refuse | Expect | Receive | Clone | Drop | Decline | Repeat
 
 
 @dataclass
 class News:
-    """What has happened to prefill's rooms."""
+    """What has happened to prefill's rooms, and how far the workers are."""
 
     granted: list[int]  # a ticket appears once for each worker that reports it
     failed: dict[int, str]  # by ticket, the text of the cause
+    step: int = 0  # the latest whose calls all reporting workers have executed. Only a server that may drop steps reports it

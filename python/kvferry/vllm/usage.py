@@ -44,6 +44,8 @@ def _of_flags(config: Any) -> Iterator[tuple[Feature, str]]:
         yield features.RANKS, f"{parallel.world_size} ranks"
     if parallel.decode_context_parallel_size > 1:
         yield features.TURNS, "--decode-context-parallel-size"
+    if parallel.enable_fault_tolerance:
+        yield features.FAULTS, "--enable-fault-tolerance"
     if config.cache_config.cache_dtype not in UNQUANTIZED:
         yield features.QUANTIZED, f"--kv-cache-dtype {config.cache_config.cache_dtype}"
     if config.speculative_config is not None:

@@ -5,6 +5,7 @@ vLLM's own code calls the hooks, and only its Python files are needed.
 
 from __future__ import annotations
 
+import functools
 import inspect
 import tempfile
 import time
@@ -53,6 +54,7 @@ from kvferry.vllm import versions  # noqa: E402
 
 from . import caches, imitated  # noqa: E402
 from .caches import BLOCK, BLOCKS, FULL, LAYERS, Places  # noqa: E402
+from .sentinel import Fate, Sentinel  # noqa: E402
 
 CHUNK = 64
 LONGEST = 512
@@ -80,6 +82,8 @@ class Engine:
         caching: bool = True,
         order: str = "fcfs",
         store: Place | None = None,
+        *,
+        tolerates_faults: bool = False,
     ) -> None:
         """model: a model's folder. Only its configuration is read.
 
@@ -89,6 +93,7 @@ class Engine:
         caching: whether it has a prefix cache.
         order: vLLM's scheduling_policy.
         store: the place of the store of imitated.py beside KVFerry, if there is one.
+        tolerates_faults: as with --enable-fault-tolerance.
         """
         self.name = name
         self._ahead = ahead
@@ -103,6 +108,7 @@ class Engine:
             scheduling_policy=order,
         ).create_engine_config()  # fmt: skip
         config.scheduler_config.async_scheduling = ahead > 0  # the CPU platform turns it off
+        config.parallel_config.enable_fault_tolerance = tolerates_faults  # vLLM accepts the flag only with several DP ranks
         config.cache_config.num_gpu_blocks = BLOCKS
         if hasattr(config.cache_config, "mamba_cache_mode"):
             config.cache_config.mamba_cache_mode = "align"  # as for all models with state and a prefix cache
@@ -110,10 +116,12 @@ class Engine:
         init_none_hash(hasher)
         self._hasher = get_request_block_hasher(BLOCK, hasher)
         groups = cache_config(places)
-        self.scheduler = (AsyncScheduler if ahead else Scheduler)(
-            vllm_config=config, kv_cache_config=groups, structured_output_manager=StructuredOutputManager(config),
-            block_size=BLOCK, hash_block_size=BLOCK,
-        )  # fmt: skip
+        self.sentinel = Sentinel()
+        with self.sentinel.installed():
+            self.scheduler = (AsyncScheduler if ahead else Scheduler)(
+                vllm_config=config, kv_cache_config=groups, structured_output_manager=StructuredOutputManager(config),
+                block_size=BLOCK, hash_block_size=BLOCK,
+            )  # fmt: skip
         config.compilation_config.static_forward_context.update({name: layer.layer for name, layer in self._layers.items()})
         self.worker = KVConnectorFactory.create_connector(config, KVConnectorRole.WORKER, groups)
         # KVFerry's two halves, also inside MultiConnector.
@@ -194,6 +202,22 @@ class Engine:
         if self.poisons:
             self._forget_free_blocks()
         return bool(scheduled)
+
+    def fail(self, fates: Sequence[Fate], policy: str) -> None:
+        """Schedules a step for each fate, and recovers from the failure of the first. policy: vLLM's request_failure_policy."""
+        self.drain()
+        results = [self._fail_step(self.scheduler.schedule(), fate) for fate in fates]
+        # vLLM's executor saves the reports of a failed step. They are passed on here, and not with a later step's.
+        queued = [functools.partial(results.__getitem__, at) for at in range(len(results))]
+        self.answers |= dict.fromkeys(self.sentinel.recover(self.scheduler, policy, queued))
+
+    def _fail_step(self, planned: Any, fate: Fate) -> ModelRunnerOutput | None:
+        """Returns the worker's reports, if any. The step computes nothing, so only an empty one can succeed."""
+        if fate is Fate.FAILS_EARLY:
+            return None
+        if fate is Fate.RUNS and planned.num_scheduled_tokens:
+            return None
+        return self._driver.no_forward(planned)
 
     def drain(self, left: int = 0) -> None:
         """Gives the scheduler the results of all steps but the last `left`."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import secrets
 import tempfile
@@ -33,12 +34,15 @@ class Both:
         caching: bool = True,
         order: str = "fcfs",
         store: Place | None = None,
+        *,
+        tolerates_faults: bool = False,
     ) -> None:
         """Starts both. The other arguments are as for `Engine`."""
         # Nodes find each other through this folder, and each pair keeps to itself.
         with mock.patch.object(tempfile, "tempdir", tempfile.mkdtemp()), mock.patch.dict(os.environ, KVFERRY_RING_MIB="8"):
-            self.prefill = Engine("kv_producer", model, f"prefill-{secrets.token_hex(4)}", places, ahead, store=store)
-            self.decode = Engine("kv_consumer", model, f"decode-{secrets.token_hex(4)}", places, ahead, policy, caching, order, store)
+            make = functools.partial(Engine, store=store, tolerates_faults=tolerates_faults)
+            self.prefill = make("kv_producer", model, f"prefill-{secrets.token_hex(4)}", places, ahead)
+            self.decode = make("kv_consumer", model, f"decode-{secrets.token_hex(4)}", places, ahead, policy, caching, order)
         self._model, self._requests = model, 0
         self.until_moving()
 

@@ -17,12 +17,11 @@ from unittest import mock
 import vllm
 
 from kvferry import Engine, limits
-from kvferry.vllm import setup
 from kvferry.vllm.calls import Drop, Fill
 from kvferry.vllm.params import ROUNDS
 
 from ..turns import in_turn
-from . import beside, crowds, deferred, leases, withheld
+from . import beside, crowds, deferred, leases, lost_steps, withheld
 from .bare import CHUNK, LONGEST, EngineArgs, KVTransferConfig, start_alone  # vLLM's, imported after the platform is set
 from .both import FROM_PREFILL, TO_PREFILL, Both
 from .caches import BLOCK, BLOCKS, FULL, HALF, PAGE, SEVERAL, STATE, STATE_AND_WINDOWS, WINDOW, Places
@@ -363,18 +362,15 @@ class Cases(Both):
 
     def fault_tolerance(self) -> None:
         """With --enable-fault-tolerance caches move, but no block goes ahead."""
-        read = setup.read
-
-        def tolerant(config, *more):
-            config.parallel_config.enable_fault_tolerance = True  # vLLM accepts the flag only with several DP ranks
-            return read(config, *more)
-
-        with mock.patch.object(setup, "read", tolerant):
-            cases = Cases(self._model, ahead=1)
+        cases = Cases(self._model, ahead=1, tolerates_faults=True)
         with mock.patch("kvferry.vllm.scheduler.prefill.Fill", side_effect=Fill) as fill:
             cases.both_at_once()
         assert not fill.called, "blocks have gone ahead"
         cases.check_free()
+
+    def lost_steps(self) -> None:
+        """With that flag, every request ends and no row is wrong, whichever call a failed step takes with it."""
+        lost_steps.check(self._model)
 
     def full_caches(self) -> None:
         """Both sides get more requests than their caches hold, in opposite orders. They neither deadlock nor lose a cache."""
@@ -405,6 +401,7 @@ def main(model: str, names: Sequence[str]) -> None:
         cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_cache, cases.full_caches,
         cases.failed_loads, cases.failed_loads_by_priority, cases.kept_caches, cases.fault_tolerance, cases.node_suspended,
         cases.node_killed, cases.moves, cases.withheld_tokens, cases.crowded, cases.held_back, cases.named, cases.beside_a_store,
+        cases.lost_steps,
     ]  # fmt: skip
     asked = [getattr(cases, name) for name in names] or in_turn(every)
     failed = []

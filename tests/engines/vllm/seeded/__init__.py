@@ -3,7 +3,7 @@
 It needs no node, no server and no GPU. A seed chooses two servers and their traffic, and moves three clocks of each rank apart:
 its worker receives a step, its GPU runs the step, and the scheduler gets the output.
 
-The servers vary in their roles, their kind of cache, a draft model, and another connector.
+The servers vary in their roles, their kind of cache, a draft model, another connector, and steps that fail.
 
 world.py has the clients and routers, server.py the engine core, rank.py a worker, gpu.py its memory, nodes.py the nodes, and
 store.py another connector whose loads fail. mutants.py plants mistakes, each of which the oracle must notice.

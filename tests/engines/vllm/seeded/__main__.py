@@ -35,6 +35,8 @@ CASES = [
     "caches named by a grant after a failed load",
     "clients that leave during a load beside LMCache",
     "failed requests beside LMCache",
+    "failed steps with several ranks",
+    *(f"lost calls of the kind {kind}" for kind in ("Open", "Send", "Abort", "Receive", "Drop", "Repeat")),
     "loads beside queued work with whole blocks",
     *(["loads beside queued work with a draft model"] if CAN_WAIT_FOR_DRAFTER else []),
 ]

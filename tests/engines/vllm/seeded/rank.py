@@ -19,6 +19,7 @@ from kvferry.vllm.connector import KVFerryConnector
 from kvferry.vllm.worker import core
 from kvferry.vllm.worker.described import Described
 
+from ..sentinel import Fate
 from . import SEEN
 from .gpu import UNLOADED, Gpu, Task, spans
 from .nodes import Client, Nodes
@@ -32,8 +33,8 @@ class Rank:
     def __init__(self, server: Server, number: int, nodes: Nodes, chance: random.Random) -> None:
         self.server, self.number = server, number
         self.gpu = Gpu(server.setup.groups, server.model.drafts)
-        self.steps: deque[tuple[Any, Sequence[Task]]] = deque()  # that the worker has yet to receive
-        self.outputs: deque[tuple[int, KVConnectorOutput]] = deque()  # each with the work that the GPU must have run
+        self.steps: deque[tuple[Any, Sequence[Task], Fate]] = deque()  # that the worker has yet to receive
+        self.outputs: deque[tuple[int, KVConnectorOutput | None]] = deque()  # each with the work that the GPU must have run
         self.hears_a_grant = False
         self._chance = chance
         self._ended: list[str] = []  # the requests that a store like LMCache has yet to report as sent
@@ -70,10 +71,10 @@ class Rank:
     def has_output(self) -> bool:
         return bool(self.outputs) and self.gpu.ran >= self.outputs[0][0]
 
-    def take_output(self) -> KVConnectorOutput:
+    def take_output(self) -> KVConnectorOutput | None:
         """Returns the oldest output. Like vLLM from 0.35 on, a server that polls adds the transfers that have ended since."""
         _, output = self.outputs.popleft()
-        for _, later in self.outputs if self.server.polls else ():
+        for later in [later for _, later in self.outputs if later] if output and self.server.polls else ():
             for name in ("finished_sending", "finished_recving", "failed_recving"):
                 getattr(output, name).update(getattr(later, name))
                 getattr(later, name).clear()
@@ -83,7 +84,11 @@ class Rank:
         """Queues the work of the next step, if there is one."""
         if not self.steps:
             return
-        planned, tasks = self.steps.popleft()
+        planned, tasks, fate = self.steps.popleft()
+        if fate is Fate.FAILS_EARLY:
+            SEEN.update(f"lost calls of the kind {type(call).__name__}" for call in planned.kv_connector_metadata.calls)
+            self.outputs.append((0, None))
+            return
         server, gpu = self.server, self.gpu
         own, loads = planned.kv_connector_metadata, []
         if server.store:
@@ -97,7 +102,7 @@ class Rank:
         for load in loads:
             self._load(load)
         ready_at = gpu.queued if loads else 0
-        if tasks:
+        if tasks and fate is Fate.RUNS:
             ready_at = self._compute(tasks)
         self.outputs.append((ready_at, self._output(planned, loads)))
 

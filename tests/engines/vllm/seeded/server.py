@@ -27,6 +27,7 @@ from kvferry.vllm.connector import KVConnectorTransferResults
 
 from .. import caches
 from ..caches import BLOCK
+from ..sentinel import SAVES_REPORTS, Fate, Sentinel
 from . import SEEN, Crashed, store
 from .gpu import UNLOADED, Task, spans, tags
 from .nodes import Nodes
@@ -40,6 +41,8 @@ SPARE_TOKENS = 16
 CAN_WAIT_FOR_DRAFTER = hasattr(kv_connector.KVConnector, "requires_step_completion")
 # vLLM has checksums from 0.36 on. The seeds pretend them on older releases too, unless a worker's results refuse the field.
 CAN_HAVE_CHECKSUMS = any(hasattr(KVConnectorTransferResults(), name) for name in ("kv_checksums", "__dict__"))
+# The chance that a step fails on a server that has faults, by whether it has calls for the workers.
+FAILING = {False: 0.05, True: 0.3}
 _INDEXES_OUTPUT = "req_id_to_index" in bare.ModelRunnerOutput.__dataclass_fields__
 _FOLDER = tempfile.TemporaryDirectory()
 
@@ -62,6 +65,7 @@ class Model:
     zeroes_by_copy: bool = False  # it copies the null block instead. Otherwise only caches with state have copies
     hashes_parts: bool = False  # the prefix cache can hit a part of a block
     checksums: bool = False
+    has_faults: bool = False  # steps fail, and vLLM survives that
 
     @property
     def has_state(self) -> bool:
@@ -98,7 +102,10 @@ class Server:
         self._generated: dict[str, list[int]] = {}
         self._requests: dict[str, Any] = {}
         self._spoiled: set[int] = set()  # see `has_spoiled`
-        self._steps: deque[tuple[Any, list[Task]]] = deque()
+        self._steps: deque[tuple[Any, list[Task], bool]] = deque()  # each with whether it fails
+        self.may_fail = model.has_faults
+        self.faults = 0
+        self._sentinel = Sentinel()
         self._is_idle = False
         self._depth, is_async = chance.choice([(1, False), (2, True), (2, True), (2, True), (2, False), (3, True)])
         is_nested = model.may_nest and (model.has_bad_store or chance.random() < 0.7)
@@ -114,7 +121,7 @@ class Server:
         self.setup = self.own._setup = replace(self.own._setup, checksums=model.checksums)
         self.waits_for_drafter = CAN_WAIT_FOR_DRAFTER and (outer.requires_kv_delivery or outer.has_unordered_loads)
         self._kinds = {"kv_both": role == "kv_both" and not is_nested, "MultiConnector": is_nested}
-        self._kinds |= {"a draft model": model.drafts, "whole blocks": model.has_whole_blocks}
+        self._kinds |= {"a draft model": model.drafts, "whole blocks": model.has_whole_blocks, "several ranks": model.ranks > 1}
         self._watch_blocks()
         if model.zeroes_by_copy:
             self._zero_by_copy()
@@ -132,6 +139,7 @@ class Server:
         parallel = config.parallel_config = copy.copy(config.parallel_config)
         parallel.pipeline_parallel_size = self._depth - is_async
         parallel.world_size = self.model.ranks
+        parallel.enable_fault_tolerance = self.model.has_faults
         config.cache_config = copy.copy(config.cache_config)
         config.cache_config.enable_prefix_caching = self.model.has_state or chance.random() < 0.75
         connector = {"kv_connector": "KVFerryConnector", "kv_connector_module_path": "kvferry.vllm", "kv_role": role}
@@ -154,7 +162,7 @@ class Server:
         store.Store.chance = self._chance
         store.Store.is_bad = model.has_bad_store
         is_tested = self._chance.random() < 0.9
-        with mock.patch.object(versions, "is_tested", lambda: is_tested):
+        with mock.patch.object(versions, "is_tested", lambda: is_tested), self._sentinel.installed():
             scheduler = (bare.AsyncScheduler if is_async else bare.Scheduler)(
                 vllm_config=config, kv_cache_config=cache, structured_output_manager=_base_config(model.drafts)[1],
                 block_size=BLOCK, hash_block_size=unit,
@@ -267,9 +275,19 @@ class Server:
         if self._is_idle and self.store and self.store.has_failed:
             self._end_stalled()
         tasks = [self._task(planned, name, count) for name, count in planned.num_scheduled_tokens.items()]
-        self._steps.append((planned, tasks))
-        for rank in self.ranks:
-            rank.steps.append((planned, tasks))
+        fates = self._fates(planned, tasks)
+        self._steps.append((planned, tasks, Fate.RUNS not in fates))
+        for rank, fate in zip(self.ranks, fates, strict=True):
+            rank.steps.append((planned, tasks, fate))
+
+    def _fates(self, planned: Any, tasks: Sequence[Task]) -> list[Fate]:
+        """Returns what becomes of a step at each rank. Behind a failed step, only one that computes nothing can succeed."""
+        follows_failure = any(fails for _, _, fails in self._steps)
+        must_fail = follows_failure and (bool(tasks) or not SAVES_REPORTS)
+        fails = must_fail or (self.may_fail and self._chance.random() < FAILING[bool(planned.kv_connector_metadata.calls)])
+        if not fails:
+            return [Fate.RUNS for _ in self.ranks]
+        return [self._chance.choice([Fate.FAILS_EARLY, Fate.FAILS_LATE]) if SAVES_REPORTS else Fate.FAILS_EARLY for _ in self.ranks]
 
     def _end_stalled(self) -> None:
         """Before 0.36, vLLM can drop a request's token after a failed load, and then wait for it for ever. Its client gives up."""
@@ -291,7 +309,11 @@ class Server:
         """Gives the scheduler the oldest step's output, if all ranks have it. Returns the requests that have ended."""
         if not self._steps or not all(rank.has_output() for rank in self.ranks):
             return []
-        planned, tasks = self._steps.popleft()
+        planned, tasks, fails = self._steps[0]
+        if fails:
+            self._recover()
+            return []
+        self._steps.popleft()
         names = [task.name for task in tasks]
         index = {"req_id_to_index": {name: at for at, name in enumerate(names)}} if _INDEXES_OUTPUT else {}
         sampled = [list(task.sampled) for task in tasks]
@@ -307,6 +329,32 @@ class Server:
         for name in ended if self.store else ():
             self._note_spoiled(self._requests[name])
         return list(ended)
+
+    def _recover(self) -> None:
+        """Lets the ranks end all queued steps, and vLLM handle the failure of the oldest."""
+        for rank in self.ranks:
+            while rank.steps:
+                rank.execute()
+            while rank.gpu.ran < rank.gpu.queued:
+                rank.gpu.run()
+        failed, *queued = (functools.partial(self._reports, fails=fails) for _, _, fails in self._steps)
+        self._steps.clear()
+        failed()
+        aborted = self._sentinel.recover(self.scheduler, self._chance.choice(["recompute"] * 4 + ["fail"]), queued)
+        for rank in self.ranks:
+            rank.outputs.clear()
+        self.answers |= dict.fromkeys(aborted)
+        self.faults += 1
+        self.count("failed steps")
+
+    def _reports(self, *, fails: bool) -> Any:
+        """Returns the output of a step that has no tokens. Like vLLM's executor, it saves the reports of a failed one for the next."""
+        reports = [rank.take_output() for rank in self.ranks]
+        if not fails:
+            return self._aggregator.aggregate([bare.ModelRunnerOutput.with_kv_conn_output_only(report) for report in reports])
+        if SAVES_REPORTS:
+            self._aggregator.ft_defer_kv_connector_outputs(reports)
+        return None
 
     def _update(self, planned: Any, output: Any) -> Any:
         """Before 0.36, vLLM's count of awaited tokens can fall below zero after a failed load."""

@@ -29,6 +29,8 @@ CALM_ROUNDS = 1000
 # A round takes so long if a GPU has had work, and otherwise so long. Idle steps would take most of a run's CPU time.
 BUSY_S, IDLE_S = 0.1, 5.0
 MOST_REQUESTS = 6
+# In one of so many seeds, the servers have --enable-fault-tolerance, and steps fail.
+FAULTY = 4
 PLACES = [caches.FULL] * 5 + [caches.HALF, caches.SEVERAL, caches.STATE, caches.STATE_AND_WINDOWS]
 LONG = [200, 8 * BLOCK, 300]  # these take several steps
 LENGTHS = [2, BLOCK - 1, BLOCK, BLOCK + 1, 2 * BLOCK, 3 * BLOCK + 1, 4 * BLOCK, *LONG]
@@ -84,6 +86,7 @@ class World:
         self._chance = chance = random.Random(seed)
         model = model_of(chance)
         model = replace(model, has_lmcache=seed % 2 == 1 and not model.has_bad_store)
+        model = replace(model, has_faults=seed % FAULTY == 0 and not model.may_nest and not model.checksums)
         self._nodes = Nodes(chance, model.ranks)
         roles = chance.choice([("kv_producer", "kv_consumer"), ("kv_both", "kv_both"), ("kv_both", "kv_consumer")])
         self._servers = [Server(name, role, model, chance, self._nodes) for name, role in zip("ab", roles, strict=True)]
@@ -120,11 +123,14 @@ class World:
     def _calm(self) -> None:
         moves = [self._nodes.move, self._deliver, *(move for some in self._moves.values() for move in some)]
         self._nodes.speed = 1.0
+        for server in self._servers:
+            server.may_fail = False
         for _ in range(CALM_ROUNDS):
             for server in self._servers:
                 if server.broken:
                     raise Wrong(server.broken)
             if not self._later and not any(server.is_busy() for server in self._servers):
+                self._check_answers()
                 return
             before = self._work()
             for move in moves:
@@ -132,6 +138,10 @@ class World:
             self._nodes.now += BUSY_S if self._work() > before else IDLE_S
         left = {name: request.status.name for server in self._servers for name, request in server.scheduler.requests.items()}
         raise Lost(f"these requests never end: {left}")
+
+    def _check_answers(self) -> None:
+        if unanswered := [name for server in self._servers for name in server.truths if name not in server.answers]:
+            raise Lost(f"these requests have ended without an answer: {unanswered}")
 
     def _work(self) -> int:
         return sum(rank.gpu.ran for server in self._servers for rank in server.ranks)
@@ -190,7 +200,10 @@ class World:
             trip.decode.ask(name, trip.prompt, given and dict(given), self._chance.randint(1, 6), self._chance.randint(0, 4))
 
     def _collect(self, server: Server) -> None:
-        for name in server.collect():
+        faults, ended = server.faults, server.collect()
+        if server.faults > faults:
+            self._excuse()
+        for name in ended:
             for trip in self._trips:
                 if name in trip.here:
                     self._judge(trip, name)
