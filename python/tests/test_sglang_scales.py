@@ -27,7 +27,8 @@ class Group(list):
 @pytest.fixture(autouse=True)
 def _sglang(monkeypatch):
     monkeypatch.delenv("KVFERRY_WEIGHTS", raising=False)
-    monkeypatch.setattr(features, "verdict", lambda: SimpleNamespace(require=lambda *_: None, load={"RadixAttention": Attention}.get))
+    verdict = SimpleNamespace(require=lambda *_: None, has=bool, load={"RadixAttention": Attention}.get)
+    monkeypatch.setattr(features, "verdict", lambda: verdict)
 
 
 def stated(*ranks, stages=((0, 1),), file="scales.json", dtype="uint8", method=None):
@@ -68,3 +69,13 @@ def test_equal_scales_agree_however_they_are_held():
 def test_any_unlike_key_value_layer_or_head_differs():
     servers = [[A], [UNSET], [A[::-1]], [[A[0], (0.9, 0.4)]], [[A[0], (0.3, 0.9)]], [A, B], [B, A], [A, UNSET], [UNSET, A], [A, A, A, B]]
     assert len({stated(*ranks).get(scales.FACT) for ranks in servers}) == len(servers)
+
+
+@pytest.mark.parametrize(
+    ("dtype", "layers", "want"),
+    [("uint8", A, (True, True)), ("uint8", UNSET, (True, False)), ("uint8", [], (False, False)), ("float16", A, (False, False))],
+)
+def test_only_a_quantized_cache_with_attention_shows_whether_it_has_scales(dtype, layers, want):
+    modules = [object(), *(Attention(layer_id=0, k_scale=key, v_scale=value) for key, value in layers)]
+    runner = SimpleNamespace(kv_cache_dtype=numpy.dtype(dtype), model=SimpleNamespace(modules=modules.copy))
+    assert (scales.are_visible(runner), scales.are_in_use(runner)) == want

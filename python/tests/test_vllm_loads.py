@@ -137,5 +137,6 @@ def test_pruning_is_refused_only_where_decode_would_keep_wrong_positions(monkeyp
     monkeypatch.setattr(setup, "usage", mock.Mock())
     monkeypatch.setattr(versions, "installed", lambda: "0.36.0")
     monkeypatch.setattr(versions.features, "verdict", lambda: mock.Mock(load=names.__getitem__))
-    with pytest.raises(UnsupportedError, match=r"--video-pruning-rate: got 0\.5, want 0") if is_refused else contextlib.nullcontext():
+    advice = r"--video-pruning-rate: got 0\.5, want 0 on both servers"
+    with pytest.raises(UnsupportedError, match=advice) if is_refused else contextlib.nullcontext():
         setup.check(config)

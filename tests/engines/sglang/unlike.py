@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
+from http import HTTPStatus
 from pathlib import Path
 
-from .. import variants
+from .. import routed_models, variants, vision
+from . import media
 from .deployments import ask_all
 from .lab import Lab
 from .servers import Deployment
@@ -39,6 +41,19 @@ def adapters(lab: Lab) -> str:
     both = replace(usual, prefill=replace(usual.prefill, options=(*flags, "o_proj", "down_proj")), environment=variables)
     refusal = refused(lab, _at_decode(both, None, *flags, "down_proj"), "--lora-target-modules")
     return f"{refusal}; {ask_all(lab, lab.pair(_at_decode(both, None, *flags, 'down_proj', 'o_proj')), usual.model)}"
+
+
+def text_only(lab: Lab) -> str:
+    """A server that drops Qwen3-VL's encoder serves text with one that has it, in either role. An image fails."""
+    model = routed_models.qwen3(lab.scratch() / "vision").folder
+    seeing = replace(media.ROLE, options=(*media.ROLE.options, "--context-length", "1024"))
+    lacking = replace(seeing, options=seeing.options + _override({"language_model_only": True}))
+    for prefill, decode in (seeing, lacking), (lacking, seeing):
+        servers = lab.pair(Deployment(model, prefill, decode, environment=lab.patched()))
+        served = ask_all(lab, servers, model)
+        _, answer = servers.send(media.with_image(servers, vision.inline(1)))
+        assert answer.status == HTTPStatus.BAD_REQUEST, f"an image: {answer}"
+    return f"in both directions, {served}"
 
 
 def refused(lab: Lab, deployment: Deployment, setting: str) -> str:

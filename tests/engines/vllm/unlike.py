@@ -47,6 +47,17 @@ def videos(lab: Lab) -> str:
     return f"{refusal}; a text-only decode gets its cache"
 
 
+def pruning(lab: Lab) -> str:
+    """Qwen2.5-VL with --video-pruning-rate at prefill alone is refused, unless decode takes only text."""
+    folder, limit = routed_models.qwen(lab.scratch()).folder, ("--limit-mm-per-prompt", '{"image": 1, "video": 0}')
+    prefill = Role(folder, options=(*WITH_IMAGES, *limit, "--video-pruning-rate", "0.5", "--worker-cls", "engines.vllm.pruning.Worker"))
+    decode = Role(folder, options=(*WITH_IMAGES, *limit), connector=KVFERRY | {"kv_load_failure_policy": "fail"}, core=1)
+    refusal = _refused(lab, prefill, decode, "--video-pruning-rate, which must be 0 on both servers")
+    servers = lab.pair(prefill, replace(decode, options=("--language-model-only",)))
+    assert (answer := routers.nixl(servers, [30] * 40)).status == HTTPStatus.OK, f"a text-only decode: {answer}"
+    return f"{refusal}; a text-only decode gets its cache"
+
+
 def _refused(lab: Lab, prefill: Role, decode: Role, *settings: str) -> str:
     servers = lab.pair(prefill, decode)
     answer = routers.nixl(servers, [30] * 40)
