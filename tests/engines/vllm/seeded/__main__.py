@@ -25,6 +25,8 @@ from .server import CAN_WAIT_FOR_DRAFTER
 ENOUGH_SEEDS = 100
 # Until it has, it goes on for up to so many more. Some cases are so rare that 100 seeds can miss them.
 MORE_SEEDS = 1000
+# One of so many seeds has a second run, in which steps fail.
+FAULTY = 4
 CASES = [
     "preemptions",
     "clones",
@@ -50,10 +52,12 @@ class _Raising(logging.Handler):
             raise record.exc_info[1]
 
 
-def failures(seeds: Iterable[int]) -> Iterator[tuple[int, Exception]]:
+def failures(seeds: Iterable[int], *, with_faults: bool = False) -> Iterator[tuple[int, Exception]]:
     for seed in seeds:
         try:
             World(seed).play()
+            if with_faults and seed % FAULTY == 0:
+                World(seed, has_faults=True).play()
         except Crashed:
             SEEN["runs in which vLLM itself has crashed"] += 1
         except Exception as error:
@@ -69,7 +73,7 @@ def check(seeds: range) -> list[str]:
     found = []
     needs_cases = len(seeds) >= ENOUGH_SEEDS
     more = takewhile(lambda _: needs_cases and _missing(), range(seeds.stop, seeds.stop + MORE_SEEDS))
-    for seed, error in failures(chain(seeds, more)):
+    for seed, error in failures(chain(seeds, more), with_faults=True):
         if not isinstance(error, Wrong | Lost):
             traceback.print_exception(error, limit=-6)
         found.append(f"seed {seed}: {error!r}")

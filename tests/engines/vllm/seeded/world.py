@@ -29,8 +29,6 @@ CALM_ROUNDS = 1000
 # A round takes so long if a GPU has had work, and otherwise so long. Idle steps would take most of a run's CPU time.
 BUSY_S, IDLE_S = 0.1, 5.0
 MOST_REQUESTS = 6
-# In one of so many seeds, the servers have --enable-fault-tolerance, and steps fail.
-FAULTY = 4
 PLACES = [caches.FULL] * 5 + [caches.HALF, caches.SEVERAL, caches.STATE, caches.STATE_AND_WINDOWS]
 LONG = [200, 8 * BLOCK, 300]  # these take several steps
 LENGTHS = [2, BLOCK - 1, BLOCK, BLOCK + 1, 2 * BLOCK, 3 * BLOCK + 1, 4 * BLOCK, *LONG]
@@ -82,11 +80,13 @@ def model_of(chance: random.Random) -> Model:
 
 
 class World:
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, *, has_faults: bool = False) -> None:
+        """has_faults: as in `Model`. Such servers have no other connector, whose calls a failed step would lose too."""
         self._chance = chance = random.Random(seed)
         model = model_of(chance)
         model = replace(model, has_lmcache=seed % 2 == 1 and not model.has_bad_store)
-        model = replace(model, has_faults=seed % FAULTY == 0 and not model.may_nest and not model.checksums)
+        if has_faults:
+            model = replace(model, has_faults=True, may_nest=False, has_bad_store=False, checksums=False)
         self._nodes = Nodes(chance, model.ranks)
         roles = chance.choice([("kv_producer", "kv_consumer"), ("kv_both", "kv_both"), ("kv_both", "kv_consumer")])
         self._servers = [Server(name, role, model, chance, self._nodes) for name, role in zip("ab", roles, strict=True)]
