@@ -34,7 +34,8 @@ func takesPictures(s *server) (takes, isKnown bool) {
 	limit := func(kind string) string {
 		return cmp.Or(s.values["limit-mm-per-prompt."+kind], s.values["limit-mm-per-prompt."+kind+".count"])
 	}
-	isTextOnly := s.on("language-model-only") || limit("image") == "0" && limit("video") == "0"
+	isLimited := limit("image") == "0" && limit("video") == "0" && onlyProduces(s) // vLLM lets decode take embeddings past its limits
+	isTextOnly := s.on("language-model-only") || isLimited
 	isHidden := s.on(moreFlags) || s.on(maybeFlags) || expansion.MatchString(limit("image")+" "+limit("video"))
 	return !isTextOnly || s.on("enable-mm-embeds"), !isHidden
 }
