@@ -45,7 +45,7 @@ def test_a_request_fails_exactly_if_it_would_lose_a_row(groups: list[Group], com
 
 
 def test_a_request_goes_on_unless_prefill_states_its_start() -> None:
-    """Prefill may be of an earlier release, and a router with a transfer_id passes on no answer."""
+    """Prefill may return no experts, and a router with a transfer_id passes on no answer."""
     assert "remote_experts_start" not in prefilled(0, returns_experts=False)
     assert not failure(prefilled(0, returns_experts=False), LENGTH)
     assert not failure({"do_remote_prefill": True, "transfer_id": "t"}, LENGTH)

@@ -126,11 +126,9 @@ class Calls:
 
     def shifts(self, room: int) -> None:
         """Decode takes prefill's shift of M-RoPE only if both have one. All requests use the same rows."""
-        cases = [
-            (-70, -5, "give", -5), (-70, -5, "", -70), (None, -5, "", -5), (0, -5, "", 0), (-70, -5, "take", -5), (-70, None, "", None),
-        ]  # fmt: skip
+        cases = [(-70, -5, -70), (None, -5, -5), (0, -5, 0), (-70, None, None)]
         inputs = features.verdict().load("MultimodalInputs")
-        for at, (at_prefill, at_decode, older, want) in enumerate(cases):  # older: what a server of the last release does not do
+        for at, (at_prefill, at_decode, want) in enumerate(cases):
             sides = []
             for server, kind, own in (self.prefill, Sender, at_prefill), (self.decode, Receiver, at_decode):
                 request = server.request(room + 2 * at)
@@ -138,12 +136,11 @@ class Calls:
                     request.multimodal_inputs = inputs(mm_items=[], mrope_position_delta=torch.tensor([[own]]))
                 sides.append(server.side(kind, request))
             sender, receiver = sides
-            with mock.patch.object(shift, older) if older else contextlib.nullcontext():
-                receiver.send_metadata(self.pages(), 1, [])
-                until(sender, KVPoll.WaitingForInput)
-                sender.init(3, 3)
-                self.compute(sender)
-                until(receiver, KVPoll.Success)
+            receiver.send_metadata(self.pages(), 1, [])
+            until(sender, KVPoll.WaitingForInput)
+            sender.init(3, 3)
+            self.compute(sender)
+            until(receiver, KVPoll.Success)
             assert (got := shift.of(request)) == want, f"with {at_prefill} and {at_decode}: got {got}, want {want}"
             until(sender, KVPoll.Success)
             for side in sides:
