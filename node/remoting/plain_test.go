@@ -5,12 +5,57 @@ import (
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
+	"github.com/asynkron/protoactor-go/remote"
 	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
 
 	"kvferry/internal/base/certs"
 	"kvferry/messages"
 	"kvferry/node/internal/gate"
 )
+
+var plainMember, securedMember = messages.Node{Name: "plain", Incarnation: 1}, messages.Node{Name: "secured", Incarnation: 2}
+
+func TestAPlainConnectionSpeaksOnlyForAPlainMember(t *testing.T) {
+	const listed, unlisted = "member:1", "stranger:1"
+	plain := gate.NewPlain(t.Context(), zap.NewNop())
+	plain.Add(listed, plainMember.String())
+	from := func(n messages.Node) proto.Message { return &messages.Envelope{From: n.Ref()} }
+	for name, c := range map[string]struct {
+		address  string
+		message  proto.Message
+		admitted bool // from a plain connection. All are admitted from one that proves the key
+	}{
+		"its own name":            {listed, from(plainMember), true},
+		"its query":               {listed, &messages.Envelope{From: plainMember.Ref(), Query: &messages.QueryPart{}}, true},
+		"its watch":               {listed, &actor.Watch{Watcher: actor.NewPID(listed, "x")}, true},
+		"its actor's end":         {listed, &actor.Terminated{Who: actor.NewPID(listed, "x")}, true},
+		"another member's name":   {listed, from(securedMember), false},
+		"another incarnation":     {listed, from(messages.Node{Name: plainMember.Name, Incarnation: 9}), false},
+		"no name":                 {unlisted, &messages.Envelope{}, false},
+		"no envelope":             {listed, &messages.Ping{}, false},
+		"its name from elsewhere": {unlisted, from(plainMember), false},
+		"a watch from elsewhere":  {unlisted, &actor.Watch{Watcher: actor.NewPID(unlisted, "x")}, false},
+		"an end from elsewhere":   {unlisted, &actor.Terminated{Who: actor.NewPID(unlisted, "x")}, false},
+	} {
+		data, err := proto.Marshal(c.message)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, isUnproven := range []bool{true, false} {
+			wall := &firewall{prefix: "peers/", max: 1 << 10, log: zap.NewNop(), gate: gate.Gate{Plain: plain}}
+			g := guarded{firewall: wall, peer: c.address, isUnproven: isUnproven}
+			batch := &remote.MessageBatch{
+				TypeNames: []string{string(proto.MessageName(c.message))}, Targets: []*actor.PID{{Id: "peers/x"}},
+				Envelopes: []*remote.MessageEnvelope{{MessageData: data}},
+			}
+			g.filter(batch)
+			if got, want := len(batch.Envelopes) == 1, c.admitted || !isUnproven; got != want || g.refused > 0 {
+				t.Errorf("%s, unproven %v: got admitted %v and %d refusals that end a connection, want %v and none", name, isUnproven, got, g.refused, want)
+			}
+		}
+	}
+}
 
 func TestAPlainConnectionDeliversNothingAfterTheLastPlainMember(t *testing.T) {
 	plain, system := gate.NewPlain(t.Context(), zap.NewNop()), NewSystem(nil)
@@ -21,29 +66,29 @@ func TestAPlainConnectionDeliversNothingAfterTheLastPlainMember(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer server.Close()
-	got := make(chan *messages.Ping, 2)
+	got := make(chan *messages.Envelope, 2)
 	target, _ := system.Root.SpawnNamed(actor.PropsFromFunc(func(c actor.Context) {
-		if ping, ok := c.Message().(*messages.Ping); ok {
-			got <- ping
+		if envelope, ok := c.Message().(*messages.Envelope); ok {
+			got <- envelope
 		}
 	}), "kvferry/peers/x")
 	defer system.Root.Stop(target)
 
-	stranger := NewSystem(nil)
-	client, err := Start(stranger, Config{Bind: "127.0.0.1:0"}, nil)
+	member := NewSystem(nil)
+	client, err := Start(member, Config{Bind: "127.0.0.1:0"}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	plain.Add("member:1", "member")
-	stranger.Root.Send(actor.NewPID(target.Address, target.Id), &messages.Ping{})
+	plain.Add(client.Address(), plainMember.String())
+	member.Root.Send(actor.NewPID(target.Address, target.Id), &messages.Envelope{From: plainMember.Ref()})
 	select {
 	case <-got:
 	case <-time.After(30 * time.Second):
 		t.Fatal("no plain message arrives while a member needs them")
 	}
-	plain.Remove("member:1")
-	stranger.Root.Send(actor.NewPID(target.Address, target.Id), &messages.Ping{})
+	plain.Remove(client.Address())
+	member.Root.Send(actor.NewPID(target.Address, target.Id), &messages.Envelope{From: plainMember.Ref()})
 	select {
 	case <-got:
 		t.Error("a plain message arrived afterwards")
