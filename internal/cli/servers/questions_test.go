@@ -102,8 +102,8 @@ var openCases = []struct {
 	{"vllm", "Qwen/Qwen2.5-VL-7B-Instruct", "", pruning + "$RATE", "M-RoPE", true},
 	{"vllm", "qwen3.5-122b", pruning + "0.5", pruning + "0", "M-RoPE", true},
 	{"vllm", "Qwen/Qwen2.5-VL-7B-Instruct", pruning + "$RATE", "", "M-RoPE", true},
-	{"vllm", "Qwen/Qwen2.5-VL-7B-Instruct", pruning + "0.5", "-tp 1 $MORE", "M-RoPE", true},
-	{"vllm", "qwen3.5-122b", pruning + "0.5", "--language-model-only", "M-RoPE", false},
+	{"vllm", "Qwen/Qwen2.5-VL-7B-Instruct", pruning + "0.5 $MORE", "", "M-RoPE", true},
+	{"vllm", "qwen3.5-122b", pruning + "0.5 --language-model-only", "", "M-RoPE", false},
 	{"vllm", "qwen3.5-122b", pruning + "0", "", "M-RoPE", false},
 
 	{"sglang", "qwen3-32b", ring + withDFlash, ring + withDFlash, ringVariable, true},

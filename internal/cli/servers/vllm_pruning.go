@@ -29,26 +29,24 @@ func refusesPruning(s *server) bool {
 	return rate > 0 && !onlyProduces(s) && isQwen25VL(s)
 }
 
-// takesPictures reports whether a server takes images or videos, and whether its command shows that.
-func takesPictures(s *server) (takes, isKnown bool) {
+// takesPictures reports whether a prefill server takes images or videos, and whether its command shows that.
+func takesPictures(p *server) (takes, isKnown bool) {
 	limit := func(kind string) string {
-		return cmp.Or(s.values["limit-mm-per-prompt."+kind], s.values["limit-mm-per-prompt."+kind+".count"])
+		return cmp.Or(p.values["limit-mm-per-prompt."+kind], p.values["limit-mm-per-prompt."+kind+".count"])
 	}
-	isLimited := limit("image") == "0" && limit("video") == "0" && onlyProduces(s) // vLLM lets decode take embeddings past its limits
-	isTextOnly := s.on("language-model-only") || isLimited
-	isHidden := s.on(moreFlags) || s.on(maybeFlags) || expansion.MatchString(limit("image")+" "+limit("video"))
-	return !isTextOnly || s.on("enable-mm-embeds"), !isHidden
+	isTextOnly := p.on("language-model-only") || limit("image") == "0" && limit("video") == "0"
+	isHidden := p.on(moreFlags) || p.on(maybeFlags) || expansion.MatchString(limit("image")+" "+limit("video"))
+	return !isTextOnly || p.on("enable-mm-embeds"), !isHidden
 }
 
-// prunesApart reports whether two servers that take pictures may have unlike rates, and whether their commands show that they do.
+// prunesApart reports whether pictures may meet unlike rates, and whether the commands show that they do. Even a text-only
+// decode server continues a cache with pictures.
 func prunesApart(p, d *server) (may, does bool) {
 	ours, knowsOurs := pruningRate(p)
 	theirs, knowsTheirs := pruningRate(d)
-	prefillTakes, knowsPrefill := takesPictures(p)
-	decodeTakes, knowsDecode := takesPictures(d)
-	differ := ours != theirs || !knowsOurs || !knowsTheirs
-	may = differ && prefillTakes && decodeTakes
-	return may, may && knowsOurs && knowsTheirs && knowsPrefill && knowsDecode
+	takes, knowsPictures := takesPictures(p)
+	may = takes && (ours != theirs || !knowsOurs || !knowsTheirs)
+	return may, may && knowsOurs && knowsTheirs && knowsPictures
 }
 
 // unlikePruning returns a reason if only one server of Qwen2.5-VL prunes, and both start.

@@ -48,14 +48,14 @@ def videos(lab: Lab) -> str:
 
 
 def pruning(lab: Lab) -> str:
-    """Qwen2.5-VL with --video-pruning-rate at prefill alone is refused, unless decode takes only text."""
+    """Qwen2.5-VL with --video-pruning-rate at prefill alone is refused, even by a text-only decode. A text-only prefill may have it."""
     folder, limit = routed_models.qwen(lab.scratch()).folder, ("--limit-mm-per-prompt", '{"image": 1, "video": 0}')
-    prefill = Role(folder, options=(*WITH_IMAGES, *limit, "--video-pruning-rate", "0.5", "--worker-cls", "engines.vllm.pruning.Worker"))
-    decode = Role(folder, options=(*WITH_IMAGES, *limit), connector=KVFERRY | {"kv_load_failure_policy": "fail"}, core=1)
-    refusal = _refused(lab, prefill, decode, "--video-pruning-rate, which must be 0 on both servers")
-    servers = lab.pair(prefill, replace(decode, options=("--language-model-only",)))
-    assert (answer := routers.nixl(servers, [30] * 40)).status == HTTPStatus.OK, f"a text-only decode: {answer}"
-    return f"{refusal}; a text-only decode gets its cache"
+    pruned = "--video-pruning-rate", "0.5", "--worker-cls", "engines.vllm.pruning.Worker"
+    decode = Role(folder, options=("--language-model-only",), connector=KVFERRY | {"kv_load_failure_policy": "fail"}, core=1)
+    refusal = _refused(lab, Role(folder, options=(*WITH_IMAGES, *limit, *pruned)), decode, "--video-pruning-rate, which must be 0 on both")
+    servers = lab.pair(Role(folder, options=("--language-model-only", *pruned)), decode)
+    assert (answer := routers.nixl(servers, [30] * 40)).status == HTTPStatus.OK, f"a text-only prefill: {answer}"
+    return f"{refusal}; a text-only prefill delivers its cache"
 
 
 def _refused(lab: Lab, prefill: Role, decode: Role, *settings: str) -> str:
