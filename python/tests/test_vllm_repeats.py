@@ -96,7 +96,7 @@ def test_a_fault_fails_only_the_waiting_loads_that_have_a_prefix(prefix: int, ru
         server.scheduler.allocate("a", 0, list)
     server.scheduler.hear_fault()
     assert (server.owner.unloaded, server.step()) == ((["a"], [Drop("a", LOST_STEP)]) if fails else ([], []))
-    assert server.owner.emptied == 1
+    assert server.owner.has_evicted and not server.owner.emptied
 
 
 def test_a_fault_fails_the_copies_that_wait() -> None:

@@ -161,6 +161,19 @@ def _independent_load_survives(both: Both) -> None:
     assert (got := both.decode.computed.get(name)) == 1, f"got {got} computed tokens, want 1"
 
 
+def _running_request_keeps_its_cache(both: Both) -> None:
+    """A request computes only its last block again. Decode could not compute a prompt whose media it lacks."""
+    prompt, name = both.prompt(100), secrets.token_hex(4)
+    both.decode.ask(name, prompt, _prefilled(both, prompt), 10)
+    end = time.monotonic() + ANSWERED_S
+    while both.decode.computed.get(name, 0) < 3:
+        assert time.monotonic() < end, "the request does not run"
+        both.step()
+    both.decode.fail([EARLY], "recompute")
+    both.until(both.decode, name)
+    assert (got := both.decode.computed[name]) < BLOCK, f"got {got} computed tokens, want fewer than {BLOCK}"
+
+
 def _play(both: Both, case: Callable[[Both, Lose], None], faults: Faults, policy: str) -> None:
     def lose(engine: Engine) -> None:
         for fates in faults:
@@ -187,4 +200,5 @@ def check(model: Path) -> None:
             _play(uncached, cloning, faults, policy)
         if CAN_RECOMPUTE:
             _independent_load_survives(cached)
+            _running_request_keeps_its_cache(cached)
         cached.go(cached.prompt(100))
