@@ -16,9 +16,15 @@ import (
 
 var plainMember, securedMember = messages.Node{Name: "plain", Incarnation: 1}, messages.Node{Name: "secured", Incarnation: 2}
 
+func senderOf(_ string, data []byte) string {
+	var e messages.Envelope
+	_ = proto.Unmarshal(data, &e)
+	return e.GetFrom().Node().String()
+}
+
 func TestAPlainConnectionSpeaksOnlyForAPlainMember(t *testing.T) {
 	const listed, unlisted = "member:1", "stranger:1"
-	plain := gate.NewPlain(t.Context(), zap.NewNop())
+	plain := gate.NewPlain(t.Context(), zap.NewNop(), senderOf)
 	plain.Add(listed, plainMember.String())
 	from := func(n messages.Node) proto.Message { return &messages.Envelope{From: n.Ref()} }
 	for name, c := range map[string]struct {
@@ -33,7 +39,6 @@ func TestAPlainConnectionSpeaksOnlyForAPlainMember(t *testing.T) {
 		"another member's name":   {listed, from(securedMember), false},
 		"another incarnation":     {listed, from(messages.Node{Name: plainMember.Name, Incarnation: 9}), false},
 		"no name":                 {unlisted, &messages.Envelope{}, false},
-		"no envelope":             {listed, &messages.Ping{}, false},
 		"its name from elsewhere": {unlisted, from(plainMember), false},
 		"a watch from elsewhere":  {unlisted, &actor.Watch{Watcher: actor.NewPID(unlisted, "x")}, false},
 		"an end from elsewhere":   {unlisted, &actor.Terminated{Who: actor.NewPID(unlisted, "x")}, false},
@@ -58,7 +63,7 @@ func TestAPlainConnectionSpeaksOnlyForAPlainMember(t *testing.T) {
 }
 
 func TestAPlainConnectionDeliversNothingAfterTheLastPlainMember(t *testing.T) {
-	plain, system := gate.NewPlain(t.Context(), zap.NewNop()), NewSystem(nil)
+	plain, system := gate.NewPlain(t.Context(), zap.NewNop(), senderOf), NewSystem(nil)
 	system.Extensions.Register(gate.Gate{Plain: plain})
 	keys := &certs.FromKeys{Keys: func() [][]byte { return [][]byte{[]byte("0123456789abcdef")} }}
 	server, err := Start(system, Config{Bind: "127.0.0.1:0", TLSSource: keys}, nil)

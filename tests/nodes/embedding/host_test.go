@@ -60,6 +60,38 @@ func TestNodeWorksOverTheFrameworksOwnRemoting(t *testing.T) {
 	}
 }
 
+// The program's connections go to the other program's remoting, and not to its node's port.
+func TestPeerDownGetsTheAddressOfTheOtherProgram(t *testing.T) {
+	ctx, downs := within(t, time.Minute), make(chan string, 8)
+	config := node.Config{Bind: "127.0.0.1:0"}
+	var nodes []*node.Node
+	for range 2 {
+		config.Embed = node.Embed{System: remoting.NewSystem(nil), PeerDown: func(address string) { downs <- address }}
+		host, err := remoting.Start(config.Embed.System, remoting.Config{Bind: "127.0.0.1:0"}, nil)
+		check(t, err)
+		defer host.Close()
+		n, err := node.Start(ctx, config)
+		check(t, err)
+		defer n.Close(ctx)
+		nodes, config.Join = append(nodes, n), []string{n.GossipAddress()}
+	}
+	for len(nodes[0].Members()) < 2 {
+		check(t, ctx.Err())
+		time.Sleep(10 * time.Millisecond)
+	}
+	late, cancel := context.WithCancel(ctx)
+	cancel()
+	_ = nodes[1].Close(late) // without time to leave, it seems to crash
+	select {
+	case got := <-downs:
+		if want := config.Embed.System.Address(); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	case <-ctx.Done():
+		t.Error("PeerDown was not called")
+	}
+}
+
 // New mappings take the addresses of closed ones, and real providers keep addresses.
 func TestAnEarlyCloseChangesNoByte(t *testing.T) {
 	for _, provider := range []string{"tcp", "shm"} {
