@@ -116,7 +116,7 @@ func (g *Gossip) contestOthers(m Member, c *claimant, rivals []Member) (restarte
 // identity, contestActors guesses the owner of the address (see likelier). If the process does not answer,
 // no member is replaced.
 func (g *Gossip) contestActors(m Member, rivals []Member) {
-	there, err := g.askActors(m.Address)
+	there, err := g.askActors(m.Address, askWait)
 	if err != nil {
 		return
 	}
@@ -137,11 +137,11 @@ func (g *Gossip) contestActors(m Member, rivals []Member) {
 }
 
 // askActors returns the identity of the process at an actor address, or "" if it reports none.
-func (g *Gossip) askActors(address string) (string, error) {
+func (g *Gossip) askActors(address string, wait time.Duration) (string, error) {
 	if g.config.AskActors == nil {
 		return "", nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), askWait)
+	ctx, cancel := context.WithTimeout(context.Background(), wait)
 	defer cancel()
 	go func() {
 		select {
@@ -190,7 +190,7 @@ func (g *Gossip) contestOwn(m Member, c *claimant) {
 // contestOwnActors asks which process is at this node's own actor address, logs which node has the wrong
 // setting, and reports whether it got an answer. Behind NAT there may be none, which is not an error.
 func (g *Gossip) contestOwnActors(m Member) bool {
-	there, err := g.askActors(g.self.Address)
+	there, err := g.askActors(g.self.Address, askWait)
 	switch {
 	case err != nil || there == "":
 		return false

@@ -55,11 +55,22 @@ func (l *recentKeys) checkAndRecord(warning string) bool {
 	if at, ok := l.at[warning]; ok && time.Since(at) < warnAgain {
 		return true
 	}
+	l.recordLocked(warning)
+	return false
+}
+
+// record records a key anew.
+func (l *recentKeys) record(key string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.recordLocked(key)
+}
+
+func (l *recentKeys) recordLocked(key string) {
 	if l.at == nil || len(l.at) >= warningsMost {
 		l.at = map[string]time.Time{}
 	}
-	l.at[warning] = time.Now()
-	return false
+	l.at[key] = time.Now()
 }
 
 // hints holds advice for memberlist's warnings, by their prefix.
