@@ -276,7 +276,7 @@ func TestAPassingFaultGetsNoAdvice(t *testing.T) {
 		},
 		"silent TCP": func(s *twoServers) {
 			s.lose("tcp flags != syn", decodeHost) // new connections seem to open
-			time.Sleep(lasts)
+			time.Sleep(lasts + 3*time.Second)      // a test of the packets begins when a connection has broken
 			s.repair()
 		},
 		"a frozen node": func(s *twoServers) {

@@ -107,7 +107,7 @@ func TestPurityCheckDetectsViolations(t *testing.T) {
 // argument or from a Clock.
 var mayReadClock = []string{
 	"cmd/", "examples/", "cluster/", "transport/", "node/", "tests/", "actors/env.go",
-	"internal/base/certs/", "internal/base/filewatch/", "internal/cli/", "internal/efa/", "internal/lab/", "internal/observe/", "internal/socket/", "internal/web/",
+	"internal/base/certs/", "internal/base/filewatch/", "internal/base/mtu/", "internal/cli/", "internal/efa/", "internal/lab/", "internal/observe/", "internal/socket/", "internal/web/",
 }
 
 func TestOnlyTheEdgesReadTheClock(t *testing.T) {
