@@ -26,7 +26,9 @@ func (in *inbox) Receive(s remote.Remoting_ReceiveServer) error {
 			return err
 		}
 		if request := frame.GetConnectRequest(); request != nil {
-			in.outgoing.onConnected(request.GetServerConnection().GetAddress())
+			if address := request.GetServerConnection().GetAddress(); address != "" { // the firewall removes one that it doubts
+				in.outgoing.onConnected(address)
+			}
 			answer := &remote.RemoteMessage_ConnectResponse{ConnectResponse: &remote.ConnectResponse{MemberId: in.system.ID}}
 			if err := s.Send(&remote.RemoteMessage{MessageType: answer}); err != nil {
 				return err

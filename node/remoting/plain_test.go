@@ -1,6 +1,7 @@
 package remoting
 
 import (
+	"sync"
 	"testing"
 	"time"
 
@@ -62,7 +63,7 @@ func TestAPlainConnectionSpeaksOnlyForAPlainMember(t *testing.T) {
 	}
 }
 
-func TestAPlainConnectionDeliversNothingAfterTheLastPlainMember(t *testing.T) {
+func TestAPlainConnectionCountsOnlyForAListedMember(t *testing.T) {
 	plain, system := gate.NewPlain(t.Context(), zap.NewNop(), senderOf), NewSystem(nil)
 	system.Extensions.Register(gate.Gate{Plain: plain})
 	keys := &certs.FromKeys{Keys: func() [][]byte { return [][]byte{[]byte("0123456789abcdef")} }}
@@ -86,6 +87,27 @@ func TestAPlainConnectionDeliversNothingAfterTheLastPlainMember(t *testing.T) {
 	}
 	defer client.Close()
 	plain.Add(client.Address(), plainMember.String())
+
+	var connected sync.Map
+	system.EventStream.Subscribe(func(event any) {
+		if e, ok := event.(*remote.EndpointConnectedEvent); ok {
+			connected.Store(e.Address, true)
+		}
+	})
+	strange := NewSystem(nil)
+	stranger, err := Start(strange, Config{Bind: "127.0.0.1:0"}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stranger.Close()
+	strange.Root.Send(actor.NewPID(target.Address, target.Id), &messages.Envelope{From: securedMember.Ref()})
+	for server.firewall.dropped.Load() == 0 {
+		time.Sleep(time.Millisecond)
+	}
+	if _, isTold := connected.Load(stranger.Address()); isTold {
+		t.Error("a plain connection counts as one from an address that no plain member has")
+	}
+
 	member.Root.Send(actor.NewPID(target.Address, target.Id), &messages.Envelope{From: plainMember.Ref()})
 	select {
 	case <-got:
