@@ -121,3 +121,26 @@ func TestANodeLearnsWhichOfItsPortsIsUnreachable(t *testing.T) {
 	a.awaitLine(t, "--advertise-actors", "reason", "connection refused")
 	c.awaitLine(t, "--advertise-actors", "by", a.Self().String())
 }
+
+func TestAnAnswerEndsTheCheckOfAnAddress(t *testing.T) {
+	asked, answered := make(chan string, 8), make(chan struct{})
+	a := startNode(t, "a", "127.0.0.1:0", func(c *cluster.Config) {
+		c.AskActors = func(_ context.Context, address string) (string, error) {
+			asked <- address
+			<-answered
+			return "", context.DeadlineExceeded
+		}
+	})
+	b, c := startNode(t, "b", "127.0.0.1:0", seeds(a)), startNode(t, "c", "127.0.0.1:0", seeds(a))
+	for _, m := range []cluster.Member{b.Self(), c.Self()} {
+		a.awaitMember(t, m)
+		a.Unanswered(m.Name, m.Incarnation)
+		<-asked
+	}
+	a.Answered(b.Self().Name, b.Self().Incarnation)
+	close(answered)
+	a.awaitLine(t, "--advertise-actors", "member", c.Self().String())
+	if blamed := a.logs.FilterMessageSnippet("--advertise-actors").Len(); blamed != 1 || len(asked) != 1 {
+		t.Errorf("got %d blamed members and %d second tries, want one of each: %v", blamed, len(asked), a.logs.All())
+	}
+}

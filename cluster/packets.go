@@ -10,14 +10,13 @@ import (
 
 // Gossip's packets are small, so it passes a hop whose MTU stops the actors' messages or handshakes.
 
-// LargePacketsLost is the reason that logs and commands give for such a path. A complaint is recognized by this text, so
-// nodes of all releases must agree on it.
+// LargePacketsLost is the reason that logs and commands give for such a path.
 const LargePacketsLost = "small packets pass between the nodes, but large ones are lost: the MTU is the likely cause"
 
 // checkMTU is the log's message for such a path.
 const checkMTU = "the network to a node loses large packets: check the MTU of both hosts and of every hop between them"
 
-// packetTest takes the place of a setting in the addressCheck of a path.
+// packetTest takes the place of a setting in the addressCheck of a path, and in its complaint.
 const packetTest = "packets"
 
 // LosesLargePackets reports whether this node or a member has found, within the last minute, that large packets are lost
@@ -49,7 +48,7 @@ func (g *Gossip) testPackets(m Member) {
 		return
 	}
 	g.noteLostPackets(m.String())
-	g.complain(m, settingActors, m.Address, LargePacketsLost)
+	g.complain(m, packetTest, m.Address, LargePacketsLost)
 	time.AfterFunc(retestPacketsAfter, func() { g.queuePacketTest(m) })
 }
 
