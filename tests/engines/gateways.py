@@ -52,12 +52,12 @@ def smg(lab: Workplace, *flags: str, workers: Sequence[Mapping[str, object]] = (
 
 
 @contextlib.contextmanager
-def sidecar(lab: Workplace, connector: str, decode_port: int) -> Iterator[str]:
-    """Runs llm-d's sidecar in front of a decode server, and yields its URL. Requests need the header of `prefiller`."""
+def sidecar(lab: Workplace, connector: str, decode_port: int, *more: str) -> Iterator[str]:
+    """Runs llm-d's sidecar in front of a decode server, and yields its URL. Requests need the header of `prefiller`. more: flags."""
     (port,) = free_ports(1)
     url = f"http://127.0.0.1:{port}"
     flags = f"--port={port} --model-server-port={decode_port} --kv-connector={connector} --secure-serving=false"
-    with running(lab, "sidecar", [str(pods.sidecar()), *flags.split()], lab.environment()) as process:
+    with running(lab, "sidecar", [str(pods.sidecar()), *flags.split(), *more], lab.environment()) as process:
         wait(lambda: get_status(f"{url}/health") == HTTPStatus.OK, process)
         yield url
 

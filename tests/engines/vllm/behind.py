@@ -1,27 +1,30 @@
 """Runs the list of routed.py behind real routers: vllm-router, llm-d's sidecar, SMG and Dynamo.
 
-The servers have the policy `recompute`, as the manual advises.
+For that list, the servers have the policy `recompute`, as the manual advises.
 """
 
 from __future__ import annotations
 
 import contextlib
 import dataclasses
+import functools
 import json
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from http import HTTPStatus
 
-from .. import gateways, pods, routed_models, variants
+from .. import gateways, pods, routed_models, tiny, variants
 from ..processes import free_ports
+from ..requests import Answer, get, post
 from ..routed import IMAGES, LARGEST, SAMPLES, TEXT, Picture, Refused, Request, Result, Router, Run, Served, with_images
 from ..routed_models import Model
-from . import OF_DYNAMO, llava, routers
+from ..servers import start, stop
+from . import OF_DYNAMO, llava, routers, tiny_pairs
 from .getting_started import named_vllm
 from .lab import Lab
-from .servers import KVFERRY, ON_CPU, ROLES, Pair, Role, Server
-from .traffic import BACK_S
+from .servers import KVFERRY, ON_CPU, ROLES, Pair, Role, Server, launch
+from .traffic import BACK_S, all_moved, together
 
 # Dynamo and SMG know connectors by their names.
 AS_NIXL = KVFERRY | {"kv_connector": "NixlConnector"}
@@ -77,6 +80,49 @@ def _by_http(lab: Lab, model: Model, requests: Sequence[Request], exceptions: Ma
     with gateways.smg(lab, workers=workers) as url:
         run.send(Router("SMG by HTTP", url, model, decode.log, {**exceptions, **BEHIND_SMG}), requests)
     return run.finish()
+
+
+def sidecar_after_restart(lab: Lab) -> str:
+    """A restarted prefill delivers caches behind llm-d's mode mooncake, which keeps the first engine ID of each address.
+
+    The servers have the policy `fail`. Like pods, they share a key and no folder.
+    """
+    lab.stop()
+    port, bootstrap = free_ports(2)
+    common, model, node = lab.shared_key() | NO_COMPILING, lab.tiny("llama"), f"http://127.0.0.1:{bootstrap}"
+
+    def launch_prefill() -> Server:
+        role = lab.tiny_role("llama", environment=common | {"TMPDIR": str(lab.scratch()), "KVFERRY_HTTP": f"127.0.0.1:{bootstrap}"})
+        return launch("prefill", "prefill", role, lab.options(), lab.environment(), lab.scratch(), port)
+
+    def ask(url: str, prompt: list[int]) -> Answer:
+        return post(f"{url}/v1/completions", running["decode"].sampling | {"prompt": prompt}, headers=gateways.prefiller(port))
+
+    def serve(url: str) -> str:
+        """Checks the caches and the answers of new prompts. Returns prefill's engine ID."""
+        asked = tiny_pairs.fresh()
+        with all_moved(Pair(**running), asked):
+            tiny_pairs.check(model, asked, together(functools.partial(ask, url), asked))
+        return str(get(f"{node}/query").content["0"]["engine_id"])
+
+    running: dict[str, Server] = {}
+    decode = lab.tiny_role("llama", environment=common, core=1)
+    try:
+        start({"prefill": launch_prefill, "decode": functools.partial(lab.launch, "decode", "decode", decode)}, running)
+        with gateways.sidecar(lab, "mooncake", running["decode"].port, f"--mooncake-bootstrap-port={bootstrap}") as url:
+            before = serve(url)
+            running.pop("prefill").process.stop()
+            # The sidecar would end this request itself, because prefill refuses its half.
+            params = {"do_remote_prefill": True, "transfer_id": "orphan", "remote_engine_id": before, "remote_bootstrap_addr": node}
+            orphan = running["decode"].complete(tiny_pairs.fresh(40)[0], kv_transfer_params=params)
+            assert orphan.status == HTTPStatus.INTERNAL_SERVER_ERROR, f"while prefill is down: want a failure, got {orphan}"
+            start({"prefill": launch_prefill}, running)
+            after = serve(url)
+            assert after != before, f"prefill has kept the engine ID {before}, so this check shows nothing"
+            serve(url)
+    finally:
+        stop(running)
+    return f"{2 * len(tiny.LENGTHS)} caches arrive after the restart; while prefill is down, a request fails in {orphan.seconds:.1f} s"
 
 
 def smg_with_grids(lab: Lab) -> str:
