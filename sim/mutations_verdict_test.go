@@ -70,6 +70,6 @@ var verdictMutations = []mutation{
 	},
 	{
 		name: "refused-dial-waited-for", rule: "waiting: a request waits although its prefill server is gone and refuses the dial",
-		edits: []edit{{"internal/engine/contact.go", "(hopeless || refused)", "(hopeless || refused && false)"}},
+		edits: []edit{{"internal/engine/contact.go", "(hopeless || refused ||", "(hopeless || refused && false ||"}},
 	},
 }
