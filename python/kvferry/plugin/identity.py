@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from . import digests
 from .weights import Weights, code
 
 # Begins a hash that has a code for each of its parts. The node then names the parts that differ: see transfer/hash.go.
@@ -45,11 +45,11 @@ def difference(at_prefill: bytes, at_decode: bytes) -> str:
 
 def digest(*parts: bytes) -> bytes:
     """Returns 32 bytes that identify a sequence of byte strings."""
-    found = hashlib.blake2b(digest_size=32)
+    found = digests.Digest(32)
     for part in parts:
         found.update(len(part).to_bytes(8, "little"))
         found.update(part)
-    return found.digest()
+    return found.value()
 
 
 def model_name(served: str | None, path_or_name: str) -> str:
@@ -67,9 +67,9 @@ def model_name(served: str | None, path_or_name: str) -> str:
 
 
 def facts(config: Any) -> dict[str, str]:
-    """Returns the settings that affect the content of rows but not their size. config: the transformers text configuration."""
+    """Returns the settings that affect hashes, or the content of rows but not their size. config: the transformers text configuration."""
     rope = getattr(config, "rope_parameters", None) or {
         "rope_theta": getattr(config, "rope_theta", None),
         "rope_scaling": getattr(config, "rope_scaling", None),
     }
-    return {"rope": json.dumps(rope, sort_keys=True, default=str)}
+    return {"rope": json.dumps(rope, sort_keys=True, default=str)} | digests.facts()
