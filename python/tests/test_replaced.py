@@ -40,7 +40,7 @@ class SGLang:
         modules = {"sglang.srt.arg_groups.model_override_base": SimpleNamespace(resolving_view=lambda arguments: arguments)}
         with (
             mock.patch.dict(sys.modules, modules),
-            mock.patch.multiple(startup, features=mock.Mock(), flags=mock.Mock(), usage=mock.Mock()),
+            mock.patch.multiple(startup, features=mock.Mock(), flags=mock.Mock(), twins=mock.Mock(), usage=mock.Mock()),
         ):
             startup.check(lambda _: None, self.settings)
 

@@ -7,6 +7,7 @@ SGLang finds this package by its entry point and calls `activate` in each of its
 moves the KV cache from prefill to decode servers through KVFerry. A server starts through these files:
 
 1. startup.py adds the backend. features.py and flags.py refuse what cannot work, and hooks.py wraps SGLang's functions.
+   twins.py tells the server from others with its port.
 2. manager.py is each rank's KV manager. It has cache/layout.py describe SGLang's pools, and reach.py attach them to the node.
 
 A request goes through these:

@@ -15,7 +15,7 @@ from .. import node
 from ..client import Engine
 from ..node import config, hosts
 from ..room import Prefill
-from . import features
+from . import features, twins
 from .interface import NetworkAddress
 
 log = logging.getLogger("kvferry")
@@ -25,14 +25,14 @@ def node_socket(arguments: Any, ib_device: str | None) -> str:
     """Returns the engine socket of the server's node on this host. ib_device: --disaggregation-ib-device."""
     given = os.environ.get("SGLANG_HOST_IP", "")
     settings = {"rdma-device": rdma_devices(ib_device), "advertise": "" if given in hosts.WILDCARDS else given}
-    return node.for_server(node_host(arguments), arguments.port, settings | {hosts.FOUND: _found(), "name": _name(arguments)})
+    return node.for_server(node_host(arguments), twins.port(arguments), settings | {hosts.FOUND: _found(), "name": _name(arguments)})
 
 
 def _name(arguments: Any) -> str:
     """Returns the name of the server's part on this host, or "" if the host's name and the flags make it unique."""
     given = config.given()
     address = hosts.for_name(node_host(arguments), given, _found())
-    return str(given.get("name") or (address and node.name_of(address, arguments.port)))
+    return str(given.get("name") or (address and node.name_of(address, twins.port(arguments))))
 
 
 def _found() -> str:
@@ -103,7 +103,7 @@ def instance(arguments: Any) -> str:
     if arguments.nnodes > 1:
         host, _, port = arguments.dist_init_addr.rpartition(":")
         return f"{host}_{port}"
-    return _name(arguments) or node.name_of(arguments.host, arguments.port)
+    return _name(arguments) or node.name_of(arguments.host, twins.port(arguments))
 
 
 def http_address(arguments: Any) -> str:

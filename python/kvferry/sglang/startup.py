@@ -1,4 +1,4 @@
-"""What happens before SGLang loads a model: the checks of its version and flags, a note of its checkpoint, and installing the hooks.
+"""What happens before SGLang loads a model: the checks of its version and flags, notes for its schedulers, and installing the hooks.
 
 A server with another backend is neither checked nor hooked.
 """
@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ..plugin import replaced
-from . import dflash, features, flags, usage
+from . import dflash, features, flags, twins, usage
 from .names import BACKEND, DRAFT_STEP
 
 
@@ -31,17 +31,20 @@ def register() -> None:
 
 
 def check(original: Callable[..., Any], arguments: Any, *args: Any, **options: Any) -> Any:
-    """Refuses an unsupported version or flag in the process that launches the server, and notes its checkpoint.
+    """Refuses an unsupported version or flag in the process that launches the server, notes its checkpoint, and claims its name.
 
     SGLang calls this once in each launch, before it starts a process. A launcher may use the same arguments again.
     """
-    if _moves(arguments):
-        features.verdict().enforce()
-        flags.check(arguments)
-        usage.check(arguments)
-        flags.check_with_model(arguments)
-        _note_checkpoint(arguments)
-    return original(arguments, *args, **options)
+    if not _moves(arguments):
+        return original(arguments, *args, **options)
+    features.verdict().enforce()
+    flags.check(arguments)
+    usage.check(arguments)
+    flags.check_with_model(arguments)
+    _note_checkpoint(arguments)
+    result = original(arguments, *args, **options)
+    twins.claim(arguments)  # last, so that refused flags hold no name
+    return result
 
 
 def admit(arguments: Any, step: Callable[[Any], None]) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ..plugin import stopping
+from . import twins
 
 
 def run_event_loop(original: Callable[..., Any], scheduler: Any, *args: Any, **options: Any) -> Any:
@@ -38,7 +39,11 @@ def _goodbye_and_die(number: int) -> None:
 
 
 def kill_process_tree(original: Callable[..., Any], parent_pid: Any, include_parent: bool = True, *args: Any, **options: Any) -> Any:
-    """Lets the schedulers say goodbye before their server kills them. After a crash, it kills itself too."""
-    if parent_pid == os.getpid() and not include_parent:
+    """Lets the schedulers say goodbye before their server kills them, and then frees its name. After a crash, it kills itself too."""
+    is_planned_stop = parent_pid == os.getpid() and not include_parent
+    if is_planned_stop:
         stopping.announce()
-    return original(parent_pid, include_parent, *args, **options)
+    result = original(parent_pid, include_parent, *args, **options)
+    if is_planned_stop:
+        twins.release()
+    return result
