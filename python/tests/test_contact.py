@@ -221,6 +221,32 @@ def test_vllms_node_is_as_reachable_as_its_server(command, variables, want):
     assert host.choose(command.split(), environment, spreads=True) == environment.get("VLLM_HOST_IP", "")
 
 
+KEY = {"KVFERRY_GOSSIP_KEY_FILE": "k"}
+
+
+@pytest.mark.parametrize(
+    ("host_ip", "side_channel", "settings", "want"),
+    [
+        ("10.2.0.1", "10.1.0.1", KEY, "10.2.0.1"),  # a side channel carries no cache, so it may be on a slow network
+        ("10.1.0.1", "10.9.0.1", KEY, "10.1.0.1"),
+        ("127.0.0.1", "10.1.0.1", KEY, "10.1.0.1"),
+        ("localhost", "10.1.0.1", {"KVFERRY_CONTACT_NETWORKS": "10.0.0.0/8"}, "10.1.0.1"),
+        ("[::1]", "[fd00::1]", KEY, "fd00::1"),
+        ("127.0.0.1", "10.1.0.1", {}, "127.0.0.1"),
+        ("127.0.0.1", "10.9.0.1", KEY, "127.0.0.1"),  # that of another host
+        ("127.0.0.1", "", KEY, "127.0.0.1"),
+        ("[fd00::1]", "10.1.0.1", KEY, "fd00::1"),
+        ("", "[fd00::1]", KEY, "fd00::1"),
+    ],
+)
+def test_vllms_side_channel_replaces_only_a_loopback_address(
+    host_ip: str, side_channel: str, settings: dict[str, str], want: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(host.hosts, "own", lambda address: [address] if address in ("10.1.0.1", "10.2.0.1", "fd00::1") else [])
+    environment = {"VLLM_HOST_IP": host_ip, "VLLM_NIXL_SIDE_CHANNEL_HOST": side_channel, **settings}
+    assert host.choose(["vllm", "serve", "m"], environment, spreads=False) == want
+
+
 def test_a_server_without_caches_warns_each_minute_and_says_what_to_do(caplog):
     caplog.set_level(logging.INFO)
     clock = SimpleNamespace(now=0.0)

@@ -289,6 +289,26 @@ def test_under_ray_a_node_has_rays_address_unless_the_user_gives_one(variables, 
     assert (fields["gossip"].partition(":")[0], fields["member"].partition("#")[0]) == (want, node.name_of(want, "e"))
 
 
+@pytest.mark.parametrize(
+    ("spans", "host_ip", "side_channel", "want"),
+    [
+        (1, "10.2.0.1", "10.1.0.1", "10.2.0.1 10.2.0.1"),
+        (1, "10.1.0.1", "10.9.0.1", "10.1.0.1 10.1.0.1"),
+        (1, "127.0.0.1", "10.1.0.1", "10.1.0.1 10.1.0.1"),
+        (1, "127.0.0.1", "10.9.0.1", "127.0.0.1 127.0.0.1"),  # that of another host
+        (1, "[fd00::1]", "10.1.0.1", "[fd00::1] [fd00::1]"),
+        (1, "", "[fd00::1]", "[fd00::1] [fd00::1]"),
+        (2, "", "[fd00::1]", "[::] [fd00::1]"),
+    ],
+)
+@pytest.mark.one_in(3)
+def test_vllms_variables_choose_where_a_node_listens_and_is_reached(
+    spans: int, host_ip: str, side_channel: str, want: str, machine: Host, key: None
+) -> None:
+    fields = started(machine.run(VLLM.format(hosts=spans, name="e"), VLLM_HOST_IP=host_ip, VLLM_NIXL_SIDE_CHANNEL_HOST=side_channel))
+    assert [fields[field].rpartition(":")[0] for field in ("bind", "gossip")] == want.split()
+
+
 def test_ranks_that_cannot_see_each_others_processes_share_a_node(machine: Host) -> None:
     code = """
 import subprocess

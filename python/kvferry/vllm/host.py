@@ -53,7 +53,7 @@ def node_socket(config: Any) -> str:
     name = instance_of(server).removeprefix(node.name_of("", "") + "_")  # the node's name begins with the host's anyway
     # No configuration that reaches a worker has --host. Python passes the command line on to the processes that it starts.
     host = choose(sys.argv, os.environ, spreads)
-    found = os.environ.get("VLLM_NIXL_SIDE_CHANNEL_HOST", "")  # with several hosts, it may be that of the first
+    found = _side_channel(os.environ)  # with several hosts, it may be that of the first
     uses_ray = "ray" in (parallel.distributed_executor_backend, parallel.data_parallel_backend)
     if uses_ray and not hosts.own(found):
         found = _address_in_ray()
@@ -101,17 +101,27 @@ def choose(command: Sequence[str], environment: Mapping[str, str], spreads: bool
     command: the server's command line.
     spreads: its workers may be on several hosts.
     """
-    if given := environment.get("VLLM_HOST_IP"):
+    given, side_channel = environment.get("VLLM_HOST_IP", "").strip("[]"), _side_channel(environment)
+    # Beside NIXL, a VLLM_HOST_IP on loopback only keeps vLLM's own sockets local.
+    shuts_others_out = hosts.is_loopback(given) and hosts.expects_others(environment)
+    if shuts_others_out and hosts.own(side_channel):
+        return side_channel
+    if given:
         return given
     if spreads:
         return ""
-    if given := environment.get("VLLM_NIXL_SIDE_CHANNEL_HOST"):  # deployments of Dynamo and llm-d set it to the pod's address
-        return given
+    if side_channel:
+        return side_channel
     configured = _configured(command)
     host = _flag(command, "--host") or (_LOOPBACK if configured is None else str(configured.get("host") or ""))
     if _serves(command) and not _flag(command, "--uds") and not hosts.is_loopback(host):
         return host
     return "" if hosts.expects_others(environment) else _LOOPBACK
+
+
+def _side_channel(environment: Mapping[str, str]) -> str:
+    """Returns the host of NixlConnector's side channel, without brackets. Dynamo and llm-d set it to the pod's address."""
+    return environment.get("VLLM_NIXL_SIDE_CHANNEL_HOST", "").strip("[]")
 
 
 def _serves(command: Sequence[str]) -> bool:
