@@ -64,3 +64,13 @@ def test_the_warning_of_a_drought_has_the_remedy(pair, caplog, part, advice):
     for _ in range(limits.DROUGHT_REQUESTS):
         drought.count(room)
     assert advice in caplog.messages[-1] and (trust.NAME in caplog.text) == (part == "salt")
+
+
+@pytest.mark.parametrize("tokens_hide_media", [False, True])
+@pytest.mark.parametrize("parts", ["tokens", "length", "tokens salt", "weights", "adapter", "salt", "media"])
+def test_the_warning_names_the_keys_of_tools_only_if_the_tokens_differ(pair, caplog, parts, tokens_hide_media):
+    drought = Drought(remedy=functools.partial(trust.remedy, is_trusted=False, tokens_hide_media=tokens_hide_media))
+    room = refused(pair, parts.split())
+    for _ in range(limits.DROUGHT_REQUESTS):
+        drought.count(room)
+    assert ("the router keeps the order of their keys" in caplog.messages[-1]) == parts.startswith(("tokens", "length"))

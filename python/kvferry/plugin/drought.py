@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import re
 import time
 from collections.abc import Callable
 
@@ -25,6 +26,9 @@ _ADVICE = {
     "no-node": "Look for the node's error earlier in this log",
 }
 _ANY_ADVICE = "Run `kvferry preflight` and `kvferry rooms --ended` on this host"
+
+_OTHER_TOKENS = re.compile(r"the tokens |\d tokens at prefill")  # see transfer/hash.go and transfer/sender_own.go
+_TOOLS_ADVICE = "If the requests have tools, check that the router keeps the order of their keys, which the chat template prints"
 
 
 class Drought:
@@ -49,5 +53,10 @@ class Drought:
         self._missed += 1
         if self._missed >= limits.DROUGHT_REQUESTS and (now := self._clock()) >= self._warned + limits.DROUGHT_WARNING_SECONDS:
             self._warned = now
-            advice = self._remedy(cause) or _ADVICE.get(cause.kind, _ANY_ADVICE)
+            advice = self._advice(cause)
             log.warning("NO KV CACHE ARRIVES: the last %d requests got none from prefill. %s. Last cause: %s", self._missed, advice, cause)
+
+    def _advice(self, cause: Cause) -> str:
+        advice = self._remedy(cause) or _ADVICE.get(cause.kind, _ANY_ADVICE)
+        has_other_tokens = cause.kind == "prompt-differs" and _OTHER_TOKENS.search(cause.text) is not None
+        return f"{advice}. {_TOOLS_ADVICE}" if has_other_tokens else advice
