@@ -56,6 +56,21 @@ def test_weights_are_compared_by_their_files(tmp_path: Path, monkeypatch: pytest
     assert after(first).weights.identity == after(other).weights.identity
 
 
+@pytest.mark.parametrize(("load_format", "name", "warnings"), [("dummy", "dummy", 0), ("auto", "no/model", 1)])
+def test_only_weights_that_are_loaded_warn_of_missing_files(
+    caplog: pytest.LogCaptureFixture, load_format: str, name: str, warnings: int
+) -> None:
+    assert Updates(Checkpoint("no/model", load_format=load_format)).weights.files == f"name {name}", "other releases compare this text"
+    assert sum("only the name of the weights" in line for line in caplog.messages) == warnings
+
+
+def test_each_unknown_method_is_explained_once_and_counted_each_time(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    updates = after(write(tmp_path, b"a"), "monkey_patch_model", *["update_weights_from_ipc"] * 3, lambda worker: 1, lambda worker: 2)
+    assert updates.weights.unlabelled == 6
+    patch, update, function = (line for line in caplog.messages if "counts as an update" in line)
+    assert "monkey_patch_model" in patch and "update_weights_from_ipc" in update and "function" in function
+
+
 def test_a_reload_reads_the_files_again(tmp_path: Path) -> None:
     first, second = write(tmp_path / "a", b"a"), write(tmp_path / "b", b"b")
     updates = after(first)

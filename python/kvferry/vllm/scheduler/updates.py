@@ -54,7 +54,8 @@ class Checkpoint:
 
     def files(self) -> str:
         """Returns the description of the weights that loading gives. The format dummy makes up weights and reads no file."""
-        return of_files("dummy" if self.load_format == "dummy" else self.model, self.revision, self.download_dir)
+        is_made_up = self.load_format == "dummy"
+        return of_files("dummy" if is_made_up else self.model, self.revision, self.download_dir, warns=not is_made_up)
 
 
 def note_checkpoint(config: Any) -> None:
@@ -80,6 +81,7 @@ class Updates:
         replaced.check(checkpoint.before_loading, checkpoint.model, self._settled.files)
         self.weights = self._settled
         self._is_draft = False  # the weight transfer is for the draft model, which has no part in the caches that move
+        self._explained: set[str] = set()  # see `_explain`
 
     def label(self, version: str) -> None:
         """Records the version that the user has given the weights."""
@@ -115,9 +117,16 @@ class Updates:
             case _ if not ok:  # it may have changed some weights, and the same call may succeed on the other side
                 self._settle(self._settled.failed(secrets.token_hex()))
             case _:
-                text = "the call of %s on the workers counts as an update of the weights: make it on both sides, or set a weight version"
-                log.warning(text, brief(method))
+                self._explain(method)
                 self._settle(self._settled.updated())
+
+    def _explain(self, method: object) -> None:
+        """Warns once of each unknown method, because a trainer calls the same one for every update. All functions count as one method."""
+        name = method if isinstance(method, str) else ""
+        if name not in self._explained:
+            self._explained.add(name)
+            text = "each call of %s on the workers counts as an update of the weights: make it on both sides, or set a weight version"
+            log.warning(text, brief(method))
 
     def _configure(self, overrides: Mapping[str, Mapping[str, Any]]) -> None:
         """Records settings that the next reload uses."""
