@@ -156,8 +156,9 @@ Call = Open | Fill | Withdraw | Send | Abort | Refuse | Expect | Receive | Clone
 
 @dataclass
 class News:
-    """What has happened to prefill's rooms, and how far the workers are."""
+    """What has happened to the rooms, and how far the workers are."""
 
     granted: list[int]  # a ticket appears once for each worker that reports it
     failed: dict[int, str]  # by ticket, the text of the cause
     step: int = 0  # the latest whose calls all reporting workers have executed. Only a server that may drop steps reports it
+    reset: list[str] = field(default_factory=list)  # decode's requests whose loads have failed with `codes.RESET`

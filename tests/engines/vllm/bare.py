@@ -97,6 +97,7 @@ class Engine:
         """
         self.name = name
         self._ahead = ahead
+        self._updates = 0  # each one changes all rows
         # Finished steps whose results the scheduler has not received yet.
         self._run: deque[tuple[Any, ModelRunnerOutput]] = deque()
         self._layers = caches.make(places)
@@ -159,6 +160,12 @@ class Engine:
     def leave(self, name: str) -> None:
         """Aborts a request, as when its client disconnects."""
         self.scheduler.finish_requests([name], RequestStatus.FINISHED_ABORTED)
+
+    def update(self) -> None:
+        """Gives the model new weights. No request may run meanwhile, because its rows would be wrong."""
+        self._updates += 1
+        part = self.own._scheduler
+        part.use(part._weights.updated())
 
     def preempt(self) -> None:
         """Preempts all running requests as a lack of blocks does, and empties the prefix cache."""
@@ -240,7 +247,7 @@ class Engine:
             request = self.scheduler.requests[name]
             blocks = self.scheduler.kv_cache_manager.get_block_ids(name)[self._groups[layer]]
             tokens = [*request.all_token_ids, *[TOKEN] * self._ahead][: request.num_computed_tokens]  # it may not have the last ones yet
-            wrong = self._layers[layer].compute(torch.tensor(blocks), tokens, count)
+            wrong = self._layers[layer].compute(torch.tensor(blocks), [token + self._updates for token in tokens], count)
             assert not wrong, f"{name}, {layer}: {wrong}"
         if hasattr(self._layers[layer].layer, "impl"):  # vLLM calls this hook only for attention layers
             self.worker.save_kv_layer(layer, self._layers[layer].tensor, None)

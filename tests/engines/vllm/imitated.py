@@ -31,8 +31,9 @@ class LMCacheMPConnector(KVConnectorBase_V1, SupportsHMA):
 
     def __init__(self, vllm_config: Any, role: Any, kv_cache_config: Any) -> None:
         super().__init__(vllm_config, role, kv_cache_config)
-        # A test sets this in the scheduler's half: the requests for which the store offers a load.
-        self.offers: set[str] = set()
+        # A test sets these in the scheduler's half.
+        self.offers: set[str] = set()  # the requests for which the store offers a load
+        self.keeps_old_blocks = True  # otherwise it plays any other store
         # It sets these in the worker's half.
         self.holds_sent = self.holds_loads = False  # such reports wait
         self.names_blocks = False  # a failure names the block, and not the request
@@ -56,7 +57,7 @@ class LMCacheMPConnector(KVConnectorBase_V1, SupportsHMA):
         if num_external_tokens:
             self.offers.remove(name)
             self._loads[name] = table[0]
-        elif not request.num_preemptions:
+        elif self.keeps_old_blocks and not request.num_preemptions:
             kept = self._tables.setdefault(name, table)
             assert table[: len(kept)] == kept, f"the store would take the cache of {name} from the blocks {kept}, but it is in {table}"
 

@@ -21,7 +21,7 @@ from kvferry.vllm.calls import Drop, Fill
 from kvferry.vllm.params import ROUNDS
 
 from ..turns import in_turn
-from . import beside, crowds, deferred, leases, lost_steps, withheld
+from . import beside, crowds, deferred, leases, lost_steps, spared, withheld
 from .bare import CHUNK, LONGEST, EngineArgs, KVTransferConfig, start_alone  # vLLM's, imported after the platform is set
 from .both import FROM_PREFILL, TO_PREFILL, Both
 from .caches import BLOCK, BLOCKS, FULL, HALF, PAGE, SEVERAL, STATE, STATE_AND_WINDOWS, WINDOW, Places
@@ -162,6 +162,10 @@ class Cases(Both):
     def withheld_tokens(self) -> None:
         """No token comes from a cache of earlier weights, or from placeholders that decode has computed as text."""
         withheld.check(self._model)
+
+    def spared_loads(self) -> None:
+        """Under the policy fail, decode computes a prompt whose cache a pause or an update has cost, and no other."""
+        spared.check(self._model)
 
     def beside_a_store(self) -> None:
         """Beside a store like LMCache, a failed load stores no wrong cache, and a client that leaves frees its blocks once."""
@@ -401,7 +405,7 @@ def main(model: str, names: Sequence[str]) -> None:
         cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_cache, cases.full_caches,
         cases.failed_loads, cases.failed_loads_by_priority, cases.kept_caches, cases.fault_tolerance, cases.node_suspended,
         cases.node_killed, cases.moves, cases.withheld_tokens, cases.crowded, cases.held_back, cases.named, cases.beside_a_store,
-        cases.lost_steps,
+        cases.lost_steps, cases.spared_loads,
     ]  # fmt: skip
     asked = [getattr(cases, name) for name in names] or in_turn(every)
     failed = []

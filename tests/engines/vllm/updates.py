@@ -10,6 +10,8 @@ from pathlib import Path
 import torch
 from safetensors.torch import save_file
 
+from .. import tiny
+from ..requests import Answer
 from . import routers
 from .lab import Lab
 from .servers import Pair, Server
@@ -18,10 +20,14 @@ from .traffic import wait_until_moving
 
 WITH_ADAPTERS = ("--enable-lora", "--max-lora-rank", "8")
 RANK = 8
+SPARED = "so decode computes its prompt"
 
 
 def reset(lab: Lab, servers: Pair, path: str = "/reset_prefix_cache?reset_external=true", undo: str = "") -> str:
-    """A reset drops the caches that prefill keeps. One at decode loses none. undo: the path that makes a server work again."""
+    """A reset drops the caches that prefill keeps, and decode computes their prompts. One at decode loses none.
+
+    undo: the path that makes a server work again.
+    """
     model = lab.tiny("llama")
     wait_until_moving(servers)
     for server in (servers.prefill, servers.decode):
@@ -33,7 +39,7 @@ def reset(lab: Lab, servers: Pair, path: str = "/reset_prefix_cache?reset_extern
         if undo:
             server.command(undo)
         if server is servers.prefill:
-            check_failed(routers.decode(servers, prompt, params), servers.decode, since, "caches were reset")
+            _check_spared(model, prompt, routers.decode(servers, prompt, params), servers.decode, since, "caches were reset")
         else:
             check(model, [prompt], [routers.decode(servers, prompt, params)])
     check_moved(model, servers, fresh(40))
@@ -62,7 +68,7 @@ def paused(lab: Lab, servers: Pair) -> str:
         servers.prefill.command(pause)
         for server in (servers.prefill, servers.decode):
             server.command("/resume")
-    check_failed(answer.result(), servers.decode, since, "has paused")
+    _check_spared(lab.tiny("llama"), prompt, answer.result(), servers.decode, since, "has paused")
     return "prefill gives decode time to fetch the cache, and then drops it"
 
 
@@ -76,7 +82,7 @@ def weights(lab: Lab, servers: Pair) -> str:
         waiting = thread.submit(routers.decode, servers, loading, {"do_remote_prefill": True, "transfer_id": str(uuid.uuid4())})
         wait(lambda: "1 loads" in servers.decode.held(), "a load")
         _reload(servers.decode, new.folder)
-        check_failed(waiting.result(), servers.decode, since, "the weights were updated")
+        _check_spared(new, loading, waiting.result(), servers.decode, since, SPARED)
     check_failed(routers.decode(servers, kept, params), servers.decode, since, "did not receive")
     _check_differs(servers, "weights")
     _reload(servers.prefill, new.folder)
@@ -116,6 +122,12 @@ def adapters(lab: Lab, servers: Pair) -> str:
         assert answer.tokens is not None and answer.tokens == answers[-1], f"adapter {seed}: want {answers[-1]}, got {answer}"
     assert answers[0] != answers[1], "the adapters give the same answer"
     return "an adapter that is reloaded in place on one side is refused, until the other side follows"
+
+
+def _check_spared(model: tiny.Tiny, prompt: list[int], answer: Answer, decode: Server, since: int, cause: str) -> None:
+    """Raises unless decode has computed the prompt with this model, and has logged that and the cause. since: as for `check_failed`."""
+    check(model, [prompt], [answer])
+    wait(lambda: all(text in decode.log()[since:] for text in (cause, SPARED)), f"{cause!r} and {SPARED!r} in decode's log")
 
 
 def _check_differs(servers: Pair, part: str, **fields: object) -> None:

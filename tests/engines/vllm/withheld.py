@@ -14,7 +14,7 @@ from kvferry.vllm import media
 
 from .bare import Place, RequestStatus
 from .both import ANSWERED_S, FROM_PREFILL, TO_PREFILL, Both
-from .caches import BLOCK, FULL
+from .caches import BLOCK, FULL, Places
 
 LENGTH = 3 * BLOCK + 5
 IMAGE = media.Media("ab" * 32, end=2 * BLOCK)
@@ -24,9 +24,9 @@ STAGES = ("loading", "loaded", "accepted")
 class Withheld(Both):
     """The cases. Decode plans one step ahead, as on a GPU."""
 
-    def __init__(self, model: Path, policy: str, store: Place | None = None, caching: bool = True) -> None:
-        super().__init__(model, FULL, ahead=1, policy=policy, caching=caching, store=store)
-        self._recomputes = policy == "recompute" and store is None
+    def __init__(self, model: Path, policy: str, store: Place | None = None, caching: bool = True, places: Places = FULL) -> None:
+        super().__init__(model, places, ahead=1, policy=policy, caching=caching, store=store)
+        self._recomputes = store is None  # after an update, under either policy
 
     def updated(self, stage: str) -> None:
         """Decode does not continue a cache that was asked for under earlier weights, nor does a later request find it."""
@@ -49,8 +49,7 @@ class Withheld(Both):
 
     def _update(self) -> None:
         for engine in (self.prefill, self.decode):
-            part = engine.own._scheduler
-            part.use(part._weights.updated())
+            engine.update()
 
     def without_media(self) -> None:
         """Decode continues the cache of a prompt whose media only prefill has. It fails the request instead of computing them."""

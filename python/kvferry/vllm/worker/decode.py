@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from ... import limits
+from ... import codes, limits
 from ...client import Engine
 from ...device import COMPUTED
 from ...pair import Pair, is_gone
@@ -64,6 +64,7 @@ class Receiver:
         self._drought = Drought(remedy=self._remedy)
         self._loads: dict[str, _Load] = {}  # by request
         self._checksums: dict[str, bytes] = {}  # vLLM's own, by request
+        self._reset: list[str] = []  # see `News`
 
     def follow_gpu(self) -> None:
         """Makes later loads wait for the GPU work that is queued by now. They need not wait for the model's steps."""
@@ -154,10 +155,17 @@ class Receiver:
             if load.room.state is State.FAILED:
                 failed.add(name)
                 if not load.dropped and (cause := load.room.cause):
+                    if cause.code == codes.RESET:
+                        self._reset.append(name)
                     remedy = self._remedy(cause)
                     log.warning("request %s did not receive prefill's cache: %s%s", brief_id(name), cause, remedy and f". {remedy}")
         copied, self._copied = self._copied, {}
         return finished | set(copied), failed | {name for name, succeeded in copied.items() if not succeeded}
+
+    def take_reset(self) -> list[str]:
+        """Returns `News.reset` for the loads which `finished` has reported since the last call."""
+        found, self._reset = self._reset, []
+        return found
 
     def take_checksums(self) -> dict[str, bytes]:
         """Returns vLLM's checksums that came with the loads which `finished` has reported since the last call."""

@@ -37,6 +37,7 @@ CASES = [
     "caches named by a grant after a failed load",
     "clients that leave during a load beside LMCache",
     "failed requests beside LMCache",
+    "answers after a reset under the policy fail",
     "failed steps with several ranks",
     *(f"lost calls of the kind {kind}" for kind in ("Open", "Send", "Abort", "Receive", "Drop", "Repeat")),
     "loads beside queued work with whole blocks",

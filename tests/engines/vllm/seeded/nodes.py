@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+from kvferry import codes
 from kvferry.device import COMPUTED
 from kvferry.room import Cause, Pages, Room, State
 
@@ -98,7 +99,7 @@ class Nodes:
             if not room.quiet and self._chance.random() < 0.7:
                 room.quiet = True
                 if transfer.cause:
-                    room.fail(Cause("aborted", transfer.cause))
+                    room.fail(Cause("aborted", transfer.cause, code=codes.of(transfer.cause)))
                 else:
                     room.state = State.COMPLETE
         if all(part.room.quiet for part in transfer.parts.values()):

@@ -15,7 +15,7 @@ from vllm.v1.outputs import KVConnectorOutput
 from kvferry import description
 from kvferry.vllm.cache.tables import Tables
 from kvferry.vllm.calls import Clone
-from kvferry.vllm.connector import KVFerryConnector
+from kvferry.vllm.connector import KVFerryConnector, Progress
 from kvferry.vllm.worker import core
 from kvferry.vllm.worker.described import Described
 
@@ -78,6 +78,10 @@ class Rank:
             for name in ("finished_sending", "finished_recving", "failed_recving"):
                 getattr(output, name).update(getattr(later, name))
                 getattr(later, name).clear()
+            if (news := later.kv_connector_worker_meta) and news.reset:  # vLLM keeps the metadata with the failures that it explains
+                output.kv_connector_worker_meta = output.kv_connector_worker_meta or Progress([], {})
+                output.kv_connector_worker_meta.reset += news.reset
+                news.reset = []
         return output
 
     def execute(self) -> None:

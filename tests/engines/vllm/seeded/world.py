@@ -11,6 +11,7 @@ from typing import Any
 
 from .server import CAN_HAVE_CHECKSUMS, Model, Server  # isort: skip
 
+from kvferry import codes
 from kvferry.vllm import params
 
 from .. import caches
@@ -229,14 +230,19 @@ class World:
 
     def _judge(self, trip: Trip, name: str) -> None:
         SEEN["answers of decode"] += 1
+        transfer = self._nodes.rooms.get(trip.room)
+        cause = transfer.cause if transfer else ""
+        is_reset = codes.of(cause) == codes.RESET
         if trip.decode.answers[name].finish_reason.name != "ERROR":
+            SEEN["answers after a reset under the policy fail"] += is_reset and not trip.decode.recomputes
             return
-        cause = self._nodes.transfer(trip.room).cause
         lacked_blocks = cause == EXPIRED or "waiting for each other" in cause
         store_failed = any(server.store and server.store.has_failed for server in (trip.prefill, trip.decode))
         if trip.decode.has_lmcache:
             SEEN["failed requests beside LMCache"] += 1
-        if (trip.decode.recomputes and not trip.decode.has_lmcache) or not (trip.is_excused or lacked_blocks or store_failed):
+        is_spared = is_reset and not (store_failed or trip.decode.faults or trip.is_gone)
+        must_compute = (trip.decode.recomputes or is_spared) and not trip.decode.has_lmcache
+        if must_compute or not (trip.is_excused or lacked_blocks or store_failed):
             raise Lost(f"{name} has failed: {cause}")
 
     def _disturb(self) -> None:
