@@ -6,7 +6,9 @@ It fails if a request is lost that no faulty server had, if an answer is wrong, 
 With vLLM's policy `recompute`, only a request that a faulty server had may be answered without its cache.
 It needs root and nft. docs/performance.md has its figures.
 
-The variable KVFERRY_TEST_FAULTS selects rows and backends, as in "pause-4 hung kvferry". The row "pause-40" runs only if it is named.
+The variable KVFERRY_TEST_FAULTS selects rows and backends, as in "pause-4 hung kvferry". Rows that are `beyond_limits` run only if named.
+A row such as "hung/no-breaker" turns the router's circuit breaker off, and "no-breaker" selects that form of all usual rows.
+With "large", the caches hold all prompts of a row. The row with streamed answers is for SGLang.
 """
 
 from __future__ import annotations
@@ -14,19 +16,19 @@ from __future__ import annotations
 import collections
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ..lab import Workplace, request_ids
 from ..requests import ANSWER_S, NO_ANSWER, Answer
 from . import network
-from .fleet import HEALTH_FLAGS, KVFERRY, Engine, Fleet, log_of, routed
+from .fleet import CACHE_TOKENS, HEALTH_FLAGS, KVFERRY, LARGE_CACHE_TOKENS, Engine, Fleet, log_of, routed
 from .load import Load
 from .outcome import HEADINGS, Outcome, judge
 from .rows import BEFORE_S, ROWS, Row, Setup
 
 SELECTION = "KVFERRY_TEST_FAULTS"
-DECODES = 2
+LARGE, WITHOUT_BREAKER = "large", "no-breaker"
 # A node may log a room after the answer has left.
 LOGGED_S = 10
 
@@ -60,18 +62,27 @@ def run(lab: Workplace, engine: Engine, check: str = "faults") -> str:
     return f"{right} answers are right, in {len(rows)} faults with {' and '.join(backends)}"
 
 
+def cache_tokens() -> Mapping[str, int]:
+    """Returns the tokens that the cache of each side is to hold."""
+    return LARGE_CACHE_TOKENS if LARGE in _words() else CACHE_TOKENS
+
+
+def _words() -> set[str]:
+    return set(os.environ.get(SELECTION, "").lower().split())
+
+
 def _selected(backends: Sequence[str]) -> tuple[Sequence[Row], Sequence[str]]:
     """Returns the rows and backends that the variable names. If it names none of a kind, the usual ones run."""
-    words = set(os.environ.get(SELECTION, "").lower().split())
-    known = [*(row.name for row in ROWS), *(backend.lower() for backend in backends)]
+    words, rows = _words(), [one for row in ROWS for one in (row, row.without_breaker())]
+    known = [*(row.name for row in rows), *(backend.lower() for backend in backends), LARGE, WITHOUT_BREAKER]
     assert words.issubset(known), f"{SELECTION}: got {', '.join(sorted(words.difference(known)))}, want some of {', '.join(known)}"
-    usual = [row for row in ROWS if not row.beyond_limits]
-    return [row for row in ROWS if row.name in words] or usual, [one for one in backends if one.lower() in words] or backends
+    usual = [row.without_breaker() if WITHOUT_BREAKER in words else row for row in ROWS if not row.beyond_limits]
+    return [row for row in rows if row.name in words] or usual, [one for one in backends if one.lower() in words] or backends
 
 
 def _prepare(fleet: Fleet, row: Row) -> list[str]:
     """Provides servers that have met, and replaces those that an earlier fault has broken. Returns a complaint if KVFerry needs that."""
-    counts = {"prefill": row.prefills, "decode": DECODES}
+    counts = {"prefill": row.prefills, "decode": row.decodes}
     broken = fleet.meet() if fleet.side("decode") else []
     if broken:
         print(f"  the servers have not recovered, and start again: {broken[0]}", flush=True)
@@ -86,15 +97,15 @@ def _prepare(fleet: Fleet, row: Row) -> list[str]:
 
 
 def _measure(fleet: Fleet, row: Row) -> Outcome:
-    """Runs a row behind a new router, which has its default retries and circuit breaker."""
-    prefills, decodes = fleet.side("prefill"), fleet.side("decode")
-    with fleet.engine.router(prefills, decodes, "--policy", "round_robin", *HEALTH_FLAGS) as router:
+    """Runs a row behind a new router, which has its default retries."""
+    prefills, decodes = fleet.side("prefill")[: row.prefills], fleet.side("decode")[: row.decodes]
+    with fleet.engine.router(prefills, decodes, "--policy", "round_robin", *HEALTH_FLAGS, *row.router_flags) as router:
         until = time.monotonic() + ANSWER_S
         while len(routed(router)) < len(prefills) + len(decodes):
             assert time.monotonic() < until, f"the router uses only {routed(router)}"
             time.sleep(0.2)
         before = fleet.arrived()
-        load = Load(fleet.engine, router, row.load_s)
+        load = Load(fleet.engine, router, row.load_s, streams=row.streams)
         time.sleep(BEFORE_S)
         fault = row.cause(Setup(fleet, router, load))
         load.wait_until_ended()
@@ -104,7 +115,7 @@ def _measure(fleet: Fleet, row: Row) -> Outcome:
     assert not unseen, f"no decode server has logged the mark {unseen[0].mark} of a request that was answered"
     after = fleet.arrived()
     # A decode server that has ended takes its count with it.
-    arrived = sum(after.values()) - sum(before.values()) if len(after) == len(decodes) else None
+    arrived = sum(after.values()) - sum(before.values()) if after and after.keys() == before.keys() else None
     return judge(fleet.engine.model, load.requests, fault, arrived)
 
 

@@ -26,6 +26,9 @@ from . import network
 KVFERRY = "KVFerry"
 # The tokens that a server's cache holds. A decode server that takes nothing makes prefill's full within a row.
 CACHE_TOKENS = {"prefill": 4096, "decode": 2304}
+# These hold all prompts of the longest row. No server fills up, so they do not suit the rows that need a queue.
+LARGE_CACHE_TOKENS = {"prefill": 72 * 1024, "decode": 72 * 1024}
+NO_BREAKER = "--disable-circuit-breaker"
 # The router drops a dead server within seconds, and keeps one that is slow. The routers of both engines have these flags.
 HEALTH_FLAGS = "--health-check-interval-secs", "2", "--health-failure-threshold", "1", "--health-check-timeout-secs", "300"
 

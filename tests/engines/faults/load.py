@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import itertools
+import json
 import secrets
 import time
+from collections.abc import Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from http import HTTPStatus
 from typing import Any
 
 from ..requests import Answer, post
@@ -36,11 +39,12 @@ class Request:
 class Load:
     """The requests of one row. Each client waits for `requests.ANSWER_S`."""
 
-    def __init__(self, engine: Engine, router: str, seconds: float) -> None:
+    def __init__(self, engine: Engine, router: str, seconds: float, *, streams: bool = False) -> None:
         """Sends requests for that long, in the background."""
         self.requests: list[Request] = []
         self._engine = engine
         self._url = router + engine.route
+        self._post = _post_streamed if streams else post
         count = round(seconds * PER_SECOND)
         self._threads = ThreadPoolExecutor(count + 1)
         self._sending = self._threads.submit(self._send, count)
@@ -69,5 +73,14 @@ class Load:
             prompt = fresh(length)
             mark = 10**9 + secrets.randbelow(10**9)
             time.sleep(max(0, began + at / PER_SECOND - time.monotonic()))
-            answer = self._threads.submit(post, self._url, self._engine.body(prompt, TOKENS, mark))
+            answer = self._threads.submit(self._post, self._url, self._engine.body(prompt, TOKENS, mark))
             self.requests.append(Request(prompt, mark, time.monotonic(), answer))
+
+
+def _post_streamed(url: str, body: Mapping[str, object]) -> Answer:
+    """Returns a streamed answer with its last event as the content. In SGLang, that has all tokens."""
+    answer = post(url, {**body, "stream": True})
+    if answer.status != HTTPStatus.OK or not isinstance(answer.content, str):
+        return answer
+    events = [json.loads(line.removeprefix("data: ")) for line in answer.content.splitlines() if line.startswith("data: {")]
+    return replace(answer, content=events[-1] if events else {})

@@ -6,13 +6,13 @@ import functools
 import time
 from collections.abc import Callable
 from concurrent import futures
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Any
 
 from ..requests import ANSWER_S
 from . import network
-from .fleet import Fleet, fresh, port_of, routed
+from .fleet import NO_BREAKER, Fleet, fresh, port_of, routed
 from .load import Load
 
 # The load runs for this long before each fault.
@@ -168,10 +168,26 @@ class Row:
     cause: Callable[[Setup], Fault]
     load_s: int  # from the first request to the last
     prefills: int = 1
+    decodes: int = 2  # that the router uses
+    streams: bool = False
+    router_flags: tuple[str, ...] = ()
     # Decode knows at once that a cache cannot come, so even a misdirected request must not wait for a time-out.
     all_end: bool = False
     # KVFerry takes healthy servers for dead, so it may lose any cache. Such a row runs only if it is named.
     beyond_limits: bool = False
+
+    def without_breaker(self) -> Row:
+        """Returns the same row behind a router that has no circuit breaker."""
+        return replace(self, name=f"{self.name}/no-breaker", title=f"{self.title}, without the breaker", router_flags=(NO_BREAKER,))
+
+
+_LONG_PAUSE = Row("pause-40", "the network pauses for 40 s", functools.partial(pause, seconds=40), 55, beyond_limits=True)
+# The load lasts for three times KVFerry's peer-timeout.
+_VANISHED = Row("vanished-prefill", "a prefill host vanishes", vanished_prefill, 48, prefills=2)
+
+
+def _with_one_decode(row: Row) -> Row:
+    return replace(row, name=f"{row.name}-one-decode", title=f"{row.title}, with one decode server", decodes=1, beyond_limits=True)
 
 
 # In this order, only the two servers that are stopped have to start again, and one pair for the last row.
@@ -184,11 +200,13 @@ ROWS = (
     Row("behind", "a decode server is behind", behind, 15),
     # The hung server's prompts fill prefill's cache once. If they filled it twice, others would wait for 60 s, as long as their clients do.
     Row("hung", "a decode server hangs", hung, 11),
-    Row("pause-40", "the network pauses for 40 s", functools.partial(pause, seconds=40), 55, beyond_limits=True),
+    _LONG_PAUSE,
+    _with_one_decode(_LONG_PAUSE),
+    replace(_LONG_PAUSE, name="pause-40-streamed", title=f"{_LONG_PAUSE.title}, with streamed answers", streams=True),
     Row("silent", "one connection is dropped in silence", silent_connection, 18),
     # The prompts that wait fit into prefill's cache, so all reach decode before its stop.
     Row("stopped-decode", "a decode server with a queue is stopped", functools.partial(stopped, side="decode"), 8),
     Row("killed-decode", "a decode server is killed", functools.partial(killed, side="decode"), 10),
-    # The load lasts for three times KVFerry's peer-timeout.
-    Row("vanished-prefill", "a prefill host vanishes", vanished_prefill, 48, prefills=2),
+    _VANISHED,
+    _with_one_decode(_VANISHED),
 )

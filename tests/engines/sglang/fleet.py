@@ -9,7 +9,7 @@ from pathlib import Path
 from serve import environment
 
 from .. import MOONCAKE, faults, tiny
-from ..faults.fleet import CACHE_TOKENS, KVFERRY
+from ..faults.fleet import KVFERRY
 from ..lab import TESTS
 from ..requests import Answer
 from . import router
@@ -17,9 +17,11 @@ from .lab import Lab
 from .servers import GREEDY, Deployment, Pair, Role, Server, launch
 
 FLAGS = (
-    "--skip-tokenizer-init --context-length 1024 --chunked-prefill-size 512 --max-running-requests 32 --num-reserved-decode-tokens 8"
+    "--skip-tokenizer-init --context-length 1024 --chunked-prefill-size 512 --num-reserved-decode-tokens 8"
     " --log-requests --log-requests-level 1 --log-level-http warning"
 )
+# A request needs a slot as well as pages. So a large cache gets a slot for each prompt of the load's mean length.
+RUNNING, TOKENS_OF_A_REQUEST = 32, 288
 # As between hosts that have no RDMA. The pool keeps connections open, as the other backends do.
 BY_TCP = {"MOONCAKE_PROTOCOL": "tcp", "MC_FORCE_TCP": "1", "MC_TCP_BIND_ADDRESS": "127.0.0.1", "MC_TCP_ENABLE_CONNECTION_POOL": "1"}
 
@@ -45,7 +47,9 @@ class _SGLang:
         self._mooncake = environment.overlay([MOONCAKE]) if "faults" in lab.named else []
 
     def launch(self, backend: str, side: str, variables: Mapping[str, str]) -> Server:
-        flags = f"{FLAGS} --max-total-tokens {CACHE_TOKENS[side]} --disaggregation-transfer-backend {backend.lower()}"
+        tokens = faults.cache_tokens()[side]
+        sizes = f"--max-total-tokens {tokens} --max-running-requests {max(RUNNING, tokens // TOKENS_OF_A_REQUEST)}"
+        flags = f"{FLAGS} {sizes} --disaggregation-transfer-backend {backend.lower()}"
         role = Role(page_tokens=self._page_tokens, options=tuple(flags.split()))
         common = self._lab.environment() | {"SGLANG_HOST_IP": "127.0.0.1"}
         path = [Path(__file__).parent / "paced", common["PYTHONPATH"], TESTS]

@@ -35,13 +35,13 @@ VARIABLES = {
 def survives(lab: Lab) -> str:
     """No fault loses a request that reaches two healthy servers."""
     lab.stop()
-    return faults.run(lab, VLLM(lab))
+    return faults.run(lab, VLLM(lab, faults.cache_tokens()))
 
 
 def survives_by_recomputing(lab: Lab) -> str:
     """The same holds with the policy `recompute`, and those requests still get their caches from prefill."""
     lab.stop()
-    return faults.run(lab, VLLM(lab, recomputes=True), "faults-recompute")
+    return faults.run(lab, VLLM(lab, faults.cache_tokens(), recomputes=True), "faults-recompute")
 
 
 class VLLM:
