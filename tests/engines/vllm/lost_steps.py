@@ -10,6 +10,7 @@ import secrets
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from unittest import mock
 
 from kvferry import limits
@@ -174,6 +175,17 @@ def _running_request_keeps_its_cache(both: Both) -> None:
     assert (got := both.decode.computed[name]) < BLOCK, f"got {got} computed tokens, want fewer than {BLOCK}"
 
 
+def _lost_copy_leaves_the_prefix_cache(both: Both) -> None:
+    """A step's copy may fill a cached block that no request has. seeded/ has vLLM make such copies, but seldom loses one."""
+    both.until(both.decode, both.ask(both.decode, both.prompt(2 * BLOCK + 1), None))
+    source, target, *_ = (block for block in both.decode.scheduler.kv_cache_manager.block_pool.blocks if block.block_hash is not None)
+    copy = SimpleNamespace(src_block_id=source.block_id, dst_block_id=target.block_id)
+    both.decode.own._owner.note_writes(SimpleNamespace(num_scheduled_tokens={}, kv_cache_block_copies=[copy]))
+    both.decode.fail([EARLY], "fail")
+    assert target.block_hash is None, "the target of a lost copy is still cached"
+    assert source.block_hash is not None, "the source of a lost copy is evicted"
+
+
 def _play(both: Both, case: Callable[[Both, Lose], None], faults: Faults, policy: str) -> None:
     def lose(engine: Engine) -> None:
         for fates in faults:
@@ -201,4 +213,5 @@ def check(model: Path) -> None:
         if CAN_RECOMPUTE:
             _independent_load_survives(cached)
             _running_request_keeps_its_cache(cached)
+        _lost_copy_leaves_the_prefix_cache(cached)
         cached.go(cached.prompt(100))
