@@ -143,3 +143,22 @@ func TestNoOtherInstanceServesUnderAName(t *testing.T) {
 		}
 	}
 }
+
+// Its own name is no alias, so the request ends as if the instance had never been lost.
+func TestARequestForAnInstanceThatReturnsUnderItsNameHasTheTrueCause(t *testing.T) {
+	returned := func(t *testing.T) *player {
+		p := afterLoss(t, "open", "")
+		p.playAll(receiveFromP(1, "concurrent") + "run for=1s; seen p=p at=host:1")
+		return p
+	}
+	t.Run("it does not fit", func(t *testing.T) {
+		p := returned(t)
+		p.playAll("unfit p=p")
+		if want := "give room 1 abort: " + aReason.Text; !strings.Contains(p.output, want) {
+			t.Errorf("got\n%swant %q", p.output, want)
+		}
+	})
+	t.Run("it never pairs", func(t *testing.T) {
+		returned(t).wantFailure(meetWait-time.Second, "the pair with prefill instance p has ended, and has not formed again")
+	})
+}
