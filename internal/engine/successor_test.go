@@ -159,6 +159,10 @@ func TestARequestForAnInstanceThatReturnsUnderItsNameHasTheTrueCause(t *testing.
 		}
 	})
 	t.Run("it never pairs", func(t *testing.T) {
-		returned(t).wantFailure(meetWait-time.Second, "the pair with prefill instance p has ended, and has not formed again")
+		p := returned(t)
+		p.playAll(fmt.Sprintf("run for=%v", meetWait-time.Second))
+		if want := "give room 1 abort: the pair with prefill instance p has ended"; !strings.Contains(p.output, want) {
+			t.Errorf("got\n%swant %q", p.output, want)
+		}
 	})
 }
