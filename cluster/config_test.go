@@ -6,12 +6,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
-
-	"kvferry/tests/support/virtual"
 )
 
 func TestConfigErrorsNameTheInvalidField(t *testing.T) {
@@ -107,7 +106,7 @@ func TestMemberlistWarningsNameTheLikelySetting(t *testing.T) {
 }
 
 func TestNewIncarnationsAreHigherWithTheClock(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := NewIncarnation()
 		time.Sleep(time.Microsecond) // virtual
 		if b := NewIncarnation(); b <= a {

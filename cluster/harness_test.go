@@ -8,12 +8,12 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/memberlist"
 
 	"kvferry/tests/support/fabric"
-	"kvferry/tests/support/virtual"
 )
 
 // harness is a cluster in virtual time. Its first node is the seed.
@@ -48,7 +48,7 @@ func withCluster(t *testing.T, nodes int, test func(*harness)) {
 
 // withTiming starts nodes all at once, and calls test when they know each other.
 func withTiming(t *testing.T, nodes int, timing Timing, test func(*harness)) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		h := &harness{T: t, net: fabric.New(1), timing: timing}
 		defer func() {
 			var closing sync.WaitGroup

@@ -3,11 +3,10 @@ package cluster
 import (
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
-	"kvferry/tests/support/virtual"
 )
 
 // mute is a transport whose streams never answer.
@@ -19,7 +18,7 @@ func (mute) DialTimeout(string, time.Duration) (net.Conn, error) {
 }
 
 func TestStreamsWaitLongerOnlyUnderOverload(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		for signs, want := range map[uint64]time.Duration{0: time.Second, 0b11: time.Second + patienceStep} {
 			start := time.Now()
 			conn, _ := newIntake(mute{}, &loadMeter{start: start, signs: signs}).DialAddressTimeout(memberlist.Address{}, time.Second)

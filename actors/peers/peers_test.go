@@ -13,7 +13,6 @@ import (
 	"kvferry/actors"
 	"kvferry/actors/peers"
 	"kvferry/messages"
-	"kvferry/tests/support/virtual"
 )
 
 // startSupervisor starts a supervisor without the other actors of a node.
@@ -38,7 +37,7 @@ func startSupervisor(t *testing.T, log *zap.Logger) (*actors.Env, *actor.PID) {
 // A peer actor that stops is replaced by a new one with the same name. The supervisor must not
 // attribute the old actor's termination to the new one, or the new one would run untracked.
 func TestTheSupervisorTracksARestartedPeerActor(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		env, top := startSupervisor(t, zap.NewNop())
 		system := env.System
 		other, b := messages.Node{Name: "other", Incarnation: 1}, messages.Node{Name: "b", Incarnation: 1}
@@ -66,7 +65,7 @@ func TestTheSupervisorTracksARestartedPeerActor(t *testing.T) {
 
 // While the supervisor fences a session for an exited peer actor, the transport sends it that session's reports.
 func TestTheSupervisorAcceptsEveryReportOfASession(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		core, logged := observer.New(zap.WarnLevel)
 		env, top := startSupervisor(t, zap.New(core))
 		for _, m := range []any{&actors.SessionUp{}, &actors.DataMoved{}, &actors.FenceLink{}, &actors.SessionDown{}, &actors.SessionFenced{}} {

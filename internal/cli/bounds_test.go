@@ -8,12 +8,11 @@ import (
 	"testing"
 
 	"kvferry/tests/support/extent"
-	"kvferry/tests/support/virtual"
 )
 
 // limited returns this program as a command that may use 1 GB of memory.
 func limited(t *testing.T, args ...string) *exec.Cmd {
-	if virtual.RaceDetector {
+	if extent.RaceDetector {
 		t.Skip("the race detector does not start under a limit on memory")
 	}
 	return exec.Command("sh", append([]string{"-c", `ulimit -d 1000000; GOMAXPROCS=2 exec "$@"`, "sh", os.Args[0]}, args...)...)

@@ -19,7 +19,6 @@ import (
 	decide "kvferry/internal/engine"
 	"kvferry/internal/observe"
 	"kvferry/messages"
-	"kvferry/tests/support/virtual"
 )
 
 // transcript records writes. It is safe for concurrent use.
@@ -56,7 +55,7 @@ func endedRoom(complete bool) []*decide.Report {
 }
 
 func TestTheLogBuffersOnlyFrequentLines(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		out := &transcript{}
 		core := newLogCore(out, settings.Log{Rooms: true})
 		log := zap.New(core).With(zap.String("node", "a"))
@@ -90,7 +89,7 @@ func TestTheLogBuffersOnlyFrequentLines(t *testing.T) {
 }
 
 func TestTheLogRecoversFromAFailedWriteAndStopsItsTimerWhenIdle(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		out := &transcript{failNext: true}
 		buffer := newLogBuffer(out)
 		for _, line := range []string{"lost\n", "kept\n"} {

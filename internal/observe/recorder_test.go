@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -12,7 +13,6 @@ import (
 	"kvferry/internal/observe/status"
 	"kvferry/kv"
 	"kvferry/messages"
-	"kvferry/tests/support/virtual"
 )
 
 func ended(room uint64, complete bool) *engine.Report {
@@ -58,7 +58,7 @@ func TestABlockedSinkHoldsUpNoActor(t *testing.T) {
 }
 
 func TestTrafficCountsRoomsOnceAndItsRateDecays(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		r := NewRecorder("a")
 		for i := range uint64(100) {
 			other := ended(i, i > 0)

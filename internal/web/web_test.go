@@ -8,10 +8,10 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"kvferry/internal/observe/status"
-	"kvferry/tests/support/virtual"
 )
 
 // The requests are only passed to the handler; none is sent.
@@ -58,7 +58,7 @@ func (hungNode) Status(ctx context.Context) (status.Node, error) {
 }
 
 func TestProbesFailWhenActorsHang(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &Server{config: Config{Node: hungNode{}}}
 		for _, path := range []string{"/healthz", "/readyz"} {
 			w := httptest.NewRecorder()
@@ -83,7 +83,7 @@ func (l *oneConn) Accept() (c net.Conn, err error) {
 }
 
 func TestStreamEndsOnlyWhenItsClientStopsReading(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		client, conn := net.Pipe()
 		defer client.Close()
 		dropped := make(chan struct{})

@@ -24,6 +24,7 @@ import (
 	"net"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -33,7 +34,6 @@ import (
 	"kvferry/node"
 	"kvferry/node/remoting"
 	"kvferry/tests/support/fabric"
-	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )
@@ -52,7 +52,7 @@ type Cluster struct {
 // Run calls test in virtual time with an empty cluster, and closes all nodes afterwards.
 func Run(t *testing.T, test func(*testing.T, *Cluster)) {
 	t.Helper()
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		data, err := mem.NewNetwork(mem.Config{})
 		c := &Cluster{t: t, control: fabric.New(1), data: data, configs: map[*node.Node]node.Config{}}
 		c.check(err)

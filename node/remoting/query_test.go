@@ -3,18 +3,17 @@ package remoting
 import (
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
-
-	"kvferry/tests/support/virtual"
 )
 
 // No query is sent, so the connections never dial.
 func TestQueryConnectionsAreSharedAndCloseWhenIdle(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p, r := pool{conns: map[string]*pooled{}}, &Remote{credentials: insecure.NewCredentials()}
 		first, _ := p.take("a", r.dial)
 		second, err := p.take("a", func(string, ...grpc.DialOption) (*grpc.ClientConn, error) { return nil, errors.New("dialed twice") })

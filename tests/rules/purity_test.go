@@ -119,15 +119,6 @@ func TestOnlyTheEdgesReadTheClock(t *testing.T) {
 	})
 }
 
-// Tests must use package tests/support/virtual for virtual time. Its documentation gives the reason.
-func TestVirtualClocksAreSafeUnderTheRaceDetector(t *testing.T) {
-	eachSelector(t, func(file string, s *ast.SelectorExpr, at token.Position) {
-		if pkg, ok := s.X.(*ast.Ident); ok && pkg.Name == "synctest" && s.Sel.Name == "Test" && !strings.HasPrefix(file, "tests/support/virtual/") {
-			t.Errorf("%s calls synctest.Test, want virtual.Test", at)
-		}
-	})
-}
-
 // racedList is the file that lists the packages that .ci/run tests with the race detector. The
 // detector takes five times the CPU time, and finds nothing in a package without goroutines.
 const racedList = "../../.ci/raced"

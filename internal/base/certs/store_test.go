@@ -13,8 +13,6 @@ import (
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
-
-	"kvferry/tests/support/virtual"
 )
 
 const day = 24 * time.Hour
@@ -47,7 +45,7 @@ func TestUnusableFilesKeepThePreviousCertificateAndAreLoggedOnce(t *testing.T) {
 }
 
 func testUnusableFiles(t *testing.T, policy Policy) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		end, dir := time.Now().Add(365*day), t.TempDir()
 		ca, other := must(NewCA(end)), must(NewCA(end))
 		old, next := must(Issue(ca, Request{Name: "old", NotAfter: end})), must(Issue(ca, Request{Name: "next", NotAfter: end}))

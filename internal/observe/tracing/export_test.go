@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	sdk "go.opentelemetry.io/otel/sdk/trace"
@@ -28,7 +29,6 @@ import (
 
 	"kvferry/internal/engine"
 	"kvferry/messages"
-	"kvferry/tests/support/virtual"
 )
 
 func start(t testing.TB, c Config, log *zap.Logger) *Tracer {
@@ -136,7 +136,7 @@ func (hanging) ExportSpans(ctx context.Context, _ []sdk.ReadOnlySpan) error {
 
 func TestAHangingCollectorBlocksNeitherRecordNorClose(t *testing.T) {
 	for outage, want := range map[time.Duration]time.Duration{0: closeWait, time.Minute: 0} {
-		virtual.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			tracer, began := start(t, Config{Exporter: hanging{}, Ratio: 1}, zap.NewNop()), time.Now()
 			for range 1000 { // more than the queue holds
 				tracer.Record(oneRoom())

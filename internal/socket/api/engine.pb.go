@@ -762,27 +762,26 @@ type Attach struct {
 	// can announce them in Shared again.
 	Awaited []string `protobuf:"bytes,16,rep,name=awaited,proto3" json:"awaited,omitempty"`
 	// The features that this attachment cannot do without. A node refuses one that it does not know.
-	//
-	//	groups:     Component.group and Pages.group.
-	//	both-roles: a prefill and a decode attachment that both list this may have the same memory.
-	//	            The node then checks only decode's rooms against each other.
-	//	expect:     Expect, Starved and the leases of Open. An engine that can do without them need not list
-	//	            this, but sends those messages only to a node that has it.
-	//	contact:    Prefill.contact, Reach and Attached.gossip. As with expect, an engine need not list this.
-	//	goodbye:    Attach.goodbye and Goodbye. As with expect, an engine need not list this.
-	//	ring:       Attach.ring, Order and Done.
-	//	rows:       Component.open_row, chunked and unsplit.
-	//	parts:      Device.part_bytes and part_offsets.
-	//	movable:    the driver may move an export to host memory when a card registers it, as AMD's does. The node then
-	//	            uses the export of an engine with a ring only if its settings name the direct path, and only if the
-	//	            memory stays on the GPU. It tries the probe first, which should be an allocation of its own.
-	//	sum:        Ring.sums, Sum and Done.sums. As with expect, an engine need not list this.
-	//	roll:       the fields concurrent, portable_hash, granted_limit_ms and opened_limit_ms. As with expect, an engine need
-	//	            not list this.
-	//	alive:      Alive. As with expect, an engine need not list this.
-	//	outbox:     Ring.links, Map, Mapped, Unmap and Order.outbox. As with expect, an engine need not list this.
-	//	cards:      Attach.cards and progress, Registering, and Ring.compute_capability. As with expect, an engine need not list this.
-	//	steps:      Stepped and Starved.rationed. As with expect, an engine need not list this.
+	//   groups:     Component.group and Pages.group.
+	//   both-roles: a prefill and a decode attachment that both list this may have the same memory.
+	//               The node then checks only decode's rooms against each other.
+	//   expect:     Expect, Starved and the leases of Open. An engine that can do without them need not list
+	//               this, but sends those messages only to a node that has it.
+	//   contact:    Prefill.contact, Reach and Attached.gossip. As with expect, an engine need not list this.
+	//   goodbye:    Attach.goodbye and Goodbye. As with expect, an engine need not list this.
+	//   ring:       Attach.ring, Order and Done.
+	//   rows:       Component.open_row, chunked and unsplit.
+	//   parts:      Device.part_bytes and part_offsets.
+	//   movable:    the driver may move an export to host memory when a card registers it, as AMD's does. The node then
+	//               uses the export of an engine with a ring only if its settings name the direct path, and only if the
+	//               memory stays on the GPU. It tries the probe first, which should be an allocation of its own.
+	//   sum:        Ring.sums, Sum and Done.sums. As with expect, an engine need not list this.
+	//   roll:       the fields concurrent, portable_hash, granted_limit_ms and opened_limit_ms. As with expect, an engine need
+	//               not list this.
+	//   alive:      Alive. As with expect, an engine need not list this.
+	//   outbox:     Ring.links, Map, Mapped, Unmap and Order.outbox. As with expect, an engine need not list this.
+	//   cards:      Attach.cards and progress, Registering, and Ring.compute_capability. As with expect, an engine need not list this.
+	//   steps:      Stepped and Starved.rationed. As with expect, an engine need not list this.
 	Features []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
 	Ring     *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"`        // set if the node cannot map the cache
 	Goodbye  bool     `protobuf:"varint,19,opt,name=goodbye,proto3" json:"goodbye,omitempty"` // the engine sends Goodbye before a planned end, so any other end is shown as a loss
@@ -1578,9 +1577,7 @@ type Order struct {
 	Offset  uint64                 `protobuf:"varint,4,opt,name=offset,proto3" json:"offset,omitempty"`   // of the slot in the ring
 	Bytes   uint64                 `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`     // the order uses this much of the slot
 	// At most 1024 pieces. Each is eleven 64-bit integers, little endian:
-	//
-	//	region, offset, unit_stride, bytes, count0, stride0, count1, stride1, first_unit, units, at
-	//
+	//   region, offset, unit_stride, bytes, count0, stride0, count1, stride1, first_unit, units, at
 	// For each unit u in units[first_unit:][:units], each i < count0 and each j < count1, the piece has a row
 	// of `bytes` bytes at offset + u*unit_stride + i*stride0 + j*stride1 in the region. In the slot the rows
 	// follow each other in that order, without gaps, from byte `at`, which is a multiple of 16.

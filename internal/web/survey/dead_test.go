@@ -3,15 +3,15 @@ package survey
 import (
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"kvferry/cluster"
 	"kvferry/pairing"
-	"kvferry/tests/support/virtual"
 )
 
 func TestADeadNodeStaysListedForAWhile(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newNetwork(3).nodes[0].survey
 		for name, reason := range map[string]cluster.Reason{"died": cluster.Dead, "back": cluster.Dead, "left": cluster.Left, "restarted": cluster.Replaced} {
 			s.OnGossip(cluster.Down{Member: cluster.Member{Name: name}, Reason: reason})

@@ -6,11 +6,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"kvferry/cluster"
 	"kvferry/internal/observe/status"
-	"kvferry/tests/support/virtual"
 )
 
 // network is a cluster in virtual time. Its first three nodes have the engines that the function healthy
@@ -63,7 +63,7 @@ func (n *fakeNode) Status(ctx context.Context) (status.Node, error) {
 }
 
 func TestViewersShareOneFanOutThatFrozenNodesCannotHang(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w, began := newNetwork(1000), time.Now()
 		for _, n := range w.nodes[100:200] {
 			n.frozen.Store(true)
@@ -83,7 +83,7 @@ func TestViewersShareOneFanOutThatFrozenNodesCannotHang(t *testing.T) {
 }
 
 func TestWatchersShareAFeedThatEndsWithThem(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w := newNetwork(100)
 		ctx, stop := context.WithCancel(t.Context())
 		var state atomic.Value

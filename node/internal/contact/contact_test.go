@@ -15,8 +15,6 @@ import (
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
-
-	"kvferry/tests/support/virtual"
 )
 
 // network stands in for gossip and DNS, and records what they are asked.
@@ -98,7 +96,7 @@ func TestOnlyAllowedAddressesAreDialed(t *testing.T) {
 		{false, "10.1.2.3", "10.1.2.3:1", "10.1.2.3:1", ""},
 		{false, "10.1.2.3", "10.1.2.4:1", "", "outside"},
 	} {
-		virtual.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork(t, c.keyed, strings.Fields(c.networks)...)
 			err := n.meet(c.address)
 			if asked := strings.Join(n.asked, " "); asked != c.asked || (err == nil) != (c.refusal == "") || !strings.Contains(fmt.Sprint(err), c.refusal) {
@@ -112,7 +110,7 @@ func TestOnlyAllowedAddressesAreDialed(t *testing.T) {
 func TestTheAdviceForAFailedContactNamesJoin(t *testing.T) {
 	for _, address := range []string{"127.0.0.1:1", "10.0.0.1:1"} {
 		for _, failure := range []string{"connection refused", "EOF"} {
-			virtual.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				n := newNetwork(t, true)
 				n.err = errors.New(failure)
 				if err := n.meet(address); !strings.Contains(fmt.Sprint(err), "Rust HTTP server, set KVFERRY_JOIN") {
@@ -124,7 +122,7 @@ func TestTheAdviceForAFailedContactNamesJoin(t *testing.T) {
 }
 
 func TestContactsHaveABoundedRate(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const seconds = 100
 		n, busy := newNetwork(t, true), 0
 		n.err = errors.New("connection refused")
@@ -148,7 +146,7 @@ func TestContactsHaveABoundedRate(t *testing.T) {
 
 func TestAnAddressIsDialedAgainOnlyAfterAWhile(t *testing.T) {
 	for keep, result := range map[time.Duration]error{metKeep: nil, failedKeep: errors.New("no")} {
-		virtual.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork(t, true)
 			n.err = result
 			var dials []int
@@ -165,7 +163,7 @@ func TestAnAddressIsDialedAgainOnlyAfterAWhile(t *testing.T) {
 }
 
 func TestAnAddressIsDialedAgainWhenAMemberHasGone(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t, true)
 		_ = n.meet("10.0.0.1:1")
 		n.Forget()
@@ -210,7 +208,7 @@ func TestAListenerTakesOverAPortThatBecomesFree(t *testing.T) {
 }
 
 func TestOnlyARecentAnswerCountsAsMet(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const address = "10.0.0.1:1"
 		n := newNetwork(t, true)
 		expect := func(when string, want bool) {

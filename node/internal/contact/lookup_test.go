@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
-	"kvferry/tests/support/virtual"
 )
 
 const (
@@ -47,7 +46,7 @@ func (n *network) meetAfter(pause time.Duration) error {
 
 func TestASlowLookupLeadsToAContact(t *testing.T) {
 	for _, delay := range []time.Duration{2500 * time.Millisecond, 5 * time.Second, 10 * time.Second, 40 * time.Second} {
-		virtual.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			n := newSlowNetwork(t, delay, nil)
 			_ = n.Meet(byName)
 			if err := n.meetAfter(delay); err != nil || !n.Met(byName) || n.logs.Len() > 0 {
@@ -58,7 +57,7 @@ func TestASlowLookupLeadsToAContact(t *testing.T) {
 }
 
 func TestADialAfterASlowLookupFailsNoRequestThatAPairMayHave(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := newSlowNetwork(t, 2*lookupSlow, nil)
 		n.config.Join = func(netip.AddrPort) error { return errors.New("EOF") }
 		_ = n.Meet(byName)
@@ -70,7 +69,7 @@ func TestADialAfterASlowLookupFailsNoRequestThatAPairMayHave(t *testing.T) {
 }
 
 func TestOnlyASlowLookupIsSaidToRun(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := newSlowNetwork(t, 2*lookupSlow, nil)
 		n.config.Join = func(netip.AddrPort) error { <-t.Context().Done(); return nil }
 		_ = n.Meet(byName)
@@ -97,7 +96,7 @@ func TestOnlyTheWarningForAnUnmetRequestHasTheResolversError(t *testing.T) {
 		{10 * time.Second, 6 * time.Second, "i/o timeout", engine.ErrLookupRuns, "still runs"},
 		{time.Hour, lookupWait, "", engine.ErrLookupFailed, "deadline exceeded"},
 	} {
-		virtual.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			n := newSlowNetwork(t, c.delay, &net.DNSError{Err: c.failure, Name: "in", Server: nameServer + ":53"})
 			_ = n.Meet(byName)
 			err := n.meetAfter(c.wait)
@@ -124,7 +123,7 @@ func TestARunningAndAFailedLookupEachGetOneWarning(t *testing.T) {
 }
 
 func TestOpenLookupsAreBoundedAndEndWithClose(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := newSlowNetwork(t, time.Hour, nil)
 		running := func() (count int) {
 			synctest.Wait()

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -15,13 +16,12 @@ import (
 	"kvferry/messages"
 	"kvferry/node/remoting"
 	"kvferry/tests/support/fabric"
-	"kvferry/tests/support/virtual"
 )
 
 func TestQueryReturnsTheWholeAnswerOrAnError(t *testing.T) {
 	data := make([]byte, answerBytesMost+1)
 	rand.NewChaCha8([32]byte{}).Read(data)
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		defer time.Sleep(time.Minute)
 		network := fabric.New(1)
 		start := func(name string) *Relay {

@@ -12,7 +12,6 @@ import (
 	"kvferry/tests/support/extent"
 	"kvferry/tests/support/fabric"
 	"kvferry/tests/support/harness"
-	"kvferry/tests/support/virtual"
 )
 
 // deaths lists the ways in which a node dies.
@@ -44,7 +43,7 @@ var deaths = map[string]func(f *five, name string){
 // is virtual, so the bound is exact.
 func TestADeadNodeIsNoticedAndOthersAreNotDisturbed(t *testing.T) {
 	phases := 9 // offsets within gossip's probe interval
-	if virtual.RaceDetector || !extent.All() {
+	if extent.RaceDetector || !extent.All() {
 		phases = 1 // every phase runs the same code
 	}
 	for how, die := range deaths {

@@ -14,7 +14,6 @@ import (
 	"kvferry/tests/support/extent"
 	"kvferry/tests/support/fabric"
 	"kvferry/tests/support/harness"
-	"kvferry/tests/support/virtual"
 )
 
 // newIdleRanks starts the instances p and d with two ranks each, on the nodes p0, p1, d0 and d1, and waits
@@ -82,7 +81,7 @@ func slowGossip(_ *five, c *node.Config) { c.Timing.ProbeInterval = time.Minute 
 func TestADeathAroundAWakeEndsTheRoomInTime(t *testing.T) {
 	const µs = time.Microsecond // a message takes 200 µs
 	delays := []time.Duration{-time.Second, 300 * µs, time.Second, 100 * µs, 500 * µs, 700 * µs}
-	if virtual.RaceDetector {
+	if extent.RaceDetector {
 		delays = delays[:3]
 	}
 	for how, die := range deaths {

@@ -11,7 +11,6 @@ import (
 	"kvferry/node"
 	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
-	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 )
 
@@ -19,7 +18,7 @@ import (
 // descriptors and goroutines must return to their earlier values.
 func TestSixHundredEnginesLeakNothing(t *testing.T) {
 	extent.Long(t, "600 engines")
-	if virtual.RaceDetector {
+	if extent.RaceDetector {
 		t.Skip("the remoting library sets a global logger for each node, which is a race with two nodes in one process; .ci/run runs this test without the race detector")
 	}
 	const batch, batches = 20, 30

@@ -13,7 +13,6 @@ import (
 	"kvferry/node"
 	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
-	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 )
 
@@ -21,7 +20,7 @@ import (
 // with different TP and page sizes use about as much for 128k tokens as for 1k, also after 1,000 rooms.
 func TestMemoryGrowsNeitherWithPromptsNorWithRooms(t *testing.T) {
 	extent.Long(t, "prompts of 128k tokens and a thousand rooms")
-	if virtual.RaceDetector {
+	if extent.RaceDetector {
 		t.Skip("the race detector's own memory grows with what is touched")
 	}
 	const (

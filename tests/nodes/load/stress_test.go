@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -17,7 +18,6 @@ import (
 	"kvferry/tests/support/extent"
 	"kvferry/tests/support/fabric"
 	"kvferry/tests/support/harness"
-	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )
@@ -32,7 +32,7 @@ func TestStress(t *testing.T) {
 	first, last := harness.Seeds(t, 6)
 	for seed := first; seed <= last; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			virtual.Test(t, func(t *testing.T) { stress(t, seed) })
+			synctest.Test(t, func(t *testing.T) { stress(t, seed) })
 		})
 	}
 }

@@ -13,7 +13,6 @@ import (
 	"kvferry/kv"
 	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
-	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 )
 
@@ -126,7 +125,7 @@ func TestUnequalTPNeedsNoRecordPerToken(t *testing.T) {
 	extent.Long(t, "measures how fast bytes are copied")
 	equal := planTransfer(t, 2, 2)
 	others := map[string]*plannedTransfer{"2 to 1": planTransfer(t, 2, 1), "4 to 2": planTransfer(t, 4, 2), "2 to 4": planTransfer(t, 2, 4)}
-	isTimed := !virtual.RaceDetector
+	isTimed := !extent.RaceDetector
 	slow := func(x *plannedTransfer) bool { return isTimed && x.best > 4*equal.best }
 	for round := 0; round < 8 || round < 100 && slices.ContainsFunc([]*plannedTransfer{others["2 to 1"], others["4 to 2"], others["2 to 4"]}, slow); round++ {
 		equal.run() // alternate and keep the best times, to reduce noise from other processes

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"kvferry/actors"
@@ -12,7 +13,6 @@ import (
 	"kvferry/messages"
 	"kvferry/node"
 	"kvferry/tests/support/harness"
-	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 )
 
@@ -98,7 +98,7 @@ func TestLayerMismatchesAreReportedBeforeTheFirstRequest(t *testing.T) {
 		}, "layers", "decode holds nothing of `k`, prefill stage 0 (tp 0) sends layers 0-2: start decode with all 3 layers"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			virtual.Test(t, func(t *testing.T) { // unlike with harness.Test, make test runs every case
+			synctest.Test(t, func(t *testing.T) { // unlike with harness.Test, make test runs every case
 				w := harness.NewCluster(t)
 				defer w.Close()
 				given := counted(w)

@@ -2,6 +2,7 @@ package rooms
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -11,7 +12,6 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/tests/support/harness"
-	"kvferry/tests/support/virtual"
 )
 
 // FuzzRoomMessages sends arbitrary room messages from a third, paired node to two engines that have a
@@ -40,7 +40,7 @@ func FuzzRoomMessages(f *testing.F) {
 		if proto.Unmarshal(b, m) != nil {
 			return
 		}
-		virtual.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			w := harness.NewCluster(t)
 			o := harness.NewOne(w)
 			c := w.Start("c", "10.0.0.3")

@@ -7,10 +7,10 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"kvferry/pairing"
 	"kvferry/tests/support/extent"
-	"kvferry/tests/support/virtual"
 )
 
 var table = flag.String("table", "", "print the tables for these cluster sizes, separated by spaces")
@@ -19,7 +19,7 @@ var event = flag.String("event", "", "with -table: measure only the cold start a
 func measure(t *testing.T, nodes int, rates []int, progress func(string, ...any)) (r Result) {
 	shape, err := ShapeOf(nodes)
 	if err == nil {
-		virtual.Test(t, func(*testing.T) { r, err = Run(shape, rates, *event, progress) })
+		synctest.Test(t, func(*testing.T) { r, err = Run(shape, rates, *event, progress) })
 	}
 	if err != nil {
 		t.Fatal(err)

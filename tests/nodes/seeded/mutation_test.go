@@ -7,14 +7,13 @@ import (
 
 	"kvferry/actors"
 	"kvferry/tests/support/extent"
-	"kvferry/tests/support/virtual"
 )
 
 // The runs must detect wiring faults between actors: lost local messages, and a supervisor that restarts
 // an actor without its state instead of stopping it.
 func TestSeededRunsDetectInjectedFaults(t *testing.T) {
 	extent.Long(t, "hundreds of seeds")
-	if virtual.RaceDetector {
+	if extent.RaceDetector {
 		t.Skip("slow under the race detector, and uses only one goroutine; .ci/run runs this test without the detector")
 	}
 	const within = 60 // seeds

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/imdario/mergo"
+	"dario.cat/mergo"
 )
 
 // This file models how Dynamo's operator makes a pod, with the library and version that it uses. It follows GenerateBasePodSpec

@@ -15,8 +15,6 @@ import (
 	"os"
 	"strings"
 	"testing"
-
-	"kvferry/tests/support/virtual"
 )
 
 const (
@@ -33,7 +31,7 @@ func All() bool { return os.Getenv(allVariable) != "" }
 // Pick returns a number below n that depends only on the test's name, the turn and the race detector. Picks for
 // different purposes are independent.
 func Pick(t testing.TB, purpose string, n int) int {
-	sum := sha256.Sum256(fmt.Appendln(nil, t.Name(), purpose, os.Getenv(turnVariable), virtual.RaceDetector))
+	sum := sha256.Sum256(fmt.Appendln(nil, t.Name(), purpose, os.Getenv(turnVariable), RaceDetector))
 	return int(binary.BigEndian.Uint32(sum[:]) % uint32(n))
 }
 
@@ -41,12 +39,12 @@ func isCI() bool { return os.Getenv(turnVariable) != "" }
 
 // hasTurn reports whether CI runs a Long or Rare test this time. Under the race detector, those would take minutes.
 func hasTurn(t testing.TB) bool {
-	return isCI() && !virtual.RaceDetector && Pick(t, "turn", turns) == 0
+	return isCI() && !RaceDetector && Pick(t, "turn", turns) == 0
 }
 
 // Slow skips a test in make test. CI always runs it, and under the race detector when it has its turn.
 func Slow(t testing.TB) {
-	runsInCI := isCI() && (!virtual.RaceDetector || Pick(t, "turn", turns) == 0)
+	runsInCI := isCI() && (!RaceDetector || Pick(t, "turn", turns) == 0)
 	if testing.Short() && !All() && !runsInCI {
 		Skip(t, "it runs without -short")
 	}

@@ -5,8 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"testing"
-
-	"kvferry/tests/support/virtual"
 )
 
 // named is a test that only records a skip.
@@ -20,7 +18,7 @@ func (n *named) Name() string { return n.name }
 func (n *named) Skip(...any)  { n.skipped = true }
 
 func TestEachCommandRunsItsShare(t *testing.T) {
-	if virtual.RaceDetector {
+	if RaceDetector {
 		Skip(t, "the shares are smaller under the race detector")
 	}
 	defer flag.Set("test.short", fmt.Sprint(testing.Short()))

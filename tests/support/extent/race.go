@@ -1,6 +1,6 @@
 //go:build race
 
-package virtual
+package extent
 
 // RaceDetector reports whether the race detector is enabled. It slows down Go code many times over, but
 // not memory copies.

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -14,7 +15,6 @@ import (
 
 	"kvferry/cluster"
 	"kvferry/tests/support/fabric"
-	"kvferry/tests/support/virtual"
 )
 
 // gossiper runs one node's gossip on a fabric and records its events.
@@ -128,7 +128,7 @@ func startFive(t *testing.T, net *fabric.Net) []*gossiper {
 }
 
 func TestFiveNodesFindEachOther(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(1)
 		faults := fabric.DefaultFaults
 		faults.PacketLoss, faults.Jitter = 0.05, 5*time.Millisecond
@@ -139,7 +139,7 @@ func TestFiveNodesFindEachOther(t *testing.T) {
 }
 
 func TestNodesJoinASeedThatStartsLast(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(2)
 		a, b := startGossip(t, net, 1, 1, 0), startGossip(t, net, 2, 1, 0)
 		time.Sleep(10 * time.Minute)
@@ -150,7 +150,7 @@ func TestNodesJoinASeedThatStartsLast(t *testing.T) {
 }
 
 func TestDownEventDistinguishesCrashFromLeave(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(3)
 		all := startFive(t, net)
 		all[0].events()
@@ -173,7 +173,7 @@ func TestDownEventDistinguishesCrashFromLeave(t *testing.T) {
 // message, the other nodes must report that the node has left.
 func TestEngineUpdateDoesNotUndoALeave(t *testing.T) {
 	for _, wait := range []time.Duration{0, 20 * time.Millisecond, 110 * time.Millisecond, 210 * time.Millisecond, 310 * time.Millisecond} {
-		virtual.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			all := startFive(t, fabric.New(11))
 			all[4].Announce(cluster.Engines{Instances: []string{"p"}})
 			time.Sleep(3 * time.Second)
@@ -204,7 +204,7 @@ func TestEngineUpdateDoesNotUndoALeave(t *testing.T) {
 }
 
 func TestPartitionHealsAfterDeadNodesAreForgotten(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(4)
 		all := startFive(t, net)
 		left, right := []string{host(0), host(1)}, []string{host(2), host(3), host(4)}
@@ -221,7 +221,7 @@ func TestPartitionHealsAfterDeadNodesAreForgotten(t *testing.T) {
 // Ask reports an unreachable node within two probe timeouts, long before gossip declares it dead.
 // It does not report a node that answers or has already been removed.
 func TestAskDetectsAKillBeforeGossip(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(4)
 		all := startFive(t, net)
 		unreachable := make(chan time.Duration, 8)
@@ -259,7 +259,7 @@ func TestAskDetectsAKillBeforeGossip(t *testing.T) {
 }
 
 func TestOneCutLinkRemovesNoMember(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(5)
 		all := startFive(t, net)
 		for _, g := range all {
@@ -282,7 +282,7 @@ func TestOneCutLinkRemovesNoMember(t *testing.T) {
 // probes.
 func TestRejoiningNodeCannotDeclareLiveNodesDead(t *testing.T) {
 	for cut := 4 * time.Second; cut < 16*time.Second; cut += 301 * time.Millisecond {
-		virtual.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			net := fabric.New(uint64(cut))
 			all := startFive(t, net)
 			lone := all[4]

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -11,11 +12,10 @@ import (
 
 	"kvferry/cluster"
 	"kvferry/tests/support/fabric"
-	"kvferry/tests/support/virtual"
 )
 
 func TestRestartInPlaceReplacesTheOldIncarnationOnce(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(6)
 		all := startFive(t, net)
 		all[0].events()
@@ -38,7 +38,7 @@ func TestRestartInPlaceReplacesTheOldIncarnationOnce(t *testing.T) {
 }
 
 func TestLowerIncarnationReplacesACrashedNodeAtItsAddress(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(7)
 		all := []*gossiper{startGossip(t, net, 0, 1), startGossip(t, net, 1, 9, 0)}
 		within(t, time.Minute, "n0#1 n1#9", all...)
@@ -56,7 +56,7 @@ func TestLowerIncarnationReplacesACrashedNodeAtItsAddress(t *testing.T) {
 
 // A restart under a new name must not make other nodes warn about a wrong setting.
 func TestNewNameAtAnOldAddressCausesNoSettingWarning(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(12)
 		a, old := startGossip(t, net, 0, 1), startGossip(t, net, 1, 2, 0)
 		within(t, time.Minute, "n0#1 n1#2", a, old)
@@ -80,7 +80,7 @@ func TestNewNameAtAnOldAddressCausesNoSettingWarning(t *testing.T) {
 // A third node advertises another node's address. The other two nodes see no membership change,
 // and all three log the setting to correct.
 func TestAdvertisingALiveNodesAddressDoesNotReplaceIt(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(9)
 		a, b := startGossip(t, net, 0, 1), startGossip(t, net, 1, 1, 0)
 		within(t, time.Minute, "n0#1 n1#1", a, b)
@@ -114,7 +114,7 @@ func TestAdvertisingALiveNodesAddressDoesNotReplaceIt(t *testing.T) {
 // Two live nodes advertise the same actor address. n0 wins, even at a node that learned of n2
 // first. n0 has the lower incarnation, but it wins because it also gossips from that address's host.
 func TestTheNodeOnTheSameHostWinsAnActorAddressConflict(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(10)
 		config := cluster.Config{Name: "n2", Incarnation: 7, Address: host(0) + ":8090", Label: "test", Transport: net.Transport(host(2), 7946)}
 		wrong := &gossiper{host: host(2), up: map[string]bool{}}
@@ -139,7 +139,7 @@ func TestTheNodeOnTheSameHostWinsAnActorAddressConflict(t *testing.T) {
 }
 
 func TestDuplicateNameWaitsUntilItsOwnerIsDead(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(8)
 		a, b := startGossip(t, net, 0, 1), startGossip(t, net, 1, 1, 0)
 		within(t, time.Minute, "n0#1 n1#1", a, b)

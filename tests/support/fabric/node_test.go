@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -14,7 +15,6 @@ import (
 
 	"kvferry/messages"
 	"kvferry/tests/support/fabric"
-	"kvferry/tests/support/virtual"
 )
 
 // system is an actor system that records the messages received by its actor "sink".
@@ -84,7 +84,7 @@ func stopAll(all ...*system) {
 }
 
 func TestMessagesKeepTheirOrderUnderJitter(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(1)
 		net.SetFaults(fabric.Faults{Latency: time.Millisecond, Jitter: 10 * time.Millisecond})
 		a, b := startSystem(net, 0), startSystem(net, 1)
@@ -100,7 +100,7 @@ func TestMessagesKeepTheirOrderUnderJitter(t *testing.T) {
 }
 
 func TestAMessageIsCopiedWhenItIsSent(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(1)
 		a, b := startSystem(net, 0), startSystem(net, 1)
 		m := wrapperspb.String("before")
@@ -113,7 +113,7 @@ func TestAMessageIsCopiedWhenItIsSent(t *testing.T) {
 }
 
 func TestRepliesReachTheRequester(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(1)
 		a, b := startSystem(net, 0), startSystem(net, 1)
 		r, err := a.Root.RequestFuture(actor.NewPID(b.node.Address(), "sink"), wrapperspb.String("ask"), time.Second).Result()
@@ -125,7 +125,7 @@ func TestRepliesReachTheRequester(t *testing.T) {
 }
 
 func TestMessagesAreDuplicatedLostOrDeadLettered(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(1)
 		a, b := startSystem(net, 0), startSystem(net, 1)
 		net.SetFaults(fabric.Faults{MessageDuplicate: 1})
@@ -162,7 +162,7 @@ func TestMessagesAreDuplicatedLostOrDeadLettered(t *testing.T) {
 }
 
 func TestTheFirewallLetsInOnlyOurTypesForPeers(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(1)
 		a, b := startSystem(net, 0), startSystem(net, 1)
 		peer, _ := b.Root.SpawnNamed(actor.PropsFromFunc(func(c actor.Context) {
@@ -187,7 +187,7 @@ func TestTheFirewallLetsInOnlyOurTypesForPeers(t *testing.T) {
 }
 
 func TestCutDropsOrHoldsMessagesUntilHealed(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(1)
 		a, b := startSystem(net, 0), startSystem(net, 1)
 		net.CutOneWay(host(0), host(1))
@@ -220,7 +220,7 @@ func TestWatchesEndWithTheActorAndWithTheNode(t *testing.T) {
 		"left":                     func(_ *fabric.Net, _, b *system) { _ = b.node.Close() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			virtual.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				net := fabric.New(1)
 				a, b := startSystem(net, 0), startSystem(net, 1)
 				a.Root.Send(a.sink, actor.NewPID(b.node.Address(), "sink"))
@@ -238,7 +238,7 @@ func TestWatchesEndWithTheActorAndWithTheNode(t *testing.T) {
 }
 
 func TestARestartInPlaceIsReachedAtOnce(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		net := fabric.New(1)
 		a, b := startSystem(net, 0), startSystem(net, 1)
 		a.send(b, "one")

@@ -24,7 +24,6 @@ import (
 	"kvferry/tests/support/device"
 	"kvferry/tests/support/extent"
 	"kvferry/tests/support/fabric"
-	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )
@@ -33,7 +32,7 @@ import (
 func Test(t *testing.T, f func(t *testing.T, w *Cluster)) {
 	t.Helper()
 	extent.Few(t)
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w := NewCluster(t)
 		f(t, w)
 		w.Close()

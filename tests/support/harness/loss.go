@@ -4,10 +4,10 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"kvferry/kv"
 	"kvferry/tests/support/extent"
-	"kvferry/tests/support/virtual"
 )
 
 // TestLoss is like TestModes, for a test in which a server is lost or unreachable. Requests give their prefill server by name in
@@ -29,7 +29,7 @@ func TestLossIn(t *testing.T, modes []Mode, f func(t *testing.T, w *Cluster)) {
 		}
 		for _, mode := range modesOf(t, modes) {
 			t.Run(string(mode)+" by "+by, func(t *testing.T) {
-				virtual.Test(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					w := NewCluster(t)
 					w.Mode = mode
 					w.fleet = &fleet{byAddress: by == "address", hosts: map[string]string{}}

@@ -3,13 +3,13 @@ package harness
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 
 	"kvferry/internal/engine"
 	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/tests/support/extent"
-	"kvferry/tests/support/virtual"
 )
 
 // Mode says who allocates the pages of a cluster's engines.
@@ -40,7 +40,7 @@ func TestModes(t *testing.T, f func(t *testing.T, w *Cluster)) {
 	extent.Few(t)
 	for _, mode := range modesOf(t, Modes) {
 		t.Run(string(mode), func(t *testing.T) {
-			virtual.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				w := NewCluster(t)
 				w.Mode = mode
 				f(t, w)

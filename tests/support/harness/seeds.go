@@ -8,12 +8,11 @@ import (
 	"testing"
 
 	"kvferry/tests/support/extent"
-	"kvferry/tests/support/virtual"
 )
 
 // Fewer returns a third of n, or n if everything runs without the race detector.
 func Fewer(n uint64) uint64 {
-	if virtual.RaceDetector || !extent.All() {
+	if extent.RaceDetector || !extent.All() {
 		return max(1, n/3)
 	}
 	return n

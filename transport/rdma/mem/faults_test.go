@@ -8,7 +8,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
 )
@@ -109,7 +108,7 @@ func injected(f Fate) Config {
 }
 
 func TestDelayTakesVirtualTime(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t, injected(Fate{Delay: time.Hour}), nil)
 		begin := time.Now()
 		p.post()
@@ -123,7 +122,7 @@ func TestDelayTakesVirtualTime(t *testing.T) {
 }
 
 func TestQuiesceEndsADelayedWriteBeforeItBegins(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t, injected(Fate{Delay: time.Hour}), nil)
 		begin := time.Now()
 		p.post()
@@ -146,7 +145,7 @@ func TestLostAndVanishedWritesAreUnknown(t *testing.T) {
 		"lost":     {Fate{Lost: true}, pairBytes},
 		"vanished": {Fate{Vanish: true}, 0},
 	} {
-		virtual.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			p := newPair(t, injected(c.injected), nil)
 			p.post()
 			if got := next[rdma.Completed](p, p.a); got.Outcome != rdma.Unknown || p.landed() != c.landed {
@@ -167,7 +166,7 @@ func TestALateWriteDeliversItsOriginalBytesUnlessTheReceiverStopsIt(t *testing.T
 		"fence":   func(p *pair) { p.b.Fence(toA); next[rdma.Fenced](p, p.b) },
 		"close":   func(p *pair) { p.b.Close() },
 	} {
-		virtual.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			p := newPair(t, injected(Fate{Late: time.Minute}), nil)
 			p.post()
 			if c := next[rdma.Completed](p, p.a); c.Outcome != rdma.Unknown {
@@ -189,7 +188,7 @@ func TestALateWriteDeliversItsOriginalBytesUnlessTheReceiverStopsIt(t *testing.T
 }
 
 func TestATornWriteIsUnknownAndTheLinkBreaks(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t, injected(Fate{Tear: true}), nil)
 		p.post()
 		if c := next[rdma.Completed](p, p.a); c.Outcome != rdma.Unknown || p.landed() != pairBytes/2 {
@@ -201,7 +200,7 @@ func TestATornWriteIsUnknownAndTheLinkBreaks(t *testing.T) {
 }
 
 func TestACutLinkDisconnectsUntilHealed(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t, Config{}, nil)
 		p.net.Cut("b", "a")
 		next[rdma.Disconnected](p, p.a)
@@ -235,7 +234,7 @@ func TestACutLinkDisconnectsUntilHealed(t *testing.T) {
 }
 
 func TestFaultsAreInjectedIntoAWrappedProvider(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		full := true
 		var f *Faults
 		p := newPair(t, injected(Fate{Delay: time.Second}), func(inner rdma.Provider) rdma.Provider {

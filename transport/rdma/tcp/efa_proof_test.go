@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"kvferry/internal/reads"
-	"kvferry/tests/support/virtual"
 )
 
 // lagging fails its proofs until some time.
@@ -42,7 +42,7 @@ func TestOnlyAProofThatFailsWithAStatusIsRepeated(t *testing.T) {
 		"a stuck read":  {time.Millisecond, errors.Join(status, reads.ErrStuck), false, 1},
 		"a wrong token": {time.Millisecond, errors.New("another token"), false, 1},
 	} {
-		virtual.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), proofMost)
 			defer cancel()
 			cards := &lagging{until: time.Now().Add(c.lag), err: c.err}

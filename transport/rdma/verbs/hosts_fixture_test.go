@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -23,7 +24,6 @@ import (
 	"kvferry/node"
 	"kvferry/pairing"
 	"kvferry/tests/support/harness"
-	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/verbs"
 )
@@ -98,7 +98,7 @@ func onHosts(t *testing.T, s setup, test func(*hosts)) { onPreparedHosts(t, s, f
 
 // onPreparedHosts also calls prepare when only prefill has started.
 func onPreparedHosts(t *testing.T, s setup, prepare, test func(*hosts)) {
-	virtual.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		out, began := zapcore.Lock(zapcore.AddSync(&log)), time.Now()
 		encoder := zap.NewDevelopmentEncoderConfig()

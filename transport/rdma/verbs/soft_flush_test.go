@@ -6,9 +6,9 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	virtualtime "kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
 )
@@ -311,7 +311,7 @@ func (q *pausedQueue) poll(to []completion) ([]completion, error) {
 }
 
 func TestAPauseOfTheProcessFailsNoReadBack(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := &card{provider: &Provider{config: Config{drain: drainTimeout}}}
 		l := &loop{queue: &pausedQueue{}}
 		if err := l.await(c, 1); err != nil {
