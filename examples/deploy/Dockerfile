@@ -5,7 +5,7 @@
 #   docker build -f examples/deploy/Dockerfile --build-arg BASE=vllm/vllm-openai:v0.36.0 -t vllm-kvferry .
 #
 # The image keeps its entry point. A node in a container of its own runs the command "kvferry run" of the same image,
-# or, without RDMA, of one with BASE=python:3.13-slim.
+# or, without RDMA, of one with BASE=python:3.15-slim.
 ARG BASE=lmsysorg/sglang:v1.0.1
 FROM $BASE
 

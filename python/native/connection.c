@@ -30,13 +30,13 @@ struct frames {
 struct connection {
 	int socket, news, wake;
 	const struct limits *limits;
-	struct queue *queue; // NULL without a cache
+	struct queue *queue; // nullptr without a cache
 	pthread_t thread;
 
 	// Only the thread uses these.
 	uint8_t *buffer;
 	uint8_t length[LENGTH_BYTES];
-	struct frame *arriving; // NULL while its length arrives
+	struct frame *arriving; // nullptr while its length arrives
 	size_t arrived;         // bytes of either
 
 	pthread_mutex_t lock;
@@ -59,8 +59,8 @@ int start_thread(pthread_t *thread, const char *name, void *(*run)(void *), void
 	for (size_t at = 0; at < sizeof FAULTS / sizeof *FAULTS; at++)
 		sigdelset(&blocked, FAULTS[at]);
 	pthread_sigmask(SIG_SETMASK, &blocked, &before);
-	int failure = pthread_create(thread, NULL, run, argument);
-	pthread_sigmask(SIG_SETMASK, &before, NULL);
+	int failure = pthread_create(thread, nullptr, run, argument);
+	pthread_sigmask(SIG_SETMASK, &before, nullptr);
 	if (!failure)
 		pthread_setname_np(*thread, name);
 	return failure;
@@ -176,7 +176,7 @@ static void write_queued(struct connection *c) {
 	pthread_mutex_lock(&c->lock);
 	while (c->out.first && !*c->ended) {
 		struct frame *first = c->out.first;
-		sent = try_to_send(c->socket, first->bytes + c->written, first->length - c->written, NULL, 0);
+		sent = try_to_send(c->socket, first->bytes + c->written, first->length - c->written, nullptr, 0);
 		if (sent < 0)
 			break;
 		c->written += (size_t)sent;
@@ -204,7 +204,7 @@ void kvf_finish(struct connection *c) {
 
 void kvf_stay_alive(struct connection *c, int milliseconds) {
 	if (milliseconds > 0)
-		kvf_send(c, ALIVE.at, ALIVE.length, NULL, 0);
+		kvf_send(c, ALIVE.at, ALIVE.length, nullptr, 0);
 	pthread_mutex_lock(&c->lock);
 	c->alive_every = milliseconds;
 	c->alive_due = now_in_milliseconds() + milliseconds;
@@ -223,7 +223,7 @@ static int show_life(struct connection *c) {
 	int pause = c->alive_every > 0 ? (int)(c->alive_due - now) : -1;
 	pthread_mutex_unlock(&c->lock);
 	if (due)
-		kvf_send(c, ALIVE.at, ALIVE.length, NULL, 0);
+		kvf_send(c, ALIVE.at, ALIVE.length, nullptr, 0);
 	return pause;
 }
 
@@ -266,13 +266,13 @@ static bool begin_frame(struct connection *c) {
 	c->arriving = new_frame(length, -1);
 	if (!c->arriving)
 		end_connection(c, "this process has no memory for a message of %" PRIu32 " bytes", length);
-	return c->arriving != NULL;
+	return c->arriving != nullptr;
 }
 
 static bool end_frame(struct connection *c) {
 	struct frame *frame = c->arriving;
 	struct order order;
-	c->arriving = NULL;
+	c->arriving = nullptr;
 	if (!c->queue || !read_order((struct span){frame->bytes, frame->length}, &order))
 		return give_to_python(c, frame);
 	queue_order(c->queue, &order, frame);
@@ -319,7 +319,7 @@ struct frame *kvf_receive(struct connection *c, const char **ended) {
 	pthread_mutex_lock(&c->lock);
 	struct frame *frames = c->in.first;
 	c->in = (struct frames){0};
-	*ended = c->drained ? c->ended : NULL;
+	*ended = c->drained ? c->ended : nullptr;
 	pthread_mutex_unlock(&c->lock);
 	if (*ended)
 		tell_python(c);
@@ -362,16 +362,16 @@ static void *run(void *argument) {
 	c->drained = true;
 	pthread_mutex_unlock(&c->lock);
 	tell_python(c);
-	return NULL;
+	return nullptr;
 }
 
 struct connection *kvf_open(int socket, int news, int wake, const struct limits *limits, const struct cache *cache) {
 	struct connection *c = malloc(sizeof *c);
 	if (!c)
-		return NULL;
+		return nullptr;
 	*c = (struct connection){.socket = socket, .news = news, .wake = wake, .limits = limits, .lock = PTHREAD_MUTEX_INITIALIZER};
 	c->buffer = malloc(limits->read_bytes);
-	c->queue = c->buffer && cache ? start_queue(c, cache, limits) : NULL;
+	c->queue = c->buffer && cache ? start_queue(c, cache, limits) : nullptr;
 	int failure = !c->buffer || (cache && !c->queue) ? errno : start_thread(&c->thread, "kvferry-socket", run, c);
 	if (!failure)
 		return c;
@@ -379,7 +379,7 @@ struct connection *kvf_open(int socket, int news, int wake, const struct limits 
 		stop_queue(c->queue);
 	kvf_free(c);
 	errno = failure;
-	return NULL;
+	return nullptr;
 }
 
 bool kvf_is_open(struct connection *c, uint64_t room) { return c->queue && room_is_open(c->queue, room); }
@@ -401,7 +401,7 @@ void kvf_retire(struct connection *c, int milliseconds) {
 void kvf_close(struct connection *c) {
 	kvf_retire(c, 0);
 	end_connection(c, "closed");
-	pthread_join(c->thread, NULL);
+	pthread_join(c->thread, nullptr);
 	if (c->queue)
 		stop_queue(c->queue);
 	kvf_free_frames(c->in.first);

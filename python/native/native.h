@@ -12,13 +12,12 @@
 // This file has all that Python sees. kvferry/native.py declares the same.
 #pragma once
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
 #define EXPORTED __attribute__((visibility("default")))
 
-_Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__ && sizeof(void *) == 8, "tables are read as they come, and hold addresses");
+static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__ && sizeof(void *) == 8, "tables are read as they come, and hold addresses");
 
 enum { ERROR_BYTES = 512 }; // of a reason, with its final zero. The node keeps no more of it
 
@@ -97,7 +96,7 @@ struct cache {
 	uint8_t *ring;
 	uint64_t ring_bytes, slot_bytes;
 	uint64_t together;    // orders of a round
-	const char *unsummed; // why sums are refused, or NULL
+	const char *unsummed; // why sums are refused, or nullptr
 };
 
 // Values for `carry_out`.
@@ -115,7 +114,7 @@ struct frame {
 // Any thread may call the following functions. Only kvf_unmap, kvf_retire and kvf_close wait.
 struct connection;
 
-// Starts the threads, or returns NULL and sets errno. Without a cache, orders are messages like any other.
+// Starts the threads, or returns nullptr and sets errno. Without a cache, orders are messages like any other.
 // `news` and `wake` are eventfds that do not block. `news` becomes readable when kvf_receive has something to tell.
 // The caller keeps the descriptors, the limits and the cache until kvf_close.
 EXPORTED struct connection *kvf_open(int socket, int news, int wake, const struct limits *limits, const struct cache *cache);

@@ -55,7 +55,7 @@ extern const struct span ALIVE;
 // Reports whether a message is an Order or a Sum. If so, `order` has its fields, and points into the message.
 bool read_order(struct span message, struct order *order);
 
-// Writes the frame that answers a round, and returns its length. If `to` is NULL, it only counts.
+// Writes the frame that answers a round, and returns its length. If `to` is nullptr, it only counts.
 size_t write_done(uint8_t *to, const struct order *round, const char *error);
 
 // check.c
@@ -67,7 +67,7 @@ struct slots {
 };
 
 // Reports whether an order is well formed and stays within its memory, and completes it. Otherwise it writes the reason.
-// slots: those that the order names, or NULL if it names an unknown outbox.
+// slots: those that the order names, or nullptr if it names an unknown outbox.
 bool check_order(struct order *order, const struct cache *cache, const struct slots *slots, const struct limits *limits,
 		 char error[ERROR_BYTES]);
 
@@ -75,7 +75,7 @@ bool check_order(struct order *order, const struct cache *cache, const struct sl
 
 struct queue;
 
-// Returns NULL and sets errno if it cannot start.
+// Returns nullptr and sets errno if it cannot start.
 struct queue *start_queue(struct connection *c, const struct cache *cache, const struct limits *limits);
 // Takes ownership of the frame, and sees to it that the order is answered.
 void queue_order(struct queue *q, const struct order *order, struct frame *frame);

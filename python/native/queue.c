@@ -48,14 +48,14 @@ static void free_orders(struct order *orders) {
 static bool is_awaited(const struct order *orders) {
 	while (orders && !orders->awaited)
 		orders = orders->next;
-	return orders != NULL;
+	return orders != nullptr;
 }
 
 static void answer(struct queue *q, struct order *round, const char *error) {
-	size_t length = write_done(NULL, round, error);
+	size_t length = write_done(nullptr, round, error);
 	uint8_t *frame = malloc(length);
 	if (frame)
-		kvf_send(q->connection, frame, write_done(frame, round, error), NULL, 0);
+		kvf_send(q->connection, frame, write_done(frame, round, error), nullptr, 0);
 	else
 		end_connection(q->connection, "this process has no memory for an answer of %zu bytes", length);
 	free(frame);
@@ -73,13 +73,13 @@ static struct order *take_round(struct order **list, uint64_t together, uint64_t
 		bytes += last->bytes;
 	}
 	*list = last->next;
-	last->next = NULL;
+	last->next = nullptr;
 	return round;
 }
 
 // Moves the sums of a list behind its copies. The wire waits for copies, and a sum need only follow the orders before it.
 static void defer_sums(struct order **list) {
-	struct order *sums = NULL;
+	struct order *sums = nullptr;
 	while (*list) {
 		struct order *order = *list;
 		if (order->kind != SUM) {
@@ -87,18 +87,18 @@ static void defer_sums(struct order **list) {
 			continue;
 		}
 		*list = order->next;
-		order->next = NULL;
+		order->next = nullptr;
 		append(&sums, order);
 	}
 	*list = sums;
 }
 
-// Waits for orders, and returns NULL after the queue is retired.
+// Waits for orders, and returns nullptr after the queue is retired.
 static struct order *begin_round(struct queue *q) {
 	pthread_mutex_lock(&q->lock);
 	while (!q->waiting && !q->retired)
 		pthread_cond_wait(&q->has_work, &q->lock);
-	struct order *round = q->retired ? NULL : take_round(&q->waiting, q->cache->together, q->limits->sum_bytes);
+	struct order *round = q->retired ? nullptr : take_round(&q->waiting, q->cache->together, q->limits->sum_bytes);
 	q->running = round;
 	pthread_mutex_unlock(&q->lock);
 	return round;
@@ -109,7 +109,7 @@ static void end_round(struct queue *q) {
 	if (q->running->kind == SUM)
 		defer_sums(&q->waiting);
 	bool awaited = is_awaited(q->running);
-	q->running = NULL;
+	q->running = nullptr;
 	pthread_cond_broadcast(&q->has_ended);
 	pthread_mutex_unlock(&q->lock);
 	if (awaited)
@@ -124,30 +124,30 @@ static void *run(void *argument) {
 		end_round(q); // before the answer, so that the room's Complete finds no open order
 		answer(q, round, error);
 	}
-	return NULL;
+	return nullptr;
 }
 
 struct queue *start_queue(struct connection *c, const struct cache *cache, const struct limits *limits) {
 	struct queue *q = malloc(sizeof *q);
 	if (!q)
-		return NULL;
+		return nullptr;
 	*q = (struct queue){.connection = c, .cache = cache, .limits = limits, .lock = PTHREAD_MUTEX_INITIALIZER};
 	pthread_condattr_t monotonic;
 	pthread_condattr_init(&monotonic);
 	pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
-	pthread_cond_init(&q->has_work, NULL);
+	pthread_cond_init(&q->has_work, nullptr);
 	pthread_cond_init(&q->has_ended, &monotonic);
 	pthread_condattr_destroy(&monotonic);
 	int failure = start_thread(&q->thread, "kvferry-orders", run, q);
 	if (failure) {
 		free_queue(q);
 		errno = failure;
-		return NULL;
+		return nullptr;
 	}
 	return q;
 }
 
-// Returns the link to an outbox, which is NULL if there is none.
+// Returns the link to an outbox, which is nullptr if there is none.
 static struct outbox **find_outbox(struct queue *q, uint64_t id) {
 	struct outbox **link = &q->outboxes;
 	while (*link && (*link)->id != id)
@@ -159,13 +159,13 @@ static struct outbox **find_outbox(struct queue *q, uint64_t id) {
 static bool admit(struct queue *q, struct order *order, char error[ERROR_BYTES]) {
 	const struct slots ring = {q->cache->ring, q->cache->ring_bytes};
 	const struct outbox *outbox = *find_outbox(q, order->outbox);
-	if (!check_order(order, q->cache, order->outbox == 0 ? &ring : outbox ? &outbox->slots : NULL, q->limits, error))
+	if (!check_order(order, q->cache, order->outbox == 0 ? &ring : outbox ? &outbox->slots : nullptr, q->limits, error))
 		return false;
 	if (order->kind != SUM)
 		return true;
 	order->results = calloc(piece_count(order), RESULT_BYTES);
 	snprintf(error, ERROR_BYTES, "this process has no memory for the results of a sum");
-	return order->results != NULL;
+	return order->results != nullptr;
 }
 
 void queue_order(struct queue *q, const struct order *given, struct frame *frame) {
@@ -222,7 +222,7 @@ bool add_outbox(struct queue *q, uint64_t id, struct slots slots) {
 static bool use_outbox(const struct order *orders, uint64_t id) {
 	while (orders && orders->outbox != id)
 		orders = orders->next;
-	return orders != NULL;
+	return orders != nullptr;
 }
 
 void remove_outbox(struct queue *q, uint64_t id) {
@@ -241,7 +241,7 @@ void retire_queue(struct queue *q, int milliseconds) {
 	const struct timespec deadline = {until / 1000, until % 1000 * 1000000};
 	pthread_mutex_lock(&q->lock);
 	struct order *dropped = q->waiting;
-	q->waiting = NULL;
+	q->waiting = nullptr;
 	q->retired = true;
 	pthread_cond_signal(&q->has_work);
 	pthread_cond_broadcast(&q->has_ended);
@@ -253,7 +253,7 @@ void retire_queue(struct queue *q, int milliseconds) {
 
 void stop_queue(struct queue *q) {
 	retire_queue(q, 0);
-	pthread_join(q->thread, NULL);
+	pthread_join(q->thread, nullptr);
 }
 
 void free_queue(struct queue *q) {

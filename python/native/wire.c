@@ -112,7 +112,7 @@ bool read_order(struct span message, struct order *order) {
 	return true;
 }
 
-// Appends to `at`, or only counts if that is NULL.
+// Appends to `at`, or only counts if that is nullptr.
 struct writer {
 	uint8_t *at;
 	size_t length;

@@ -26,7 +26,7 @@ class Order(native.Order):
 
 def compiled(folder, source):
     (folder / "wire.c").write_text(source)
-    subprocess.run(["cc", "-std=c11", "-shared", "-fPIC", f"-I{SOURCES}", "-o", folder / "wire.so", folder / "wire.c"], check=True)
+    subprocess.run(["cc", "-std=c23", "-shared", "-fPIC", f"-I{SOURCES}", "-o", folder / "wire.so", folder / "wire.c"], check=True)
     read = ctypes.CDLL(str(folder / "wire.so")).read_order
     read.restype, read.argtypes = ctypes.c_bool, (native.Span, ctypes.POINTER(Order))
     return read

@@ -18,7 +18,7 @@ from kvferry.node import program
 ROOT = Path(__file__).parents[2]
 sys.path.append(str(ROOT / "scripts"))
 
-from serve import deployment, environment, machine, prepare, processes, progress, question, sglang  # noqa: E402
+from serve import deployment, environment, interpreter, machine, prepare, processes, progress, question, sglang  # noqa: E402
 
 Failure = progress.Failure
 LISTING = "".join(f"GPU-{name}, 580.65.06, 9.0, 81000, Default\n" for name in ("aa11", "aa22", "bb33"))
@@ -297,3 +297,25 @@ def test_a_signal_ends_every_descendant(tmp_path, number):
     serve.send_signal(number)
     assert serve.wait() == 0
     assert not Path("/proc", file.read_text().strip()).exists()
+
+
+@pytest.mark.parametrize(
+    ("exits", "chosen"),
+    [({"3.13": 0, "3.11": 0}, "3.13"), ({"3.13": 127, "3.12": 0}, "3.12"), ({"3.11": 0}, "3.11"), ({"3.13": 127, "3.10": 0}, None)],
+)
+def test_a_python_that_is_too_new_for_the_engine_hands_over_to_the_newest_that_runs(tmp_path, exits, chosen):
+    for version, code in exits.items():
+        python = tmp_path / f"python{version}"
+        python.write_text(f'#!/bin/sh\necho "{version} $*"\nexit {code}\n')
+        python.chmod(0o755)
+    variables = {"PATH": str(tmp_path), "PYTHONPATH": str(ROOT / "scripts")}
+    done = subprocess.run([sys.executable, "-m", "serve", "--port=1"], env=variables, capture_output=True, text=True)
+    if chosen:
+        assert done.stdout.endswith(f"{chosen} -m serve --port=1\n"), done
+    else:
+        assert done.returncode == 1 and "want python3.13 or python3.12 or python3.11 on PATH" in done.stderr, done
+
+
+def test_a_python_that_fits_the_engine_stays(monkeypatch):
+    monkeypatch.setenv("PATH", "")
+    assert interpreter.enter("make serve", "serve", ("{}.{}".format(*sys.version_info),)) is None

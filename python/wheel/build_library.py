@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 NAME = "libkvferry.so"
-ZIG = "ziglang==0.15.2"  # the C compiler of a machine that has none
+ZIG = "ziglang==0.17.1"  # the C compiler of a machine that has none
 # Warnings are errors only in scripts/c-checks, so that a newer compiler cannot break an installation.
-FLAGS = ("-std=c11", "-O2", "-Wall", "-shared", "-fPIC", "-pthread", "-fvisibility=hidden")
+FLAGS = ("-std=c23", "-O2", "-Wall", "-shared", "-fPIC", "-pthread", "-fvisibility=hidden")
 
 
 def own_compiler() -> list[str]:
@@ -28,7 +28,7 @@ def build(sources: Path, library: Path, flags: Sequence[str] = ()) -> None:
     partial = library.with_suffix(f".{os.getpid()}.so")
     library.parent.mkdir(parents=True, exist_ok=True)
     if subprocess.run([*compiler, *FLAGS, *flags, "-o", partial, *sorted(sources.glob("*.c"))]).returncode != 0:
-        sys.exit(f"kvferry: {' '.join(compiler)} cannot compile the native library, see above")
+        sys.exit(f"kvferry: {' '.join(compiler)} cannot compile the native library, see above. It needs C23, as in GCC 16")
     partial.replace(library)
 
 

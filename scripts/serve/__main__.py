@@ -3,14 +3,11 @@
 import platform
 import sys
 
-# The versions for which SGLang has wheels.
-OLDEST, NEWEST = (3, 11), (3, 13)
+from . import interpreter
 
 if platform.system() != "Linux":
     sys.exit(f"make serve: system: got {platform.system()}, want Linux")
-if not OLDEST <= sys.version_info[:2] <= NEWEST:
-    wanted = "{}.{} to {}.{}".format(*OLDEST, *NEWEST)
-    sys.exit(f"make serve: Python: got {platform.python_version()}, want {wanted} for SGLang. Name one with make serve PYTHON=python3.12")
+interpreter.enter("make serve", "serve")
 
 from .run import main  # noqa: E402
 

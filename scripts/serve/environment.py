@@ -20,7 +20,7 @@ from .progress import Failure
 # Time limit for downloading one small package. With a slower registry, the whole installation would take hours.
 REGISTRY_ANSWERS_S = 60
 # Installs an engine in a fifth of pip's time.
-INSTALLER = "uv==0.13.15"
+INSTALLER = "uv==0.14.1"
 # Of the hash in the name of an environment.
 _DIGITS = 12
 

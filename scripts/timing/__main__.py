@@ -9,7 +9,7 @@ import sysconfig
 import tempfile
 from pathlib import Path
 
-from serve import environment, sglang
+from serve import environment, interpreter, sglang
 
 HERE = Path(__file__).parent
 ROOT = HERE.parent.parent
@@ -22,8 +22,7 @@ def main() -> int:
     given = parser.parse_args()
     if given.rooms < 1:
         parser.error(f"--rooms: got {given.rooms}, want at least 1")
-    if sys.version_info[:2] != (3, 11):
-        parser.error(f"Python: got {sys.version.split()[0]}, want 3.11, whose lock the meter reads")
+    interpreter.enter(parser.prog, "timing", ("3.11",))  # the meter reads this version's lock
     python = environment.python_of(environment.make(sglang.NEEDS["cpu"]))
     with tempfile.TemporaryDirectory(prefix="kvferry-") as folder:
         compiler = ["gcc", "-O2", "-Wall", "-shared", "-fPIC", f"-I{sysconfig.get_path('include')}"]

@@ -7,4 +7,4 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2] / "scripts"))
 
 # For the comparisons, in both engines.
-MOONCAKE = "mooncake-transfer-engine-non-cuda==0.3.13.post1"
+MOONCAKE = "mooncake-transfer-engine-non-cuda==0.3.15"

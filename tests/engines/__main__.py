@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
-from serve import environment, prepare
+from serve import environment, interpreter, prepare
 
 from .report import Report
 from .table import PATH_FLAGS, Check, select
@@ -30,6 +30,7 @@ INSIDE = "KVFERRY_ENGINE_ENVIRONMENT"
 
 def main() -> int:
     """Runs the tests that the command line names and returns the exit code."""
+    interpreter.enter("scripts/engines", "engines")
     parser = argparse.ArgumentParser(prog="scripts/engines", description=__doc__)
     parser.add_argument("engine", choices=ENGINES)
     parser.add_argument("tests", nargs="*", metavar="TEST", help="only these tests, by name")

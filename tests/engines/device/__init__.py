@@ -54,7 +54,7 @@ def _library() -> Path:
     if not library.exists():
         library.parent.mkdir(parents=True, exist_ok=True)
         partial = library.with_name(str(os.getpid()))
-        command = ["g++", "-std=c++17", "-O2", "-Wall", "-shared", "-fPIC", "-pthread", "-Wl,-soname,libcuda.so.1,-Bsymbolic", *includes()]
+        command = ["g++", "-std=c++23", "-O2", "-Wall", "-shared", "-fPIC", "-pthread", "-Wl,-soname,libcuda.so.1,-Bsymbolic", *includes()]
         unit = "".join(f'#include "{source}"\n' for source in sources)  # one unit compiles CUDA's headers once
         subprocess.run([*command, "-o", str(partial), "-xc++", "-"], input=unit, text=True, check=True)
         partial.rename(library)

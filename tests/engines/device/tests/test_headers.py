@@ -58,7 +58,7 @@ def check(header: str, calls: Calls, facts: Mapping[str, int]) -> None:
     lines = [f"#include <{header}>", PRELUDE, *(f"static_assert({fact} == {value});" for fact, value in facts.items())]
     for name, arguments in calls:
         lines += [f"#undef {name}", f"static_assert(fits(&{name}, {', '.join(str(size(argument)) for argument in arguments)}));"]
-    command = ["g++", "-std=c++17", "-fsyntax-only", "-D__HIP_PLATFORM_AMD__", "-D__HIP_DISABLE_CPP_FUNCTIONS__", *includes(), "-xc++", "-"]
+    command = ["g++", "-std=c++23", "-fsyntax-only", "-D__HIP_PLATFORM_AMD__", "-D__HIP_DISABLE_CPP_FUNCTIONS__", *includes(), "-xc++", "-"]
     done = subprocess.run(command, input="\n".join(lines), capture_output=True, text=True, check=False)
     assert not done.returncode, "\n".join(lines) + done.stderr
 
