@@ -10,11 +10,8 @@ class Digest:
 
     def __init__(self, size: int, start: bytes = b"") -> None:
         self._size, self._state = size, _blake2b(size) or hashlib.sha256()
+        self.update = self._state.update  # appends to the stream
         self.update(start)
-
-    def update(self, data: bytes) -> None:
-        """Appends to the stream."""
-        self._state.update(data)
 
     def value(self) -> bytes:
         """Returns the hash of the stream so far."""
