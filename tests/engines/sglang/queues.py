@@ -55,7 +55,7 @@ class Server:
         self.scheduler = SimpleNamespace(
             model_config=model, sliding_window_size=None, req_to_token_pool=self.requests, draft_worker=drafts,
             enable_overlap=self.overlaps, forward_stream=self.forward, spec_algorithm=SpeculativeAlgorithm.NONE,
-            tp_worker=SimpleNamespace(model_runner=runner), kvferry_traits=[],
+            tp_worker=SimpleNamespace(model_runner=runner), kvferry_traits=("", []),
         )  # fmt: skip
         self.queue = SimpleNamespace(
             token_to_kv_pool=self.pool, draft_token_to_kv_pool=self.draft, bootstrap_port=bootstrap_port, kv_manager=self.manager,
