@@ -68,9 +68,9 @@ func TestAnUnreadableFileIsRefusedByName(t *testing.T) {
 		{"gzip", "\x1f\x8b\x08\x00", "control characters"},
 		{"ZIP", "PK\x03\x04\x14\x00", "control characters"},
 		{"PDF", "%PDF-1.7\n%\xe2\xe3\xcf\xd3\n", "UTF-8"},
-		{"a Markdown fence", "```yaml\n" + validFile + "```\n", "cannot start any token"},
-		{"tabs", strings.ReplaceAll(validFile, "  ", "\t"), "line 2"},
-		{"a no-break space after a colon", replace("tp: 2", "tp:\u00a02"), "no such field"},
+		{"a Markdown fence", "```yaml\n" + validFile + "```\n", "line 1 has a Markdown fence"},
+		{"tabs", strings.ReplaceAll(validFile, "  ", "\t"), "line 2 is indented with a tab"},
+		{"a no-break space after a colon", replace("tp: 2", "tp:\u00a02"), "no-break space"},
 		{"a no-break space after a count", replace("layers: 4", "layers: 4\u00a0"), "no-break space"},
 		{"a no-break space before a comment", replace("id: m", "id: m\u00a0# why"), "no-break space"},
 	} {
@@ -84,5 +84,30 @@ func TestAnUnreadableFileIsRefusedByName(t *testing.T) {
 		if _, err := ReadFile(name); !strings.Contains(fmt.Sprint(err), name) {
 			t.Errorf("got %v, want an error that names %s", err, name)
 		}
+	}
+}
+
+// A copy from a page may have a no-break space or a tab in place of any space.
+func TestAPastedFileIsReadOrItsFaultIsNamed(t *testing.T) {
+	want, _ := read(t, validFile)
+	files := map[string]string{"```\n" + validFile: "Markdown fence", validFile + "```\n": "Markdown fence"}
+	for i, c := range validFile {
+		if c == ' ' {
+			files[validFile[:i]+"\u00a0"+validFile[i+1:]] = "no-break space"
+		}
+		if c == '\n' && i+1 < len(validFile) {
+			files[validFile[:i+1]+"\t"+strings.TrimLeft(validFile[i+1:], " ")] = "indented with a tab"
+		}
+	}
+	for text, cause := range files {
+		for _, file := range []string{text, encode(t, unicode.UTF16(unicode.LittleEndian, unicode.UseBOM), strings.ReplaceAll(text, "\n", "\r\n"))} {
+			got, err := Parse("f.yaml", []byte(file))
+			if !reflect.DeepEqual(got, want) && !strings.Contains(fmt.Sprint(err), cause) {
+				t.Errorf("%q: got %v, want %q", text, err, cause)
+			}
+		}
+	}
+	if _, err := read(t, strings.TrimRight(asJSON, "}\n")); err == nil || strings.Contains(err.Error(), "tab") {
+		t.Errorf("JSON with tabs and without its end: got %v, want an error that spares the tabs", err)
 	}
 }
