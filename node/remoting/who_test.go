@@ -3,6 +3,7 @@ package remoting_test
 import (
 	"context"
 	"errors"
+	"net"
 	"strings"
 	"testing"
 	"time"
@@ -95,5 +96,24 @@ func TestQueriesAreBoundedAndUseTLS(t *testing.T) {
 	}
 	if answer, err := r.Query(t.Context(), r.Address(), make([]byte, 16)); err != nil || len(answer) != 16<<20 {
 		t.Errorf("got %d bytes, %v", len(answer), err)
+	}
+}
+
+// The kernel of a frozen node still accepts connections, so only the handshake gets no answer.
+func TestAFrozenNodeIsNotReportedLikeAWrongKey(t *testing.T) {
+	frozen, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer frozen.Close()
+	dir := authority(t)
+	secured := &remoting.TLS{CAFile: dir + "/ca.pem", CertFile: dir + "/cert.pem", KeyFile: dir + "/key.pem"}
+	r, err := remoting.Start(remoting.NewSystem(zap.NewNop()), remoting.Config{Bind: "127.0.0.1:0", TLS: secured}, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	if _, err := r.Query(t.Context(), frozen.Addr().String(), nil); err == nil || err.Error() != "no answer in time" {
+		t.Errorf("got %v, want no answer in time", err)
 	}
 }
