@@ -33,7 +33,9 @@ func (m *Machine) explainUnpaired(q *request, o *messages.Outcome) *messages.Out
 	}
 	meant := cmp.Or(peer, m.meant(q.from))
 	why, remedy := m.whyLost(meant), m.config.Remedy
-	if why == "" {
+	if why == "" && peer == "" && len(m.Pairs) > 0 {
+		why, remedy = m.despiteReadyPairs(), ""
+	} else if why == "" {
 		why = m.whyUnpaired(peer)
 	} else if meant != "" {
 		remedy = "" // the request's own server had joined
@@ -76,6 +78,23 @@ func (m *Machine) otherRole() string {
 		return "decode"
 	}
 	return "prefill"
+}
+
+// despiteReadyPairs explains a request that no instance has come for, although some could have. It only names the others, because
+// nothing shows that the request was theirs. It returns "" if there are none.
+func (m *Machine) despiteReadyPairs() string {
+	var unready []string
+	for _, p := range m.partners.Pairs {
+		other, isOwn := m.peerIn(p.Prefill, p.Decode)
+		if isOwn && p.Why != "" {
+			unready = append(unready, other)
+		}
+	}
+	if len(unready) == 0 {
+		return ""
+	}
+	return fmt.Sprintf(`no %s server came for the room, although a pair is ready. If the router chose one whose pair is not (%s), "kvferry pairs" says why`,
+		m.otherRole(), strings.Join(unready[:min(len(unready), partnersNamed)], ", "))
 }
 
 // whyUnpaired explains why this instance has no pair with a peer. If the peer is "", any instance may be meant.

@@ -31,3 +31,21 @@ func TestALossHidesTheRemedyOnlyIfTheRequestNamesThatServer(t *testing.T) {
 		}
 	}
 }
+
+func TestWithAReadyPartnerACauseBlamesNoOtherServer(t *testing.T) {
+	const remedy, mismatch = "set a key", "its model differs"
+	for _, tc := range []struct {
+		setup     string
+		wantBlame bool
+	}{{"engine prefill; fits p=p", false}, {"engine prefill", true}} {
+		p := &player{t: t, now: time.Unix(1000, 0)}
+		p.playAll(tc.setup + "; tick")
+		p.m.config.Remedy, p.m.partners = remedy, &Partners{Pairs: []Partner{{Prefill: "p", Decode: "third", Why: mismatch}}}
+		cause := &messages.Cause{Kind: messages.CauseKind_CAUSE_EXPIRED, Origin: p.m.self.String(), Text: "decode did not ask"}
+		got := p.m.explainUnpaired(&request{}, &messages.Outcome{Cause: cause}).GetCause()
+		blames, advises := strings.Contains(got.Text, mismatch), strings.Contains(got.Text, remedy)
+		if blames != tc.wantBlame || advises != tc.wantBlame || !strings.Contains(got.Text, "third") || got.Kind != cause.Kind {
+			t.Errorf("%s: got %v, want the mismatch and the remedy: %t", tc.setup, got, tc.wantBlame)
+		}
+	}
+}
