@@ -27,11 +27,14 @@ func NewLabel(requestID, traceparent string) Label {
 // Names reports whether the label's ID contains a part. An engine may have added a few characters to the ID that its client got,
 // so a label that was cut is compared with less than it has.
 func (l Label) Names(part string) bool {
-	if len(l.RequestID) > labelBytesMost-utf8.UTFMax {
+	if l.MayBeCut() {
 		part = strings.ToValidUTF8(part[max(0, len(part)-labelBytesMost/2):], "")
 	}
 	return strings.Contains(l.RequestID, labelText(part))
 }
+
+// MayBeCut reports whether the label's ID may have lost its start.
+func (l Label) MayBeCut() bool { return len(l.RequestID) > labelBytesMost-utf8.UTFMax }
 
 func labelText(text string) string {
 	if len(text) > labelBytesMost {

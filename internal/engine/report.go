@@ -16,7 +16,7 @@ type Report struct {
 	Prefill bool
 	Room    messages.RoomID
 	Peer    string // the instance on the other side; empty while unknown
-	Paired  bool   // Peer is a real instance, and not just a name from a request
+	Partner string // the instance for whose pair the room counts; unlike Peer, never a mere name from a request
 
 	Unreachable bool // a link to the other side is suspect or down
 
@@ -108,9 +108,18 @@ func (m *Machine) reportOf(q *request) *Report {
 	if q.room != nil {
 		r.PeerTraceparent = q.room.peerTraceparent
 	}
-	r.Paired = m.Pairs[r.Peer] != nil || m.Unfit[r.Peer] != nil || q.room != nil && q.room.Pairing != nil
-	r.Unreachable = m.unreachable(r.Peer)
+	r.Partner, r.Unreachable = m.partnerOf(q), m.unreachable(r.Peer)
 	return r
+}
+
+// partnerOf returns the instance that a request is for, if that runs or has run. Otherwise it returns "".
+func (m *Machine) partnerOf(q *request) string {
+	name := cmp.Or(m.peerOf(q), m.meant(q.from))
+	hasPair := m.Pairs[name] != nil || m.Unfit[name] != nil || q.room != nil && q.room.Pairing != nil
+	if hasPair || m.prefill || m.served[name].instance == name {
+		return name
+	}
+	return ""
 }
 
 // unreachable reports whether the pair with an instance lacks a link. If the instance is "", that must hold for every pair.

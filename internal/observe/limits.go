@@ -34,4 +34,15 @@ const (
 	// partialIDLeast is the shortest text that matches inside a word of a request ID, and the shortest number that
 	// matches any part of one.
 	partialIDLeast = 8
+
+	// addedHeadMost is how much may be left of what an engine has put before an ID, once a label has lost its start.
+	addedHeadMost = 20
+
+	// matesTried is how many of the entries that end next are tried as parts of an entry's request. It keeps the time linear
+	// if a router gives thousands of requests one number.
+	matesTried = 32
+
+	// unlikeApart is how long after an entry's end one with another result counts as another request. The late half of a request
+	// gets the result of the first, and no clock is that wrong.
+	unlikeApart = 10 * time.Minute
 )

@@ -17,7 +17,7 @@ import (
 
 func ended(room uint64, complete bool) *engine.Report {
 	r := &engine.Report{
-		Engine: messages.Engine{Instance: "d"}, Peer: "p", Paired: true, Room: messages.RoomID{Room: room}, Bytes: 1000,
+		Engine: messages.Engine{Instance: "d"}, Peer: "p", Partner: "p", Room: messages.RoomID{Room: room}, Bytes: 1000,
 		Outcome: &messages.Outcome{Complete: complete}, Times: engine.Times{Called: time.Now(), Ended: time.Now()},
 	}
 	if !complete {
@@ -81,11 +81,11 @@ func TestPairsAreBounded(t *testing.T) {
 	r := NewRecorder("a")
 	for i := range pairsKept + 10 {
 		report := ended(1, true)
-		report.Peer = fmt.Sprint(i)
+		report.Partner = fmt.Sprint(i)
 		r.RoomEnded(report)
 	}
 	invented := ended(1, false)
-	invented.Paired = false
+	invented.Partner = ""
 	if r.RoomEnded(invented); len(r.pairs) != pairsKept || r.pairs[pairName{"0", "d"}] != nil || r.pairs[pairName{"p", "d"}] != nil {
 		t.Errorf("got %d pairs, want %d, without the oldest pair and without the invented pair", len(r.pairs), pairsKept)
 	}

@@ -40,14 +40,15 @@ func Rooms(node string, now time.Time, engines []*engine.Inspection, ended []*en
 	type side struct {
 		engine messages.Engine
 		room   messages.RoomID
+		called time.Time // a second use of the number is another entry
 	}
 	listed := map[side]bool{} // a failed room is in both lists until it releases its pages
 	for _, r := range live[:min(len(live), q.Limit)] {
-		listed[side{r.Engine, r.Room}] = true
+		listed[side{r.Engine, r.Room, r.Called}] = true
 		list.Rooms = append(list.Rooms, roomOf(node, now, r))
 	}
 	for _, r := range ended {
-		if !listed[side{r.Engine, r.Room}] && !isFarther(r) {
+		if !listed[side{r.Engine, r.Room, r.Called}] && !isFarther(r) {
 			list.Rooms = append(list.Rooms, roomOf(node, now, r))
 		}
 	}

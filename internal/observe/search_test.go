@@ -72,3 +72,49 @@ func TestASearchKeepsAllOfItsClosestMatches(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyWhatAnEngineMakesOfAnIDHasThatID(t *testing.T) {
+	isSimilar := func(id, request string) bool {
+		return OnlySimilar(id, []status.Room{{Room: 1000, RequestID: engine.NewLabel(request, "").RequestID}})
+	}
+	forms := map[string][]string{ // by the ID in the answer
+		"X":                 {"X", "X_0", "X_12", "X-1f14e45f", "X-12345678", "3_X-1f14e45f"},
+		"cmpl-X":            {"cmpl-X-0", "cmpl-X-11-1f14e45f", "1_cmpl-X-0-12345678", "cmpl-X-0-9f14e45fceea167a-beam-1-1f14e45f"},
+		"chatcmpl-X":        {"chatcmpl-X", "chatcmpl-X-1f14e45f", "2_chatcmpl-X_1-1f14e45f"},
+		"generate-tokens-X": {"generate-tokens-X-1f14e45f"},
+	}
+	for answer, requests := range forms {
+		for _, request := range requests {
+			for length := range 140 {
+				client := strings.Repeat("x", length) + "bench-19"
+				of := func(form, client string) string { return strings.Replace(form, "X", client, 1) }
+				for _, id := range []string{client, of(answer, client)} {
+					if isSimilar(id, of(request, client)) {
+						t.Errorf("%q is called similar to %q", of(request, client), id)
+					}
+					others := []string{client + "9", client + "-retry", client + "-1-retry"}
+					if length < 50 { // or the label has lost what differs
+						others = append(others, "my-"+client, "my"+client, client+"-7")
+					}
+					for _, other := range others {
+						if !isSimilar(id, of(request, other)) {
+							t.Errorf("%q is taken for %q", of(request, other), id)
+						}
+					}
+				}
+			}
+		}
+	}
+	if OnlySimilar("bench-19", nil) || isSimilar("", "a") || isSimilar("1000", "a") {
+		t.Error("no rooms, no ID or a room's number is called similar")
+	}
+}
+
+func TestARefusedUseIsListedBesideTheLiveOne(t *testing.T) {
+	live, refused := ended(7, false), ended(7, false)
+	refused.Called = live.Called.Add(time.Second)
+	engines := []*engine.Inspection{{Requests: []*engine.Live{{Report: *live}}}}
+	if got := Rooms("a", time.Now(), engines, []*engine.Report{refused, live}, status.RoomQuery{Limit: 9}).Rooms; len(got) != 2 {
+		t.Errorf("got %d entries, want one for each use", len(got))
+	}
+}

@@ -13,9 +13,9 @@ type pairName struct{ prefill, decode string }
 
 func pairOf(r *engine.Report) pairName {
 	if r.Prefill {
-		return pairName{r.Engine.Instance, r.Peer}
+		return pairName{r.Engine.Instance, r.Partner}
 	}
-	return pairName{r.Peer, r.Engine.Instance}
+	return pairName{r.Partner, r.Engine.Instance}
 }
 
 // traffic sums the ended rooms of one pair.
@@ -32,7 +32,7 @@ func slotOf(t time.Time) uint64 { return uint64(t.UnixNano()) / uint64(rateWindo
 
 // addTraffic counts an ended room. The caller holds r.mu.
 func (r *Recorder) addTraffic(report *engine.Report) {
-	if !report.Paired {
+	if report.Partner == "" {
 		return
 	}
 	t := r.pairs[pairOf(report)]

@@ -21,10 +21,11 @@ type RoomDetail struct {
 	Rooms   []status.Room    `json:"rooms"`
 	Pools   []status.Pool    `json:"pools"`             // with only these rooms as holders
 	Omitted int              `json:"omitted,omitempty"` // further rooms that match the ID
+	Similar bool             `json:"similar,omitempty"` // see status.Rooms
 	Missing []status.Missing `json:"missing,omitempty"`
 	Hidden  string           `json:"hidden,omitempty"` // see status.Rooms
 
-	attempts []status.Room // like Rooms, with the other attempts of those rooms
+	attempts []status.Room // like Rooms, with the other attempts and uses of those rooms
 }
 
 func roomCommand(o *options) *cobra.Command {
@@ -32,7 +33,8 @@ func roomCommand(o *options) *cobra.Command {
 		Use:   "room ID",
 		Short: "Show one transfer on both sides: stages, pages and cause",
 		Long: `Show a live or recently ended room on both sides. ID is a room number,
-ROOM.ATTEMPT, the "id" in the body of the answer, or at least 8 characters of it.
+ROOM.ATTEMPT, or the "id" in the body of the answer. If no room has that ID, the
+command says so, and shows the rooms whose ID contains it. That needs 8 characters.
 The exit code is 2 if no room matches.`,
 		Example:           "  kvferry room 4711\n  kvferry room chatcmpl-8f14e45f --watch",
 		ValidArgsFunction: o.completeRooms,
@@ -54,11 +56,11 @@ The exit code is 2 if no room matches.`,
 // may know the request by another ID. That also finds the room's other attempts.
 func (c *client) roomDetail(ctx context.Context, id string) (RoomDetail, error) {
 	found, err := c.rooms(ctx, "all", id, detailEntries)
-	d := RoomDetail{Rooms: []status.Room{}, Pools: []status.Pool{}, Missing: found.Missing, Hidden: found.Hidden}
+	d := RoomDetail{Rooms: []status.Room{}, Pools: []status.Pool{}, Missing: found.Missing, Hidden: found.Hidden, Similar: found.Similar}
 	if err != nil || len(found.Rooms) == 0 {
 		return d, err
 	}
-	matches := groupBy(found.Rooms, idOf)
+	matches := groupBy(found.Rooms, useOf)
 	shown := matches[:min(len(matches), detailRooms)]
 	numbers := groupBy(slices.Concat(shown...), numberOf)
 	answers := make([]status.Rooms, len(numbers))
@@ -79,13 +81,32 @@ func (c *client) roomDetail(ctx context.Context, id string) (RoomDetail, error) 
 		isOther := func(r status.Room) bool { return r.Room != numbers[i][0].Room } // its request ID is that number
 		d.attempts, d.Missing = append(d.attempts, slices.DeleteFunc(a.Rooms, isOther)...), append(d.Missing, a.Missing...)
 	}
-	for _, match := range shown {
-		d.Rooms = append(d.Rooms, slices.DeleteFunc(slices.Clone(d.attempts), func(r status.Room) bool { return idOf(r) != idOf(match[0]) })...)
-	}
+	d.Rooms = append(d.Rooms, wholeRequests(slices.Concat(shown...), d.attempts)...)
 	slices.SortFunc(d.Missing, func(a, b status.Missing) int { return strings.Compare(a.Node, b.Node) })
 	d.Missing = slices.CompactFunc(d.Missing, func(a, b status.Missing) bool { return a.Node == b.Node })
 	d.Pools = poolsOf(pages.Pools, d.Rooms)
 	return d, nil
+}
+
+// wholeRequests returns all entries of the requests that have one of the found entries, in the order of those.
+func wholeRequests(found, all []status.Room) (entries []status.Room) {
+	rest := groupBy(all, useOf)
+	for _, entry := range found {
+		hasEntry := func(request []status.Room) bool {
+			return slices.ContainsFunc(request, func(r status.Room) bool { return isSameEntry(r, entry) })
+		}
+		if i := slices.IndexFunc(rest, hasEntry); i >= 0 {
+			entries = append(entries, rest[i]...)
+			rest = slices.Delete(rest, i, i+1)
+		}
+	}
+	return entries
+}
+
+// holds reports whether a holder of an entry's engine is that entry, and no other use of its number.
+func holds(r status.Room, h status.Holder) bool {
+	isMeanwhile := !h.Since.Before(r.Started) && !h.Since.After(r.End().Add(time.Millisecond)) // End is rounded
+	return r.Room == h.Room && r.Attempt == h.Attempt && isMeanwhile
 }
 
 // poolsOf returns the pools in which the given rooms may hold pages. It removes all other holders from the
@@ -95,7 +116,7 @@ func poolsOf(all []status.Pool, entries []status.Room) []status.Pool {
 	for _, p := range all {
 		own := slices.DeleteFunc(slices.Clone(entries), func(r status.Room) bool { return r.Instance != p.Instance || r.Rank != p.Rank })
 		p.Holders = slices.DeleteFunc(slices.Clone(p.Holders), func(h status.Holder) bool {
-			return !slices.ContainsFunc(own, func(r status.Room) bool { return r.Room == h.Room && r.Attempt == h.Attempt })
+			return !slices.ContainsFunc(own, func(r status.Room) bool { return holds(r, h) })
 		})
 		if len(p.Holders) > 0 || len(own) > 0 && p.Omitted > 0 {
 			pools = append(pools, p)
@@ -109,8 +130,14 @@ func (d RoomDetail) draw(s *screen, id string) {
 		s.hang("", fmt.Sprintf(`No room matches %s. Use the "id" in the body of the answer, or at least 8 characters of it: routers replace `+
 			`or drop the header X-Request-Id. Nodes remember only their live and most recent rooms, and a dead node none.`, id))
 	}
+	if d.Similar && len(d.Rooms) > 0 {
+		s.hang("", fmt.Sprintf("No room has the ID %s. These rooms only have a similar ID:", id))
+	}
 	for _, room := range groupBy(d.attempts, numberOf) {
 		drawAttempts(s, room)
+	}
+	for _, room := range groupBy(d.attempts, idOf) {
+		drawUses(s, room)
 	}
 	for _, sides := range groupRooms(d.Rooms) {
 		drawRoom(s, sides, d.Pools)
@@ -123,14 +150,21 @@ func (d RoomDetail) draw(s *screen, id string) {
 
 // drawAttempts lists the attempts of a room, if it has several.
 func drawAttempts(s *screen, entries side) {
-	slices.SortStableFunc(entries, func(a, b status.Room) int { return cmp.Compare(a.Attempt, b.Attempt) })
+	slices.SortStableFunc(entries, func(a, b status.Room) int { return cmp.Or(cmp.Compare(a.Attempt, b.Attempt), a.Use-b.Use) })
 	var attempts []string
 	for _, attempt := range groupBy(entries, idOf) {
-		r := attempt.slowest()
+		r := groupBy(attempt, useOf)[0].slowest()
 		attempts = append(attempts, fmt.Sprintf("%d.%d %s", r.Room, r.Attempt, cmp.Or(r.Outcome, "live")))
 	}
 	if len(attempts) > 1 {
 		s.printf("Room %d has %d attempts: %s.", entries[0].Room, len(attempts), strings.Join(attempts, ", "))
+	}
+}
+
+// drawUses says that several requests had one room's number.
+func drawUses(s *screen, entries side) {
+	if uses := len(groupBy(entries, useOf)); uses > 1 {
+		s.hang("", fmt.Sprintf("%d requests have used the number %s, and each is shown apart.", uses, idOf(entries[0])))
 	}
 }
 
@@ -141,7 +175,7 @@ func drawRoom(s *screen, sides []side, pools []status.Pool) {
 	var requests, causes, checksums []string
 	var tokens, prefix uint64
 	for _, r := range all {
-		axis.seconds = max(axis.seconds, endOf(r).Sub(axis.start).Seconds())
+		axis.seconds = max(axis.seconds, r.End().Sub(axis.start).Seconds())
 		requests, tokens, prefix = append(requests, r.RequestID), max(tokens, r.Tokens), max(prefix, r.Prefix)
 		checksums = append(checksums, r.Checksums)
 	}

@@ -77,7 +77,7 @@ func drawLastFailure(s *screen, failures []status.Room) {
 	}
 	r := failures[0]
 	s.gap()
-	s.hang("Last failure: ", fmt.Sprintf("room %s, %s, at %s/%s in stage %s%s", idOf(r), ago(endOf(r)), r.Instance, r.Rank, r.Stage, prefixed(", request ", r.RequestID)))
+	s.hang("Last failure: ", fmt.Sprintf("room %s, %s, at %s/%s in stage %s%s", idOf(r), ago(r.End()), r.Instance, r.Rank, r.Stage, prefixed(", request ", r.RequestID)))
 	s.hang("       Cause: ", causeText(r.Cause))
 }
 

@@ -12,9 +12,9 @@ import (
 // side holds the ranks of one instance in one room.
 type side []status.Room
 
-// groupRooms groups entries by room, in order of appearance, and each room by side, prefill first.
+// groupRooms groups entries by request, in order of appearance, and each room by side, prefill first.
 func groupRooms(entries []status.Room) (rooms [][]side) {
-	for _, room := range groupBy(entries, idOf) {
+	for _, room := range groupBy(entries, useOf) {
 		slices.SortStableFunc(room, func(a, b status.Room) int {
 			return cmp.Or(cmp.Compare(b.Role, a.Role), cmp.Compare(len(a.Rank), len(b.Rank)), cmp.Compare(a.Rank, b.Rank))
 		})
@@ -56,6 +56,14 @@ func (s side) bytes() (sum uint64) {
 
 func idOf(r status.Room) string { return roomID(r.Room, r.Attempt) }
 
+// useOf tells apart the requests of one answer.
+func useOf(r status.Room) string { return fmt.Sprint(idOf(r), " ", r.Use) }
+
+// isSameEntry reports whether two answers have an entry in common.
+func isSameEntry(a, b status.Room) bool {
+	return idOf(a) == idOf(b) && a.Instance == b.Instance && a.Rank == b.Rank && a.Started.Equal(b.Started)
+}
+
 func numberOf(r status.Room) string { return fmt.Sprint(r.Room) }
 
 func roomID(room uint64, attempt uint32) string {
@@ -66,10 +74,6 @@ func roomID(room uint64, attempt uint32) string {
 }
 
 func stateOf(r status.Room) string { return cmp.Or(r.Outcome, r.Stage) }
-
-func endOf(r status.Room) time.Time {
-	return r.Started.Add(time.Duration(r.Seconds * float64(time.Second)))
-}
 
 func ago(t time.Time) string { return duration(time.Since(t).Seconds()) + " ago" }
 
