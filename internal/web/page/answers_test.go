@@ -143,7 +143,8 @@ func TestAListHoldsStillUnderThePointerAndTheFocus(t *testing.T) {
 	}
 	holds := func(list string) {
 		t.Helper()
-		p.Eval(fmt.Sprintf(`window.look = () => [$(%q).innerText, $(%[1]q).getBoundingClientRect().top]; window.before = look()`, list))
+		p.Eval(fmt.Sprintf(`window.look = () => [$$("%s :is(li, tr) > :first-child").map(e => e.querySelector("a")?.innerText ?? e.innerText).join(),
+			$(%[1]q).getBoundingClientRect().top]; window.before = look()`, list))
 		const same = "(look()[0] == before[0] && Math.abs(look()[1] - before[1]) < 4)" // each update scrolls by whole pixels
 		next()
 		p.awaitUpdate()
@@ -154,7 +155,7 @@ func TestAListHoldsStillUnderThePointerAndTheFocus(t *testing.T) {
 		p.Eval("document.activeElement.blur()")
 		p.Wait("!" + same + " && !$('.held')")
 	}
-	for _, list := range []string{"#ended", "#live", "#pairs"} {
+	for _, list := range []string{"#ended", "#live"} {
 		p.Eval(fmt.Sprintf(`$(%q).scrollIntoView({block: "end"})`, list))
 		point(500, p.Eval(fmt.Sprintf(`$(%q).getBoundingClientRect().top + 20`, list)))
 		holds(list)

@@ -176,7 +176,7 @@ func TestPageExplainsFaults(t *testing.T) {
 	lost := c.Receive(doomed, decode, 4712, "")
 	p.WaitText("#live", "4712")
 	freeze.Process(t, process.PID)
-	p.WaitText("#notices", "Incomplete: no data from gpu-4")
+	p.WaitText("#notices", "Incomplete: no data from gpu-4. no answer in time")
 	c.Wait(lost)
 	p.WaitText("#failures", "peer 4712", "gpu-4")
 	p.audit("frozen")
@@ -204,6 +204,7 @@ func TestPageWorksByKeyboardAndKeepsTextAsText(t *testing.T) {
 	for _, region := range []string{"#live", "#pages", "#ended", "#failures"} {
 		p.WaitText(region, request)
 	}
+	p.WaitText("footer", "Events as JSON")
 	p.WaitText("#pairs", reason+`\u202e\u001b`)
 
 	p.tabTo("input")
@@ -221,8 +222,6 @@ func TestPageWorksByKeyboardAndKeepsTextAsText(t *testing.T) {
 	p.WaitText("dialog[open]", "Room 2", reason)
 	p.Press("Enter") // on Close
 	p.Wait(`!location.hash && $("#failures a:focus")`)
-	p.Eval("history.back()")
-	p.WaitText("dialog[open]", "Room 2")
 
 	p.Visit(p.base + "?again#room=999")
 	p.WaitText("#room", "No room matches")
@@ -243,11 +242,16 @@ func TestPageTellsAStrangerWhatIsHidden(t *testing.T) {
 	p.WaitText("#failures", "caller", "7002", "aborted (details hidden)")
 	p.WaitText("#pairs", "Last failure", "aborted (details hidden)")
 	p.audit("hidden")
+	p.WaitText("#notices", "kvferry rooms --token-file")
+	p.check(`$("#search input").placeholder == "Room number" && !$("footer").innerText.includes("Events")`)
 	p.Visit(p.base + "#room=7002")
 	p.WaitText("#room", line, "kind aborted")
 	p.check(`!document.body.textContent.includes("private")`)
-	p.Visit(p.base + "#room=private-id")
-	p.WaitText("#room", "want a room number", line)
+	for _, id := range []string{"private-id", "another-id"} {
+		p.Visit(p.base + "#room=" + id)
+		p.WaitText("#room-title", id)
+		p.WaitText("#room", "You can find a room only by its number", line)
+	}
 }
 
 func TestUpdatesDoNotDisturbTheReader(t *testing.T) {

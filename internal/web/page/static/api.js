@@ -1,5 +1,5 @@
 // Reads the node's HTTP API.
-import {attemptID, distinct} from './parts.js';
+import {distinct, entryID, groups, secondsOf, useID} from './parts.js';
 
 export const limits = {
   refreshMs: 1000,
@@ -11,13 +11,15 @@ export const limits = {
   recentRooms: 20, // in the lists of ended and failed rooms
   rows: 100, // of a table; more would only slow the page down
   drawnPairs: 12, // more lines cannot be told apart, so the map becomes a matrix
+  roundingSeconds: 0.001, // more than a room's end can be off, as its start plus its duration
   samples: 60, // of the throughput's history
 };
 
 async function get(path, query = {}) {
   const response = await fetch(`v1/${path}?${new URLSearchParams(query)}`, {signal: AbortSignal.timeout(limits.answerMs)});
   if (response.ok) return response.json();
-  throw new Error((await response.json().catch(() => ({}))).error ?? `HTTP ${response.status}`);
+  const {error = `HTTP ${response.status}`} = await response.json().catch(() => ({}));
+  throw Object.assign(new Error(error), {status: response.status});
 }
 
 const missingOf = answers => answers.flatMap(answer => answer.missing ?? []);
@@ -35,18 +37,33 @@ export async function loadOverview(lastCluster) {
   return {cluster, live, ended, failed, pools, missing: missingOf(answers), hidden: live.hidden, time: Date.now()};
 }
 
-// loadRoom finds the rooms with an ID, and then asks for each by its number, because the other side may
-// know the request by another ID. That also finds the room's other attempts.
-export async function loadRoom(id) {
+// covers reports whether a time on an entry's node is between the entry's start and its end.
+export function covers(r, time) {
+  const since = secondsOf(time) - secondsOf(r.started);
+  return since >= 0 && since <= r.seconds + limits.roundingSeconds;
+}
+
+// usedAt returns the entries of the request that had a room at a time. Two may have had it at once, and then the closer one counts.
+function usedAt(entries, time) {
+  const at = secondsOf(time);
+  const distance = r => Math.min(Math.abs(at - secondsOf(r.started)), Math.abs(at - secondsOf(r.started) - r.seconds));
+  const [closest] = entries.filter(r => covers(r, time)).sort((a, b) => distance(a) - distance(b));
+  return entries.filter(r => closest && useID(r) === useID(closest));
+}
+
+// loadRoom finds the requests with an ID, and then asks for each by its number, because the other side may know the request by
+// another ID. That also finds the other attempts and uses of that number. A time, if there is one, chooses among those uses.
+export async function loadRoom(id, time) {
   const find = id => get('rooms', {state: 'all', id, limit: limits.detailEntries});
   const [found, pages] = await Promise.all([find(id), get('pages', {limit: limits.detailEntries})]);
-  const matches = distinct(found.rooms.map(attemptID));
-  const shown = matches.slice(0, limits.detailRooms);
-  const numbers = distinct(shown.map(match => match.split('.')[0]));
+  const matches = groups(time ? usedAt(found.rooms, time) : found.rooms, useID);
+  const shown = matches.slice(0, limits.detailRooms).flat();
+  const numbers = distinct(shown.map(r => r.room));
   const answers = await Promise.all(numbers.map(find));
   const attempts = answers.flatMap((answer, i) => answer.rooms.filter(r => r.room === numbers[i])); // a request ID may be that number too
+  const uses = new Map(attempts.map(r => [entryID(r), useID(r)]));
   return {
-    entries: shown.flatMap(match => attempts.filter(r => attemptID(r) === match)), attempts, pools: pages.pools,
-    omitted: matches.length - shown.length, missing: missingOf([found, pages, ...answers]), hidden: found.hidden,
+    entries: distinct(shown.map(r => uses.get(entryID(r)))).flatMap(use => attempts.filter(r => useID(r) === use)), attempts, pools: pages.pools,
+    omitted: matches.length - limits.detailRooms, similar: Boolean(found.similar), missing: missingOf([found, pages, ...answers]), hidden: found.hidden,
   };
 }

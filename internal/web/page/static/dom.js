@@ -17,30 +17,50 @@ export function h(selector, ...children) {
 export const draw = (region, content, focused = document.activeElement) => patchChildren(region, [content], focused);
 
 // isInUse reports whether the reader points at the rows of a list, or has moved the focus there with Tab. The focus that a
-// click leaves behind does not count, because the list would then hold still for good.
-export const isInUse = region => region.matches('.steady:is(:hover, .tabbing :focus-within):has(li, tbody tr)');
+// click leaves behind does not count, nor does the hover that a touch leaves, because the list would then hold still for good.
+export const isInUse = region => region.matches('.steady:is(body:not(.touching) :hover, .tabbing :focus-within):has(li, tbody tr)');
 
-// render is like draw, but leaves a region alone while it is in use, or while text in it is selected.
-export function render(region, content, focused) {
-  const selection = getSelection();
-  const held = isInUse(region) || !selection.isCollapsed && selection.containsNode(region, true);
+const isSelected = node => !getSelection().isCollapsed && getSelection().containsNode(node, true);
+const ROW = 'li, tr';
+
+// render is like draw, but spares the reader. A list that is in use keeps its rows and their order, and only their values go on.
+// Selected text stays as it is, with its row in a list, and elsewhere with its whole region.
+export function render(region, content, focused = document.activeElement) {
+  const selected = isSelected(region);
+  const held = isInUse(region) || selected && region.matches(`.steady:has(${ROW})`);
   region.classList.toggle('held', held);
-  if (!held) draw(region, content, focused);
+  region.classList.toggle('selected', selected);
+  if (held) patchInPlace(region, [content], focused);
+  else if (!selected) draw(region, content, focused);
 }
 
 const keys = new WeakMap();
 
+// keyed returns the children as [key, child].
+const keyed = children => children.flat(Infinity).flatMap((child, index) => child || child === 0 ? [[`${child.tag} ${child.key ?? `#${index}`}`, child]] : []);
+
+// patchInPlace adds, removes and moves no row. It marks those that are no longer among the children.
+function patchInPlace(parent, children, focused) {
+  const wanted = new Map(keyed(children));
+  for (const node of [...parent.childNodes]) {
+    const child = wanted.get(keys.get(node));
+    const isRow = node.matches(ROW);
+    if (node.querySelector(ROW)) patchInPlace(node, child?.children ?? [], focused);
+    else if (child && !isSelected(node)) patch(node, child, focused);
+    else if (!child && isRow) node.classList.add('outdated');
+    else if (!child) node.remove();
+  }
+}
+
 function patchChildren(parent, children, focused) {
   const before = [...parent.childNodes];
   const unused = new Map(before.map(node => [keys.get(node), node]));
-  const nodes = children.flat(Infinity).flatMap((child, index) => {
-    if (!child && child !== 0) return [];
-    const key = `${child.tag} ${child.key ?? `#${index}`}`;
+  const nodes = keyed(children).map(([key, child]) => {
     const node = unused.get(key) ?? create(parent, child.tag);
     unused.delete(key);
     keys.set(node, key);
     patch(node, child, focused);
-    return [node];
+    return node;
   });
   const wanted = new Set(nodes);
   before.forEach((node, index) => {

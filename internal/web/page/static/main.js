@@ -3,8 +3,8 @@ import {limits, loadOverview, loadRoom} from './api.js';
 import {nodes, pages, pairs, summary, throughputOf} from './cluster.js';
 import {draw, h, isInUse, render} from './dom.js';
 import {map} from './map.js';
-import {badge, clock, empty, hiddenNotice, lacksPairs, lostNotices, missingNotices, pairsNotice} from './parts.js';
-import {roomDetail} from './room.js';
+import {badge, clock, empty, entryID, hiddenNotice, lacksPairs, lostNotices, missingNotices, pairsNotice, unjoinedNotices} from './parts.js';
+import {idsAreHidden, roomDetail} from './room.js';
 import {endedRooms, failures, legend, liveRooms} from './rooms.js';
 
 const $ = selector => document.querySelector(selector);
@@ -17,7 +17,7 @@ let overview; // the last answer
 let error; // why the last request failed
 let samples = []; // of the throughput
 let paused = false;
-let shown; // the room in the dialog: {id, opener, detail}
+let shown; // the room in the dialog: {id, at, opener, detail}
 
 // staleNotice says why the figures are not live.
 function staleNotice() {
@@ -33,25 +33,40 @@ function drawState() {
   each('.stale', banner => draw(banner, staleNotice()));
   document.body.classList.toggle('still', paused || Boolean(error));
   draw($('#notices'), overview &&
-    [lostNotices(overview.cluster.engines), missingNotices(overview.missing), pairsNotice(overview.cluster), hiddenNotice(overview.hidden)]);
+    [unjoinedNotices(overview.cluster.members), lostNotices(overview.cluster.engines), missingNotices(overview.missing), pairsNotice(overview.cluster),
+      hiddenNotice(overview.hidden)]);
 }
 
-// keepingPlace runs an update, and then scrolls so that the list in use stays where it is, although parts above it have grown.
-// It does not scroll a new notice out of view.
+// offerDetails invites the reader only to what the node lets them see.
+function offerDetails() {
+  const wanted = overview.hidden ? 'number' : 'number or request ID';
+  Object.assign($('#search input'), {placeholder: `Room ${wanted}`, ariaLabel: `Find a room by its ${wanted}`});
+  $('#events').hidden = Boolean(overview.hidden);
+}
+
+// keepingPlace runs an update, and then scrolls so that what the reader aims at in a list stays where it is, although parts
+// above it have grown. It does not scroll a new notice out of view.
 function keepingPlace(update) {
   const list = [...document.querySelectorAll('.steady:hover'), ...document.querySelectorAll('.steady')].find(isInUse);
+  const aims = list ? [list, ...list.querySelectorAll(list.matches(':hover') ? ':hover' : ':focus-within')] : [];
+  const tops = new Map(aims.map(aim => [aim, aim.getBoundingClientRect().top]));
   const before = list?.getBoundingClientRect();
   const notices = $('#notices');
   const noticesHeight = notices.offsetHeight;
   update();
   if (notices.offsetHeight > noticesHeight && notices.getBoundingClientRect().bottom > 0) return;
-  if (before?.bottom > 0 && before.top < innerHeight) scrollBy(0, list.getBoundingClientRect().top - before.top);
+  if (!(before?.bottom > 0 && before.top < innerHeight)) return;
+  const aim = aims.findLast(aim => aim.isConnected);
+  const shift = () => aim.getBoundingClientRect().top - tops.get(aim);
+  scrollBy(0, shift());
+  list.scrollBy(0, shift()); // the window may be at its end
 }
 
 function drawOverview() {
   for (const [id, view] of Object.entries(views)) render($(`#${id}`), view(overview, samples), shown?.opener);
   // These lists never shrink, because the page below them would jump with every update.
   each('#live, #pages', list => list.style.setProperty('min-height', `${list.offsetHeight}px`));
+  offerDetails();
   drawState();
 }
 
@@ -69,19 +84,30 @@ async function refreshOverview() {
   keepingPlace(drawOverview);
 }
 
+// isForgotten reports whether a newer answer only lacks ended entries of an older one. A busy node forgets within seconds.
+// Rooms that are only similar never stand in for those that had the ID.
+function isForgotten(older, newer) {
+  if (!older?.entries.length || !older.entries.every(r => r.outcome)) return false;
+  if (newer.similar && !older.similar) return true;
+  const known = new Set(older.entries.map(entryID));
+  return newer.entries.length < known.size && newer.entries.every(r => known.has(entryID(r)));
+}
+
 async function refreshRoom() {
   const room = shown;
   if (!room) return;
-  const detail = await loadRoom(room.id).catch(failure => failure);
+  const detail = await loadRoom(room.id, room.at).catch(failure => failure);
   if (room !== shown || paused && room.detail) return;
+  if (detail.status === 403) return render($('#room'), [idsAreHidden(), hiddenNotice(overview?.hidden)]);
   let notice;
   if (detail instanceof Error) {
     notice = `Cannot load the room: ${detail.message}`;
-  } else if (detail.entries.length < room.detail?.entries.length && [...detail.entries, ...room.detail.entries].every(r => r.outcome)) {
-    notice = 'Some nodes no longer report this room. This is its last known state.'; // a busy node forgets within seconds
+  } else if (isForgotten(room.detail, detail)) {
+    notice = 'Some nodes no longer report this room. This is its last known state.';
   } else {
     room.detail = detail;
   }
+  draw($('#room-title'), `${room.detail?.similar ? 'Rooms similar to' : 'Room'} ${room.id}`);
   render($('#room'), [notice && h('p.notice', notice), room.detail && roomDetail(room.detail)]);
 }
 
@@ -96,8 +122,8 @@ async function repeat(refresh) {
 
 // route opens the room that the URL names as #room=ID, or closes the dialog.
 function route() {
-  const id = new URLSearchParams(location.hash.slice(1)).get('room');
-  shown = id ? {id, opener: shown?.opener ?? document.activeElement} : null;
+  const {room: id, at} = Object.fromEntries(new URLSearchParams(location.hash.slice(1)));
+  shown = id ? {id, at, opener: shown?.opener ?? document.activeElement} : null;
   if (!shown) return dialog.close();
   getSelection().removeAllRanges();
   render($('#room-title'), `Room ${id}`);
@@ -137,11 +163,25 @@ $('#close').addEventListener('click', () => dialog.close());
 dialog.addEventListener('close', () => {
   if (dialog.open || !shown) return;
   shown = null;
-  history.pushState(null, '', location.pathname + location.search);
+  if (history.state?.followsPage) history.back();
+  else history.replaceState(null, '', location.pathname + location.search);
+});
+// The rooms of one dialog share an entry of the history, so that Back leads to none that was closed.
+dialog.addEventListener('click', event => {
+  const link = event.target.closest('a');
+  if (!link || event.ctrlKey || event.metaKey || event.shiftKey) return;
+  event.preventDefault();
+  history.replaceState(history.state, '', link.href);
+  route();
 });
 addEventListener('keydown', event => event.key === 'Tab' && document.body.classList.add('tabbing'));
 addEventListener('pointerdown', () => document.body.classList.remove('tabbing'));
-addEventListener('hashchange', route);
+for (const type of ['pointerdown', 'pointermove']) addEventListener(type, event => document.body.classList.toggle('touching', event.pointerType !== 'mouse'));
+addEventListener('hashchange', () => {
+  const followsPage = !shown;
+  route();
+  if (shown && !history.state) history.replaceState({followsPage}, '');
+});
 addEventListener('resize', () => each('#live, #pages', list => list.style.removeProperty('min-height')));
 
 setTheme(storage(s => s.getItem('kvferry-theme')) ?? 'auto');

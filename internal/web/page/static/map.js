@@ -18,7 +18,8 @@ export function map({cluster}) {
 }
 
 const nameOf = pair => `${pair.prefill} to ${pair.decode}`;
-const describe = pair => `${nameOf(pair)}: ${pair.state}, ${pair.why?.[0] ?? rate(pair.bytes_per_second)}`;
+const describe = pair => `${nameOf(pair)}: ${pair.state}, ${pair.why?.[0] ?? activity(pair)}`;
+const activity = pair => pair.bytes_per_second ? rate(pair.bytes_per_second) : pair.in_flight ? `${number(pair.in_flight)} in flight` : 'idle';
 const stateLink = pair => h('a', {href: '#pairs'}, badge(pair.state));
 
 // faults gives one reason for each state of the pairs that are not ready.
@@ -64,7 +65,7 @@ function lines(cluster, prefills, decodes, peak) {
   const x = prefills.length <= decodes.length ? fan : 1 - fan;
   const label = ({pair, from, to}) => h('span.label',
     {title: describe(pair), style: {left: percent(x, 1), top: percent(from + (to - from) * x * x * (3 - 2 * x), 100)}},
-    pair.ready ? (pair.bytes_per_second ? rate(pair.bytes_per_second) : 'idle') : stateLink(pair));
+    pair.ready ? activity(pair) : stateLink(pair));
   return h('div.map', column(prefills, 'prefill'),
     h('div.lines',
       h('svg', {viewBox: '0 0 100 100', preserveAspectRatio: 'none', role: 'img', 'aria-label': cluster.pairs.map(describe).join('. ') || 'No lines'}, edges.map(line)),

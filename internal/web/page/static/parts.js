@@ -44,12 +44,21 @@ export const badge = (text, tone = toneOf(text)) => h('span.badge', {class: tone
 export const roomID = r => r.attempt ? `${r.room}.${r.attempt}` : r.room;
 export const attemptID = r => `${r.room}.${r.attempt ?? 0}`; // a number alone names all attempts
 export const engineOf = e => `${e.instance}/${e.rank}`;
-export const roomLink = (r, text = roomID(r)) => h('a.id', {href: `#room=${attemptID(r)}`}, text);
+export const useID = r => `${attemptID(r)} ${r.use ?? 0}`; // tells apart the requests of one answer
+export const entryID = r => `${attemptID(r)} ${engineOf(r)} ${r.started}`; // is the same in every answer
+
+// secondsOf returns seconds since 1970. Date.parse alone would drop the microseconds.
+export const secondsOf = time => Math.floor(Date.parse(time) / 1000) + Number(time.match(/\.\d+/)?.[0] ?? 0);
+
+// roomLink leads to the request that had a room at a time, because a router may use a number again.
+export const roomLink = (r, at, text = roomID(r)) => h('a.id', {href: `#${new URLSearchParams({room: attemptID(r), ...at && {at}})}`}, text);
 export const meter = (part, whole) => h('span.meter', h('span', {style: {width: percent(part, whole)}}));
 export const empty = (title, ...hint) => h('div.empty', h('strong', title), h('p', hint));
 export const omitted = (n, what, command) => n > 0 && h('p.more', `${what} not shown: ${number(n)}. See `, h('code', command), '.');
 export const missingNotices = missing => groups(missing.filter(m => !m.only_pairs), m => m.why).map(same =>
   h('p.notice', h('strong', `Incomplete: no data from ${distinct(same.map(m => m.node)).join(', ')}. `), same[0].why));
+export const unjoinedNotices = members => members.filter(m => m.unjoined).map(m =>
+  h('p.notice.bad', h('strong', `Node ${m.name} has met no other node yet. `), `It still tries ${m.unjoined.join('; ')}`));
 export const hiddenNotice = line => line && h('p.notice', line);
 
 // lacksPairs reports whether the cluster has more pairs than it lists.
@@ -66,5 +75,5 @@ export const lostNotices = engines => groups(engines.filter(isLost), e => e.inst
 export function table(titles, rows) {
   return h('table.list',
     h('thead', h('tr', titles.map(title => h('th', {scope: 'col'}, title)))),
-    h('tbody', rows.map(([key, ...cells]) => h('tr', {key}, cells.map(cell => h('td', cell))))));
+    h('tbody', rows.map(([key, ...cells]) => h('tr', {key}, cells.map((cell, i) => h('td', {'data-title': titles[i]}, cell))))));
 }

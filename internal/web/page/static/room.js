@@ -1,4 +1,5 @@
 // One room on both sides.
+import {covers, limits} from './api.js';
 import {h} from './dom.js';
 import {attemptID, badge, bytes, clock, count, distinct, duration, empty, engineOf, groups, hiddenNotice, missingNotices, most, number, roomID, roomLink, sum} from './parts.js';
 import {bar, explain, groupRooms, roles, stages, stateBadge, summary} from './rooms.js';
@@ -15,32 +16,42 @@ const advice = {
   bug: 'An engine or KVFerry broke the protocol. Please report it, with the logs of both nodes.',
 };
 
-export function roomDetail({entries, attempts, pools, omitted, missing, hidden}) {
+export function roomDetail({entries, attempts, pools, omitted, similar, missing, hidden}) {
   return [
-    h('div', missingNotices(missing), hiddenNotice(hidden), groups(attempts, r => r.room).map(attemptsNotice)),
-    groupRooms(entries).map(room => oneRoom(room, pools)),
-    !entries.length && empty('No room matches', 'Use the “id” in the body of the answer, or at least 8 characters of it: routers replace or drop the header X-Request-Id. ' +
+    h('div', similar && h('p.notice', h('strong', 'No room has this ID. '), 'The rooms below only have a similar one.'),
+      missingNotices(missing), hiddenNotice(hidden), groups(attempts, r => r.room).map(attemptsNotice), groups(attempts, roomID).map(usesNotice)),
+    groupRooms(entries).map(room => oneRoom(room, pools, similar)),
+    !entries.length && empty('No room matches', !hidden && 'Use the “id” in the body of the answer, or at least 8 characters of it: routers replace or drop the header X-Request-Id. ',
       'Nodes remember only their live and most recent rooms.'),
     omitted > 0 && h('p.more', `Matching rooms not shown: at least ${omitted}. Give more of the ID.`),
   ];
 }
 
+export const idsAreHidden = () => empty('You can find a room only by its number', 'Request IDs are hidden from you, so the page cannot tell whether one has a room.');
+
+const choice = (room, text) => [' ', roomLink(room.lead, room.opened, text), ' ', badge(room.lead.outcome ?? 'live')];
+
 function attemptsNotice(entries) {
-  const leads = groupRooms(entries).map(room => room.lead).sort((a, b) => a.attempt - b.attempt);
-  return leads.length > 1 && h('p.notice', h('strong', `Room ${leads[0].room} has ${leads.length} attempts:`),
-    leads.map(r => [' ', roomLink(r, attemptID(r)), ' ', badge(r.outcome ?? 'live')]));
+  const rooms = groupRooms(entries.filter(r => !r.use)).sort((a, b) => a.lead.attempt - b.lead.attempt);
+  return rooms.length > 1 && h('p.notice', h('strong', `Room ${entries[0].room} has ${rooms.length} attempts:`), rooms.map(room => choice(room, attemptID(room.lead))));
 }
 
-function oneRoom(room, pools) {
+function usesNotice(entries) {
+  const rooms = groupRooms(entries).sort((a, b) => a.start - b.start);
+  return rooms.length > 1 && h('p.notice', h('strong', `${rooms.length} requests have used the number ${rooms[0].id}:`),
+    rooms.slice(-limits.detailRooms).map(room => choice(room, clock(room.start * 1000))));
+}
+
+function oneRoom(room, pools, similar) {
   const fact = (name, value) => value && h('div', h('dt', name), h('dd', value));
   const cached = most(room.all, r => r.prefix ?? 0);
   const checksums = distinct(room.all.map(r => r.checksums));
   const failed = groups(room.sides.map(side => side.lead).filter(r => r.cause), r => r.cause.text);
-  return h('article', {key: room.id},
+  return h('article', {key: room.use},
     h('dl.facts',
       fact('Room', h('span.id', room.id)), fact('State', badge(room.lead.outcome ?? 'live')), fact('Time', duration(room.seconds)),
       fact('Opened', clock(room.start * 1000)), fact('Tokens', [number(most(room.all, r => r.tokens)), cached > 0 && ` (${number(cached)} cached)`]),
-      fact('Checksums', checksums.length > 0 && checksums.map(verdict => badge(verdict))), fact('Request', room.requests)),
+      fact('Checksums', checksums.length > 0 && checksums.map(verdict => badge(verdict))), fact(similar ? 'Similar request' : 'Request', room.requests)),
     summary(room.all) && h('p.lead', summary(room.all)),
     failed.map(([{cause}]) => h('div.notice.bad',
       h('strong', cause.text), h('p', advice[cause.class]),
@@ -66,7 +77,7 @@ function oneSide({lead, ranks, bytes: moved}, room, pools) {
 
 function pagesOf(r, pools) {
   const pool = pools.find(pool => engineOf(pool) === engineOf(r));
-  const holder = pool?.holders.find(holder => roomID(holder) === roomID(r));
+  const holder = pool?.holders.find(holder => roomID(holder) === roomID(r) && covers(r, holder.since));
   if (holder) return `${count(holder.pages, 'page')} held by the ${holder.by} (${holder.numbers})`;
   return pool?.omitted ? 'unknown, the pool has too many holders to list' : 'none held';
 }

@@ -1,7 +1,7 @@
 // The lists of rooms and failures.
 import {limits} from './api.js';
 import {h} from './dom.js';
-import {badge, byName, bytes, clock, distinct, duration, empty, engineOf, groups, most, omitted, percent, roomID, roomLink, sum} from './parts.js';
+import {badge, byName, bytes, clock, distinct, duration, empty, engineOf, groups, most, omitted, percent, roomID, roomLink, secondsOf, sum, useID} from './parts.js';
 
 export const roles = ['prefill', 'decode'];
 
@@ -20,17 +20,16 @@ function slowest(ranks) {
   return ranks.toSorted((a, b) => progress(a) - progress(b) || a.stages.length - b.stages.length || b.seconds - a.seconds)[0];
 }
 
-// startOf returns seconds since 1970. Date.parse alone would drop the microseconds.
-const startOf = r => Math.floor(Date.parse(r.started) / 1000) + Number(r.started.match(/\.\d+/)?.[0] ?? 0);
+const startOf = r => secondsOf(r.started);
 
-// groupRooms groups entries by room and side, and gives each entry its offset from the room's start.
+// groupRooms groups entries by request and side, and gives each entry its offset from the room's start.
 export function groupRooms(entries) {
-  return groups(entries, roomID).map(group => {
+  return groups(entries, useID).map(group => {
     const start = Math.min(...group.map(startOf));
     const all = group.map(r => ({...r, offset: startOf(r) - start})).sort((a, b) => byName(b.role, a.role) || byName(a.rank, b.rank));
     const seconds = most(all, r => r.offset + r.seconds);
     return {
-      id: roomID(all[0]), all, start, seconds, end: start + seconds, lead: slowest(all), requests: distinct(all.map(r => r.request_id)).join(', '),
+      id: roomID(all[0]), use: useID(all[0]), opened: all.find(r => r.offset === 0).started, all, start, seconds, end: start + seconds, lead: slowest(all), requests: distinct(all.map(r => r.request_id)).join(', '),
       sides: groups(all, r => r.instance).map(ranks => ({ranks, lead: slowest(ranks), bytes: sum(ranks, r => r.bytes)})),
     };
   });
@@ -62,17 +61,21 @@ export function summary(ranks) {
     (late ? `, for prefill to get the request ${duration(late)}` : '');
 }
 
-function waterfall(rooms) {
+// An ended room may lose its place among the uses of its number, and a live one may get an earlier side.
+const endedKey = room => `${room.id} ${room.opened}`;
+const liveKey = room => room.use;
+
+function waterfall(rooms, keyOf) {
   const seconds = most(rooms, room => room.seconds);
   const sideRow = ({lead, ranks, bytes: moved}) => h('div.side-row',
     h('span.engine', h('span.role', lead.role), h('span.tail', {title: engineOf(lead)}, h('bdi', engineOf(lead)))), bar(lead, seconds),
     h('span.figure', duration(lead.seconds)), h('span.figure.muted', bytes(moved)), h('span', stateBadge(lead), ' ', summary(ranks) ?? explain(lead)));
   return h('ul.rows.waterfall', rooms.map(room =>
-    h('li', {key: room.id}, h('div', roomLink(room.lead), h('small', room.requests)), h('div', room.sides.map(sideRow)))));
+    h('li', {key: keyOf(room)}, h('div', roomLink(room.lead, room.opened), h('small', room.requests)), h('div', room.sides.map(sideRow)))));
 }
 
 export const liveRooms = ({live}) => [
-  waterfall(groupRooms(live.rooms)),
+  waterfall(groupRooms(live.rooms), liveKey),
   !live.rooms.length && empty('No live rooms', 'A room is the transfer of one request’s cache. Nothing is waiting.'),
   omitted(live.omitted, 'Ranks of newer rooms', 'kvferry rooms --limit'),
 ];
@@ -86,13 +89,13 @@ function recent({rooms: entries, limit}) {
 }
 
 export const endedRooms = ({ended}) => [
-  waterfall(recent(ended)),
+  waterfall(recent(ended), endedKey),
   !ended.rooms.length && empty('No room has ended yet', 'Send a request through your router, and its stages appear here.'),
 ];
 
 export const failures = ({failed}) => [
-  h('ul.rows', recent(failed).map(({id, lead, sides, requests, end}) => h('li', {key: id},
-    h('div.spread', h('span', badge(lead.cause.class, 'bad'), ' ', roomLink(lead)), h('small', clock(end * 1000))),
+  h('ul.rows', recent(failed).map(({id, opened, lead, sides, requests, end}) => h('li', {key: endedKey({id, opened})},
+    h('div.spread', h('span', badge(lead.cause.class, 'bad'), ' ', roomLink(lead, opened)), h('small', clock(end * 1000))),
     h('p', lead.cause.text),
     h('small', sides.map(side => `${side.lead.instance} in stage ${side.lead.stage}`).join(', '), requests && ` · ${requests}`)))),
   !failed.rooms.length && empty('No failures', 'A room that fails appears here with its cause.'),
