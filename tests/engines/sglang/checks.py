@@ -134,6 +134,7 @@ CHECKS = (
     Check("retract", pauses.retract),
     Check("client-errors", refusals.client_errors),
     Check("router", traffic.router),
+    Check("ids", traffic.ids),
     Check("crowd", traffic.crowd),
     Check("leaving", traffic.leaving),
     Check("stopped", stopped),

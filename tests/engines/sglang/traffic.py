@@ -8,9 +8,10 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from http import HTTPStatus
 
+from .. import searches
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
-from ..requests import NO_ANSWER, Answer
+from ..requests import NO_ANSWER, Answer, post
 from .lab import Lab
 from .router import running
 from .servers import IDLE_S, STAGED, Deployment, Pair, Server
@@ -184,3 +185,26 @@ def check_free(servers: Pair) -> None:
     """Raises if pages stay in use though no request is open."""
     for server in (servers.prefill, servers.decode):
         wait(lambda server=server: not server.used_tokens(), f"the {server.process.name} server does not free its pages")
+
+
+def ids(lab: Lab) -> str:
+    """A search finds the rooms of a single prompt, of a batch and of samples, and calls other IDs similar."""
+    servers, name = lab.pair(lab.usual()), f"bench-{secrets.token_hex(4)}"
+    one, two, three = lab.prompts(seed=7)[:3]
+
+    def finds(wanted: str, rooms: int, similar: bool = False) -> set[str]:
+        return searches.finds(lab.program_path, servers.decode.process.log.read_text(), wanted, rooms=rooms, similar=similar)
+
+    def ask(url: str, prompt: object, rid: str, **sampling: object) -> list[str]:
+        answer = post(f"{url}/generate", {"input_ids": prompt, "rid": rid, "sampling_params": servers.sampling | sampling})
+        assert answer.status == HTTPStatus.OK, f"{rid}: {answer}"
+        return [part["meta_info"]["id"] for part in (answer.content if isinstance(answer.content, list) else [answer.content])]
+
+    with running(lab, servers) as routed:
+        answered = ask(routed.url, one, f"{name}-199") + ask(routed.url, [two, three], f"{name}-20")
+        answered += ask(routed.url, one, f"{name}-21", n=2, temperature=1)
+    for each in answered:
+        finds(each, 1)
+    batch = finds(f"{name}-20", 2)
+    finds(f"{name}-19", 1, similar=True)
+    return f"the {len(answered)} IDs in the answers find their rooms, and a batch's own finds {', '.join(sorted(batch))}"

@@ -6,8 +6,9 @@ import contextlib
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from http import HTTPStatus
 
-from .. import tiny
+from .. import searches, tiny
 from ..fault import build_without_copying, in_place_of
 from ..lab import ROOT, wrong
 from ..models import WIDE_HEADS, prompts
@@ -157,3 +158,17 @@ def wait_until_moving(servers: Pair) -> None:
     while servers.decode.loaded() == before:
         assert time.monotonic() < until, f"no cache moves after {BACK_S} s"
         routers.nixl(servers, tiny.prompts(time.time_ns(), [40])[0])  # every model has these tokens
+
+
+def ids(lab: Lab) -> str:
+    """A search finds the rooms of a single prompt, of a list and of samples, and calls other IDs similar."""
+    servers, name, found = base(lab), f"bench-{time.time_ns()}", set()
+    one, two, three, four = prompts(time.time_ns(), [40] * 4)
+    for number, prompt, samples, rooms in ((199, one, 1, 1), (20, [two, three], 1, 2), (21, four, 3, 3)):
+        request, fields = f"{name}-{number}", {"n": samples, "temperature": 1}
+        answer = routers.decode(servers, prompt, routers.prefill(servers, prompt, request, **fields), request, **fields)
+        assert answer.status == HTTPStatus.OK, f"{request}: {answer}"
+        for wanted in (request, answer.content["id"]):
+            found |= searches.finds(lab.program_path, servers.decode.log(), wanted, rooms=rooms)
+    searches.finds(lab.program_path, servers.decode.log(), f"cmpl-{name}-19", rooms=1, similar=True)
+    return f"the client's IDs and those in the answers find {', '.join(sorted(found))}"
