@@ -17,9 +17,9 @@ func checkServers(engine, model, prefill, decode string, more ...string) (code i
 
 func TestThePublicRecipesWorkTogether(t *testing.T) {
 	extent.Slow(t)
-	f, err := os.Open("../../../shared/data/recipes.csv")
+	f, err := os.Open("../../tests/testdata/recipes.csv")
 	if err != nil {
-		t.Skip("the collected recipes are not here: ", err)
+		t.Fatal(err)
 	}
 	defer f.Close()
 	rows, err := csv.NewReader(f).ReadAll()

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-FILE = Path(__file__).parents[3] / "shared" / "data" / "recipes.csv"
+FILE = Path(__file__).parents[1] / "testdata" / "recipes.csv"
 # The card that stands for the column "hardware" is the first of these that the column names.
 CARDS = {
     "MI355X": "mi355x",
@@ -38,9 +38,7 @@ class Recipe:
 
 
 def read(engine: str) -> list[Recipe]:
-    """Returns the public deployments of an engine, or none if the file is missing, as in a clone."""
-    if not FILE.exists():
-        return []
+    """Returns the public deployments of an engine."""
     with FILE.open(newline="") as file:
         rows = [row for row in csv.DictReader(file) if row["engine"].lower() == engine]
     cards = [next(card for name, card in CARDS.items() if name in row["hardware"]) for row in rows]
@@ -74,6 +72,6 @@ def disagreement(program: Path | str, recipe: Recipe, refusal: str, config: Path
 
 def summary(public: Sequence[Recipe], own: Sequence[Recipe]) -> str:
     """Returns the last line of a test in which all of these had the right verdict."""
-    first = f"{len(public)} public deployments move their caches" if public else "public deployments skipped: ../shared/data is missing"
     refused = sum(bool(recipe.refused) for recipe in own)
-    return f"{first}; of other cases {len(own) - refused} move and {refused} are refused; kvferry check agrees with all"
+    others = f"of other cases {len(own) - refused} move and {refused} are refused"
+    return f"{len(public)} public deployments move their caches; {others}; kvferry check agrees with all"

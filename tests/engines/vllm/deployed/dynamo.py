@@ -138,11 +138,9 @@ def _output(names: list[str], **fields: Any) -> Any:
 
 def _public() -> list[recipes.Recipe]:
     """Returns the public deployments that run under Dynamo."""
-    if not (every := recipes.read("vllm")):
-        return []
     with recipes.FILE.open(newline="") as file:
         routers = {row["id"]: row["router"] for row in csv.DictReader(file)}
-    return [recipe for recipe in every if routers[recipe.id] == "Dynamo"]
+    return [recipe for recipe in recipes.read("vllm") if routers[recipe.id] == "Dynamo"]
 
 
 def main(program: str, names: Sequence[str]) -> None:
