@@ -145,7 +145,7 @@ func (m *Machine) unreachable(instance string) bool {
 
 // peerOf returns the instance on the other side of a request, or "" if the instance is unknown.
 func (m *Machine) peerOf(q *request) string {
-	if r := m.Rooms[q.id]; r != nil && r.Peer != "" {
+	if r := m.Rooms[q.id]; r != nil && r.Peer != "" && (r.request == nil || r.request == q) {
 		return r.Peer
 	}
 	if asked := m.asked[q.id]; m.prefill && len(asked) > 0 {

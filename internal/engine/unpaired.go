@@ -33,10 +33,10 @@ func (m *Machine) explainUnpaired(q *request, o *messages.Outcome) *messages.Out
 	}
 	meant := cmp.Or(peer, m.meant(q.from))
 	why, remedy := m.whyLost(meant), m.config.Remedy
-	if why == "" && peer == "" && len(m.Pairs) > 0 {
+	if why == "" && meant == "" && len(m.Pairs) > 0 {
 		why, remedy = m.despiteReadyPairs(), ""
 	} else if why == "" {
-		why = m.whyUnpaired(peer)
+		why = m.whyUnpaired(meant)
 	} else if meant != "" {
 		remedy = "" // the request's own server had joined
 	}

@@ -49,3 +49,14 @@ func TestWithAReadyPartnerACauseBlamesNoOtherServer(t *testing.T) {
 		}
 	}
 }
+
+func TestARequestForAnUnreadyServerKeepsItsReason(t *testing.T) {
+	p := &player{t: t, now: time.Unix(1000, 0)}
+	p.playAll("engine; fits p=p; seen p=third at=host:3; tick")
+	p.m.partners = &Partners{Pairs: []Partner{{Prefill: "third", Decode: "d", Why: "a rank is missing"}}}
+	cause := &messages.Cause{Kind: messages.CauseKind_CAUSE_EXPIRED, Origin: p.m.self.String()}
+	got := p.m.explainUnpaired(&request{from: Prefill{Address: "host:3"}}, &messages.Outcome{Cause: cause}).GetCause().GetText()
+	if !strings.Contains(got, "a rank is missing") {
+		t.Errorf("got %q, want the reason of the server that the request names", got)
+	}
+}

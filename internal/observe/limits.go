@@ -35,6 +35,9 @@ const (
 	// matches any part of one.
 	partialIDLeast = 8
 
+	// randomIDLeast is the length of a UUID without its dashes. No client adds a counter to such an ID.
+	randomIDLeast = 32
+
 	// addedHeadMost is how much may be left of what an engine has put before an ID, once a label has lost its start.
 	addedHeadMost = 20
 

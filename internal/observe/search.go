@@ -33,7 +33,7 @@ func matcher(id string) func(messages.RoomID, engine.Label) match {
 	if len(id) < partialIDLeast {
 		least = wholeWords
 		if roomErr == nil { // most of vLLM's IDs have a small number as a word
-			least = exact
+			least = madeOf
 		}
 	}
 	return func(r messages.RoomID, l engine.Label) match {
@@ -66,37 +66,43 @@ func partialMatch(l engine.Label, id string) match {
 }
 
 // Engines add to a client's ID. Of "job-1", SGLang makes "job-1_0" for a prompt of a batch. vLLM makes "cmpl-job-1-0-8f14e45f",
-// or "2_chatcmpl-job-1-8f14e45f" for one of several samples. Only the routes of dashedRoute put a dash before the prompt's number.
+// or "2_chatcmpl-job-1-8f14e45f" for one of several samples. A shape is such an ID with a star in place of the client's.
 var (
-	addedHead   = regexp.MustCompile(`^(\d+_)?((cmpl|chatcmpl|generate-tokens|transcribe|translate)-)?$`)
-	addedTail   = regexp.MustCompile(`^(?:([-_])\d+)?(?:-[0-9a-f]+-beam-\d+)?(?:-[0-9a-f]{8})?$`)
-	dashedRoute = regexp.MustCompile(`^(\d+_)?(cmpl|transcribe|translate)-`)
+	routePrefix = regexp.MustCompile(`^(cmpl|chatcmpl|generate-tokens|transcribe|translate)-`)
+	plainShape  = regexp.MustCompile(`^\*_\d+$`)
+	routeShape  = regexp.MustCompile(`^(\d+_)?(cmpl-\*-\d+|(chatcmpl|generate-tokens)-\*(_\d+)?|(transcribe|translate)-\*(-\d+)?)` +
+		`(-[0-9a-f]+-beam-\d+)?(-[0-9a-f]{8})?$`)
+	// Of vLLM without a route, as under a trainer. A client's date or counter can look the same.
+	bareShape   = regexp.MustCompile(`^(\d+_)?\*-[0-9a-f]{8}$`)
+	endsInCount = regexp.MustCompile(`-\d+$`)
 )
 
 // isMadeOf reports whether a label has nothing but an ID and what engines add to it.
 func isMadeOf(l engine.Label, id string) bool {
 	id = engine.NewLabel(id, "").RequestID
 	for end := len(l.RequestID); end > 0; end = strings.LastIndexAny(l.RequestID[:end], "-_") {
-		stem := l.RequestID[:end]
-		head, hasID := strings.CutSuffix(stem, id)
-		hasStart := hasID && addedHead.MatchString(head)
-		if l.MayBeCut() {
-			hasStart = hasID && len(head) <= addedHeadMost || strings.HasSuffix(id, strings.TrimLeft(stem, "?"))
-		}
-		if hasStart && isAddedTail(l, l.RequestID[end:]) {
-			return true
+		for _, head := range headsOf(l, l.RequestID[:end], id) {
+			shape := head + "*" + l.RequestID[end:]
+			mayBeCounter := endsInCount.MatchString(shape) && len(id) < randomIDLeast
+			if plainShape.MatchString(shape) || routeShape.MatchString(shape) || bareShape.MatchString(shape) && !mayBeCounter {
+				return true
+			}
 		}
 	}
 	return false
 }
 
-func isAddedTail(l engine.Label, tail string) bool {
-	parts := addedTail.FindStringSubmatch(tail)
-	if parts == nil {
-		return false
+// headsOf returns what may precede the client's ID, if a label's stem ends with an ID. That may be the ID of an answer, which has its route.
+func headsOf(l engine.Label, stem, id string) []string {
+	head, hasID := strings.CutSuffix(stem, id)
+	hasLostHead := hasID && len(head) <= addedHeadMost || strings.HasSuffix(id, strings.TrimLeft(stem, "?"))
+	switch {
+	case l.MayBeCut() && hasLostHead:
+		return []string{"", "cmpl-", "chatcmpl-"}
+	case hasID:
+		return []string{head, head + routePrefix.FindString(id)}
 	}
-	hasDashedNumber := parts[1] == "-" && len(tail) != len("-12345678") // the random end may be all digits
-	return !hasDashedNumber || l.MayBeCut() || dashedRoute.MatchString(l.RequestID)
+	return nil
 }
 
 // Farther returns a function that reports whether another request among the entries matches an ID more closely than an

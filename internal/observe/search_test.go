@@ -78,7 +78,7 @@ func TestOnlyWhatAnEngineMakesOfAnIDHasThatID(t *testing.T) {
 		return OnlySimilar(id, []status.Room{{Room: 1000, RequestID: engine.NewLabel(request, "").RequestID}})
 	}
 	forms := map[string][]string{ // by the ID in the answer
-		"X":                 {"X", "X_0", "X_12", "X-1f14e45f", "X-12345678", "3_X-1f14e45f"},
+		"X":                 {"X", "X_0", "X_12", "X-1f14e45f", "3_X-1f14e45f"},
 		"cmpl-X":            {"cmpl-X-0", "cmpl-X-11-1f14e45f", "1_cmpl-X-0-12345678", "cmpl-X-0-9f14e45fceea167a-beam-1-1f14e45f"},
 		"chatcmpl-X":        {"chatcmpl-X", "chatcmpl-X-1f14e45f", "2_chatcmpl-X_1-1f14e45f"},
 		"generate-tokens-X": {"generate-tokens-X-1f14e45f"},
@@ -103,6 +103,17 @@ func TestOnlyWhatAnEngineMakesOfAnIDHasThatID(t *testing.T) {
 					}
 				}
 			}
+		}
+	}
+	for id, request := range map[string]string{"load-run": "load-run-00000019", "job": "7_job", "bench-19-0": "cmpl-bench-19-0-8f14e45f"} {
+		if !isSimilar(id, request) {
+			t.Errorf("%q is taken for %q", request, id)
+		}
+	}
+	uuid := strings.Repeat("8f14e45f", 4)
+	for request, id := range map[string]string{uuid + "-12345678": uuid, "chatcmpl-12345-8f14e45f": "12345", "12345_0": "12345"} {
+		if isSimilar(id, request) {
+			t.Errorf("%q is called similar to %q", request, id)
 		}
 	}
 	if OnlySimilar("bench-19", nil) || isSimilar("", "a") || isSimilar("1000", "a") {

@@ -84,7 +84,8 @@ func likelyMates(room []*status.Room) (all []mates) {
 			if resultOf(first) != resultOf(second) {
 				m.unlike = 1
 			}
-			if m.unlike == 0 || second.Started.Sub(first.End()) < unlikeApart {
+			isLateHalf := first.Cause != nil && second.Cause != nil && first.Cause.Kind == second.Cause.Kind
+			if m.unlike == 0 || isLateHalf || second.Started.Sub(first.End()) < unlikeApart {
 				all = append(all, m)
 			}
 		}
@@ -94,10 +95,18 @@ func likelyMates(room []*status.Room) (all []mates) {
 }
 
 func resultOf(r *status.Room) string {
+	if wasRefused(r) {
+		return "refused"
+	}
 	if r.Cause != nil {
 		return r.Cause.Kind
 	}
 	return r.Outcome
+}
+
+// wasRefused reports whether an entry has failed as the second use of a number does. It may have the cause of the first.
+func wasRefused(r *status.Room) bool {
+	return r.Cause != nil && (r.Seconds == 0 || r.Cause.Kind == messages.CauseKind_CAUSE_SUPERSEDED.Name())
 }
 
 func (q *request) fits(other *request) bool {
@@ -112,8 +121,7 @@ func (q *request) fits(other *request) bool {
 // excludes reports whether an entry shows that another cannot be of its request.
 func excludes(r, other *status.Room) bool {
 	hasArrived := r.Outcome == status.Complete && !r.Excused
-	wasRefused := other.Outcome == status.Failed && other.Seconds == 0 || resultOf(other) == messages.CauseKind_CAUSE_SUPERSEDED.Name()
-	if hasArrived && wasRefused {
+	if hasArrived && wasRefused(other) {
 		return true
 	}
 	if r.Role == other.Role {
@@ -121,7 +129,7 @@ func excludes(r, other *status.Room) bool {
 	}
 	// Until decode has met prefill, its peer is only what the request names.
 	hasMet := r.Role == status.Prefill || r.Stage != engine.StageQueue.String() && r.Stage != engine.StagePeer.String()
-	return hasMet && r.Peer != "" && r.Peer != other.Instance
+	return hasMet && !wasRefused(r) && r.Peer != "" && r.Peer != other.Instance
 }
 
 // dpRankOf returns the data-parallel part of a messages.Engine.ShortRank.

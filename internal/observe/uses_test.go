@@ -29,6 +29,9 @@ func (u use) entries(name string, ranks int, skew time.Duration) (all []status.R
 			if u.result != "" && u.result != status.Complete {
 				r.Outcome, r.Cause = status.Failed, &status.Cause{Kind: u.result}
 			}
+			if u.result == "repeated" { // as a Go program's second use is refused
+				r.Cause.Kind, r.Seconds = "aborted", 0
+			}
 			if r.Instance != "" {
 				all = append(all, r)
 			}
@@ -48,6 +51,7 @@ func TestEachRequestOfANumberIsOneUse(t *testing.T) {
 		"only decode's first is unknown":  {{0, "p", "", done, ""}, {time.Second, "", "d", refused, ""}},
 		"after the guard":                 {{0, "p", "d", done, ""}, {17 * time.Minute, "p", "d", done, ""}, {40 * time.Minute, "p", "d", done, ""}},
 		"after a failure":                 {{0, "p", "d", "aborted", ""}, {17 * time.Minute, "p", "d", done, ""}},
+		"a refusal with the old cause":    {{0, "p", "d", "aborted", ""}, {time.Second, "p", "d", "repeated", ""}},
 		"one side each, far apart":        {{0, "p", "", "expired", ""}, {time.Hour, "", "d", "aborted", ""}},
 		"other servers at once":           {{0, "p", "d", done, ""}, {0, "q", "e", done, ""}},
 		"another decode server":           {{0, "p", "d", "peer-lost", ""}, {time.Second, "p", "e", refused, ""}},
@@ -83,6 +87,7 @@ func TestTheSidesOfOneRequestStayTogether(t *testing.T) {
 	for name, entries := range map[string][]status.Room{
 		"a clock is a day wrong":         append(prefill(status.Complete, 2), decode(status.Complete, 24*time.Hour, 2)...),
 		"decode comes after the failure": append(prefill("expired", 2), decode("expired", time.Hour, 2)...),
+		"and is refused at once":         append(prefill("aborted", 2), decode("repeated", time.Hour, 2)...),
 		"their results differ":           append(prefill("peer-lost", 2), decode(status.Complete, time.Minute, 2)...),
 		"one is still live":              append(prefill("", 2), decode("aborted", 0, 2)...),
 		"decode names another prefill":   append(prefill("expired", 1), misled...),

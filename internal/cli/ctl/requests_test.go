@@ -48,6 +48,22 @@ func TestCommandsShowEachUseOfANumberApart(t *testing.T) {
 	s.want("rooms --ended", 0, "801 prefill failed .* 801 decode failed .* 801 prefill complete .* 801 decode complete")
 }
 
+func TestARetryAtAnotherDecodeServerIsOneRequest(t *testing.T) {
+	c, prefill, decode, s := twoServers(t)
+	other := c.Attach(decode.Node, "decode", "e", 1)
+	c.Pair(prefill, other)
+	c.Receive(prefill, decode, 3, "first")
+	c.Send(prefill, 3, "first")
+	s.soon("room first", 0, "granted by decode")
+	for _, rank := range prefill.Prefill {
+		if _, err := rank.Open(t.Context(), node.SendRequest{Room: 3, Tokens: 8, RequestID: "second"}); err == nil {
+			t.Fatal("prefill takes the number again")
+		}
+	}
+	c.Receive(prefill, other, 3, "second")
+	s.lacks(s.want("room second", 0, "2 requests have used the number 3", "PREFILL p/", "DECODE e/"), "no engine reports")
+}
+
 func TestAPairCountsTheFailuresOfALostServer(t *testing.T) {
 	c := incident.New(t)
 	decode := c.Attach(c.Start("b"), "decode", "d", 2)

@@ -108,3 +108,21 @@ func TestTheFirstLinkSkipsToThePairs(t *testing.T) {
 	p.Press("Enter")
 	p.Wait(`document.activeElement == $("#pairs")`)
 }
+
+func TestAHeldRowNeverBecomesAnotherRequest(t *testing.T) {
+	c, prefill, decode := twoNodes(t, 1)
+	otherPrefill, otherDecode := c.Attach(prefill.Node, "prefill", "prefill-b", 1), c.Attach(decode.Node, "decode", "decode-b", 1)
+	c.Pair(otherPrefill, otherDecode)
+	receive := c.Receive(prefill, decode, 9, "first")
+	p := open(t, urlOf(decode.Node))
+	p.Resize(1360, 1400)
+	p.WaitText("#live", "first")
+	p.hover("#live a")
+	send := c.Send(prefill, 9, "first")
+	p.WaitText("#live li:not(.outdated)", "prefill-a/tp0")
+	send.Compute()
+	c.Wait(append(send, receive...)).Free()
+	c.Receive(otherPrefill, otherDecode, 9, "second")
+	p.awaitUpdate()
+	p.check(`$("#live li.outdated").innerText.includes("first") && !$("#live").innerText.includes("second")`)
+}

@@ -1,7 +1,7 @@
 // The lists of rooms and failures.
 import {limits} from './api.js';
 import {h} from './dom.js';
-import {badge, byName, bytes, clock, distinct, duration, empty, engineOf, groups, most, omitted, percent, roomID, roomLink, secondsOf, sum, useID} from './parts.js';
+import {badge, byName, bytes, clock, distinct, duration, empty, engineOf, entryID, groups, most, omitted, percent, roomID, roomLink, secondsOf, sum, useID} from './parts.js';
 
 export const roles = ['prefill', 'decode'];
 
@@ -61,9 +61,16 @@ export function summary(ranks) {
     (late ? `, for prefill to get the request ${duration(late)}` : '');
 }
 
-// An ended room may lose its place among the uses of its number, and a live one may get an earlier side.
 const endedKey = room => `${room.id} ${room.opened}`;
-const liveKey = room => room.use;
+
+// A live request may get an earlier side, or lose one. So it keeps the key of any entry that the last answer had.
+let liveKeys = new Map();
+const liveKey = room => room.all.map(r => liveKeys.get(entryID(r))).find(Boolean) ?? endedKey(room);
+
+function liveWaterfall(rooms) {
+  liveKeys = new Map(rooms.flatMap(room => room.all.map(r => [entryID(r), liveKey(room)])));
+  return waterfall(rooms, liveKey);
+}
 
 function waterfall(rooms, keyOf) {
   const seconds = most(rooms, room => room.seconds);
@@ -75,7 +82,7 @@ function waterfall(rooms, keyOf) {
 }
 
 export const liveRooms = ({live}) => [
-  waterfall(groupRooms(live.rooms), liveKey),
+  liveWaterfall(groupRooms(live.rooms)),
   !live.rooms.length && empty('No live rooms', 'A room is the transfer of one request’s cache. Nothing is waiting.'),
   omitted(live.omitted, 'Ranks of newer rooms', 'kvferry rooms --limit'),
 ];
