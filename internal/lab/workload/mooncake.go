@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -69,12 +70,15 @@ func (m *mooncake) syntax(err error) (int, Request, error) {
 	if !errors.As(err, &wrong) && !errors.Is(err, io.ErrUnexpectedEOF) {
 		return 0, Request{}, err
 	}
-	truncated := errors.Is(err, io.ErrUnexpectedEOF)
+	truncated := errors.Is(err, io.ErrUnexpectedEOF) || err.Error() == "unexpected end of JSON input" // the latter is from More
 	if truncated {
 		err = errors.New("the file ends inside a request or the list of requests")
 	}
 	at := m.decoder.InputOffset()
 	rest, _ := io.ReadAll(m.decoder.Buffered()) // reading from memory cannot fail
+	if next, hasComma := bytes.CutPrefix(bytes.TrimLeft(rest, " \t\r\n"), []byte(",")); m.array && hasComma { // the decoder stops before it
+		at, rest = at+1, next
+	}
 	if errors.As(json.Unmarshal(rest, new(json.RawMessage)), &wrong) {
 		fault := max(0, wrong.Offset-1)
 		at += fault
