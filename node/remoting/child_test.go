@@ -48,7 +48,7 @@ func out(a ...any) {
 
 func child(bind, tlsDir string) error {
 	ignore := []goleak.Option{goleak.IgnoreCurrent(), // also ignore the dead-letter log throttle, which exits after a second
-		goleak.IgnoreAnyFunction("github.com/asynkron/protoactor-go/actor.NewDeadLetter.NewThrottle.func4.1")}
+		goleak.IgnoreAnyFunction("github.com/asynkron/protoactor-go/actor.NewThrottle.func1.1")}
 	log := zap.NewNop()
 	system := remoting.NewSystem(log)
 	config := remoting.Config{Bind: bind}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import ctypes
 import functools
 import itertools
 import mmap
@@ -136,6 +137,12 @@ def until(condition: Any, seconds: float = 30.0) -> None:
     while not condition():
         assert time.monotonic() < end, "timed out waiting for the condition"
         time.sleep(0.002)
+
+
+def send_signal(pidfd: int, number: int) -> None:
+    """Replaces signal.pidfd_send_signal, which portable builds of Python lack."""
+    if ctypes.CDLL(None, use_errno=True).syscall(424, pidfd, int(number), None, 0) != 0:
+        raise OSError(ctypes.get_errno(), "pidfd_send_signal")
 
 
 def freeze(pid: int) -> None:

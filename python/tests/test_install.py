@@ -42,7 +42,7 @@ def test_the_wheel_has_the_licences_of_all_that_its_program_links(tmp_path: Path
 def test_installing_changes_no_package(tmp_path: Path) -> None:
     run(sys.executable, "-m", "venv", "--without-pip", tmp_path)
     pip = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", tmp_path / "bin" / "python")
-    run(*pip, "install", "protobuf==4.25.9")  # an engine may pin an old version
+    run(*pip, "install", "protobuf==5.29.6")  # an engine may pin an old version
     before = set(run(*pip, "freeze").splitlines())
     run(*pip, "install", wheel)
     after = set(run(*pip, "freeze").splitlines())

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from conftest import TOKENS, Node, Side, freeze, until
-from kvferry import Pages, Prefill, Room, State, limits
+from conftest import TOKENS, Node, Side, freeze, send_signal, until
+from kvferry import Pages, Prefill, Room, State, limits, linux
 from kvferry.plugin import stopping
 
 # Arguments: role, instance, rank, ranks. It executes the lines of its input, and answers each with an empty one.
@@ -78,7 +78,7 @@ class Server:
         }
         self.ranks = [self._start(*rank) for rank in ranks]
         until(lambda: {name for name, pair in self.peer.engine.pairs.items() if pair.ready} == {rank[0] for rank in ranks})
-        self.node = os.pidfd_open(int(next(folder.glob("kvferry-*/*.node")).read_text().split()[0]))
+        self.node = linux.pidfd_open(int(next(folder.glob("kvferry-*/*.node")).read_text().split()[0]))
         stack.callback(os.close, self.node)
 
     def _start(self, instance: str, number: int, ranks: int) -> subprocess.Popen[str]:
@@ -164,7 +164,7 @@ def test_an_orphaned_node_does_not_wait_for_ever(server: Server, event: str) -> 
     elif event == "silent rank":
         freeze(server.ranks[1].pid)
     else:
-        signal.pidfd_send_signal(server.node, signal.SIGTERM)
+        send_signal(server.node, signal.SIGTERM)
     assert server.node_ends(ENDED_S)
     until(lambda: '"reason": "left"' in server.peer.node.log.read_text())
 
@@ -178,7 +178,7 @@ def test_a_stopping_rank_starts_a_new_node_only_if_it_needs_one(server: Server, 
     if is_done:
         execute(server.ranks[1], "side.engine.close()")
     else:
-        signal.pidfd_send_signal(server.node, signal.SIGKILL)
+        send_signal(server.node, signal.SIGKILL)
     assert server.node_ends(ENDED_S)
     time.sleep(1)  # the keeper looks ten times
     children = [file.read_text() for file in Path(f"/proc/{server.ranks[1].pid}/task").glob("*/children")]

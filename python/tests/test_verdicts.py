@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from conftest import freeze, until
+from conftest import freeze, send_signal, until
+from kvferry import linux
 from kvferry.node import program
 
 # Arguments: name, roles. It prints its node's gossip address.
@@ -48,14 +49,14 @@ class Pod:
         assert self.gossip, (home / "log").read_text()
         tasks = Path(f"/proc/{self.process.pid}/task").glob("*/children")
         self.pids = [self.process.pid, *(int(pid) for task in tasks for pid in task.read_text().split())]
-        self.pidfds = [os.pidfd_open(pid) for pid in self.pids]
+        self.pidfds = [linux.pidfd_open(pid) for pid in self.pids]
         until(lambda: "serving HTTP" in (home / "log").read_text())
         self.http = re.search(r'serving HTTP.*"address": ?"([^"]+)"', (home / "log").read_text())[1]
 
     def signal(self, number):
         for pidfd in self.pidfds:
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(pidfd, number)
+                send_signal(pidfd, number)
 
     def freeze(self):
         for pid in self.pids:

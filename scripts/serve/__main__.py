@@ -3,10 +3,11 @@
 import platform
 import sys
 
-from . import interpreter
-
 if platform.system() != "Linux":
     sys.exit(f"make serve: system: got {platform.system()}, want Linux")
+
+from . import interpreter
+
 interpreter.enter("make serve", "serve")
 
 from .run import main  # noqa: E402

@@ -21,12 +21,14 @@ func (c *counted) Write(b []byte) (int, error) {
 // shakeHands returns the key exchange of a handshake, and the most bytes that either side has sent in it.
 func shakeHands(t *testing.T, client, server *tls.Config) (exchange tls.CurveID, bytes int) {
 	t.Helper()
-	a, b := net.Pipe()
+	listener := must(net.Listen("tcp", "127.0.0.1:0")) // a pipe would block if both sides write, as when the server asks for another hello
+	defer listener.Close()
+	a, b := must(net.Dial("tcp", listener.Addr().String())), must(listener.Accept())
 	defer a.Close()
 	defer b.Close()
 	dialing, listening := &counted{Conn: a}, &counted{Conn: b}
 	client, server = client.Clone(), server.Clone()
-	client.ServerName, server.SessionTicketsDisabled = NodeName, true // a pipe has no buffer for a ticket
+	client.ServerName, server.SessionTicketsDisabled = NodeName, true // a ticket comes after the handshake
 	accepted := make(chan error, 1)
 	go func() { accepted <- tls.Server(listening, server).Handshake() }()
 	conn := tls.Client(dialing, client)
