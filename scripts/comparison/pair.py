@@ -53,7 +53,6 @@ class Pair:
             setup = sides.Setup(at == DECODE, host.address, f"{folder}/{at}")
             if issubclass(library.side, sides.KVFerry):
                 flags = [f"--name=node{port}", f"--bind={host.address}:{port}", f"--engine-socket={setup.socket}", "--log-level=error"]
-                flags.append("--verify=off")  # the other libraries verify nothing
                 joins = [f"--join={hosts[PREFILL].address}:{ports[PREFILL]}"] if setup.decodes else []
                 self._start(host, [program, "run", *flags, *joins])
             ours, theirs = socket.socketpair()
