@@ -6,8 +6,8 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
-	"kvferry/internal/engine"
-	"kvferry/internal/observe"
+	"kvferry/actors/observe"
+	"kvferry/engine"
 	"kvferry/messages"
 )
 

@@ -9,8 +9,8 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
-	"kvferry/internal/base/servername"
-	"kvferry/internal/engine"
+	"kvferry/engine"
+	"kvferry/internal/servername"
 	"kvferry/messages"
 	"kvferry/pairing"
 )

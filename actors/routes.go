@@ -5,7 +5,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/messages"
 )
 

@@ -6,7 +6,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
-	"kvferry/internal/observe"
+	"kvferry/actors/observe"
 )
 
 // StopOnPanic is the supervision strategy of all actors: a child that panics is stopped. It is never

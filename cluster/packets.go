@@ -5,7 +5,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kvferry/internal/base/mtu"
+	"kvferry/internal/mtu"
 )
 
 // Gossip's packets are small, so it passes a hop whose MTU stops the actors' messages or handshakes.

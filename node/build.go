@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"slices"
 
-	"kvferry/internal/base/release"
-	"kvferry/internal/observe/status"
-	"kvferry/internal/paths"
-	"kvferry/internal/socket"
+	"kvferry/actors/observe/status"
+	"kvferry/internal/release"
 	"kvferry/messages"
+	"kvferry/node/socket"
+	"kvferry/pairing/paths"
 	"kvferry/transport/rdma"
 )
 

@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
-	"kvferry/internal/efa"
-	"kvferry/internal/paths"
+	"kvferry/pairing/paths"
+	"kvferry/transport/efa"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/tcp"
 	"kvferry/transport/rdma/verbs"

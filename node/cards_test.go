@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvferry/internal/paths"
+	"kvferry/pairing/paths"
 	"kvferry/transport/rdma/verbs"
 )
 

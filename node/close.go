@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/actors"
-	"kvferry/internal/reads"
 	"kvferry/transport/rdma"
+	"kvferry/transport/reads"
 )
 
 // Close shuts the node down. It refuses new rooms, waits for the open rooms to end, and notifies the

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	decide "kvferry/internal/engine"
+	decide "kvferry/engine"
 )
 
 func TestCloseCancelsLookups(t *testing.T) {

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"kvferry/internal/socket"
-	"kvferry/internal/socket/client"
 	"kvferry/messages"
+	"kvferry/node/socket"
+	"kvferry/node/socket/client"
 	"kvferry/transport/rdma"
 )
 

@@ -11,7 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/actors"
-	decide "kvferry/internal/engine"
+	decide "kvferry/engine"
 )
 
 const (

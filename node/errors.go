@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"fmt"
 
-	"kvferry/internal/codes"
-	decide "kvferry/internal/engine"
+	decide "kvferry/engine"
 	"kvferry/messages"
+	"kvferry/messages/codes"
 )
 
 // The reasons why a room fails or is refused, for use with [errors.Is]. They match the errors of

@@ -6,7 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kvferry/internal/fabricenv"
+	"kvferry/node/fabricenv"
 	"kvferry/transport/rdma/verbs"
 )
 

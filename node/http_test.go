@@ -8,10 +8,10 @@ import (
 	"strings"
 	"testing"
 
-	decide "kvferry/internal/engine"
-	"kvferry/internal/socket"
+	decide "kvferry/engine"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/node/socket"
 	"kvferry/pairing"
 	"kvferry/transport/rdma"
 )

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	decide "kvferry/internal/engine"
+	decide "kvferry/engine"
 	"kvferry/messages"
 )
 

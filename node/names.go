@@ -72,7 +72,7 @@ type (
 type (
 	// EngineLimits bounds the rooms and queues of an engine: Rooms, Waiting, UnopenedRooms, UnannouncedShare,
 	// StalledShare, StallAfter, SilenceTimeout, Records, RecordsKeep and Wait.
-	// "go doc kvferry/internal/engine.Limits" explains them.
+	// "go doc kvferry/engine.Limits" explains them.
 	EngineLimits = actors.EngineLimits
 	// RoomLimits holds the timeouts of rooms.
 	RoomLimits = transfer.Limits

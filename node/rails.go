@@ -3,7 +3,7 @@ package node
 import (
 	"time"
 
-	"kvferry/internal/observe/status"
+	"kvferry/actors/observe/status"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/verbs"
 )

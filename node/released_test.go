@@ -4,8 +4,8 @@ import (
 	"reflect"
 	"testing"
 
-	"kvferry/internal/web/preflight"
-	"kvferry/internal/web/survey"
+	"kvferry/node/web/preflight"
+	"kvferry/node/web/survey"
 	"kvferry/tests/released"
 )
 

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"kvferry/actors"
-	decide "kvferry/internal/engine"
+	decide "kvferry/engine"
 )
 
 // silenceLeast is the shortest SilenceTimeout. A healthy engine may leave two seconds between its signs of life.

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"kvferry/actors"
-	decide "kvferry/internal/engine"
-	"kvferry/internal/observe/tracing"
+	"kvferry/actors/observe/tracing"
+	decide "kvferry/engine"
 	"kvferry/messages"
 )
 

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	decide "kvferry/internal/engine"
+	decide "kvferry/engine"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )

@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"kvferry/actors"
-	decide "kvferry/internal/engine"
-	"kvferry/internal/socket"
+	decide "kvferry/engine"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/node/socket"
 	"kvferry/pairing"
 )
 

@@ -15,11 +15,11 @@ import (
 
 	"go.uber.org/zap"
 
-	decide "kvferry/internal/engine"
-	"kvferry/internal/socket"
-	"kvferry/internal/socket/client"
+	decide "kvferry/engine"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/node/socket"
+	"kvferry/node/socket/client"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/tcp"
 )

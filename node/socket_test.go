@@ -11,9 +11,9 @@ import (
 
 	"go.uber.org/zap"
 
-	decide "kvferry/internal/engine"
-	"kvferry/internal/socket"
+	decide "kvferry/engine"
 	"kvferry/messages"
+	"kvferry/node/socket"
 	"kvferry/transport/rdma"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"kvferry/actors/registry"
-	decide "kvferry/internal/engine"
+	decide "kvferry/engine"
 )
 
 // statusWait limits how long WaitPaired waits for the status that explains its error.

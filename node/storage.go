@@ -9,8 +9,8 @@ import (
 
 	"go.uber.org/zap"
 
-	"kvferry/internal/base/hold"
-	decide "kvferry/internal/engine"
+	decide "kvferry/engine"
+	"kvferry/internal/hold"
 	"kvferry/kv"
 )
 

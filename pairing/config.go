@@ -1,8 +1,8 @@
 package pairing
 
 import (
-	"kvferry/internal/paths"
 	"kvferry/messages"
+	"kvferry/pairing/paths"
 	"kvferry/transport/rdma"
 )
 

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"kvferry/internal/paths"
 	"kvferry/messages"
+	"kvferry/pairing/paths"
 )
 
 // directChoice is what the Directory knows about the use of cards between this node and another on its host.

@@ -3,7 +3,7 @@ package pairing
 import (
 	"fmt"
 
-	"kvferry/internal/base/servername"
+	"kvferry/internal/servername"
 	"kvferry/messages"
 )
 

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"kvferry/internal/codes"
 	"kvferry/messages"
+	"kvferry/messages/codes"
 )
 
 // outageClock measures an outage: a time in which a Link keeps failing, although gossip reaches its peer; see rule V6.

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"kvferry/internal/codes"
-	"kvferry/internal/paths"
 	"kvferry/messages"
+	"kvferry/messages/codes"
+	"kvferry/pairing/paths"
 )
 
 // requireField marks the reasons of a pair that falls back further than an operator accepts.

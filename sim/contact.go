@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 )
 
 // contacts is the engine.Contacts of a process. Simulated gossip finds all nodes by itself, so a contact only has a result.

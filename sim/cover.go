@@ -1,6 +1,6 @@
 package sim
 
-import "kvferry/internal/engine"
+import "kvferry/engine"
 
 // counter identifies a kind of event that Coverage counts.
 type counter uint8

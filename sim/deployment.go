@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/kv"
 	"kvferry/messages"
 )

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/ring"
+	"kvferry/engine/ring"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/messages"
 	"kvferry/pairing"
 )

@@ -3,7 +3,7 @@ package sim
 import (
 	"time"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/pairing"
 )
 

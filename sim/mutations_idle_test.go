@@ -32,7 +32,7 @@ var idleMutations = []mutation{
 	},
 	{
 		name: "receivers-not-watched", rule: "idle links: a room does not wake the links to its other receivers",
-		edits: []edit{{"internal/engine/router_link.go", "\tt.watchReceivers(s, p)\n", ""}},
+		edits: []edit{{"engine/router_link.go", "\tt.watchReceivers(s, p)\n", ""}},
 	},
 	{
 		name: "link-to-same-role", rule: "idle links: different decode instances connect",

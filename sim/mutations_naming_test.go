@@ -5,71 +5,71 @@ package sim
 var namingMutations = []mutation{
 	{
 		name: "page-of-two", rule: "pages: a page is given to a room although another one may write it",
-		edits: []edit{{"internal/engine/pages.go", "if by := owner[page]; by != 0 {", "if by := owner[page]; by != 0 && by == h {"}},
+		edits: []edit{{"engine/pages.go", "if by := owner[page]; by != 0 {", "if by := owner[page]; by != 0 && by == h {"}},
 	},
 	{
 		name: "slot-of-two", rule: "pages: a slot is given to a room although another one may write it",
-		edits: []edit{{"internal/engine/pages.go", "return tables, append(slices.Clone(tables), kv.PoolTable{Window: SlotsWindow, PageTable: kv.PageTable{Pages: []uint32{q.Slot}}}), nil", "return tables, tables, nil"}},
+		edits: []edit{{"engine/pages.go", "return tables, append(slices.Clone(tables), kv.PoolTable{Window: SlotsWindow, PageTable: kv.PageTable{Pages: []uint32{q.Slot}}}), nil", "return tables, tables, nil"}},
 	},
 	{
 		name: "pages-not-trimmed", rule: "pages: a room is given every page that its engine names, not those that it needs",
-		edits: []edit{{"internal/engine/pages.go", "list := t.Pages[skip : skip+uint64(n)]", "list := t.Pages[skip*0:]"}},
+		edits: []edit{{"engine/pages.go", "list := t.Pages[skip : skip+uint64(n)]", "list := t.Pages[skip*0:]"}},
 	},
 	{
 		name: "quiet-with-failed", rule: "pages: Quiet is sent as soon as the room has failed",
-		edits: []edit{{"internal/engine/naming_kind.go", "if !q.ended || !q.released {", "q.released = q.released || q.ended\nif !q.ended || !q.released {"}},
+		edits: []edit{{"engine/naming_kind.go", "if !q.ended || !q.released {", "q.released = q.released || q.ended\nif !q.ended || !q.released {"}},
 	},
 	{
 		name: "pages-at-failure", rule: "pages: the pages of a failed room may be named again before it is quiet",
-		edits: []edit{{"internal/engine/naming_kind.go", "n.m.emit(Tell{Failed{q.handle, result.", "n.pages.give(q.owns)\nq.owns = nil\nn.m.emit(Tell{Failed{q.handle, result."}},
+		edits: []edit{{"engine/naming_kind.go", "n.m.emit(Tell{Failed{q.handle, result.", "n.pages.give(q.owns)\nq.owns = nil\nn.m.emit(Tell{Failed{q.handle, result."}},
 	},
 	{
 		name: "held-forgotten", rule: "pages: an engine that attaches again may name pages that its earlier rooms may write",
-		edits: []edit{{"internal/engine/machine.go", "n.inherit(c.Naming.Held)", "n.inherit(nil)"}},
+		edits: []edit{{"engine/machine.go", "n.inherit(c.Naming.Held)", "n.inherit(nil)"}},
 	},
 	{
 		name: "number-of-open-room", rule: "rooms: the number of an open room may be used again",
-		edits: []edit{{"internal/engine/naming.go", "m.requests[id] != nil || m.numbers.used(m.now, number, limit) || m.spent(id)", "id.Attempt > 0 || m.numbers.used(m.now, number, limit)"}},
+		edits: []edit{{"engine/naming.go", "m.requests[id] != nil || m.numbers.used(m.now, number, limit) || m.spent(id)", "id.Attempt > 0 || m.numbers.used(m.now, number, limit)"}},
 	},
 	{
 		name: "not-dropped", rule: "drops: prefill is not notified of requests that decode gives up",
-		edits: []edit{{"internal/engine/request.go", "if !m.prefill && cause != nil &&", "if false &&"}},
+		edits: []edit{{"engine/request.go", "if !m.prefill && cause != nil &&", "if false &&"}},
 	},
 	{
 		name: "dropped-once", rule: "drops: a drop is not repeated",
-		edits: []edit{{"internal/engine/drops.go", "return !now.Before(p.until)", "return true"}},
+		edits: []edit{{"engine/drops.go", "return !now.Before(p.until)", "return true"}},
 	},
 	{
 		name: "unasked-not-dropped", rule: "drops: prefill is not notified of an abort that comes instead of Receive",
-		edits: []edit{{"internal/engine/naming.go", "n.m.abandon(messages.RoomID{Room: c.Room}, c.Prefill, cause)", "n.m.record(messages.RoomID{Room: c.Room}, \"\", &messages.Outcome{Cause: cause})"}},
+		edits: []edit{{"engine/naming.go", "n.m.abandon(messages.RoomID{Room: c.Room}, c.Prefill, cause)", "n.m.record(messages.RoomID{Room: c.Room}, \"\", &messages.Outcome{Cause: cause})"}},
 	},
 	{
 		name: "asked-once", rule: "finding: prefill is asked once whether it has a room",
-		edits: []edit{{"internal/engine/verdict.go", "\t\task(to, 0, pause)\n", "if q.askAt.IsZero() {\nask(to, 0, pause)\n}\n"}},
+		edits: []edit{{"engine/verdict.go", "\t\task(to, 0, pause)\n", "if q.askAt.IsZero() {\nask(to, 0, pause)\n}\n"}},
 	},
 	{
 		name: "strange-address-is-nobody", rule: "finding: a request that names an unknown address finds no prefill",
-		edits: []edit{{"internal/engine/find.go", "\t\treturn at[0]\n\t}\n", "return at[0]\n}\nreturn from.Address\n"}},
+		edits: []edit{{"engine/find.go", "\t\treturn at[0]\n\t}\n", "return at[0]\n}\nreturn from.Address\n"}},
 	},
 	{
 		name: "first-rank-asked", rule: "finding: only the first DP rank of prefill is asked for a room",
-		edits: []edit{{"internal/engine/inquiry.go", "q.from.DP < 0 || q.from.DP == e.Rank.DP", "e.Rank.DP == 0"}},
+		edits: []edit{{"engine/inquiry.go", "q.from.DP < 0 || q.from.DP == e.Rank.DP", "e.Rank.DP == 0"}},
 	},
 	{
 		name: "no-look-limit", rule: "deadlines: decode looks for a request's prefill without a time limit",
-		edits: []edit{{"internal/engine/request.go", "\tm.queue.Add(q, deadline)", "if m.naming() {\ndeadline = deadline.Add(1000 * q.prompt.Limit)\n}\nm.queue.Add(q, deadline)"}},
+		edits: []edit{{"engine/request.go", "\tm.queue.Add(q, deadline)", "if m.naming() {\ndeadline = deadline.Add(1000 * q.prompt.Limit)\n}\nm.queue.Add(q, deadline)"}},
 	},
 	{
 		name: "stopped-in-silence", rule: "drops: a detached engine does not drop its queued requests",
-		edits: []edit{{"internal/engine/machine.go", "m.abort(q, cause)\n\t}\n\tfor r :=", "m.refuse(q, cause)\n\t}\n\tfor r :="}},
+		edits: []edit{{"engine/machine.go", "m.abort(q, cause)\n\t}\n\tfor r :=", "m.refuse(q, cause)\n\t}\n\tfor r :="}},
 	},
 	{
 		name: "pages-gap", rule: "writing: prefill may leave out pages between those of two chunks",
-		edits: []edit{{"internal/engine/chunk.go", "if t.First < have.First || t.First > end {", "if t.First < have.First {\n\t\treturn nil\n\t}\n\tif t.First = min(t.First, end); t.First > end {"}},
+		edits: []edit{{"engine/chunk.go", "if t.First < have.First || t.First > end {", "if t.First < have.First {\n\t\treturn nil\n\t}\n\tif t.First = min(t.First, end); t.First > end {"}},
 	},
 	{
 		name: "windows-with-each", rule: "writing: every chunk must name the window's pages, not only the last",
-		edits: []edit{{"internal/engine/chunk.go", "Last: c.Last, WindowsLast: true,", "Last: c.Last,"}},
+		edits: []edit{{"engine/chunk.go", "Last: c.Last, WindowsLast: true,", "Last: c.Last,"}},
 	},
 	{
 		name: "windows-of-last-chunk", rule: "writing: only the last chunk's tokens of a window are sent",
@@ -81,7 +81,7 @@ var namingMutations = []mutation{
 	},
 	{
 		name: "optional-hash-dropped", rule: "opening: an engine that requires no hash drops the one that it gets",
-		edits: []edit{{"internal/engine/naming.go", `q.prompt.OptionalHash = "", q.prompt.Hash`, `q.prompt.OptionalHash = "", ""`}},
+		edits: []edit{{"engine/naming.go", `q.prompt.OptionalHash = "", q.prompt.Hash`, `q.prompt.OptionalHash = "", ""`}},
 	},
 	{
 		name: "early-grant-not-compared", rule: "opening: a writer does not compare its prompt with a grant that came first",
@@ -128,6 +128,6 @@ var namingMutations = []mutation{
 	},
 	{
 		name: "number-is-handle", rule: "rooms: a room number that is in use counts as a repeated handle",
-		edits: []edit{{"internal/engine/naming.go", "other := n.m.handles[q.handle];", "other := n.m.requests[q.id];"}},
+		edits: []edit{{"engine/naming.go", "other := n.m.handles[q.handle];", "other := n.m.requests[q.id];"}},
 	},
 }

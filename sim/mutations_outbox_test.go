@@ -4,47 +4,47 @@ package sim
 var outboxMutations = []mutation{
 	{
 		name: "part-waits-for-mapping", rule: "outbox: a part that could go through the host waits for a mapping",
-		edits: []edit{{"internal/ring/sender_part.go", "case p.flow.barred && p.probe == nil:", "case o != nil || p.flow.barred && p.probe == nil:"}},
+		edits: []edit{{"engine/ring/sender_part.go", "case p.flow.barred && p.probe == nil:", "case o != nil || p.flow.barred && p.probe == nil:"}},
 	},
 	{
 		name: "twin-without-mapping", rule: "outbox: a part takes a twin before the receiver has mapped the outbox",
-		edits: []edit{{"internal/ring/sender_part.go", "o != nil && bytes.Equal(mapped, o.made.GetName()):", "o != nil:"}},
+		edits: []edit{{"engine/ring/sender_part.go", "o != nil && bytes.Equal(mapped, o.made.GetName()):", "o != nil:"}},
 	},
 	{
 		name: "twin-offset-unchecked", rule: "outbox: a twin's offset is not checked against the mapped size",
-		edits: []edit{{"internal/ring/outboxes_mapped.go", "f.GetTwin() > size || end > size-f.GetTwin() {", "size == 0 {"}},
+		edits: []edit{{"engine/ring/outboxes_mapped.go", "f.GetTwin() > size || end > size-f.GetTwin() {", "size == 0 {"}},
 	},
 	{
 		name: "twin-free-when-told", rule: "outbox: a twin is freed when it is told, as a slot of the host is",
-		edits: []edit{{"internal/ring/sender_part.go", "\tif p.ring != nil {\n\t\tp.ring.release(&p.ours)\n", "if p.ring != nil {\ntx.releaseOurs(p)\n"}},
+		edits: []edit{{"engine/ring/sender_part.go", "\tif p.ring != nil {\n\t\tp.ring.release(&p.ours)\n", "if p.ring != nil {\ntx.releaseOurs(p)\n"}},
 	},
 	{
 		name: "twin-free-after-error", rule: "outbox: a twin is freed when its part has failed",
-		edits: []edit{{"internal/ring/sender_part.go", "tx.outboxes.recall(p.twin)", "p.twin.release()"}},
+		edits: []edit{{"engine/ring/sender_part.go", "tx.outboxes.recall(p.twin)", "p.twin.release()"}},
 	},
 	{
 		name: "twin-never-recalled", rule: "outbox: the twin of a failed part stays taken",
-		edits: []edit{{"internal/ring/sender_part.go", "tx.outboxes.recall(p.twin)", "_ = p"}},
+		edits: []edit{{"engine/ring/sender_part.go", "tx.outboxes.recall(p.twin)", "_ = p"}},
 	},
 	{
 		name: "recall-before-scatter", rule: "outbox: a recall is answered while the part's scatter is open",
-		edits: []edit{{"internal/ring/outboxes_mapped.go", "\t\tin.recalled = true\n\t\treturn\n", ""}, {"internal/ring/outboxes_mapped.go", "&& in.ordered }); in != nil {", "&& in.ordered }); in == nil {"}},
+		edits: []edit{{"engine/ring/outboxes_mapped.go", "\t\tin.recalled = true\n\t\treturn\n", ""}, {"engine/ring/outboxes_mapped.go", "&& in.ordered }); in != nil {", "&& in.ordered }); in == nil {"}},
 	},
 	{
 		name: "recall-for-detached-engine", rule: "outbox: a recall is answered for an engine that is detached, and may still scatter",
-		edits: []edit{{"internal/ring/outboxes_mapped.go", "k != nil && ms.ringOf(e) != nil {", "k != nil {"}},
+		edits: []edit{{"engine/ring/outboxes_mapped.go", "k != nil && ms.ringOf(e) != nil {", "k != nil {"}},
 	},
 	{
 		name: "lost-twins-reused", rule: "outbox: the twins of a lost engine are reused",
-		edits: []edit{{"internal/ring/outboxes.go", "before := len(o.twins)\n", "for _, t := range slices.Clone(o.twins) {\nif t.to == lost && !t.recallAt.IsZero() {\nt.release()\n}\n}\nbefore := len(o.twins)\n"}},
+		edits: []edit{{"engine/ring/outboxes.go", "before := len(o.twins)\n", "for _, t := range slices.Clone(o.twins) {\nif t.to == lost && !t.recallAt.IsZero() {\nt.release()\n}\n}\nbefore := len(o.twins)\n"}},
 	},
 	{
 		name: "kept-outbox-replaced", rule: "outbox: an outbox that the driver cannot free is replaced",
-		edits: []edit{{"internal/ring/outboxes.go", "case !o.made.GetKept():", "case true:"}},
+		edits: []edit{{"engine/ring/outboxes.go", "case !o.made.GetKept():", "case true:"}},
 	},
 	{
 		name: "twin-without-ask", rule: "outbox: RingFilled alone begins a part, so that a repeated one is scattered again",
-		edits: []edit{{"internal/ring/receiver.go", "\tcase g.failed != nil, in == nil && r.GetFilled() != nil:\n", `case g.failed == nil && in == nil && inTwin(r.GetFilled()):
+		edits: []edit{{"engine/ring/receiver.go", "\tcase g.failed != nil, in == nil && r.GetFilled() != nil:\n", `case g.failed == nil && in == nil && inTwin(r.GetFilled()):
 			in = &inlet{grant: g, link: k, part: r.GetPart(), ring: g.ring}
 			in.mapping = find(rx.mappings.all, func(x *mapping) bool { return x.pair == pair{g.From, g.To} && !x.retired })
 			g.inlets, rx.inlets = append(g.inlets, in), append(rx.inlets, in)
@@ -54,34 +54,34 @@ var outboxMutations = []mutation{
 	},
 	{
 		name: "unmap-before-scatter", rule: "outbox: decode unmaps an outbox while a scatter from it is open",
-		edits: []edit{{"internal/ring/outboxes_mapped.go", "(!in.ended || in.ordered)", "!in.ended"}},
+		edits: []edit{{"engine/ring/outboxes_mapped.go", "(!in.ended || in.ordered)", "!in.ended"}},
 	},
 	{
 		name: "unmap-before-gather", rule: "outbox: prefill lets go of an outbox while a gather into it is open",
-		edits: []edit{{"internal/ring/outboxes.go", "!o.retired || ob.hasOrders(o.id) {", "!o.retired {"}},
+		edits: []edit{{"engine/ring/outboxes.go", "!o.retired || ob.hasOrders(o.id) {", "!o.retired {"}},
 	},
 	{
 		name: "lost-outbox-kept", rule: "outbox: decode keeps the outbox of a lost engine",
-		edits: []edit{{"internal/ring/machine.go", "return x.from == e }", "return false }"}},
+		edits: []edit{{"engine/ring/machine.go", "return x.from == e }", "return false }"}},
 	},
 	{
 		name: "outbox-without-link", rule: "outbox: GPUs without a link between them are tried",
-		edits: []edit{{"internal/paths/links.go", "return bytes.Equal(id, to.GetId())", "return bytes.Equal(id, id)"}},
+		edits: []edit{{"pairing/paths/links.go", "return bytes.Equal(id, to.GetId())", "return bytes.Equal(id, id)"}},
 	},
 	{
 		name: "outbox-unverified", rule: "outbox: an engine whose rooms are unchecked has an outbox",
-		edits: []edit{{"internal/paths/links.go", "\tcase m.WhyUnchecked() != \"\":\n", ""}},
+		edits: []edit{{"pairing/paths/links.go", "\tcase m.WhyUnchecked() != \"\":\n", ""}},
 	},
 	{
 		name: "host-outbox-for-any-link", rule: "outbox: engines of different hosts get an outbox in host memory",
-		edits: []edit{{"internal/ring/outboxes.go", "provider == paths.SameHost && paths.WhyCopied(", "paths.WhyCopied("}},
+		edits: []edit{{"engine/ring/outboxes.go", "provider == paths.SameHost && paths.WhyCopied(", "paths.WhyCopied("}},
 	},
 	{
 		name: "host-outbox-unasked", rule: "outbox: prefill makes an outbox in host memory for a decode engine that maps none",
-		edits: []edit{{"internal/paths/paths.go", "case !target.HostOutbox:", "case false:"}},
+		edits: []edit{{"pairing/paths/paths.go", "case !target.HostOutbox:", "case false:"}},
 	},
 	{
 		name: "refused-mapping-fails-room", rule: "outbox: a write that has waited for a refused mapping does not go direct",
-		edits: []edit{{"internal/ring/outboxes.go", "if f.uncut != bytesIn(f.queue) ||", "if true ||"}},
+		edits: []edit{{"engine/ring/outboxes.go", "if f.uncut != bytesIn(f.queue) ||", "if true ||"}},
 	},
 }

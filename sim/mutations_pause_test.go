@@ -4,7 +4,7 @@ package sim
 var pauseMutations = []mutation{
 	{
 		name: "backlog-has-short-limit", rule: "slow links: decode's limit for silence also limits all the writing",
-		edits: []edit{{"internal/engine/naming.go", "q.writingLimit = c.OpenedLimit", "q.writingLimit = c.Limit"}},
+		edits: []edit{{"engine/naming.go", "q.writingLimit = c.OpenedLimit", "q.writingLimit = c.Limit"}},
 	},
 	{
 		name: "backlog-is-silent", rule: "slow links: a writer that waits for its turn does not remind its receiver",
@@ -32,11 +32,11 @@ var pauseMutations = []mutation{
 	},
 	{
 		name: "waiting-pair-is-a-fact", rule: "pauses: a new room fails while its pair waits for a link",
-		edits: []edit{{"internal/engine/router_link.go", "transfer.NotPaired{Why: why}", `transfer.Abort{Cause: t.cause(messages.CauseKind_CAUSE_PEER_LOST, "%s", why)}`}},
+		edits: []edit{{"engine/router_link.go", "transfer.NotPaired{Why: why}", `transfer.Abort{Cause: t.cause(messages.CauseKind_CAUSE_PEER_LOST, "%s", why)}`}},
 	},
 	{
 		name: "paused-contact-is-a-fact", rule: "pauses: a request with a new address fails because its contact meets a pause",
-		edits: []edit{{"internal/engine/contact.go", "if m.unreachable(name) || deaf {", "if false && deaf {"}},
+		edits: []edit{{"engine/contact.go", "if m.unreachable(name) || deaf {", "if false && deaf {"}},
 	},
 	{
 		name: "sick-provider-kept", rule: "sick networks: a link stays with a provider that connects and carries nothing",

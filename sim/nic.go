@@ -4,8 +4,8 @@ import (
 	"errors"
 	"time"
 
-	"kvferry/internal/engine"
-	"kvferry/internal/ring"
+	"kvferry/engine"
+	"kvferry/engine/ring"
 )
 
 // nicKind says which side places the bytes of a write. That decides what a revoke can do.

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/engine"
-	"kvferry/internal/ring"
+	"kvferry/engine"
+	"kvferry/engine/ring"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/paths"
-	"kvferry/internal/ring"
+	"kvferry/engine/ring"
 	"kvferry/messages"
 	"kvferry/pairing"
+	"kvferry/pairing/paths"
 	"kvferry/transport/rdma"
 )
 

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/engine"
-	"kvferry/internal/ring"
+	"kvferry/engine"
+	"kvferry/engine/ring"
 	"kvferry/kv"
 	"kvferry/transport/rdma"
 )

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transfer"

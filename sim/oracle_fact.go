@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )

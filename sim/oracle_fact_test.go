@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )

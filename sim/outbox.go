@@ -10,9 +10,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"kvferry/internal/paths"
-	"kvferry/internal/ring"
+	"kvferry/engine/ring"
 	"kvferry/messages"
+	"kvferry/pairing/paths"
 	"kvferry/transport/rdma"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/messages"
 )
 

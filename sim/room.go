@@ -3,8 +3,8 @@ package sim
 import (
 	"time"
 
-	"kvferry/internal/engine"
-	"kvferry/internal/ring"
+	"kvferry/engine"
+	"kvferry/engine/ring"
 	"kvferry/messages"
 	"kvferry/transfer"
 )

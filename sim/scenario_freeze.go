@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 )
 
 // In these scenarios the process of a naming engine freezes. They need engines that give signs of life.

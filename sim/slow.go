@@ -3,7 +3,7 @@ package sim
 import (
 	"time"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 )
 
 // A link that is slow, but moves, is no fact. Its requests have the limits that the plug-ins pass, and all must complete.

@@ -4,10 +4,10 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/engine"
-	"kvferry/internal/paths"
-	"kvferry/internal/ring"
+	"kvferry/engine"
+	"kvferry/engine/ring"
 	"kvferry/messages"
+	"kvferry/pairing/paths"
 	"kvferry/transport/rdma"
 )
 

@@ -4,9 +4,9 @@ import (
 	"errors"
 	"slices"
 
-	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/pairing/paths"
 	"kvferry/transport/rdma"
 )
 

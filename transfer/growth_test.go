@@ -6,8 +6,8 @@ import (
 	"runtime"
 	"testing"
 
-	"kvferry/internal/paths"
 	"kvferry/kv"
+	"kvferry/pairing/paths"
 	"kvferry/tests/support/extent"
 )
 

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/codes"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/messages/codes"
 	"kvferry/transport/rdma"
 )
 

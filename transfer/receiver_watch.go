@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/codes"
 	"kvferry/messages"
+	"kvferry/messages/codes"
 )
 
 // A writing receiver has two deadlines. stallBy ends a room whose writers are silent, and absoluteBy one that is too slow.

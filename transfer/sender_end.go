@@ -3,9 +3,9 @@ package transfer
 import (
 	"slices"
 
-	"kvferry/internal/codes"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/messages/codes"
 	"kvferry/transport/rdma"
 )
 

@@ -6,9 +6,9 @@ import (
 	"math"
 	"slices"
 
-	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/pairing/paths"
 	"kvferry/transport/rdma"
 )
 

@@ -6,9 +6,9 @@ import (
 	"maps"
 	"slices"
 
-	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/pairing/paths"
 )
 
 // This file holds both sides of verification. The package comment has its rules.

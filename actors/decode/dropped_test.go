@@ -11,7 +11,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/actors/decode"
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/kv"
 	"kvferry/messages"
 )

@@ -5,11 +5,11 @@ import (
 	"slices"
 	"strings"
 
-	"kvferry/internal/codes"
-	"kvferry/internal/observe/status"
-	"kvferry/internal/paths"
+	"kvferry/actors/observe/status"
 	"kvferry/messages"
+	"kvferry/messages/codes"
 	"kvferry/pairing"
+	"kvferry/pairing/paths"
 )
 
 // view follows a link's effects, to describe the link to operators.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/pairing"
 )
 

@@ -15,9 +15,9 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/actors"
-	"kvferry/internal/engine"
-	"kvferry/internal/observe"
-	"kvferry/internal/ring"
+	"kvferry/actors/observe"
+	"kvferry/engine"
+	"kvferry/engine/ring"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )

@@ -14,9 +14,9 @@ import (
 
 	"kvferry/actors"
 	"kvferry/actors/transport"
-	"kvferry/internal/engine"
-	"kvferry/internal/paths"
+	"kvferry/engine"
 	"kvferry/messages"
+	"kvferry/pairing/paths"
 	"kvferry/tests/support/device"
 	"kvferry/transport/rdma"
 )

@@ -8,7 +8,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/actors"
-	"kvferry/internal/ring"
+	"kvferry/engine/ring"
 	"kvferry/messages"
 	"kvferry/pairing"
 	"kvferry/transport/rdma"

@@ -8,12 +8,12 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
-	"kvferry/internal/base/turns"
-	"kvferry/internal/observe"
-	"kvferry/internal/reads"
-	"kvferry/internal/ring"
+	"kvferry/actors/observe"
+	"kvferry/engine/ring"
+	"kvferry/internal/turns"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
+	"kvferry/transport/reads"
 )
 
 // session is the newest generation with a node.

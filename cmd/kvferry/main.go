@@ -2,7 +2,7 @@
 // its commands.
 package main
 
-import "kvferry/internal/cli"
+import "kvferry/cmd/cli"
 
 // version replaces the release's number if it is set with -ldflags -X.
 var version string

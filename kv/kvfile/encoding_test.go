@@ -11,7 +11,7 @@ import (
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/encoding/unicode/utf32"
 
-	"kvferry/internal/base/printable"
+	"kvferry/internal/printable"
 	"kvferry/kv"
 )
 

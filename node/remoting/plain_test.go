@@ -10,7 +10,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 
-	"kvferry/internal/base/certs"
+	"kvferry/internal/certs"
 	"kvferry/messages"
 	"kvferry/node/internal/gate"
 )

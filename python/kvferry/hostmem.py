@@ -1,4 +1,4 @@
-"""Estimates how much memory this process can allocate before it is OOM-killed. Mirrors internal/base/hostmem."""
+"""Estimates how much memory this process can allocate before it is OOM-killed. Mirrors internal/hostmem."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.long, pytest.mark.skipif(GO is None or shutil.which("g
 # A program that prints how it was built.
 MAIN = """package main
 
-import "kvferry/internal/base/release"
+import "kvferry/internal/release"
 
 func main() { println(release.Commit(), release.Number, release.RDMA) }
 """
@@ -53,7 +53,7 @@ def clone(tmp_path):
     """A clone with the real build files, and a program that compiles at once."""
     root = tmp_path / "clone"
     shutil.copytree(ROOT / "python/wheel", root / "python/wheel")
-    shutil.copytree(ROOT / "internal/base/release", root / "internal/base/release")
+    shutil.copytree(ROOT / "internal/release", root / "internal/release")
     (root / "python/native").mkdir()
     (root / "python/native/one.c").write_text(LIBRARY)
     for name in ("pyproject.toml", ".gitignore"):

@@ -1,4 +1,4 @@
-"""A field of a component that the client drops would let unlike caches pair. internal/socket/fields_test.go covers the node."""
+"""A field of a component that the client drops would let unlike caches pair. node/socket/fields_test.go covers the node."""
 
 from __future__ import annotations
 

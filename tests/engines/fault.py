@@ -13,7 +13,7 @@ from pathlib import Path
 COPIES = Path("transport/rdma/memcopy/memcopy.go")
 FUNCTION = "func Rows(rows []Row, ahead unsafe.Pointer, stream bool) {\n"
 # The file and function that let engines pass a cache in an outbox in host memory, which no node copies.
-_OUTBOXES = Path("internal/paths/paths.go")
+_OUTBOXES = Path("pairing/paths/paths.go")
 _WHY_COPIED = "func WhyCopied(source, target Memory) string {\n"
 # A further file of the program. Verification would fail every room, so no test could show that it depends on the bytes.
 UNVERIFIED = 'package main\n\nimport "os"\n\nfunc init() { os.Setenv("KVFERRY_VERIFY", "off") }\n'

@@ -17,8 +17,8 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/base/kernel"
-	"kvferry/internal/cli"
+	"kvferry/cmd/cli"
+	"kvferry/internal/kernel"
 	"kvferry/node"
 	"kvferry/tests/support/ports"
 	"kvferry/transport/rdma"

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/lab/agent"
+	"kvferry/cmd/lab/agent"
 	"kvferry/tests/support/extent"
 )
 

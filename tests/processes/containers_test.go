@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/lab/agent"
+	"kvferry/cmd/lab/agent"
 )
 
 // inside returns a command prefix that runs a program in a network namespace.

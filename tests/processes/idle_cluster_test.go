@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/lab/clusterbench"
+	"kvferry/cmd/lab/clusterbench"
 	"kvferry/tests/support/extent"
 )
 

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/base/certs"
-	"kvferry/internal/lab/agent"
+	"kvferry/cmd/lab/agent"
+	"kvferry/internal/certs"
 	"kvferry/kv"
 	"kvferry/tests/support/extent"
 	"kvferry/tests/support/freeze"

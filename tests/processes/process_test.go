@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/lab/agent"
+	"kvferry/cmd/lab/agent"
 	"kvferry/tests/support/extent"
 	"kvferry/tests/support/freeze"
 )

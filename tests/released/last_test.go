@@ -9,18 +9,18 @@ import (
 	"strings"
 	"testing"
 
-	"kvferry/internal/base/release"
+	"kvferry/internal/release"
 	"kvferry/messages"
 )
 
-// ofLastRelease returns a file as it is in the commit that the file last-release names. It returns "" if there is no such commit.
+// ofLastRelease returns the file that matches a pattern, as it is in the commit that the file last-release names. It returns "" if there is no such commit.
 func ofLastRelease(t *testing.T, path string) (commit, source string) {
 	named, err := os.ReadFile("last-release")
 	if err != nil {
 		t.Fatal(err)
 	}
 	commit = strings.TrimSpace(string(named))
-	shown, err := exec.Command("git", "show", commit+":"+path).Output()
+	shown, err := exec.Command("git", "grep", "-h", "", commit, "--", ":(top)"+path).Output()
 	if err != nil {
 		shallow, _ := exec.Command("git", "rev-parse", "--is-shallow-repository").Output()
 		if string(shallow) != "false\n" {
@@ -36,7 +36,7 @@ func TestTheFileNamesTheLastRelease(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	commit, source := ofLastRelease(t, "internal/base/release/release.go")
+	commit, source := ofLastRelease(t, "internal/*release/release.go")
 	last := regexp.MustCompile(`(?m)^## (\S+)`).FindAllStringSubmatch(string(changelog), 2)[1][1]
 	if !strings.Contains(source, `Number = "`+last+`"`) {
 		t.Errorf("last-release: got %s, want the commit of release %s", commit, last)
@@ -45,7 +45,7 @@ func TestTheFileNamesTheLastRelease(t *testing.T) {
 
 func TestAMinorReleaseSpeaksTheLastProtocolAndANewOne(t *testing.T) {
 	_, ids := ofLastRelease(t, "messages/ids.go")
-	_, numbered := ofLastRelease(t, "internal/base/release/release.go")
+	_, numbered := ofLastRelease(t, "internal/*release/release.go")
 	var newest, oldest int
 	_, constants, _ := strings.Cut(ids, "const (\n")
 	_, err := fmt.Sscanf(constants, " ProtocolVersion = %d\n ProtocolVersionMin = %d", &newest, &oldest)

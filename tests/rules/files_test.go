@@ -10,8 +10,8 @@ import (
 
 // readsKernelFiles lists the sources that read only from /proc and /sys, where the kernel bounds each file.
 var readsKernelFiles = []string{
-	"internal/base/hostmem/hostmem.go", "internal/lab/bench/busy.go",
-	"internal/socket/peer_process.go", "transport/rdma/shm/endpoint.go", "transport/rdma/verbs/sysfs.go",
+	"internal/hostmem/hostmem.go", "cmd/lab/bench/busy.go",
+	"node/socket/peer_process.go", "transport/rdma/shm/endpoint.go", "transport/rdma/verbs/sysfs.go",
 }
 
 func TestEveryFileIsReadWithABound(t *testing.T) {

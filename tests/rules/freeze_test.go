@@ -15,7 +15,7 @@ func TestTestsWaitUntilAProcessIsFrozen(t *testing.T) {
 	allowed := []string{
 		"tests/support/freeze/freeze.go",
 		"transport/rdma/shm/child_test.go", // a thread stops itself
-		"internal/lab/agent/twins.go",      // likewise
+		"cmd/lab/agent/twins.go",           // likewise
 	}
 	eachSelector(t, func(file string, s *ast.SelectorExpr, at token.Position) {
 		if s.Sel.Name == "SIGSTOP" && !slices.Contains(allowed, file) {

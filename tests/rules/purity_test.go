@@ -13,7 +13,7 @@ import (
 )
 
 // pure lists the packages that have no side effects, and get time and randomness as arguments.
-var pure = []string{"internal/base/modelname", "internal/base/servername", "internal/base/turns", "internal/checksum", "internal/codes", "internal/engine", "internal/observe/status", "internal/paths", "internal/ring", "kv", "messages", "pairing", "transfer"}
+var pure = []string{"internal/modelname", "internal/servername", "internal/turns", "engine/checksum", "messages/codes", "engine", "actors/observe/status", "pairing/paths", "engine/ring", "kv", "messages", "pairing", "transfer"}
 
 // impure maps each import that is forbidden in a pure package to the reason.
 var impure = map[string]string{
@@ -107,7 +107,7 @@ func TestPurityCheckDetectsViolations(t *testing.T) {
 // argument or from a Clock.
 var mayReadClock = []string{
 	"cmd/", "examples/", "cluster/", "transport/", "node/", "tests/", "actors/env.go",
-	"internal/base/certs/", "internal/base/filewatch/", "internal/base/mtu/", "internal/cli/", "internal/efa/", "internal/lab/", "internal/observe/", "internal/socket/", "internal/web/",
+	"internal/certs/", "internal/filewatch/", "internal/mtu/", "actors/observe/",
 }
 
 func TestOnlyTheEdgesReadTheClock(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/reflect/protodesc"
 	"google.golang.org/protobuf/types/descriptorpb"
 
-	"kvferry/internal/socket/api"
+	"kvferry/node/socket/api"
 )
 
 // The Python package has the same engine socket schema as the Go code.

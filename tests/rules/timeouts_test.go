@@ -28,18 +28,18 @@ import (
 
 // timed lists the packages whose durations apply to a node.
 var timed = []string{
-	"actors", "actors/decode", "actors/peers", "actors/prefill", "actors/registry", "actors/transport", "cluster", "internal/engine", "internal/ring", "transport/rdma/internal/provider", "internal/socket", "kv", "messages", "node",
-	"internal/web/preflight", "node/internal/relay", "internal/web/survey", "internal/web", "internal/base/filewatch",
+	"actors", "actors/decode", "actors/peers", "actors/prefill", "actors/registry", "actors/transport", "cluster", "engine", "engine/ring", "transport/rdma/internal/provider", "node/socket", "kv", "messages", "node",
+	"node/web/preflight", "node/internal/relay", "node/web/survey", "node/web", "internal/filewatch",
 	"node/remoting", "pairing", "transfer", "transport/rdma", "transport/rdma/memcopy", "transport/rdma/shm", "transport/rdma/tcp", "transport/rdma/verbs",
 }
 
 // timedFiles are further files whose duration constants apply to a node.
-var timedFiles = []string{"internal/cli/run.go", "internal/lab/agent/serve.go"}
+var timedFiles = []string{"cmd/cli/run.go", "cmd/lab/agent/serve.go"}
 
 // nameless maps each file that may use a time unit outside a constant to the reason.
 var nameless = map[string]string{
-	"internal/engine/limits.go":                    "defaults in Resolve",
-	"internal/engine/stages.go":                    "microseconds on the wire",
+	"engine/limits.go":                             "defaults in Resolve",
+	"engine/stages.go":                             "microseconds on the wire",
 	"cluster/config.go":                            "defaults in Resolve",
 	"pairing/limits.go":                            "defaults in Resolve",
 	"transfer/limits.go":                           "defaults and bounds in Resolve",
@@ -47,8 +47,8 @@ var nameless = map[string]string{
 	"transfer/receiver_open.go":                    "milliseconds on the wire",
 	"transport/rdma/internal/provider/settings.go": "bounds of settings",
 	"transport/rdma/tcp/silence.go":                "milliseconds in the kernel's TCP_INFO",
-	"internal/web/post.go":                         "seconds on the wire",
-	"internal/socket/calls.go":                     "milliseconds on the wire",
+	"node/web/post.go":                             "seconds on the wire",
+	"node/socket/calls.go":                         "milliseconds on the wire",
 	"node/internal/relay/relay.go":                 "milliseconds on the wire",
 }
 

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 )
 
 // book records recent contacts, and decides when an address is dialed. The rate bounds its size.

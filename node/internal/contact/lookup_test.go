@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 )
 
 const (

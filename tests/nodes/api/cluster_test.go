@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/observe/status"
+	"kvferry/actors/observe/status"
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/tests/support/harness"

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/observe/status"
+	"kvferry/actors/observe/status"
 	"kvferry/node"
 	"kvferry/tests/support/extent"
 )

@@ -11,7 +11,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"kvferry/internal/observe/status"
+	"kvferry/actors/observe/status"
 	"kvferry/node"
 	"kvferry/tests/support/ports"
 )

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/observe/status"
+	"kvferry/actors/observe/status"
 	"kvferry/node"
 	"kvferry/tests/support/efatest"
 	"kvferry/tests/support/extent"

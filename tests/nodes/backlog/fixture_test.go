@@ -13,8 +13,8 @@ import (
 
 	"go.uber.org/zap"
 
-	"kvferry/internal/engine"
-	"kvferry/internal/lab/named"
+	"kvferry/cmd/lab/named"
+	"kvferry/engine"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"

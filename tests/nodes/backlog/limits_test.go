@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/codes"
-	"kvferry/internal/engine"
+	"kvferry/engine"
+	"kvferry/messages/codes"
 	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 )
 
 // crowd is more servers than a ring has slots.

@@ -12,7 +12,7 @@ import (
 	"github.com/asynkron/protoactor-go/remote"
 	"go.uber.org/zap"
 
-	"kvferry/internal/observe/status"
+	"kvferry/actors/observe/status"
 	"kvferry/node"
 	"kvferry/node/remoting"
 )

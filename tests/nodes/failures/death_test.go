@@ -10,7 +10,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/tests/support/harness"

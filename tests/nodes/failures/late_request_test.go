@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/codes"
 	"kvferry/messages"
+	"kvferry/messages/codes"
 	"kvferry/node"
 	"kvferry/tests/support/harness"
 )

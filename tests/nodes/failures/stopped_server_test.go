@@ -7,8 +7,8 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
-	"kvferry/internal/engine"
-	"kvferry/internal/observe"
+	"kvferry/actors/observe"
+	"kvferry/engine"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/tests/support/harness"

@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/engine"
-	"kvferry/internal/lab/named"
-	"kvferry/internal/paths"
+	"kvferry/cmd/lab/named"
+	"kvferry/engine"
 	"kvferry/kv"
 	"kvferry/node"
+	"kvferry/pairing/paths"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 )

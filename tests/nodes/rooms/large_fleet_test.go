@@ -9,7 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/tests/support/extent"

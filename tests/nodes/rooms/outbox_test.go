@@ -10,12 +10,12 @@ import (
 
 	"go.uber.org/zap"
 
-	"kvferry/internal/engine"
-	"kvferry/internal/lab/named"
-	"kvferry/internal/paths"
+	"kvferry/cmd/lab/named"
+	"kvferry/engine"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
+	"kvferry/pairing/paths"
 	"kvferry/tests/support/extent"
 	"kvferry/tests/support/harness"
 )

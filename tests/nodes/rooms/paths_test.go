@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/ring"
+	"kvferry/engine/ring"
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/tests/support/device"

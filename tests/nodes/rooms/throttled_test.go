@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/base/certs"
+	"kvferry/internal/certs"
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/tests/support/extent"

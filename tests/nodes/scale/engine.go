@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"net"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/messages"
 	"kvferry/pairing"
 	"kvferry/transfer"

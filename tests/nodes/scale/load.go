@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/messages"
 	"kvferry/pairing"
 )

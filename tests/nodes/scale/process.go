@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"kvferry/cluster"
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/pairing"

@@ -3,7 +3,7 @@ package scale
 import (
 	"fmt"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/kv"
 )
 

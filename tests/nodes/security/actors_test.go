@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"kvferry/internal/base/certs"
-	"kvferry/internal/cli/settings"
+	"kvferry/cmd/cli/settings"
+	"kvferry/internal/certs"
 	"kvferry/node"
 )
 

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/base/certs"
+	"kvferry/internal/certs"
 	"kvferry/node"
 )
 

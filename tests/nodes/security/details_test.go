@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/base/certs"
-	"kvferry/internal/observe/status"
+	"kvferry/actors/observe/status"
+	"kvferry/internal/certs"
 	"kvferry/node"
 	"kvferry/tests/support/incident"
 )

@@ -18,7 +18,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"kvferry/internal/cli"
+	"kvferry/cmd/cli"
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/tests/support/harness"

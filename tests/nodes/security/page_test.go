@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"kvferry/internal/cli/settings"
+	"kvferry/cmd/cli/settings"
 	"kvferry/node"
 )
 

@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"kvferry/internal/base/certs"
+	"kvferry/internal/certs"
 	"kvferry/messages"
 	"kvferry/node"
 	"kvferry/node/remoting"

@@ -9,11 +9,11 @@ import (
 	"sync"
 	"time"
 
-	"kvferry/internal/engine"
-	"kvferry/internal/socket"
-	"kvferry/internal/socket/client"
+	"kvferry/engine"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/node/socket"
+	"kvferry/node/socket/client"
 	"kvferry/transport/rdma"
 )
 

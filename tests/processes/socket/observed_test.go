@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 )
 
 // observed accumulates the events of an engine process.

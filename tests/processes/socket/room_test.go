@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvferry/internal/engine"
+	"kvferry/engine"
 	"kvferry/kv"
 )
 

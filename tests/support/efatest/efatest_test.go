@@ -15,10 +15,10 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/efa"
-	"kvferry/internal/reads"
+	"kvferry/transport/efa"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/verbs"
+	"kvferry/transport/reads"
 )
 
 const ringBytes = 1 << 20

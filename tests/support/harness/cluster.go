@@ -17,7 +17,7 @@ import (
 	"go.uber.org/zap/zaptest"
 
 	"kvferry/actors"
-	"kvferry/internal/lab/named"
+	"kvferry/cmd/lab/named"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"

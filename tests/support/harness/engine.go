@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"kvferry/actors"
-	"kvferry/internal/lab/named"
+	"kvferry/cmd/lab/named"
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/transport/rdma"

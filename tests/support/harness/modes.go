@@ -5,8 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"kvferry/internal/engine"
-	"kvferry/internal/ring"
+	"kvferry/engine"
+	"kvferry/engine/ring"
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/tests/support/extent"

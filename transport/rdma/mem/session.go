@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"kvferry/internal/base/turns"
+	"kvferry/internal/turns"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
 )

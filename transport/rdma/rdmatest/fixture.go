@@ -10,7 +10,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvferry/internal/base/kernel"
+	"kvferry/internal/kernel"
 	"kvferry/transport/rdma"
 )
 

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/reads"
 	"kvferry/tests/support/efatest"
 	"kvferry/transport/rdma"
+	"kvferry/transport/reads"
 )
 
 // linked is two connected providers in one process, with a pool each.

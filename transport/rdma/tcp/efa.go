@@ -4,9 +4,9 @@ import (
 	"errors"
 	"fmt"
 
-	"kvferry/internal/reads"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
+	"kvferry/transport/reads"
 )
 
 // efaState is what the provider efa has beyond TCP. It is zero for tcp.

@@ -9,9 +9,9 @@ import (
 	"io"
 	"time"
 
-	"kvferry/internal/reads"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
+	"kvferry/transport/reads"
 )
 
 // After the welcome, the handshake of efa goes on in the first stripe. Each side sends four notes, as a length u32 and the bytes:

@@ -23,7 +23,7 @@ var efaMutations = map[string]struct{ file, right, wrong, test string }{
 	"a revoke awaits no read": {
 		"efa_offer.go", "defer g.landing.RUnlock()", "g.landing.RUnlock()", "TestEFAClosesAGrantOnlyAfterItsReads"},
 	"a fence cancels no read": {
-		"../../../internal/efa/read.go", "case b.open == 0:", "case b.open >= 0:", "TestEFAEndsItsReadsBeforeFenced"},
+		"../../../transport/efa/read.go", "case b.open == 0:", "case b.open >= 0:", "TestEFAEndsItsReadsBeforeFenced"},
 	"a fence hides a stuck grant": {
 		"provider.go", ", OpenLocked: p.stuckLocked", "", "TestEFAKeepsAGrantOpenIfItsReadCannotBeCancelled"},
 	"a revoke closes a stuck grant": {

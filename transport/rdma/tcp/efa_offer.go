@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"slices"
 
-	"kvferry/internal/reads"
 	"kvferry/transport/rdma"
+	"kvferry/transport/reads"
 )
 
 // Between two rings, efa sends a frame as an offer: its head and body, and then two notes in place of payload and trailer. The first

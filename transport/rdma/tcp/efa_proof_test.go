@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvferry/internal/reads"
+	"kvferry/transport/reads"
 )
 
 // lagging fails its proofs until some time.

@@ -7,11 +7,11 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/reads"
 	"kvferry/tests/support/efatest"
 	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
+	"kvferry/transport/reads"
 )
 
 // These tests hold a read in its middle. They check two rules: no byte lands after its grant is reported closed or its

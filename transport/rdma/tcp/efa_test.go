@@ -13,12 +13,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"kvferry/internal/efa"
-	"kvferry/internal/reads"
 	"kvferry/tests/support/efatest"
 	"kvferry/tests/support/extent"
+	"kvferry/transport/efa"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
+	"kvferry/transport/reads"
 )
 
 func listenEFA(t testing.TB, sysfs string, c Config) *Provider {

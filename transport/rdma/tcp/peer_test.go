@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/base/turns"
+	"kvferry/internal/turns"
 	"kvferry/transport/rdma"
 )
 

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"net"
 
-	"kvferry/internal/base/certs"
+	"kvferry/internal/certs"
 	"kvferry/transport/rdma/internal/provider"
 )
 

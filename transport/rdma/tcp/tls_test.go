@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/base/certs"
+	"kvferry/internal/certs"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/rdmatest"

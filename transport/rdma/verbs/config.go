@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"kvferry/internal/base/partition"
+	"kvferry/internal/partition"
 	"kvferry/transport/rdma/internal/provider"
 )
 

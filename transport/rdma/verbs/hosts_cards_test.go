@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/ring"
+	"kvferry/engine/ring"
 	"kvferry/tests/support/extent"
 	"kvferry/transport/rdma/verbs"
 )

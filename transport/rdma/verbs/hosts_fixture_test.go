@@ -16,9 +16,9 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
-	"kvferry/internal/lab/named"
-	"kvferry/internal/lab/pattern"
-	"kvferry/internal/ring"
+	"kvferry/cmd/lab/named"
+	"kvferry/cmd/lab/pattern"
+	"kvferry/engine/ring"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"

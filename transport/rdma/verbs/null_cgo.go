@@ -5,7 +5,7 @@ package verbs
 // #include "shim.h"
 import "C"
 
-import "kvferry/internal/base/nullcard"
+import "kvferry/internal/nullcard"
 
 func init() {
 	nullcard.Use = func() func() (requests, bytes uint64) {

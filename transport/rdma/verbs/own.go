@@ -6,7 +6,7 @@ import (
 	"runtime"
 	"slices"
 
-	"kvferry/internal/base/pci"
+	"kvferry/internal/pci"
 )
 
 // gpusToPair returns the places of the GPUs that may get ports of their own, by PCI address. An Arm host has none: Grace's

@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"kvferry/internal/base/kernel"
+	"kvferry/internal/kernel"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/verbs/control"

@@ -12,9 +12,9 @@ import (
 
 	"go.uber.org/zap"
 
-	"kvferry/internal/lab/named"
-	"kvferry/internal/lab/pattern"
-	"kvferry/internal/ring"
+	"kvferry/cmd/lab/named"
+	"kvferry/cmd/lab/pattern"
+	"kvferry/engine/ring"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"

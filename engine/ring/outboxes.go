@@ -1,0 +1,401 @@
+package ring
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"kvferry/messages"
+	"kvferry/messages/codes"
+	"kvferry/pairing/paths"
+	"kvferry/transport/rdma"
+)
+
+// This file has the sender's side of outboxes, and outboxes_mapped.go the receiver's.
+//
+// A receiver's engine reads a twin when its order runs, which may be long after the part has ended. If the twin held another
+// part by then, those bytes would land in the pages of a failed room. The next request would find them in the rest of its
+// last page, which no sum covers. So these rules hold:
+//
+//   - A twin that was told is reused only when its part is answered as scattered, or its recall is answered. An error frees
+//     nothing, because the receiver refuses parts whose orders are open.
+//   - An engine that is lost may still run, so its twins are never reused. The sender makes a new outbox instead. The old
+//     memory lives on, unchanged, while somebody maps it.
+//   - A part that takes a twin still asks for a slot. That is how the receiver tells a new RingFilled from a repeated one.
+
+// outboxes makes the outboxes of the node's engines, and hands out their twins.
+type outboxes struct {
+	*core
+	sender *sender
+	ways   *ways
+	all    []*outbox
+}
+
+// outbox is the second ring of a sending engine.
+type outbox struct {
+	engine messages.Engine
+	host   bool      // it lies in host memory, and not on the GPU
+	id     uint64    // of its Map
+	dueAt  time.Time // when that counts as failed; zero once it is answered
+	made   *messages.Outbox
+	err    error // why it cannot be used
+
+	retired bool      // the engine has a newer one
+	count   int       // of its twins, without those that lost engines keep
+	free    []uint64  // as in slots
+	twins   []*twin   // that are taken
+	waiting []*part   // oldest first
+	takenAt time.Time // of the last twin
+}
+
+// twin is a slot of an outbox that a part has taken.
+type twin struct {
+	outbox  *outbox
+	offset  uint64
+	takenAt time.Time
+
+	part   uint64
+	grant  rdma.GrantID
+	to     messages.Engine
+	server string // of to
+	node   messages.Node
+
+	recallAt time.Time // of the next RingRecall; zero until the part has ended
+}
+
+// checkOutbox checks the description of an outbox, from an engine or a peer.
+func checkOutbox(o *messages.Outbox) error {
+	switch {
+	case len(o.GetName()) != sha256.Size:
+		return fmt.Errorf("name of the outbox: got %d bytes, want %d", len(o.GetName()), sha256.Size)
+	case len(o.GetHandle()) > HandleBytesMost:
+		return fmt.Errorf("handle of the outbox: got %d bytes, want at most %d", len(o.GetHandle()), HandleBytesMost)
+	case o.GetSlots() < SlotsLeast || o.GetSlots() > SlotsMost:
+		return fmt.Errorf("slots of the outbox: got %d, want %d to %d", o.GetSlots(), SlotsLeast, SlotsMost)
+	case o.GetBytes() <= ProbeBytes:
+		return fmt.Errorf("outbox: got %d bytes, want more than %d", o.GetBytes(), ProbeBytes)
+	}
+	return nil
+}
+
+// linkedPath returns the path by which the descriptions let a write take twins on a GPU, or "".
+func linkedPath(p Post) paths.Path {
+	if p.Source.Outbox() == "" { // as for nearly all engines
+		return ""
+	}
+	path, _ := paths.Linked(p.Source, p.Target)
+	return path
+}
+
+// twinPath returns the path by which a write may take twins of either kind, or "".
+func twinPath(p Post, provider string) paths.Path {
+	if provider == paths.SameHost && paths.WhyCopied(p.Source, p.Target) == "" {
+		return paths.Ring
+	}
+	return linkedPath(p)
+}
+
+func (ob *outboxes) outboxOf(e messages.Engine) *outbox {
+	return find(ob.all, func(o *outbox) bool { return o.engine == e && !o.retired })
+}
+
+// isUnmade reports whether no part can describe the outbox. o may be nil.
+func (o *outbox) isUnmade() bool { return o == nil || o.made == nil || o.err != nil }
+
+// makeOutbox gives an engine an outbox.
+func (ob *outboxes) makeOutbox(e messages.Engine) {
+	linked := ob.ringOf(e).memory.Outbox()
+	o := &outbox{engine: e, host: linked == "", id: ob.newID(), dueAt: ob.now.Add(ob.limits.mapPatience(false))}
+	ob.all = append(ob.all, o)
+	ob.wakeBy(o.dueAt)
+	ob.emit(Map{Engine: e, ID: o.id, Fabric: linked == paths.Fabric, Host: o.host})
+}
+
+// replace retires an outbox. One in host memory gets its successor only with the next write, because its partners may be gone.
+func (ob *outboxes) replace(old *outbox) {
+	old.retired, old.twins = true, nil
+	ob.askAgain(old, func(*part) bool { return true })
+	ob.unmapRetired() // first, in case nobody else maps it
+	if !old.host {
+		ob.makeOutbox(old.engine)
+	}
+}
+
+// askAgain takes some parts out of the queue for twins. They must learn anew what their receivers have mapped.
+func (ob *outboxes) askAgain(o *outbox, which func(*part) bool) {
+	for _, p := range slices.Clone(o.waiting) {
+		if which(p) {
+			remove(&o.waiting, p)
+			ob.sender.ask(p)
+		}
+	}
+}
+
+func (ob *outboxes) onMade(ev Mapped) {
+	o := find(ob.all, func(o *outbox) bool { return o.engine == ev.Engine && o.id == ev.ID && !o.dueAt.IsZero() })
+	if o == nil {
+		return
+	}
+	err, slotBytes := errors.New(messages.CutText(ev.Error, errorBytesMost)), ob.ringOf(o.engine).bytes
+	o.dueAt = time.Time{}
+	if ev.Error == "" {
+		o.made, err = cmp.Or(ev.Outbox, &messages.Outbox{}), checkOutbox(ev.Outbox)
+		o.made.Host = o.host
+	}
+	if least := uint64(o.made.GetSlots())*slotBytes + ProbeBytes; err == nil && o.made.GetBytes() < least {
+		err = fmt.Errorf("outbox: got %d bytes, want at least %d", o.made.GetBytes(), least)
+	}
+	if err != nil {
+		ob.failOutbox(o, coded{fmt.Errorf("prefill's engine could not make an outbox: %w", err), cmp.Or(ev.Code, codes.ExportRefused)})
+		return
+	}
+	if f := ob.ways.failureOf(o.way()); f != nil {
+		remove(&ob.ways.failures, f)
+		ob.emit(Reprobe{From: o.engine, Outbox: true})
+	}
+	o.err, o.count = nil, int(o.made.GetSlots())
+	for i := range uint64(o.count) {
+		o.free = append(o.free, i*slotBytes)
+	}
+	ob.sender.eachLaneOf(o.engine, func(l *lane) { ob.sender.dirty = append(ob.sender.dirty, l) })
+}
+
+func (tx *sender) eachLaneOf(from messages.Engine, do func(*lane)) {
+	for _, k := range tx.links {
+		for _, l := range slices.Clone(k.lanes) {
+			if l.from == from {
+				do(l)
+			}
+		}
+	}
+}
+
+// way stands for the ways of all pairs through the outbox.
+func (o *outbox) way() way { return way{pair{from: o.engine}, true} }
+
+// failOutbox turns all pairs of an engine to their other paths. After a pause it gets a new outbox, if its driver can make one.
+func (ob *outboxes) failOutbox(o *outbox, err error) {
+	o.err = err
+	ob.ways.blame(o.way(), err, o.made.GetKept())
+	ob.askAgain(o, func(*part) bool { return true })
+	ob.sender.eachLaneOf(o.engine, func(l *lane) { ob.sender.turnAway(l, err.Error()) })
+}
+
+// prefersOutbox reports whether a write goes into parts for the sake of twins.
+func (ob *outboxes) prefersOutbox(p Post, barred bool) bool {
+	o := ob.outboxOf(p.From)
+	if o == nil || o.err != nil || linkedPath(p) == "" || ob.ways.failureOf(way{pair{p.From, p.To}, true}).holds() {
+		return false
+	}
+	return barred || !o.isUnmade()
+}
+
+// outboxFor returns the outbox that a part may use, or nil. A part that has no other way ignores a pause.
+func (ob *outboxes) outboxFor(p *part) *outbox {
+	f := p.flow
+	if f.linked == "" || p.probe != nil || ob.isLost(f.To) || !f.barred && ob.ways.failureOf(way{f.lane.pair, true}).holds() {
+		return nil
+	}
+	if o := ob.outboxOf(f.From); !o.isUnmade() {
+		return o
+	}
+	return nil
+}
+
+func (ob *outboxes) onUnmapped(k *link, u *messages.RingUnmapped) {
+	of := pair{u.GetFrom().Engine(), u.GetTo().Engine()}
+	if o := ob.outboxOf(of.from); !o.isUnmade() && bytes.Equal(u.GetName(), o.made.GetName()) {
+		ob.leaveOutbox(k, of, coded{errors.New("decode's engine could not use the outbox: " + u.GetError()), u.GetCode()})
+	}
+}
+
+// leaveOutbox closes a pair's way through the outbox for a pause.
+func (ob *outboxes) leaveOutbox(k *link, of pair, why error) {
+	if !ob.ways.failureOf(way{of, true}).holds() {
+		ob.ways.blame(way{of, true}, why, false)
+	}
+	if l := find(k.lanes, func(l *lane) bool { return l.pair == of }); l != nil {
+		ob.sender.turnAway(l, why.Error())
+	}
+}
+
+// turnAway lets the writes that may not go through the host choose their path again, unless some of their bytes have gone.
+func (tx *sender) turnAway(l *lane, why string) {
+	for _, f := range slices.Clone(l.flows) {
+		if !f.barred || len(f.queue) == 0 {
+			continue
+		}
+		parts := slices.DeleteFunc(slices.Clone(f.parts), func(p *part) bool { return p.probe != nil }) // a probe goes on
+		if f.uncut != bytesIn(f.queue) || slices.ContainsFunc(parts, func(p *part) bool { return p.state != asking }) {
+			tx.endFlow(f, rdma.Refused, errors.New(messages.CutText(why, errorBytesMost)))
+			continue
+		}
+		for _, p := range parts {
+			tx.endPart(p, rdma.NotPosted, nil, nil)
+			// If the news was late, the receiver may have mapped the outbox since, and keep a slot that a probe needs.
+			tx.emit(Send{f.Node, l.link.recall(f.Grant, p.id, f.To)})
+		}
+		for _, w := range f.queue {
+			post := f.Post
+			post.Write, post.Copies = w.id, w.copies
+			post.Resolved = paths.Resolved[rdma.Copy]{} // those of the flow belong to its first write
+			f.held = append(f.held, post)
+		}
+		f.queue, f.uncut = nil, 0
+	}
+	tx.reroute(l)
+}
+
+func bytesIn(writes []*write) (n uint64) {
+	for _, w := range writes {
+		n += w.bytes
+	}
+	return n
+}
+
+// heldBy returns how many twins a server holds, and when it has taken the last of them.
+func (o *outbox) heldBy(server string) (n int, last time.Time) {
+	for _, t := range o.twins {
+		if t.server == server {
+			n, last = n+1, t.takenAt
+		}
+	}
+	return n, last
+}
+
+// advancedAt returns when a server's wait for twins last became shorter. One that holds some may be stopped, so only its own count.
+func (o *outbox) advancedAt(server string) time.Time {
+	if n, last := o.heldBy(server); n > 0 {
+		return last
+	}
+	return o.takenAt
+}
+
+// next returns the oldest waiting part of the server that holds the fewest twins, unless that has its share. Within a server,
+// a rank that holds none comes first, so that a short prompt does not wait behind the long ones of other ranks.
+func (o *outbox) next() (best *part) {
+	fewest, bestIsIdle := twinsMost(int(o.made.GetSlots())), false
+	for _, p := range o.waiting {
+		n, _ := o.heldBy(p.flow.lane.server)
+		isIdle := !slices.ContainsFunc(o.twins, func(t *twin) bool { return t.to == p.flow.To })
+		if n < fewest || best != nil && n == fewest && isIdle && !bestIsIdle {
+			best, fewest, bestIsIdle = p, n, isIdle
+		}
+	}
+	return best
+}
+
+// handOutTwins gives twins to the parts that wait. The others go through the host, unless their server is about to free one.
+// It reports whether any part has gone on.
+func (ob *outboxes) handOutTwins(o *outbox) bool {
+	before := len(o.waiting)
+	for p := o.next(); p != nil && len(o.free) > 0; p = o.next() {
+		f, last := p.flow, len(o.free)-1
+		p.twin = &twin{outbox: o, offset: o.free[last], takenAt: ob.now, part: p.id, grant: f.Grant, to: f.To, server: f.lane.server, node: f.Node}
+		o.free, o.twins = o.free[:last], append(o.twins, p.twin)
+		o.takenAt = ob.now
+		remove(&o.waiting, p)
+		ob.sender.gather(p)
+	}
+	for _, p := range slices.Clone(o.waiting) {
+		_, last := o.heldBy(p.flow.lane.server)
+		switch until := last.Add(ob.limits.twinPatience()); {
+		case p.flow.barred:
+		case ob.now.Before(until):
+			ob.wakeBy(until)
+		default:
+			remove(&o.waiting, p)
+			ob.sender.claimSlot(p)
+		}
+	}
+	return len(o.waiting) < before
+}
+
+// release frees a twin, unless it is forfeited or its outbox is retired. It may be repeated.
+func (t *twin) release() {
+	if o := t.outbox; slices.Contains(o.twins, t) {
+		remove(&o.twins, t)
+		o.free = append(o.free, t.offset)
+	}
+}
+
+// recall asks the receiver whether its engine may still read a twin.
+func (ob *outboxes) recall(t *twin) {
+	t.recallAt = ob.now
+	ob.wakeBy(ob.now)
+}
+
+// recall returns the message by which a sender takes a part back.
+func (k *link) recall(grant rdma.GrantID, part uint64, to messages.Engine) *messages.Ring {
+	r := k.message(grant, part)
+	r.Body = &messages.Ring_Recall{Recall: &messages.RingRecall{To: to.Ref()}}
+	return r
+}
+
+func (ob *outboxes) onRecalled(k *link, part uint64) {
+	for _, o := range ob.all {
+		if t := find(o.twins, func(t *twin) bool { return t.part == part && t.node == k.node && !t.recallAt.IsZero() }); t != nil {
+			t.release()
+		}
+	}
+}
+
+// forfeitTwins gives up the twins of a lost engine. With less than one server's share left, twins are slower than the ring.
+func (ob *outboxes) forfeitTwins(lost messages.Engine) {
+	for _, o := range slices.Clone(ob.all) {
+		ob.askAgain(o, func(p *part) bool { return p.flow.To == lost })
+		before := len(o.twins)
+		o.twins = slices.DeleteFunc(o.twins, func(t *twin) bool { return t.to == lost })
+		o.count -= before - len(o.twins)
+		switch {
+		case len(o.twins) == before || o.err != nil:
+		case !o.made.GetKept():
+			ob.replace(o)
+		case o.count == 0, o.count < twinsMost(int(o.made.GetSlots())) && !ob.ringOf(o.engine).memory.NoRing:
+			ob.failOutbox(o, errors.New("lost decode engines keep too much of the outbox, and the driver cannot replace it: restart prefill's server"))
+		}
+	}
+}
+
+// unmapRetired lets go of the retired outboxes in which no gather is open.
+func (ob *outboxes) unmapRetired() {
+	ob.all = slices.DeleteFunc(ob.all, func(o *outbox) bool {
+		if !o.retired || ob.hasOrders(o.id) {
+			return false
+		}
+		if o.made != nil {
+			ob.emit(Unmap{o.engine, o.id})
+		}
+		return true
+	})
+}
+
+// tick fails the outboxes that are overdue, replaces those that have failed, and repeats recalls.
+func (ob *outboxes) tick() {
+	for _, o := range slices.Clone(ob.all) {
+		switch {
+		case o.retired, o.err == nil && o.dueAt.IsZero(), o.err != nil && ob.ways.failureOf(o.way()).holds():
+		case o.dueAt.IsZero():
+			ob.replace(o)
+		case ob.now.Before(o.dueAt):
+			ob.wakeBy(o.dueAt)
+		default:
+			ob.failOutbox(o, coded{fmt.Errorf("prefill's engine has not made an outbox within %v", ob.limits.mapPatience(false)), codes.ExportHangs})
+		}
+		for _, t := range o.twins {
+			k := ob.linkOf(t.node)
+			if t.recallAt.IsZero() || k == nil {
+				continue
+			}
+			if !ob.now.Before(t.recallAt) {
+				t.recallAt = ob.now.Add(ob.limits.ResendMost)
+				ob.emit(Send{t.node, k.recall(t.grant, t.part, t.to)})
+			}
+			ob.wakeBy(t.recallAt)
+		}
+	}
+}
