@@ -33,7 +33,8 @@ type caseResult struct {
 	RateFraction  float64 `json:"rate_fraction,omitempty"`      // rooms_per_s / remoting_per_s
 	LatencyFactor float64 `json:"latency_factor"`               // p50_us / remoting_rtt_us
 
-	Verified timing `json:"verified"` // with the setting verify=all; all other figures are without sums
+	Verified             timing  `json:"verified"` // with the setting verify=all; all other figures are without sums
+	VerifiedCPUUSPerRoom float64 `json:"verified_cpu_us_per_room"`
 
 	GBPerS      float64 `json:"gb_per_s"`
 	LimitGBPerS float64 `json:"limit_gb_per_s,omitempty"` // measured by bench transport
@@ -60,6 +61,10 @@ type timing struct {
 
 func timingOf(m agent.Measurement) timing {
 	return timing{m.PerS, report.Micros(m.P50), report.Micros(m.P99)}
+}
+
+func roundOf(prefill, decode agent.Measurement) round {
+	return round{timing: timingOf(decode), roomCPU: report.Micros(prefill.CPU+decode.CPU) / float64(decode.Completed)}
 }
 
 func median(rounds []round, figure func(round) float64) float64 {
@@ -129,10 +134,11 @@ func (r *Result) WriteText(w io.Writer) {
 			fmt.Sprintf("%.1f", c.LatencyFactor), report.Grouped(uint64(c.CPUUSPerRoom)), report.Digits(c.GBPerS),
 		}, limit...)...)
 	}
-	verified := report.Table{{"IN FLIGHT", "ROOMS/S", "P50 US", "P99 US", "P50/UNCHECKED"}}
+	verified := report.Table{{"IN FLIGHT", "ROOMS/S", "P50 US", "P99 US", "P50/UNCHECKED", "CPU/UNCHECKED"}}
 	for _, c := range r.InFlight {
 		v := c.Verified
-		verified.Add(c.InFlight, formatRate(v.RoomsPerS), report.Grouped(uint64(v.P50US)), report.Grouped(uint64(v.P99US)), fmt.Sprintf("%.2f", report.Ratio(v.P50US, c.P50US)))
+		verified.Add(c.InFlight, formatRate(v.RoomsPerS), report.Grouped(uint64(v.P50US)), report.Grouped(uint64(v.P99US)),
+			fmt.Sprintf("%.2f", report.Ratio(v.P50US, c.P50US)), fmt.Sprintf("%.2f", report.Ratio(c.VerifiedCPUUSPerRoom, c.CPUUSPerRoom)))
 	}
 	fmt.Fprintf(w, "%s\nthe same rooms, verified:\n%s", t.Text(""), verified.Text(""))
 	for _, c := range r.InFlight {

@@ -102,13 +102,15 @@ func (b *Bench) measureVerified(ctx context.Context, r *Result) error {
 		var rounds []round
 		load := agent.Load{InFlight: c.InFlight, Duration: b.config.Duration / shortRound, Check: true}
 		for range 1 + b.config.Rounds { // the first warms up and checks the bytes
-			_, decode, err := b.loop(ctx, load)
+			prefill, decode, err := b.loop(ctx, load)
 			if err != nil {
 				return err
 			}
-			rounds, load.Duration, load.Check = append(rounds, round{timing: timingOf(decode)}), b.config.Duration, false
+			rounds = append(rounds, roundOf(prefill, decode))
+			load.Duration, load.Check = b.config.Duration, false
 		}
 		c.Verified = medianTiming(rounds[1:])
+		c.VerifiedCPUUSPerRoom = median(rounds[1:], func(r round) float64 { return r.roomCPU })
 	}
 	return nil
 }
@@ -164,7 +166,7 @@ func (b *Bench) addRound(ctx context.Context, c *caseResult) error {
 	if err != nil {
 		return err
 	}
-	r := round{timing: timingOf(decode), roomCPU: report.Micros(prefill.CPU+decode.CPU) / float64(decode.Completed)}
+	r := roundOf(prefill, decode)
 	if b.large {
 		config := bench.TransportConfig{Config: b.config.Config, Provider: b.config.Provider, Blocks: []uint64{b.block}, Rows: bench.Scattered}
 		config.Rounds = 1
