@@ -173,9 +173,12 @@ def test_a_node_that_refuses_the_users_settings_is_reported(short_path):
 def test_a_rank_that_hangs_is_given_up(short_path):
     # The limit shrinks only once the ranks hang, so that no busy machine misses it earlier.
     fault = """
-        class Limits(type(limits)):
-            SELFTEST_RANK_SECONDS = property(lambda _: 0.5 if os.path.exists(os.environ["MARK"] + "/waiting") else 100)
-        limits.__class__ = Limits
+        del limits.SELFTEST_RANK_SECONDS
+        def missing(name):
+            if name != "SELFTEST_RANK_SECONDS":
+                raise AttributeError(name)
+            return 0.5 if os.path.exists(os.environ["MARK"] + "/waiting") else 100
+        limits.__getattr__ = missing
     """
     hang = """
         if "decode" in sys.orig_argv[-1]:
