@@ -164,11 +164,12 @@ def ids(lab: Lab) -> str:
     """A search finds the rooms of a single prompt, of a list and of samples, and calls other IDs similar."""
     servers, name, found = base(lab), f"bench-{time.time_ns()}", set()
     one, two, three, four = prompts(time.time_ns(), [40] * 4)
-    for number, prompt, samples, rooms in ((199, one, 1, 1), (20, [two, three], 1, 2), (21, four, 3, 3)):
+    for number, prompt, samples in ((199, one, 1), (20, [two, three], 1), (21, four, 3)):
         request, fields = f"{name}-{number}", {"n": samples, "temperature": 1}
         answer = routers.decode(servers, prompt, routers.prefill(servers, prompt, request, **fields), request, **fields)
         assert answer.status == HTTPStatus.OK, f"{request}: {answer}"
         for wanted in (request, answer.content["id"]):
-            found |= searches.finds(lab.program_path, servers.decode.log(), wanted, rooms=rooms)
+            found |= searches.finds(lab.program_path, servers.decode.log(), wanted, rooms=1)  # prefill answers with one cache
+    assert any(each[0].isdigit() for each in found), f"got {found}, want a sample's ID among them"
     searches.finds(lab.program_path, servers.decode.log(), f"cmpl-{name}-19", rooms=1, similar=True)
     return f"the client's IDs and those in the answers find {', '.join(sorted(found))}"
