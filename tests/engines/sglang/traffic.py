@@ -188,21 +188,22 @@ def check_free(servers: Pair) -> None:
 
 
 def ids(lab: Lab) -> str:
-    """A search finds the rooms of a single prompt, of a batch and of samples, and calls other IDs similar."""
+    """A search finds the rooms of a single prompt and of a batch, and calls other IDs similar. SGLang refuses samples."""
     servers, name = lab.pair(lab.usual()), f"bench-{secrets.token_hex(4)}"
     one, two, three = lab.prompts(seed=7)[:3]
 
     def finds(wanted: str, rooms: int, similar: bool = False) -> set[str]:
         return searches.finds(lab.program_path, servers.decode.process.log.read_text(), wanted, rooms=rooms, similar=similar)
 
-    def ask(url: str, prompt: object, rid: str, **sampling: object) -> list[str]:
-        answer = post(f"{url}/generate", {"input_ids": prompt, "rid": rid, "sampling_params": servers.sampling | sampling})
+    def ask(url: str, prompt: object, rid: str) -> list[str]:
+        answer = post(f"{url}/generate", {"input_ids": prompt, "rid": rid, "sampling_params": servers.sampling})
         assert answer.status == HTTPStatus.OK, f"{rid}: {answer}"
         return [part["meta_info"]["id"] for part in (answer.content if isinstance(answer.content, list) else [answer.content])]
 
     with running(lab, servers) as routed:
         answered = ask(routed.url, one, f"{name}-199") + ask(routed.url, [two, three], f"{name}-20")
-        answered += ask(routed.url, one, f"{name}-21", n=2, temperature=1)
+        samples = routed.ask(one, n=2, temperature=1)
+    assert samples.status == HTTPStatus.BAD_REQUEST, f"got {samples}: if this release serves samples, search for their IDs too"
     for each in answered:
         finds(each, 1)
     batch = finds(f"{name}-20", 2)
