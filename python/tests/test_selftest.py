@@ -13,11 +13,14 @@ import subprocess
 import sys
 import textwrap
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from conftest import until
+from kvferry import State
 from kvferry.node import program
+from kvferry.selftest import remote
 from kvferry.selftest.engines.processes import free_ports
 
 RIGHT = "every byte is right; a planted wrong byte fails its room"
@@ -377,3 +380,16 @@ def test_a_port_in_use_is_reported(short_path):
 @pytest.mark.slow
 def test_a_wrong_command_line_exits_with_2(short_path, arguments, text):
     assert text in Selftest(short_path, *arguments.split()).end(2)[0]
+
+
+def test_the_last_message_arrives_although_the_sender_has_seen_the_other_host_go(monkeypatch):
+    room = SimpleNamespace(state=None, value=b'["end", null]\n', cause=None)
+    receiver = SimpleNamespace(pairs={"from-prefill": SimpleNamespace(ready=True)}, receive=lambda *_, **__: room)
+    monkeypatch.setattr(remote.Mail, "_attach", lambda _, role, name: receiver if role == "decode" else SimpleNamespace(pairs={}))
+    mail = remote.Mail("decode", SimpleNamespace(check=lambda: None))
+    assert mail.poll() is None
+    room.state = State.COMPLETE
+    assert mail.poll() == ["end", None]
+    room.state, receiver.pairs = None, {}
+    with pytest.raises(remote.Failure, match="the other host has ended"):
+        mail.poll()

@@ -57,7 +57,10 @@ class Mail:
 
     def poll(self) -> list[Any] | None:
         """Returns the next message, or None if there is none yet. Raises Failure."""
-        connected = self.is_connected()
+        self._node.check()
+        # Only the receiver learns of the other host's end after its last message. The sender may learn of it first.
+        pair = self._receiver.pairs.get(f"from-{self._other}")
+        connected = pair is not None and pair.ready
         while b"\n" not in self._received:
             if self._next is None:
                 number, source = next(self._asked), Prefill(f"from-{self._other}")
