@@ -69,7 +69,7 @@ Exit codes: 0 on success; 1 on an error, a failed room or wrong bytes.`,
 }
 
 func newBenchEngineCommand() *cobra.Command {
-	f := benchRoomsFlags{benchFlags: benchFlags{pool: benchPool}, rooms: roombench.Config{InFlight: []int{1}}}
+	f := benchRoomsFlags{benchFlags: benchFlags{pool: benchPool}, rooms: roombench.Config{InFlight: []int{1}, Sockets: true}}
 	c := &cobra.Command{
 		Use:   "engine",
 		Short: "Measure the cost of the engine socket",
@@ -89,7 +89,7 @@ Exit codes: 0 on success; 1 on an error, a failed room or wrong bytes.`,
 		RunE: interruptible(f.runEngine),
 	}
 	flags := c.Flags()
-	flags.StringVar(&f.bytes, "bytes", "1GiB", "size of the large rooms, rounded up to whole pages (SIZE)")
+	flags.StringVar(&f.bytes, "bytes", "256MiB", "size of the large rooms, rounded up to whole pages; the pools take 24 times as much memory (SIZE)")
 	flags.StringVar(&f.rooms.Provider, "provider", "shm", "data transport: "+strings.Join(node.Providers(), ", "))
 	f.add(c, 1)
 	return c

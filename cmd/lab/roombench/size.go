@@ -54,10 +54,20 @@ type Config struct {
 	Bytes    uint64 // if set, rooms have this size and scattered pages
 	Profile  string
 	Messages bool
+	Sockets  bool // each node also gets an engine at its engine socket, with a pool of its own
 }
 
 // New computes the size of the rooms and pools, and checks that they fit into free memory.
-func New(c Config) (_ *Bench, err error) {
+func New(c Config) (*Bench, error) {
+	free, err := hostmem.Free(hostmem.Host)
+	if err != nil {
+		return nil, err
+	}
+	return sized(c, free)
+}
+
+// sized is New with the given bytes of free memory.
+func sized(c Config, free uint64) (_ *Bench, err error) {
 	if c.Bytes > 0 && c.Model == "" {
 		c.Model, c.Page = LargeModel, cmp.Or(c.Page, LargePage)
 	}
@@ -97,22 +107,15 @@ func New(c Config) (_ *Bench, err error) {
 		return nil, fmt.Errorf("--in-flight is %d with rooms of %d pages, which needs %d pages, want at most %d", most, pages, all, uint64(1)<<31)
 	}
 	b.pages, b.deployment.MetaRows = uint32(all), uint32(rows)+1
-	return b, b.fitsMemory(most)
-}
-
-// fitsMemory checks that the open rooms of both sides fit into free memory. Untouched pages cost
-// nothing.
-func (b *Bench) fitsMemory(most int) error {
-	free, err := hostmem.Free(hostmem.Host)
-	if err != nil {
-		return err
+	if c.Sockets {
+		all += uint64(b.socketPages())
 	}
-	need := b.RoomBytes * uint64(2*most+2*agent.Ahead(most))
+	need := 2 * all * uint64(pageBytes) // both sides allocate their pools whole
 	if need > free/10*9 {
-		return fmt.Errorf("%d rooms of %s in flight need %s of memory (--in-flight, --bytes, --tokens), want at most %s, which is 90%% of the free memory",
-			most, report.Bytes(b.RoomBytes), report.Bytes(need), report.Bytes(free/10*9))
+		return nil, fmt.Errorf("the pools for %s of %s in flight need %s of memory (--in-flight, --bytes, --tokens), want at most %s, which is 90%% of the free memory",
+			report.Count(most, "room"), report.Bytes(b.RoomBytes), report.Bytes(need), report.Bytes(free/10*9))
 	}
-	return nil
+	return b, nil
 }
 
 // tensorsOf counts the paged tensors of a model, excluding sliding windows.

@@ -19,6 +19,23 @@ import (
 // The instances of the two socket engines.
 const socketPrefill, socketDecode = "socket-prefill", "socket-decode"
 
+// socketRooms is how many rooms a socket engine has open at most.
+var socketRooms = 1 + agent.Ahead(1)
+
+// pageStep returns the distance between a socket room's pages. Large rooms are scattered, as inside the nodes.
+func (b *Bench) pageStep() int {
+	if b.large {
+		return 2
+	}
+	return 1
+}
+
+// socketPages returns the size of a socket engine's pool.
+func (b *Bench) socketPages() uint32 {
+	_, n := kv.PagesFor(b.deployment.PageTokens, 0, b.tokens)
+	return uint32(socketRooms * n * b.pageStep())
+}
+
 // socketEngine is an engine in this process that is attached to a node's engine socket.
 type socketEngine struct {
 	*client.Client
@@ -37,7 +54,7 @@ type socketEngine struct {
 func (b *Bench) dial(ctx context.Context, sockets, role string) (*socketEngine, error) {
 	d := *b.deployment
 	d.MetaRows, d.MetaRowBytes = 0, 0
-	layout, reasons := d.Instance(b.pages)
+	layout, reasons := d.Instance(b.socketPages())
 	if len(reasons) > 0 {
 		return nil, reasons[0]
 	}
@@ -46,18 +63,14 @@ func (b *Bench) dial(ctx context.Context, sockets, role string) (*socketEngine, 
 		return nil, err
 	}
 	e := &socketEngine{
-		role: role, cache: cache, free: make(chan kv.Placement, 1+agent.Ahead(1)),
+		role: role, cache: cache, free: make(chan kv.Placement, socketRooms),
 		paired: make(chan struct{}, 1), rooms: map[engine.Handle]*socketRoom{},
-	}
-	step := 1
-	if b.large {
-		step = 2 // scattered, as inside the nodes
 	}
 	_, n := kv.PagesFor(d.PageTokens, 0, b.tokens)
 	for set := range cap(e.free) {
 		pages := make([]uint32, n)
 		for i := range pages {
-			pages[i] = uint32((set*n + i) * step)
+			pages[i] = uint32((set*n + i) * b.pageStep())
 		}
 		e.free <- kv.AllTokens(kv.PageTable{Pages: pages}, 0)
 	}
