@@ -339,6 +339,8 @@ other = "from kvferry import node; node.for_server('10.2.0.1', 2); print(flush=T
 other = subprocess.Popen([sys.executable, "-c", other], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 other.stdout.readline()
 {ON_ALL["sglang"]}
+while open("/dev/stderr").read().count("node started") < 2:  # a node logs that only after its socket is open
+    time.sleep(0.02)
 other.kill(), other.wait()
 (keeper,) = node._keepers.values()
 os.kill(int(keeper._file.read_text().split()[0]), signal.SIGKILL)
