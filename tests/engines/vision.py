@@ -65,11 +65,15 @@ def inline(seed: int) -> str:
     return f"data:image/png;base64,{base64.b64encode(image(seed)).decode()}"
 
 
+def inputs(folder: Path, seed: int) -> Any:
+    """Returns what the model's processor makes of TEXT with an image."""
+    processor: Any = AutoProcessor.from_pretrained(folder)
+    return processor(text=[TEXT], images=[Image.open(io.BytesIO(image(seed)))], return_tensors="pt")
+
+
 def answer(folder: Path, seed: int) -> list[int]:
     """Returns the most probable tokens after TEXT with an image, computed by transformers."""
-    processor: Any = AutoProcessor.from_pretrained(folder)
-    inputs = processor(text=[TEXT], images=[Image.open(io.BytesIO(image(seed)))], return_tensors="pt")
     model = AutoModelForImageTextToText.from_pretrained(folder, dtype=torch.float32).eval()
     with torch.no_grad():
-        tokens = model.generate(**inputs, max_new_tokens=ANSWER_TOKENS, do_sample=False, eos_token_id=None)
+        tokens = model.generate(**inputs(folder, seed), max_new_tokens=ANSWER_TOKENS, do_sample=False, eos_token_id=None)
     return [int(token) for token in tokens[0, -ANSWER_TOKENS:]]

@@ -58,6 +58,14 @@ def take(request: Any) -> Received | None:
     return Received(found[2], found[3], found[4] == "1")
 
 
+def are_ignored(*, takes_media: bool, sends: bool, trusts_router: bool) -> bool:
+    """Reports whether a server leaves out media that the cache needs. Behind a trusted router, decode needs none.
+
+    Without its encoders, SGLang treats the placeholders as text, and says nothing.
+    """
+    return not takes_media and (sends or not trusts_router)
+
+
 def isolate(request: Any, received: Received | None, *, trusts_router: bool = False) -> None:
     """Keeps a request from sharing pages with any other at decode, if prefill may have computed it from other media.
 
