@@ -28,7 +28,8 @@ def build(sources: Path, library: Path, flags: Sequence[str] = ()) -> None:
     partial = library.with_suffix(f".{os.getpid()}.so")
     library.parent.mkdir(parents=True, exist_ok=True)
     if subprocess.run([*compiler, *FLAGS, *flags, "-o", partial, *sorted(sources.glob("*.c"))]).returncode != 0:
-        sys.exit(f"kvferry: {' '.join(compiler)} cannot compile the native library, see above. It needs C23, as in GCC 16")
+        remedy = "It needs C23, as in GCC 16. Without that, install a wheel from `make wheels`"
+        sys.exit(f"kvferry: {' '.join(compiler)} cannot compile the native library, see above. {remedy}")
     partial.replace(library)
 
 
