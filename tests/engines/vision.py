@@ -65,7 +65,12 @@ def inline(seed: int) -> str:
     return f"data:image/png;base64,{base64.b64encode(image(seed)).decode()}"
 
 
-def inputs(folder: Path, seed: int) -> Any:
+def expanded(folder: Path, seed: int) -> str:
+    """Returns TEXT with a placeholder for each token of an image, as a client that runs the processor sends it."""
+    return str(AutoProcessor.from_pretrained(folder).decode(_inputs(folder, seed)["input_ids"][0]))
+
+
+def _inputs(folder: Path, seed: int) -> Any:
     """Returns what the model's processor makes of TEXT with an image."""
     processor: Any = AutoProcessor.from_pretrained(folder)
     return processor(text=[TEXT], images=[Image.open(io.BytesIO(image(seed)))], return_tensors="pt")
@@ -75,5 +80,5 @@ def answer(folder: Path, seed: int) -> list[int]:
     """Returns the most probable tokens after TEXT with an image, computed by transformers."""
     model = AutoModelForImageTextToText.from_pretrained(folder, dtype=torch.float32).eval()
     with torch.no_grad():
-        tokens = model.generate(**inputs(folder, seed), max_new_tokens=ANSWER_TOKENS, do_sample=False, eos_token_id=None)
+        tokens = model.generate(**_inputs(folder, seed), max_new_tokens=ANSWER_TOKENS, do_sample=False, eos_token_id=None)
     return [int(token) for token in tokens[0, -ANSWER_TOKENS:]]

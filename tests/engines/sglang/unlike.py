@@ -48,13 +48,12 @@ def text_only(lab: Lab) -> str:
     model = routed_models.qwen3(lab.scratch() / "vision").folder
     seeing = replace(media.ROLE, options=(*media.ROLE.options, "--context-length", "1024"))
     lacking = replace(seeing, options=seeing.options + _override({"language_model_only": True}))
-    expanded = {"text": None, "input_ids": vision.inputs(model, 1)["input_ids"][0].tolist()}  # by a client that runs the processor
     for prefill, decode in (seeing, lacking), (lacking, seeing):
         servers = lab.pair(Deployment(model, prefill, decode, environment=lab.patched()))
         served = ask_all(lab, servers, model)
-        for form in {}, expanded:
-            _, answer = servers.send(media.with_image(servers, vision.inline(1)) | form)
-            assert answer.status == HTTPStatus.BAD_REQUEST, f"an image with {form}: {answer}"
+        for text in vision.TEXT, vision.expanded(model, 1):
+            _, answer = servers.send(media.with_image(servers, vision.inline(1)) | {"text": text})
+            assert answer.status == HTTPStatus.BAD_REQUEST, f"an image in {text}: {answer}"
     return f"in both directions, {served}"
 
 
