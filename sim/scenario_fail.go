@@ -282,7 +282,8 @@ func expiry(sim *simulation) {
 	if prefill {
 		waiter, other = other, waiter
 	}
-	if sim.plan.naming && sim.chance(2) == 0 { // decode finds its prefill, which never computes
+	isFound := sim.plan.naming && sim.chance(2) == 0
+	if isFound { // decode finds its prefill, which never computes
 		r.prefill.scheduled, r.extra, endFirstWait = true, 0, func() { r.start(other) }
 	} else {
 		other.skip()
@@ -290,5 +291,11 @@ func expiry(sim *simulation) {
 	r.limit = limit
 	r.start(waiter)
 	sim.later(pick(sim.rng, limit/2, limit/2, limit+2*slack), endFirstWait)
-	sim.expect("over-limit", limit+slack, waiter.jobs, "result", (*job).hasEnded)
+	if !sim.plan.naming || isFound {
+		sim.expect("over-limit", limit+slack, waiter.jobs, "result", (*job).hasEnded)
+		return
+	}
+	// Only the decider keeps the limit for an unknown request. It has no room, so the other ranks may wait for the cause: see transfer.Limits.Word.
+	sim.expect("over-limit", limit+slack, waiter.jobs[:1], "result", (*job).hasEnded)
+	sim.expect("over-limit", sim.plan.limits.Word+slack, waiter.jobs, "result", (*job).hasEnded)
 }

@@ -29,6 +29,13 @@ func TestSeedsBreakNoRule(t *testing.T) {
 	t.Logf("%d events, %d attempts, %d complete, %d failed", events, rooms, complete, failed)
 }
 
+// A grant overtakes the decider's Dropped, so its rank hears only Quiet. One seed in about 100,000 has that race.
+func TestARankEndsThatHearsNoCauseFromADeciderWithoutARoom(t *testing.T) {
+	if r := Run(179940394356877, Options{}); r.Failed != nil {
+		t.Error(r.Failed)
+	}
+}
+
 // Most runs have naming engines, and a third have what every GPU has.
 func TestRunsResembleRealDeployments(t *testing.T) {
 	const runs = 5000
