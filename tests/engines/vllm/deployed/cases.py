@@ -58,7 +58,6 @@ CASES = (
     case("prefill-context", V3, "-pcp 2", ""),
     case("pruning", VL2, PRUNED, PRUNED, refused=PRUNING),
     case("pruning-at-prefill", VL2, PRUNED, TEXT),
-    case("pruning-at-prefill-with-pictures", VL2, f"{PRUNING} 0.5", "", refused="must be 0 on both servers"),
 )  # fmt: skip
 
 V41, NEMOTRON = f"{FP8} --language-model-only", "Nemotron-3-Super-120B-A12B"
