@@ -96,8 +96,8 @@ def until(side: Any, state: int) -> None:
     wait(lambda: side.poll() == state, f"{type(side).__name__} is {side.poll()}, and should become {state}: {side.room}")
 
 
-def wait(condition: Callable[[], bool], otherwise: str) -> None:
-    end = time.monotonic() + NOTIFIED_S
+def wait(condition: Callable[[], bool], otherwise: str, seconds: float = NOTIFIED_S) -> None:
+    end = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < end, otherwise
         time.sleep(0.001)

@@ -46,6 +46,7 @@ RING_LENGTHS = 333, 1021
 HOST_LENGTH = 514  # HiSparse rounds the compressed rows of such a prompt down to whole pages
 GENERATED = 41  # tokens before a retraction
 CHUNK = 300
+MOVED_S = 60  # a cache of HiSparse has taken 9 s on a busy machine
 PREFIX = 256  # at a decode server that has a prefix cache
 NOTICED = "pooled-stages"  # the case that also checks the checker: it has rows, whole pages, a ring and state
 DRAFT = re.compile(r"(?<=-model-path )\S+")
@@ -161,7 +162,8 @@ def move(prefill: Sequence[Rank], decode: Sequence[Rank], length: int, prefix: i
     for rank in decode:
         rank.receive(address, prefix)
     for rank in (*decode, *prefill):
-        wait(lambda: rank.side.poll() in (KVPoll.Success, KVPoll.Failed), f"the request does not end at {rank.role}")  # noqa: B023
+        late = f"the request does not end at {rank.role}"
+        wait(lambda: rank.side.poll() in (KVPoll.Success, KVPoll.Failed), late, MOVED_S)  # noqa: B023
         if rank.side.poll() == KVPoll.Failed:
             reasons = [reason.text for pair in rank.manager.engine.pairs.values() for reason in pair.reasons]
             raise RefusedError("; ".join([*reasons, f"the client reads: {why(rank.side)}"])) if reasons else AssertionError(why(rank.side))
