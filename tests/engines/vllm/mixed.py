@@ -33,8 +33,8 @@ def run(lab: Lab) -> str:
     here = llava.make(lab.scratch() / "model")
     pictured = Role(here, options=llava.OPTIONS), Role(shutil.copytree(here, lab.scratch() / "model"), options=llava.OPTIONS)
     summaries = [
-        f"{name}: {mixed.run(_Traffic(lab, *roles, takes_images=name == 'images'))}"
-        for name, roles in (("images", pictured), ("state", [lab.tiny_role("state")] * 2))
+        f"{name}: {mixed.run(_Traffic(lab, *roles, placeholder))}"
+        for name, roles, placeholder in (("images", pictured, llava.placeholder(here)), ("state", [lab.tiny_role("state")] * 2, None))
     ]
     lab.stop()
     return ". ".join(summaries)
@@ -43,8 +43,9 @@ def run(lab: Lab) -> str:
 class _Traffic:
     """Implements `mixed.Traffic`. Decode fails a request whose cache does not arrive."""
 
-    def __init__(self, lab: Lab, prefill: Role, decode: Role, takes_images: bool) -> None:
-        self._lab = lab
+    def __init__(self, lab: Lab, prefill: Role, decode: Role, placeholder: int | None) -> None:
+        """placeholder: the token of an image, if the model takes images."""
+        self._lab, self._placeholder = lab, placeholder
         self._roles = (
             replace(prefill, options=prefill.options + AT_PREFILL, connector=CONNECTOR, answer_tokens=TOKENS),
             replace(decode, options=decode.options + AT_DECODE, connector=CONNECTOR, answer_tokens=TOKENS, core=1),
@@ -57,7 +58,7 @@ class _Traffic:
         self._conversations = tiny.prompts(1, [70] * 4)
         self._answers: list[tuple[Mapping[str, object], Any]] = []  # each with its request
         self.kinds = {"text": self._text, "turn": self._turn, "samples": self._samples, "refused": self._refused}
-        if takes_images:
+        if placeholder is not None:
             self.kinds["image"] = self._image
 
     def kill(self, side: str) -> None:
@@ -90,7 +91,9 @@ class _Traffic:
     def _turn(self, source: random.Random, leaves: float | None) -> None:
         at = source.randrange(len(self._conversations))
         prompt = self._conversations[at] + tiny.prompts(source.getrandbits(32), [source.randrange(1, 20)])[0]
-        self._conversations[at] = (prompt + self._good({"prompt": prompt}, source, leaves))[:200]
+        answer = self._good({"prompt": prompt}, source, leaves)
+        # A random model may answer with an image's token. Decode refuses a prompt that has it without an image.
+        self._conversations[at] = [token for token in prompt + answer if token != self._placeholder][:200]
 
     def _image(self, source: random.Random, leaves: float | None) -> None:
         self._good(llava.body(source.choice(("red", "green", "blue"))), source, leaves)
