@@ -89,7 +89,7 @@ Exit codes: 0 on success; 1 on an error, a failed room or wrong bytes.`,
 		RunE: interruptible(f.runEngine),
 	}
 	flags := c.Flags()
-	flags.StringVar(&f.bytes, "bytes", "256MiB", "size of the large rooms, rounded up to whole pages; the pools take 24 times as much memory (SIZE)")
+	flags.StringVar(&f.bytes, "bytes", "1GiB", "size of the large rooms, rounded up to whole pages; the pools take 24 times as much memory (SIZE)")
 	flags.StringVar(&f.rooms.Provider, "provider", "shm", "data transport: "+strings.Join(node.Providers(), ", "))
 	f.add(c, 1)
 	return c
