@@ -2,6 +2,7 @@ package web
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -12,9 +13,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"kvferry/internal/kernel"
+	"kvferry/tests/support/ports"
 )
 
-// connect returns both ends of a loopback connection whose client socket belongs to user.
+// connect returns both ends of a loopback connection whose client socket belongs to user. No other socket shares the client's port.
 func connect(t *testing.T, host string, family, user int) (client *os.File, server net.Conn) {
 	ip := net.ParseIP(host)
 	l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: ip})
@@ -31,12 +33,14 @@ func connect(t *testing.T, host string, family, user int) (client *os.File, serv
 	if err := client.Chown(user, -1); err != nil {
 		t.Skipf("needs root: %v", err)
 	}
-	port := l.Addr().(*net.TCPAddr).Port
-	var to unix.Sockaddr = &unix.SockaddrInet6{Addr: [16]byte(ip), Port: port}
-	if family == unix.AF_INET {
-		to = &unix.SockaddrInet4{Addr: [4]byte(ip.To4()), Port: port}
+	at := func(port int) unix.Sockaddr {
+		if family == unix.AF_INET {
+			return &unix.SockaddrInet4{Addr: [4]byte(ip.To4()), Port: port}
+		}
+		return &unix.SockaddrInet6{Addr: [16]byte(ip), Port: port}
 	}
-	if err := unix.Connect(fd, to); err != nil {
+	reuse := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1) // a free port may still have a connection in TIME_WAIT
+	if err := errors.Join(reuse, unix.Bind(fd, at(ports.Free(t, 1))), unix.Connect(fd, at(l.Addr().(*net.TCPAddr).Port))); err != nil {
 		t.Fatal(err)
 	}
 	if server, err = l.Accept(); err != nil {
