@@ -55,7 +55,7 @@ sys.modules["kvferry.sglang"] = package = ModuleType("kvferry.sglang")
 package.__path__ = [os.path.join(node.__path__[0], "..", "sglang")]
 from kvferry.sglang import network
 flags = Bag(host="{host}", port=1, nnodes=1)
-print("instance", network.instance(flags), file=sys.stderr, flush=True)
+logging.info("instance %s", network.instance(flags))
 network.node_socket(flags, None)
 """
 ON_ALL = {"sglang": SGLANG.format(host="0.0.0.0"), "vllm": VLLM.format(hosts=2, name="e")}
@@ -315,7 +315,7 @@ import subprocess
 rank = "from kvferry import node; print(node.for_server('127.0.0.1', 1))"
 own = node.for_server('127.0.0.1', 1)
 other = subprocess.check_output(["unshare", "--pid", "--fork", sys.executable, "-c", rank], text=True)
-print("shared:", other.strip() == own, file=sys.stderr, flush=True)
+logging.info("shared: %s", other.strip() == own)
 """
     log = machine.run(code)
     until(lambda: "shared: True" in log.read_text())

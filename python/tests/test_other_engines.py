@@ -42,7 +42,7 @@ if role == "prefill":
     print("computed", flush=True)
 else:
     room.wait()
-    print("ended:", room.cause, cache[5].mean(), flush=True)
+    print(f"ended: {room.cause} {cache[5].mean()}", flush=True)  # in one write, because the test and the node have the file too
 time.sleep(120)
 """
 ADDRESSES = {"prefill": "10.0.0.1", "decode": "10.0.0.2"}
