@@ -15,6 +15,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -58,11 +59,11 @@ def _runs_if_short(item: pytest.Function) -> bool:
     return (cases.index(item) + int(turn or 0)) % matrix.args[0] == 0
 
 
-# Servers choose their nodes' ports below these, and the kernel above. Each of pytest's workers has its own share,
+# The selftest, servers, Go's tests and the kernel choose their ports above these. Each of pytest's workers has its own share,
 # because a node binds its ports some time after they are chosen, and again after a restart.
 _WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 _WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-_PORTS = range(30000, 32760, limits.NODE_PORTS)[_WORKER::_WORKERS]
+_PORTS = range(10000, 12000, limits.NODE_PORTS)[_WORKER::_WORKERS]
 _ports = itertools.cycle(random.SystemRandom().sample(_PORTS, len(_PORTS)))
 
 
@@ -156,6 +157,14 @@ def freeze(pid: int) -> None:
 
     os.kill(pid, signal.SIGSTOP)
     until(lambda: all(map(stopped, Path(f"/proc/{pid}/task").iterdir())))
+
+
+@pytest.fixture
+def caplog(caplog: pytest.LogCaptureFixture) -> Iterator[pytest.LogCaptureFixture]:
+    """Leaves out the threads that were running before. Engines of earlier tests may still report on their pairs."""
+    earlier = set(threading.enumerate()) - {threading.current_thread()}
+    with caplog.filtering(lambda _: threading.current_thread() not in earlier):
+        yield caplog
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// The kernel assigns ports from 32768 on, and the selftest and the tests in Python take those from 12000 to 29999.
+	// The kernel assigns ports from 32768 on, and servers, the selftest and the tests in Python take those from 10000 to 29999.
 	first, end = 30000, 32768
 	// A test gets a block of ports, and claims it by listening on the last one.
 	block = 32
