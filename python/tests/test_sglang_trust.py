@@ -114,17 +114,22 @@ def test_a_retracted_request_names_the_setting_only_if_that_ends_it():
 
 
 @pytest.mark.parametrize("skips_hash", [False, True])
-@pytest.mark.parametrize("trusts_router", [False, True])
+@pytest.mark.parametrize(("trusts_router", "given"), [(False, "prefill decode"), (True, "prefill decode"), (True, "prefill")])
 @pytest.mark.parametrize("takers", ["", "prefill", "decode", "prefill decode"])
-def test_a_server_that_ignores_media_matches_none_that_takes_them(takers, trusts_router, skips_hash):
-    """A client may expand the placeholders itself. Both servers then have the same tokens, and have received the same media."""
+def test_a_server_that_ignores_media_matches_none_that_takes_them(takers, trusts_router, given, skips_hash):
+    """A client or a router may expand the placeholders itself. Both servers then have the same tokens. given: who gets the media."""
     sys.modules["sglang.srt.environ"].envs.SGLANG_MM_SKIP_COMPUTE_HASH.get = lambda: skips_hash
     sides = []
     for role in "prefill", "decode":
         ignores = media.are_ignored(takes_media=role in takers, sends=role == "prefill", trusts_router=trusts_router)
-        made = request(**image()) if role in takers else request()
-        sides.append(prompt.describe(made, {}, WEIGHTS, received=received(), trusts_router=trusts_router, ignores_media=ignores))
+        made = request(**image()) if role in takers and role in given else request()
+        sent = received() if role in given else None
+        sides.append(prompt.describe(made, {}, WEIGHTS, received=sent, trusts_router=trusts_router, ignores_media=ignores))
     both_portable = all(side.portable_hash for side in sides)
     compared = {side.portable_hash if both_portable else side.hash for side in sides}
-    is_good = takers in ("", "prefill decode") or (takers == "prefill" and trusts_router)
+    is_good = "prefill" in takers if trusts_router else takers in ("", "prefill decode")
     assert (len(compared) == 1) == is_good
+
+
+def test_behind_a_trusted_router_a_prefill_that_ignores_media_serves_text():
+    assert prompt.describe(request(), {}, WEIGHTS, trusts_router=True, ignores_media=True).portable_hash == trusted()

@@ -162,6 +162,7 @@ CHECKS = (
     Check("video", video.served, only_by_name=True),
     Check("trust", trust.served, only_by_name=True),
     Check("trust-rollout", trust.rollout, only_by_name=True),
+    Check("trust-text-only", trust.text_only, only_by_name=True),
     Check("trust-control", trust.control, only_by_name=True),
     Check("mixed", mixed.run),
     Check("optimistic", beside.optimistic),

@@ -14,10 +14,11 @@ from dataclasses import dataclass, replace
 from http import HTTPStatus
 from pathlib import Path
 
-from .. import rolling, vision
+from .. import rolling, routed_models, vision
 from ..device.mutants import Mutant, mutated
 from ..requests import Answer
 from . import media, pauses
+from .deployments import ask_all
 from .forms import FLAT, WIDE, Form, Picture
 from .lab import Lab
 from .servers import CACHING, Deployment, Pair, Role, gpu_environment, several
@@ -125,6 +126,17 @@ def rollout(lab: Lab) -> str:
         answer = _send(Pair(plain.prefill, trusting.decode, deployment), flat.whole(), flat.tokens())
         assert answer.status >= HTTPStatus.BAD_REQUEST, f"with the setting at decode alone: got {answer}, want a failure"
     return f"text and salts move between all servers, also of {rolling.RELEASE}; images move unless only one server has the setting"
+
+
+def text_only(lab: Lab) -> str:
+    """An image fails if prefill has dropped its encoder, also if decode gets only the tokens. Text is served."""
+    model = routed_models.qwen3(lab.scratch() / "vision").folder
+    seeing = replace(media.ROLE, options=(*media.ROLE.options, "--context-length", "1024"))
+    lacking = replace(seeing, options=(*seeing.options, "--json-model-override-args", '{"language_model_only": true}'))
+    servers = lab.pair(Deployment(model, lacking, seeing, environment=lab.patched() | TRUSTING))
+    picture = Picture(model, 1)
+    _check_refused(_send(servers, picture.whole() | picture.tokens() | {"text": None}, picture.tokens()), "the media differ")
+    return ask_all(lab, servers, model)
 
 
 def bidirectional(lab: Lab) -> str:
