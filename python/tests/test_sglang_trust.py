@@ -114,22 +114,37 @@ def test_a_retracted_request_names_the_setting_only_if_that_ends_it():
 
 
 @pytest.mark.parametrize("skips_hash", [False, True])
-@pytest.mark.parametrize(("trusts_router", "given"), [(False, "prefill decode"), (True, "prefill decode"), (True, "prefill")])
+@pytest.mark.parametrize("trusts_router", [False, True])
 @pytest.mark.parametrize("takers", ["", "prefill", "decode", "prefill decode"])
-def test_a_server_that_ignores_media_matches_none_that_takes_them(takers, trusts_router, given, skips_hash):
-    """A client or a router may expand the placeholders itself. Both servers then have the same tokens. given: who gets the media."""
+def test_a_server_that_ignores_media_matches_none_that_takes_them(takers, trusts_router, skips_hash):
+    """A client may expand the placeholders itself. Both servers then have the same tokens, and have received the same media."""
     sys.modules["sglang.srt.environ"].envs.SGLANG_MM_SKIP_COMPUTE_HASH.get = lambda: skips_hash
     sides = []
     for role in "prefill", "decode":
         ignores = media.are_ignored(takes_media=role in takers, sends=role == "prefill", trusts_router=trusts_router)
-        made = request(**image()) if role in takers and role in given else request()
-        sent = received() if role in given else None
-        sides.append(prompt.describe(made, {}, WEIGHTS, received=sent, trusts_router=trusts_router, ignores_media=ignores))
+        made = request(**image()) if role in takers else request()
+        sides.append(prompt.describe(made, {}, WEIGHTS, received=received(), trusts_router=trusts_router, ignores_media=ignores))
     both_portable = all(side.portable_hash for side in sides)
     compared = {side.portable_hash if both_portable else side.hash for side in sides}
-    is_good = "prefill" in takers if trusts_router else takers in ("", "prefill decode")
+    is_good = takers in ("", "prefill decode") or (takers == "prefill" and trusts_router)
     assert (len(compared) == 1) == is_good
 
 
-def test_behind_a_trusted_router_a_prefill_that_ignores_media_serves_text():
-    assert prompt.describe(request(), {}, WEIGHTS, trusts_router=True, ignores_media=True).portable_hash == trusted()
+@pytest.mark.parametrize("sends", [False, True])
+@pytest.mark.parametrize("trusts_router", [False, True])
+@pytest.mark.parametrize(
+    ("is_nested", "settings", "takes_media", "lacks_encoder"),
+    [
+        pytest.param(True, {}, True, False, id="with the encoder"),
+        pytest.param(True, {}, False, True, id="without --enable-multimodal"),
+        pytest.param(False, {"language_model_only": True}, False, True, id="with the override"),
+        pytest.param(False, {"language_model_only": False}, False, False, id="a model for text"),
+        pytest.param(False, {}, False, False, id="a model for text, without that key"),
+    ],
+)
+def test_only_a_trusting_prefill_that_lacks_its_encoder_refuses_media(
+    is_nested, settings, takes_media, lacks_encoder, trusts_router, sends
+):
+    whole = SimpleNamespace(**settings)
+    config = SimpleNamespace(hf_config=whole, hf_text_config=SimpleNamespace() if is_nested else whole, is_multimodal=takes_media)
+    assert media.are_refused(config, sends=sends, trusts_router=trusts_router) == (lacks_encoder and trusts_router and sends)

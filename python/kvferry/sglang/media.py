@@ -15,7 +15,7 @@ import secrets
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any
 
-from .. import limits
+from .. import codes, limits
 from ..printable import brief_id
 
 log = logging.getLogger("kvferry")
@@ -24,6 +24,11 @@ _FIELDS = "image_data", "video_data", "audio_data"
 # SGLang's message to its scheduler has no spare field. The routing key matters only after the request has left our hook.
 _TAGGED = re.compile(r"(.*)\|kvferry:([0-9a-f]{64}):([0-9a-f]{64}):([01])", re.DOTALL)
 _LINK = b"link"
+NO_ENCODER = codes.Coded(
+    "media: got some, want only text, because prefill runs without the model's encoder."
+    " To serve media, start prefill with --enable-multimodal, and without the override language_model_only",
+    codes.CLIENT_ERROR,
+)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -64,6 +69,15 @@ def are_ignored(*, takes_media: bool, sends: bool, trusts_router: bool) -> bool:
     Without its encoders, SGLang treats the placeholders as text, and says nothing.
     """
     return not takes_media and (sends or not trusts_router)
+
+
+def are_refused(config: Any, *, sends: bool, trusts_router: bool) -> bool:
+    """Reports whether a server must fail requests with media itself. config: SGLang's ModelConfig.
+
+    A trusted router may give decode only the tokens, so no hash shows that prefill has left out the model's encoder.
+    """
+    has_encoder = config.hf_config is not config.hf_text_config or bool(vars(config.hf_config).get("language_model_only"))
+    return sends and trusts_router and has_encoder and not config.is_multimodal
 
 
 def isolate(request: Any, received: Received | None, *, trusts_router: bool = False) -> None:

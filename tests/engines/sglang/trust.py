@@ -135,7 +135,11 @@ def text_only(lab: Lab) -> str:
     lacking = replace(seeing, options=(*seeing.options, "--json-model-override-args", '{"language_model_only": true}'))
     servers = lab.pair(Deployment(model, lacking, seeing, environment=lab.patched() | TRUSTING))
     picture = Picture(model, 1)
-    _check_refused(_send(servers, picture.whole() | picture.tokens() | {"text": None}, picture.tokens()), "the media differ")
+    expanded = picture.whole() | picture.tokens() | {"text": None}
+    for at_prefill in expanded, picture.whole():
+        answer = _send(servers, at_prefill, picture.tokens())
+        _check_refused(answer, "without the override language_model_only")
+        assert answer.status == HTTPStatus.BAD_REQUEST, f"a router must not count this against the server: {answer}"
     return ask_all(lab, servers, model)
 
 
