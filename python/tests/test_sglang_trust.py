@@ -130,21 +130,19 @@ def test_a_server_that_ignores_media_matches_none_that_takes_them(takers, trusts
     assert (len(compared) == 1) == is_good
 
 
-@pytest.mark.parametrize("sends", [False, True])
-@pytest.mark.parametrize("trusts_router", [False, True])
 @pytest.mark.parametrize(
-    ("is_nested", "settings", "takes_media", "lacks_encoder"),
+    ("is_nested", "settings", "flags", "takes_media", "lacks_encoder"),
     [
-        pytest.param(True, {}, True, False, id="with the encoder"),
-        pytest.param(True, {}, False, True, id="without --enable-multimodal"),
-        pytest.param(False, {"language_model_only": True}, False, True, id="with the override"),
-        pytest.param(False, {"language_model_only": False}, False, False, id="a model for text"),
-        pytest.param(False, {}, False, False, id="a model for text, without that key"),
+        pytest.param(True, {}, {}, True, False, id="with the encoder"),
+        pytest.param(True, {}, {}, False, True, id="off by default"),
+        pytest.param(False, {"language_model_only": True}, {}, False, True, id="the override"),
+        pytest.param(False, {}, {"disable_multimodal": True}, False, True, id="the flag"),
+        pytest.param(False, {}, {"enable_multimodal": False}, False, True, id="off from Python"),
+        pytest.param(False, {"language_model_only": False}, {"disable_multimodal": False}, False, False, id="a model for text"),
+        pytest.param(False, {}, {}, False, False, id="a model for text, without those keys"),
     ],
 )
-def test_only_a_trusting_prefill_that_lacks_its_encoder_refuses_media(
-    is_nested, settings, takes_media, lacks_encoder, trusts_router, sends
-):
+def test_each_way_to_leave_out_an_encoder_is_noticed(is_nested, settings, flags, takes_media, lacks_encoder):
     whole = SimpleNamespace(**settings)
     config = SimpleNamespace(hf_config=whole, hf_text_config=SimpleNamespace() if is_nested else whole, is_multimodal=takes_media)
-    assert media.are_refused(config, sends=sends, trusts_router=trusts_router) == (lacks_encoder and trusts_router and sends)
+    assert media.lacks_encoder(config, SimpleNamespace(**{"enable_multimodal": None} | flags)) == lacks_encoder

@@ -25,8 +25,7 @@ _FIELDS = "image_data", "video_data", "audio_data"
 _TAGGED = re.compile(r"(.*)\|kvferry:([0-9a-f]{64}):([0-9a-f]{64}):([01])", re.DOTALL)
 _LINK = b"link"
 NO_ENCODER = codes.Coded(
-    "media: got some, want only text, because prefill runs without the model's encoder."
-    " To serve media, start prefill with --enable-multimodal, and without the override language_model_only",
+    "media: got some, want only text, or a prefill with --enable-multimodal and without --disable-multimodal or language_model_only",
     codes.CLIENT_ERROR,
 )
 
@@ -71,13 +70,12 @@ def are_ignored(*, takes_media: bool, sends: bool, trusts_router: bool) -> bool:
     return not takes_media and (sends or not trusts_router)
 
 
-def are_refused(config: Any, *, sends: bool, trusts_router: bool) -> bool:
-    """Reports whether a server must fail requests with media itself. config: SGLang's ModelConfig.
-
-    A trusted router may give decode only the tokens, so no hash shows that prefill has left out the model's encoder.
-    """
-    has_encoder = config.hf_config is not config.hf_text_config or bool(vars(config.hf_config).get("language_model_only"))
-    return sends and trusts_router and has_encoder and not config.is_multimodal
+def lacks_encoder(config: Any, arguments: Any) -> bool:
+    """Reports whether a server has left out its model's encoder. config: SGLang's ModelConfig."""
+    is_turned_off = arguments.enable_multimodal is False or getattr(arguments, "disable_multimodal", False)
+    is_overridden = vars(config.hf_config).get("language_model_only", False)
+    has_parts = config.hf_config is not config.hf_text_config  # SGLang turns the encoders of some such models off by default
+    return not config.is_multimodal and bool(is_turned_off or is_overridden or has_parts)
 
 
 def isolate(request: Any, received: Received | None, *, trusts_router: bool = False) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import secrets
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
@@ -21,7 +22,7 @@ from . import media, pauses
 from .deployments import ask_all
 from .forms import FLAT, WIDE, Form, Picture
 from .lab import Lab
-from .servers import CACHING, Deployment, Pair, Role, gpu_environment, several
+from .servers import CACHING, Deployment, Pair, Role, Server, gpu_environment, several
 from .traffic import check_arrived, check_free
 
 NAME = "KVFERRY_TRUST_ROUTER"
@@ -132,15 +133,21 @@ def text_only(lab: Lab) -> str:
     """An image fails if prefill has dropped its encoder, also if decode gets only the tokens. Text is served."""
     model = routed_models.qwen3(lab.scratch() / "vision").folder
     seeing = replace(media.ROLE, options=(*media.ROLE.options, "--context-length", "1024"))
-    lacking = replace(seeing, options=(*seeing.options, "--json-model-override-args", '{"language_model_only": true}'))
-    servers = lab.pair(Deployment(model, lacking, seeing, environment=lab.patched() | TRUSTING))
-    picture = Picture(model, 1)
+    ways = [("--json-model-override-args", '{"language_model_only": true}')]
+    if not lab.release.version.startswith("0."):
+        ways.append(("--disable-multimodal",))
+    picture, served = Picture(model, 1), []
     expanded = picture.whole() | picture.tokens() | {"text": None}
-    for at_prefill in expanded, picture.whole():
-        answer = _send(servers, at_prefill, picture.tokens())
-        _check_refused(answer, "without the override language_model_only")
-        assert answer.status == HTTPStatus.BAD_REQUEST, f"a router must not count this against the server: {answer}"
-    return ask_all(lab, servers, model)
+    for flags in ways:
+        lacking = replace(seeing, options=(*seeing.options, *flags))
+        servers = lab.pair(Deployment(model, lacking, seeing, environment=lab.patched() | TRUSTING))
+        for at_prefill, order in itertools.product([expanded, picture.whole()], [1, -1]):
+            halves = [(servers.prefill, at_prefill), (servers.decode, picture.tokens())]
+            for answer in _send_in_turn(servers, halves[::order]):
+                _check_refused(answer, "without --disable-multimodal or language_model_only")
+                assert answer.status == HTTPStatus.BAD_REQUEST, f"a router must not count this against the server: {answer}"
+        served.append(f"with {flags[0]}, {ask_all(lab, servers, model)}")
+    return "; ".join(served)
 
 
 def bidirectional(lab: Lab) -> str:
@@ -224,6 +231,16 @@ def _send(servers: Pair, at_prefill: Form, at_decode: Form) -> Answer:
     with ThreadPoolExecutor(1) as thread:
         thread.submit(servers.prefill.generate, body | at_prefill, servers.patience)
         return servers.decode.generate(body | at_decode, servers.patience)
+
+
+def _send_in_turn(servers: Pair, halves: Sequence[tuple[Server, Form]]) -> list[Answer]:
+    """Sends each server its form of one request, a second apart, and returns both answers."""
+    body, answers = servers.body([]), []
+    with ThreadPoolExecutor(len(halves)) as threads:
+        for server, form in halves:
+            answers.append(threads.submit(server.generate, body | form, servers.patience))
+            time.sleep(1)
+    return [answer.result() for answer in answers]
 
 
 def _check_right(servers: Pair, answer: Answer, want: list[int]) -> None:
