@@ -66,7 +66,7 @@ def clone(tmp_path):
 
 
 def build(root, target="wheel", compiler=True, front=(), **variables):
-    """Builds with only Go, git and perhaps gcc on PATH."""
+    """Builds with only Go, git and perhaps gcc on PATH. compiler may also be an argument that this gcc refuses."""
     tools = root.parent / "tools"
     shutil.rmtree(tools, ignore_errors=True)
     tools.mkdir()
@@ -76,6 +76,10 @@ def build(root, target="wheel", compiler=True, front=(), **variables):
         **({name: shutil.which(name) for name in ("gcc", "as", "ld")} if compiler else {}),
     }.items():
         (tools / name).symlink_to(path)
+    if isinstance(compiler, str):
+        (tools / "gcc").unlink()
+        (tools / "gcc").write_text(f'#!/bin/sh\ncase "$*" in *{compiler}*) exit 1;; esac\nexec {shutil.which("gcc")} "$@"\n')
+        (tools / "gcc").chmod(0o755)
     environment = {name: value for name, value in os.environ.items() if name not in ("CC", "CGO_ENABLED", SETTING)}
     environment |= {"PATH": str(tools), "GOENV": "off", **variables}
     command = [sys.executable, "-m", *(front or ["hatchling", "build", "--target", target])]
@@ -102,6 +106,7 @@ def program_says(root, **how):
         ({"compiler": False}, "RDMA needs a C compiler, and there is no gcc on PATH"),
         ({"compiler": False, "CGO_ENABLED": "1"}, "RDMA needs a C compiler, and there is no gcc on PATH"),
         ({"CC": "clang -m64"}, "RDMA needs a C compiler, and there is no clang -m64 on PATH"),
+        ({"compiler": "probe.c"}, "RDMA needs a C compiler, and gcc cannot link a program"),
         ({"CGO_ENABLED": "0"}, "RDMA needs cgo, and Go's CGO_ENABLED is 0"),
         ({"CGO_ENABLED": "0", SETTING: "0"}, "RDMA needs cgo"),
         ({SETTING: "yes"}, "is 'yes', want 0 or 1"),
@@ -127,8 +132,9 @@ def test_the_setting_decides_on_rdma(clone, how, cgo):
 
 
 @pytest.mark.skipif("KVFERRY_TEST_TURN" in os.environ, reason="left out: runs with --full, because it fetches Zig")
-def test_pip_builds_the_library_without_a_c_compiler(clone):
-    done = build(clone, compiler=False, front=["pip", "wheel", "--no-deps", "--wheel-dir", "dist", "."], **{SETTING: "1"})
+@pytest.mark.parametrize(("compiler", "without_rdma"), [(False, "1"), ("-std=c23", "0")])
+def test_pip_builds_the_library_without_a_compiler_of_c23(clone, compiler, without_rdma):
+    done = build(clone, compiler=compiler, front=["pip", "wheel", "--no-deps", "--wheel-dir", "dist", "."], **{SETTING: without_rdma})
     assert done.returncode == 0, done.stderr
     with zipfile.ZipFile(next(clone.glob("dist/*.whl"))) as wheel:
         assert ctypes.CDLL(wheel.extract("kvferry/bin/libkvferry.so", clone / "dist")).one() == 1
@@ -153,11 +159,19 @@ def test_a_wheel_has_the_texts_that_cover_linked_packages_and_names_a_module_wit
     assert beside_go == {"LICENSE": "LICENSE", **{f"x.test/{name}": name for name in covering}}
 
 
-@pytest.mark.parametrize("compiler", [False, True])
-def test_a_build_asks_for_zig_only_without_a_c_compiler(clone, compiler):
+@pytest.mark.parametrize("lack", ["zig", "module"])
+def test_what_cannot_be_fetched_ends_the_build_before_go_compiles(clone, lack):
+    if lack == "module":
+        write(clone, {"cmd/node/uses.go": 'package main\nimport _ "x.test/a"', "go.mod": SOURCES["go.mod"] + "require x.test/a v1.0.0\n"})
+    done = build(clone, compiler=lack != "zig" or "-std=c23", GOPROXY="off")
+    assert done.returncode != 0 and "make wheels" in done.stderr and "compiling the program" not in done.stderr, done.stderr
+
+
+@pytest.mark.parametrize("compiler", [False, "-std=c23", True])
+def test_a_build_asks_for_zig_only_without_a_compiler_of_c23(clone, compiler):
     (clone / "ask.py").write_text("import hatchling.build\nprint(hatchling.build.get_requires_for_build_wheel())")
     done = build(clone, compiler=compiler, front=["ask"])
-    assert done.returncode == 0 and ("ziglang" in done.stdout) != compiler, done
+    assert done.returncode == 0 and ("ziglang" in done.stdout) == (compiler is not True), done
 
 
 def test_the_wheel_and_its_program_have_one_release(clone):

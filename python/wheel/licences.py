@@ -9,6 +9,8 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path, PurePosixPath
 
+import toolchain
+
 TEXT = re.compile(r"(LICEN[CS]ES?|COPYING|COPYRIGHT|NOTICE|PATENTS)([-.].*)?(?<!\.go)", re.IGNORECASE)
 
 # Prints the module, the name and the folder of each package but ours. The standard library counts as the module "go".
@@ -16,10 +18,10 @@ PACKAGES = "{{if .Standard}}go go/src/{{.ImportPath}} {{.Dir}}{{else if not .Mod
 
 
 def of_program(go: str, main: Path, environment: Mapping[str, str]) -> dict[str, Path]:
-    """Returns the texts of all Go packages that the program in the folder `main` links."""
+    """Returns the texts of all Go packages that the program in the folder `main` links. Go fetches those that it lacks."""
     listed = subprocess.run([go, "list", "-deps", "-buildvcs=false", "-f", PACKAGES], cwd=main, env=environment, stdout=subprocess.PIPE)
     if listed.returncode != 0:
-        sys.exit("kvferry: go list has failed, see above")
+        sys.exit(f"kvferry: Go cannot get the program's packages, see above. {toolchain.OR_A_WHEEL}")
     texts: dict[str, Path] = {}
     lacking = set()
     for line in listed.stdout.decode().splitlines():
