@@ -23,7 +23,7 @@ from serve import deployment, environment, interpreter, machine, prepare, proces
 Failure = progress.Failure
 LISTING = "".join(f"GPU-{name}, 580.65.06, 9.0, 81000, Default\n" for name in ("aa11", "aa22", "bb33"))
 GPUS = machine.visible_gpus(LISTING, None)
-COMPLETE = machine.Machine("x86_64", (2, 36), (1, 26), (13, 0), frozenset({"cc", "c++", "lscpu"}), True, True, GPUS)
+COMPLETE = machine.Machine("x86_64", (2, 36), (13, 0), frozenset({"cc", "c++", "lscpu"}), True, True, GPUS)
 PORTS = sglang.Ports(8000, 8001, 1, 2, 3, 4)
 
 
@@ -60,7 +60,7 @@ def test_up_to_two_visible_gpus_are_used(listing, visible, wanted, used):
 
 @pytest.mark.parametrize("found", [GH200, GB200, SPARK])
 def test_one_gpu_on_arm64_lacks_nothing(found):
-    assert machine.choose_device(found, "")[0] == "gpu" and not machine.lacks(found, "gpu", (1, 26))
+    assert machine.choose_device(found, "")[0] == "gpu" and not machine.lacks(found, "gpu")
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_cpus_replace_a_single_gpu_that_cannot_serve_if_they_can(found, text):
     assert device == "cpu" and text in reason
     for stuck, wanted in ((found, "gpu"), (dataclasses.replace(found, processor="aarch64"), "")):
         assert machine.choose_device(stuck, wanted)[0] == "gpu"
-        (line,) = machine.lacks(stuck, "gpu", (1, 26))
+        (line,) = machine.lacks(stuck, "gpu")
         assert text in line and ("DEVICE=cpu" in line) == bool(wanted)
 
 
@@ -90,8 +90,6 @@ def test_a_device_that_cannot_be_had_is_refused(wanted, text):
 @pytest.mark.parametrize(
     ("change", "devices", "text"),
     [
-        ({"go": ()}, "cpu gpu", "Go: got none, want 1.26"),
-        ({"go": (1, 9)}, "cpu gpu", "Go: got 1.9, want 1.26"),
         ({"programs": {"c++", "lscpu"}}, "cpu gpu", "C compiler"),
         ({"has_venv": False}, "cpu gpu", "python3-venv"),
         ({"glibc": (2, 31)}, "cpu gpu", "glibc: got 2.31, want 2.34"),
@@ -105,7 +103,7 @@ def test_a_device_that_cannot_be_had_is_refused(wanted, text):
 )
 def test_each_missing_prerequisite_is_named(change, devices, text):
     for device in ("cpu", "gpu"):
-        lacks = machine.lacks(dataclasses.replace(COMPLETE, **change), device, (1, 26))
+        lacks = machine.lacks(dataclasses.replace(COMPLETE, **change), device)
         assert [text in line for line in lacks] == [True] * (device in devices)
 
 

@@ -30,7 +30,7 @@ CPU_PROCESSOR = "x86_64"
 SHARE = 0.4
 # An estimate of what both servers need there beside the weights: CUDA contexts, graphs, workspaces and small caches.
 SHARED_GB = 6
-# nvidia-smi takes seconds for each GPU that is not in persistence mode, and go may have to download its toolchain.
+# nvidia-smi takes seconds for each GPU that is not in persistence mode.
 PROGRAM_S = 120
 
 
@@ -51,7 +51,6 @@ class Machine:
 
     processor: str
     glibc: tuple[int, ...]
-    go: tuple[int, ...]
     nvcc: tuple[int, ...]
     programs: frozenset[str]  # those of cc, c++ and lscpu that are installed
     has_venv: bool
@@ -59,17 +58,15 @@ class Machine:
     gpus: tuple[Gpu, ...]  # those that CUDA may use
 
 
-def read(project: Path) -> Machine:
+def read() -> Machine:
     """Returns the facts of this machine."""
-    go = shutil.which("go") or "/usr/local/go/bin/go"
     nvcc = shutil.which("nvcc") or os.environ.get("CUDA_HOME", "/usr/local/cuda") + "/bin/nvcc"
     fields = "uuid,driver_version,compute_cap,memory.free,compute_mode"
-    listing = _output(["nvidia-smi", f"--query-gpu={fields}", "--format=csv,noheader,nounits"], project)
+    listing = _output(["nvidia-smi", f"--query-gpu={fields}", "--format=csv,noheader,nounits"])
     return Machine(
         processor=platform.machine(),
         glibc=version(platform.libc_ver()[1]),
-        go=version(_output([go, "env", "GOVERSION"], project)),  # in the project, go switches to the toolchain of go.mod
-        nvcc=version(_output([nvcc, "--version"], project).partition("release")[2]),
+        nvcc=version(_output([nvcc, "--version"]).partition("release")[2]),
         programs=frozenset(filter(shutil.which, ("cc", "c++", "lscpu"))),
         has_venv=importlib.util.find_spec("ensurepip") is not None,
         has_python_headers=Path(sysconfig.get_path("include"), "Python.h").exists(),
@@ -120,10 +117,9 @@ def choose_device(machine: Machine, wanted: str) -> tuple[str, str]:
     return "gpu", "found 1 NVIDIA GPU, which prefill and decode share"
 
 
-def lacks(machine: Machine, device: str, go: tuple[int, ...]) -> list[str]:
-    """Returns a line with the remedy for each missing prerequisite. go is the version that the project needs."""
+def lacks(machine: Machine, device: str) -> list[str]:
+    """Returns a line with the remedy for each missing prerequisite."""
     needs = [
-        (machine.go >= go, f"Go: got {_dotted(machine.go)}, want {_dotted(go)} or newer: see https://go.dev/doc/install"),
         ("cc" in machine.programs, "C compiler: got no cc on PATH: apt install build-essential"),
         (machine.has_venv, "Python: got no module ensurepip, which venv needs: apt install python3-venv"),
         (machine.glibc >= GLIBC, f"glibc: got {_dotted(machine.glibc)}, want {_dotted(GLIBC)} or newer, as in Ubuntu 22.04 or Debian 12"),
@@ -191,10 +187,10 @@ def _dotted(numbers: tuple[int, ...]) -> str:
     return ".".join(map(str, numbers)) or "none"
 
 
-def _output(command: Sequence[str], folder: Path) -> str:
+def _output(command: Sequence[str]) -> str:
     """Returns what a program prints, or nothing if it is missing."""
     try:
-        return subprocess.run(command, cwd=folder, check=False, capture_output=True, text=True, timeout=PROGRAM_S).stdout
+        return subprocess.run(command, check=False, capture_output=True, text=True, timeout=PROGRAM_S).stdout
     except OSError:
         return ""
     except subprocess.TimeoutExpired:

@@ -46,7 +46,7 @@ def main() -> int:
 def serve(model: str, port: str, wanted_device: str, cleanup: contextlib.ExitStack) -> NoReturn:
     """Checks the machine, installs, starts the programs, asks the question, and waits."""
     ports = prepare.claim_ports(port)
-    found = machine.read(PROJECT)
+    found = machine.read()
     device = check_machine(found, wanted_device)
     shares = sglang.shares_gpu(device, found)
     folder = prepare.claim_folder(PROJECT, ports.router)
@@ -95,8 +95,7 @@ def check_machine(found: machine.Machine, wanted_device: str) -> str:
     """Returns the device for the servers. Raises if a prerequisite is missing."""
     device, reason = machine.choose_device(found, wanted_device)
     print(f"SGLang will run on {'the GPU' if sglang.shares_gpu(device, found) else device.upper() + 's'}: {reason}", flush=True)
-    go = machine.version((PROJECT / "go.mod").read_text().partition("\ngo ")[2])
-    if lacks := machine.lacks(found, device, go):
+    if lacks := machine.lacks(found, device):
         raise Failure("\n  ".join(["this machine lacks prerequisites:", *lacks]))
     machine.check_memory(machine.available_memory(), 0)
     return device
