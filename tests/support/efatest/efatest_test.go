@@ -151,7 +151,7 @@ func TestReads(t *testing.T) {
 
 func TestACardsLimitsHoldAndAKilledProcessLosesItsObjects(t *testing.T) {
 	if _, err := os.Stat("/usr/include/infiniband/efadv.h"); err != nil {
-		t.Skip("libibverbs-dev is not installed")
+		t.Skip("the headers of libefa are missing: install libibverbs-dev")
 	}
 	Run(t, func(t *testing.T, f *Fabric) {
 		program := filepath.Join(t.TempDir(), "greedy")

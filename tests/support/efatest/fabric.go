@@ -36,6 +36,10 @@ type Fabric struct {
 
 // Create makes a fabric without hosts in an empty folder. Go tests call Run instead.
 func Create(dir string) error {
+	err := findLibraries()
+	if err != nil {
+		return err
+	}
 	library, err := compile()
 	if err != nil {
 		return err
@@ -64,19 +68,32 @@ func Open(dir string) (*Fabric, error) {
 // CPUTime returns the time that the stand-in's threads have used in all processes, each until it last had nothing to move.
 func (f *Fabric) CPUTime() time.Duration { return time.Duration(f.state.cpuNanoseconds.Load()) }
 
-// compile returns the content of the stand-in's library.
-var compile = sync.OnceValues(func() ([]byte, error) {
-	found, err := exec.Command("cc", "-print-file-name=libefa.so.1").Output()
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
-	}
-	if other := os.Getenv(librariesVariable); other != "" {
-		if _, err := os.Stat(filepath.Join(other, "libefa.so.1")); err != nil {
-			return nil, fmt.Errorf("%s: %w", librariesVariable, err)
+// findLibraries fails if a library is neither in the named folder nor installed. Tests name folders, so its verdict must not be kept.
+func findLibraries() error {
+	other := os.Getenv(librariesVariable)
+	for _, name := range []string{"libefa.so.1", "libibverbs.so.1"} {
+		installed, err := exec.Command("cc", "-print-file-name="+name).Output()
+		if err != nil {
+			return fmt.Errorf("%w: %w: install gcc", ErrUnavailable, err)
 		}
-	} else if !filepath.IsAbs(string(found)) {
-		return nil, fmt.Errorf("%w: libefa.so.1 is missing; install ibverbs-providers", ErrUnavailable)
+		if other != "" {
+			_, err := os.Stat(filepath.Join(other, name))
+			if err == nil {
+				continue
+			}
+			if name == "libefa.so.1" {
+				return fmt.Errorf("%s: %w", librariesVariable, err)
+			}
+		}
+		if !filepath.IsAbs(string(installed)) {
+			return fmt.Errorf("%w: %s is missing: install ibverbs-providers", ErrUnavailable, name)
+		}
 	}
+	return nil
+}
+
+// compile returns the content of the stand-in's library, which needs nothing of rdma-core.
+var compile = sync.OnceValues(func() ([]byte, error) {
 	dir, err := os.MkdirTemp("", "efatest")
 	if err != nil {
 		return nil, err
