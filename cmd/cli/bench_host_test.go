@@ -3,6 +3,7 @@ package cli
 import (
 	"encoding/json"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -11,12 +12,21 @@ import (
 	"kvferry/internal/nullcard"
 )
 
+// benchHost runs the command in a child, because a process keeps the null cards in the place of libibverbs.
+func benchHost(t *testing.T, flags string) (code int, stdout, stderr string) {
+	c := exec.CommandContext(t.Context(), os.Args[0], strings.Fields("bench host "+flags)...)
+	var text strings.Builder
+	c.Stderr = &text
+	out, _ := c.Output()
+	return c.ProcessState.ExitCode(), string(out), text.String()
+}
+
 func TestBenchHostPrintsItsKeysAndKeepsProfiles(t *testing.T) {
 	if measures(t); nullcard.Use == nil {
 		t.Skip("built without cgo")
 	}
 	dir := t.TempDir()
-	code, out, text := kvferry(strings.Fields("bench host --cases llama-vllm-16 --queued 3 --seconds 1 -o json --profile " + dir)...)
+	code, out, text := benchHost(t, "--cases llama-vllm-16 --queued 3 --seconds 1 -o json --profile "+dir)
 	if code != 0 || !strings.Contains(text, "1 of 1: measuring llama-vllm-16") {
 		t.Fatalf("got exit code %d and %s", code, text)
 	}
@@ -37,7 +47,7 @@ func TestBenchHostCutsADeploymentDownAndSaysSo(t *testing.T) {
 	if measures(t); nullcard.Use == nil {
 		t.Skip("built without cgo")
 	}
-	code, out, text := kvferry(strings.Fields("bench host --example dynamo-glm5 --path peer --tokens 777,3333 --chunk 512 --together 4 --seconds 0.01")...)
+	code, out, text := benchHost(t, "--example dynamo-glm5 --path peer --tokens 777,3333 --chunk 512 --together 4 --seconds 0.01")
 	if code != 0 || !strings.Contains(text, "2 of 2: measuring dynamo-glm5 with 3333 tokens") {
 		t.Fatalf("got exit code %d and %s", code, text)
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"kvferry/internal/nullcard"
 	"kvferry/internal/release"
 )
 
@@ -18,6 +19,11 @@ func TestMain(m *testing.M) {
 		Main("")
 	}
 	os.Setenv(asProgram, "1")
+	if nullcard.Use != nil {
+		nullcard.Use = func() func() (requests, bytes uint64) {
+			panic("the null cards would replace libibverbs for all later tests: run this command in a child")
+		}
+	}
 	os.Exit(m.Run())
 }
 
