@@ -64,7 +64,7 @@ func TestAnEndlessFileIsRefused(t *testing.T) {
 func TestConfigCheckPassesOnAHostWithOnlyLoopback(t *testing.T) {
 	const script = `ip link set lo up && exec "$@"`
 	if exec.Command("unshare", "--net", "sh", "-c", script, "sh", "true").Run() != nil {
-		t.Skip("network namespaces need root and the program ip")
+		t.Skip("network namespaces need root and iproute2")
 	}
 	for _, flags := range []string{"", "--bind 0.0.0.0:7946", "--bind [::]:7946"} {
 		args := append([]string{"--net", "sh", "-c", script, "sh", os.Args[0], "config", "check"}, strings.Fields(flags)...)

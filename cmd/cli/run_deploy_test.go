@@ -71,7 +71,7 @@ func TestTheUnitStartsReloadsAndStopsANode(t *testing.T) {
 	t.Run("verify", func(t *testing.T) {
 		out, err := exec.Command("systemd-analyze", "verify", dir+"/kvferry.service").CombinedOutput()
 		if errors.Is(err, exec.ErrNotFound) {
-			t.Skip(err)
+			t.Skip("there is no systemd-analyze: install systemd")
 		}
 		if err != nil || strings.Contains(string(out), "kvferry.service") { // an unknown key is only a warning
 			t.Errorf("%v: %s", err, out)

@@ -82,7 +82,7 @@ class Host:
 @pytest.fixture
 def machine(short_path: Path) -> Iterator[Host]:
     if not shutil.which("ip") or subprocess.run(["unshare", "--net", "--mount", "true"], check=False).returncode:
-        pytest.skip("network and mount namespaces need root and the program ip")
+        pytest.skip("network and mount namespaces need root and iproute2")
     one = Host(short_path)
     yield one
     for process in one.processes:

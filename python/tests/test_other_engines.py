@@ -52,7 +52,7 @@ ADDRESSES = {"prefill": "10.0.0.1", "decode": "10.0.0.2"}
 def serve(short_path: Path) -> Iterator[Callable[[str, str], Path]]:
     """Returns a function that starts a role's server with a line of code, and returns its log. Each role has a network namespace."""
     if not shutil.which("ip") or subprocess.run(["unshare", "--net", "true"], check=False).returncode:
-        pytest.skip("network namespaces need root and the program ip")
+        pytest.skip("network namespaces need root and iproute2")
     (key := short_path / "gossip.key").write_bytes(base64.b64encode(os.urandom(32)))
     with contextlib.ExitStack() as stack:
 

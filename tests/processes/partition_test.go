@@ -29,9 +29,7 @@ var segments atomic.Int64
 // newSegment creates the hosts, or skips the test if it cannot.
 func newSegment(t *testing.T, hosts int) *segment {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("network namespaces need root")
-	}
+	skipWithoutNamespaces(t)
 	s := &segment{t: t, id: os.Getpid()%10000*10 + int(segments.Add(1))}
 	must := func(args ...string) {
 		t.Helper()

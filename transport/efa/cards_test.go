@@ -17,7 +17,7 @@ import (
 
 func TestABI(t *testing.T) {
 	if _, err := os.Stat("/usr/include/infiniband/efadv.h"); err != nil {
-		t.Skip("the headers of libefa are not installed: ", err)
+		t.Skip("the headers of libefa are missing: install libibverbs-dev")
 	}
 	const source = "testdata/abi.c"
 	_, err := os.Stat(source) // so that Go's cache of results notices a change

@@ -174,13 +174,13 @@ func TestAKeyThatOthersCouldHaveWrittenIsNotUsed(t *testing.T) {
 			}
 			return os.Symlink(folder+".real", folder)
 		},
-		"of another user": func(folder string) error { return os.Chown(folder, 65534, 65534) },
+		"of another user": func(folder string) error { return os.Chown(folder, os.Getuid()+1, -1) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			f.moveTo("here")
 			if err := spoil(filepath.Join(f.dir, "here", filepath.Dir(fmt.Sprintf(ownKeyFile, os.Getuid())))); err != nil {
-				t.Skip(err)
+				t.Skipf("needs root: %v", err)
 			}
 			f.pair(node.Config{Name: "a"}, node.Config{Name: "b"}) // the nodes of one process still meet
 			if got := f.reaches(f.proving(f.read("here-keys/gossip.key")), f.a); got != "" || f.a.logged("set TMPDIR") != 1 {
@@ -236,7 +236,7 @@ func inOwnNetwork(t *testing.T) bool {
 		return c.CombinedOutput()
 	}
 	if out, err := run("true"); err != nil {
-		t.Skipf("no network namespace: %v: %s", err, out)
+		t.Skipf("needs user namespaces and iproute2: %v: %s", err, out)
 	}
 	if out, err := run(os.Args[0], "-test.run=^"+t.Name()+"$"); err != nil {
 		t.Errorf("%v:\n%s", err, out)

@@ -46,7 +46,7 @@ func TestCommandsSucceed(t *testing.T) {
 func isolated(t *testing.T, command string) string {
 	const network = "ip link set lo up; ip address add 10.0.0.1 dev lo; ip address add 10.0.0.2 dev lo"
 	if out, err := exec.Command("unshare", "-n", "sh", "-ec", network).CombinedOutput(); err != nil {
-		t.Skipf("needs a network namespace: %v: %s", err, out)
+		t.Skipf("network namespaces need root and iproute2: %v: %s", err, out)
 	}
 	return "unshare -n sh -ec '" + network + "; timeout --foreground --preserve-status 5 " + command + "'"
 }

@@ -38,7 +38,7 @@ wait $!
 func TestTheServiceInstallsAndStartsAsDocumented(t *testing.T) {
 	extent.Long(t, "builds the program")
 	if out, err := exec.Command("unshare", "-mn", "sh", "-ec", disposableHost+"systemctl --version").CombinedOutput(); err != nil {
-		t.Skipf("needs root, namespaces and systemctl: %v: %s", err, out)
+		t.Skipf("needs root, namespaces, iproute2 and systemd: %v: %s", err, out)
 	}
 	dir := t.TempDir()
 	program := filepath.Join(dir, "kvferry")

@@ -44,7 +44,7 @@ func TestABI(t *testing.T) {
 		t.Skip("gcc is not installed: ", err)
 	}
 	if _, err := os.Stat("/usr/include/infiniband/verbs.h"); err != nil {
-		t.Skip("the headers of libibverbs are not installed: ", err)
+		t.Skip("the headers of libibverbs are missing: install libibverbs-dev")
 	}
 	if out, err := exec.Command(gcc, "-fsyntax-only", "-Wall", cSource(t, "abi.c")).CombinedOutput(); err != nil {
 		t.Errorf("abi.h differs from the headers: %v\n%s", err, out)
