@@ -13,7 +13,7 @@ import (
 	"kvferry/messages"
 )
 
-// ofLastRelease returns the file that matches a pattern, as it is in the commit that the file last-release names. It returns "" if there is no such commit.
+// ofLastRelease returns a file as it is in the commit that the file last-release names. It returns "" if there is no such commit.
 func ofLastRelease(t *testing.T, path string) (commit, source string) {
 	named, err := os.ReadFile("last-release")
 	if err != nil {
@@ -36,7 +36,7 @@ func TestTheFileNamesTheLastRelease(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	commit, source := ofLastRelease(t, "internal/*release/release.go")
+	commit, source := ofLastRelease(t, "internal/release/release.go")
 	last := regexp.MustCompile(`(?m)^## (\S+)`).FindAllStringSubmatch(string(changelog), 2)[1][1]
 	if !strings.Contains(source, `Number = "`+last+`"`) {
 		t.Errorf("last-release: got %s, want the commit of release %s", commit, last)
@@ -45,7 +45,7 @@ func TestTheFileNamesTheLastRelease(t *testing.T) {
 
 func TestAMinorReleaseSpeaksTheLastProtocolAndANewOne(t *testing.T) {
 	_, ids := ofLastRelease(t, "messages/ids.go")
-	_, numbered := ofLastRelease(t, "internal/*release/release.go")
+	_, numbered := ofLastRelease(t, "internal/release/release.go")
 	var newest, oldest int
 	_, constants, _ := strings.Cut(ids, "const (\n")
 	_, err := fmt.Sscanf(constants, " ProtocolVersion = %d\n ProtocolVersionMin = %d", &newest, &oldest)

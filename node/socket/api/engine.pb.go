@@ -2589,7 +2589,6 @@ type Open struct {
 	// A second hash, for prompts whose `hash` can differ between servers that could share the cache. If both sides give one,
 	// only these are compared. Up to 64 bytes.
 	PortableHash []byte `protobuf:"bytes,11,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"`
-	Concurrent   bool   `protobuf:"varint,12,opt,name=concurrent,proto3" json:"concurrent,omitempty"` // ignored
 	// For reports: the model begins the request now, which has waited this long in the engine's queue.
 	QueuedUs      *uint64 `protobuf:"varint,13,opt,name=queued_us,json=queuedUs,proto3,oneof" json:"queued_us,omitempty"`
 	StalledUs     uint64  `protobuf:"varint,14,opt,name=stalled_us,json=stalledUs,proto3" json:"stalled_us,omitempty"` // the part of queued_us in which the engine stood idle, because it waited for decode
@@ -2702,13 +2701,6 @@ func (x *Open) GetPortableHash() []byte {
 		return x.PortableHash
 	}
 	return nil
-}
-
-func (x *Open) GetConcurrent() bool {
-	if x != nil {
-		return x.Concurrent
-	}
-	return false
 }
 
 func (x *Open) GetQueuedUs() uint64 {
@@ -4475,7 +4467,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\vfirst_token\x18\x02 \x01(\x04R\n" +
 	"firstToken\x12\x14\n" +
 	"\x05pages\x18\x03 \x01(\fR\x05pages\x12\x14\n" +
-	"\x05group\x18\x04 \x01(\rR\x05group\"\xbd\x03\n" +
+	"\x05group\x18\x04 \x01(\rR\x05group\"\xa3\x03\n" +
 	"\x04Open\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x16\n" +
@@ -4489,15 +4481,12 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x10starved_lease_ms\x18\t \x01(\rR\x0estarvedLeaseMs\x12(\n" +
 	"\x10granted_limit_ms\x18\n" +
 	" \x01(\rR\x0egrantedLimitMs\x12#\n" +
-	"\rportable_hash\x18\v \x01(\fR\fportableHash\x12\x1e\n" +
-	"\n" +
-	"concurrent\x18\f \x01(\bR\n" +
-	"concurrent\x12 \n" +
+	"\rportable_hash\x18\v \x01(\fR\fportableHash\x12 \n" +
 	"\tqueued_us\x18\r \x01(\x04H\x00R\bqueuedUs\x88\x01\x01\x12\x1d\n" +
 	"\n" +
 	"stalled_us\x18\x0e \x01(\x04R\tstalledUsB\f\n" +
 	"\n" +
-	"_queued_us\"\x89\x02\n" +
+	"_queued_usJ\x04\b\f\x10\r\"\x89\x02\n" +
 	"\x05Chunk\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06tokens\x18\x02 \x01(\x04R\x06tokens\x12.\n" +
