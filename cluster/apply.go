@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -62,6 +63,10 @@ func (g *Gossip) applyAliveLocked(n note) []Event {
 		return nil
 	}
 	m, err := g.admit(n)
+	if errors.Is(err, errNoTLS) {
+		g.refusePlainLocked(m)
+		return nil
+	}
 	if err != nil {
 		g.log.Warn("not a member of this cluster", zap.String("gossip_name", n.name),
 			zap.String("gossip", n.gossip), zap.Error(err))
@@ -143,7 +148,7 @@ func (g *Gossip) stepLocked(m Member, c Change) []Event {
 	return events
 }
 
-// admit returns the member that a note describes, or why it does not belong to this cluster.
+// admit returns the member that a note describes, or why it does not belong to this cluster. It returns the member with errNoTLS too.
 func (g *Gossip) admit(n note) (Member, error) {
 	m, err := parseMeta(n.meta)
 	if err != nil {
@@ -158,6 +163,8 @@ func (g *Gossip) admit(n note) (Member, error) {
 	case !m.Speaks(g.self):
 		return Member{}, fmt.Errorf("protocol versions: got %d to %d, want one of %d to %d",
 			m.VersionMin, m.VersionMax, g.self.VersionMin, g.self.VersionMax)
+	case g.config.NeedsTLS && !m.tls:
+		return m, errNoTLS
 	}
 	return m, nil
 }

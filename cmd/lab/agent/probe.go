@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -53,7 +52,7 @@ func NewProbe(c *node.Config, count bool) (*Probe, error) {
 		return nil, errors.Join(err, p.Close())
 	}
 	c.Embed.System, c.Embed.PeerDown = system, remote.PeerDown
-	c.ActorPort = int(netip.MustParseAddrPort(remote.Address()).Port()) // so the node shares the remoting that is measured
+	c.ContactNetworks = []string{"127.0.0.1"} // in place of a key, so that the node shares the remoting that is measured
 	if count {
 		c.Embed.Base = []actor.PropsOption{actor.WithReceiverMiddleware(p.counter.middleware)}
 	}
