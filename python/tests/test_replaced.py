@@ -134,7 +134,7 @@ def test_the_engine_may_download_newer_files(engine: Engine, name: str, latest: 
     monkeypatch.setattr(weights, "_downloaded", lambda *_: latest)
     server = engine(name)
     move_link(latest, 1)
-    assert server.loaded().files == weights.of_files(str(latest))
+    assert server.loaded().files == (f"name {name}" if ":" in name else weights.of_files(str(latest)))
 
 
 @in_both
