@@ -39,8 +39,8 @@ def swapped(lab: Lab) -> str:
     nodes = {server: server.node().pid for server in (servers.prefill, servers.decode)}
     _serve(lab, servers, old)
     for server in nodes:
-        updates.call(server, "load_lora_adapter", lora_name="same", lora_path=str(_adapter(lab, seed=1)))
-        updates.call(server, "load_lora_adapter", lora_name="unlike", lora_path=str(_adapter(lab, seed=server.port)))
+        updates.call(server, "load_lora_adapter", lora_name="same", lora_path=str(random_adapter(lab, seed=1)))
+        updates.call(server, "load_lora_adapter", lora_name="unlike", lora_path=str(random_adapter(lab, seed=server.port)))
     adapted = _ask_adapter(lab, servers, "same").tokens
     servers = _swap(lab, servers, deployment)
     _serve(lab, servers, old)
@@ -112,7 +112,7 @@ def _serve(lab: Lab, servers: Pair, model: Path) -> None:
         check_arrived(servers.decode, answer.content["meta_info"]["id"])
 
 
-def _adapter(lab: Lab, seed: int) -> Path:
+def random_adapter(lab: Lab, seed: int) -> Path:
     """Writes a random adapter for the usual model."""
     folder, chance, width = lab.scratch(), torch.Generator().manual_seed(seed), FOUR_LAYERS.heads * FOUR_LAYERS.head_size
     tensors = {
