@@ -131,3 +131,13 @@ def _folder() -> Path:
         got = f"{stat.filemode(found.st_mode)} of user {found.st_uid}"
         raise NodeError(f"{folder}: got {got}, want a folder that only user {os.getuid()} can use: set TMPDIR to a folder of your own")
     return folder
+
+
+def _forked() -> None:
+    """A child has none of its parent's threads. So it needs a keeper of its own, to run the node when the parent has ended."""
+    global _lock
+    _lock = threading.Lock()
+    _keepers.clear()
+
+
+os.register_at_fork(after_in_child=_forked)
