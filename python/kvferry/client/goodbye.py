@@ -21,7 +21,8 @@ class Goodbye:
         self.said = False
         self.withheld = False  # the engine has crashed
         self.closed = False  # the engine is detached for good
-        self.heard = threading.Event()  # the other nodes know, or there is nothing to wait for
+        # The other nodes know, or there is nothing to wait for. An Event has a lock, at which a signal's handler could wait for ever.
+        self.is_heard = False
         self._send = weakref.WeakMethod(send)
         _all.add(self)
 
@@ -30,22 +31,22 @@ class Goodbye:
         if not self.said:
             self.said = not self.withheld
             if not (self.said and (send := self._send()) and send()):
-                self.heard.set()
+                self.is_heard = True
 
     def close(self) -> None:
         """Says goodbye for an engine that closes."""
         self.say()
         self.closed = True
-        self.heard.set()  # a closed link reads no answer
+        self.is_heard = True  # a closed link reads no answer
 
 
-def say_all() -> list[threading.Event]:
-    """Says goodbye for all engines of this process, and returns their `heard`."""
+def say_all() -> list[Goodbye]:
+    """Says goodbye for all engines of this process, and returns their goodbyes."""
     _ending.set()
     every = list(_all)
     for one in every:
         one.say()
-    return [one.heard for one in every]
+    return every
 
 
 def has_left() -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -32,14 +31,18 @@ class GatedEngine(Engine):
         except BaseException:
             engine.close()
             raise
-        self._lock = threading.Lock()
-        self._waiting: set[int] = set()  # handles of rooms not yet sent to the node
+        # The link's lock guards these. With a second lock, a signal's handler could take the two in the wrong order.
+        self._waiting: dict[int, Room] = {}  # by handle, the rooms not yet sent to the node. Whoever pops a room sends or fails it
+        self._asking: Room | None = None  # the room that the lock's holder is sending
         self._delayed = 0  # messages that the thread has yet to send
 
     def abort(self, room: Room, reason: str) -> None:
-        with self._lock:
-            known = room.handle not in self._waiting
-            self._waiting.discard(room.handle)
+        with self._link.lock:
+            known = self._waiting.pop(room.handle, None) is None
+            would_overtake = self._asking is room
+        if known and would_overtake:
+            self._gpu.put(Copy(_nothing, lambda error: self.abort(room, reason)))
+            return
         if known:
             super().abort(room, reason)
             return
@@ -62,17 +65,21 @@ class GatedEngine(Engine):
         def ask(error: Exception | None) -> None:
             if error is not None:  # abort frees the pages although the GPU may still write them; the engine is about to end anyway
                 self.abort(room, _failed(error))
-            with self._lock:
-                if room.handle in self._waiting:
-                    self._waiting.remove(room.handle)
-                    self._link.begin(room, message)
+            with self._link.lock:
+                outer, self._asking = self._asking, room
+                try:
+                    waiting = self._waiting.pop(room.handle, None)
+                    if waiting is not None:
+                        self._link.begin(room, message)
+                finally:
+                    self._asking = outer
 
-        if self._link.closed:  # the thread that waits for the GPU has stopped
-            self._link.begin(room, message)
-            return
-        with self._lock:
-            self._waiting.add(room.handle)
-        self._when(self._events(after), ask)
+        with self._link.lock:
+            self._waiting[room.handle] = room
+        if not self._link.closed:
+            self._when(self._events(after), ask)
+        if self._link.closed:  # perhaps just now. The thread that waits for the GPU has stopped, and the link fails the room
+            ask(None)
 
     def _events(self, after: Any) -> Sequence[Any]:
         return () if after is COMPUTED else [after] if after else self._gpu.now()
@@ -84,10 +91,10 @@ class GatedEngine(Engine):
             try:
                 send(error)
             finally:
-                with self._lock:
+                with self._link.lock:
                     self._delayed -= 1
 
-        with self._lock:
+        with self._link.lock:
             waits = bool(events or self._delayed)
             self._delayed += waits
         self._gpu.put(Copy(_nothing, send_delayed, events)) if waits else send(None)

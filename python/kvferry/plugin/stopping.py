@@ -25,8 +25,9 @@ log = logging.getLogger("kvferry")
 def goodbye() -> None:
     """Says goodbye for all engines of this process, and waits briefly until the other nodes know. The engines go on working."""
     until = time.monotonic() + limits.GOODBYE_SECONDS
-    for heard in say_all():
-        heard.wait(max(0, until - time.monotonic()))
+    for one in say_all():
+        while not one.is_heard and time.monotonic() < until:
+            time.sleep(0.002)
 
 
 @functools.cache
