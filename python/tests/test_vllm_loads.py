@@ -84,6 +84,23 @@ def test_decode_warns_that_routed_experts_need_a_field(receives, experts):
     assert ["routed_experts_prompt_start" in line for line in warnings] == [True] * (receives and experts)
 
 
+@pytest.mark.parametrize(
+    ("tolerates", "saves_reports", "executor", "remedy"),
+    [
+        (True, True, "uni", "Set --distributed-executor-backend mp"),
+        (True, True, "ray", "Set --distributed-executor-backend mp"),
+        (True, False, "mp", "Use vLLM 0.35 or newer"),
+        (True, True, "mp", ""),
+        (False, True, "uni", ""),
+    ],
+)
+def test_fault_tolerance_warns_only_where_requests_can_hang(monkeypatch, tolerates, saves_reports, executor, remedy):
+    monkeypatch.setattr(setup.features, "verdict", lambda: SimpleNamespace(takes=lambda way: saves_reports))
+    config = SimpleNamespace(parallel_config=SimpleNamespace(distributed_executor_backend=executor))
+    warnings = setup.flag_warnings(config, SimpleNamespace(receives=False, drops_steps=tolerates))
+    assert [remedy in line and "--enable-fault-tolerance" in line for line in warnings] == [True] * bool(remedy)
+
+
 class Plain:
     """A model that does not prune."""
 

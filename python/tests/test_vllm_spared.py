@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from typing import Any
 
 import pytest
@@ -59,6 +60,34 @@ def test_a_request_is_spared_only_during_its_own_load(loss: str) -> None:
     lose(server, "a", loss)
     assert server.schedule(made) is None
     assert not server.scheduler.is_spared("a")
+
+
+INCOMPLETE = dataclasses.replace(WEIGHTS, files="incomplete 1")
+
+
+@pytest.mark.parametrize("has_blocks", [False, True])
+@pytest.mark.parametrize(
+    ("updates", "spares", "fails"),
+    [
+        pytest.param([INCOMPLETE], True, True, id="a failed reload"),
+        pytest.param([WEIGHTS.failed("chance")], True, True, id="a failed call"),
+        pytest.param([WEIGHTS.failed("chance"), WEIGHTS.failed("chance").updated()], True, True, id="a part after a failed one"),
+        pytest.param([WEIGHTS.updated()], True, False, id="a good reload"),
+        pytest.param([INCOMPLETE, WEIGHTS.updated()], True, False, id="an update in several parts"),
+        pytest.param([WEIGHTS.updated().made_up()], True, False, id="made-up weights"),
+        pytest.param([INCOMPLETE], False, False, id="the policy recompute"),
+    ],
+)
+def test_no_spared_request_is_computed_with_incomplete_weights(updates: Any, spares: bool, fails: bool, has_blocks: bool) -> None:
+    server = Server()
+    server.scheduler.spares = spares
+    made = server.new("a", 11, FROM)
+    if has_blocks:
+        server.schedule(made)
+    for weights in updates:
+        server.scheduler.use(weights)
+    answers = [server.schedule(made) for _ in range(2)]
+    assert (answers == [None, None], "a" in server.owner.failed) == (fails, fails)
 
 
 def test_a_fault_ends_the_exemption_of_a_load_but_not_of_a_request_in_the_queue() -> None:

@@ -6,6 +6,8 @@ It runs as a separate program for each vLLM version. The engines check every cac
 from __future__ import annotations
 
 import itertools
+import logging
+import os
 import secrets
 import sys
 import time
@@ -17,6 +19,7 @@ from unittest import mock
 import vllm
 
 from kvferry import Engine, limits
+from kvferry.vllm import loading
 from kvferry.vllm.calls import Drop, Fill
 from kvferry.vllm.params import ROUNDS
 
@@ -27,6 +30,7 @@ from .both import FROM_PREFILL, TO_PREFILL, Both
 from .caches import BLOCK, BLOCKS, FULL, HALF, PAGE, SEVERAL, STATE, STATE_AND_WINDOWS, WINDOW, Places
 from .chance import Chance
 from .params import WRONG
+from .sentinel import SAVES_REPORTS
 
 # Hooks that run only once. The summary names the slowest of the others.
 ONCE = ("register_kv_caches", "on_kv_cache_ready", "shutdown")
@@ -341,12 +345,12 @@ class Cases(Both):
             for at, (prompt, transfer) in enumerate(asked):
                 names.append(both.ask(both.decode, prompt, FROM_PREFILL | transfer, priority=-at))
                 both.step()
-            loading = [at for at, name in enumerate(names) if both.decode.scheduler.connector._scheduler.is_loading(name)]
-            assert 0 < len(loading) < len(names), f"{len(loading)} of {len(names)} requests load, want some to wait for blocks"
-            for at in loading:
+            loads = [at for at, name in enumerate(names) if both.decode.scheduler.connector._scheduler.is_loading(name)]
+            assert 0 < len(loads) < len(names), f"{len(loads)} of {len(names)} requests load, want some to wait for blocks"
+            for at in loads:
                 both.decode.worker._worker.receiver.drop(Drop(names[at], "the load fails"))
             time.sleep(0.2)  # so that they fail in one step
-            for at in set(range(len(asked))) - set(loading):
+            for at in set(range(len(asked))) - set(loads):
                 both.ask(both.prefill, asked[at][0], TO_PREFILL | asked[at][1])
             for name in names:
                 both.until(both.decode, name)
@@ -366,7 +370,12 @@ class Cases(Both):
 
     def fault_tolerance(self) -> None:
         """With --enable-fault-tolerance caches move, but no block goes ahead."""
-        cases = Cases(self._model, ahead=1, tolerates_faults=True)
+        with mock.patch.object(logging.getLogger("kvferry"), "warning") as warning:
+            cases = Cases(self._model, ahead=1, tolerates_faults=True)
+        is_safe = SAVES_REPORTS and cases.decode.scheduler.vllm_config.parallel_config.distributed_executor_backend == "mp"
+        warned = [call for call in warning.call_args_list if "--distributed-executor-backend mp" in str(call)]
+        assert len(warned) == (0 if is_safe else 2), f"got the warnings {warned}"
+        assert all(("0.35 or newer" in str(call)) != SAVES_REPORTS for call in warned), warned
         with mock.patch("kvferry.vllm.scheduler.prefill.Fill", side_effect=Fill) as fill:
             cases.both_at_once()
         assert not fill.called, "blocks have gone ahead"
@@ -394,6 +403,29 @@ class Cases(Both):
             config = EngineArgs(model=model, enforce_eager=True, max_model_len=LONGEST, kv_transfer_config=transfer).create_engine_config()
         assert "_8100_" in config.kv_transfer_config.engine_id, config.kv_transfer_config.engine_id
 
+    def on_ray(self) -> None:
+        """Data parallelism on Ray warns once of our variables that vLLM does not copy, and copies none itself."""
+        transfer = KVTransferConfig(kv_connector="KVFerryConnector", kv_connector_module_path="kvferry.vllm", kv_role="kv_producer")
+        model = self.prefill.scheduler.vllm_config.model_config.model
+        others = {name: value for name, value in os.environ.items() if not name.startswith("KVFERRY_")}
+        own = {"KVFERRY_NAME": "head", "KVFERRY_VERIFY": "all"}
+        for backend, variables, want in [
+            ("ray", own, ["KVFERRY_NAME, KVFERRY_VERIFY"]),
+            ("ray", own | {"VLLM_RAY_EXTRA_ENV_VARS_TO_COPY": "KVFERRY_VERIFY"}, ["KVFERRY_NAME"]),
+            ("ray", own | {"VLLM_RAY_EXTRA_ENV_VAR_PREFIXES_TO_COPY": "KVFERRY_"}, []),
+            ("ray", {}, []),
+            ("mp", own, []),
+        ]:
+            config = EngineArgs(model=model, enforce_eager=True, max_model_len=LONGEST, kv_transfer_config=transfer).create_engine_config()
+            config.parallel_config.data_parallel_backend = backend  # vLLM would look for Ray
+            loading._warn_of_lost_variables.cache_clear()
+            with mock.patch.dict(os.environ, others | variables, clear=True), mock.patch.object(loading.log, "warning") as warning:
+                for _ in range(2):
+                    config.__post_init__()
+                copied = {name: value for name, value in os.environ.items() if name.startswith("VLLM_RAY_")}
+            got = [call.args[1] for call in warning.call_args_list if "--data-parallel-backend ray" in call.args[0]]
+            assert got == want and copied.items() <= variables.items(), f"{backend} with {variables}: got {got} and {copied}"
+
 
 def main(model: str, names: Sequence[str]) -> None:
     start_alone()
@@ -405,7 +437,7 @@ def main(model: str, names: Sequence[str]) -> None:
         cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_cache, cases.full_caches,
         cases.failed_loads, cases.failed_loads_by_priority, cases.kept_caches, cases.fault_tolerance, cases.node_suspended,
         cases.node_killed, cases.moves, cases.withheld_tokens, cases.crowded, cases.held_back, cases.named, cases.beside_a_store,
-        cases.lost_steps, cases.spared_loads,
+        cases.lost_steps, cases.spared_loads, cases.on_ray,
     ]  # fmt: skip
     asked = [getattr(cases, name) for name in names] or in_turn(every)
     failed = []

@@ -117,6 +117,16 @@ class Spared(Withheld):
                 assert not self._tokens(self.ask(self.decode, prompt, self._prefilled(prompt))), f"only {first.name} was updated"
             second.update()
 
+    def failed_update(self) -> None:
+        """Decode computes nothing with the weights of an update that has failed half-way, and serves again after a good one."""
+        name = self.ask(self.decode, prompt := self.prompt(LENGTH), self._prefilled(prompt))
+        part = self.decode.own._scheduler
+        whole = part._weights
+        part.use(whole.failed("chance"))
+        assert not self._tokens(name) and name not in self.decode.computed, "decode has computed the prompt"
+        part.use(whole)
+        self.go(self.prompt(LENGTH))
+
     def other_cause(self) -> None:
         """A load fails for another cause, beside one that is spared."""
         prompt, other = self.prompt(LENGTH), self.prompt(LENGTH)
@@ -196,7 +206,7 @@ def check(model: Path) -> None:
         )  # fmt: skip
         for lose, samples in itertools.product(losses, (1, 3)):
             cases.computed(lose, samples)
-    for case in cases.counted, cases.other_weights, cases.other_cause, cases.lacked_media, cases.other_metadata:
+    for case in cases.counted, cases.other_weights, cases.failed_update, cases.other_cause, cases.lacked_media, cases.other_metadata:
         case()
         cases.check_free()
     _lost_step(model)
