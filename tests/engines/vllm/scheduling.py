@@ -416,12 +416,11 @@ class Cases(Both):
             ("ray", {}, []),
             ("mp", own, []),
         ]:
-            config = EngineArgs(model=model, enforce_eager=True, max_model_len=LONGEST, kv_transfer_config=transfer).create_engine_config()
-            config.parallel_config.data_parallel_backend = backend  # vLLM would look for Ray
+            flags = {"data_parallel_backend": backend, "distributed_executor_backend": "uni"}  # with its own, vLLM would look for Ray
             loading._warn_of_lost_variables.cache_clear()
             with mock.patch.dict(os.environ, others | variables, clear=True), mock.patch.object(loading.log, "warning") as warning:
                 for _ in range(2):
-                    config.__post_init__()
+                    EngineArgs(model=model, enforce_eager=True, kv_transfer_config=transfer, **flags).create_engine_config()
                 copied = {name: value for name, value in os.environ.items() if name.startswith("VLLM_RAY_")}
             got = [call.args[1] for call in warning.call_args_list if "--data-parallel-backend ray" in call.args[0]]
             assert got == want and copied.items() <= variables.items(), f"{backend} with {variables}: got {got} and {copied}"
