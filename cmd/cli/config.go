@@ -28,7 +28,7 @@ of a YAML file (log-level). A flag overrides a variable, and a variable override
 		Args: cobra.NoArgs, // with RunE, this makes a misspelled subcommand fail
 		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(newConfigCheckCommand(), newConfigPrintCommand(), &cobra.Command{
+	c.AddCommand(newConfigCheckCommand(), newConfigPrintCommand(), newTokenKeysCommand(), &cobra.Command{
 		Use:     "example",
 		Short:   "Print a settings file that describes every key",
 		Example: "  kvferry config example > kvferry.yaml",

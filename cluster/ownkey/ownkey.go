@@ -1,4 +1,5 @@
-package node
+// Package ownkey provides the gossip key of nodes that were given none. One user's nodes on a host share it.
+package ownkey
 
 import (
 	"context"
@@ -19,8 +20,8 @@ import (
 )
 
 const (
-	// ownKeyBytes selects AES-256, as "kvferry keygen" does.
-	ownKeyBytes = 32
+	// keyBytes selects AES-256, as "kvferry keygen" does.
+	keyBytes = 32
 
 	// touchEvery keeps the key's file from the cleaners of /tmp, which remove files that have been unused for days.
 	touchEvery = time.Hour
@@ -28,15 +29,15 @@ const (
 
 // processKey is what a new file gets. Without a file, the nodes of one process still meet.
 var processKey = sync.OnceValue(func() []byte {
-	key := make([]byte, ownKeyBytes)
+	key := make([]byte, keyBytes)
 	_, _ = rand.Read(key) // never fails
 	return key
 })
 
-// ownKey returns the key that this user's nodes share, from the folder through which servers find each other. The file is
+// ForNode returns the key that this user's nodes share, from the folder through which servers find each other. The file is
 // never read again: after a cleanup of /tmp, another user could make it. Until ctx ends, it is kept from such a cleanup.
-func ownKey(ctx context.Context, log *zap.Logger) []byte {
-	path := filepath.Join(os.TempDir(), fmt.Sprint("kvferry-", os.Getuid()), "gossip.key")
+func ForNode(ctx context.Context, log *zap.Logger) []byte {
+	path := keyPath()
 	key, err := readOrMakeKey(path)
 	if err != nil {
 		log.Warn("no node of another process can join: set TMPDIR to a folder of your own, or KVFERRY_GOSSIP_KEY_FILE", zap.Error(err))
@@ -45,6 +46,13 @@ func ownKey(ctx context.Context, log *zap.Logger) []byte {
 	log.Info("only this user's nodes on this host can join; others need the same KVFERRY_GOSSIP_KEY_FILE", zap.String("own_key", path))
 	go keepFresh(ctx, path)
 	return key
+}
+
+// Read returns the key in the file, which it makes if that is missing.
+func Read() ([]byte, error) { return readOrMakeKey(keyPath()) }
+
+func keyPath() string {
+	return filepath.Join(os.TempDir(), fmt.Sprint("kvferry-", os.Getuid()), "gossip.key")
 }
 
 func keepFresh(ctx context.Context, path string) {
