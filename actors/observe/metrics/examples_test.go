@@ -135,7 +135,7 @@ func TestExamplesAndManualMatchWhatNodesExport(t *testing.T) {
 		texts = append(texts, strings.Join([]string{q.Query, q.Expr, q.Legend, q.Annotations.Summary}, " "))
 	}
 	v[[3]string{"kvferry_engine_enrolled", "role", status.Prefill}] = true // the scrape is a decode node's
-	connector := read(t, "../../../python/kvferry/vllm/metrics.py")
+	connector := read(t, "../../../python/kvferry/vllm/metrics.py") + read(t, "../../../python/kvferry/vllm/tokens/hooks.py")
 	for _, text := range texts {
 		for _, m := range ofVLLM.FindAllStringSubmatch(text, -1) {
 			if !strings.Contains(connector, `"`+m[1]+`"`) {

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import subprocess
+from collections.abc import Mapping
 from typing import Any
 
 from . import program
@@ -24,9 +25,9 @@ def given() -> dict[str, Any]:
     return {s["key"]: s["value"] for s in json.loads(printed.stdout)["settings"] if s["source"] != "default"}
 
 
-def run(*arguments: str) -> subprocess.CompletedProcess[str]:
+def run(*arguments: str, environment: Mapping[str, str] | None = None) -> subprocess.CompletedProcess[str]:
     """Runs `kvferry config`. Raises NodeError."""
     try:
-        return subprocess.run([program.path(), "config", *arguments], capture_output=True, encoding="utf-8", check=False)
+        return subprocess.run([program.path(), "config", *arguments], capture_output=True, encoding="utf-8", check=False, env=environment)
     except OSError as e:
         raise NodeError(f"the program kvferry does not run: {e}") from e
