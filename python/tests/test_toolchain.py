@@ -148,7 +148,7 @@ def test_a_failed_download_names_its_cause_and_the_wheel(toolchain, proxy, tmp_p
     assert cause in said and "make wheels" in said and proxy.asked == asked.split()
 
 
-def test_a_network_that_drops_packets_ends_the_build(toolchain, tmp_path, monkeypatch):
+def test_a_network_that_drops_packets_ends_the_build(toolchain, older_go, tmp_path, monkeypatch):
     monkeypatch.setattr(toolchain.goproxy, "CONNECT_S", 0.2)
     with contextlib.ExitStack() as stack:
         full = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
@@ -203,3 +203,41 @@ def test_a_damaged_cache_is_fetched_again(toolchain, proxy, tmp_path, kind):
     cached.write_bytes({"empty": b"", "half": proxy.content[:200], "changed": archive(toolchain, "other")}[kind])
     assert Path(provide(toolchain, tmp_path).program).read_text() == GO
     assert proxy.asked == ["good", "good"] and cached.read_bytes() == proxy.content
+
+
+def hinder(toolchain, proxy, monkeypatch, obstacle):
+    """Keeps the build from getting a toolchain that runs. None of these stops an older Go from fetching one."""
+    proxy.use("~401" if obstacle == "login" else "~good")
+    if obstacle == "processor":
+        monkeypatch.setattr(toolchain.platform, "machine", lambda: "ppc64le")
+    if obstacle == "noexec":
+        monkeypatch.setattr(Path, "chmod", lambda path, mode: None)
+
+
+@pytest.fixture
+def older_go(toolchain, tmp_path, monkeypatch):
+    """A Go that can build go.mod only if it may fetch the toolchain."""
+    own = tmp_path / "go"
+    own.write_text('#!/bin/sh\n[ "$GOPROXY" != off ]\n')
+    own.chmod(0o755)
+    monkeypatch.setattr(toolchain.shutil, "which", lambda name: str(own))
+    return str(own)
+
+
+@pytest.mark.parametrize("obstacle", ["login", "processor", "noexec"])
+def test_an_older_go_fetches_the_toolchain_if_the_build_cannot(toolchain, proxy, older_go, tmp_path, monkeypatch, obstacle):
+    hinder(toolchain, proxy, monkeypatch, obstacle)
+    assert provide(toolchain, tmp_path).program == older_go
+
+
+@pytest.mark.parametrize(("obstacle", "cause"), [("login", "401"), ("processor", "got ppc64le"), ("noexec", "TMPDIR")])
+def test_without_an_older_go_the_error_names_the_obstacle(toolchain, proxy, tmp_path, monkeypatch, obstacle, cause):
+    hinder(toolchain, proxy, monkeypatch, obstacle)
+    with pytest.raises(SystemExit, match=cause):
+        provide(toolchain, tmp_path)
+
+
+def test_an_older_go_is_not_asked_after_other_bytes(toolchain, proxy, older_go, tmp_path):
+    proxy.content = archive(toolchain, GO + "#")
+    proxy.use("~good")
+    assert "checksum" in refusal(toolchain, tmp_path)

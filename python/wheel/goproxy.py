@@ -31,6 +31,10 @@ class Failure(Exception):
     """No proxy has given the file."""
 
 
+class Silence(Failure):
+    """The last proxy that was asked has not answered in time."""
+
+
 @dataclass(frozen=True)
 class Proxy:
     """An entry of GOPROXY."""
@@ -65,16 +69,17 @@ def parse(value: str) -> list[Proxy]:
 
 def download(path: str, most: int) -> bytes:
     """Returns a file of at most so many bytes, from the first proxy that has it."""
-    errors = []
+    errors, kind = [], Failure
     for proxy in parse(setting()):
         print(f"kvferry: fetching {proxy.url}/{path}", file=sys.stderr, flush=True)
         try:
             return _read(proxy, path, most)
         except (OSError, ValueError, http.client.HTTPException) as error:
             errors.append(f"{proxy.url}: {error}")
+            kind = Silence if isinstance(getattr(error, "reason", error), TimeoutError) else Failure
             if not proxy.yields_always and not _is_missing(error):
                 break
-    raise Failure("; ".join(errors) or "GOPROXY allows no download")
+    raise kind("; ".join(errors) or "GOPROXY allows no download")
 
 
 def _is_missing(error: Exception) -> bool:

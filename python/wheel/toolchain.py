@@ -40,6 +40,10 @@ class Go:
     environment: Mapping[str, str]
 
 
+class _Obstacle(Exception):
+    """The build cannot get a toolchain that runs, but an older Go may. It has its own logins and certificates, and unpacks elsewhere."""
+
+
 def provide(root: Path, scratch: Path) -> Go:
     """Returns a Go for the module in root. If the machine has none, it is unpacked into scratch."""
     own = shutil.which("go") or shutil.which("/usr/local/go/bin/go")
@@ -47,13 +51,29 @@ def provide(root: Path, scratch: Path) -> Go:
         return Go(own, os.environ)
     found = f"{own} cannot build go.mod" if own else "there is no go on PATH"
     print(f"kvferry: {found}, so the build uses Go's own toolchain {RELEASE}", file=sys.stderr, flush=True)
+    try:
+        return _fetch(scratch)
+    except _Obstacle as obstacle:
+        if own is None:
+            sys.exit(f"kvferry: {obstacle}")
+        print(f"kvferry: asking {own} to fetch that toolchain", file=sys.stderr, flush=True)
+        asked = subprocess.run([own, "list", "-m"], cwd=root, stdout=subprocess.DEVNULL)
+        if asked.returncode != 0:
+            sys.exit(f"kvferry: {obstacle}")
+        return Go(own, os.environ)
+
+
+def _fetch(scratch: Path) -> Go:
     machine = platform.machine()
     if machine not in SUMS:
-        sys.exit(f"kvferry: processor: got {machine}, want {' or '.join(SUMS)} to fetch Go. Install {RELEASE}, and try again")
+        raise _Obstacle(f"processor: got {machine}, want {' or '.join(SUMS)} to fetch Go. Install {RELEASE}, and try again")
     processor, checksum = SUMS[machine]
     version = f"v0.0.1-{RELEASE}.linux-{processor}"
     goroot = _unpack(_archive(version, checksum), scratch, f"{MODULE}@{version}")
-    return Go(str(goroot / "bin" / "go"), {**os.environ, "GOROOT": str(goroot), "GOTOOLCHAIN": "local"})
+    program = goroot / "bin" / "go"
+    if not os.access(program, os.X_OK):
+        raise _Obstacle(f"TMPDIR: got {scratch.parent}, which is mounted with noexec, want a folder in which Go can run")
+    return Go(str(program), {**os.environ, "GOROOT": str(goroot), "GOTOOLCHAIN": "local"})
 
 
 def module_sum(archive: bytes) -> str:
@@ -83,7 +103,10 @@ def _archive(version: str, checksum: str) -> bytes:
     try:
         archive = goproxy.download(f"{MODULE}/@v/{version}.zip", MOST_BYTES)
     except goproxy.Failure as failure:
-        sys.exit(f"kvferry: cannot fetch Go: {failure}\nSet GOPROXY to a proxy that answers, or install {RELEASE}. {OR_A_WHEEL}")
+        text = f"cannot fetch Go: {failure}\nSet GOPROXY to a proxy that answers, or install {RELEASE}. {OR_A_WHEEL}"
+        if isinstance(failure, goproxy.Silence):  # an older Go would wait much longer for the same proxy
+            sys.exit(f"kvferry: {text}")
+        raise _Obstacle(text) from None
     got = module_sum(archive)
     if got != checksum:
         sys.exit(f"kvferry: checksum of {MODULE}@{version}: got {got}, want {checksum}. Set GOPROXY to another proxy, or install {RELEASE}")
