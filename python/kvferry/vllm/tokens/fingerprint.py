@@ -39,7 +39,7 @@ def _parts(renderer: Any, release: str) -> Iterator[object]:
         yield tokenizer.transformers_tokenizer._tokenizer_path.read_bytes()
         return
     yield tokenizer.split_special_tokens, tokenizer.added_tokens_decoder, tokenizer.special_tokens_map
-    backend = getattr(tokenizer, "backend_tokenizer", None)
+    backend = tokenizer.backend_tokenizer if tokenizer.is_fast else None
     own = [one for one in classes if _package(one) == _OWN]
     if backend is not None:
         yield type(backend).__module__

@@ -135,9 +135,11 @@ def _watch_messages(renderer: Any) -> None:
 
 def _fields(value: Any) -> list[Any]:
     """Returns the fields of a record. Anything else that JSON lacks, such as an iterator, raises TypeError and is left as it is."""
+    from pydantic import BaseModel
+
     if dataclasses.is_dataclass(value):
         return [type(value).__name__, *(getattr(value, one.name) for one in dataclasses.fields(value))]
-    if hasattr(value, "model_fields_set"):  # pydantic's
+    if isinstance(value, BaseModel):
         return [type(value).__name__, vars(value), value.model_extra, sorted(value.model_fields_set)]
     raise TypeError(type(value).__name__)
 
