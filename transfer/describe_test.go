@@ -54,6 +54,9 @@ func (w *harness) describe(effect Effect) string {
 	case Tombstone:
 		return "tombstone"
 	case Granted:
+		if f.Proof != 0 {
+			return fmt.Sprintf("granted with the proof %d", f.Proof)
+		}
 		if f.Recomputes {
 			return "granted, and decode recomputes"
 		}

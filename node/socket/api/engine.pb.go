@@ -2983,6 +2983,8 @@ type Receive struct {
 	// limit_ms limits all the writing, and limit_ms only the silence of each prefill rank.
 	OpenedLimitMs uint32 `protobuf:"varint,15,opt,name=opened_limit_ms,json=openedLimitMs,proto3" json:"opened_limit_ms,omitempty"`
 	Recomputes    bool   `protobuf:"varint,16,opt,name=recomputes,proto3" json:"recomputes,omitempty"` // if the room fails, the engine computes the prompt itself. Prefill learns that from Granted
+	// Any value that the engine has from prefill's engine, which gets it back in Granted. 0 means none. An older node drops it.
+	Proof         uint64 `protobuf:"fixed64,17,opt,name=proof,proto3" json:"proof,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3127,6 +3129,13 @@ func (x *Receive) GetRecomputes() bool {
 		return x.Recomputes
 	}
 	return false
+}
+
+func (x *Receive) GetProof() uint64 {
+	if x != nil {
+		return x.Proof
+	}
+	return 0
 }
 
 // Expect reports that a request waits in the engine's queue, and has no pages yet. Prefill then keeps its
@@ -3796,6 +3805,7 @@ type Granted struct {
 	Handle        uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
 	Prefix        uint64                 `protobuf:"varint,2,opt,name=prefix,proto3" json:"prefix,omitempty"`         // the largest Receive.prefix among the ranks that this rank writes to
 	Recomputes    bool                   `protobuf:"varint,3,opt,name=recomputes,proto3" json:"recomputes,omitempty"` // this rank writes to some ranks, and all have set Receive.recomputes
+	Proof         uint64                 `protobuf:"fixed64,4,opt,name=proof,proto3" json:"proof,omitempty"`          // the largest Receive.proof among those ranks
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3849,6 +3859,13 @@ func (x *Granted) GetRecomputes() bool {
 		return x.Recomputes
 	}
 	return false
+}
+
+func (x *Granted) GetProof() uint64 {
+	if x != nil {
+		return x.Proof
+	}
+	return 0
 }
 
 // Sources reports that the source pages before `tokens` are free. A node is not required to send
@@ -4507,7 +4524,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x03_dp\"3\n" +
 	"\x05Reach\x12\x12\n" +
 	"\x04join\x18\x01 \x01(\tR\x04join\x12\x16\n" +
-	"\x06listen\x18\x02 \x01(\tR\x06listen\"\xf4\x03\n" +
+	"\x06listen\x18\x02 \x01(\tR\x06listen\"\x8a\x04\n" +
 	"\aReceive\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x124\n" +
@@ -4530,7 +4547,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x0fopened_limit_ms\x18\x0f \x01(\rR\ropenedLimitMs\x12\x1e\n" +
 	"\n" +
 	"recomputes\x18\x10 \x01(\bR\n" +
-	"recomputes\"m\n" +
+	"recomputes\x12\x14\n" +
+	"\x05proof\x18\x11 \x01(\x06R\x05proof\"m\n" +
 	"\x06Expect\x12\x12\n" +
 	"\x04room\x18\x01 \x01(\x04R\x04room\x124\n" +
 	"\aprefill\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\x12\x19\n" +
@@ -4576,13 +4594,14 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\tcomponent\x18\x02 \x01(\tR\tcomponent\x12\x18\n" +
 	"\aprefill\x18\x03 \x01(\tR\aprefill\x12\x16\n" +
 	"\x06decode\x18\x04 \x01(\tR\x06decode\x12\x12\n" +
-	"\x04text\x18\x05 \x01(\tR\x04text\"Y\n" +
+	"\x04text\x18\x05 \x01(\tR\x04text\"o\n" +
 	"\aGranted\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\x04R\x06prefix\x12\x1e\n" +
 	"\n" +
 	"recomputes\x18\x03 \x01(\bR\n" +
-	"recomputes\"9\n" +
+	"recomputes\x12\x14\n" +
+	"\x05proof\x18\x04 \x01(\x06R\x05proof\"9\n" +
 	"\aSources\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06tokens\x18\x02 \x01(\x04R\x06tokens\"z\n" +
