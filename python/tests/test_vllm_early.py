@@ -9,11 +9,12 @@ import pytest
 from engines.orders import Held, ring_of
 
 from conftest import until
-from kvferry import State
+from kvferry import Prefill, State
 from kvferry.vllm.calls import Abort, Clone, Fill, Withdraw
 from test_vllm_rooms import PROMPT, SOURCE, TARGET, Workers, numbers
 
 WHOLE = PROMPT.length
+PROOF = (1 << 64) - 2
 
 
 class Gpu:
@@ -82,6 +83,32 @@ def test_a_grant_names_the_blocks_of_a_secret_room_without_a_step(shared, named)
     assert shared.sender.finished() == {"there"} and named == [(WHOLE, True)] and not shared.sender._early
 
 
+@pytest.mark.parametrize("in_chunks", [False, True])
+def test_a_grant_with_the_proof_names_the_blocks_without_a_step(shared, named, in_chunks):
+    shared.renew()
+    step(shared, 1, Fill(7, WHOLE, SOURCE, 1, proof=PROOF, in_chunks=in_chunks))
+    shared.receive(prefill=Prefill("p", proof=PROOF), recomputes=True)
+    until(lambda: shared.receiver.finished() == ({"here"}, set()))
+    until(lambda: shared.sender._rooms[7].state is State.COMPLETE)
+    assert has_arrived(shared, 3) and shared.sender.news().answered == [7]
+    shared.send()
+    until(lambda: shared.sender.finished() == {"there"})
+    assert named == [(WHOLE, True)]
+
+
+@pytest.mark.parametrize("proof", [pytest.param(0, id="missing"), pytest.param(PROOF - 1, id="stale")])
+def test_only_the_proof_of_the_last_fill_spares_the_send(shared, named, proof):
+    shared.renew()
+    grant(shared, prefill=Prefill("p", proof=proof), recomputes=True)
+    step(shared, 1, Fill(7, WHOLE, [[11, 12, 13]], 1, proof=PROOF))
+    step(shared, 2)
+    assert not named, "named too early"
+    assert [shared.sender.news().answered for _ in range(2)] == [[7] * bool(proof), []]
+    step(shared, 3, Withdraw(7, "preempted"))
+    shared.send()
+    assert shared.end() and has_arrived(shared, 3)
+
+
 def test_a_send_names_the_blocks_if_no_grant_has(shared, named):
     shared.renew()
     step(shared, 1, Fill(7, WHOLE, SOURCE, 1, is_secret=True))
@@ -125,7 +152,7 @@ def test_each_chunk_moves_after_its_step_and_the_last_one_after_its_send(shared,
     grant(shared, recomputes=True)
     # Each step has its last token, and the ends of the chunks that are named when it begins.
     for number, (end, want) in enumerate([(6, []), (WHOLE, [4]), (0, [4, 8])], 1):
-        step(shared, number, *[Fill(7, end, SOURCE, number)] * bool(end))
+        step(shared, number, *[Fill(7, end, SOURCE, number, in_chunks=True)] * bool(end))
         assert named == [(tokens, False) for tokens in want], "named too early, or not at all"
         until(lambda want=want: has_arrived(shared, len(want)))
         assert not gpu.queued, "the rows left before their step had run"
@@ -138,7 +165,7 @@ def test_each_chunk_moves_after_its_step_and_the_last_one_after_its_send(shared,
 def test_a_late_grant_takes_the_chunks_of_earlier_steps_at_once(shared, named):
     shared.renew()
     for number, end in enumerate((4, 8, WHOLE), 1):
-        step(shared, number, Fill(7, end, SOURCE, number))
+        step(shared, number, Fill(7, end, SOURCE, number, in_chunks=True))
     shared.receive(recomputes=True)
     until(lambda: has_arrived(shared, 2))
     assert named == [(8, False)]
@@ -150,7 +177,7 @@ def test_a_late_grant_takes_the_chunks_of_earlier_steps_at_once(shared, named):
 def test_chunks_wait_and_survive_a_preemption_if_decode_cannot_recompute_or_rows_are_written_late(shared, named, why):
     shared.renew(written_late=why == "late")
     grant(shared, recomputes=why == "late")
-    step(shared, 1, Fill(7, 8, [[11, 12]], 1))
+    step(shared, 1, Fill(7, 8, [[11, 12]], 1, in_chunks=True))
     step(shared, 2)
     assert not named, "named too early"
     step(shared, 3, Withdraw(7, "preempted"))
@@ -163,7 +190,7 @@ def test_a_room_whose_named_blocks_are_lost_fails(shared, caplog, loss):
     """After a preemption, the request may get the same blocks again, in which another prompt has been meanwhile."""
     shared.renew()
     grant(shared, recomputes=True)
-    step(shared, 1, Fill(7, 8, SOURCE if loss == "withdrawn" else [[11, 12]], 1))
+    step(shared, 1, Fill(7, 8, SOURCE if loss == "withdrawn" else [[11, 12]], 1, in_chunks=True))
     step(shared, 2)
     step(shared, 3, *[Withdraw(7, "preempted")] * (loss == "withdrawn"))
     shared.send()
@@ -186,7 +213,7 @@ def test_an_abort_forgets_the_blocks_without_a_further_step(shared, stage):
     shared.renew()
     if stage != "waiting":
         grant(shared, recomputes=True)
-    step(shared, 1, Fill(7, 8, SOURCE, 1))
+    step(shared, 1, Fill(7, 8, SOURCE, 1, in_chunks=True))
     if stage == "named":
         step(shared, 2)
     shared.sender.abort(Abort(7, "the client left"))

@@ -10,11 +10,11 @@ import pytest
 from kvferry.plugin.weights import Weights
 from kvferry.vllm.cache.groups import Group
 from kvferry.vllm.calls import FAILED_ELSEWHERE, Abort, Fill, News, Open, Refuse, Send, Withdraw
-from kvferry.vllm.params import room_of
+from kvferry.vllm.params import read, room_of
 from kvferry.vllm.scheduler.decode import touches_blocks
 from kvferry.vllm.scheduler.prefill import Plan
 from test_vllm_prefill import STATE, WINDOWS, is_empty, kinds
-from test_vllm_scheduler import FROM, SETUP, SIZE, TO_PREFILL, Server
+from test_vllm_scheduler import FROM, SETUP, SIZE, TO_PREFILL, Server, Status
 
 LENGTH, KNOWN = 11, TO_PREFILL | {"transfer_id": "t"}
 IMAGE = SimpleNamespace(modality="image", identifier="a", data=None, mm_position=SimpleNamespace(offset=0, length=4))
@@ -56,6 +56,7 @@ def test_each_step_tells_its_blocks_if_the_router_knows_the_room():
     fills = [call for first, end in ((0, 6), (6, LENGTH)) for call in server.compute(first, end) if isinstance(call, Fill)]
     assert [(fill.end, fill.blocks, fill.step) for fill in fills] == [(6, [[1, 2]], 1), (LENGTH, [[1, 2, 3]], 2)]
     assert not any(fill.is_secret for fill in fills), "only a secret room's grant proves the finish"
+    assert [bool(fill.proof) for fill in fills] == [False, True]
 
 
 def test_nobody_can_know_a_room_before_its_answer():
@@ -69,6 +70,49 @@ def test_nobody_can_know_a_room_before_its_answer():
         assert len(bytes.fromhex(transfer)) >= 16
         known.add(room_of(transfer))
         server.scheduler.hear(None, ["a"])
+
+
+def test_nobody_can_know_a_proof_before_its_answer():
+    """Neither from the answer to an earlier attempt under the same ID, nor from blocks that were lost."""
+    server, known = Prefill(), set()
+    for _ in range(3):
+        made = server.admit(params=KNOWN)
+        for preempted in ([], ["a"]):
+            fill = server.compute(preempted=preempted)[-1]
+            assert fill.proof not in known, "a client could know the proof"
+            known.add(fill.proof)
+        assert read(server.finish(made)).proof == fill.proof
+        server.scheduler.hear(None, ["a"])
+
+
+@pytest.mark.parametrize("fault", ["none", "weights", "failed", "short", "moved", "preempted", "retried"])
+def test_an_answer_has_a_proof_only_if_vllm_keeps_the_blocks_of_the_last_fill(fault):
+    server = Prefill()
+    made = server.admit(params=KNOWN)
+    opened, fill = server.compute()
+    if fault == "weights":
+        server.scheduler.use(Weights("files b"))
+    elif fault == "failed":
+        server.scheduler.hear(News([], {opened.ticket: "a cause"}), [])
+    elif fault == "moved":
+        server.schedule(made)
+    elif fault == "preempted":
+        server.compute(0, 0, preempted=["a"])
+    retries = [server.admit("b", KNOWN)] if fault == "retried" else []
+    answers = [server.finish(one, more=-(fault == "short")) for one in (made, *retries)]
+    want = fill.proof if fault == "none" else 0
+    assert {read(answer).proof for answer in answers} == {want}, "a grant would name blocks that vLLM has freed or changed"
+    assert (Send in kinds(server.step())) == (fault not in ("weights", "failed", "short")), "without a proof, the Send names them"
+
+
+def test_a_retry_that_ends_first_or_later_gets_no_proof():
+    server = Prefill()
+    made = server.admit(params=KNOWN)
+    _, fill = server.compute()
+    early = server.finish(server.admit("b", KNOWN))
+    own = server.finish(made)
+    late = server.finish(server.admit("c", KNOWN))
+    assert [read(answer).proof for answer in (early, own, late)] == [0, fill.proof, 0]
 
 
 @pytest.mark.parametrize("fault", ["weights", "failed", "short", "moved"])
@@ -162,8 +206,10 @@ def test_blocks_that_may_not_go_ahead_wait_for_their_send(settings, fields, room
     for params in (TO_PREFILL, KNOWN):
         server = Prefill(**settings)
         made = server.admit(params=params, **fields)
-        has_gone = Fill in kinds(server.compute(name=made.request_id))
+        fills = [call for call in server.compute(name=made.request_id) if isinstance(call, Fill)]
+        has_gone = any(fill.is_secret or fill.in_chunks for fill in fills)
         assert has_gone == (params not in rooms), f"the blocks have gone ahead: {has_gone}"
+        assert any(fill.proof for fill in fills) == (params is KNOWN and TO_PREFILL not in rooms), "the blocks have gone ahead by a proof"
 
 
 @pytest.mark.parametrize(
@@ -177,7 +223,7 @@ def test_blocks_that_may_not_go_ahead_wait_for_their_send(settings, fields, room
         ({"checksums": True}, {}, "enable_kv_checksum"),
         ({"drops_steps": True}, {}, "--enable-fault-tolerance"),
         ({"tells_steps": False}, {}, "this release of vLLM"),
-        ({}, {"params": KNOWN}, "transfer_id"),
+        ({}, {"params": KNOWN}, ""),
         ({}, {"max_tokens": 2}, "max_tokens"),
         ({}, {"name": "0_a"}, "n above 1"),
     ],
@@ -186,9 +232,21 @@ def test_prefill_says_once_why_it_loses_a_step(caplog, settings, fields, cause):
     server = Prefill(**{"queues_steps": True} | settings)
     for suffix in "xy":
         made = server.admit(**fields | {"name": fields.get("name", "a") + suffix})
-        is_whole = any(isinstance(call, Fill) and call.is_secret for call in server.compute(name=made.request_id))
+        is_whole = any(isinstance(call, Fill) and (call.is_secret or call.proof) for call in server.compute(name=made.request_id))
+        server.finish(made, Status.FINISHED_ABORTED)
         assert is_whole == (not cause) or not server.scheduler._setup.queues_steps
     assert [cause in line and "lose up to one step" in line for line in caplog.messages] == [True] * bool(cause)
+
+
+@pytest.mark.parametrize(("params", "answered", "warns"), [(KNOWN, [], True), (KNOWN, [0], False), (TO_PREFILL, [], False)])
+def test_prefill_says_if_no_rank_has_got_a_proof(caplog, params, answered, warns):
+    server = Prefill(queues_steps=True, workers=2)
+    made = server.admit(params=params)
+    server.compute()
+    server.finish(made)
+    server.scheduler.hear(News([0], {}), [])
+    server.scheduler.hear(News([0], {}, answered=answered), [])
+    assert ["remote_proof" in line and "lose up to one step" in line for line in caplog.messages] == [True] * warns
 
 
 @pytest.mark.parametrize(

@@ -29,6 +29,20 @@ def test_both_sides_find_the_same_room_whatever_the_order() -> None:
     assert read(params.answer("p", "x", [], 1, {}, Media())) == Receive(room_of("x"), "p", computed=True, media=Media())
 
 
+def test_decode_prefers_prefills_answer_to_an_id_that_a_router_adds() -> None:
+    answer = params.answer("p", "x", [], 1, {}, Media(), proof=1 << 63)
+    want = Receive(room_of("x"), "p", computed=True, media=Media(), proof=1 << 63)
+    assert read(answer) == read(answer | {"transfer_id": "x"}) == read(answer | {"transfer_id": "y"}) == want
+    # vLLM's proxy for NIXL's push mode asks both servers at once, and makes up a remote_request_id.
+    assert read({"do_remote_prefill": True, "remote_request_id": "r", "transfer_id": "x"}) == Receive(room_of("x"), "", computed=False)
+
+
+@pytest.mark.parametrize("value", [None, 7, True, "", "7", "f" * 17, "-" + "1" * 15, "1" * 16 + "\n", ["1" * 16]])
+def test_an_invalid_proof_counts_as_none(value: Any) -> None:
+    answer = params.answer("p", "x", [], 1, {}, Media())
+    assert read(answer | {"remote_proof": value}) == read(answer)
+
+
 WRONG = [0, 1, 1 << 70, 1.5, "", "x" * 5000, [], ["x"], {}, {"a": "b"}, b"x", float("nan")]
 
 

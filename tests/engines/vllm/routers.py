@@ -25,14 +25,19 @@ Send = Callable[[Pair, object], Answer]
 
 
 def nixl(pair: Pair, prompt: object, **fields: object) -> Answer:
-    """Asks prefill, then passes the returned parameters to decode, like vLLM's own proxies, vllm-router and llm-d's nixlv2."""
+    """Asks prefill, then passes the returned parameters to decode, like vLLM's own proxies and llm-d's nixlv2."""
     request = str(uuid.uuid4())
     return decode(pair, prompt, prefill(pair, prompt, request, **fields), request, **fields)
 
 
-def prefill(pair: Pair, prompt: object, request: str = "", **fields: object) -> dict[str, object]:
-    """Computes a prompt at prefill. Returns the parameters for decode's request."""
-    answer = pair.prefill.complete(prompt, request=request, kv_transfer_params=TO_PREFILL, **fields | {"max_tokens": 1})
+def new_id() -> dict[str, object]:
+    """Returns the parameter by which a router chooses a transfer's ID."""
+    return {"transfer_id": f"xfer-{uuid.uuid4()}"}
+
+
+def prefill(pair: Pair, prompt: object, request: str = "", added: Mapping[str, object] = {}, **fields: object) -> dict[str, object]:
+    """Computes a prompt at prefill. Returns the parameters for decode's request. added: further kv_transfer_params."""
+    answer = pair.prefill.complete(prompt, request=request, kv_transfer_params={**TO_PREFILL, **added}, **fields | {"max_tokens": 1})
     assert answer.status == HTTPStatus.OK, f"prefill: {answer}"
     params = answer.content["kv_transfer_params"]
     assert isinstance(params, dict), f"prefill's answer has no parameters for decode: {answer}"
@@ -77,7 +82,7 @@ def both(pair: Pair, prompt: object, **to_decode: object) -> Answer:
 
 def begin_both(threads: ThreadPoolExecutor, pair: Pair, prompt: object, **to_decode: object) -> tuple[Future[Answer], Future[Answer]]:
     """Asks both sides at once. Returns the futures of prefill's and decode's answers."""
-    request, transfer = str(uuid.uuid4()), {"transfer_id": f"xfer-{uuid.uuid4()}"}
+    request, transfer = str(uuid.uuid4()), new_id()
     receives = {"do_remote_prefill": True, "do_remote_decode": False, **transfer, **to_decode}
     sends = {"do_remote_decode": True, "do_remote_prefill": False, **transfer}
     here = threads.submit(pair.decode.complete, prompt, request=request, kv_transfer_params=receives)

@@ -34,6 +34,8 @@ CASES = [
     "caches named by a grant with kv_both",
     "caches named by a grant with MultiConnector",
     "caches named by a grant with a draft model",
+    "caches named by a grant with a proof",
+    "grants with a stale proof",
     "caches named by a grant after a failed load",
     "clients that leave during a load beside LMCache",
     "failed requests beside LMCache",

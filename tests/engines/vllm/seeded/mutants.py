@@ -25,6 +25,7 @@ def _is_plain(model: Model) -> bool:
 _RUNS: dict[str, Callable[[Model], bool]] = {
     # Blocks that go ahead.
     **dict.fromkeys(("answer", "sample", "own room", "secret", "router's ID", "grant", "preemption", "retry", "abort"), _is_plain),
+    **dict.fromkeys(("flag", "any proof", "no proof"), _is_plain),
     **dict.fromkeys(("event of a chunk", "queued chunk", "full blocks", "recomputes"), _is_plain),
     **dict.fromkeys(("draft", "draft and grant"), lambda model: model.drafts),
     **dict.fromkeys(("nested chunks", "nested load"), lambda model: model.may_nest and not model.has_bad_store),

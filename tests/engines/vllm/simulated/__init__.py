@@ -16,7 +16,7 @@ from ...table import Check, also_by, by
 from .. import GPU_OF_DYNAMO, NEWEST, corrupt, forms, reliances, strays, unlike, updates
 from ..checks import SEEDED
 from ..deployed import script
-from . import answers, checksums, early, experts, faults, features, formats, mutants, selftest
+from . import answers, checksums, early, experts, faults, features, formats, mutants, reserve, selftest
 from .lab import Lab
 
 __all__ = ["CHECKS", "Lab"]
@@ -125,6 +125,7 @@ CHECKS = (
     Check("fabric", answers.by_fabric, path="fabric"),
     *also_by(["direct"], Check("disturbed", early.disturbed)),
     Check("steps", early.steps),
+    Check("two-routers", reserve.two_routers, only_by_name=True),
     *also_by(["direct"], Check("microbatches", answers.microbatches)),
     *also_by(["direct"], Check("seeded", answers.seeded)),
     *also_by(["direct"], Check("offloading", answers.offloading)),

@@ -20,7 +20,9 @@ from .answers import OFFLOADING
 from .lab import Lab
 
 STEP_S = 1.5  # as in slowed.py
-TRIALS = 3
+# For each trial, the servers to which a router that asks in turn gives a transfer_id. The second is vllm-router's form.
+GET_AN_ID = (), ("prefill",), ("prefill", "decode")
+TRIALS = len(GET_AN_ID)
 SLOWED = OBSERVED | {"kv_connector_module_path": "engines.vllm.simulated.slowed"}
 # The worker has a process of its own, so the scheduler queues a step while the worker's thread is busy.
 QUEUING = ("--distributed-executor-backend", "mp")
@@ -74,7 +76,7 @@ def _count(servers: Pair) -> str:
     answers: list[Answer] = []
     with all_moved(servers, asked), ThreadPoolExecutor(1) as thread:
         slow[0].touch()
-        waits = [_at_prefill(servers, prompts, answers) for prompts in pairs]
+        waits = [_at_prefill(servers, prompts, sides, answers) for prompts, sides in zip(pairs, GET_AN_ID, strict=True)]
         slow[0].rename(slow[1])
         running = thread.submit(servers.decode.complete, [5] * 5, max_tokens=200)
         wait(lambda: servers.decode.metrics()["vllm:num_requests_running"], "a running request")
@@ -90,15 +92,17 @@ def _count(servers: Pair) -> str:
     return f"steps from prefill's answer until its node has the blocks {waits}, from decode's allocation to the first run {counts}"
 
 
-def _at_prefill(servers: Pair, prompts: Sequence[list[int]], answers: list[Answer]) -> float:
+def _at_prefill(servers: Pair, prompts: Sequence[list[int]], get_an_id: Sequence[str], answers: list[Answer]) -> float:
     """Returns the steps from an answer until the node has its blocks, while another prompt's step is queued."""
     seen = len(_notes(servers.prefill, "named"))
+    own = routers.new_id()
+    there, here = (own if side in get_an_id else {} for side in ("prefill", "decode"))
     with ThreadPoolExecutor(2) as threads:
-        first = threads.submit(routers.prefill, servers, prompts[0])
+        first = threads.submit(routers.prefill, servers, prompts[0], added=there)
         time.sleep(STEP_S / 3)
         second = threads.submit(routers.prefill, servers, prompts[1])
         params, answered = first.result(), time.monotonic()
-        answers.append(routers.decode(servers, prompts[0], params, max_tokens=1))
+        answers.append(routers.decode(servers, prompts[0], params | here, max_tokens=1))
         answers.append(routers.decode(servers, prompts[1], second.result(), max_tokens=1))
     named, sent = (_notes(servers.prefill, event)[seen] for event in ("named", "sent"))
     assert named < sent, "the blocks were named only by their Send"

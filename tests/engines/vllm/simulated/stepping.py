@@ -28,6 +28,7 @@ CHUNKS = 3
 LENGTH = CHUNKS * tiny.CHUNK_TOKENS - 40
 COUNTED_S = 2  # a node counts its ended rooms only every 0.1 s
 DISTURBANCES = ("none", "preemption", "abort", "sample", "prefix", "weights")
+IN_TURN, AT_ONCE, WITH_AN_ID = "in turn", "at once", "in turn with an ID"
 TO_PREFILL, FROM_PREFILL = {"do_remote_decode": True}, {"do_remote_prefill": True}
 
 
@@ -45,9 +46,10 @@ class Stepped:
         self._core = self._llm.llm_engine.engine_core.engine_core
         self._answers: dict[str, Any] = {}
 
-    def play(self, disturbance: str, step: int, at_once: bool) -> bool:
+    def play(self, disturbance: str, step: int, way: str) -> bool:
         """Disturbs a prompt after so many steps. Reports whether its cache has arrived. Raises unless the answer is right."""
-        (prompt,), shared = fresh(LENGTH), {"transfer_id": secrets.token_hex()} if at_once else {}
+        (prompt,), shared = fresh(LENGTH), {} if way == IN_TURN else {"transfer_id": secrets.token_hex()}
+        at_once = way == AT_ONCE
         before = self._arrived()
         name = self._ask(prompt, TO_PREFILL | shared, "0_" * (disturbance == "sample") + secrets.token_hex(4))
         here = self._decode(prompt, FROM_PREFILL | shared) if at_once else None
@@ -118,12 +120,13 @@ class Stepped:
 def main(folder: Path, url: str, node_url: str) -> None:
     os.environ["VLLM_DISABLE_REQUEST_ID_RANDOMIZATION"] = "1"
     stepped = Stepped(folder, url, node_url)
-    wait(lambda: stepped.play("prefix", 0, at_once=False), "a pair")
+    wait(lambda: stepped.play("prefix", 0, IN_TURN), "a pair")
     arrived: Counter[bool] = Counter()
-    for disturbance, step, at_once in itertools.product(DISTURBANCES, range(1, CHUNKS + 1), (False, True)):
-        print(disturbance, step, at_once, file=sys.stderr, flush=True)
-        arrived[has_arrived := stepped.play(disturbance, step, at_once)] += 1
-        may_be_lost = disturbance in ("abort", "weights") or (disturbance == "preemption" and at_once)
+    moments = [*itertools.product(range(1, CHUNKS + 1), (IN_TURN, AT_ONCE)), (CHUNKS, WITH_AN_ID)]  # only the last step has a proof
+    for disturbance, (step, way) in itertools.product(DISTURBANCES, moments):
+        print(disturbance, step, way, file=sys.stderr, flush=True)
+        arrived[has_arrived := stepped.play(disturbance, step, way)] += 1
+        may_be_lost = disturbance in ("abort", "weights") or (disturbance == "preemption" and way == AT_ONCE)
         assert has_arrived or may_be_lost, f"the cache has not arrived after a {disturbance} at step {step}"
     paths.report()
     print(f"all answers are right after {arrived.total()} disturbances, and {arrived[True]} of those caches arrive")
