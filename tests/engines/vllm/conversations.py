@@ -22,6 +22,9 @@ TEMPLATE = """<|im_start|>system
 {% endfor %}{% if add_generation_prompt %}<|im_start|>assistant
 {% endif %}"""
 
+# The flags of a server that takes these requests.
+WITH_TOOLS = "--enable-auto-tool-choice", "--tool-call-parser", "hermes"
+
 _PARAMETERS = {"type": "object", "required": ["path"], "properties": {"path": {"type": "string"}, "reason": {"type": "string"}}}
 TOOLS = [
     {"type": "function", "function": {"name": name, "description": f"Lets you {name} a file.", "parameters": _PARAMETERS}}

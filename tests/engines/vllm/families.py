@@ -7,7 +7,9 @@ import shutil
 from pathlib import Path
 
 import mistral_common
-from transformers import AutoTokenizer
+import torch
+from tokenizers import Tokenizer
+from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer
 
 from ..models import TOKENIZER
 from .conversations import TEMPLATE
@@ -18,6 +20,7 @@ MODES = {
     "kimi_k3": "kimi_k3", "qwen4": "qwen4", "mistral": "mistral", "gpt_oss": "hf",
 }  # fmt: skip
 WITH_OWN_PYTHON = ("kimi_k2", "kimi_k3", "qwen4")
+TOKENIZER_CONFIG = {"tokenizer_class": "PreTrainedTokenizerFast", "eos_token": "<|im_end|>", "chat_template": TEMPLATE}
 
 _TEKKEN = Path(mistral_common.__file__).parent / "data/tekken_240911.json"
 _WORDS = 131072
@@ -80,12 +83,23 @@ def make(family: str, folder: Path) -> None:
     if family == "mistral":
         shutil.copy(_TEKKEN, folder / "tekken.json")
         return
-    config = {"tokenizer_class": "PreTrainedTokenizerFast", "eos_token": "<|im_end|>", "chat_template": TEMPLATE}
+    config: dict[str, object] = dict(TOKENIZER_CONFIG)
     _write_tiktoken(family, folder) if family.startswith("kimi") else _write_fast(family, folder)
     if family in WITH_OWN_PYTHON:
         (folder / "chat.py").write_text(_CHAT)
         config |= {"tokenizer_class": "Own", "auto_map": {"AutoTokenizer": ["own.Own", "own.Own" if family == "qwen4" else None]}}
     (folder / "tokenizer_config.json").write_text(json.dumps(config))
+
+
+def add_weights(folder: Path, kind: str = "llama", **settings: int) -> Path:
+    """Writes a model of one layer for a folder's tokenizer. Its attention is so sharp that an answer depends on the whole prompt."""
+    words = Tokenizer.from_file(str(folder / "tokenizer.json")).get_vocab_size()
+    shape = dict.fromkeys(("hidden_size", "intermediate_size", "head_dim"), 32)
+    shape |= dict.fromkeys(("num_hidden_layers", "num_attention_heads", "num_key_value_heads"), 1)
+    config = AutoConfig.for_model(kind, vocab_size=words, max_position_embeddings=1 << 18, initializer_range=0.3, **shape, **settings)
+    torch.manual_seed(0)
+    AutoModelForCausalLM.from_config(config).save_pretrained(folder)
+    return folder
 
 
 def _write_tiktoken(family: str, folder: Path) -> None:

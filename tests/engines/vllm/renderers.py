@@ -32,7 +32,7 @@ from kvferry.vllm.tokens import field, handover, hooks
 from kvferry.vllm.tokens.handover import Outcome
 
 from . import families
-from .conversations import PROSE, TOOLS, chat
+from .conversations import PROSE, TOOLS, chat, turn
 
 TO_PREFILL, TO_DECODE = {"do_remote_decode": True}, {"do_remote_prefill": True}
 USER = "<\uff5cUser\uff5c>"
@@ -63,12 +63,13 @@ class Server:
         self._online.use_harmony, self._online.adjust_harmony_request = family == "gpt_oss", lambda request: None
         self._online.warmup()
 
-    async def render(self, body: dict[str, Any], wish: dict[str, Any], offered: str | None = None) -> Rendered:
-        request, outcomes = ChatCompletionRequest(**json.loads(json.dumps(body | {"model": "m"}))), []
+    async def render(self, body: dict[str, Any], wish: dict[str, Any], offered: str | None = None, *rounds: dict[str, Any]) -> Rendered:
+        """rounds: the later prompts of the same request, as after a tool on the server. The result has the tokens of the last one."""
+        requests, outcomes = [ChatCompletionRequest(**json.loads(json.dumps(one | {"model": "m"}))) for one in (body, *rounds)], []
 
         async def answer() -> Any:
             try:
-                rendered = await self._online.render_chat(request)
+                *_, rendered = [await self._online.render_chat(request) for request in requests]
                 tokens = rendered[1][0]["prompt_token_ids"] if isinstance(rendered, tuple) else rendered.error.message
             except Exception as refusal:
                 tokens = str(refusal)
@@ -123,6 +124,7 @@ class Family:
         await self.other_servers()
         await self.one_text()
         await self.at_once()
+        await self.rounds()
 
     async def other_servers(self) -> None:
         changes = [families.change_vocabulary, *[families.change_module] * (self.name in families.WITH_OWN_PYTHON)]
@@ -156,6 +158,16 @@ class Family:
         assert [one.tokens for one in got] == [one.tokens for one in sent], f"{self.name}: requests at once have other tokens"
         assert [one.outcome for one in got] == [Outcome.NOT_SENT, Outcome.TAKEN] * 3
         self.cases += 1
+
+    async def rounds(self) -> None:
+        """A later round has its own tokens, whether the first one was long or short."""
+        later = self.body | {"messages": [*self.body["messages"], *turn(random.Random(2))]}
+        want = await self.decode.render(later, {})
+        for first in self.body, {"messages": [{"role": "user", "content": "Hello"}]}:
+            sent = await self.prefill.render(first, TO_PREFILL)
+            got = await self.decode.render(first, TO_DECODE, sent.field, later)
+            assert got.tokens == want.tokens, f"{self.name}: a later round has other tokens than alone"
+            self.cases += 1
 
     async def catches_mutants(self) -> None:
         """The cases find wrong tokens if the seal is not compared, or if it does not cover the tokenizer."""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import json
 import os
 import re
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
@@ -156,6 +157,14 @@ class Server:
             found[name] = found.get(name, 0) + float(value)
         return found
 
+    def counts(self, metric: str, label: str) -> collections.Counter[str]:
+        """Returns a counter's values by one of its labels."""
+        found = collections.Counter[str]()
+        text = str(get(f"{self.url}/metrics").content)
+        for name, value in re.findall(rf'^{metric}\{{.*\b{label}="([^"]*)".*\}} (\S+)$', text, re.MULTILINE):
+            found[name] += int(float(value))
+        return found
+
     def wait_until_idle(self) -> None:
         """Waits until the server has no requests and no blocks in use. Raises after IDLE_S."""
         until = time.monotonic() + IDLE_S
@@ -173,7 +182,16 @@ class Pair:
     decode: Server
 
 
-def launch(name: str, side: str, role: Role, options: Sequence[str], common: Mapping[str, str], logs: Path, port: int = 0) -> Server:
+def launch(
+    name: str,
+    side: str,
+    role: Role,
+    options: Sequence[str],
+    common: Mapping[str, str],
+    logs: Path,
+    port: int = 0,
+    start: Callable[..., Process] = Process,
+) -> Server:
     """Starts a server that logs into the folder logs. side is "prefill" or "decode".
 
     options and common are the options and variables of all servers on a device. port: of its HTTP API; 0 picks a free one.
@@ -196,7 +214,7 @@ def launch(name: str, side: str, role: Role, options: Sequence[str], common: Map
         "KVFERRY_HTTP": f"127.0.0.1:{node_port}",
         "OBSERVED_FOLDER": str(logs),
     }
-    process = Process(name, [*command, *role.options], environment | dict(role.environment), logs / f"{name}.log")
+    process = start(name, [*command, *role.options], environment | dict(role.environment), logs / f"{name}.log")
     return Server(process, port, node_port, role)
 
 

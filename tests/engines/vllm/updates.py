@@ -108,7 +108,7 @@ def adapters(lab: Lab, servers: Pair) -> str:
     (prompt,), answers = fresh(40), []
 
     def load(server: Server, seed: int) -> None:
-        _write_adapter(folders[server], lab.tiny("llama").folder, seed)
+        write_adapter(folders[server], lab.tiny("llama").folder, seed)
         server.command("/v1/load_lora_adapter", {"lora_name": "a", "lora_path": str(folders[server]), "load_inplace": bool(answers)})
 
     for seed in (1, 2):
@@ -139,12 +139,13 @@ def _reload(server: Server, folder: Path) -> None:
     server.command("/collective_rpc", {"method": "reload_weights", "kwargs": {"weights_path": str(folder)}})
 
 
-def _write_adapter(folder: Path, model: Path, seed: int) -> None:
-    """Writes a random adapter for the values of a Llama's attention."""
-    config, source = json.loads((model / "config.json").read_text()), torch.Generator().manual_seed(seed)
+def write_adapter(folder: Path, model: Path, seed: int) -> None:
+    """Writes a random adapter for the values of a Llama's attention, which may be a LLaVA's."""
+    whole, source = json.loads((model / "config.json").read_text()), torch.Generator().manual_seed(seed)
+    config, layers = (whole["text_config"], "language_model.model.layers") if "text_config" in whole else (whole, "model.layers")
     shapes = {"A": (RANK, config["hidden_size"]), "B": (config["num_key_value_heads"] * config["head_dim"], RANK)}
     tensors = {
-        f"base_model.model.model.layers.{layer}.self_attn.v_proj.lora_{part}.weight": torch.randn(shape, generator=source) / 2
+        f"base_model.model.{layers}.{layer}.self_attn.v_proj.lora_{part}.weight": torch.randn(shape, generator=source) / 2
         for layer in range(config["num_hidden_layers"])
         for part, shape in shapes.items()
     }

@@ -44,7 +44,7 @@ class Process:
         with log.open("ab") as output:
             self._child = subprocess.Popen(
                 list(command), env=dict(environment), stdin=subprocess.DEVNULL,
-                stdout=output, stderr=subprocess.STDOUT, start_new_session=True, preexec_fn=_die_with_parent,
+                stdout=output, stderr=subprocess.STDOUT, start_new_session=True, preexec_fn=die_with_parent,
             )  # fmt: skip
 
     @property
@@ -167,6 +167,6 @@ def _living() -> Iterator[tuple[int, int, int]]:
             yield int(folder.name), int(parent), int(session)
 
 
-def _die_with_parent() -> None:
+def die_with_parent() -> None:
     """Makes the kernel kill the program if this process dies."""
     _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
