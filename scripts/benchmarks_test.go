@@ -42,6 +42,7 @@ var shortestForms = map[string]string{
 	"KVFERRY_VERIFY=off scripts/engines sglang latency polls": "$0",
 	"scripts/engines vllm --device simulated steps":           takesMinutes,
 	"scripts/engines vllm compare":                            takesMinutes,
+	"scripts/engines vllm handover":                           takesMinutes,
 	"scripts/engines vllm ttft":                               takesMinutes,
 	"scripts/engines vllm backlog":                            takesMinutes,
 }
