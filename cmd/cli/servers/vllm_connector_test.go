@@ -25,6 +25,9 @@ func TestAConnectorThatCannotStartGetsOneAdvice(t *testing.T) {
 		dynamo + wrapped(`"kv_connector":"PdConnector",`+moduleKey, ""):                       "is PdConnector, want MultiConnector",
 		dynamo + both + ours + module:                                                         "is KVFerryConnector, want NixlConnector",
 		"vllm serve " + both + module + "--kv-transfer-config.kv_connector MooncakeConnector": "is MooncakeConnector, want NixlConnector",
+		// The other advice would drop the store.
+		"vllm serve " + wrapped(`"kv_connector":"MultiConnector",`+moduleKey, ""): "move it into the entry of NixlConnector",
+		dynamo + wrapped(`"kv_connector":"MultiConnector",`+moduleKey, moduleKey): "move it into the entry of NixlConnector",
 
 		dynamo + wrapped(`"kv_connector":"MultiConnector",`, moduleKey): "",
 		dynamo + both + nixl + module:                                   "",
