@@ -100,6 +100,16 @@ tests:
         eval_time: 30m
         exp_samples: [{labels: '{alertname="KVFerryNoCachesArrive",job="kvferry"}', value: 2}]
 
+  - name: KVFerryOtherBackend
+    interval: 1m
+    input_series:
+      - {series: 'vllm:kvferry_failures_total{job="kvferry",instance="vllm",cause="other-backend"}', values: 0+60x40}
+      - {series: 'vllm:kvferry_failures_total{job="healthy",instance="vllm",cause="other-backend"}', values: 0+60x10 600x29}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryOtherBackend",job="kvferry"}', value: 1}]
+
   - name: KVFerryTransfersFailing
     interval: 1m
     input_series:

@@ -65,7 +65,7 @@ spec:
           expr: |
             (sum by (job, namespace, instance) (increase(kvferry_room_failures_total{role="decode",class!="caller"}[5m])) >= 3
               unless sum by (job, namespace, instance) (increase(kvferry_rooms_total{role="decode",outcome="complete"}[5m])) > 0)
-            or (sum by (job, namespace, instance) (increase(vllm:kvferry_failures_total{cause!~"aborted|declined"}[5m])) >= 3
+            or (sum by (job, namespace, instance) (increase(vllm:kvferry_failures_total{cause!~"aborted|declined|other-backend"}[5m])) >= 3
               unless sum by (job, namespace, instance) (increase(vllm:kvferry_bytes_total[5m])) > 0)
           for: 1m
           labels: {severity: critical}
@@ -73,6 +73,16 @@ spec:
             summary: "No request at {{ $labels.instance }} gets its KV cache, because of a fault or a full link. They fail, or decode computes each prompt."
             runbook: docs/troubleshooting.md#kvferrynocachesarrive
             runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferrynocachesarrive
+
+        # It reads vLLM's own /metrics. A rolling switch raises it only if it takes longer than this.
+        - alert: KVFerryOtherBackend
+          expr: sum by (job, namespace, instance) (increase(vllm:kvferry_failures_total{cause="other-backend"}[5m])) > 0
+          for: 20m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.instance }} computes prompts itself, because a prefill server still has NIXL or Mori."
+            runbook: docs/troubleshooting.md#kvferryotherbackend
+            runbook_url: https://git.example.com/kvferry/docs/troubleshooting.md#kvferryotherbackend
 
         - alert: KVFerryTransfersFailing
           expr: |

@@ -22,8 +22,11 @@ class Numbers:
             if began is not None:
                 self.data["seconds"].append(time.monotonic() - began)
         elif room.cause is None or room.cause.text not in (NOT_NEEDED, FAILED_ELSEWHERE):
-            kind = room.cause.kind if room.cause else "unknown"
-            self.data["failures"][kind] = self.data["failures"].get(kind, 0) + 1
+            self.count_failure(room.cause.kind if room.cause else "unknown")
+
+    def count_failure(self, kind: str) -> None:
+        """Counts a cache that has not arrived."""
+        self.data["failures"][kind] = self.data["failures"].get(kind, 0) + 1
 
     def take(self) -> dict[str, Any] | None:
         """Returns what was counted since the last call, or None."""
