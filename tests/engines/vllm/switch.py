@@ -10,13 +10,13 @@ from concurrent.futures import ThreadPoolExecutor
 from .. import models, servers
 from ..lab import wrong
 from ..requests import Answer, post
-from . import nixl, routers
+from . import routers
 from .compare import COUNTERS, UNBOUND
 from .lab import Lab
 from .servers import BLOCK, GREEDY, KVFERRY, LONGEST, Pair, Role, Server
 
 CONNECTORS = {
-    "NIXL": {"kv_connector": "NixlConnector", "kv_connector_module_path": nixl.__name__, "kv_buffer_device": "cpu"},
+    "NIXL": {"kv_connector": "NixlConnector", "kv_connector_module_path": f"{__package__}.nixl", "kv_buffer_device": "cpu"},
     "KVFerry": KVFERRY | {"kv_connector": "NixlConnector"},
 }
 # NIXL's prefill keeps the blocks of each prompt that nobody fetches for this long, and its small cache fills meanwhile.
