@@ -8,7 +8,9 @@ import hmac
 import os
 import random
 import tempfile
+import threading
 import zlib
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
@@ -17,7 +19,7 @@ from conftest import until
 from kvferry import NodeError, limits
 from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.vllm import params
-from kvferry.vllm.tokens import field, handover
+from kvferry.vllm.tokens import field, handover, keys
 from kvferry.vllm.tokens.handover import Outcome
 from kvferry.vllm.tokens.keys import Keyring
 
@@ -36,8 +38,8 @@ def test_only_its_key_and_subject_open_a_field(seed):
     tokens = tokens_of(random.Random(seed))
     sealed = field.seal(tokens, SUBJECT, KEY)
     assert field.unseal(sealed, SUBJECT, [KEY]) == field.unseal(sealed, SUBJECT, [OTHER, KEY]) == tokens
-    for keys in [], [OTHER], [field.Key(KEY.seal, OTHER.cipher)], [field.Key(OTHER.seal, KEY.cipher)]:
-        assert field.unseal(sealed, SUBJECT, keys) is None
+    for others in [], [OTHER], [field.Key(KEY.seal, OTHER.cipher)], [field.Key(OTHER.seal, KEY.cipher)]:
+        assert field.unseal(sealed, SUBJECT, others) is None
     for other in (b"tokenizer", "Text"), (b"Tokenizer", "text"), (b"tokenizert", "ext"), (b"tokenizer", "text\ud800"):
         assert field.unseal(sealed, field.subject(*other), [KEY]) is None
 
@@ -98,6 +100,7 @@ def host(short_path, monkeypatch):
         monkeypatch.delenv(name)
     monkeypatch.setattr(tempfile, "tempdir", str(short_path))
     monkeypatch.setattr(limits, "KEY_LOOK_SECONDS", 0.02)
+    monkeypatch.setattr(limits, "KEY_RETRY_SECONDS", 0.02)
     return short_path
 
 
@@ -155,6 +158,20 @@ def test_each_step_of_a_rotation_is_followed(host, monkeypatch, fips):
     until(lambda: keyring.keys == [new])
 
 
+def test_keys_that_could_not_be_read_are_read_again(host, monkeypatch):
+    answers = [([KEY], str(host)), None, ([OTHER], str(host))]
+
+    def ask():
+        answer = answers.pop(0) if len(answers) > 1 else answers[0]
+        if answer is None:
+            raise NodeError("no memory for another process")
+        return answer
+
+    monkeypatch.setattr(keys, "_ask", ask)
+    keyring = Keyring()
+    until(lambda: keyring.keys == [OTHER])
+
+
 # A request.
 
 LONG = "x" * limits.SEALED_CHARACTERS
@@ -163,11 +180,13 @@ TO_PREFILL, TO_DECODE = {"do_remote_decode": True}, {"do_remote_prefill": True}
 
 def serve(wish, offered=None, texts=(LONG,), *, keys=(KEY,), tokenizer=b"t", body=0, has_media=False, most=None, offers=TO_DECODE):
     """Returns the tokens of each text, which are 1 if this server has made them as prefill and otherwise 2, the field, and the counts."""
-    counted, renderer = [], object()
+    counted, renderer, others = [], threading.Event(), ThreadPoolExecutor(1)
 
     async def answer():
         request, made = handover.current.get(), []
-        for text in texts:
+        asyncio.get_running_loop().set_default_executor(others)
+        others.shutdown()  # a seal must not need the loop's own threads
+        for text in texts if request else ():
             subject = request.begin(lambda text=text: text + "")
             made.append(request.take(subject, most) or [1 if wish is TO_PREFILL else 2] * 3)
             request.give(subject, made[-1])
@@ -175,7 +194,6 @@ def serve(wish, offered=None, texts=(LONG,), *, keys=(KEY,), tokenizer=b"t", bod
 
     handover.servers[renderer] = handover.Server(tokenizer, lambda: keys, counted.append)
     result = asyncio.run(handover.serve(answer(), renderer, wish, offered, body, has_media=has_media))
-    del handover.servers[renderer]
     return result.made, (result.kv_transfer_params or {}).get(params.TOKENS), counted
 
 

@@ -8,7 +8,9 @@ import enum
 import functools
 import logging
 import os
+import weakref
 from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
@@ -44,7 +46,10 @@ class Server:
     count: Callable[[Outcome], None]
 
 
-servers: dict[Any, Server] = {}  # by renderer
+servers: weakref.WeakKeyDictionary[Any, Server] = weakref.WeakKeyDictionary()  # by renderer
+
+# The loop's own threads may all be busy, as with videos, and prefill's answer waits for the seal.
+_sealer = ThreadPoolExecutor(1, thread_name_prefix="kvferry-seal")
 
 
 class Handover:
@@ -88,7 +93,7 @@ class Handover:
     def give(self, subject: bytes, tokens: Sequence[int]) -> None:
         """Seals the tokens that this server has made, on another thread while the model runs."""
         if subject and self._room:
-            self.sealed = asyncio.get_running_loop().run_in_executor(None, _sealed, list(tokens), subject, self._keys[0], self._room)
+            self.sealed = asyncio.get_running_loop().run_in_executor(_sealer, _sealed, list(tokens), subject, self._keys[0], self._room)
 
 
 current: contextvars.ContextVar[Handover | None] = contextvars.ContextVar("handover", default=None)
@@ -109,9 +114,9 @@ async def serve(answer: Awaitable[Any], renderer: Any, wish: dict[str, Any], off
     """
     server = servers.get(renderer)
     sends, receives = params.asks_to_send(wish), params.asks_to_receive(wish)
-    if server is None or not (sends or receives):
-        return await answer
     room = {"": field.room_beside(body), "0": 0, "1": limits.TOKENS_FIELD_CHARACTERS}[setting()] if sends else 0
+    if server is None or not (room or receives):
+        return await answer
     handover = Handover(server, offered if receives else None, room, has_media=has_media)
     before = current.set(handover)
     try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import functools
 import json
@@ -33,7 +34,7 @@ def install() -> None:
 
     @functools.wraps(warm_up)
     def warmup(renderer: Any, *arguments: Any, **options: Any) -> Any:
-        if renderer not in handover.servers and renderer.tokenizer is not None:
+        if _serves_http() and renderer not in handover.servers and renderer.tokenizer is not None:
             _prepare(renderer)
         return warm_up(renderer, *arguments, **options)
 
@@ -41,6 +42,15 @@ def install() -> None:
     _watch_texts(base)
     if verdict.has(features.HARMONY):
         _watch_harmony(sys.modules[verdict.load("OnlineRenderer").__module__])
+
+
+def _serves_http() -> bool:
+    """vLLM's HTTP server warms up in its event loop. Its class LLM does so without one, and gets no request from a router."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
 
 
 def _prepare(renderer: Any) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import contextlib
 import json
 import os
 import tempfile
@@ -28,11 +27,14 @@ class Keyring:
         seen = None
         while True:
             time.sleep(limits.KEY_LOOK_SECONDS)
-            with contextlib.suppress(OSError, NodeError):  # like a node, keep the old keys while the file is invalid
+            try:
                 status = os.stat(file)
-                before, seen = seen, (status.st_ino, status.st_size, status.st_ctime_ns)
-                if seen != before:
+                now = status.st_ino, status.st_size, status.st_ctime_ns
+                if now != seen:
                     self.keys, _ = _ask()
+                seen = now
+            except (OSError, NodeError):  # like a node, keep the old keys meanwhile
+                time.sleep(limits.KEY_RETRY_SECONDS)
 
 
 def _ask() -> tuple[list[Key], str]:
