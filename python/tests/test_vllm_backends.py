@@ -29,7 +29,7 @@ ADDED = {
 
 
 def subsets(names):
-    return [set(some) for size in range(len(names) + 1) for some in itertools.combinations(names, size)]
+    return [some for size in range(len(names) + 1) for some in itertools.combinations(names, size)]
 
 
 @pytest.mark.parametrize("transfer", [None, "xfer-" + uuid.UUID(int=5).hex, str(uuid.UUID(int=5)), "7"])
