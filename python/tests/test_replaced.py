@@ -58,7 +58,7 @@ class Vllm:
 
     @staticmethod
     def build(config: Any) -> None:
-        others = {name: mock.Mock() for name in ("_loaded", "features", "setup", "usage", "host")}
+        others = {name: mock.Mock() for name in ("_loaded", "_check_ray", "features", "setup", "usage", "host")}
         with mock.patch.multiple(loading, caller=lambda _: config, **others):
             loading.connector_class()
 
