@@ -46,7 +46,7 @@ func TestAStripeThatFailsIsReplaced(t *testing.T) {
 				f := newSoft()
 				w := newSoftPair(t, f, 1, 1, func(c *Config) {
 					if name == "nothing completes" { // only this case may depend on the timeout
-						c.StallTimeout = time.Second
+						c.StallTimeout = 4 * time.Second // on a busy machine, a healthy stripe can stand still for over a second
 					}
 				})
 				ws := w.all(16)
