@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import importlib.machinery
+import importlib.metadata
 import os
 import sys
 import types
@@ -40,10 +41,13 @@ class _Absent(types.ModuleType):
 
 
 class _Finder:
-    """Imports each module of sglang-kernel as an `_Absent`."""
+    """Imports each module of a package as an `_Absent`."""
+
+    def __init__(self, package: str) -> None:
+        self._package = package
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> importlib.machinery.ModuleSpec | None:
-        if name.partition(".")[0] != "sgl_kernel" or name == "sgl_kernel.scalar_type":  # SGLang can do without that one
+        if name.partition(".")[0] != self._package or name == "sgl_kernel.scalar_type":  # SGLang can do without that one
             return None
         return importlib.machinery.ModuleSpec(name, self, is_package=True)
 
@@ -56,7 +60,10 @@ class _Finder:
 
 def install(_: types.ModuleType) -> None:
     """Makes SGLang choose torch's operators where it can, and lets it import the compiled ones."""
-    sys.meta_path.append(_Finder())
+    sys.meta_path.append(_Finder("sgl_kernel"))
+    if importlib.metadata.version("sglang") == "0.5.21":  # it imports these even if it does not use them
+        sys.meta_path += [_Finder("flashinfer"), _Finder("deep_gemm")]
+        os.environ["SGLANG_IS_FLASHINFER_AVAILABLE"] = "false"
     gemm = "sglang.kernels.ops.gemm.cutedsl_dual_gemm"
     sys.modules[gemm] = _Absent(gemm)
     os.environ.update(SGLANG_FORCE_FUSED_OP_BACKEND="torch", SGLANG_SKIP_SGL_KERNEL_VERSION_CHECK="1")
