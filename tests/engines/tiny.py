@@ -39,6 +39,14 @@ KINDS: dict[str, tuple[str, dict[str, Any]]] = {
             "global_head_dim": 32, "num_global_key_value_heads": 1, "attention_k_eq_v": True, "hidden_size_per_layer_input": 0,
         },
     ),
+    "gemma4": (  # unlike Gemma 3, it has a pool for its windows in SGLang 0.5 too
+        "gemma4_text",
+        {
+            "tie_word_embeddings": True, "sliding_window": 32, "layer_types": ["sliding_attention", "full_attention"],
+            "global_head_dim": 32, "hidden_size_per_layer_input": 0,
+            "v_head_dim": 32, "swa_head_dim": 32, "swa_v_head_dim": 32, "swa_num_key_value_heads": 2,  # 0.5 does not derive these
+        },
+    ),
     "state": (
         "lfm2",
         {"tie_word_embeddings": True, "layer_types": ["conv", "full_attention"], "conv_L_cache": 3, "conv_dim": 128, "block_dim": 128},
@@ -93,10 +101,17 @@ class Tiny:
 
         tie: logits that differ by no more count as equal, whatever the model.
         """
+        return all(row.max() - row[token] <= max(self.tie, tie) for row, token in zip(self._logits(prompt, answer), answer, strict=True))
+
+    def log_probabilities(self, prompt: Sequence[int], answer: Sequence[int]) -> list[float]:
+        """Returns that of each token of an answer, after those before it."""
+        return [float(row.log_softmax(0)[token]) for row, token in zip(self._logits(prompt, answer), answer, strict=True)]
+
+    def _logits(self, prompt: Sequence[int], answer: Sequence[int]) -> torch.Tensor:
         tokens = [*prompt, *answer[:-1]]
         with torch.no_grad():
             logits = self._model(torch.tensor([tokens]), attention_mask=self.mask(len(prompt), len(tokens)), use_cache=False).logits
-        return all(row.max() - row[token] <= max(self.tie, tie) for row, token in zip(logits[0, len(prompt) - 1 :], answer, strict=True))
+        return logits[0, len(prompt) - 1 :]
 
     def mask(self, prompt_tokens: int, tokens: int) -> Any:
         """Returns the attention mask of a prompt and its answer so far. None: the model's own."""

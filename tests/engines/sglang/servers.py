@@ -11,7 +11,7 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -46,6 +46,9 @@ ON_THE_SIMULATED_GPU = (
 CACHING = "--disaggregation-decode-enable-radix-cache"
 # SGLang 1.0 updates weights only for a client that has a key.
 ADMIN = {"Authorization": "Bearer test"}
+
+# Starts a program, as `Process` and `forks.Forks` do.
+Start = Callable[[str, Sequence[str], Mapping[str, str], Path], Process]
 
 
 @dataclass(frozen=True)
@@ -98,6 +101,11 @@ class Server:
 
     def ready(self) -> bool:
         return get_status(f"{self.url}/health") == HTTPStatus.OK
+
+    def check_version(self, want: str) -> None:
+        """Raises unless the server runs this release of SGLang."""
+        got = get(f"{self.url}/server_info").content["version"]
+        assert got == want, f"the SGLang of {self.process.log}: got {got}, want {want}"
 
     def node(self) -> psutil.Process:
         """Returns the KVFerry node of this server."""
@@ -220,7 +228,7 @@ def several(wanted: Sequence[tuple[Deployment, str]], environment: Mapping[str, 
         servers.stop(running)
 
 
-def launch(deployment: Deployment, name: str, common: Mapping[str, str], logs: Path) -> Server:
+def launch(deployment: Deployment, name: str, common: Mapping[str, str], logs: Path, start: Start = Process) -> Server:
     """Starts a server that the caller must stop. name is as in `alone`."""
     role, model, special, order = deployment.servers()["decode" if name == "alone" else name]
     port, nccl_port, bootstrap_port = free_ports(3)
@@ -233,7 +241,7 @@ def launch(deployment: Deployment, name: str, common: Mapping[str, str], logs: P
         *([] if name == "alone" else moving.split()),
     ]  # fmt: skip
     environment = dict(common) | role_environment(role) if order is None else gpu_environment(common, order)
-    return Server(Process(name, [*command, *role.options], environment | dict(special), logs / f"{name}.log"), port, bootstrap_port)
+    return Server(start(name, [*command, *role.options], environment | dict(special), logs / f"{name}.log"), port, bootstrap_port)
 
 
 def _device_flags(deployment: Deployment, name: str) -> str:
