@@ -126,6 +126,7 @@ CHECKS = (
     Check("routers-grpc-images", routers.images_by_grpc, only_by_name=True),
     Check("times", platforms.times),
     Check("rolling", rolling.update),
+    Check("rolling-engine", rolling.of_the_engine, only_by_name=True),
     Check("last-release", rolling.beside_last_release, only_by_name=True),
     Check("pair", pair),
     Check("control", nodes.control),

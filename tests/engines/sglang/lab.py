@@ -14,6 +14,11 @@ from ..servers import stop
 from .servers import Deployment, Pair, Role, Server, cpu_environment, start
 
 
+def on_cpu(version: str) -> Role:
+    """Returns the usual settings of a server on a CPU. There, 0.5.21 can allocate only pages of one token."""
+    return Role(page_tokens=1) if version == "0.5.21" else Role()
+
+
 class Lab(Workplace):
     """Starts servers when a test asks for them, and keeps them for the next test that asks for the same."""
 
@@ -33,8 +38,7 @@ class Lab(Workplace):
 
     def usual(self) -> Deployment:
         """Returns the deployment that most tests share."""
-        # On a CPU, 0.5.21 can allocate only pages of one token.
-        role = Role(page_tokens=1) if self.release.version == "0.5.21" else Role()
+        role = on_cpu(self.release.version)
         return Deployment(self.model(FOUR_LAYERS), role, role)
 
     def patched(self, variables: Mapping[str, str] | None = None) -> dict[str, str]:

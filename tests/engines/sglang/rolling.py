@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
+import itertools
 import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -10,17 +13,32 @@ from http import HTTPStatus
 
 from .. import rolling, vision
 from ..lab import wrong
+from ..processes import Process
+from ..report import Skip
 from ..requests import post
-from . import media
-from .lab import Lab
-from .servers import STAGED, Deployment, Pair, Server, several, start
+from ..servers import start
+from . import NEEDS, VERSIONS, media
+from .forks import Forks
+from .lab import Lab, on_cpu
+from .servers import STAGED, Deployment, Pair, Server, Start, launch, several
 from .traffic import check_arrived
 
 
 def update(lab: Lab) -> str:
     """Servers with the last release's package and with this one work together, both ways."""
     lab.stop()
-    return rolling.run(lab, _SGLang(lab))
+    return rolling.run(lab, _SGLang(lab, dict.fromkeys(("old", "new"), lab.release.version), Process))
+
+
+def of_the_engine(lab: Lab) -> str:
+    """The servers go from the tested release before the lab's to that one, with the same KVFerry."""
+    lab.stop()
+    earlier = dict(itertools.pairwise(VERSIONS)).get(lab.release.version)
+    if earlier is None:
+        raise Skip(f"no release before {lab.release.version} is tested")
+    old, new = (rolling.with_engine(lab, NEEDS, "cpu", version) for version in (earlier, lab.release.version))
+    with contextlib.closing(Forks()) as forks:
+        return rolling.between(lab, _SGLang(lab, {"old": earlier, "new": lab.release.version}, forks), old, new)
 
 
 def beside_last_release(lab: Lab) -> str:
@@ -46,13 +64,19 @@ class _SGLang:
 
     route = "/generate"
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: Lab, versions: Mapping[str, str], starter: Start) -> None:
+        """versions: of SGLang, by age."""
         self._lab, self.model = lab, vision.make(lab.scratch() / "vision", rolling.KEY_VALUE_HEADS)
-        role = replace(lab.usual().prefill, tensor_parallel=rolling.RANKS, options=media.ROLE.options)
+        self._versions, self._starter = versions, starter
+        role = replace(on_cpu(versions["old"]), tensor_parallel=rolling.RANKS, options=media.ROLE.options)
         self._deployment = Deployment(self.model, role, role, environment=STAGED | {"ENGINES_REPLICATE_HEADS": "1"})
 
     def start(self, age: str, variables: Mapping[str, str], running: dict[str, Server]) -> None:
-        start(self._deployment, self._lab.patched(variables), self._lab.scratch(), running)
+        common, logs = self._lab.patched(variables), self._lab.scratch()
+        launches = {role: functools.partial(launch, self._deployment, role, common, logs, self._starter) for role in rolling.ROLES}
+        start(launches, running)
+        for server in running.values():
+            server.check_version(self._versions[age])
 
     def router(self, old: Mapping[str, Server]) -> Sequence[str]:
         servers = ["--prefill", old["prefill"].url, str(old["prefill"].bootstrap_port), "--decode", old["decode"].url]
