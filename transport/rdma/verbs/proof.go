@@ -47,8 +47,8 @@ func (st *stripe) watchProofLocked() {
 	})
 }
 
-// prove posts the proof in st.chain.
-func (st *stripe) prove() {
+// prove posts the proof in st.chain. earlier is as in notPosted.
+func (st *stripe) prove(earlier int) {
 	_, err := st.queue.write(st.chain.rows, proofID, nil)
 	if err == nil {
 		return
@@ -57,8 +57,9 @@ func (st *stripe) prove() {
 	defer st.provider.mu.Unlock()
 	st.unproven, st.proving = true, false
 	st.used--
-	st.full = errors.Is(err, syscall.ENOMEM) && len(st.chunks) > 0
-	if !st.full {
+	wasFull := errors.Is(err, syscall.ENOMEM) && earlier > 0
+	st.full = wasFull && len(st.chunks) > 0
+	if !wasFull {
 		st.abortLocked(err)
 	}
 }

@@ -216,6 +216,55 @@ func TestChunkIsRetriedAfterAFullQueue(t *testing.T) {
 	w.Close()
 }
 
+// The chunks that fill a queue may complete before the poster learns that it was full. Nothing would then complete any more.
+func TestAFullQueueThatHasDrainedKeepsItsStripe(t *testing.T) {
+	for _, needsProof := range []bool{false, true} {
+		f := newSoft()
+		w := newSoftPair(t, f, 1, 1, func(c *Config) { c.QueuePairs = 1 })
+		st, q := w.a.core.Sessions["b"].stripes[0], f.queuesOf("a0")[0]
+		chunks := func() int {
+			w.a.mu.Lock()
+			defer w.a.mu.Unlock()
+			return len(st.chunks)
+		}
+		release, refused := make(chan struct{}), 1
+		if needsProof {
+			refused = 0
+		}
+		f.mu.Lock()
+		q.full, q.starved = 1, true
+		q.afterFull = func() {
+			close(release)
+			eventually(t, "the earlier chunk completes", func() bool { return chunks() == refused })
+		}
+		f.mu.Unlock()
+		ws := w.all(32)[:1+refused]
+		w.A.Post(w.number, ws[0])
+		eventually(t, "a chunk is in flight", func() bool { return chunks() == 1 })
+		w.A.Post(w.number, ws[1:]...)
+		w.a.mu.Lock()
+		st.unproven = needsProof
+		provider.Wake(st.wakes)
+		w.a.mu.Unlock()
+		<-release
+		f.mu.Lock()
+		q.starved = false
+		q.signals++
+		q.signal.Broadcast()
+		f.mu.Unlock()
+		w.A.AwaitWrites(ws)
+		w.A.MustLand(w.number, w.all(32)...)
+		w.same()
+		f.mu.Lock()
+		if q.state != readyToSend {
+			t.Errorf("with a proof %v: the queue pair is in state %d", needsProof, q.state)
+		}
+		f.mu.Unlock()
+		w.B.Revoke(w.grant)
+		w.Close()
+	}
+}
+
 // If one of two rails fails, all writes land over the other. A port that returns is used again.
 func TestWritesFailOverToAnotherRail(t *testing.T) {
 	for name, c := range map[string]struct {

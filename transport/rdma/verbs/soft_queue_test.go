@@ -1,6 +1,7 @@
 package verbs
 
 import (
+	"errors"
 	"fmt"
 	"sync"
 	"syscall"
@@ -40,6 +41,7 @@ type softQueue struct {
 	// Faults, which tests set.
 	partial         int           // if positive, the next chain fails after at most partial-1 requests
 	full            int           // number of posts to a non-empty queue that fail as full
+	afterFull       func()        // runs before such a post returns, without the lock
 	mute            bool          // nothing completes any more
 	starved         bool          // polls return nothing, as if the process were starved
 	dropRecords     bool          // requests with an immediate lose their payload
@@ -186,7 +188,14 @@ func (q *softQueue) destroy() error {
 }
 
 func (q *softQueue) write(rows []row, id uint64, imm *uint32) (int, error) {
-	return q.post(rows, id, imm, false)
+	n, err := q.post(rows, id, imm, false)
+	unlock := q.lock()
+	after := q.afterFull
+	unlock()
+	if after != nil && errors.Is(err, syscall.ENOMEM) {
+		after()
+	}
+	return n, err
 }
 
 func (q *softQueue) read(rows []row, id uint64) (int, error) { return q.post(rows, id, nil, true) }
@@ -199,7 +208,7 @@ func (q *softQueue) post(rows []row, id uint64, imm *uint32, read bool) (int, er
 	if len(rows) > q.has.Chain {
 		return 0, fmt.Errorf("%d rows in a chain, it has room for %d", len(rows), q.has.Chain)
 	}
-	if q.full > 0 && len(q.requests) > 0 {
+	if q.full > 0 && q.posted > q.taken {
 		q.full--
 		return 0, q.call("ibv_post_send", syscall.ENOMEM)
 	}

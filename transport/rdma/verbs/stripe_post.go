@@ -43,11 +43,13 @@ func (st *stripe) post() {
 	for {
 		p.mu.Lock()
 		if st.proofLocked() {
+			earlier := len(st.chunks)
 			p.mu.Unlock()
-			st.prove()
+			st.prove(earlier)
 			continue
 		}
 		c, more := st.nextLocked()
+		earlier := len(st.chunks) - 1
 		st.idle = !more
 		for _, r := range st.tracks {
 			r.wakeLocked()
@@ -56,7 +58,7 @@ func (st *stripe) post() {
 		if c != nil {
 			immediate := c.write.target.immediate
 			if n, err := st.queue.write(st.chain.rows, c.id, &immediate); err != nil {
-				st.notPosted(c, n, err)
+				st.notPosted(c, n, earlier, err)
 			}
 		}
 		if more {
@@ -143,12 +145,12 @@ func (st *stripe) cutLocked(w *write) *chunk {
 
 // notPosted handles a chunk of which only n requests were posted. If none was posted because
 // earlier chunks fill the queue, the chunk is requeued, and the stripe posts again after its next
-// completion. Otherwise the stripe is aborted.
-func (st *stripe) notPosted(c *chunk, n int, err error) {
+// completion. Otherwise the stripe is aborted. earlier counts those chunks before the post, because they may have completed since.
+func (st *stripe) notPosted(c *chunk, n, earlier int, err error) {
 	st.provider.mu.Lock()
 	defer st.provider.mu.Unlock()
 	if n == 0 {
-		full := errors.Is(err, syscall.ENOMEM) && len(st.chunks) > 1
+		full := errors.Is(err, syscall.ENOMEM) && earlier > 0
 		if full && !st.ending {
 			st.untakeLocked(c)
 			return
@@ -169,7 +171,7 @@ func (st *stripe) untakeLocked(c *chunk) {
 	st.used -= c.requests
 	st.inFlightBytes -= c.span.bytes
 	st.sent--
-	st.full = true
+	st.full = len(st.chunks) > 0 // otherwise no completion would end the wait
 	c.write.inFlight--
 	st.requeueLocked(c)
 }
