@@ -24,6 +24,7 @@ PAGE = (Path(__file__).parents[2] / "docs" / "timeouts.md").read_text()
         ("at decode, after prefill has answered, while one", limits.VLLM_SILENCE_SECONDS),
         ("at decode, after prefill has answered, while its", limits.VLLM_DECODE_SECONDS),
         ("while two full caches", limits.VLLM_DEADLOCK_SECONDS),
+        ("the same, while prefill [restores", limits.VLLM_GRANT_SECONDS),
     ],
 )
 def test_the_page_has_the_time_outs(row, seconds):
