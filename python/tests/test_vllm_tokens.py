@@ -158,6 +158,15 @@ def test_each_step_of_a_rotation_is_followed(host, monkeypatch, fips):
     until(lambda: keyring.keys == [new])
 
 
+def test_a_disk_that_hangs_ends_the_wait_for_the_keys(host, monkeypatch):
+    (host / "hangs").write_text("#!/bin/sh\nexec sleep 100\n")
+    (host / "hangs").chmod(0o755)
+    monkeypatch.setattr(keys.config.program, "path", lambda: str(host / "hangs"))
+    monkeypatch.setattr(limits, "START_SECONDS", 0.1)
+    with pytest.raises(NodeError, match="got no answer"):
+        Keyring()
+
+
 def test_keys_that_could_not_be_read_are_read_again(host, monkeypatch):
     answers = [([KEY], str(host)), None, ([OTHER], str(host))]
 

@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Mapping
 from typing import Any
 
+from .. import limits
 from . import program
 from .keeper import NodeError
 
@@ -27,7 +28,10 @@ def given() -> dict[str, Any]:
 
 def run(*arguments: str, environment: Mapping[str, str] | None = None) -> subprocess.CompletedProcess[str]:
     """Runs `kvferry config`. Raises NodeError."""
+    command = [program.path(), "config", *arguments]
     try:
-        return subprocess.run([program.path(), "config", *arguments], capture_output=True, encoding="utf-8", check=False, env=environment)
+        return subprocess.run(command, capture_output=True, encoding="utf-8", check=False, env=environment, timeout=limits.START_SECONDS)
+    except subprocess.TimeoutExpired:
+        raise NodeError(f"kvferry config {arguments[0]}: got no answer in {limits.START_SECONDS:g} s: does a disk hang?") from None
     except OSError as e:
         raise NodeError(f"the program kvferry does not run: {e}") from e

@@ -20,12 +20,14 @@ from unittest import mock
 from . import bare  # noqa: F401 - it sets the platform, which the next imports read
 
 # isort: split
+import prometheus_client
 import vllm
 from vllm.config import ModelConfig
 from vllm.entrypoints.openai.chat_completion.protocol import ChatCompletionRequest
 from vllm.model_executor.models import registry
 from vllm.renderers import online_renderer, renderer_from_config
 from vllm.renderers.registry import RENDERER_REGISTRY
+from vllm.v1.metrics.prometheus import unregister_vllm_metrics
 
 from kvferry.vllm import params
 from kvferry.vllm.tokens import field, handover, hooks
@@ -169,6 +171,12 @@ class Family:
             assert got.tokens == want.tokens, f"{self.name}: a later round has other tokens than alone"
             self.cases += 1
 
+    async def outlives_vllms_metrics(self) -> None:
+        """vLLM drops all metrics of its prefix in an elastic scale-up."""
+        unregister_vllm_metrics()
+        await self.case("after a scale-up", self.body)
+        assert b'outcome="taken"' in prometheus_client.generate_latest(), "the metric is gone"
+
     async def catches_mutants(self) -> None:
         """The cases find wrong tokens if the seal is not compared, or if it does not cover the tokenizer."""
         letters = beginning_with(self.body, "cat"), beginning_with(self.body, "cut")
@@ -190,6 +198,7 @@ async def check(folder: Path, names: list[str]) -> str:
         await family.run()
         if name == "plain":
             await family.catches_mutants()
+            await family.outlives_vllms_metrics()
         cases += family.cases
     return f"{vllm.__version__}: {cases} cases of {len(names or has)} families"
 

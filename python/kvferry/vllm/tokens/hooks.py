@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import functools
 import json
@@ -60,9 +61,10 @@ def _prepare(renderer: Any) -> None:
         log.info("decode tokenizes each prompt again, because the tokenizer cannot be compared: %s", brief(repr(error)))
         found = b""
     keyring = _keyring()
-    counter = _counter()
-    series = {outcome: counter.labels(renderer.model_config.served_model_name, outcome.value) for outcome in Outcome}
-    handover.servers[renderer] = handover.Server(found, lambda: keyring.keys if keyring else (), lambda outcome: series[outcome].inc())
+    model = renderer.model_config.served_model_name
+    for outcome in Outcome:  # a rate needs the zero
+        _counter().labels(model, outcome.value)
+    handover.servers[renderer] = handover.Server(found, lambda: keyring.keys if keyring else (), functools.partial(_count, model))
     feature = features.ENCODERS.get(type(renderer).__name__)
     if feature is not None and features.verdict().has(feature):
         _watch_messages(renderer)
@@ -80,9 +82,17 @@ def _keyring() -> Keyring | None:
     return keyring
 
 
+def _count(model: str, outcome: Outcome) -> None:
+    from prometheus_client import REGISTRY
+
+    # vLLM removes all metrics of its prefix whenever it makes its own, as after an elastic scale-up.
+    with contextlib.suppress(ValueError):  # it is still there
+        REGISTRY.register(_counter())
+    _counter().labels(model, outcome.value).inc()
+
+
 @functools.cache
 def _counter() -> Any:
-    """vLLM removes all metrics of its prefix when it makes its own, which is before the warm-up."""
     from prometheus_client import Counter
 
     return Counter(
