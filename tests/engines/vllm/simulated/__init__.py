@@ -16,7 +16,7 @@ from ...table import Check, also_by, by
 from .. import GPU_OF_DYNAMO, NEWEST, corrupt, forms, reliances, strays, unlike, updates
 from ..checks import SEEDED
 from ..deployed import script
-from . import answers, checksums, early, experts, faults, features, formats, mutants, reserve, selftest
+from . import answers, checksums, early, experts, faults, features, formats, mutants, reserve, selftest, way_back
 from .lab import Lab
 
 __all__ = ["CHECKS", "Lab"]
@@ -129,6 +129,7 @@ CHECKS = (
     *also_by(["direct"], Check("microbatches", answers.microbatches)),
     *also_by(["direct"], Check("seeded", answers.seeded)),
     *also_by(["direct"], Check("offloading", answers.offloading)),
+    Check("later-turns", way_back.later_turns, only_by_name=True),
     *also_by(OTHER_PATHS, Check("windows", partial(answers.late, kind="windows"))),
     *also_by(OTHER_PATHS, Check("state", partial(answers.late, kind="state"))),
     *also_by(OTHER_PATHS, Check("latents", partial(answers.late, kind="latents"))),
