@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import importlib.metadata
 import os
 import subprocess
 import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from serve.environment import overlay
 
 from .. import turns
 from ..lab import TESTS, Workplace
@@ -12,6 +17,8 @@ from . import HERE, environment
 
 # Each test has a limit of its own. This one is for a program that hangs between them.
 LIMIT_S = 900
+# Those that the tested engines get with their torch: 2.13, 2.14 and 2.15. Each compiles the kernels to other code.
+TRITONS = "3.7.1", "3.8.0", "3.9.0"
 SLOW = [str(HERE / "tests" / f"test_{name}.py") for name in ("outbox_faults", "host_outbox_faults", "paths", "sleep")]
 OF_THE_DEVICE = [str(HERE / "tests" / f"test_{name}.py") for name in ("capture", "collectives", "memory", "order")]
 
@@ -43,9 +50,16 @@ def counts(lab: Workplace) -> str:
 
 
 def compiled(lab: Workplace) -> str:
-    """The ring's kernels compile for real GPUs, and their code for NVIDIA's moves and sums the right bytes."""
+    """The ring's kernels compile for real GPUs, and their code for NVIDIA's moves and sums rightly. In CI the Tritons take turns."""
     turns.skip_unless_turn("compiled")
-    return _run(lab, "engines.device.compiled", TRITON_INTERPRET="0")[-1]
+    summaries = []
+    for version in turns.in_turn(TRITONS, len(TRITONS)):
+        is_installed = version == importlib.metadata.version("triton")
+        path = [] if is_installed else overlay([f"triton=={version}"])
+        summary = _run(lab, "engines.device.compiled", path=path, TRITON_INTERPRET="0")[-1]
+        assert summary.startswith(f"Triton {version} "), summary
+        summaries.append(summary)
+    return ". ".join(summaries)
 
 
 def waits(lab: Workplace) -> str:
@@ -57,10 +71,10 @@ def _pytest(lab: Workplace, *arguments: str, **settings: str) -> str:
     return _run(lab, "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={lab.scratch()}", *arguments, **settings)[-1]
 
 
-def _run(lab: Workplace, module: str, *arguments: str, **settings: str) -> list[str]:
-    """Runs a module on the simulated GPU, and returns the lines of its output. settings: extra variables."""
+def _run(lab: Workplace, module: str, *arguments: str, path: Sequence[Path] = (), **settings: str) -> list[str]:
+    """Runs a module on the simulated GPU, and returns the lines of its output. path: is searched first. settings: extra variables."""
     base = {name: value for name, value in os.environ.items() if name in ("PATH", "HOME", "TMPDIR") or name.startswith("GO")}
-    base |= {"PYTHONPATH": f"{lab.site}:{TESTS}", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    base |= {"PYTHONPATH": ":".join(map(str, [*path, lab.site, TESTS])), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", module, *arguments]
     done = subprocess.run(command, env=environment(base) | settings, check=False, capture_output=True, text=True, timeout=LIMIT_S)
     assert done.returncode == 0, f"{module} failed:\n{done.stdout}{done.stderr}"

@@ -21,7 +21,7 @@ from triton.backends.compiler import GPUTarget
 from kvferry import limits
 from kvferry.device import kernel
 
-from . import compiled_sums
+from . import compiled_sums, hot_loop
 from .compiled_sums import HEADER
 from .ptx import Program
 
@@ -119,10 +119,12 @@ def main() -> None:
     for want, (old, new) in PLANTED.items():
         fault = first_fault(Program(re.sub(old, new, ptx)))
         assert want in fault, f"with {new!r} in place of {old}: got {fault or 'no fault'}, want that {want}"
+    per_byte = hot_loop.check()
     compiled_sums.check(_cache())
     launches = f"{LAUNCHES} launches copy and {2 * compiled_sums.LAUNCHES} sum rightly"
     planted = len(PLANTED) + len(compiled_sums.PLANTED)
-    print(f"Triton {triton.__version__} compiles for H100 and MI300X; {launches}; {planted} planted errors are caught")
+    cost = f"a sum takes {per_byte:.2f} instructions a byte"
+    print(f"Triton {triton.__version__} compiles for H100 and MI300X; {launches}; {planted} planted errors are caught; {cost}")
 
 
 if __name__ == "__main__":

@@ -100,7 +100,6 @@ CHECKS = (
     Check("stale", stale),
     Check("device", device.itself),
     Check("rooms", device.rooms),
-    Check("compiled", device.compiled),
     Check("jit-monitor", jit_monitor, quick=True),
     Check("waits-for-threads", mutants.threads),
     *also_by(OTHER_PATHS, Check("both-roles", answers.looped)),
