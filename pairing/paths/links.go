@@ -66,7 +66,11 @@ func Linked(source, target Memory) (_ Path, why string) {
 	} else if target.Allows(path) {
 		lacking = "prefill's node"
 	}
-	return "", fmt.Sprintf("the GPUs have one, but %s is not in the setting paths of %s; try it first with %q", path, lacking, Selftest)
+	link := "the GPUs have one"
+	if bytes.Equal(from.GetId(), to.GetId()) {
+		link = "the engines share a GPU"
+	}
+	return "", fmt.Sprintf("%s, but %s is not in the setting paths of %s; try it first with %q", link, path, lacking, Selftest)
 }
 
 // Allows reports whether the engine's node allows Peer or Fabric.

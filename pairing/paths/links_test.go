@@ -29,6 +29,11 @@ func TestOnlyLinkedAndVerifiedGPUsThatBothNodesAllowReadEachOther(t *testing.T) 
 	}{
 		{gpu("a", "ab", "", "peer"), gpu("b", "ab", "", "peer"), Peer, ""},
 		{gpu("a", "ab", "", "peer"), gpu("a", "ab", "", "peer"), Peer, ""},
+		{gpu("a", "a", "", "peer"), gpu("a", "a", "", "peer"), Peer, ""},
+		{gpu("a", "a", "", ""), gpu("a", "a", "", ""), "", "the engines share a GPU, but peer is not in the setting paths of both nodes"},
+		{gpu("a", "a", "", ""), gpu("b", "b", "", ""), "", ""},
+		{gpu("a", "a", "", "peer"), gpu("b", "b", "", "peer"), "", "no NVLink or xGMI between them"},
+		{gpu("a", "", "", "peer"), gpu("a", "", "", "peer"), "", "no NVLink or xGMI between them"}, // slices under MIG
 		{gpu("a", "ab", "", both), gpu("b", "ab", "", both), Peer, ""},
 		{gpu("a", "ab", "x", "peer"), gpu("b", "ab", "x", both), Peer, ""},
 		{gpu("a", "ab", "x", both), gpu("b", "ab", "x", both), Fabric, ""},

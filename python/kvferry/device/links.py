@@ -1,7 +1,8 @@
-"""Finds the GPUs that can read a GPU's memory over NVLink or xGMI. It only asks, and changes nothing on a GPU."""
+"""Finds the GPUs that can read a GPU's memory: itself, and others over NVLink or xGMI. It only asks, and changes nothing on a GPU."""
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import hashlib
 import os
@@ -21,6 +22,7 @@ BOOT_ID = Path("/proc/sys/kernel/random/boot_id")  # the containers of a host sh
 
 NVLINK = 2  # NVML_P2P_CAPS_INDEX_NVLINK
 REGISTERED = 3  # NVML_GPU_FABRIC_STATE_COMPLETED
+MIG_ENABLED = 1  # NVML_DEVICE_MIG_ENABLE
 UUID_BYTES = 96  # NVML_DEVICE_UUID_V2_BUFFER_SIZE
 
 
@@ -68,9 +70,10 @@ def _in_hive(pci: str) -> Links:
     """AMD's kernel driver calls the GPUs that xGMI joins a hive."""
     host, hive = BOOT_ID.read_text(), "xgmi_hive_info/xgmi_hive_id"
     hives = {path.parent.parent.name: path.read_text() for path in drivers.PCI_DEVICES.glob(f"*/{hive}")}
+    name = _name(host, pci)
     if pci not in hives:
-        return Links(_name(host, pci), unknown=f"the GPU {pci} is in no xGMI hive")
-    return Links(_name(host, pci), tuple(_name(host, other) for other in sorted(hives) if hives[other] == hives[pci]))
+        return Links(name, (name,), unknown=f"the GPU {pci} is in no xGMI hive")
+    return Links(name, tuple(_name(host, other) for other in sorted(hives) if hives[other] == hives[pci]))
 
 
 def _by_nvml(pci: str, no_fabric: str) -> Links:
@@ -79,13 +82,15 @@ def _by_nvml(pci: str, no_fabric: str) -> Links:
     try:
         own, count = ctypes.c_void_p(), ctypes.c_uint()
         nvml.call("DeviceGetHandleByPciBusId_v2", pci.encode(), ctypes.byref(own))
-        nvml.call("DeviceGetCount_v2", ctypes.byref(count))
-        others = [name for index in range(count.value) if (name := nvml.linked(own, index))]
         name = nvml.name(own)
+        if nvml.is_sliced(own):  # all its slices have this address and name, but none can read another's memory
+            return Links(name, unknown=f"the GPU {pci} is divided by MIG")
+        nvml.call("DeviceGetCount_v2", ctypes.byref(count))
+        others = list(filter(None, (nvml.linked(own, index) for index in range(count.value))))
         domain, why = (b"", no_fabric) if no_fabric else nvml.domain(own)
         if not others:
             why = f"none of the {count.value} GPUs that the process may open has NVLink to {pci}" + f", and {why}" * bool(why)
-        return Links(name, (name, *others)[: limits.LINKED_GPUS] if others else (), domain, why)
+        return Links(name, (name, *others)[: limits.LINKED_GPUS], domain, why)
     finally:
         nvml.library.nvmlShutdown()  # it counts its users
 
@@ -108,12 +113,18 @@ class _Nvml:
         self.call("DeviceGetUUID", gpu, uuid := ctypes.create_string_buffer(UUID_BYTES), ctypes.c_uint(UUID_BYTES))
         return _name(uuid.value)
 
+    def is_sliced(self, gpu: ctypes.c_void_p) -> bool:
+        current, pending = ctypes.c_uint(), ctypes.c_uint()
+        with contextlib.suppress(OSError):  # the GPU has no MIG
+            self.call("DeviceGetMigMode", gpu, ctypes.byref(current), ctypes.byref(pending))
+        return current.value == MIG_ENABLED
+
     def linked(self, own: ctypes.c_void_p, index: int) -> bytes:
         """Returns the name of another GPU if it has NVLink to this one, and otherwise nothing."""
         other, status = ctypes.c_void_p(), ctypes.c_int(-1)
         try:
             self.call("DeviceGetHandleByIndex_v2", ctypes.c_uint(index), ctypes.byref(other))
-            if other.value != own.value:
+            if other.value != own.value and not self.is_sliced(other):
                 self.call("DeviceGetP2PStatus", own, other, ctypes.c_int(NVLINK), ctypes.byref(status))
             return self.name(other) if status.value == 0 else b""
         except OSError:  # the process may not open that GPU

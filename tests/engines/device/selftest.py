@@ -68,10 +68,12 @@ NO_EXPORT = """
     drivers.Nvidia.export = lambda *args: open("/no/such/driver")
 """
 
-# Each run has a fault at either side, and must fail with these lines. The first has one GPU.
+# Each run has a fault at either side, and must fail with these lines. The first has one GPU, which MIG divides.
 FAULTS = {
     """
     torch.cuda.device_count = lambda: 1
+    from simulated_gpu.runtime import change
+    change(mig="0")
     setattr(*((gpu, "pin") if role == "prefill" else (gpu.Graph, "__init__")), refuse)
     """: ["prefill GPU 0: the ring cannot be pinned", "decode GPU 0: the kernel does not run", "decode GPU 0: the sums do not work"],
     """
@@ -209,9 +211,8 @@ def with_faults(lab: Workplace) -> str:
         got = [line for line in re.findall("^FAILED: (.*)", report, re.MULTILINE)[:-1] if "not verified" not in line]
         assert code == 1 and got == wanted and "direct by verbs: not available\n" in report, f"want {wanted}:\n{output}"
         assert "do not work together" not in output, output
-        assert re.search("peer: not tried, because .* no NVLink or xGMI.*\nfabric: not tried, because prefill GPU 0 is in no", report), (
-            output
-        )
+        why = "MIG divides" if "mig=" in fault else "the GPUs have no NVLink or xGMI"
+        assert re.search(f"peer: not tried, because {why}.*\nfabric: not tried, because prefill GPU 0 is in no", report), output
     return f"{sum(map(len, FAULTS.values()))} failures are named"
 
 
@@ -230,9 +231,9 @@ def with_link_faults(lab: Workplace) -> str:
 
 
 def by_links(lab: Workplace) -> str:
-    """One GPU with NVLink passes by peer, and so do two with AMD's calls. Two hosts of one NVLink domain pass by fabric."""
+    """One GPU without NVLink passes by peer, and so do two with AMD's calls. Two hosts of one NVLink domain pass by fabric."""
     one, two = (f"    torch.cuda.device_count = lambda: {count}" for count in (1, 2))
-    code, output = _end(_start(lab, one + BY_PATH.format({"peer": ""}), {}, "--no-speed", links="nvlink"))
+    code, output = _end(_start(lab, one + BY_PATH.format({"peer": ""}), SMALL_OUTBOX, "--no-speed"))
     wanted = [f"peer: {RIGHT}", *_proof("peer"), "fabric: not tried, because prefill GPU 0 "]
     assert code == 0 and "WARNING" not in output and all(line in output for line in wanted), output
     devices = lab.scratch()

@@ -41,7 +41,7 @@ void State::set_order(const std::string& name) {
 State::State() {
   set_order(variable("SIMULATED_GPU_ORDER", "late"));
   capacity = std::stoul(variable("SIMULATED_GPU_MEMORY_MIB", std::to_string(DEFAULT_MEMORY_MIB))) << 20;
-  for (std::string name : {"LINKS", "HIDDEN", "FAULTS", "HOST", "VENDOR"}) settings[name] = variable("SIMULATED_GPU_" + name, "");
+  for (std::string name : {"LINKS", "HIDDEN", "MIG", "FAULTS", "HOST", "VENDOR"}) settings[name] = variable("SIMULATED_GPU_" + name, "");
   for (int device = 0; device < DEVICES; device++) streams.push_back(new CUstream_st{device});
   void* addresses = mmap(nullptr, 2 * ARENA + GRANULE, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
   if (addresses == MAP_FAILED) {

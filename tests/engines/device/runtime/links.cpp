@@ -10,7 +10,7 @@ namespace gpu {
 namespace {
 
 // No package of the engines has nvml.h.
-enum { NVML_SUCCESS, NVML_UNINITIALIZED, NVML_INVALID_ARGUMENT, NVML_NO_PERMISSION = 4, NVML_NOT_FOUND = 6, NVML_TOO_SMALL = 7 };
+enum { NVML_SUCCESS, NVML_UNINITIALIZED, NVML_INVALID_ARGUMENT, NVML_NOT_SUPPORTED, NVML_NO_PERMISSION, NVML_NOT_FOUND = 6, NVML_TOO_SMALL = 7 };
 enum { NVML_VERSION_MISMATCH = 25 };
 enum { P2P_NVLINK = 2 };
 enum { P2P_OK, P2P_NOT_SUPPORTED = 5 };
@@ -119,6 +119,15 @@ int nvmlDeviceGetUUID(char* device, char* uuid, unsigned length) {
   if (int error = nvml_refusal(lock, __func__, {device})) return error;
   unsigned needed = snprintf(uuid, length, "GPU-51301a7e-0000-0000-0000-%012d", int(device - nvml_devices));
   return needed < length ? NVML_SUCCESS : NVML_TOO_SMALL;
+}
+
+// Without the variable, the devices are of a kind that has no MIG.
+int nvmlDeviceGetMigMode(char* device, unsigned* current, unsigned* pending) {
+  Lock lock(state().mutex);
+  if (int error = nvml_refusal(lock, __func__, {device})) return error;
+  if (setting("MIG").empty()) return NVML_NOT_SUPPORTED;
+  *current = *pending = setting("MIG").contains(char('0' + (device - nvml_devices)));
+  return NVML_SUCCESS;
 }
 
 // Without NVLink the devices still reach each other, by PCIe.

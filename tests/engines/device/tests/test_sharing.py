@@ -181,7 +181,20 @@ def test_nvml_tells_which_gpus_are_linked() -> None:
     assert links.of(BUSES[0], amd=False).linked == (found[0].id, found[2].id)
     runtime.change(hidden="123")
     alone = links.of(BUSES[0], amd=False)
-    assert not alone.linked and alone.domain == found[0].domain
+    assert alone.linked == (alone.id,) and alone.domain == found[0].domain
+    assert library.nvmlShutdown(), "a use of NVML is left"
+
+
+@pytest.mark.parametrize("path", ["none", "fabric"])
+def test_a_gpu_is_linked_with_itself_unless_mig_divides_it(path: str) -> None:
+    use(path)
+    runtime.change(mig="1")
+    try:
+        whole, sliced = (links.of(bus, amd=False) for bus in BUSES[:2])
+    finally:
+        runtime.change(mig="")
+    assert whole.id in whole.linked and sliced.id not in whole.linked
+    assert sliced.id and not sliced.linked and not sliced.domain and "divided by MIG" in sliced.unknown
     assert library.nvmlShutdown(), "a use of NVML is left"
 
 
@@ -204,7 +217,8 @@ def test_nvml_gives_a_reason(path: str, faults: str, linked: bool, why: str, mon
     if "hang" in faults:
         monkeypatch.setattr(limits, "LINKS_SECONDS", 0.01)
     found = links.of(BUSES[0], amd=False)
-    assert why in found.unknown and bool(found.linked) == linked and not found.domain
+    has_other_links = len(found.linked) > 1
+    assert why in found.unknown and has_other_links == linked and not found.domain
 
 
 def hives(folder: Path, *members: list[int]) -> Path:
@@ -226,4 +240,4 @@ def test_the_gpus_of_an_xgmi_hive_are_linked(tmp_path: Path, monkeypatch: pytest
     found = [links.of(bus, amd=True) for bus in BUSES]
     assert found[0].linked == found[2].linked == (found[0].id, found[2].id)
     assert len({own.id for own in found}) == len(BUSES) and set(found[1].linked) <= {found[1].id}
-    assert not found[3].linked and "no xGMI hive" in found[3].unknown
+    assert found[3].linked == (found[3].id,) and "no xGMI hive" in found[3].unknown
