@@ -7,6 +7,8 @@ import signal
 import sys
 from collections.abc import Callable
 
+from kvferry.node import program
+
 from .network import Failure
 
 
@@ -18,9 +20,20 @@ def positive(text: str) -> int:
 
 def parser(name: str, description: str | None) -> argparse.ArgumentParser:
     made = argparse.ArgumentParser(f"scripts/compare-libraries {name}", None, description, formatter_class=argparse.RawTextHelpFormatter)
-    made.add_argument("--program", required=True, help="the kvferry binary (default: that of this checkout)")
+    made.allow_abbrev = False  # the shell script reads --installed and --device too
+    made.add_argument("--installed", action="store_true", help="take KVFerry and the other libraries from the python3 on PATH")
+    made.add_argument("--program", help="the kvferry binary (default: that of this checkout, or the installed one)")
     made.add_argument("--rounds", type=positive, default=3, help="each figure is the median of these (default: 3)")
     return made
+
+
+def parse(parser: argparse.ArgumentParser) -> argparse.Namespace:
+    given = parser.parse_args()
+    try:
+        given.program = given.program or program.path()
+    except FileNotFoundError as error:
+        raise Failure(str(error)) from None
+    return given
 
 
 def run(main: Callable[[], None]) -> None:

@@ -63,7 +63,7 @@ def measure(name: str, library: Library, ranks: int, program: str, rounds: int) 
 
 
 def main() -> None:
-    given, results = command.parser("flows", __doc__).parse_args(), {}
+    given, results = command.parse(command.parser("flows", __doc__)), {}
     print("| library | connections of the host | seconds | of Mooncake's |\n|---|---|---|---|")
     for name, (library, ranks) in ENTRANTS.items():
         results[name] = result = measure(name, library, ranks, given.program, given.rounds)

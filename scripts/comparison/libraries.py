@@ -1,8 +1,12 @@
-"""The libraries and their settings. Those of NIXL and Mooncake are the fastest that were found."""
+"""The libraries and their settings. For host memory, those of NIXL and Mooncake are the fastest that were found."""
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from kvferry.selftest import nodes
 
 from . import sides
 from .network import DEVICE
@@ -35,3 +39,17 @@ MOONCAKE = Library(sides.Mooncake).having(
     MC_LOG_LEVEL="ERROR",
     GLOG_minloglevel="2",
 )
+
+# For caches on GPUs, on loopback. On one host NIXL and Mooncake copy from GPU to GPU by CUDA's IPC.
+GPU_PEER = RING.having(KVFERRY_PATHS="peer")
+GPU_TCP = RING.having(KVFERRY_PROVIDERS="tcp")
+GPU_NIXL_READ = Library(sides.NixlRead).having(UCX_NET_DEVICES="lo", NIXL_LOG_LEVEL="ERROR")
+GPU_NIXL_WRITE = Library(sides.NixlWrite, GPU_NIXL_READ.variables)
+GPU_NIXL_TCP_WRITE = NIXL_TCP.having(UCX_TLS="tcp,cuda_copy,self", UCX_NET_DEVICES="lo")
+GPU_NIXL_TCP_READ = Library(sides.NixlRead, GPU_NIXL_TCP_WRITE.variables)
+GPU_MOONCAKE = Library(sides.MooncakeByIpc).having(MC_INTRANODE_NVLINK="1", MC_LOG_LEVEL="ERROR", GLOG_minloglevel="2")
+
+
+def without_settings(folder: Path) -> dict[str, str]:
+    """Returns the user's variables without those of KVFerry, so that nodes have their defaults and join none of the user's clusters."""
+    return nodes.isolated(os.environ, folder, inherited=())

@@ -19,6 +19,10 @@ class Failure(Exception):
     """A comparison cannot go on, or its figure would be wrong."""
 
 
+class WrongBytes(Failure):
+    """A library has reported success, but decode's pool is not as it should be."""
+
+
 def _run(*command: str) -> str:
     try:
         done = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -31,12 +35,12 @@ def _run(*command: str) -> str:
 
 @dataclass(frozen=True)
 class Host:
-    namespace: str
+    namespace: str  # empty for that of this process
     address: str
 
     def command(self, *words: str) -> list[str]:
         """Returns a command line that runs on this host."""
-        return ["ip", "netns", "exec", self.namespace, *words]
+        return ["ip", "netns", "exec", self.namespace, *words] if self.namespace else list(words)
 
     def run(self, line: str) -> str:
         """Runs a command whose words have no spaces, and returns its output."""
@@ -67,6 +71,9 @@ class Host:
     def limited_bytes(self) -> list[int]:
         """Returns the bytes that each connection has sent since `limit_each_connection`, with their headers."""
         return [int(count) for count in re.findall(r"Sent (\d+) bytes", self.run(f"tc -s class show dev {DEVICE}"))]
+
+
+LOOPBACK = Host("", "127.0.0.1")
 
 
 @contextlib.contextmanager

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import http.client
 import itertools
+import json
 import os
 import signal
 import socket
@@ -11,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from typing import Any
@@ -19,12 +21,18 @@ from typing import Any
 from . import sides
 from .libraries import Library
 from .network import Failure, Host
-from .shapes import Shape
+from .shapes import POOL_BYTES, Shape
 
 PREFILL, DECODE = 0, 1
 
 # The slowest transfer takes about ten seconds, so a process that reaches this limit hangs.
 ANSWER_SECONDS = 120
+
+# KVFerry sets up its fastest path in the background during its first rooms. Each of these is followed by a pause.
+WARM_UPS, PAUSE_SECONDS = 4, 0.25
+
+# Nodes on one host pair within a second or two.
+READY_SECONDS = 20
 
 _ports = itertools.count(31000, 10)  # a node takes five
 _seeds = itertools.count(1)
@@ -44,13 +52,25 @@ def new_seed() -> int:
 class Pair:
     """A prefill and a decode process, with their nodes if the library is KVFerry. They end with the stack."""
 
-    def __init__(self, stack: contextlib.ExitStack, name: str, library: Library, hosts: tuple[Host, Host], program: str) -> None:
+    def __init__(
+        self,
+        stack: contextlib.ExitStack,
+        name: str,
+        library: Library,
+        hosts: tuple[Host, Host],
+        program: str,
+        device: str = "cpu",
+        pool_bytes: int = POOL_BYTES,
+        environment: Mapping[str, str] = os.environ,
+    ) -> None:
         self._stack, self._name, self._library = stack, name, library
+        self._environment = {**environment, **library.variables}
         self._processes: list[subprocess.Popen[bytes]] = []
         self._pipes: list[Connection] = []
         folder, ports = stack.enter_context(tempfile.TemporaryDirectory()), [next(_ports) for _ in hosts]
+        self._http = ports[DECODE] + 4
         for at, (host, port, other) in enumerate(zip(hosts, ports, socket.socketpair(), strict=True)):
-            setup = sides.Setup(at == DECODE, host.address, f"{folder}/{at}")
+            setup = sides.Setup(at == DECODE, host.address, f"{folder}/{at}", device, pool_bytes)
             if issubclass(library.side, sides.KVFerry):
                 flags = [f"--name=node{port}", f"--bind={host.address}:{port}", f"--engine-socket={setup.socket}", "--log-level=error"]
                 joins = [f"--join={hosts[PREFILL].address}:{ports[PREFILL]}"] if setup.decodes else []
@@ -74,6 +94,23 @@ class Pair:
 
     def use(self, shape: Shape) -> None:
         self._call("use", shape)
+
+    def way(self) -> str:
+        """Waits until KVFerry's nodes on loopback have paired the engines, and returns their path. For another library it returns ""."""
+        if not issubclass(self._library.side, sides.KVFerry):
+            return ""
+        (instance,), until = self._call("instance", at=[DECODE]), time.monotonic() + READY_SECONDS
+        while True:
+            with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._http, timeout=ANSWER_SECONDS)) as node:
+                node.request("GET", "/v1/node")
+                pairs = [pair for pair in json.load(node.getresponse())["pairs"] or [] if pair["decode"] == instance]
+            ready = [f"{path['path']} by {path['provider']}" for pair in pairs if pair["ready"] for path in pair["paths"]]
+            if ready:
+                return ", ".join(ready)
+            if time.monotonic() > until:
+                why = "; ".join(why for pair in pairs for why in pair.get("why", []))
+                raise Failure(f"the engines are no pair after {READY_SECONDS} s: {why or 'their nodes have not met'}")
+            time.sleep(0.1)
 
     def transfer(self, seed: int, tokens: int) -> Timing:
         """Moves one request. Prefill's cache is ready before decode asks for it."""
@@ -113,7 +150,7 @@ class Pair:
         self._call("check", at=[DECODE])
 
     def _start(self, host: Host, command: list[str], files: Sequence[int] = ()) -> None:
-        process = subprocess.Popen(host.command(*command), env=os.environ | self._library.variables, pass_fds=files)
+        process = subprocess.Popen(host.command(*command), env=self._environment, pass_fds=files)
         self._stack.callback(process.wait)
         self._stack.callback(process.kill)
         self._processes.append(process)
@@ -128,9 +165,12 @@ class Pair:
         if not self._pipes[side].poll(ANSWER_SECONDS):
             raise Failure(f"{who} has not answered within {ANSWER_SECONDS} s")
         try:
-            return self._pipes[side].recv()
+            answer = self._pipes[side].recv()
         except (EOFError, ConnectionError):
             raise Failure(f"{who} has exited") from None
+        if isinstance(answer, Failure):
+            raise type(answer)(f"{who}: {answer}")
+        return answer
 
     def _cpu_seconds(self) -> float:
         # This is the clock that clock_getcpuclockid returns, which Python lacks.

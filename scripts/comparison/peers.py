@@ -2,44 +2,26 @@
 
 Each library has a prefill and a decode process, and the libraries take turns. The two tables at the end have their ratios.
 Use an idle machine.
+
+With --device cuda the caches are on the first two GPUs of CUDA_VISIBLE_DEVICES, or on the only one. That needs no root.
 """
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import time
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
-from . import chart, command, libraries, network
-from .pair import Pair, Timing, new_seed
-from .shapes import Shape
+from . import chart, command, gpus, libraries, network
+from .pair import PAUSE_SECONDS, WARM_UPS, Pair, Timing, new_seed
+from .shapes import CASES, Case
+from .tables import print_table, rounded
 
 # The short requests of each round for each latency. A round has one long request.
 SHORTS = 7
-
-# KVFerry sets up its fastest path in the background during its first rooms. Each of these is followed by a pause.
-WARM_UPS, PAUSE_SECONDS = 4, 0.25
-
-
-@dataclass(frozen=True)
-class Case:
-    title: str
-    shape: Shape
-    short: int  # tokens of a request
-    long: int
-
-
-# The requests of 256-byte pieces are smaller, or NIXL and Mooncake would take minutes.
-CASES = {
-    "vllm": Case("vLLM, Llama-70B, TP 8: 8 KiB", Shape(80, 1, 16, 512), 128, 8192),
-    "sglang": Case("SGLang, pages of 64: 16 KiB", Shape(80, 2, 64, 256), 128, 8192),
-    "deepseek": Case("DeepSeek's latents: 72 KiB", Shape(61, 1, 64, 1152), 64, 4096),
-    "runs": Case("SGLang, pages of 1 in runs of 64: 16 KiB", Shape(80, 2, 1, 256, run_pages=64), 128, 8192),
-    "tokens": Case("SGLang, pages of 1: 256 B", Shape(80, 2, 1, 256), 32, 384),
-    "unlike-tp": Case("SGLang, TP 8 to 4: 256 B", Shape(80, 2, 16, 256, ranks=2), 16, 192),
-}
 
 OURS = {"mapped": libraries.MAPPED, "ring": libraries.RING}
 PEERS = {
@@ -105,10 +87,6 @@ def measure(pairs: dict[str, Pair], pushers: dict[str, Pair], case: Case, rounds
     }
 
 
-def rounded(figure: float) -> str:
-    return f"{figure:.{2 if figure < 1 else 1 if figure < 10 else 0}f}"
-
-
 def ratios(row: dict[str, Costs], cost: str, peer: str) -> str:
     return "/".join(rounded(getattr(row[peer], cost) / getattr(row[ours], cost)) for ours in OURS)
 
@@ -126,19 +104,11 @@ def long_cells(row: dict[str, Costs]) -> dict[str, str]:
     return {f"{cost}: {peer}": ratios(row, cost.lower(), peer) for cost in ("rate", "CPU") for peer in PEERS["TCP"]}
 
 
-def print_table(caption: str, rows: dict[tuple[str, str], dict[str, str]]) -> None:
-    columns = next(iter(rows.values()))
-    print(f"\n{caption}\n")
-    print("| place | cache and piece |", " | ".join(columns), "|")
-    print("|---" * (2 + len(columns)) + "|")
-    for (place, title), cells in rows.items():
-        print(f"| {place} | {title} |", " | ".join(cells.values()), "|")
-
-
 def print_ratios(found: dict[tuple[str, str], dict[str, Costs]]) -> None:
     print("\nRatios say how many times better KVFerry is, mapped/by its ring. Below 1, the other library wins.")
-    print_table("Short requests, in milliseconds (and ratios):", {key: short_cells(row) for key, row in found.items()})
-    print_table("Long requests, in ratios:", {key: long_cells(row) for key, row in found.items()})
+    heads = "place", "cache and piece"
+    print_table("Short requests, in milliseconds (and ratios):", heads, {key: short_cells(row) for key, row in found.items()})
+    print_table("Long requests, in ratios:", heads, {key: long_cells(row) for key, row in found.items()})
 
 
 def draw_ratios(found: dict[tuple[str, str], dict[str, Costs]]) -> str:
@@ -154,10 +124,24 @@ def draw_ratios(found: dict[tuple[str, str], dict[str, Costs]]) -> str:
 
 def main() -> None:
     parser = command.parser("peers", __doc__)
-    parser.add_argument("--cases", nargs="+", choices=CASES, default=list(CASES), help="(default: all)")
+    parser.add_argument("--device", choices=("cpu", "cuda"), default="cpu", help="where the caches are (default: cpu)")
+    parser.add_argument("--cases", nargs="+", choices=CASES, help=f"(default: all, and with cuda {' '.join(gpus.CASES)})")
+    lengths = " ".join(map(str, gpus.TOKENS))
+    parser.add_argument("--tokens", nargs="+", type=command.positive, help=f"with cuda, the lengths of the prompts (default: {lengths})")
     parser.add_argument("--chart", type=Path, help="also draw the ratios into this SVG file")
     parser.add_argument("--baseline", metavar="PROGRAM", help="also time the ring with another kvferry binary, outside the tables")
-    given, found = parser.parse_args(), {}
+    given = command.parse(parser)
+    for flag, device in {"tokens": "cuda", "chart": "cpu", "baseline": "cpu"}.items():
+        if getattr(given, flag) and given.device != device:
+            parser.error(f"--{flag}: got --device {given.device}, want {device}")
+    if given.device == "cuda":
+        gpus.compare([CASES[name] for name in given.cases or gpus.CASES], given.tokens or gpus.TOKENS, given.program, given.rounds)
+    else:
+        compare(given)
+
+
+def compare(given: argparse.Namespace) -> None:
+    found = {}
     for place, peers in PEERS.items():
         with network.two_hosts() as (first, second), contextlib.ExitStack() as stack:
             hosts = first, (second if place == "TCP" else first)
@@ -167,7 +151,7 @@ def main() -> None:
             pushers = dict(pairs)
             if place == "one host":  # where NIXL's pair reads
                 pushers["NIXL"] = Pair(stack, "NIXL's write", libraries.NIXL_ONE_HOST_WRITE, hosts, given.program)
-            for case in (CASES[name] for name in given.cases):
+            for case in (CASES[name] for name in given.cases or CASES):
                 found[place, case.title] = measure(pairs, pushers, case, given.rounds)
                 for name, costs in found[place, case.title].items():
                     short = f"{1e3 * costs.latency:8.2f} ms {1e3 * costs.push:8.2f} ms from last chunk"

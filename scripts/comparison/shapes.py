@@ -1,4 +1,4 @@
-"""The layout of a cache in its pool, and the pieces of a request."""
+"""The layout of a cache in its pool, the pieces of a request, and the caches that are compared."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 Array = NDArray[Any]
 
-# The memory of each process. It is far larger than a CPU's caches.
+# The host memory of each process. It is far larger than a CPU's caches.
 POOL_BYTES = 400 << 20
 
 
@@ -24,6 +24,7 @@ class Shape:
     row_bytes: int  # of one token and head
     run_pages: int = 1  # pages that are adjacent on both sides
     ranks: int = 1
+    pool_bytes: int = POOL_BYTES
 
     @property
     def tensors(self) -> int:
@@ -40,7 +41,7 @@ class Shape:
     @property
     def runs(self) -> int:
         """The runs of pages in each tensor."""
-        return POOL_BYTES // (self.token_bytes * self.run_tokens)
+        return self.pool_bytes // (self.token_bytes * self.run_tokens)
 
     @property
     def piece_bytes(self) -> int:
@@ -55,3 +56,22 @@ class Shape:
         there, here = (((first + runs)[..., None] * self.run_tokens + np.arange(self.run_tokens)).ravel() for runs in (source, target))
         rank = np.arange(self.ranks)[:, None]
         return (there + rank * self.tensors * self.runs * self.run_tokens).ravel(), (here * self.ranks + rank).ravel()
+
+
+@dataclass(frozen=True)
+class Case:
+    title: str
+    shape: Shape
+    short: int  # tokens of a request
+    long: int
+
+
+# The requests of 256-byte pieces are smaller, or NIXL and Mooncake would take minutes.
+CASES = {
+    "vllm": Case("vLLM, Llama-70B, TP 8: 8 KiB", Shape(80, 1, 16, 512), 128, 8192),
+    "sglang": Case("SGLang, pages of 64: 16 KiB", Shape(80, 2, 64, 256), 128, 8192),
+    "deepseek": Case("DeepSeek's latents: 72 KiB", Shape(61, 1, 64, 1152), 64, 4096),
+    "runs": Case("SGLang, pages of 1 in runs of 64: 16 KiB", Shape(80, 2, 1, 256, run_pages=64), 128, 8192),
+    "tokens": Case("SGLang, pages of 1: 256 B", Shape(80, 2, 1, 256), 32, 384),
+    "unlike-tp": Case("SGLang, TP 8 to 4: 256 B", Shape(80, 2, 16, 256, ranks=2), 16, 192),
+}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import itertools
 import math
 import os
@@ -18,13 +19,14 @@ import kvferry
 from kvferry.client import quiet
 from kvferry.device import Cache, DeviceEngine
 
-from .network import Failure
-from .shapes import POOL_BYTES, Array, Shape
+from .network import Failure, WrongBytes
+from .shapes import Array, Shape
 
-_WORDS = POOL_BYTES // 8
 # Word n of prefill's pool is n times this odd number, so all words differ.
-_ODD = np.uint64(0x9E3779B97F4A7C15)
-_POISON = np.uint64(2**64 - 1)
+_ODD = 0x1E3779B97F4A7C15
+_POISON = -1
+# The pool is filled and searched in steps of this many words, to need no second pool.
+_STEP = 1 << 20
 
 
 @dataclass(frozen=True)
@@ -32,6 +34,8 @@ class Setup:
     decodes: bool
     address: str
     socket: str  # of KVFerry's node
+    device: str  # cpu or cuda
+    pool_bytes: int
 
 
 class Side:
@@ -42,10 +46,21 @@ class Side:
 
     def __init__(self, setup: Setup, other: Connection) -> None:
         self.setup, self.decodes, self.other = setup, setup.decodes, other
-        self.pool = self._allocate()
-        for at in range(0, _WORDS, step := 1 << 17):  # in steps, to need no second pool
-            self.pool[at : at + step] = 0 if self.decodes else np.arange(at, at + step, dtype=np.uint64) * _ODD
-        self.address = self.pool.ctypes.data
+        self.on_gpu, self.gpu, self.words = setup.device == "cuda", 0, setup.pool_bytes // 8
+        self.arrays: Any = importlib.import_module("torch") if self.on_gpu else np
+        self.pool: Any
+        if self.on_gpu:
+            self.gpu = self.decodes % self.arrays.cuda.device_count()
+            self.arrays.cuda.set_device(self.gpu)
+            self.pool = self.arrays.empty(self.words, dtype=self.arrays.int64, device="cuda")
+            self.address = self.pool.data_ptr()
+        else:
+            self.pool = self._allocate()
+            self.address = self.pool.ctypes.data
+        for at in range(0, self.words, _STEP):
+            end = min(at + _STEP, self.words)
+            self.pool[at:end] = 0 if self.decodes else self._arange(at, end) * _ODD
+        self._settle()
 
     def use(self, shape: Shape) -> None:
         self.shape = shape
@@ -59,21 +74,23 @@ class Side:
 
     def poison(self) -> None:
         self.pool[:] = _POISON
+        self._settle()
 
     def check(self) -> None:
         """Compares every byte of decode's pool after `poison` and a transfer: the request's pages, and all others."""
         s, (cache,) = self.shape, self._views()
         words = s.run_tokens * s.row_bytes // 8
-        first = (self.source[:, None] * words + np.arange(words)).astype(np.uint64) * _ODD
+        source, pages = (self.arrays.asarray(numbers, device=self.setup.device) for numbers in (self.source, self.pages))
+        first = source[:, None] * words + self._arange(0, words)
         for tensor in range(s.tensors):
-            got = cache[tensor, self.pages]
+            got = cache[tensor][pages]
             for rank in range(s.ranks):
-                base = np.array([(rank * s.tensors + tensor) * s.runs * words], np.uint64) * _ODD
-                if not np.array_equal(got[:, :, rank].reshape(first.shape), first + base):
-                    raise Failure(f"tensor {tensor} has wrong bytes from rank {rank}")
-            cache[tensor, self.pages] = _POISON
-        if self.pool.min() != _POISON:
-            raise Failure("bytes outside the request have changed")
+                want = (first + (rank * s.tensors + tensor) * s.runs * words) * _ODD
+                if (got[:, :, rank].reshape(first.shape) != want).any():
+                    raise WrongBytes(f"tensor {tensor} has wrong bytes from rank {rank}")
+            cache[tensor][pages] = _POISON
+        if any((self.pool[at : at + _STEP] != _POISON).any() for at in range(0, self.words, _STEP)):
+            raise WrongBytes("bytes outside the request have changed")
 
     def offer(self) -> None:
         """Does what prefill does when it has computed the request."""
@@ -107,15 +124,24 @@ class Side:
         raise NotImplementedError
 
     def _allocate(self) -> Array:
-        raw = np.empty(_WORDS + 512, np.uint64)
-        return raw[-raw.ctypes.data % 4096 // 8 :][:_WORDS]
+        """Returns a pool in host memory."""
+        raw = np.empty(self.words + 512, np.int64)
+        return raw[-raw.ctypes.data % 4096 // 8 :][: self.words]
+
+    def _arange(self, first: int, end: int) -> Any:
+        return self.arrays.arange(first, end, device=self.setup.device)
+
+    def _settle(self) -> None:
+        """Waits for the writes to the pool, which a library would otherwise overtake."""
+        if self.on_gpu:
+            self.arrays.cuda.synchronize()
 
     def _swap(self, value: Any) -> Any:
         """Exchanges a value with the other side."""
         self.other.send(value)
         return self.other.recv()
 
-    def _views(self) -> Array:
+    def _views(self) -> Any:
         """Returns the pool by rank, tensor, page, row, head and word."""
         s = self.shape
         ranks, heads = (1, s.ranks) if self.decodes else (s.ranks, 1)
@@ -124,7 +150,7 @@ class Side:
 
 
 class KVFerry(Side):
-    """KVFerry with caches in ordinary memory, which travel through the rings."""
+    """KVFerry with caches in ordinary memory or on a GPU, which its nodes do not map."""
 
     def __init__(self, setup: Setup, other: Connection) -> None:
         super().__init__(setup, other)
@@ -150,11 +176,15 @@ class KVFerry(Side):
         role = "decode" if self.decodes else "prefill"
         components = [kvferry.Component(name, range(shape.layers), shape.ranks, shape.row_bytes, "bf16") for name in names]
         common = {"role": role, "instance": f"{role}{number}", "model": kvferry.Model(f"m{number}", components), "software": "comparison"}
+        self.name = f"{role}{number}"
         self.prefill, self.engines = kvferry.Prefill(f"prefill{number}"), []
         self.caches = [self._own(view, len(views)) for view in views]
         for rank, cache in enumerate(self.caches):
             parts = {name: dict(enumerate(cache[at * shape.layers : (at + 1) * shape.layers])) for at, name in enumerate(names)}
             self.engines.append(self._attach(parts, rank, common | {"rank": kvferry.Rank(tp=rank), "size": kvferry.Size(tp=len(views))}))
+
+    def instance(self) -> str:
+        return self.name
 
     def offer(self) -> None:
         self._open()
@@ -200,13 +230,13 @@ class MappedKVFerry(KVFerry):
     """KVFerry with caches that its nodes map."""
 
     def _allocate(self) -> Array:
-        pool: Array = kvferry.Region(POOL_BYTES).array((_WORDS,), np.uint64)
+        pool: Array = kvferry.Region(self.setup.pool_bytes).array((self.words,), np.int64)
         return pool
 
     def _own(self, view: Array, ranks: int) -> Array:
         if ranks == 1:
             return view
-        own: Array = kvferry.Region(view.nbytes).array(view.shape, np.uint64)  # ranks may not share a region
+        own: Array = kvferry.Region(view.nbytes).array(view.shape, np.int64)  # ranks may not share a region
         own[:] = view
         return own
 
@@ -234,17 +264,18 @@ class NixlRead(Side):
         self.active = self.decodes == (self.operation == "READ")
         self.agent = _api.nixl_agent(f"side{self.decodes}", _api.nixl_agent_config(enable_prog_thread=not self.active, backends=[]))
         self.agent.create_backend("UCX", {})
-        self.agent.register_memory([(self.address, POOL_BYTES, 0, "")], "DRAM")
-        metadata, self.far = self._swap((self.agent.get_agent_metadata(), self.address))
+        self.kind = "VRAM" if self.on_gpu else "DRAM"
+        self.agent.register_memory([(self.address, setup.pool_bytes, self.gpu, "")], self.kind)
+        metadata, *self.far = self._swap((self.agent.get_agent_metadata(), self.address, self.gpu))
         self.peer = self.agent.add_remote_agent(metadata)
 
     def use(self, shape: Shape) -> None:
         super().use(shape)
         piece = shape.piece_bytes
-        pools = (("NIXL_INIT_AGENT", self.address), (self.peer, self.far)) if self.active else ()
+        pools = (("NIXL_INIT_AGENT", self.address, self.gpu), (self.peer, *self.far)) if self.active else ()
         self.lists = [
-            self.agent.prep_xfer_dlist(agent, np.array([[at, piece, 0, piece, POOL_BYTES // piece]], np.uint64), "DRAM")
-            for agent, at in pools
+            self.agent.prep_xfer_dlist(agent, np.array([[at, piece, gpu, piece, shape.pool_bytes // piece]], np.uint64), self.kind)
+            for agent, at, gpu in pools
         ]
 
     def _receive(self) -> None:
@@ -294,14 +325,15 @@ class Mooncake(Side):
     """
 
     batch = 1024  # pieces
+    protocol = "tcp"
 
     def __init__(self, setup: Setup, other: Connection) -> None:
         super().__init__(setup, other)
         from mooncake.engine import TransferEngine
 
         self.engine = TransferEngine()
-        self._must("initialize", self.engine.initialize(setup.address, "P2PHANDSHAKE", "tcp", ""))
-        self._must("register_memory", self.engine.register_memory(self.address, POOL_BYTES))
+        self._must("initialize", self.engine.initialize(setup.address, "P2PHANDSHAKE", self.protocol, ""))
+        self._must("register_memory", self.engine.register_memory(self.address, setup.pool_bytes))
         self.peer, self.far = self._swap((f"{setup.address}:{self.engine.get_rpc_port()}", self.address))
 
     def arrival(self) -> float:
@@ -320,14 +352,24 @@ class Mooncake(Side):
         piece = self.shape.piece_bytes
         near, far = (here * piece + self.address).tolist(), (there * piece + self.far).tolist()
         began = time.thread_time()
-        os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+        self._schedule(os.SCHED_IDLE)
         for at in range(0, len(near), self.batch):
             some = near[at : at + self.batch]
             self._must(call.__name__, call(self.peer, some, far[at : at + self.batch], [piece] * len(some)))
-        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
+        self._schedule(os.SCHED_OTHER)
         self.spun = time.thread_time() - began
+
+    def _schedule(self, policy: int) -> None:
+        if not self.on_gpu:  # a GPU's host has cores to spare, and only root may leave SCHED_IDLE
+            os.sched_setscheduler(0, policy, os.sched_param(0))
 
     @staticmethod
     def _must(call: str, status: int) -> None:
         if status:
             raise Failure(f"status of {call}: got {status}, want 0")
+
+
+class MooncakeByIpc(Mooncake):
+    """Mooncake between the GPUs of one host."""
+
+    protocol = "nvlink_intra"

@@ -1,12 +1,24 @@
-"""The program of a library's process. It calls the methods of a Side that its parent names, until the parent hangs up."""
+"""The program of a library's process. It calls the methods of a Side that its parent names, until the parent hangs up or one fails."""
 
 import os
 import sys
 from multiprocessing.connection import Connection
 
+from .network import Failure
+
 
 def main() -> None:
     parent, other = (Connection(int(descriptor)) for descriptor in sys.argv[1:])
+    try:
+        serve(parent, other)
+    except Failure as failure:
+        parent.send(failure)
+    except Exception as error:
+        parent.send(Failure(f"{type(error).__name__}: {error}"))
+    os._exit(1)
+
+
+def serve(parent: Connection, other: Connection) -> None:
     kind, setup = parent.recv()
     side = kind(setup, other)
     parent.send(None)
