@@ -26,9 +26,8 @@ CACHES: Mapping[str, tuple[str, Mapping[str, Any]]] = {
     "state": ("state", {}),
     "mixed-precision": ("windows", {"kv_cache_dtype": "fp8", "kv_cache_dtype_skip_layers": ["sliding_window"]}),
 }
-# Those of the lab's settings that vLLM 0.31 has too.
 OPTIONS: Mapping[str, Any] = {
-    "kernel_config": {**SETTINGS["kernel_config"], "ir_op_priority": {"rms_norm": ["native"], "fused_add_rms_norm": ["native"]}},
+    "kernel_config": SETTINGS["kernel_config"],
     "compilation_config": {"mode": 0, "custom_ops": ["none"]},
     "attention_config": ROWS,
     "gpu_memory_utilization": 0.5,

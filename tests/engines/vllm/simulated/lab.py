@@ -18,13 +18,12 @@ MEMORY_MIB = 1200
 # A GPU that must hold an outbox, and 1 GiB beside it, is larger. vLLM may then use only a share of it.
 ROOMY_MIB, SHARE = 2800, 0.06
 _SHARED = f"--gpu-memory-utilization={SHARE}"
-_IN_TORCH = {name: ["native"] for name in ("rms_norm", "fused_add_rms_norm", "rotary_embedding", "rotary_embedding_query_only")}
 _GRAPHS = {"cudagraph_mode": "FULL_DECODE_ONLY", "cudagraph_capture_sizes": [1, 2, 4, 8]}
 # vLLM keeps its defaults for scheduling and for the cache. These settings avoid the compiled kernels that have no stand-in.
 SETTINGS: Mapping[str, Any] = {
     "dtype": "float32", "max_model_len": LONGEST, "block_size": tiny.PAGE_TOKENS, "max_num_seqs": 8,
     "max_num_batched_tokens": tiny.CHUNK_TOKENS,
-    "kernel_config": {"enable_jit_warmup": False, "enable_cutedsl_warmup": False, "ir_op_priority": _IN_TORCH},
+    "kernel_config": {"enable_jit_warmup": False, "enable_cutedsl_warmup": False},
     "compilation_config": {"mode": 0, "custom_ops": ["none"], **_GRAPHS},
 }  # fmt: skip
 # With a connector for RDMA, this is the default only on hosts with an IMEX channel.

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import ctypes
 import os
-from types import ModuleType
+import sys
+from types import ModuleType, SimpleNamespace
 
 HOOKS = {
     "vllm.platforms": "for_vllm.install",
@@ -15,6 +16,7 @@ HOOKS = {
     "vllm.v1.attention.backends.mla.triton_mla": "vllm_latents.install",
     "vllm.v1.worker.gpu.ubatch_utils": "for_vllm.without_cublas",
     "vllm.v1.sample.ops.topk_topp_triton": "for_vllm.sampling_in_torch",
+    "vllm.model_executor.warmup.kernel_warmup": "for_vllm.without_cutlass",
     "vllm.device_allocator.cumem": "for_vllm.this_runtime",
     "vllm.v1.kv_offload.cpu.gpu_worker": "vllm_offloading.install",
 }
@@ -24,7 +26,15 @@ def _cuda() -> str:
     from vllm.platforms.cuda import CudaPlatformBase
 
     CudaPlatformBase.dist_backend = "gloo"
+    CudaPlatformBase.get_default_ir_op_priority = staticmethod(_in_torch)
     return "vllm.platforms.cuda.CudaPlatform"
+
+
+def _in_torch(_: object) -> object:
+    """Makes norms and rotations run in torch. A flag would have to name them, and their names differ between releases."""
+    from vllm.config.kernel import IrOpPriorityConfig
+
+    return IrOpPriorityConfig.with_default(["native"])
 
 
 def install(platforms: ModuleType) -> None:
@@ -61,3 +71,8 @@ def sampling_in_torch(kernels: ModuleType) -> None:
 def without_cublas(microbatches: ModuleType) -> None:
     """Keeps the threads of microbatches from starting cuBLAS, which no kernel here uses."""
     vars(microbatches)["torch"].cuda.current_blas_handle = lambda: 0
+
+
+def without_cutlass(_: ModuleType) -> None:
+    """Leaves out the warm-up of MiniMax-M3. vLLM 0.34 imports it for every model, and it needs CUTLASS."""
+    sys.modules["vllm.model_executor.warmup.minimax_m3_msa_warmup"] = SimpleNamespace(minimax_m3_msa_warmup=lambda worker: None)
