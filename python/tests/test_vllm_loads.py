@@ -89,7 +89,7 @@ def test_decode_warns_that_routed_experts_need_a_field(receives, experts):
     [
         (True, True, "uni", "Set --distributed-executor-backend mp"),
         (True, True, "ray", "Set --distributed-executor-backend mp"),
-        (True, False, "mp", "Use vLLM 0.35 or newer"),
+        (True, False, "mp", "Use vLLM 0.34 or newer"),
         (True, True, "mp", ""),
         (False, True, "uni", ""),
     ],

@@ -18,6 +18,6 @@ NEEDS = Needs(
     cost="1 to 5 minutes, 3.5 GB of downloads",
     releases={
         "cpu": {"0.32.0": (VISION,), "0.31.0": OF_DYNAMO},
-        "simulated": {"0.36.0": NEWEST, "0.35.0": ("vllm==0.35.0", VISION)},
+        "simulated": {"0.36.0": NEWEST, "0.35.0": ("vllm==0.35.0", VISION), "0.34.0": ("vllm==0.34.0", VISION)},
     },
 )

@@ -58,7 +58,7 @@ def _lookups_while_held(both: Both) -> int:
 
 
 def _admitted_all_the_same(both: Both) -> None:
-    """A request keeps its prefix if vLLM admits it right after its lookup was spared, as 0.35 does with one that scores its prompt."""
+    """A request keeps its prefix if vLLM admits it right after its lookup was spared, as 0.34 does with one that scores its prompt."""
     prompt = [*_cached_prefix(both), *both.prompt(BLOCK)]
     name = both.ask(both.prefill, prompt, TO_PREFILL)
     only_later = itertools.chain([False], itertools.repeat(True))

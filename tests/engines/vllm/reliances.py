@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 # The connector imports this class, so a check that came after its imports would be too late.
 MODULE, NAME = "vllm.distributed.kv_transfer.kv_connector.v1.base", "KVConnectorTransferResults"
-UNTESTED = ("0.33.0", "0.34.0")
+UNTESTED = "0.33.0"
 
 
 def listed(lab: Lab) -> str:
@@ -30,12 +30,11 @@ def renamed(lab: Lab) -> str:
 
 
 def untested(lab: Lab) -> str:
-    """The releases between the tested ones pass the check, with a warning that names the selftest."""
-    for version in UNTESTED:
-        path = environment.overlay([f"vllm=={version}"])
-        table = lab.program("kvferry.compatibility", "--engine", "vllm", path=path, base=lab.host_environment())
-        assert f"vLLM {version} is not tested" in table and "kvferry.selftest --engine vllm" in table, table
-    return f"every feature works with {' and '.join(UNTESTED)}"
+    """A release between the tested ones passes the check, with a warning that names the selftest."""
+    path = environment.overlay([f"vllm=={UNTESTED}"])
+    table = lab.program("kvferry.compatibility", "--engine", "vllm", path=path, base=lab.host_environment())
+    assert f"vLLM {UNTESTED} is not tested" in table and "kvferry.selftest --engine vllm" in table, table
+    return f"every feature works with {UNTESTED}"
 
 
 def refused(lab: Lab) -> str:

@@ -375,7 +375,7 @@ class Cases(Both):
         is_safe = SAVES_REPORTS and cases.decode.scheduler.vllm_config.parallel_config.distributed_executor_backend == "mp"
         warned = [call for call in warning.call_args_list if "--distributed-executor-backend mp" in str(call)]
         assert len(warned) == (0 if is_safe else 2), f"got the warnings {warned}"
-        assert all(("0.35 or newer" in str(call)) != SAVES_REPORTS for call in warned), warned
+        assert all(("0.34 or newer" in str(call)) != SAVES_REPORTS for call in warned), warned
         with mock.patch("kvferry.vllm.scheduler.prefill.Fill", side_effect=Fill) as fill:
             cases.both_at_once()
         assert not fill.called, "blocks have gone ahead"

@@ -11,6 +11,7 @@ from serve import environment
 from ... import rolling, turns
 from ...device import checks as device
 from ...device import direct, mnnvl
+from ...models import WIDE_HEADS
 from ...report import Skip
 from ...table import Check, also_by, by
 from .. import GPU_OF_DYNAMO, NEWEST, corrupt, forms, reliances, strays, unlike, updates
@@ -49,6 +50,16 @@ def beside_last_release(lab: Lab) -> str:
         raise Skip("its cases need the newest vLLM")
     site = rolling.install_release(lab, rolling.RELEASE)
     return lab.program("engines.vllm.deployed.released", str(site), base=lab.host_environment(), **settings, **lab.shared_key())
+
+
+def scheduler(lab: Lab) -> str:
+    """Runs all scenarios of the scheduler on this release, which has no CPU build. No server runs."""
+    return lab.program("engines.vllm.scheduling", str(lab.model(WIDE_HEADS)), base=lab.host_environment(), KVFERRY_TEST_TURN="")
+
+
+def renderers(lab: Lab) -> str:
+    """With prefill's sealed tokens, each family of this release's renderers gives the tokens that it makes alone. No server runs."""
+    return lab.program("engines.vllm.renderers", str(lab.scratch()), base=lab.host_environment()).splitlines()[-1]
 
 
 def stale(lab: Lab) -> str:
@@ -97,6 +108,8 @@ CHECKS = (
     Check("deployed-beside-last-release", beside_last_release),
     Check("recipes-script", script.lists),
     *SEEDED,
+    Check("scheduler", scheduler, only_by_name=True),
+    Check("renderers", renderers, only_by_name=True),
     Check("stale", stale),
     Check("device", device.itself),
     Check("rooms", device.rooms),

@@ -25,7 +25,7 @@ def run(lab: Lab) -> str:
     lab.stop()
     selftest = Selftest(lab, "vllm", device.environment(variables(lab), device.LATE, MEMORY_MIB), _FLAGS, TWO_GPUS)
     summary = selftest.passes_only_with_copies()
-    if lab.release.version.startswith("0.35."):
+    if lab.release.version.startswith(("0.34.", "0.35.")):
         return summary
     with mutated(lab.site, "vllm/scheduler/owners.py", _MEND, "pass") as folder:
         selftest.fails("failures FAILED: decode does not go on", folder)
