@@ -21,3 +21,5 @@ NEEDS = Needs(
         "simulated": {"0.36.0": NEWEST, "0.35.0": ("vllm==0.35.0", VISION), "0.34.0": ("vllm==0.34.0", VISION)},
     },
 )
+# The CUDA builds of all tested releases, the newest first. Only some checks of the simulated GPU run on the last two.
+GPU_BUILDS = {**NEEDS.releases["simulated"], "0.32.0": ("vllm==0.32.0", VISION), "0.31.0": GPU_OF_DYNAMO}

@@ -17,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -36,33 +36,53 @@ PRELUDE = "FORKED_PRELUDE"
 _VARIABLES = UNCOMPILED | {"VLLM_ENABLE_V1_MULTIPROCESSING": "0", "OMP_NUM_THREADS": "1", "VLLM_CPU_OMP_THREADS_BIND": "nobind"}
 _SLOW_TO_IMPORT = (
     "entrypoints.cli.serve", "entrypoints.cli.openai", "entrypoints.cli.run_batch", "entrypoints.cli.benchmark.main", "v1.engine.core",
-    "v1.engine.async_llm", "v1.worker.cpu_worker", "model_executor.models.llama", "v1.attention.backends.cpu_attn", "renderers.hf",
+    "v1.engine.async_llm", "model_executor.models.llama", "renderers.hf",
 )  # fmt: skip
+_ON_CPU = "vllm.v1.worker.cpu_worker", "vllm.v1.attention.backends.cpu_attn"
+
+# Starts a server. It takes the name, side, role and port of `launch`.
+Fork = Callable[..., Server]
 
 
 @contextlib.contextmanager
 def running(lab: Lab, roles: Mapping[str, Role], path: Sequence[Path] = (), modules: Sequence[str] = ()) -> Iterator[dict[str, Server]]:
-    """Runs servers during a block. Each name ends with "prefill" or "decode". path: comes first in PYTHONPATH."""
+    """Runs servers on CPUs during a block. Each name ends with "prefill" or "decode". path: comes first in PYTHONPATH."""
     lab.stop()
-    variables, started = lab.environment() | _VARIABLES, dict[str, Server]()
+    variables = lab.environment()
     variables["PYTHONPATH"] = ":".join(map(str, [named_vllm(lab.scratch()), *path, variables["PYTHONPATH"]]))
-    command = [sys.executable, "-m", __name__, *modules]
-    with subprocess.Popen(command, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as parent:
-
-        def one(name: str) -> Server:
-            start = functools.partial(_Forked, parent)
-            return launch(name, name.split()[-1], roles[name], lab.options(), variables, lab.scratch(), start=start)
-
-        try:
-            servers.start({name: functools.partial(one, name) for name in roles}, started)
+    with parent(lab, variables, [*_ON_CPU, *modules]) as fork:
+        starts = {name: functools.partial(fork, name, name.split()[-1], role) for name, role in roles.items()}
+        with serving(starts) as started:
             yield started
-        except Exception:
-            print("\n".join(f"--- {server.process.log}\n{server.process.tail(5)}" for server in started.values()))
-            raise
-        finally:
-            for server in started.values():
-                server.process.kill()  # each would take seconds to end by itself
-            servers.stop(started)
+
+
+@contextlib.contextmanager
+def parent(lab: Lab, variables: Mapping[str, str], modules: Sequence[str]) -> Iterator[Fork]:
+    """Runs the program that forks servers. They have its variables, and end with it."""
+    variables = {**variables, **_VARIABLES}
+    command, pipe = [sys.executable, "-m", __name__, *modules], subprocess.PIPE
+    with (
+        (lab.scratch() / "forks.log").open("w") as log,
+        subprocess.Popen(command, env=variables, stdin=pipe, stdout=pipe, stderr=log, text=True) as program,
+    ):
+        start = functools.partial(_Forked, program)
+        yield lambda name, side, role, port=0: launch(name, side, role, lab.options(), variables, lab.scratch(), port, start)
+
+
+@contextlib.contextmanager
+def serving(starts: Mapping[str, Callable[[], Server]]) -> Iterator[dict[str, Server]]:
+    """Starts servers, and yields them by name once all are ready."""
+    started = dict[str, Server]()
+    try:
+        servers.start(starts, started)
+        yield started
+    except Exception:
+        print("\n".join(f"--- {server.process.log}\n{server.process.tail(5)}" for server in started.values()))
+        raise
+    finally:
+        for server in started.values():
+            server.process.kill()  # each would take seconds to end by itself
+        servers.stop(started)
 
 
 @dataclass(frozen=True)
@@ -74,13 +94,13 @@ class _Child:
 
 
 class _Forked(Process):
-    def __init__(self, parent: subprocess.Popen[str], name: str, command: Sequence[str], environment: Mapping[str, str], log: Path) -> None:
+    def __init__(self, forker: subprocess.Popen[str], name: str, command: Sequence[str], environment: Mapping[str, str], log: Path) -> None:
         """command: python -m MODULE, and then the flags of a server."""
-        assert parent.stdin and parent.stdout
+        assert forker.stdin and forker.stdout
         log.touch()
-        print(json.dumps([command[3:], dict(environment), str(log)]), file=parent.stdin, flush=True)
-        pid = parent.stdout.readline()
-        assert pid, "the program that forks the servers has ended"
+        print(json.dumps([command[3:], dict(environment), str(log)]), file=forker.stdin, flush=True)
+        pid = forker.stdout.readline()
+        assert pid, "the program that forks the servers has ended: see forks.log"
         self.name, self.log, self._segments, self._child = name, log, set(), _Child(int(pid))
 
 
@@ -102,9 +122,25 @@ def _serve(flags: list[str], variables: dict[str, str], log: str) -> None:
     main()
 
 
+def _answer_as_nvml() -> None:
+    """Keeps questions about the simulated GPU from opening it, after which no fork could use it. On a real GPU, NVML answers them."""
+    import torch
+
+    torch.cuda._device_count_nvml = lambda: 4
+    from vllm.platforms import current_platform
+    from vllm.platforms.interface import DeviceCapability
+
+    platform, memory = type(current_platform), int(os.environ["SIMULATED_GPU_MEMORY_MIB"]) << 20
+    platform.get_device_capability = staticmethod(lambda device_id=0: DeviceCapability(8, 0))
+    platform.get_device_name = staticmethod(lambda device_id=0: "simulated GPU")
+    platform.get_device_total_memory = staticmethod(lambda device_id=0: memory)
+
+
 def _fork_on_request(modules: Sequence[str]) -> None:
     answers = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)  # vLLM logs to standard output
+    if "SIMULATED_GPU_ORDER" in os.environ:
+        _answer_as_nvml()
     from vllm import envs
     from vllm.model_executor.models import registry
 

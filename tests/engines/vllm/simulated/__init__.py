@@ -17,7 +17,7 @@ from ...table import Check, also_by, by
 from .. import GPU_OF_DYNAMO, NEWEST, corrupt, forms, reliances, strays, unlike, updates
 from ..checks import SEEDED
 from ..deployed import script
-from . import answers, checksums, early, experts, faults, features, formats, mutants, reserve, selftest, way_back
+from . import answers, checksums, early, experts, faults, features, formats, mutants, releases, reserve, selftest, way_back
 from .lab import Lab
 
 __all__ = ["CHECKS", "Lab"]
@@ -154,6 +154,8 @@ CHECKS = (
     Check("corrupt", partial(corrupt.handled, kind="llama", policy="fail")),
     *(Check(f"corrupt-state-{policy}", partial(corrupt.handled, kind="state", policy=policy)) for policy in ("recompute", "fail")),
     Check("unlike", unlike.overrides),
+    Check("next-release", releases.pairs, only_by_name=True),
+    Check("rolling-engine", releases.update, only_by_name=True),
     Check("experts", experts.joined, only_by_name=True),
     *forms.ON_ANY_DEVICE,
     Check("features", features.plain),
