@@ -14,7 +14,7 @@ from typing import Any
 
 from ...node import NodeError
 from ...printable import brief
-from .. import features
+from .. import features, versions
 from . import fingerprint, handover
 from .handover import Outcome
 from .keys import Keyring
@@ -65,8 +65,7 @@ def _prepare(renderer: Any) -> None:
     for outcome in Outcome:  # a rate needs the zero
         _counter().labels(model, outcome.value)
     handover.servers[renderer] = handover.Server(found, lambda: keyring.keys if keyring else (), functools.partial(_count, model))
-    feature = features.ENCODERS.get(type(renderer).__name__)
-    if feature is not None and features.verdict().has(feature):
+    if versions.encodes_messages(type(renderer).__name__):
         _watch_messages(renderer)
 
 
