@@ -9,6 +9,7 @@ from ..lab import wrong
 from ..models import FOUR_LAYERS, prompts
 from ..table import Check
 from . import (
+    backends,
     beside,
     burst,
     corrupt,
@@ -127,6 +128,7 @@ CHECKS = (
     Check("times", platforms.times),
     Check("rolling", rolling.update),
     Check("rolling-engine", rolling.of_the_engine, only_by_name=True),
+    Check("other-backends", backends.survive, only_by_name=True),
     Check("last-release", rolling.beside_last_release, only_by_name=True),
     Check("pair", pair),
     Check("control", nodes.control),

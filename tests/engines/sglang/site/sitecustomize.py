@@ -1,4 +1,4 @@
-"""Lets SGLang on a CPU load models with images, and run data-parallel attention, without its compiled operators."""
+"""Lets SGLang on a CPU load models with images, and run data-parallel attention and NIXL, without its compiled operators."""
 
 from __future__ import annotations
 
@@ -63,6 +63,22 @@ def _unpin(module: Any) -> None:
     module.torch = _Unpinned()
 
 
+def _in_host_memory(transport: Any) -> None:
+    """SGLang tells NIXL that each cache is on a GPU."""
+    transport._mem_kind = lambda device: "DRAM"
+
+
+def _let_sleep(api: Any) -> None:
+    """NIXL's progress thread would take a whole core."""
+    make = api.nixlBind.nixlAgent
+
+    def sleeping(name: str, config: Any) -> Any:
+        config.pthrDelay = 10_000  # microseconds
+        return make(name, config)
+
+    api.nixlBind.nixlAgent = sleeping
+
+
 # By module: a name that it has once it is loaded, and what to do then.
 _pending = {"torch": ("ops", _absent_operators), _BACKEND: ("TorchNativeAttnBackend", _fill_value)}
 if os.environ.get("ENGINES_REPLICATE_HEADS"):
@@ -72,6 +88,9 @@ if os.environ.get("ENGINES_PROCESSED_ITEMS"):
 if os.environ.get("ENGINES_ADAPTERS"):
     _pending["sglang.srt.lora.layers"] = "get_lora_layer", _unpin
     _pending["sglang.srt.lora.backend.torch_backend"] = "TorchNativeLoRABackend", _unpin
+if os.environ.get("ENGINES_NIXL"):
+    _pending["sglang.srt.disaggregation.nixl.transport"] = "_mem_kind", _in_host_memory
+    _pending["nixl._api"] = "nixlBind", _let_sleep
 _import = builtins.__import__
 
 
