@@ -62,7 +62,9 @@ def test_installing_changes_no_package(tmp_path: Path) -> None:
 def test_the_selftest_passes_with_a_ring(short_path: Path) -> None:
     report = run(sys.executable, "-m", "kvferry.selftest", "--device", "cpu", TMPDIR=str(short_path), KVFERRY_RING_MIB="32")
     assert "ring by shm: every byte is right; " in report and "ring by tcp: every byte is right; " in report
-    assert "ring by shm through an outbox: every byte is right; " in report and "ring by shm through an outbox without sums, " in report
+    assert (
+        "ring by shm through an outbox: every byte is right; " in report and "ring by shm through an outbox without checksums, " in report
+    )
     assert "ring by verbs: every byte is right; " in report or "ring by verbs: not available: provider verbs" in report
     assert "ring by tcp, alone: " in report and "tcp between host memory " in report
     assert "Every byte is where it belongs." in report

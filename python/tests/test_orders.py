@@ -238,7 +238,11 @@ def test_an_engine_whose_sums_are_wrong_says_so_and_still_copies(bench, monkeypa
     monkeypatch.setattr(known, "_factor", lambda x: x)
     made = bench()
     means = made.ring.means()
-    assert not means.sums and "the CPU cannot sum the cache" in means.unsummed and "known rows of 4 bytes: got the sum" in means.unsummed
+    assert (
+        not means.sums
+        and "the CPU cannot checksum the cache" in means.unsummed
+        and "known rows of 4 bytes: got the checksum" in means.unsummed
+    )
     assert [(record.levelname, means.unsummed in record.message) for record in caplog.records] == [("WARNING", True)]
     refused, copied = made.run(made.scatter(b"abcd"), made.order())
     assert copied.orders and not copied.error and refused.sums[0].error == means.unsummed

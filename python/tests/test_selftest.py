@@ -284,7 +284,7 @@ def test_a_cache_of_a_real_size_is_attached_and_given_back(short_path):
     """
     report = Selftest(short_path, "--device", "cpu", fault=fault, in_ranks=like_a_gpu).end(0)[1]
     assert re.findall(r"(\w+) attaches 3.0 GiB of its GPU in [\d.]+ s", report) == ["prefill", "decode"], report
-    assert "that time leaves out the cards" in report
+    assert "that time leaves out the NICs" in report
 
 
 @pytest.mark.long
@@ -311,7 +311,7 @@ def test_sums_that_miss_the_planted_byte_fail_it(short_path):
         native.library().on_host = native.CarryOut(without_columns)
     """
     report = Selftest(short_path, "--device", "cpu", "--no-speed", in_ranks=fault).end(1)[1]
-    assert "ring by tcp: the sums have missed a planted wrong byte" in report and "and views: every byte is right" in report
+    assert "ring by tcp: the checksums have missed a planted wrong byte" in report and "and views: every byte is right" in report
 
 
 @pytest.mark.slow

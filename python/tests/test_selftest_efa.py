@@ -42,7 +42,7 @@ def test_two_hosts_warn_unless_efa_carries_the_caches(short_path, fabric, blocke
     wanted = [f"efa at prefill: {FENCED}", f"efa at decode: {FENCED}", "between the hosts, ring by efa"]
     if blocked:
         hosts["decode"].fail_reads()
-        wanted[1:] = "WARNING: efa at decode: a fence during a read cannot be tried", "WARNING: both hosts have EFA's cards", "ring by tcp"
+        wanted[1:] = "WARNING: efa at decode: a fence during a read cannot be tried", "WARNING: both hosts have EFA NICs", "ring by tcp"
     options = {role: on(host) | {"KVFERRY_PROVIDERS": "efa,tcp"} for role, host in hosts.items()}
     for side in two_hosts(short_path, "--device", "cpu", "--no-speed", **options):
         report = side.end(0)[1]
@@ -52,4 +52,4 @@ def test_two_hosts_warn_unless_efa_carries_the_caches(short_path, fabric, blocke
 def test_a_card_that_does_not_cancel_fails_the_selftest():
     hosts = [{}, {"cancel_read": {"verdict": "not-cancelled", "why": "rdmap79s0: ..."}}]
     lines = [finding.line() for finding in verdicts.fences(hosts, one_host=False)]
-    assert lines == ["FAILED: efa at decode: a fence does not cancel the card's reads"]
+    assert lines == ["FAILED: efa at decode: a fence does not cancel the NIC's reads"]

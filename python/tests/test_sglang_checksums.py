@@ -136,7 +136,7 @@ def test_what_sglang_cannot_sum_is_refused():
     checksums.check_alike(["swa", "block_scale_swa"])
     with pytest.raises(UnsupportedError, match="--device cpu"):
         checksums.check_flags("cpu", False, "auto")
-    with pytest.raises(UnsupportedError, match="4-bit latents"):
+    with pytest.raises(UnsupportedError, match="4-bit MLA cache"):
         checksums.check_flags("cuda", True, "fp4_mx_block16")
     with pytest.raises(UnsupportedError, match="mamba, dsa"):
         checksums.check_alike(["mamba", "dsa"])

@@ -137,7 +137,7 @@ class Verdict:
         """Returns the full name of a listed class, member or function, wherever this engine has it."""
         name = path.partition(".")[0]
         if len(homes := self.homes.get(name, set())) != 1:
-            raise LookupError(f"modules of {self.engine} that define {name}: got {sorted(homes)}, want one that the plug-in lists")
+            raise LookupError(f"modules of {self.engine} that define {name}: got {sorted(homes)}, want one that the plugin lists")
         return f"{next(iter(homes))}.{path}"
 
     def load(self, name: str) -> Any:

@@ -22,7 +22,7 @@ _ADVICE = {
     "prompt-differs": "Give both servers the same weights, adapters and tokenizer",
     "expired": "If the link is too slow, send fewer requests at once. Otherwise check that the router sends each request to a prefill "
     "server too, and look at that server's queue",
-    "corrupt": "Caches arrive changed. Run `python -m kvferry.selftest` on both hosts, and look at their GPUs and cards",
+    "corrupt": "Caches arrive changed. Run `python -m kvferry.selftest` on both hosts, and look at their GPUs and NICs",
     "no-node": "Look for the node's error earlier in this log",
 }
 _ANY_ADVICE = "Run `kvferry preflight` and `kvferry rooms --ended` on this host"

@@ -23,7 +23,7 @@ def main() -> None:
         " on up to two GPUs (cuda) or on one (cuda:NUMBER). Between two hosts, cuda means all GPUs."
         " With --engine: where the servers run (cpu, cuda or cuda:NUMBER); by default on up to two GPUs, or else on the CPU",
     )
-    parser.add_argument("--no-speed", action="store_true", help="check the bytes, but measure no rates")
+    parser.add_argument("--no-speed", action="store_true", help="check the bytes, but measure no throughput")
     parser.add_argument(
         "--hisparse", action="store_true", help="on one host with a GPU: also try a pool in host memory, as HiSparse has it"
     )

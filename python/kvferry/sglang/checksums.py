@@ -68,11 +68,11 @@ class Checksums:
     def _obstacle(self, layout: int, prefix: int, span: Span) -> str:
         """Returns why prefill's sum cannot be compared, or ""."""
         if self._takes_turns:
-            return "SGLang cannot sum the pages of ranks that take turns with the tokens (--dcp-size)"
+            return "SGLang cannot checksum the pages of ranks that take turns with the tokens (--dcp-size)"
         if layout != self._layout:
             return (
-                "SGLang compares only equal pages, and the sum comes from a prefill rank with other heads, layers, page size, "
-                "draft model or SGLang version. With pipeline stages, only the last one's sum arrives"
+                "SGLang compares only equal pages, and the checksum comes from a prefill rank with other heads, layers, page size, "
+                "draft model or SGLang version. With pipeline parallelism, only the last stage's checksum arrives"
             )
         if prefix != span.prefix:
             return "a prefill rank has not learned how many tokens decode's prefix cache holds"
@@ -98,16 +98,17 @@ class Checksums:
 def check_flags(device: str, has_latents: bool, cache_type: str) -> None:
     """Raises UnsupportedError if SGLang cannot sum such a cache at all."""
     if device == "cpu":
-        raise UnsupportedError(f"{FLAG}: got it with --device cpu, want it off: SGLang sums only on a GPU")
+        raise UnsupportedError(f"{FLAG}: got it with --device cpu, want it off: SGLang computes checksums only on a GPU")
     if has_latents and "fp4" in cache_type:
-        raise UnsupportedError(f"{FLAG}: got it with 4-bit latents, want it off: SGLang would sum them with the size of 8-bit ones")
+        raise UnsupportedError(f"{FLAG}: got it with a 4-bit MLA cache, want it off: SGLang would checksum it as an 8-bit one")
 
 
 def check_alike(states: Collection[str]) -> None:
     """Raises UnsupportedError unless SGLang 0.5 can sum these kinds of state."""
     if not any(set(states) <= alike for alike in _ADDRESSED_ALIKE):
         raise UnsupportedError(
-            f"{FLAG}: got it with the state {', '.join(states)}, want it off or SGLang 1.0: this SGLang would sum other requests' state"
+            f"{FLAG}: got it with the state {', '.join(states)}, want it off or SGLang 1.0: "
+            "this SGLang would checksum other requests' state"
         )
 
 

@@ -21,8 +21,7 @@ log = logging.getLogger("kvferry")
 # How a node says that only one side's draft has a ring, or that the rings differ in length. It cannot know the variable.
 _UNLIKE_RINGS = re.compile(r"(kind|slot_rows) of draft\.|window of draft\.latent")
 _REMEDY = (
-    f"set {RING} on both servers or on neither, and with a draft that has heads give both the same --page-size and "
-    "--speculative-num-draft-tokens"
+    f"set {RING} on both servers or on neither, and with an MHA draft give both the same --page-size and --speculative-num-draft-tokens"
 )
 
 

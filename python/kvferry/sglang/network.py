@@ -63,7 +63,7 @@ def cards(kv_args: Any) -> list[str]:
     if isinstance(given, str):
         return []
     if kv_args.gpu_id not in given:
-        log.warning("--disaggregation-ib-device has no entry for GPU %s, so that takes the nearest of the other entries", kv_args.gpu_id)
+        log.warning("--disaggregation-ib-device has no entry for GPU %s, so that GPU uses the nearest of the other entries", kv_args.gpu_id)
     return [name.partition("/")[0] for name in _names(given.get(kv_args.gpu_id, ""))]  # a GID index concerns only the node
 
 

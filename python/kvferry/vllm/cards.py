@@ -20,7 +20,7 @@ def of(gpu: str, environment: Mapping[str, str]) -> list[str]:
         return []
     cards = {_normal(own): _normal(card) for own, _, card in entries}
     if gpu not in cards:
-        log.warning("%s has no entry for GPU %s, so that takes its nearest cards", MAPPING, gpu)
+        log.warning("%s has no entry for GPU %s, so that GPU uses its nearest NICs", MAPPING, gpu)
         return []
     return [cards[gpu]]
 
@@ -29,5 +29,5 @@ def _normal(address: str) -> str:
     """Returns an address as sysfs writes it. Like vLLM, it takes numbers of any width, and no domain for domain 0."""
     found = _ADDRESS.fullmatch("".join(address.lower().split()))
     if found is None:
-        raise ValueError(f"{MAPPING}: got {address!r} in place of a PCI address, want GPU=CARD,... such as 0000:17:00.0=0000:18:00.0")
+        raise ValueError(f"{MAPPING}: got {address!r} in place of a PCI address, want GPU=NIC,... such as 0000:17:00.0=0000:18:00.0")
     return "{:04x}:{:02x}:{:02x}.{:x}".format(*(int(number, 16) for number in found.groups("0")))

@@ -57,7 +57,7 @@ def _of_flags(config: Any) -> Iterator[tuple[Feature, str]]:
     if getattr(transfer, "enable_kv_checksum", False):
         yield features.CHECKSUMS, "enable_kv_checksum"
     if model is not None and model.use_mla:
-        yield features.LATENTS, "a model with latent attention"
+        yield features.LATENTS, "an MLA model"
     if model is not None and model.multimodal_config is not None:
         yield features.MEDIA, "such a model"
 

@@ -75,14 +75,14 @@ FAULTS = {
     from simulated_gpu.runtime import change
     change(mig="0")
     setattr(*((gpu, "pin") if role == "prefill" else (gpu.Graph, "__init__")), refuse)
-    """: ["prefill GPU 0: the ring cannot be pinned", "decode GPU 0: the kernel does not run", "decode GPU 0: the sums do not work"],
+    """: ["prefill GPU 0: the ring cannot be pinned", "decode GPU 0: the kernel does not run", "decode GPU 0: the checksums do not work"],
     """
     if role == "prefill":
         sys.modules["kvferry.device.kernel"] = sys.modules["triton"] = None
     else:
         from kvferry.device.local import LocalNode
         LocalNode.run = lambda *given, right=LocalNode.run: [bytes([found[0] ^ 1]) + found[1:] for found in right(*given)]
-    """: ["prefill GPU 0: the kernel does not run", "prefill GPU 0: the sums do not work", "decode GPU 1: the sums do not work"],
+    """: ["prefill GPU 0: the kernel does not run", "prefill GPU 0: the checksums do not work", "decode GPU 1: the checksums do not work"],
 }
 
 # It leaves out the other ways, and has the ranks run the line for the current path at each attachment.
@@ -171,9 +171,15 @@ def on_one_host(lab: Workplace) -> str:
     seen = lab.scratch() / "seen"
     with _fabric(lab, {}) as variables:
         code, output = _end(_start(lab, WATCHED.format(str(seen)), variables | {"FABRIC_HOST": "prefill"}, links="fabric"))
-    assert code == 0 and "WARNING" not in output and "leaves out the cards" not in output and "HiSparse" not in output, output
-    wanted = [f"{rank}: copies by Triton, pinned yes, sums yes, exported yes" for rank in ("prefill GPU 0", "decode GPU 1")]
-    wanted += ["nearest card 1: mlx5_1:1", "and views: every byte is right", "prefill attaches ", "decode attaches ", "the sums alone, at "]
+    assert code == 0 and "WARNING" not in output and "leaves out the NICs" not in output and "HiSparse" not in output, output
+    wanted = [f"{rank}: copies by Triton, pinned yes, checksums yes, exported yes" for rank in ("prefill GPU 0", "decode GPU 1")]
+    wanted += [
+        "nearest NIC 1: mlx5_1:1",
+        "and views: every byte is right",
+        "prefill attaches ",
+        "decode attaches ",
+        "the checksums alone, at ",
+    ]
     for way in "direct by verbs", "ring by verbs", "ring by shm", "ring by tcp", "ring by shm through an outbox":
         wanted += [f"{way}: {RIGHT}", f"{way}, alone: ", f"{way}, beside matrix products: ", f"{way.split()[2]} between host memory "]
     for path in "peer", "fabric":
@@ -272,9 +278,9 @@ def between_hosts(lab: Workplace) -> str:
         report = output.partition("---- The report")[2]
         assert code == 0 and f"direct by verbs, for 9 of 9 pairs of ranks: {RIGHT}" in report, output
         assert re.findall("(.*) attaches .* GiB of each of 3 GPUs in", report) == ["prefill", "decode"], output
-        assert re.findall("dead rail: (.*) does not", report) == ["decode card 1"], output
+        assert re.findall("dead rail: (.*) does not", report) == ["decode NIC 1"], output
         assert re.findall("far rail: bytes of (.*) took", report) == ["decode GPU 1"], output
-        assert re.search("slow rail: prefill GPU 2 by card 2 reaches .* the best pair", report), output
+        assert re.search("slow rail: prefill GPU 2 by NIC 2 reaches .* the best pair", report), output
         assert len(re.findall(r"from prefill GPU \d: +[\d.e-]+ +[\d.e-]+\* +[\d.e-]+\n", report)) == 3, output
     return "a dead, a far and a slow rail are named on both hosts"
 

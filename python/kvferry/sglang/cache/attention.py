@@ -38,7 +38,7 @@ def knows(pool: Any) -> bool:
     """Reports whether a pool's rows can be described one by one. Raises UnsupportedError if not even whole pages can move."""
     if _is_quantized(pool) and getattr(pool, "native_k_scale_buffer", None) is not None:  # SGLang does not list them
         raise UnsupportedError(
-            f"scales of SGLang's {type(pool).__name__}: got them in the order of one kind of GPU, "
+            f"scales of SGLang's {type(pool).__name__}: got them in the order of one GPU type, "
             "want another --attention-backend or --kv-cache-dtype"
         )
     return (_has_heads(pool) or usage.is_a("MLATokenToKVPool", pool, features.LATENTS)) and getattr(pool, "kv_cache_layout", "nhd") == "nhd"

@@ -65,7 +65,7 @@ def refused(lab: Lab) -> str:
     roles = {
         "several ranks": role(tensor_parallel=2),
         "decode context parallelism": role("--decode-context-parallel-size", "2", kind="latents", tensor_parallel=2),
-        "latents": role(kind="latents"),
+        "MLA": role(kind="latents"),
         "quantized caches": role("--kv-cache-dtype", "fp8"),
         "speculative decoding": role("--speculative-config", speculation),
         "models that take images, video or sound": replace(role(), model=pictures),
