@@ -21,7 +21,7 @@ func TestAFailedEndpointIsAttributedToItsFlag(t *testing.T) {
 		{"verbs", string(channel), "session lost: verbs: no queue pair connects", "", ""}, // the devices are at fault, not the address
 		{"efa", "h:3", "session lost: efa: stripe 0: connect to h:3: refused", "--advertise-verbs", "h:3"},
 		{"efa", "h:3", "session did not connect in time", "--advertise-verbs", "h:3"},
-		{"efa", "h:3", "session lost: efa: 1 of 2 cards get no answer", "", ""},
+		{"efa", "h:3", "session lost: efa: 1 of 2 NICs get no answer", "", ""},
 		{"shm", "socket", "another network namespace", "", ""},
 	} {
 		setting, address := advertiseFlag(&messages.Endpoint{Provider: c.provider, Endpoint: []byte(c.endpoint)}, c.why)

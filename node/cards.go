@@ -29,7 +29,7 @@ func (c *Config) planCards(isEFA map[string]bool) (paths.CardPlan, error) {
 	}
 	plan := settings.Plan(isEFA, named)
 	if plan.Misnamed != "" {
-		return plan, fmt.Errorf(`verbs devices: got %s, want an EFA card of this host; "kvferry doctor" lists them`, plan.Misnamed)
+		return plan, fmt.Errorf(`verbs devices: got %s, want an EFA NIC of this host; "kvferry doctor" lists them`, plan.Misnamed)
 	}
 	return plan, nil
 }

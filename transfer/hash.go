@@ -44,7 +44,7 @@ func compared(a, b hashes) (string, string) {
 func hashDifference(a string, atA any, b string, atB any) string {
 	codesA, codesB := hashCodes(a), hashCodes(b)
 	if (codesA == nil) != (codesB == nil) && a != "" && b != "" {
-		return fmt.Sprintf("the versions of KVFerry's plug-in differ, or the kinds of hash, between %v and %v", atA, atB)
+		return fmt.Sprintf("the versions of KVFerry's plugin differ, or the kinds of hash, between %v and %v", atA, atB)
 	}
 	if codesA != nil && slices.Equal(codesA, codesB) { // the short codes collide
 		a, b, codesA = a[hashCodesEnd:], b[hashCodesEnd:], nil

@@ -10,7 +10,7 @@ func TestADifferenceOfHashesNamesItsParts(t *testing.T) {
 		{base, "kvf1ttttwwwwaaaAssssmmmmWHOLE", "the adapters differ between p and d"},
 		{base, "kvf1ttttwwwwaaaaSsssmmmMWHOLE", "the cache salts and the media differ between p and d"},
 		{base, "kvf1ttttwwwwaaaassssmmmmWHOLE", "the prompts differ: hash 77686f6c65 at p, 57484f4c45 at d"},
-		{base, "kvf1short", "the versions of KVFerry's plug-in differ, or the kinds of hash, between p and d"},
+		{base, "kvf1short", "the versions of KVFerry's plugin differ, or the kinds of hash, between p and d"},
 		{"a", "b", "the prompts differ: hash 61 at p, 62 at d"},
 		{"a", "", "the prompts differ: hash 61 at p,  at d"},
 	} {

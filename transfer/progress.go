@@ -75,7 +75,7 @@ func (s *Sender) WaitsFor() string {
 		case left > 0:
 			return fmt.Sprintf("%d of %d writes to land at %s", left, len(t.writes), t.receiver.Short())
 		case t.summing > 0:
-			return s.self.Short() + " to sum its cache"
+			return s.self.Short() + " to checksum its cache"
 		}
 	}
 	switch unanswered := s.unanswered(); {
@@ -98,7 +98,7 @@ func (r *Receiver) WaitsFor() string {
 		return r.waitsForWriters()
 	case ReceiverChecking, ReceiverRevoking:
 		if r.summing() {
-			return r.self.Short() + " to sum its cache"
+			return r.self.Short() + " to checksum its cache"
 		}
 		return "this node to close the grants"
 	case ReceiverDraining:

@@ -137,7 +137,7 @@ func (r *Receiver) readSums(w *writer, d *messages.Done) *messages.Cause {
 		got, w.sums[s.GetComponent()] = append(got, s.GetComponent()), s.GetSum()
 	}
 	if !slices.Equal(got, want) {
-		return r.causeOf(messages.CauseKind_CAUSE_PROTOCOL, "writer %s sent the sums of %.64q, want those of %q", w.engine, got, want)
+		return r.causeOf(messages.CauseKind_CAUSE_PROTOCOL, "writer %s sent the checksums of %.64q, want those of %q", w.engine, got, want)
 	}
 	return nil
 }

@@ -121,7 +121,7 @@ func TestADoneMustHaveExactlyTheRightSums(t *testing.T) {
 }
 
 func TestASumMayTakeLongerThanLocalButNotThanTheRoom(t *testing.T) {
-	for wait, want := range map[time.Duration]string{25 * time.Second: "", time.Hour: "has not summed its cache within the limit"} {
+	for wait, want := range map[time.Duration]string{25 * time.Second: "", time.Hour: "has not checksummed its cache within the limit"} {
 		var held []delivery
 		v := runVerified(t, func(v *verified, to Machine, ev Event) Event {
 			if _, ok := ev.(Summed); ok && to == v.recv && held == nil {
@@ -130,7 +130,7 @@ func TestASumMayTakeLongerThanLocalButNotThanTheRoom(t *testing.T) {
 			}
 			return ev
 		})
-		if got := v.recv.WaitsFor(); got != "d/tp0 to sum its cache" {
+		if got := v.recv.WaitsFor(); got != "d/tp0 to checksum its cache" {
 			t.Errorf("the receiver waits for %q", got)
 		}
 		v.now, v.queue = v.now.Add(wait), append([]delivery{{v.recv, Tick{}}}, held...)

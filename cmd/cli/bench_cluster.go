@@ -46,7 +46,7 @@ idle node costs. Memory is resident memory, including the program's code and exc
 Finally a few idle pairs transfer two rooms each, timed from decode's request. Lost links and
 warnings are counted in the logs of the whole run.
 
-Exit codes: 0 on success; 1 on an error, a time-out, a failed room or wrong bytes.`,
+Exit codes: 0 on success; 1 on an error, a timeout, a failed room or wrong bytes.`,
 		Example: `  kvferry bench cluster --nodes 8,32,96
   kvferry bench cluster --nodes 8 --engines with --tokens 2048 -- --providers tcp`,
 		Args: func(c *cobra.Command, args []string) error {

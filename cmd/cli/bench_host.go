@@ -52,9 +52,9 @@ func newBenchHostCommand() *cobra.Command {
 	var f benchHostFlags
 	c := &cobra.Command{
 		Use:   "host",
-		Short: "Measure the CPU time of RDMA between two hosts with 8 GPUs and 8 cards",
-		Long: `Host shows whether a node keeps up with the cards of its host. It runs a prefill node and a
-decode node with the real verbs provider. The GPUs are made up, and the cards move no payload,
+		Short: "Measure the CPU time of RDMA between two hosts with 8 GPUs and 8 NICs",
+		Long: `Host shows whether a node keeps up with the NICs of its host. It runs a prefill node and a
+decode node with the real verbs provider. The GPUs are simulated, and the NICs move no payload,
 so the command needs no hardware.
 
 Give it a deployment as for "kvferry check": an example, or both sides. It then moves one
@@ -69,9 +69,9 @@ With --queued, further requests wait at prefill for the whole run, as on a full 
 has granted their pages.
 
 A CPU profile gives the times for a request, and for a piece: one page of one tensor. SERIAL is
-the share of the busiest lock or goroutine that a host's ranks have in common, and GB/S the rate
-that it allows. POSTING is the loop that fills work requests and hands them to the card. PATH is
-the path that most bytes took: small pieces take the ring even with --path direct.
+the share of the busiest lock or goroutine that a host's ranks have in common, and GB/S the
+throughput that it allows. POSTING is the loop that fills work requests and hands them to the NIC.
+PATH is the path that most bytes took: small pieces take the ring even with --path direct.
 
 Exit codes: 0 on success; 1 on an error or a failed room; 2 if the deployments cannot work.`,
 		Example: `  kvferry bench host --example dynamo-llama70b-mn --path ring

@@ -196,7 +196,7 @@ func writeCheck(w io.Writer, fit *kv.Fit, model *kv.Model) error {
 		return nil
 	}
 	fmt.Fprint(w, "These deployments work together. That judges only the geometry of their caches:\n"+
-		"for what the plug-ins of vLLM and SGLang refuse, give --engine and the servers' flags.\n\n")
+		"for what the plugins for vLLM and SGLang refuse, give --engine and the servers' flags.\n\n")
 	writeList(w, "Not all of a request is sent", fit.Unsent(0), "\n")
 	writeList(w, "Avoidable transfer costs", fit.Warnings(), "\n")
 	ranges := sharesPages(fit.Prefill()) || sharesPages(fit.Decode())

@@ -20,7 +20,7 @@ type serverFlags struct {
 }
 
 const serversHelp = `With --engine, check takes the servers' own flags, or their whole commands, and ignores the
-flags that do not bear on the cache. It reports what KVFerry's plug-in would refuse, and what
+flags that do not affect the KV cache. It reports what KVFerry's plugin would refuse, and what
 would keep the two servers from pairing. --model may be left out if the commands name it.
 With --engine it may also be a folder with a config.json, or a name in the hub's cache.`
 
@@ -32,8 +32,8 @@ func (f *serverFlags) add(c *cobra.Command) {
 	c.Flags().StringVar(&f.engine, "engine", "", "vllm or sglang: judge two servers by their own flags")
 	c.Flags().StringVar(&f.prefill.Flags, "prefill-flags", "", "with --engine: the flags of the prefill server")
 	c.Flags().StringVar(&f.decode.Flags, "decode-flags", "", "with --engine: the flags of the decode server")
-	c.Flags().StringVar(&f.prefill.GPU, "prefill-gpu", "", "with --engine: prefill's card, such as h200, gb200 or mi300x (default: decode's, or "+servers.DefaultGPU+")")
-	c.Flags().StringVar(&f.decode.GPU, "decode-gpu", "", "with --engine: decode's card (default: prefill's)")
+	c.Flags().StringVar(&f.prefill.GPU, "prefill-gpu", "", "with --engine: prefill's GPU type, such as h200, gb200 or mi300x (default: decode's, or "+servers.DefaultGPU+")")
+	c.Flags().StringVar(&f.decode.GPU, "decode-gpu", "", "with --engine: decode's GPU type (default: prefill's)")
 	c.Flags().BoolVar(&f.anyModel, "allow-unknown-model", false, "with --engine: judge only the flags of a model that is neither built in nor on this machine")
 }
 

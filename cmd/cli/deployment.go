@@ -39,7 +39,7 @@ A file looks like this:
       - {name: k, kind: paged, layers: 32, heads: 8, head_bytes: 256, dtype: bf16}
       - {name: v, kind: paged, layers: 32, heads: 8, head_bytes: 256, dtype: bf16}
   parallel: {tp: 2, pp: 2}   # omitted sizes are 1
-  pp_layers: [15, 17]        # layers per stage; default: as even as possible
+  pp_layers: [15, 17]        # layers per pipeline stage; default: as even as possible
   page_tokens: 16
   layout: nhd                # nhd (page, row, head; the default), hnd (page, head, row),
                              # or an explicit order such as page,layer,row,head

@@ -39,10 +39,10 @@ with its state, link, MTU, traffic class and address. It explains why each port 
 It reads the settings from KVFERRY_* variables and the file in KVFERRY_CONFIG, as a node
 does, and takes the same traffic class from Mori's, Mooncake's or UCX's variables. It warns where
 their variables or NCCL's differ from the settings, if a named port is down, if a faster port
-cannot be opened, and if a GPU shares no PCIe switch with a card.
+cannot be opened, and if a GPU shares no PCIe switch with a NIC.
 
-By default, KVFerry uses the fastest of the active ports that it can open. It also uses those of a
-lower rate if there are at least four, and together they are as fast as the fastest together.
+By default, KVFerry uses the fastest of the active ports that it can open. It also uses slower
+ports if there are at least four, and together they are as fast as the fastest together.
 Seven or more count as one more. Ports that manage NVSwitches stay out.
 On InfiniBand it takes the first partition key with full membership, or else the one at index 0.
 On RoCE it picks each port's address by these criteria, in order:
@@ -51,7 +51,7 @@ On RoCE it picks each port's address by these criteria, in order:
   3. The interface does not belong to a container or a bridge.
   4. IPv4 comes before IPv6, and IPv6 before link-local.
 
-On AWS, the provider efa takes the place of verbs, and uses up to eight EFA cards that can
+On AWS, the provider efa takes the place of verbs, and uses up to eight EFA NICs that can
 read. The settings providers, require, paths and tls-cert can rule it out.
 
 --device overrides this choice. --near shows the ports that an engine would use if its memory
@@ -75,7 +75,7 @@ docs/rdma.md explains how to set up a host and what RDMA errors mean.`,
 	f.output.add(c)
 	flags.StringVar(&f.sysfs, "sysfs", "/sys", "mount point of sysfs")
 	_ = flags.MarkHidden("sysfs")
-	flags.BoolVar(&f.cancelRead, "cancel-read", false, "for the selftest: cancel a read of an EFA card, and print only the verdict")
+	flags.BoolVar(&f.cancelRead, "cancel-read", false, "for the selftest: cancel a read of an EFA NIC, and print only the verdict")
 	_ = flags.MarkHidden("cancel-read")
 	return c
 }

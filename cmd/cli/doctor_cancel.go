@@ -49,7 +49,7 @@ func cancelVerdict(err error) *cancelJSON {
 // tryCancel lets the first of the ports read from the last.
 func tryCancel(sysfs string, ports []verbs.Choice) *cancelJSON {
 	if len(ports) == 0 {
-		return cancelVerdict(errors.New("no EFA card is in use"))
+		return cancelVerdict(errors.New("no EFA NIC is in use"))
 	}
 	from, to := ports[len(ports)-1].Device.Name, ports[0].Device.Name
 	cards, err := efa.Open(efa.Config{Sysfs: sysfs, Devices: []string{from, to}})
@@ -112,7 +112,7 @@ func ringNear(card string) (*rdma.Memory, error) {
 func cancelMidway(cards reads.Cards, source, target *rdma.Memory) error {
 	from, to := cards.Register(source), cards.Register(target)
 	if from == nil || to == nil {
-		return fmt.Errorf("the cards refuse to register %d MiB: check ulimit -l", 2*cancelBytes>>20)
+		return fmt.Errorf("the NICs refuse to register %d MiB: check ulimit -l", 2*cancelBytes>>20)
 	}
 	self, err := cards.Meet(cards.Greeting())
 	if err != nil {
@@ -138,7 +138,7 @@ func cancelMidway(cards reads.Cards, source, target *rdma.Memory) error {
 	case errors.Is(err, reads.ErrStuck):
 		return err
 	case !errors.Is(err, context.Canceled):
-		return fmt.Errorf("the cards do not reach each other; check the security group: %w", err)
+		return fmt.Errorf("the NICs do not reach each other; check the security group: %w", err)
 	}
 	return self.Prepare(context.Background()) // as in service, a new queue pair may take the destroyed one's number
 }

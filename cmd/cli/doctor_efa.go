@@ -36,9 +36,9 @@ func choosePorts(devices []verbs.Device, picks []verbs.Pick, settings paths.Card
 	}
 	switch _, known := isEFA[plan.Misnamed]; {
 	case known:
-		return c, fmt.Errorf("device %s: %s; want an EFA card of this host", plan.Misnamed, whyNotVerbs)
+		return c, fmt.Errorf("device %s: %s; want an EFA NIC of this host", plan.Misnamed, whyNotVerbs)
 	case plan.Misnamed != "":
-		return c, fmt.Errorf("device %s: unknown name, want an EFA card of this host", plan.Misnamed)
+		return c, fmt.Errorf("device %s: unknown name, want an EFA NIC of this host", plan.Misnamed)
 	}
 	for _, port := range allPorts(devices) {
 		var why error
@@ -87,7 +87,7 @@ func (c *portChoice) passSurplus() {
 			chosen = append(chosen, port)
 			continue
 		}
-		c.whyNoEFA = append(c.whyNoEFA, verbs.Pass{Name: port.Name(), Why: fmt.Sprintf("it can read, but %d cards are enough", len(kept))})
+		c.whyNoEFA = append(c.whyNoEFA, verbs.Pass{Name: port.Name(), Why: fmt.Sprintf("it can read, but %d NICs are enough", len(kept))})
 	}
 	c.chosen = chosen
 }

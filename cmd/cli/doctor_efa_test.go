@@ -31,7 +31,7 @@ func TestDoctorOnEFA(t *testing.T) {
 			used    []string
 			want    string
 		}{
-			{p5, "NCCL_IB_HCA=mlx5", firstOfEachGPU, `yes +it can read(?s:.*)8 cards are enough(?s:.*)near: ` + p5.Cards[0] + `:1: .*\n$`},
+			{p5, "NCCL_IB_HCA=mlx5", firstOfEachGPU, `yes +it can read(?s:.*)8 NICs are enough(?s:.*)near: ` + p5.Cards[0] + `:1: .*\n$`},
 			{p5, "KVFERRY_RDMA_DEVICE=" + p5.Cards[9], p5.Cards[9:10], `no +other devices are named`},
 			{p6, "", p6.Cards, `mlx5_0:1 .* no +efa takes the place of verbs`},
 			{p6, "KVFERRY_RDMA_DEVICE=mlx5_0", nil, `rdma-device names other devices`},

@@ -31,6 +31,6 @@ func (r *doctorResult) checkSwitches(f *doctorFlags, devices []verbs.Device) {
 			slices.ContainsFunc(mapped, func(named string) bool { return verbs.PCIPath(f.sysfs, named) == at.Path })
 	})
 	if len(gpus) > 0 && len(r.Used) > 0 {
-		r.Warnings = append(r.Warnings, fmt.Sprintf("no card in use shares a PCIe switch with GPU %s: %s", strings.Join(gpus, ", "), status.SwitchAdvice))
+		r.Warnings = append(r.Warnings, fmt.Sprintf("no NIC in use shares a PCIe switch with GPU %s: %s", strings.Join(gpus, ", "), status.SwitchAdvice))
 	}
 }

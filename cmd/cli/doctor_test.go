@@ -252,7 +252,7 @@ func TestDoctorFollowsTheSettingProviders(t *testing.T) {
 		"KVFERRY_PROVIDERS=shm,tcp":                                unused + `$`,
 		"KVFERRY_PROVIDERS=shm,efa,tcp":                            unused + `$`,
 		"KVFERRY_PROVIDERS=shm,tcp KVFERRY_RDMA_DEVICE=mlx5_7":     unused + `$`,
-		"KVFERRY_PROVIDERS=shm,efa,tcp KVFERRY_RDMA_DEVICE=mlx5_0": unused + `warning: a node would not start: rdma-device mlx5_0: .*want an EFA card`,
+		"KVFERRY_PROVIDERS=shm,efa,tcp KVFERRY_RDMA_DEVICE=mlx5_0": unused + `warning: a node would not start: rdma-device mlx5_0: .*want an EFA NIC`,
 	} {
 		var out bytes.Buffer
 		err := doctor(&out, &doctorFlags{output: "text", sysfs: root, environ: strings.Fields(environ)}, func() (limiter, error) { return fakeLimits{}, nil })

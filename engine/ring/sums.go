@@ -96,7 +96,7 @@ func (su *sums) onSumsDone(ev Done) {
 		}
 		o.job.answered++
 		if err != nil {
-			su.endSum(s, o.job, fmt.Errorf("engine %s could not sum its cache: %w", s.engine, err))
+			su.endSum(s, o.job, fmt.Errorf("engine %s could not checksum its cache: %w", s.engine, err))
 		} else if o.job.answered == len(o.job.Plan.tables) {
 			su.endSum(s, o.job, nil)
 		}
@@ -129,7 +129,7 @@ func (su *sums) tick() {
 				su.wakeBy(due)
 				continue
 			}
-			su.endSum(s, j, paths.Stall(fmt.Sprintf("engine %s has summed nothing of its cache for %v: its GPU may hang, or its process may be stopped", s.engine, su.limits.Patience)))
+			su.endSum(s, j, paths.Stall(fmt.Sprintf("engine %s has checksummed nothing of its cache for %v: its GPU may hang, or its process may be stopped", s.engine, su.limits.Patience)))
 		}
 	}
 }

@@ -224,9 +224,9 @@ func TestNoSumIsOrderedAfterItsRoomHasEnded(t *testing.T) {
 
 func TestABadAnswerFailsOnlyItsOwnSum(t *testing.T) {
 	for want, change := range map[string]func(*SumAnswer){
-		"could not sum its cache: out of bounds":   func(a *SumAnswer) { a.Error = "out of bounds" },
-		"bytes read of component k: got 0, want 2": func(a *SumAnswer) { clear(a.Results) },
-		"results: got 15 bytes, want 16384":        func(a *SumAnswer) { a.Results = a.Results[:15] },
+		"could not checksum its cache: out of bounds": func(a *SumAnswer) { a.Error = "out of bounds" },
+		"bytes read of component k: got 0, want 2":    func(a *SumAnswer) { clear(a.Results) },
+		"results: got 15 bytes, want 16384":           func(a *SumAnswer) { a.Results = a.Results[:15] },
 	} {
 		s := newSumming()
 		s.ask(1, 2)

@@ -46,7 +46,7 @@ import (
 func main() {
 	address := flag.String("http", "127.0.0.1:8080", "host:port of the page and the API")
 	var s shape
-	flag.StringVar(&s.model, "model", "mha", "kind of cache: mha has keys and values for each head, mla has one latent")
+	flag.StringVar(&s.model, "model", "mha", "kind of KV cache: mha (keys and values for each head) or mla (one latent vector)")
 	flag.IntVar(&s.prefillTP, "prefill-tp", 1, "tensor-parallel ranks of a prefill worker")
 	flag.IntVar(&s.decodeTP, "decode-tp", 1, "tensor-parallel ranks of a decode worker")
 	flag.Parse()

@@ -293,9 +293,9 @@ func whyUnsummed(r *api.Ring) string {
 	case r.GetSums():
 		return ""
 	case r.GetUnsummed() == "":
-		return "the engine's package is of a release that sums nothing"
+		return "the engine's package is of a release that computes no checksums"
 	}
-	return messages.CutText("the engine cannot sum its cache: "+r.GetUnsummed(), paths.WhyBytesMost)
+	return messages.CutText("the engine cannot checksum its cache: "+r.GetUnsummed(), paths.WhyBytesMost)
 }
 
 // CheckSums handles an engine with a ring whose pages or slots are too large for a sum order. It returns a *RefusedError if the
@@ -317,7 +317,7 @@ func (a *Attachment) CheckSums(policy *paths.Policy) error {
 	if policy.Verifies(onGPU) == messages.Verify_VERIFY_ALL {
 		return r.err()
 	}
-	a.Unsummed = fmt.Sprintf("the engine cannot sum its cache: one layer of a page or slot exceeds %d bytes", ring.SumBytesMost)
+	a.Unsummed = fmt.Sprintf("the engine cannot checksum its cache: one layer of a page or slot exceeds %d bytes", ring.SumBytesMost)
 	return nil
 }
 

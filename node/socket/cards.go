@@ -20,7 +20,7 @@ func (r *refusal) cards(all []string) {
 	}
 	for i, name := range all {
 		if !cardName.MatchString(name) {
-			r.add(fmt.Sprintf("cards[%d]", i), strconv.Quote(messages.CutText(name, addressBytesMax)), "one card, such as mlx5_0, mlx5_0:1 or 0000:18:00.0", "")
+			r.add(fmt.Sprintf("cards[%d]", i), strconv.Quote(messages.CutText(name, addressBytesMax)), "one NIC, such as mlx5_0, mlx5_0:1 or 0000:18:00.0", "")
 		}
 	}
 }

@@ -23,7 +23,7 @@ func MissesCards(source, target Memory, provider string) bool {
 
 // WhyBySocket explains that a link of efa carries two engines' payload over TCP because of a refused ring, or returns "".
 func WhyBySocket(source, target Memory, provider string) string {
-	const why = "'s cards have refused its ring, so efa sends the payload over TCP: check ulimit -l and that node's log"
+	const why = "'s NICs have refused its ring, so efa sends the payload over TCP: check ulimit -l and that node's log"
 	switch {
 	case provider != EFA:
 	case RefusedByEFA(source.last()):

@@ -19,7 +19,7 @@ import (
 )
 
 // ErrNoDevice means that the host has no EFA card.
-var ErrNoDevice = errors.New("efa: there is no EFA card on this host")
+var ErrNoDevice = errors.New("efa: there is no EFA NIC on this host")
 
 // Config configures Open. No field is required.
 type Config struct {
@@ -60,7 +60,7 @@ func Open(config Config) (*Cards, error) {
 	}
 	c := &Cards{config: config, peers: map[*peer]bool{}, regions: map[*region]bool{}, remotes: map[gid]*remote{}}
 	if err := c.open(devices); err != nil {
-		return nil, errors.Join(fmt.Errorf("efa: no card can read: %w", err), c.Close())
+		return nil, errors.Join(fmt.Errorf("efa: no NIC can read: %w", err), c.Close())
 	}
 	c.logf(verbs.Info, "EFA uses %s", namesOf(c.cards))
 	return c, nil
@@ -105,7 +105,7 @@ func (c *Cards) openCards(devices []verbs.Device) error {
 		return cmp.Or(failure, errs[0])
 	}
 	if failure != nil {
-		c.logf(verbs.Warn, "only %d of %d EFA cards can be used: %v", len(opened), len(devices)-int(absent.Load()), failure)
+		c.logf(verbs.Warn, "only %d of %d EFA NICs can be used: %v", len(opened), len(devices)-int(absent.Load()), failure)
 	}
 	var kept []verbs.Device
 	for _, x := range opened {

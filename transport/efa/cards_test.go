@@ -47,7 +47,7 @@ func TestOpenTakesTheCardsThatCanRead(t *testing.T) {
 		for want, config := range map[string]Config{
 			"has no RDMA reads":          {Sysfs: old.Sysfs},
 			old.Cards[1] + " cannot":     {Sysfs: old.Sysfs, Devices: old.Cards[1:]},
-			"want an EFA card":           {Sysfs: p6.Sysfs, Devices: []string{"mlx5_0"}},
+			"want an EFA NIC":            {Sysfs: p6.Sysfs, Devices: []string{"mlx5_0"}},
 			"want a device of this host": {Sysfs: p6.Sysfs, Devices: []string{p6.Cards[0], "efa_9"}},
 			"cannot allocate memory":     {Sysfs: full.Sysfs},
 		} {
@@ -153,7 +153,7 @@ func TestAProofNeedsEveryCardAndTheRightBytes(t *testing.T) {
 	efatest.Run(t, func(t *testing.T, f *efatest.Fabric) {
 		a, b := start(t, f.Small()), start(t, f.P6())
 		p := a.meet(b)
-		wantError(t, p.Prove(t.Context()), "no address handle for the peer's card")
+		wantError(t, p.Prove(t.Context()), "no address handle for the peer's NIC")
 		must(t, p.Prepare(t.Context()))
 		unknown := p.Prove(t.Context())
 		wantError(t, unknown, "the peer has no address handle")

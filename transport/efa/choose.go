@@ -32,10 +32,10 @@ func choose(devices []verbs.Device, names []string) ([]verbs.Device, error) {
 	}
 	chosen := slices.DeleteFunc(slices.Clone(devices), func(d verbs.Device) bool { return !Is(d) || len(names) > 0 && !named[d.Name] })
 	if len(chosen) == 0 {
-		return nil, fmt.Errorf("efa: rdma-device is %q, want an EFA card, such as %s", names, devices[first].Name)
+		return nil, fmt.Errorf("efa: rdma-device is %q, want an EFA NIC, such as %s", names, devices[first].Name)
 	}
 	if len(chosen) > cardsMost {
-		return nil, fmt.Errorf("efa: there are %d cards, want at most %d: name them in rdma-device", len(chosen), cardsMost)
+		return nil, fmt.Errorf("efa: there are %d NICs, want at most %d: name them in rdma-device", len(chosen), cardsMost)
 	}
 	return chosen, nil
 }
@@ -78,7 +78,7 @@ func closeness(a, b verbs.Device) (n int) {
 // near returns the cards for memory in their order, with an explanation.
 func (c *Cards) near(n rdma.Near) (cards []*card, why string) {
 	if named := c.named(n.Devices); len(named) > 0 {
-		return named, "its engine names them, or cards beside them"
+		return named, "its engine names them, or NICs beside them"
 	}
 	place := verbs.Place{NUMA: -1}
 	if n.PCI != "" {
@@ -115,7 +115,7 @@ func (c *Cards) named(names []string) []*card {
 		all = append(all, found...)
 		_, seen := c.namesSeen.LoadOrStore(name, true)
 		if len(found) == 0 && !seen {
-			c.logf(verbs.Warn, "memory should be near %q, which is not in use, so other cards carry it; want one of %s", name, namesOf(c.cards))
+			c.logf(verbs.Warn, "memory should be near %q, which is not in use, so other NICs carry it; want one of %s", name, namesOf(c.cards))
 		}
 	}
 	return c.matching(func(x *card) bool { return slices.Contains(all, x) })

@@ -189,9 +189,9 @@ func (q *queuePair) poll() (int, error) {
 var causes = map[C.uint32_t]string{
 	7:  "the peer's memory is not registered",
 	9:  "the peer's queue pair is gone",
-	13: "the peer's card has stopped answering",
-	14: "the peer has no address handle for this card",
-	15: "the peer's card has never answered",
+	13: "the peer's NIC has stopped answering",
+	14: "the peer has no address handle for this NIC",
+	15: "the peer's NIC has never answered",
 }
 
 func (q *queuePair) failure(c C.struct_kv_wc) error {

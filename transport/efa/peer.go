@@ -88,7 +88,7 @@ func (r *remote) prepare(ctx context.Context, x *card) error {
 	}
 	h, err := x.newHandle(r.gid)
 	if errors.Is(err, syscall.ENOMEM) {
-		return fmt.Errorf("%w: the card has run out of address handles; it needs one for each card of each peer host, so give those hosts fewer cards in rdma-device", err)
+		return fmt.Errorf("%w: the NIC has run out of address handles; it needs one for each NIC of each peer host, so give those hosts fewer NICs in rdma-device", err)
 	}
 	if err != nil {
 		return err
@@ -115,7 +115,7 @@ func (p *peer) Close() {
 		return err
 	})
 	if err != nil {
-		p.owner.logf(verbs.Warn, "an EFA card keeps the address handles of a former peer: %v", err)
+		p.owner.logf(verbs.Warn, "an EFA NIC keeps the address handles of a former peer: %v", err)
 	}
 }
 

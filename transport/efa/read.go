@@ -67,7 +67,7 @@ func (p *peer) batches(from keys, to *region, pieces []piece) ([]*batch, error) 
 		source := from.cards[x.fromCard]
 		h := p.remotes[source.Card].handles[b.card.index].Load()
 		if h == nil {
-			return nil, fmt.Errorf("%s has no address handle for the peer's card %d", b.card.Name, source.Card)
+			return nil, fmt.Errorf("%s has no address handle for the peer's NIC %d", b.card.Name, source.Card)
 		}
 		b.waiting = append(b.waiting, request{
 			handle: h, responder: uint32(p.greeting.cards[source.Card].Responder),
@@ -145,7 +145,7 @@ func carry(ctx context.Context, batches []*batch) error {
 			return nil
 		}
 		if ended != nil {
-			return unanswered{fmt.Errorf("%d of %d cards get no answer, among them %s: %w", len(open), len(batches), open[0].card.Name, ended)}
+			return unanswered{fmt.Errorf("%d of %d NICs get no answer, among them %s: %w", len(open), len(batches), open[0].card.Name, ended)}
 		}
 		pauses.waitToPoll(pauseAfter(time.Since(progress)))
 	}

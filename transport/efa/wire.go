@@ -48,7 +48,7 @@ func decode[Head, Row any](b []byte, head *Head, rows *[]Row) error {
 	headBytes, rowBytes := binary.Size(head), binary.Size(new(Row))
 	n := (len(b) - headBytes) / rowBytes
 	if n < 1 || n > cardsMost || len(b) != headBytes+n*rowBytes {
-		return fmt.Errorf("got %d bytes, want %d and then %d for each of 1 to %d cards", len(b), headBytes, rowBytes, cardsMost)
+		return fmt.Errorf("got %d bytes, want %d and then %d for each of 1 to %d NICs", len(b), headBytes, rowBytes, cardsMost)
 	}
 	if _, err := binary.Decode(b, binary.LittleEndian, head); err != nil {
 		return err
@@ -68,7 +68,7 @@ func parseGreeting(b []byte) (g greeting, err error) {
 	seen := map[gid]bool{}
 	for i, c := range g.cards {
 		if c.GID == (gid{}) || seen[c.GID] {
-			return g, fmt.Errorf("card %d has the GID %x, want one of its own that is not zero", i, c.GID)
+			return g, fmt.Errorf("NIC %d has the GID %x, want one of its own that is not zero", i, c.GID)
 		}
 		seen[c.GID] = true
 	}
@@ -86,7 +86,7 @@ func parseKeys(b []byte, cards int) (k keys, err error) {
 	least := 0
 	for _, c := range k.cards {
 		if int(c.Card) < least || int(c.Card) >= cards {
-			return k, fmt.Errorf("a key is for card %d, want at least %d and less than %d", c.Card, least, cards)
+			return k, fmt.Errorf("a key is for NIC %d, want at least %d and less than %d", c.Card, least, cards)
 		}
 		least = int(c.Card) + 1
 	}

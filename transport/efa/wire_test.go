@@ -44,13 +44,13 @@ func TestMalformedGreetingsAndKeysAreRefused(t *testing.T) {
 	equal(t, "the longest greeting fits", len(greetingOf(cardsMost)) <= reads.OpaqueBytesMost, true)
 	head := greetingHead{Token: token{1}}
 	for want, b := range map[string][]byte{
-		"got 0 bytes":    nil,
-		"got 16 bytes":   greetingOf(0),
-		"got 39 bytes":   append(greetingOf(1), 0),
-		"1 to 64 cards":  greetingOf(cardsMost + 1),
-		"the token is":   encode(greetingHead{}, []greetingRow{{GID: gid{1}}}),
-		"card 0 has the": encode(head, []greetingRow{{}}),
-		"card 1 has the": encode(head, []greetingRow{{GID: gid{1}}, {GID: gid{1}}}),
+		"got 0 bytes":   nil,
+		"got 16 bytes":  greetingOf(0),
+		"got 39 bytes":  append(greetingOf(1), 0),
+		"1 to 64 NICs":  greetingOf(cardsMost + 1),
+		"the token is":  encode(greetingHead{}, []greetingRow{{GID: gid{1}}}),
+		"NIC 0 has the": encode(head, []greetingRow{{}}),
+		"NIC 1 has the": encode(head, []greetingRow{{GID: gid{1}}, {GID: gid{1}}}),
 	} {
 		_, err := parseGreeting(b)
 		wantError(t, err, want)
@@ -58,8 +58,8 @@ func TestMalformedGreetingsAndKeysAreRefused(t *testing.T) {
 	for want, b := range map[string][]byte{
 		"got 16 bytes":   encode(keysHead{}, []keysRow{}),
 		"within 64 bits": encode(keysHead{Address: math.MaxUint64, Bytes: 2}, []keysRow{{}}),
-		"for card 2":     encode(keysHead{}, []keysRow{{Card: 2}}),
-		"for card 1":     encode(keysHead{}, []keysRow{{Card: 1}, {Card: 1}}),
+		"for NIC 2":      encode(keysHead{}, []keysRow{{Card: 2}}),
+		"for NIC 1":      encode(keysHead{}, []keysRow{{Card: 1}, {Card: 1}}),
 	} {
 		_, err := parseKeys(b, 2)
 		wantError(t, err, want)

@@ -48,7 +48,7 @@ func NewRooms() *Rooms {
 		rooms        = counter("kvferry_rooms_total", "Ended rooms, once per side.", "role", "outcome")
 		failures     = counter("kvferry_room_failures_total", "Failed rooms by cause, once per side.", "role", "class", "kind")
 		rankFailures = counter("kvferry_rank_failures_total", "Failed rooms, once for each rank that saw the failure.", "role", "class")
-		checks       = counter("kvferry_verified_rooms_total", "Rooms whose bytes have all arrived, by the result of comparing their sums; once for each decode rank.", "path", "result")
+		checks       = counter("kvferry_verified_rooms_total", "Rooms whose bytes have all arrived, by the result of comparing their checksums; once for each decode rank.", "path", "result")
 		sent         = counter("kvferry_sent_bytes_total", "Bytes of complete rooms at prefill.")
 		received     = counter("kvferry_received_bytes_total", "Bytes of complete rooms at decode.")
 		whole        = histogram("kvferry_room_duration_seconds", "Duration of complete rooms, from their request's arrival to the outcome.", "role")

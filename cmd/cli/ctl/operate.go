@@ -97,7 +97,7 @@ func joinCommand(o *options) *cobra.Command {
 func forgetCommand(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "forget NAME",
-		Short: "End the loss of a server that you have dealt with",
+		Short: "Clear a lost server from the status",
 		Long: `Make all nodes forget a lost server or a dead node, so that preflight passes again.
 NAME is a server as in "kvferry pairs", or a node as in "kvferry members".
 The exit code is 3 if some nodes did not answer.`,

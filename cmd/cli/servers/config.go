@@ -176,12 +176,12 @@ func (c config) unusual() (words []string) {
 	return words
 }
 
-// components returns the cache of a model with plain attention or latents. The error says why the model is another. The
+// components returns the cache of a model with plain MHA or MLA. The error says why the model is another. The
 // components are then those of its attention, if they are known.
 func (c config) components() ([]kv.Component, error) {
 	components, err := c.attention()
 	if words := c.unusual(); len(words) > 0 {
-		err = fmt.Errorf("it has %s, so its cache is more than plain attention or latents", words[0])
+		err = fmt.Errorf("it has %s, so its cache is more than plain MHA or MLA", words[0])
 	}
 	return components, err
 }

@@ -56,6 +56,17 @@ type fact struct {
 	of   func(*server) string
 }
 
+// gpuType begins the names of the facts about the GPU. A fact's name is also a reason's field in JSON, which programs match.
+const gpuType = "the kind of card"
+
+// demand returns the words that follow "both sides must".
+func (f fact) demand() string {
+	if purpose, isGPU := strings.CutPrefix(f.name, gpuType); isGPU {
+		return "have the same GPU type" + purpose
+	}
+	return "agree in " + f.name
+}
+
 // doubt is a warning about two servers that work together.
 type doubt struct {
 	field   string
@@ -219,7 +230,7 @@ func (e *engine) judge(p, d *server) (reasons []kv.Reason, open []string) {
 	}
 	for _, f := range facts {
 		ours, theirs := f.of(p), f.of(d)
-		text := fmt.Sprintf("agree in %s: prefill has %s, decode %s", f.name, ours, theirs)
+		text := fmt.Sprintf("%s: prefill has %s, decode %s", f.demand(), ours, theirs)
 		switch {
 		case ours == theirs || ours == "" || theirs == "":
 		case mayBeEqual(ours, theirs), p.hidesAny(f.name), d.hidesAny(f.name):

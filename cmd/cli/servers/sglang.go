@@ -79,7 +79,7 @@ var sglang = engine{
 		{"enable-hisparse", hiSparseWith(func(s *server) bool { return s.side == kv.Prefill || s.on("enable-pd-role-switch") }),
 			"it only at decode, and without --enable-pd-role-switch: KVFerry does not send from a cache that lies in two memories"},
 		{"enable-hisparse", hiSparseWith(func(s *server) bool { return !s.sparse() && !s.compressed }),
-			"it off: KVFerry moves it only for latents with an indexer, and for a compressed cache"},
+			"it off: KVFerry moves it only for MLA with an indexer, and for a compressed cache"},
 		{"enable-hisparse", hiSparseWith(func(s *server) bool { return s.gpu.amd() }), "it off: KVFerry knows only how NVIDIA's GPUs reach pinned memory"},
 		{"enable-hisparse", hiSparseWith(func(s *server) bool {
 			return s.dcp > 1 || s.on("disaggregation-enable-kv-checksum") || s.on("disaggregation-decode-enable-radix-cache")
@@ -91,27 +91,27 @@ var sglang = engine{
 		{"enable-unified-memory", nil, "it off: SGLang may move a page while KVFerry reads it"},
 		{"enable-dsa-cache-layer-split", func(s *server) bool {
 			return s.on("enable-dsa-cache-layer-split") && (s.side == kv.Decode || !s.index || s.pp > 1)
-		}, "it off: SGLang allows it only at prefill, for a model with an indexer, and without pipeline stages"},
+		}, "it off: SGLang allows it only at prefill, for a model with an indexer, and without pipeline parallelism"},
 		{"enable-kv-cache-sharding", nil, "it off: KVFerry does not move pages that are spread over ranks"},
 		{"enable-pd-role-switch", func(s *server) bool { return s.on("enable-pd-role-switch") && (s.pp > 1 || s.dcp > 1 || s.draft != "") },
-			"it off: SGLang does not allow it with pipeline stages, --dcp-size or a draft"},
+			"it off: SGLang does not allow it with pipeline parallelism, --dcp-size or a draft"},
 		{"enable-amd-monokernel", nil, "it off: its kernels need the whole GPU, and can hang beside a copy"},
 		{"disaggregation-decode-allocation-policy", func(s *server) bool { return s.values["disaggregation-decode-allocation-policy"] == "prefill_complete" },
 			"the default: SGLang has this policy only for its own backends"},
 		{"disaggregation-decode-host-receive-threshold", receivesOnHost, "1: KVFerry does not receive into SGLang's host pool"},
 		{"$SGLANG_USE_HND_KVCACHE", func(s *server) bool { return sglangOrder(s) == "hnd" }, "it unset: SGLang does not list such pages for transfer"},
 		{"dsv4-attn-backend", func(s *server) bool { return compressedBackend(s) == "trtllm" }, "another: SGLang does not allow it where prefill and decode are apart"},
-		{"kv-cache-dtype", hasNativeScales, "another, or another --attention-backend: SGLang does not list the scales that trtllm_mha keeps on this card"},
+		{"kv-cache-dtype", hasNativeScales, "another, or another --attention-backend: SGLang does not list the scales that trtllm_mha keeps on this GPU"},
 		{"kv-cache-dtype", func(s *server) bool {
 			return s.lineage == kimiK31 && !mayBeEqual(s.given("kv-cache-dtype", "fp8_e4m3"), "fp8_e4m3")
 		}, "fp8_e4m3: SGLang has no other for this model"},
 		{"dcp-size", func(s *server) bool {
 			return s.dcp > 1 && s.lineage != kimiK31 && (!s.latent || s.index || sglangOpaque(s))
 		},
-			"1: where prefill and decode are apart, ranks divide the tokens only of Kimi-K3.1 and of latents without an indexer"},
+			"1: where prefill and decode are apart, ranks divide the tokens only of Kimi-K3.1 and of MLA models without an indexer"},
 		{"disaggregation-enable-kv-checksum", func(s *server) bool {
 			return s.on("disaggregation-enable-kv-checksum") && (s.compressed || s.latent && !isGuess(s.format) && strings.Contains(s.format, "fp4"))
-		}, "it off: SGLang cannot sum a compressed cache or 4-bit latents"},
+		}, "it off: SGLang cannot checksum a compressed cache or a 4-bit MLA cache"},
 		{"dcp-size", func(s *server) bool { return s.dcp > 1 && s.cp > 1 }, "1 together with --attn-cp-size"},
 		{"page-size", func(s *server) bool {
 			return s.page == 1 && sglangWindows(s) && s.on("disaggregation-decode-enable-radix-cache")
@@ -127,13 +127,13 @@ var sglang = engine{
 	},
 	questions: []question{
 		{onEither(hasDraftRing), "whether SGLang allows " + ringVariable + " for this draft: all its layers need windows, " +
-			"and a draft with heads allows neither DP attention nor --dcp-size"},
+			"and an MHA draft allows neither DP attention nor --dcp-size"},
 		{onEither(func(s *server) bool { return s.on("enable-pd-role-switch") }),
 			"whether SGLang allows --enable-pd-role-switch: it refuses expert parallelism. The pair with swapped roles is not checked"},
-		{mayHaveUnlikeRings, "whether the draft's rings are equally long: for a draft with heads, --page-size and --speculative-num-draft-tokens decide that"},
+		{mayHaveUnlikeRings, "whether the draft's rings are equally long: for an MHA draft, --page-size and --speculative-num-draft-tokens decide that"},
 		{func(p, d *server) bool { return p.draft == "" && d.draft == dflash }, "whether decode's draft has a corrector, which prefill would need too"},
 		{func(p, d *server) bool { return p.lineage == inkling && p.tp/p.cp != d.tp/d.cp },
-			"whether the convolutions of this model move between unlike --tp-size"},
+			"whether the convolutions of this model move between different values of --tp-size"},
 	},
 	facts: []fact{
 		{ringVariable, comparedRing},
@@ -143,9 +143,9 @@ var sglang = engine{
 		{"--enable-fp4-indexer", func(s *server) string { return only(s.index, s.on("enable-fp4-indexer")) }},
 		{"--disable-hybrid-swa-memory", func(s *server) string { return only(s.window, !sglangWindows(s)) }},
 		{"the row of an 8-bit latent (--dsa-prefill-backend, --dsa-decode-backend)", sparseRow},
-		{"the kind of card, for this cache", func(s *server) string { return only(s.index || sglangOpaque(s), s.gpu.platform()) }},
+		{gpuType + ", for this cache", func(s *server) string { return only(s.index || sglangOpaque(s), s.gpu.platform()) }},
 		{"--page-size, for a cache that moves in whole pages", func(s *server) string { return only(sglangOpaque(s), s.page) }},
-		{"the kind of card, for an nvfp4 cache", func(s *server) string { return only(s.format == "nvfp4", s.gpu.is(blackwell)) }},
+		{gpuType + ", for an nvfp4 cache", func(s *server) string { return only(s.format == "nvfp4", s.gpu.is(blackwell)) }},
 		{"SGLANG_HACK_FLASHMLA_BACKEND", func(s *server) string { return only(s.compressed, s.given("$SGLANG_HACK_FLASHMLA_BACKEND", "none")) }},
 		{"SGLANG_DSV4_UNIFIED_KV_FP8", func(s *server) string { return only(s.compressed, s.on("$SGLANG_DSV4_UNIFIED_KV_FP8")) }},
 		{"--dsv4-attn-backend", compressedBackend},

@@ -58,7 +58,7 @@ func TestBadVariablesAreNamed(t *testing.T) {
 		"KVFERRY_RING_MIB=1G":                                      "KVFERRY_RING_MIB",
 		"VLLM_MOONCAKE_ABORT_REQUEST_TIMEOUT=0":                    "seconds above 0",
 		"VLLM_MOONCAKE_ABORT_REQUEST_TIMEOUT=inf":                  "seconds above 0",
-		"VLLM_GPU_NIC_PCIE_MAPPING=0=mlx5_0":                       "GPU=CARD",
+		"VLLM_GPU_NIC_PCIE_MAPPING=0=mlx5_0":                       "GPU=NIC",
 
 		"KVFERRY_TLS_CERT=/a KVFERRY_CONFIG=a.yaml":                       "",
 		"KVFERRY_TLS_CERT=/a KVFERRY_TLS_CA=$CA KVFERRY_TLS_KEY=$KEY":     "",

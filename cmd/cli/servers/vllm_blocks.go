@@ -82,7 +82,7 @@ func unlikeDerivedBlocks(p, d *server) []kv.Reason {
 	if p.lineage != kimiK31 || tensorRanks(p) == tensorRanks(d) || !derives || isRefusedByFact {
 		return nil
 	}
-	const advice = "both sides must have the same --block-size: vLLM derives unlike ones from --tensor-parallel-size %d at prefill and %d at decode. " +
+	const advice = "both sides must have the same --block-size: vLLM derives different ones from --tensor-parallel-size %d at prefill and %d at decode. " +
 		"Give both the larger one, which vLLM logs after \"Setting attention block size\". Its recipes give 11264 to a single rank"
 	return []kv.Reason{{Field: "--block-size", Prefill: p.given("block-size", "not set"), Decode: d.given("block-size", "not set"),
 		Text: fmt.Sprintf(advice, tensorRanks(p), tensorRanks(d))}}

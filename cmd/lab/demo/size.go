@@ -144,7 +144,7 @@ func (s *Plan) settle(prefill, decode *kv.Deployment, memory uint64) error {
 		}
 	}
 	if layers < least || layers > len(all) {
-		return fmt.Errorf("--layers is %d, want %d (one for each stage) to %d", layers, least, len(all))
+		return fmt.Errorf("--layers is %d, want %d (one for each pipeline stage) to %d", layers, least, len(all))
 	}
 	s.cut(prefill, decode, layers)
 	s.giveSlots(budget)

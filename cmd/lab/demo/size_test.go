@@ -77,7 +77,7 @@ func TestImpossibleDemoSizesAreExplained(t *testing.T) {
 		want   string
 	}{
 		{1 << 20, nil, "ask for a smaller --scale"},
-		{8 << 30, func(f *Config) { f.Layers = 33 }, "--layers is 33, want 2 (one for each stage) to 32"},
+		{8 << 30, func(f *Config) { f.Layers = 33 }, "--layers is 33, want 2 (one for each pipeline stage) to 32"},
 		{8 << 30, func(f *Config) { f.Layers = 1 }, "--layers is 1, want 2"},
 		{1 << 30, func(f *Config) { f.Layers = 32 }, "ask for a smaller --scale or fewer --layers"},
 	} {

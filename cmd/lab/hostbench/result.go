@@ -102,10 +102,10 @@ func (r *Result) WriteText(w io.Writer) {
 	}
 	fmt.Fprintf(w, `%s
 SENDER, RECEIVER and SERIAL are nanoseconds of CPU time for each piece.
-GB/S is derived: a piece's bytes over SERIAL. Eight cards of 400 Gb/s carry about %g.
+GB/S is derived: a piece's bytes over SERIAL. Eight NICs of 400 Gb/s carry about %g.
 
 %s
-These figures are for one request. The node keeps up with its cards while SERIAL/WIRE is below 1.
+These figures are for one request. The node keeps up with its NICs while SERIAL/WIRE is below 1.
 WIRE MS is an estimate: %g GB/s for each of the request's ranks, on the side that has fewer.
 HEAP is the peak of both nodes' live heap. PREFILL MS and DECODE MS are each node's whole CPU time.
 `, pieces.Text(""), ranks*cardRate/1e9, requests.Text(""), cardRate/1e9)

@@ -54,7 +54,7 @@ func (c *Checker) newScratch(ctx context.Context, provider string, slots *semaph
 		return true, registered.Err
 	})
 	if err == nil && provider == paths.EFA && paths.RefusedByEFA(s.regions[0]) { // the check would pass by the socket
-		err = fmt.Errorf("the cards of %s refuse to register %d bytes each: check ulimit -l and that node's log", c.Self.Name, p.size(stride))
+		err = fmt.Errorf("the NICs of %s refuse to register %d bytes each: check ulimit -l and that node's log", c.Self.Name, p.size(stride))
 	}
 	if err != nil {
 		s.release()

@@ -58,7 +58,7 @@ func TestPreflightFailsIfItsLinksCardsRefuseItsMemory(t *testing.T) {
 			c.startOnEFA(f, strings.Fields(providers)...)["b"].RefuseRegistration()
 			data := c.preflight("")["data"]
 			isWrong := func(c status.Check) bool {
-				return c.OK != passes || !passes && !strings.Contains(c.Why, "the cards of b refuse")
+				return c.OK != passes || !passes && !strings.Contains(c.Why, "the NICs of b refuse")
 			}
 			if len(data) != 2 || slices.ContainsFunc(data, isWrong) {
 				t.Errorf("%s: got %+v, want OK to be %v in each direction", providers, data, passes)

@@ -219,7 +219,7 @@ func TestADirectRoomWaitsForAnEngineThatCompilesAndNamesOneThatHasStopped(t *tes
 			q.Wait = 10 * time.Minute
 			sent, received := g.Carry(q, true)
 			for _, r := range append(sent, received) {
-				if want := e.ID().String() + " has summed nothing of its cache for 5m0s"; !strings.Contains(r.Cause, want) || !errors.Is(r.Err(), node.ErrTransport) {
+				if want := e.ID().String() + " has checksummed nothing of its cache for 5m0s"; !strings.Contains(r.Cause, want) || !errors.Is(r.Err(), node.ErrTransport) {
 					t.Errorf("got %v, want %q", r.Err(), want)
 				}
 			}

@@ -154,7 +154,7 @@ func spansOf(places, ring []byte, targets iovecs) (spans []reads.Span, err error
 	return spans, nil
 }
 
-var errReadTimedOut = fmt.Errorf("a card's read has taken %v", silenceMost)
+var errReadTimedOut = fmt.Errorf("a NIC's read has taken %v", silenceMost)
 
 // fetch reads into the incoming frame's grant. Revoke waits for it, and the end of the session cancels it.
 func (c *conn) fetch(keys []byte, ring reads.Region, spans []reads.Span) error {
@@ -185,7 +185,7 @@ func (c *conn) vouch(h *head) error {
 	holds := c.holdsSource(h.number)
 	switch {
 	case h.status == statusTimedOut, h.status == statusRefused && holds:
-		return fmt.Errorf("the peer's cards cannot read from this node: %w", rdma.ErrSilent)
+		return fmt.Errorf("the peer's NICs cannot read from this node: %w", rdma.ErrSilent)
 	case holds:
 		return c.tell(head{kind: kindVouch, status: statusLanded, number: h.number})
 	}

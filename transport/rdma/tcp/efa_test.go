@@ -179,7 +179,7 @@ func TestEFAIsUpOnlyAfterAReadInEachDirection(t *testing.T) {
 			want  string
 		}{
 			"the dialer is silent": {func(w *efaWorld) { w.hostA.Hold() }, "security group"},
-			"one card is silent":   {func(w *efaWorld) { w.hostB.Card(w.hostB.Cards[1]).Hold() }, "1 of 2 cards"},
+			"one card is silent":   {func(w *efaWorld) { w.hostB.Card(w.hostB.Cards[1]).Hold() }, "1 of 2 NICs"},
 			"the dialer refuses":   {func(w *efaWorld) { w.hostA.FailReads() }, "availability zone"},
 			"the listener refuses": {func(w *efaWorld) { w.hostB.FailReads() }, "availability zone"},
 			"no address handle":    {func(w *efaWorld) { w.hostA.RefuseHandles() }, "ibv_create_ah"},

@@ -173,8 +173,8 @@ func TestACardWithoutLoopback(t *testing.T) {
 	}{
 		"verified":               {hopper, hopper, settings{}, ""},
 		"direct is required":     {hopper, hopper, settings{Require: []string{"direct"}}, ""},
-		"unverified":             {whole, hopper, settings{Verify: "off"}, "decode: a card has no loopback"},
-		"unverified at prefill":  {hopper, whole, settings{Verify: "off"}, "prefill: a card has no loopback"},
+		"unverified":             {whole, hopper, settings{Verify: "off"}, "decode: a NIC has no loopback"},
+		"unverified at prefill":  {hopper, whole, settings{Verify: "off"}, "prefill: a NIC has no loopback"},
 		"an older GPU":           {hopper, ampere, settings{}, "cannot read device memory back"},
 		"loopback works":         {whole, whole, settings{Verify: "off"}, ""},
 		"only far cards lack it": {whole, pod{Hopper: true, Late: true, Loopless: all8[2:]}, settings{Verify: "off"}, ""},

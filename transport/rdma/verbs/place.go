@@ -127,7 +127,7 @@ func (p *Provider) locate(m *rdma.Memory) (at place, err error) {
 func (p *Provider) warnOfUnused(name string) {
 	_, warned := p.unused.LoadOrStore(name, true)
 	if !warned {
-		p.config.Log(Warn, fmt.Sprintf("memory should be near %q, which is not in use, so other cards carry it; want one of %s, or add it to rdma-device",
+		p.config.Log(Warn, fmt.Sprintf("memory should be near %q, which is not in use, so other NICs carry it; want one of %s, or add it to rdma-device",
 			name, joined(p.cards, (*card).name)))
 	}
 }
