@@ -38,7 +38,8 @@ def parse(parser: argparse.ArgumentParser) -> argparse.Namespace:
 
 def run(main: Callable[[], None]) -> None:
     """Runs a command. However it ends, it removes its processes and namespaces."""
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
+    for number in signal.SIGTERM, signal.SIGHUP:
+        signal.signal(number, lambda got, _: sys.exit(128 + got))
     try:
         main()
     except Failure as error:

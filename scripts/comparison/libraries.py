@@ -49,7 +49,11 @@ GPU_NIXL_TCP_WRITE = NIXL_TCP.having(UCX_TLS="tcp,cuda_copy,self", UCX_NET_DEVIC
 GPU_NIXL_TCP_READ = Library(sides.NixlRead, GPU_NIXL_TCP_WRITE.variables)
 GPU_MOONCAKE = Library(sides.MooncakeByIpc).having(MC_INTRANODE_NVLINK="1", MC_LOG_LEVEL="ERROR", GLOG_minloglevel="2")
 
+# These could take a library off its fastest path. With torch's expandable segments, a pool has no handle for CUDA's IPC.
+_SETTINGS = "UCX_", "NIXL_", "MC_", "PYTORCH_CUDA_ALLOC_CONF", "PYTORCH_ALLOC_CONF"
+
 
 def without_settings(folder: Path) -> dict[str, str]:
-    """Returns the user's variables without those of KVFerry, so that nodes have their defaults and join none of the user's clusters."""
-    return nodes.isolated(os.environ, folder, inherited=())
+    """Returns the user's variables without any library's settings. So nodes also join none of the user's clusters."""
+    kept = {name: value for name, value in os.environ.items() if not name.startswith(_SETTINGS)}
+    return nodes.isolated(kept, folder, inherited=())

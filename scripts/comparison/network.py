@@ -19,6 +19,10 @@ class Failure(Exception):
     """A comparison cannot go on, or its figure would be wrong."""
 
 
+class Abandoned(Failure):
+    """One side of a pair has lost the other, whose failure is the cause."""
+
+
 class WrongBytes(Failure):
     """A library has reported success, but decode's pool is not as it should be."""
 

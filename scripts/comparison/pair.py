@@ -20,7 +20,7 @@ from typing import Any
 
 from . import sides
 from .libraries import Library
-from .network import Failure, Host
+from .network import Abandoned, Failure, Host
 from .shapes import POOL_BYTES, Shape
 
 PREFILL, DECODE = 0, 1
@@ -160,7 +160,7 @@ class Pair:
             self._pipes[side].send((method, arguments))
         return [self._answer(side) for side in at]
 
-    def _answer(self, side: int) -> Any:
+    def _answer(self, side: int, asks_other: bool = True) -> Any:
         who = f"{self._name}: {'decode' if side == DECODE else 'prefill'}"
         if not self._pipes[side].poll(ANSWER_SECONDS):
             raise Failure(f"{who} has not answered within {ANSWER_SECONDS} s")
@@ -168,6 +168,8 @@ class Pair:
             answer = self._pipes[side].recv()
         except (EOFError, ConnectionError):
             raise Failure(f"{who} has exited") from None
+        if isinstance(answer, Abandoned) and asks_other:
+            self._answer(DECODE if side == PREFILL else PREFILL, asks_other=False)  # raises the cause
         if isinstance(answer, Failure):
             raise type(answer)(f"{who}: {answer}")
         return answer

@@ -372,4 +372,5 @@ class Mooncake(Side):
 class MooncakeByIpc(Mooncake):
     """Mooncake between the GPUs of one host."""
 
+    batch = 1 << 30  # a request is one call, as for NIXL
     protocol = "nvlink_intra"

@@ -4,7 +4,7 @@ import os
 import sys
 from multiprocessing.connection import Connection
 
-from .network import Failure
+from .network import Abandoned, Failure
 
 
 def main() -> None:
@@ -13,6 +13,8 @@ def main() -> None:
         serve(parent, other)
     except Failure as failure:
         parent.send(failure)
+    except (EOFError, ConnectionError):
+        parent.send(Abandoned("the other side has gone"))
     except Exception as error:
         parent.send(Failure(f"{type(error).__name__}: {error}"))
     os._exit(1)

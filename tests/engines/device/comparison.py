@@ -28,13 +28,18 @@ gpus.WARM_UPS, pair.READY_SECONDS = 1, 8
 {change}
 """
 
-# Over TCP, the last word of a request's last page changes after it has arrived.
+# Over TCP, the last word of a request's last page changes after it has arrived. NIXL's decode fails while its prefill waits for it.
 DAMAGE = """
 def receive(self, receive=sides.KVFerry._receive):
     receive(self)
     if os.environ.get("KVFERRY_PROVIDERS") == "tcp":
         self._views()[0, -1, int(self.pages[-1]), -1, -1, -1] += 1
 sides.KVFerry._receive = receive
+def begin(self, setup, other):
+    if setup.decodes:
+        raise MemoryError("on purpose")
+    other.recv()
+sides.NixlRead.__init__ = begin
 """
 
 
@@ -50,6 +55,7 @@ def on_gpus(lab: Workplace) -> str:
     assert code == 1 and output.endswith("compare-libraries: wrong bytes from KVFerry by TCP\n"), output
     assert _filled(output) == 2 * [[True, False, False, False, False]] + 2 * [[False, False, False, False]], output
     assert re.search("^KVFerry by peer lacks rows: .*no NVLink", output, re.MULTILINE), output
+    assert "NIXL reads lacks rows: decode: MemoryError: on purpose" in output, output
     return "KVFerry's rows take the ring, peer and TCP, in both orders of pages; a wrong byte and a missing link are named"
 
 
