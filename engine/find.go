@@ -145,23 +145,27 @@ func (m *Machine) notFound(q *request) string {
 			paired = append(paired, name+" (dp 0)")
 		}
 	}
+	lost, remedy := m.whyPeerLost(q), m.config.Remedy
+	if lost != "" {
+		lost, remedy = "; "+lost, "" // the request's own server had joined
+	}
 	if len(paired) == 0 {
 		text := fmt.Sprintf("no prefill instance was paired with this one within %v", q.prompt.Limit)
 		if q.from != (Prefill{DP: -1}) {
 			text += ", and the request names " + m.describe(q.from)
 		}
-		return WithRemedy(text, m.config.Remedy)
+		return WithRemedy(text+lost, remedy)
 	}
 	if more := len(paired) - pairedShown; more > 0 {
 		paired = append(paired[:pairedShown], fmt.Sprintf("%d more", more))
 	}
-	text := fmt.Sprintf("no paired prefill instance opened the room within %v: the request names %s; paired instances: %s",
-		q.prompt.Limit, m.describe(q.from), strings.Join(paired, ", "))
+	text := fmt.Sprintf("no paired prefill instance opened the room within %v: the request names %s; paired instances: %s%s",
+		q.prompt.Limit, m.describe(q.from), strings.Join(paired, ", "), lost)
 	if q.unmet != nil {
 		return text + "; " + q.unmet.Error()
 	}
 	if q.from.Instance != "" && m.prefills.unknown(q.from) {
-		return WithRemedy(text, m.config.Remedy)
+		return WithRemedy(text, remedy)
 	}
 	return text
 }

@@ -19,6 +19,7 @@ type Report struct {
 	Partner string // the instance for whose pair the room counts; unlike Peer, never a mere name from a request
 
 	Unreachable bool // a link to the other side is suspect or down
+	PeerLost    bool // the request has expired, and the instance on the other side is lost
 
 	PeerTraceparent string // the Traceparent of the other side's Label, if the two sides have met
 
@@ -73,6 +74,9 @@ func (r *Report) Class() string {
 	case messages.CauseKind_CAUSE_ABORTED, messages.CauseKind_CAUSE_SUPERSEDED, messages.CauseKind_CAUSE_DECLINED:
 		return ClassCaller
 	case messages.CauseKind_CAUSE_EXPIRED:
+		if r.PeerLost {
+			return "peer"
+		}
 		if r.Unreachable {
 			return "network"
 		}
@@ -109,6 +113,7 @@ func (m *Machine) reportOf(q *request) *Report {
 		r.PeerTraceparent = q.room.peerTraceparent
 	}
 	r.Partner, r.Unreachable = m.partnerOf(q), m.unreachable(r.Peer)
+	r.PeerLost = q.outcome.GetCause().GetKind() == messages.CauseKind_CAUSE_EXPIRED && m.whyPeerLost(q) != ""
 	return r
 }
 

@@ -73,6 +73,15 @@ func (m *Machine) whyLost(peer string) string {
 	return ""
 }
 
+// whyPeerLost explains that the instance that a request is for is lost, and has no pair. Otherwise it returns "".
+func (m *Machine) whyPeerLost(q *request) string {
+	peer := cmp.Or(m.peerOf(q), m.meant(q.from))
+	if m.partners == nil || peer == "" || m.Pairs[peer] != nil {
+		return ""
+	}
+	return m.whyLost(peer)
+}
+
 func (m *Machine) otherRole() string {
 	if m.prefill {
 		return "decode"

@@ -60,3 +60,31 @@ func TestARequestForAnUnreadyServerKeepsItsReason(t *testing.T) {
 		t.Errorf("got %q, want the reason of the server that the request names", got)
 	}
 }
+
+func TestARequestThatExpiresForALostPrefillSaysSo(t *testing.T) {
+	const remedy, seenAndGone = "set a key", "engine; seen p=p at=host:1; seen p=p gone; "
+	for name, tc := range map[string]struct {
+		setup, names string
+		isLost       bool
+	}{
+		"by its name":             {"engine; fits p=q; ", "from=p dp=-1", true},
+		"by its address":          {seenAndGone + "fits p=q; ", "at=host:1", true},
+		"without any pair":        {seenAndGone, "at=host:1", true},
+		"another name":            {"engine; fits p=q; ", "from=other dp=-1", false},
+		"another address":         {seenAndGone + "fits p=q; ", "at=host:2", false},
+		"no name":                 {"engine; fits p=q; ", "", false},
+		"the server still serves": {"engine; seen p=p at=host:1 dp=2; fits p=p dp=2; ", "from=p dp=-1", false},
+	} {
+		p := &player{t: t, now: time.Unix(1000, 0)}
+		p.playAll(tc.setup + "receive handle=1 room=1 pages=0:0,1,2,3 " + tc.names)
+		p.m.config.Remedy = remedy
+		p.m.partners = &Partners{Lost: []pairing.Loss{{Engine: messages.Engine{Instance: "p"}, Role: messages.Role_ROLE_PREFILL, At: p.now, Why: "it died"}}}
+		q := p.m.requests[messages.RoomID{Room: 1}]
+		p.playAll("tick after=10m")
+		text, class := q.outcome.GetCause().GetText(), p.m.reportOf(q).Class()
+		saysLost := strings.Contains(text, "prefill instance p is lost: it died") && !strings.Contains(text, remedy)
+		if want := map[bool]string{true: "peer", false: "late"}[tc.isLost]; saysLost != tc.isLost || class != want {
+			t.Errorf("%s: got class %s and %q, want class %s", name, class, text, want)
+		}
+	}
+}
