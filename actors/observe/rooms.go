@@ -91,6 +91,8 @@ func roomOf(node string, now time.Time, r *engine.Report) status.Room {
 	return room
 }
 
+const grantedStep = "granted by decode"
+
 func stepsOf(r *engine.Report, outcome string) (steps []status.Step) {
 	add := func(at time.Time, text string) {
 		if !at.IsZero() { // a grant can arrive before the engine opens the room; it is then shown at 0 s
@@ -107,7 +109,7 @@ func stepsOf(r *engine.Report, outcome string) (steps []status.Step) {
 			add(r.FirstChunk, "first chunk computed")
 		}
 		add(r.Computed, "last chunk computed")
-		add(r.Met, "granted by decode")
+		add(r.Met, grantedStep)
 		add(r.Moving, "first write posted")
 		add(r.Landed, "all writes landed")
 	} else {

@@ -80,13 +80,15 @@ func isOneServer(prefills, decodes []string) bool {
 }
 
 // markPairs gives a state to the pairs of an instance. A mismatch stays, because it would outlast the state.
+// The first reason is one for the state that the pair then has.
 func markPairs(node *status.Node, instance, state, why string) {
 	for i := range node.Pairs {
 		if p := &node.Pairs[i]; p.Prefill == instance || p.Decode == instance {
-			p.Ready, p.Why = false, append(p.Why, why)
-			if state == status.Lost || p.State != pairing.Mismatched.String() {
-				p.State = state
+			at := len(p.Why)
+			if p.State != state && (state == status.Lost || p.State != pairing.Mismatched.String()) {
+				p.State, at = state, 0
 			}
+			p.Ready, p.Why = false, slices.Insert(p.Why, at, why)
 		}
 	}
 }

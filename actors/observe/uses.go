@@ -15,7 +15,7 @@ import (
 // for a request, and the hosts' clocks may differ. So entries count as one request unless a fact speaks against it. Where that
 // leaves a choice, those go together that have the same result, and then those that have ended closest in time.
 //
-// This file reads only what every viewer may see, so that Use gives no detail away.
+// This file reads only what every viewer may see, and whether a number was used before. So Use gives no detail away.
 
 // Use names one request's use of a room.
 type Use struct {
@@ -78,10 +78,12 @@ type mates struct {
 // likelyMates pairs each entry with those that have ended next, the likeliest pairs first.
 func likelyMates(room []*status.Room) (all []mates) {
 	byEnd := slices.SortedStableFunc(slices.Values(room), func(a, b *status.Room) int { return a.End().Compare(b.End()) })
+	goesWithRefusal := refusalMates(room)
 	for i, first := range byEnd {
 		for _, second := range byEnd[i+1 : min(len(byEnd), i+1+matesTried)] {
 			m := mates{first: first, second: second, apart: second.End().Sub(first.End())}
-			if resultOf(first) != resultOf(second) {
+			isRefusedHalf := m.apart < halvesApart && (goesWithRefusal(first, second) || goesWithRefusal(second, first))
+			if resultOf(first) != resultOf(second) && !isRefusedHalf {
 				m.unlike = 1
 			}
 			isLateHalf := first.Cause != nil && second.Cause != nil && first.Cause.Kind == second.Cause.Kind
@@ -92,6 +94,59 @@ func likelyMates(room []*status.Room) (all []mates) {
 	}
 	slices.SortStableFunc(all, func(a, b mates) int { return cmp.Or(a.unlike-b.unlike, cmp.Compare(a.apart, b.apart)) })
 	return all
+}
+
+// refusalMates returns a function that reports whether a decode entry may be the other half of a request that prefill has refused.
+// It then has the cause of the first request, like a late half of that. It came when prefill had ended all others, and none was for it.
+func refusalMates(room []*status.Room) func(refusal, decode *status.Room) bool {
+	var lastEnd time.Time
+	peers := map[string]bool{}
+	for _, r := range room {
+		if r.Role != status.Prefill || isReuse(r) {
+			continue
+		}
+		peers[r.Peer] = true
+		if r.End().After(lastEnd) {
+			lastEnd = r.End()
+		}
+	}
+	return func(refusal, decode *status.Room) bool {
+		isStray := decode.Role == status.Decode && decode.Cause != nil && !hasMet(decode) && decode.Started.After(lastEnd) && !peers[decode.Instance]
+		return refusal.Role == status.Prefill && isReuse(refusal) && isStray
+	}
+}
+
+// WithRefusals gives the cause of a refused second use to the failed entries of its request that have not met the other side.
+// Their engines have not had the number before, so they only learn how the first request ended, or wait in vain.
+// The entries must have their Use. The result is a copy.
+func WithRefusals(entries []status.Room) []status.Room {
+	entries = slices.Clone(entries)
+	refusals := map[Use]*status.Cause{}
+	for _, r := range entries {
+		if isReuse(&r) {
+			refusals[UseOf(r)] = r.Cause
+		}
+	}
+	for i, r := range entries {
+		if refusal := refusals[UseOf(r)]; refusal != nil && r.Cause != nil && !isReuse(&r) && !hasMet(&r) {
+			entries[i].Cause = refusal
+		}
+	}
+	return entries
+}
+
+// isReuse reports whether an engine has refused an entry because its number was used before. An entry has no code, and an
+// attempt that a later one has ended has the same kind, so the words tell.
+func isReuse(r *status.Room) bool {
+	return r.Cause != nil && r.Cause.Kind == messages.CauseKind_CAUSE_SUPERSEDED.Name() && strings.Contains(r.Cause.Text, "was used before")
+}
+
+// hasMet reports whether an entry has found its request on the other side.
+func hasMet(r *status.Room) bool {
+	if r.Role == status.Prefill {
+		return slices.ContainsFunc(r.Steps, func(s status.Step) bool { return s.Text == grantedStep })
+	}
+	return r.Stage != engine.StageQueue.String() && r.Stage != engine.StagePeer.String()
 }
 
 func resultOf(r *status.Room) string {
@@ -128,8 +183,8 @@ func excludes(r, other *status.Room) bool {
 		return r.Instance != other.Instance || r.Rank == other.Rank || dpRankOf(r) != dpRankOf(other)
 	}
 	// Until decode has met prefill, its peer is only what the request names.
-	hasMet := r.Role == status.Prefill || r.Stage != engine.StageQueue.String() && r.Stage != engine.StagePeer.String()
-	return hasMet && !wasRefused(r) && r.Peer != "" && r.Peer != other.Instance
+	knowsPeer := r.Role == status.Prefill || hasMet(r)
+	return knowsPeer && !wasRefused(r) && r.Peer != "" && r.Peer != other.Instance
 }
 
 // dpRankOf returns the data-parallel part of a messages.Engine.ShortRank.

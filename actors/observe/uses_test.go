@@ -3,6 +3,7 @@ package observe
 import (
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
@@ -109,5 +110,45 @@ func BenchmarkUsesOfOneNumber(b *testing.B) {
 	}
 	for b.Loop() {
 		WithUses(entries)
+	}
+}
+
+func TestOnlyTheOtherHalfOfARefusedRequestGetsItsCause(t *testing.T) {
+	const P, D, reused = status.Prefill, status.Decode, "superseded: room 7 was used before"
+	// entry ends at a time. cause is "kind: text", or "" for a live entry. met is the peer that it has met, if any.
+	entry := func(request, role, instance, met string, end time.Duration, cause string) status.Room {
+		r := status.Room{Room: 7, RequestID: request, Role: role, Instance: instance, Rank: "tp0", Peer: met, Stage: "peer", Seconds: 0.001}
+		r.Started = time.Unix(1e9, 0).Add(end)
+		if met != "" {
+			r.Stage, r.Steps = "transfer", []status.Step{{Text: "granted by decode"}}
+		}
+		if kind, text, failed := strings.Cut(cause, ": "); failed {
+			r.Outcome, r.Cause = status.Failed, &status.Cause{Kind: kind, Text: text}
+		}
+		return r
+	}
+	const old, s = "aborted: the first reason", time.Second
+	first := []status.Room{entry("first", P, "p", "d", 0, old), entry("first", D, "d", "p", 0, old)}
+	refusal := entry("second", P, "p", "", 5*s, reused)
+	for name, entries := range map[string][]status.Room{
+		"at another decode server":  append(first[:2:2], refusal, entry("second", D, "e", "", 5*s, old)),
+		"at another prefill server": append(first[:2:2], entry("second", D, "d", "", 5*s, reused), entry("second", P, "q", "", 300*s, "expired: no grant")),
+		"while the first is live":   {entry("first", P, "p", "d", 400*s, ""), refusal, entry("second", D, "e", "", 300*s, "expired: no prefill")},
+		"after a complete one":      {refusal, entry("second", D, "e", "", 5*s, "protocol: the room has ended")},
+		"the first had no decode":   {entry("first", P, "p", "", 0, old), refusal, entry("second", D, "e", "", 5*s, old)},
+		"the first's half is late":  {entry("first", P, "p", "", 0, old), entry("first", D, "d", "", s, old), refusal},
+		"both halves are late":      {entry("first", P, "p", "", 0, old), entry("first", D, "d", "", s, old), refusal, entry("second", D, "e", "", 5*s, old)},
+		"the first is half gone":    {first[1], refusal},
+		"a later attempt ended it":  {entry("first", P, "p", "", 0, "superseded: attempt 1 began"), entry("first", D, "d", "", 0, old)},
+	} {
+		for i, r := range WithRefusals(WithUses(entries)) {
+			want := entries[i].Cause
+			if r.RequestID == "second" {
+				want = refusal.Cause
+			}
+			if fmt.Sprint(r.Cause) != fmt.Sprint(want) {
+				t.Errorf("%s: the %s request at %s: got %v, want %v", name, r.RequestID, r.Instance, r.Cause, want)
+			}
+		}
 	}
 }

@@ -46,6 +46,11 @@ const (
 
 	// reasonsMost limits the reasons that are listed for one pair.
 	reasonsMost = 256
+
+	// reusesMost is for how many pairs a query looks up a last failure whose number was used twice. Each costs a round trip.
+	// reuseEntries is how many entries of that room it asks each node for.
+	reusesMost   = 4
+	reuseEntries = 64
 )
 
 func waitFor(members int) time.Duration { return answerWait + time.Duration(members)*waitPerNode }

@@ -146,11 +146,17 @@ func addFigures(sum *status.Pair, p status.Pair) {
 // figures counts each room once. It uses decode's figures, because decode decides outcomes, or prefill's if
 // no decode node answered. For InFlight and Failed it takes the higher of the two sides, because a room can
 // be open or fail on one side alone.
+//
+// A node's counts begin when it starts. If decode's begin later than prefill's, Complete and Bytes are prefill's too, so that they cover the
+// same period as Failed. The bytes show that: an excused rank may complete a room that fails, but only a complete room adds bytes.
 func (s sides) figures() status.Pair {
 	p := s.decode
 	if !s.decodeAnswered {
 		p = s.prefill
 		p.PrefillCounts = true
+	}
+	if s.prefill.Complete > p.Complete && s.prefill.Bytes > p.Bytes {
+		p.Complete, p.Bytes = s.prefill.Complete, s.prefill.Bytes
 	}
 	p.InFlight, p.Failed = max(p.InFlight, s.prefill.InFlight), max(p.Failed, s.prefill.Failed)
 	p.LastFailure, p.Links = later(p.LastFailure, s.prefill.LastFailure), mergeLinks(s.links)

@@ -55,6 +55,13 @@ func TestReadiness(t *testing.T) {
 		"a stale view":            {func(r []result) { r[1].pair().Rosters = "2" }, "waiting [the nodes do not agree"},
 		"a restarted node":        {func(r []result) { r[1].Node.Pairs = nil }, "gathering [node b does not know"},
 		"no node knows it":        {func(r []result) { r[0].Node.Pairs, r[1].Node.Pairs, r[2].Node.Pairs = nil, nil, nil }, "gathering [node a"},
+		"a drain hides no mismatch": {func(r []result) {
+			r[0].Node.Draining = true
+			r[1].report("mismatched", "heads")
+		}, "mismatched [heads node a is draining]"},
+		"nor a wait a drain": {func(r []result) {
+			r[0].Node.Pairs, r[2].Node.Draining = nil, true
+		}, "draining [node c is draining node a does not know"},
 		"each reason once": {func(r []result) {
 			r[0].report("mismatched", "heads", "node b#1: heads")
 			r[1].report("waiting", "heads", "dtype")
@@ -80,7 +87,11 @@ func TestRoomsAndBytesCountOnce(t *testing.T) {
 		nodes []traffic // the others do not answer
 		want  traffic
 	}{
-		"decode counts":       {[]traffic{{Complete: 4, Bytes: 99}, {Complete: 3, Bytes: 40}, {Bytes: 50}}, traffic{Complete: 3, Bytes: 90}},
+		"decode counts":       {[]traffic{{Complete: 4, Bytes: 90}, {Complete: 3, Bytes: 40}, {Bytes: 50}}, traffic{Complete: 3, Bytes: 90}},
+		"excused in failures": {[]traffic{{Complete: 5, Failed: 5}, {Failed: 10}, {}}, traffic{Failed: 10}},
+		"decode restarted":    {[]traffic{{Complete: 1857, Failed: 3, Bytes: 99}, {}, {}}, traffic{Complete: 1857, Failed: 3, Bytes: 99}},
+		"and went on":         {[]traffic{{Complete: 9, Failed: 3, Bytes: 99}, {Complete: 1, Failed: 20, Bytes: 5}, {Bytes: 6}}, traffic{Complete: 9, Failed: 20, Bytes: 99}},
+		"prefill restarted":   {[]traffic{{Complete: 1, Bytes: 10}, {Complete: 9, Failed: 3, Bytes: 40}, {Bytes: 50}}, traffic{Complete: 9, Failed: 3, Bytes: 90}},
 		"decode is missing":   {[]traffic{{Complete: 4, Bytes: 99}}, traffic{Complete: 4, Bytes: 99}},
 		"both saw a failure":  {[]traffic{{Failed: 1, LastFailure: early}, {Failed: 1, LastFailure: late}, {}}, traffic{Failed: 1, LastFailure: late}},
 		"only prefill saw it": {[]traffic{{Failed: 1, LastFailure: early}, {}, {}}, traffic{Failed: 1, LastFailure: early}},

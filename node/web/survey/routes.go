@@ -188,10 +188,12 @@ func higher(a, b status.Count) status.Count {
 	return status.Count{Have: max(a.Have, b.Have), Want: max(a.Want, b.Want)}
 }
 
-// markNotReady marks a pair as not ready. Nodes repeat each other's reasons with a prefix, and those repeats are dropped.
+// markNotReady marks a pair as not ready. The first reason is one for the state that is shown.
+// Nodes repeat each other's reasons with a prefix, and those repeats are dropped.
 func markNotReady(r *status.Route, state string, reasons ...string) {
 	if r.Ready || slices.Index(states, state) > slices.Index(states, r.State) {
 		r.Ready, r.State = false, state
+		reasons, r.Why = slices.Concat(reasons, r.Why), nil
 	}
 	for _, why := range reasons {
 		same := func(known string) bool { return unquoted(known) == unquoted(why) }
