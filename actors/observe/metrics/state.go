@@ -152,7 +152,7 @@ func (s series) engines(engines []status.Engine) (roles map[string]string) {
 		s.send("kvferry_engine_open_rooms", float64(e.Rooms), "Rooms without an outcome.")
 		s.send("kvferry_engine_queued_requests", float64(e.Queued), "Requests that have no room yet.")
 		s.send("kvferry_engine_oldest_request_seconds", e.OldestSeconds, "Age of the oldest request without an outcome.")
-		s.send("kvferry_engine_waits_for_space", oneIf(e.WaitsForSpace), "1 while prefill cannot begin a request, because it keeps caches for decode.")
+		s.send("kvferry_engine_waits_for_space", oneIf(e.WaitsForSpace), "1 while prefill cannot begin a request, because it keeps KV caches for decode.")
 		s.send("kvferry_engine_pages", float64(e.PagesTotal), "Pages that the engine has registered.")
 		s.send("kvferry_engine_held_pages", float64(e.PagesHeld), "Pages that cannot be reused, including quarantined ones.")
 		s.send("kvferry_engine_quarantined_pages", float64(e.PagesQuarantined), "Pages of failed rooms that a peer may still write.")
@@ -184,7 +184,7 @@ func (s series) pair(role string, p status.Pair) {
 		paths[status.Path{Provider: path.Provider, Path: path.Path}] = true
 	}
 	for path := range paths {
-		s.with("provider", path.Provider).with("path", path.Path).send("kvferry_pair_path", 1, "1 for each provider and path that the pair's caches take.")
+		s.with("provider", path.Provider).with("path", path.Path).send("kvferry_pair_path", 1, "1 for each provider and path that the pair's KV caches take.")
 	}
 	fell := slices.ContainsFunc(p.Paths, func(path status.Path) bool { return path.FellBack })
 	s.send("kvferry_pair_fell_back", oneIf(fell), "1 while a faster path or RDMA is allowed and present, but does not work.")

@@ -23,7 +23,7 @@ type Ports struct {
 }
 
 // SwitchAdvice says what to do about GPUs that share no switch with a card.
-const SwitchAdvice = "if the host hides its switches, as VMs do, name each GPU's card in SGLang's --disaggregation-ib-device or vLLM's VLLM_GPU_NIC_PCIE_MAPPING"
+const SwitchAdvice = "if the host hides its switches, as VMs do, name each GPU's NIC in SGLang's --disaggregation-ib-device or vLLM's VLLM_GPU_NIC_PCIE_MAPPING"
 
 // FailedPort is a port that does not reach the other node.
 type FailedPort struct {

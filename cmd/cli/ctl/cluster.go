@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
@@ -81,7 +82,7 @@ func drawEngines(s *screen, c status.Cluster) {
 	for _, e := range c.Engines {
 		var oldest, space string
 		if e.WaitsForSpace {
-			space = "waits for space: it keeps caches that decode has not fetched"
+			space = "waits for space: it keeps KV caches that decode has not fetched"
 		}
 		if e.OldestSeconds > 0 {
 			oldest = duration(e.OldestSeconds)
@@ -96,8 +97,12 @@ func drawEngines(s *screen, c status.Cluster) {
 		t.add(e.Instance+"/"+e.Rank, e.Role, e.State, e.Rooms, e.Queued, fmt.Sprintf("%d/%d", e.PagesHeld, e.PagesTotal), e.Node, oldest, e.Model,
 			e.Software, joinDistinct("; ", e.Why, space, quarantined(e.Load)))
 	}
-	s.table(t, "No engine is attached.")
+	s.table(t, noEngine)
 }
+
+const noEngine = "No engine is attached. SGLang and vLLM start nodes of their own. To use this one, run it with --engine-socket PATH, and start one server " +
+	"with KVFERRY_ENGINE_SOCKET=PATH. To see a server's own node here, set its KVFERRY_JOIN to this node's gossip address. " +
+	"Between hosts, both need the same gossip key."
 
 func drawPairs(s *screen, c status.Cluster) {
 	if len(c.Pairs) == 0 && len(c.Missing) > 0 {
@@ -113,7 +118,7 @@ func drawPairs(s *screen, c status.Cluster) {
 			paths = append(paths, path.Path)
 		}
 		t.add(p.Prefill, p.Decode, p.State, joinDistinct(",", providers...), joinDistinct(",", paths...), railCounts(p),
-			p.InFlight, fmt.Sprintf("%.3f", p.BytesPerSecond/1e9), p.Complete, p.Failed, pairDetail(p))
+			p.InFlight, gigabytes(p.BytesPerSecond), p.Complete, p.Failed, pairDetail(p))
 	}
 	if !slices.ContainsFunc(c.Pairs, hasRails) {
 		t.drop("RAILS")
@@ -123,6 +128,15 @@ func drawPairs(s *screen, c status.Cluster) {
 		s.gap()
 		s.hang("", c.Hidden)
 	}
+}
+
+// gigabytes formats bytes as GB with three decimals, or with more if three significant digits need them.
+func gigabytes(bytes float64) string {
+	decimals := 3
+	if bytes >= 1 {
+		decimals = max(decimals, 2-int(math.Floor(math.Log10(bytes/1e9))))
+	}
+	return fmt.Sprintf("%.*f", decimals, bytes/1e9)
 }
 
 // pairDetail explains the state, the provider and the path of a pair, and its last errors.

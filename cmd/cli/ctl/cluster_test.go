@@ -36,11 +36,21 @@ func TestPairsShowRailsOnlyWithRDMA(t *testing.T) {
 	})
 	for _, want := range []string{
 		"PATH RAILS IN-FLIGHT", " 1/2 ", "still trying c:1 of p", "b:1 of d does not reach p: it is down",
-		"far card: a:1 of d carried 1 GiB of GPU 0000:19:00.0", "the link is idle",
-		"no card of p shares a PCIe switch with GPU 0001:00:00.0: if the host hides", "VLLM_GPU_NIC_PCIE_MAPPING",
+		"far NIC: a:1 of d carried 1 GiB of GPU 0000:19:00.0", "the link is idle",
+		"no NIC of p shares a PCIe switch with GPU 0001:00:00.0: if the host hides", "VLLM_GPU_NIC_PCIE_MAPPING",
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in %s", want, got)
+		}
+	}
+}
+
+func TestPairsShowASmallThroughput(t *testing.T) {
+	for perSecond, want := range map[float64]string{0: "0.000", 200: "0.000000200", 157e3: "0.000157", 1.4e6: "0.00140", 0.25e9: "0.250", 48.5e9: "48.500"} {
+		s := &screen{width: 200}
+		drawPairs(s, status.Cluster{Pairs: []status.Pair{{Traffic: status.Traffic{BytesPerSecond: perSecond}}}})
+		if got := strings.Join(s.lines, " "); !strings.Contains(got, " "+want+" ") {
+			t.Errorf("%g B/s: got %q, want %s", perSecond, got, want)
 		}
 	}
 }

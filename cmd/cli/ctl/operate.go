@@ -31,7 +31,7 @@ func leaveCommand(o *options) *cobra.Command {
 
 // drains makes c post to /v1/drain or /v1/leave, depending on c's name, and print the progress.
 func (o *options) drains(result string, c *cobra.Command) *cobra.Command {
-	timeout := c.Flags().Duration("timeout", 0, "abort the rooms that are still open after this time\n(default: the node's drain time-out)")
+	timeout := c.Flags().Duration("timeout", 0, "abort the rooms that are still open after this time\n(default: the node's drain timeout)")
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		if *timeout < 0 {
 			return fmt.Errorf("--timeout is %v, want a positive time, or 0 for the node's default", *timeout)

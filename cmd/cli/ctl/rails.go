@@ -39,7 +39,7 @@ func railNotes(l status.Link) (notes []string) {
 			notes = append(notes, fmt.Sprintf("still trying %s of %s", strings.Join(end[0].Trying, ", "), end[0].Node))
 		}
 		if gpus := end[0].Switchless; len(gpus) > 0 {
-			notes = append(notes, fmt.Sprintf("no card of %s shares a PCIe switch with GPU %s: %s", end[0].Node, strings.Join(gpus, ", "), status.SwitchAdvice))
+			notes = append(notes, fmt.Sprintf("no NIC of %s shares a PCIe switch with GPU %s: %s", end[0].Node, strings.Join(gpus, ", "), status.SwitchAdvice))
 		}
 	}
 	for _, f := range r.Far {
@@ -47,7 +47,7 @@ func railNotes(l status.Link) (notes []string) {
 		if f.GPU != "" {
 			gpu = "GPU " + f.GPU
 		}
-		notes = append(notes, fmt.Sprintf("far card: %s of %s carried %s of %s, last %s", f.Port, f.Node, report.Bytes(f.Bytes), gpu, ago(f.Last)))
+		notes = append(notes, fmt.Sprintf("far NIC: %s of %s carried %s of %s, last %s", f.Port, f.Node, report.Bytes(f.Bytes), gpu, ago(f.Last)))
 	}
 	if len(notes) > 0 && l.State == "idle" {
 		notes = append(notes, fmt.Sprintf("the link is idle, and its rails were last seen %s", ago(r.Seen)))

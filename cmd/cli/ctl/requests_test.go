@@ -2,6 +2,7 @@ package ctl
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -114,4 +115,44 @@ func TestASilentEngineHasItsTimeInTheReadersZone(t *testing.T) {
 	if want := "since " + since.Local().Format(time.TimeOnly); !strings.Contains(strings.Join(s.lines, " "), want) {
 		t.Errorf("got %q, want %q", s.lines, want)
 	}
+}
+
+func TestCommandsGiveASecondRequestItsOwnCause(t *testing.T) {
+	c := incident.New(t)
+	c.OwnPages = true
+	a, b := c.Start("a"), c.Start("b")
+	prefill, decode, other := c.Attach(a, "prefill", "p", 1), c.Attach(b, "decode", "d", 1), c.Attach(b, "decode", "e", 1)
+	c.Pair(prefill, decode)
+	c.Pair(prefill, other)
+	s := shellAt(t, b)
+	for i, reason := range []string{"its own reason", ""} {
+		room := uint64(1611 + i)
+		end, received := c.SendOwn(prefill, room, fmt.Sprint("first-", room)), c.ReceiveOwn(prefill, decode, room, "", time.Minute)
+		s.soon(fmt.Sprint("room ", room), 0, "granted by decode")
+		_, _ = end(reason), <-received
+		_ = c.SendOwn(prefill, room, fmt.Sprint("second-", room))("")
+		<-c.ReceiveOwn(prefill, other, room, "", time.Minute)
+		refusal := fmt.Sprintf("room %d was used before", room)
+		s.lacks(s.soon(fmt.Sprint("room second-", room), 0, "DECODE e/", refusal), "its own reason", "class bug")
+		s.soon("rooms --failed", 0, fmt.Sprintf("%d decode failed [^:]* e/.*?class caller: %s", room, refusal))
+		s.soon("pairs", 0, "p d ready .*its own reason.* p e ready .*"+refusal)
+	}
+	s.lacks(s.want("room first-1611", 0, "its own reason"), "used before")
+}
+
+func TestAPairKeepsItsCountsWhenDecodeRestarts(t *testing.T) {
+	c, prefill, decode, _ := twoServers(t)
+	s := shellAt(t, prefill.Node)
+	c.Complete(prefill, decode, 1, "").Free()
+	bytes := regexp.MustCompile(`"bytes": \d+,`).FindString(s.soon("pairs -o json --node b", 0, `"complete": 1,`))
+	s.soon("pairs -o json --node a", 0, bytes) // the merge relies on both sides counting the same bytes
+	c.Stop(decode.Node)
+	c.Pair(prefill, c.Attach(c.Start("c"), "decode", "d", 2))
+	s.soon("pairs -o json", 0, `"node": "c"`, `"state": "ready"`, `"complete": 1, "failed": 0, `+bytes)
+}
+
+func TestALoneNodeSaysHowToGetServers(t *testing.T) {
+	s := shellAt(t, incident.New(t).Start("a"))
+	s.want("engines", 0, "--engine-socket PATH", "KVFERRY_ENGINE_SOCKET=PATH", "KVFERRY_JOIN")
+	s.want("room \t", 1, "want one room number or request ID")
 }

@@ -39,7 +39,7 @@ The exit code is 2 if no room matches.`,
 		Example:           "  kvferry room 4711\n  kvferry room chatcmpl-8f14e45f --watch",
 		ValidArgsFunction: o.completeRooms,
 		Args: func(_ *cobra.Command, args []string) error {
-			if len(args) != 1 || args[0] == "" {
+			if len(args) != 1 || strings.TrimSpace(args[0]) == "" {
 				return fmt.Errorf(`ID is %q, want one room number or request ID; "kvferry rooms" lists them`, strings.Join(args, " "))
 			}
 			return nil

@@ -19,8 +19,8 @@ func roomsCommand(o *options) *cobra.Command {
 		Use:   "rooms",
 		Short: "List the transfers in progress and what they wait for",
 		Long: `List the live rooms, oldest first, and the last failure. A room is the transfer
-of one request's cache. Each side of a room has a row, which shows the rank that
-is furthest behind and the bytes of all ranks.`,
+of one request's KV cache. Each side of a room has a row, which shows the rank
+that is furthest behind and the bytes of all ranks.`,
 		Example: "  kvferry rooms --watch\n  kvferry rooms --failed",
 	}
 	ended := c.Flags().Bool("ended", false, "list recently ended rooms instead, newest first")

@@ -2,6 +2,7 @@ package page_test
 
 import (
 	"fmt"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -125,4 +126,61 @@ func TestAHeldRowNeverBecomesAnotherRequest(t *testing.T) {
 	c.Receive(otherPrefill, otherDecode, 9, "second")
 	p.awaitUpdate()
 	p.check(`$("#live li.outdated").innerText.includes("first") && !$("#live").innerText.includes("second")`)
+}
+
+func TestARowThatHasLeftItsListStaysReadable(t *testing.T) {
+	c, prefill, decode := twoNodes(t, 1)
+	c.Abort(prefill, decode, 1, "", "enough")
+	receive := c.Receive(prefill, decode, 2, "")
+	p := open(t, urlOf(decode.Node))
+	p.Resize(1360, 2400)
+	p.WaitText("#failures", "enough")
+	p.WaitText("#live", "waits")
+	p.Eval(`window.notes = list => [...document.querySelectorAll(list + " .outdated *")]
+		.flatMap(e => ["::before", "::after"].map(part => getComputedStyle(e, part))).filter(style => style.content.includes("no longer"))`)
+	hold := func(pointed, focused string) {
+		p.hover("h1")
+		p.Press("Tab")
+		p.Eval("document.activeElement.blur()")
+		p.awaitUpdate()
+		p.Eval(fmt.Sprintf(`$("%s a").focus()`, focused))
+		p.hover(pointed + " a")
+		p.Wait(fmt.Sprintf(`$("%s.held") && $("%s.held")`, pointed, focused))
+	}
+
+	hold("#live", "#pages")
+	receive[0].Abort("enough")
+	c.Wait(receive).Free()
+	for _, list := range []string{"#live", "#pages"} {
+		p.Wait(fmt.Sprintf(`$("%s .outdated")`, list))
+		p.check(fmt.Sprintf(`notes(%q).length > 0 && notes(%[1]q).every(style => style.position == "static")`, list)) // so it covers no text
+		p.check(fmt.Sprintf(`getComputedStyle($("%s .outdated .badge")).visibility == "hidden"`, list))
+	}
+	if *review != "" {
+		p.Screenshot(filepath.Join(*review, "outdated.png"))
+	}
+
+	hold("#ended", "#failures")
+	p.Eval(`window.look = () => $$("#ended, #failures").map(list => list.innerText).join(); window.before = look()`)
+	for room := range uint64(25) {
+		c.Abort(prefill, decode, 10+room, "", "later")
+	}
+	p.Wait(`$("#ended .outdated") && $("#failures .outdated")`)
+	p.check(`look() == before && notes("#ended").length + notes("#failures").length == 0`)
+	p.check(`$$("#ended :is(.badge, .stage), #failures .badge").every(e => e.checkVisibility({visibilityProperty: true}))`)
+}
+
+func TestAPhoneHasButtonsForAFinger(t *testing.T) {
+	_, _, decode := twoNodes(t, 1)
+	p := open(t, urlOf(decode.Node))
+	p.asPhone()
+	for _, id := range []string{"7", "18446744073709551615.0", strings.Repeat("long-id-", 12)} {
+		p.Visit(p.base + "#room=" + id)
+		p.WaitText("dialog[open] #room-title", id)
+		p.check(`$("#close").offsetTop == $("dialog .pause").offsetTop && $("dialog").scrollWidth <= $("dialog").clientWidth`)
+	}
+	p.check(`$$("button, input").every(control => control.offsetHeight >= 44)`)
+	if *review != "" {
+		p.Screenshot(filepath.Join(*review, "fingers.png"))
+	}
 }

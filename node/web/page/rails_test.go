@@ -66,7 +66,7 @@ func TestPageShowsTheRailsOfAnIdleLink(t *testing.T) {
 
 	p := open(t, urlOf(decode.Node))
 	p.WaitText("#pairs", "2 of 3", "mlx5_1:1 of gpu-2 does not reach gpu-1: its state is <b>DOWN</b>", "still trying mlx5_2:1 of gpu-1",
-		"far card: mlx5_0:1 of gpu-2 carried 3", "of a GPU", "the link is idle", "no card of gpu-1 shares a PCIe switch with GPU 0001:00:00.0: "+status.SwitchAdvice)
+		"far NIC: mlx5_0:1 of gpu-2 carried 3", "of a GPU", "the link is idle", "no NIC of gpu-1 shares a PCIe switch with GPU 0001:00:00.0: "+status.SwitchAdvice)
 	p.audit("rails")
 	scrape := httptest.NewRecorder()
 	decode.Node.Metrics().ServeHTTP(scrape, httptest.NewRequest("GET", "/metrics", nil))

@@ -9,6 +9,7 @@ import (
 	"kvferry/actors/observe/status"
 	"kvferry/node"
 	"kvferry/tests/support/browser"
+	"kvferry/tests/support/harness"
 	"kvferry/tests/support/incident"
 	"kvferry/tests/support/ports"
 )
@@ -135,4 +136,91 @@ func TestPageDescribesAPairTruly(t *testing.T) {
 	p.WaitText("#map .label", "3 in flight")
 	p.WaitText("#pairs", "at least 5", "leave out rooms that only decode has seen")
 	p.WaitText("#nodes", "since 2001-09-09 10:46:40 GMT+9")
+}
+
+func TestASecondRequestIsListedWithItsOwnCause(t *testing.T) {
+	browser.Find(t)
+	c := incident.New(t)
+	c.OwnPages = true
+	a, b := c.Start("gpu-1"), c.Start("gpu-2")
+	prefill, decode, other := c.Attach(a, "prefill", "prefill-a", 1), c.Attach(b, "decode", "decode-a", 1), c.Attach(b, "decode", "decode-b", 1)
+	c.Pair(prefill, decode)
+	c.Pair(prefill, other)
+	p := open(t, urlOf(b))
+	first := func(room uint64) (abort func()) {
+		end, received := c.SendOwn(prefill, room, "first"), c.ReceiveOwn(prefill, decode, room, "first", time.Minute)
+		p.WaitText("#live", fmt.Sprint(room), "first_byte")
+		return func() { _, _ = end("its own reason"), <-received }
+	}
+	second := func(room uint64) {
+		t.Helper()
+		_ = c.SendOwn(prefill, room, "second")("")
+		<-c.ReceiveOwn(prefill, other, room, "second", time.Second)
+		refusal := fmt.Sprintf("room %d was used before", room)
+		p.WaitText("#failures li", fmt.Sprint("caller ", room), "decode-b in stage", refusal)
+		p.WaitText("#pairs tbody tr:last-child", "decode-b", refusal)
+	}
+	first(1611)()
+	second(1611)
+	p.WaitText("#failures li:last-child", "its own reason", "decode-a in stage")
+	p.WaitText("#pairs tbody tr", "decode-a", "its own reason")
+	first(1612)
+	second(1612)
+}
+
+func TestARequestForALostServerSaysSo(t *testing.T) {
+	browser.Find(t)
+	c := incident.New(t)
+	c.OwnPages = true
+	decode := c.Attach(c.Start("gpu-1"), "decode", "decode-a", 1)
+	process, prefill := c.StartProcess("gpu-2", "prefill-a")
+	p := open(t, urlOf(decode.Node))
+	p.WaitText("#pairs", "prefill-a")
+	process.Kill()
+	p.WaitText("#notices", "prefill-a is lost")
+	p.awaitUpdate() // the engine hears of it a second later
+	<-c.ReceiveOwn(incident.Instance{Name: "invented"}, decode, 1, "", time.Second)
+	p.WaitText("#failures li", "late 1")
+	anyRank := node.ReceiveRequest{Room: 2, Prefill: prefill.Name, PrefillDP: -1, Length: 1, Wait: time.Second, Place: node.Place(9)}
+	_, _ = decode.Decode[0].Transfer(t.Context(), anyRank, nil)
+	p.WaitText("#failures li", "peer 2", "prefill instance prefill-a is lost")
+}
+
+func TestAPairKeepsItsCountsWhenDecodeRestarts(t *testing.T) {
+	c, prefill, decode := twoNodes(t, 1)
+	p := open(t, urlOf(prefill.Node))
+	for room := range uint64(3) {
+		c.Complete(prefill, decode, 1+room, "").Free()
+	}
+	both := append(c.Send(prefill, 4, ""), c.Receive(prefill, decode, 4, "")...)
+	p.WaitText("#live", "first_byte")
+	both[0].Abort("enough")
+	c.Wait(both).Free()
+	c.Stop(decode.Node)
+	decode = c.Attach(c.Start("gpu-3"), "decode", "decode-a", 2)
+	c.Pair(prefill, decode)
+	c.Complete(prefill, decode, 5, "").Free()
+	p.WaitText("#map", "on gpu-3")
+	p.WaitText("#pairs", "ready")
+	p.Wait(`$("#pairs [data-title=Complete]").innerText == "4" && $("#pairs [data-title=Failed]").innerText == "1"`)
+}
+
+func TestALoneNodeSaysHowToGetServers(t *testing.T) {
+	browser.Find(t)
+	p := open(t, urlOf(incident.New(t).Start("alone")))
+	p.WaitText("#map", "--engine-socket PATH", "KVFERRY_ENGINE_SOCKET=PATH", "KVFERRY_JOIN")
+}
+
+func TestADrainIsNotTheReasonOfAMismatch(t *testing.T) {
+	browser.Find(t)
+	c := incident.New(t)
+	prefill := c.Attach(c.Start("gpu-1"), "prefill", "prefill-a", 1)
+	c.Model = harness.ModelOf(3, 8, 128)
+	c.Attach(c.Start("gpu-2"), "decode", "decode-next", 1)
+	p := open(t, urlOf(c.Nodes[1]))
+	p.WaitText("#map .faults", "mismatched", "model")
+	c.Send(prefill, 1, "") // keeps the node draining
+	go func() { _ = prefill.Node.Close(t.Context()) }()
+	p.WaitText("#pairs", "mismatched", "is draining")
+	p.check(`$("#map .faults small").innerText.includes("model")`)
 }

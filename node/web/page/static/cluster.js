@@ -76,9 +76,9 @@ function railNotes({rails, state}) {
     ...[[rails.local, rails.remote], [rails.remote, rails.local]].flatMap(([end, other]) => [
       ...(end.failed ?? []).map(({port, why}) => `${port} of ${end.node} does not reach ${other.node}: ${why}`),
       ...(end.trying ? [`still trying ${end.trying.join(', ')} of ${end.node}`] : []),
-      ...(end.switchless_gpus ? [`no card of ${end.node} shares a PCIe switch with GPU ${end.switchless_gpus.join(', ')}: if the host hides its switches, ` +
-        "as VMs do, name each GPU's card in SGLang's --disaggregation-ib-device or vLLM's VLLM_GPU_NIC_PCIE_MAPPING"] : [])]),
-    ...(rails.far ?? []).map(far => `far card: ${far.port} of ${far.node} carried ${bytes(far.bytes)} of ${far.gpu ? `GPU ${far.gpu}` : 'a GPU'}, last at ${clock(far.last)}`),
+      ...(end.switchless_gpus ? [`no NIC of ${end.node} shares a PCIe switch with GPU ${end.switchless_gpus.join(', ')}: if the host hides its switches, ` +
+        "as VMs do, name each GPU's NIC in SGLang's --disaggregation-ib-device or vLLM's VLLM_GPU_NIC_PCIE_MAPPING"] : [])]),
+    ...(rails.far ?? []).map(far => `far NIC: ${far.port} of ${far.node} carried ${bytes(far.bytes)} of ${far.gpu ? `GPU ${far.gpu}` : 'a GPU'}, last at ${clock(far.last)}`),
   ];
   return [...notes, notes.length && state === 'idle' && `the link is idle, and its rails were last seen at ${clock(rails.seen)}`];
 }

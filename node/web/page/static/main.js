@@ -85,11 +85,12 @@ async function refreshOverview() {
 }
 
 // isForgotten reports whether a newer answer only lacks ended entries of an older one. A busy node forgets within seconds.
-// Rooms that are only similar never stand in for those that had the ID.
+// Rooms that are only similar, or only close in time, never stand in for those that had the ID.
 function isForgotten(older, newer) {
   if (!older?.entries.length || !older.entries.every(r => r.outcome)) return false;
   if (newer.similar && !older.similar) return true;
   const known = new Set(older.entries.map(entryID));
+  if (newer.inferred && !newer.entries.some(r => known.has(entryID(r)))) return true;
   return newer.entries.length < known.size && newer.entries.every(r => known.has(entryID(r)));
 }
 
@@ -153,7 +154,10 @@ $('#theme').addEventListener('click', () => {
 });
 $('#search').addEventListener('submit', event => {
   event.preventDefault();
-  location.hash = new URLSearchParams({room: $('#search input').value.trim()});
+  const input = $('#search input');
+  input.value = input.value.trim();
+  if (input.value) location.hash = new URLSearchParams({room: input.value});
+  else input.reportValidity();
 });
 each('.pause', button => button.addEventListener('click', () => {
   paused = !paused;
@@ -162,9 +166,12 @@ each('.pause', button => button.addEventListener('click', () => {
 $('#close').addEventListener('click', () => dialog.close());
 dialog.addEventListener('close', () => {
   if (dialog.open || !shown) return;
+  const {opener} = shown;
   shown = null;
-  if (history.state?.followsPage) history.back();
-  else history.replaceState(null, '', location.pathname + location.search);
+  if (!history.state?.followsPage) return history.replaceState(null, '', location.pathname + location.search);
+  // The earlier address may name a part of the page, such as #pairs, to which the browser then moves the focus.
+  addEventListener('hashchange', () => opener.focus({preventScroll: true}), {once: true});
+  history.back();
 });
 // The rooms of one dialog share an entry of the history, so that Back leads to none that was closed.
 dialog.addEventListener('click', event => {

@@ -16,10 +16,11 @@ const advice = {
   bug: 'An engine or KVFerry broke the protocol. Please report it, with the logs of both nodes.',
 };
 
-export function roomDetail({entries, attempts, pools, omitted, similar, missing, hidden}) {
+export function roomDetail({entries, attempts, others, pools, omitted, similar, inferred, missing, hidden}) {
   return [
     h('div', similar && h('p.notice', h('strong', 'No room has this ID. '), 'The rooms below only have a similar one.'),
-      missingNotices(missing), hiddenNotice(hidden), groups(attempts, r => r.room).map(attemptsNotice), groups(attempts, roomID).map(usesNotice)),
+      inferred && entries.length > 0 && h('p.notice', 'No node reports the side that this link was made from. This is the closest request with its number.'),
+      othersNotice(others), missingNotices(missing), hiddenNotice(hidden), groups(attempts, r => r.room).map(attemptsNotice), groups(attempts, roomID).map(usesNotice)),
     groupRooms(entries).map(room => oneRoom(room, pools, similar)),
     !entries.length && empty('No room matches', !hidden && 'Use the “id” in the body of the answer, or at least 8 characters of it: routers replace or drop the header X-Request-Id. ',
       'Nodes remember only their live and most recent rooms.'),
@@ -40,6 +41,12 @@ function usesNotice(entries) {
   const rooms = groupRooms(entries).sort((a, b) => a.start - b.start);
   return rooms.length > 1 && h('p.notice', h('strong', `${rooms.length} requests have used the number ${rooms[0].id}:`),
     rooms.slice(-limits.detailRooms).map(room => choice(room, clock(room.start * 1000))));
+}
+
+// othersNotice offers the requests that have the number of a link, if none of them is the one that the link was made for.
+function othersNotice(entries) {
+  const rooms = groupRooms(entries).sort((a, b) => a.start - b.start).slice(-limits.detailRooms);
+  return rooms.length > 0 && h('p.notice', h('strong', 'This number was used at other times:'), rooms.map(room => choice(room, clock(room.start * 1000))));
 }
 
 function oneRoom(room, pools, similar) {

@@ -83,7 +83,7 @@ function waterfall(rooms, keyOf) {
 
 export const liveRooms = ({live}) => [
   liveWaterfall(groupRooms(live.rooms)),
-  !live.rooms.length && empty('No live rooms', 'A room is the transfer of one request’s cache. Nothing is waiting.'),
+  !live.rooms.length && empty('No live rooms', 'A room is the transfer of one request’s KV cache. Nothing is waiting.'),
   omitted(live.omitted, 'Ranks of newer rooms', 'kvferry rooms --limit'),
 ];
 
