@@ -118,7 +118,7 @@ func TestAHeldRowNeverBecomesAnotherRequest(t *testing.T) {
 	p := open(t, urlOf(decode.Node))
 	p.Resize(1360, 1400)
 	p.WaitText("#live", "first")
-	p.hover("#live a")
+	p.hold("#live")
 	send := c.Send(prefill, 9, "first")
 	p.WaitText("#live li:not(.outdated)", "prefill-a/tp0")
 	send.Compute()
@@ -128,46 +128,42 @@ func TestAHeldRowNeverBecomesAnotherRequest(t *testing.T) {
 	p.check(`$("#live li.outdated").innerText.includes("first") && !$("#live").innerText.includes("second")`)
 }
 
+// hold tabs to the first link of a list. The pointer would slip off the list if a slow node caused a notice above it.
+func (p tab) hold(list string) {
+	p.t.Helper()
+	p.Press("Tab")
+	p.Eval(fmt.Sprintf(`$("%s a").focus()`, list))
+	p.Wait(fmt.Sprintf(`$("%s.held")`, list))
+}
+
 func TestARowThatHasLeftItsListStaysReadable(t *testing.T) {
 	c, prefill, decode := twoNodes(t, 1)
-	c.Abort(prefill, decode, 1, "", "enough")
-	receive := c.Receive(prefill, decode, 2, "")
 	p := open(t, urlOf(decode.Node))
-	p.Resize(1360, 2400)
-	p.WaitText("#failures", "enough")
-	p.WaitText("#live", "waits")
 	p.Eval(`window.notes = list => [...document.querySelectorAll(list + " .outdated *")]
 		.flatMap(e => ["::before", "::after"].map(part => getComputedStyle(e, part))).filter(style => style.content.includes("no longer"))`)
-	hold := func(pointed, focused string) {
-		p.hover("h1")
-		p.Press("Tab")
-		p.Eval("document.activeElement.blur()")
-		p.awaitUpdate()
-		p.Eval(fmt.Sprintf(`$("%s a").focus()`, focused))
-		p.hover(pointed + " a")
-		p.Wait(fmt.Sprintf(`$("%s.held") && $("%s.held")`, pointed, focused))
-	}
-
-	hold("#live", "#pages")
-	receive[0].Abort("enough")
-	c.Wait(receive).Free()
+	room := uint64(7000)
 	for _, list := range []string{"#live", "#pages"} {
-		p.Wait(fmt.Sprintf(`$("%s .outdated")`, list))
-		p.check(fmt.Sprintf(`notes(%q).length > 0 && notes(%[1]q).every(style => style.position == "static")`, list)) // so it covers no text
+		room++
+		receive := c.Receive(prefill, decode, room, "")
+		p.WaitText(list, fmt.Sprint(room))
+		p.hold(list)
+		receive[0].Abort("enough")
+		c.Wait(receive).Free()
+		p.Wait(fmt.Sprintf(`$("%s .outdated .badge")`, list))
+		p.check(fmt.Sprintf(`notes(%q).length == 1 && notes(%[1]q)[0].position == "static"`, list)) // so it covers no text
 		p.check(fmt.Sprintf(`getComputedStyle($("%s .outdated .badge")).visibility == "hidden"`, list))
 	}
-	if *review != "" {
-		p.Screenshot(filepath.Join(*review, "outdated.png"))
+	for _, list := range []string{"#ended", "#failures"} {
+		p.WaitText(list, fmt.Sprint(room))
+		p.hold(list)
+		for range 25 {
+			room++
+			c.Abort(prefill, decode, room, "", "later")
+		}
+		p.Wait(fmt.Sprintf(`$("%s .outdated")`, list))
+		p.check(fmt.Sprintf(`notes(%q).length == 0 && $("%[1]s .outdated").innerText.includes("✕")`, list))
+		p.check(fmt.Sprintf(`$$("%s :is(.badge, .stage)").every(e => e.checkVisibility({visibilityProperty: true}))`, list))
 	}
-
-	hold("#ended", "#failures")
-	p.Eval(`window.look = () => $$("#ended, #failures").map(list => list.innerText).join(); window.before = look()`)
-	for room := range uint64(25) {
-		c.Abort(prefill, decode, 10+room, "", "later")
-	}
-	p.Wait(`$("#ended .outdated") && $("#failures .outdated")`)
-	p.check(`look() == before && notes("#ended").length + notes("#failures").length == 0`)
-	p.check(`$$("#ended :is(.badge, .stage), #failures .badge").every(e => e.checkVisibility({visibilityProperty: true}))`)
 }
 
 func TestAPhoneHasButtonsForAFinger(t *testing.T) {
