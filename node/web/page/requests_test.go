@@ -220,7 +220,7 @@ func TestADrainIsNotTheReasonOfAMismatch(t *testing.T) {
 	p := open(t, urlOf(c.Nodes[1]))
 	p.WaitText("#map .faults", "mismatched", "model")
 	c.Send(prefill, 1, "") // keeps the node draining
-	go func() { _ = prefill.Node.Close(t.Context()) }()
+	c.Drain(prefill.Node)
 	p.WaitText("#pairs", "mismatched", "is draining")
 	p.check(`$("#map .faults small").innerText.includes("model")`)
 }

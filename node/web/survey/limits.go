@@ -51,6 +51,9 @@ const (
 	// reuseEntries is how many entries of that room it asks each node for.
 	reusesMost   = 4
 	reuseEntries = 64
+
+	// endRounding is more than the end of a room's entry can be off, as its start plus its duration.
+	endRounding = time.Millisecond
 )
 
 func waitFor(members int) time.Duration { return answerWait + time.Duration(members)*waitPerNode }

@@ -3,7 +3,6 @@ package survey
 import (
 	"fmt"
 	"slices"
-	"time"
 
 	"kvferry/actors/observe/status"
 	"kvferry/cluster"
@@ -52,7 +51,7 @@ func hostsOf(p status.Pair, all []result) (hosts []cluster.Member) {
 
 // withListedCause returns a failure with the cause of its entry.
 func withListedCause(f status.Failure, entries []status.Room) *status.Failure {
-	nearest := time.Millisecond // End is rounded
+	nearest := endRounding
 	for _, r := range entries {
 		if apart := r.End().Sub(f.Time).Abs(); r.Room == f.Room && r.Attempt == f.Attempt && r.Cause != nil && apart < nearest {
 			f.Cause, nearest = *r.Cause, apart
