@@ -40,7 +40,7 @@ class Server:
         if wish.get("transfer_id") != "t-0":
             self.reasons.append(wish[params.REFUSAL])
 
-    def ask(self, wish: dict[str, Any], outcome: Any, raises: bool = False) -> Any:
+    def ask(self, wish: dict[str, Any], outcome: Any, raises: bool = False, raw_request: Any = None) -> Any:
         """Serves a request that has this outcome. Returns the answer, or the chunks of a stream."""
 
         async def answer() -> Any:
@@ -51,7 +51,7 @@ class Server:
         async def serve() -> Any:
             request = SimpleNamespace(kv_transfer_params=dict(wish), stream=isinstance(outcome, AsyncGenerator))
             with contextlib.suppress(ErrorResponse, asyncio.CancelledError):
-                result = await self._serving._with_kv_transfer_rejection_cleanup(answer(), request, None)
+                result = await self._serving._with_kv_transfer_rejection_cleanup(answer(), request, raw_request)
                 return [chunk async for chunk in result] if request.stream else result
 
         return self.loop.run_until_complete(serve())
@@ -76,7 +76,7 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
 
     names = {"GenerateBaseServing": Serving, "ErrorResponse": ErrorResponse, "MediaConnector": mock.Mock()}
     names["init_exception_handler"] = SimpleNamespace(__module__="handlers")
-    monkeypatch.setattr(features, "verdict", lambda: SimpleNamespace(load=names.get))
+    monkeypatch.setattr(features, "verdict", lambda: SimpleNamespace(load=names.get, has=lambda feature: feature is features.FRONTEND))
     monkeypatch.setattr(refusals, "_retries", Retries())
     frontend.install()
     with contextlib.closing(asyncio.new_event_loop()) as loop:
@@ -121,6 +121,13 @@ def test_an_error_in_a_stream_is_reported_at_once(server: Server, chunk: object,
 def test_a_request_without_another_half_is_left_to_vllm(server: Server, wish: dict[str, Any]) -> None:
     assert server.ask(wish, ErrorResponse(400)) == "vLLM's own"
     assert not server.after(0)
+
+
+@HALVES
+@pytest.mark.parametrize("more", [{}, {params.TOKENS: "sealed"}])
+def test_a_request_needs_no_name_of_another_feature(server: Server, wish: dict[str, Any], more: dict[str, Any]) -> None:
+    raw_request = SimpleNamespace(json=mock.AsyncMock(return_value={}), body=mock.AsyncMock(return_value=b"{}"))
+    assert server.ask(wish | more, "tokens", raw_request=raw_request) == "tokens"
 
 
 @pytest.mark.parametrize("name", features.SCHEMA_HANDLERS.split())
