@@ -16,6 +16,8 @@ from kvferry.sglang import registrable
 from .. import direct
 from .nodes import DEVICES, Nodes, log_of, pairs, sent, started, sysfs
 from .support import until, use
+from .test_host_outbox import READ
+from .test_outboxes import repeat
 from .test_rooms import RING, Request
 from .test_sharing import hives
 
@@ -115,3 +117,25 @@ def test_on_amd_a_node_that_alone_names_direct_warns(naming_nodes: Nodes, variab
         lines = log_of(naming_nodes, role).splitlines()
         warnings = [line for line in lines if "warn" in line.lower() and f"{role}-{os.getpid()}" in line and "KVFERRY_PATHS" in line]
         assert len(warnings) == (not variable), lines
+
+
+@pytest.mark.parametrize(
+    ("variables", "is_shared", "path"),
+    [
+        ({"KVFERRY_PATHS": "direct,ring,peer"}, False, "ring"),
+        ({"MC_INTRANODE_NVLINK": "1"}, False, "ring"),
+        ({"KVFERRY_PATHS": "direct,ring,peer"}, True, "ring"),
+        ({"KVFERRY_PATHS": "peer"}, True, "peer"),
+    ],
+    ids=str,
+)
+def test_a_gpu_without_links_has_an_outbox_only_for_peer_alone(
+    variables: dict[str, str], is_shared: bool, path: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    use("none")
+    monkeypatch.setitem(DEVICES, "decode", DEVICES["prefill" if is_shared else "decode"])
+    os.environ.update(variables)
+    with started(tmp_path, KVFERRY_HTTP="127.0.0.1:0", **variables) as own:
+        repeat(Request(own, RING), lambda: set(+sent(own)) == {path} and (path == "peer" or READ in pairs(own)))
+        assert ("outbox" in purposes()) == (path == "peer")
+        assert ("KVFERRY_PATHS=peer" in pairs(own)) == (path == "ring")
