@@ -110,10 +110,20 @@ func refusalMates(room []*status.Room) func(refusal, decode *status.Room) bool {
 			lastEnd = r.End()
 		}
 	}
+	isFirstOfSeveral := firstOfSeveral(room)
 	return func(refusal, decode *status.Room) bool {
 		isStray := decode.Role == status.Decode && decode.Cause != nil && !hasMet(decode) && decode.Started.After(lastEnd) && !peers[decode.Instance]
-		return refusal.Role == status.Prefill && isReuse(refusal) && isStray
+		return refusal.Role == status.Prefill && isReuse(refusal) && isStray && !isFirstOfSeveral(decode)
 	}
+}
+
+// firstOfSeveral returns a function that reports whether a decode entry is of the first of several requests that decode has had.
+func firstOfSeveral(room []*status.Room) func(decode *status.Room) bool {
+	decodes := slices.DeleteFunc(slices.Clone(room), func(r *status.Room) bool { return r.Role != status.Decode })
+	slices.SortStableFunc(decodes, func(a, b *status.Room) int { return a.Started.Compare(b.Started) })
+	isLater := func(r *status.Room) bool { return r != decodes[0] && excludes(decodes[0], r) }
+	hasSeveral := slices.ContainsFunc(decodes, isLater)
+	return func(decode *status.Room) bool { return hasSeveral && !isLater(decode) }
 }
 
 // WithRefusals gives the cause of a refused second use to the failed entries of its request that have not met the other side.
@@ -128,7 +138,7 @@ func WithRefusals(entries []status.Room) []status.Room {
 		}
 	}
 	for i, r := range entries {
-		if refusal := refusals[UseOf(r)]; refusal != nil && r.Cause != nil && !isReuse(&r) && !hasMet(&r) {
+		if refusal := refusals[UseOf(r)]; refusal != nil && r.Cause != nil && !isReuse(&r) && !hasMet(&r) && !isOwnAbort(&r) {
 			entries[i].Cause = refusal
 		}
 	}
@@ -139,6 +149,11 @@ func WithRefusals(entries []status.Room) []status.Room {
 // attempt that a later one has ended has the same kind, so the words tell.
 func isReuse(r *status.Room) bool {
 	return r.Cause != nil && r.Cause.Kind == messages.CauseKind_CAUSE_SUPERSEDED.Name() && strings.Contains(r.Cause.Text, "was used before")
+}
+
+// isOwnAbort reports whether a failed entry's own server has aborted it. That cause cannot stem from another request.
+func isOwnAbort(r *status.Room) bool {
+	return r.Cause.Kind == messages.CauseKind_CAUSE_ABORTED.Name() && strings.HasPrefix(r.Cause.Origin, r.Instance+"(")
 }
 
 // hasMet reports whether an entry has found its request on the other side.

@@ -3,11 +3,13 @@ package observe
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"kvferry/actors/observe/status"
+	"kvferry/messages"
 )
 
 // use describes one request of room 7. An instance of "" has no entries, and result is an outcome, a kind of failure or "".
@@ -148,6 +150,45 @@ func TestOnlyTheOtherHalfOfARefusedRequestGetsItsCause(t *testing.T) {
 			}
 			if fmt.Sprint(r.Cause) != fmt.Sprint(want) {
 				t.Errorf("%s: the %s request at %s: got %v, want %v", name, r.RequestID, r.Instance, r.Cause, want)
+			}
+		}
+	}
+}
+
+// A router retries at once, so decode's half of the first request may end next to the refusal.
+func TestALateHalfStaysWithItsRequestBesideARetry(t *testing.T) {
+	const old, reused, ms = "aborted", "superseded", time.Millisecond
+	for _, retry := range []struct{ decode, result string }{{"d", reused}, {"e", old}} {
+		for _, ranks := range []int{1, 2} {
+			for _, late := range []time.Duration{100 * ms, 500 * ms, 590 * ms, 650 * ms} {
+				entries := slices.Concat(
+					use{0, "p", "", old, ""}.entries("first", ranks, 0), use{late, "", "d", old, ""}.entries("first", ranks, 0),
+					use{600 * ms, "p", "", reused, ""}.entries("second", ranks, 0), use{800 * ms, "", retry.decode, retry.result, ""}.entries("second", ranks, 0))
+				for i, r := range entries {
+					entries[i].Stage = "peer"
+					if r.Cause.Kind == reused {
+						r.Cause.Text = "room 7 was used before"
+					}
+				}
+				for _, r := range WithRefusals(WithUses(entries)) {
+					if isSecond := r.RequestID == "second"; isSecond != (r.Use == 1) || isSecond != isReuse(&r) {
+						t.Errorf("a retry at %s, %d ranks, %v late: the %s request at %s has use %d and %v", retry.decode, ranks, late, r.RequestID, r.Instance, r.Use, r.Cause)
+					}
+				}
+			}
+		}
+	}
+}
+
+// If the first request's other half fails at once, it looks like a refused one, and the uses are mixed up.
+func TestARefusalNeverHidesAnEnginesOwnAbort(t *testing.T) {
+	refusal := &status.Cause{Kind: "superseded", Text: "room 7 was used before"}
+	for _, roles := range [][2]string{{status.Prefill, status.Decode}, {status.Decode, status.Prefill}} {
+		for origin, keeps := range map[string]bool{"own": true, "own-2": false, "other": false} {
+			abort := &status.Cause{Kind: "aborted", Text: "its own reason", Origin: messages.Engine{Instance: origin}.String()}
+			entries := []status.Room{{Role: roles[0], Instance: "own", Stage: "peer", Cause: abort}, {Role: roles[1], Instance: "other", Cause: refusal}}
+			if got := WithRefusals(entries)[0].Cause; (got == abort) != keeps {
+				t.Errorf("%s, aborted by %s: got %v, want its own cause: %t", roles[0], origin, got, keeps)
 			}
 		}
 	}
