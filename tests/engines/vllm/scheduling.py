@@ -7,15 +7,18 @@ from __future__ import annotations
 
 import itertools
 import logging
+import multiprocessing
 import os
 import secrets
 import sys
 import time
 import traceback
 from collections.abc import Callable, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from unittest import mock
 
+import psutil
 import vllm
 
 from kvferry import Engine, limits
@@ -34,6 +37,9 @@ from .sentinel import SAVES_REPORTS
 
 # Hooks that run only once. The summary names the slowest of the others.
 ONCE = ("register_kv_caches", "on_kv_cache_ready", "shutdown")
+# A node lives as long as its engine's process, and each pair's threads compete for the GIL. All scenarios together start a hundred
+# nodes, beside which a request can starve. So from this many on, the next scenario gets a new process.
+NODES = 10
 # How long a node stays suspended.
 SUSPENDED_S = 2
 # These evict requests that never reach decode, or that block others. Otherwise the random test would take minutes.
@@ -399,7 +405,8 @@ class Cases(Both):
         """While vLLM builds the configuration of a server, the server gets the name of its host."""
         transfer = KVTransferConfig(kv_connector="KVFerryConnector", kv_connector_module_path="kvferry.vllm", kv_role="kv_producer")
         model = self.prefill.scheduler.vllm_config.model_config.model
-        with mock.patch.object(sys, "argv", ["vllm", "serve", model, "--port", "8100"]):
+        as_main_process = mock.patch.object(multiprocessing, "parent_process", return_value=None)
+        with as_main_process, mock.patch.object(sys, "argv", ["vllm", "serve", model, "--port", "8100"]):
             config = EngineArgs(model=model, enforce_eager=True, max_model_len=LONGEST, kv_transfer_config=transfer).create_engine_config()
         assert "_8100_" in config.kv_transfer_config.engine_id, config.kv_transfer_config.engine_id
 
@@ -426,32 +433,45 @@ class Cases(Both):
             assert got == want and copied.items() <= variables.items(), f"{backend} with {variables}: got {got} and {copied}"
 
 
-def main(model: str, names: Sequence[str]) -> None:
+EVERY: list[Callable[[Cases], None]] = [
+    Cases.moves, Cases.short, Cases.both_at_once, Cases.in_turn_with_an_id, Cases.prefill_preempted, Cases.decode_preempted,
+    Cases.prefix, Cases.poisoned, Cases.samples, Cases.conversations, Cases.evicted_windows, Cases.rounds,
+    Cases.windows, Cases.several_groups, Cases.state, Cases.planned_ahead, Cases.at_random, Cases.two_answers, Cases.two_prompts,
+    Cases.leaves_in_queue, Cases.leaves_while_loading, Cases.wrong_params, Cases.full_cache, Cases.full_caches,
+    Cases.failed_loads, Cases.failed_loads_by_priority, Cases.kept_caches, Cases.fault_tolerance, Cases.node_suspended,
+    Cases.node_killed, Cases.moves, Cases.withheld_tokens, Cases.crowded, Cases.held_back, Cases.named, Cases.beside_a_store,
+    Cases.lost_steps, Cases.spared_loads, Cases.on_ray,
+]  # fmt: skip
+
+
+def run(model: Path, left: list[Callable[[Cases], None]]) -> tuple[list[Callable[[Cases], None]], list[str], tuple[float, str]]:
+    """Runs scenarios until this process has too many nodes. Returns the other scenarios, the failures and the slowest hook."""
     start_alone()
-    cases = Cases(Path(model))
-    every: list[Callable[[], None]] = [
-        cases.moves, cases.short, cases.both_at_once, cases.in_turn_with_an_id, cases.prefill_preempted, cases.decode_preempted,
-        cases.prefix, cases.poisoned, cases.samples, cases.conversations, cases.evicted_windows, cases.rounds,
-        cases.windows, cases.several_groups, cases.state, cases.planned_ahead, cases.at_random, cases.two_answers, cases.two_prompts,
-        cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_cache, cases.full_caches,
-        cases.failed_loads, cases.failed_loads_by_priority, cases.kept_caches, cases.fault_tolerance, cases.node_suspended,
-        cases.node_killed, cases.moves, cases.withheld_tokens, cases.crowded, cases.held_back, cases.named, cases.beside_a_store,
-        cases.lost_steps, cases.spared_loads, cases.on_ray,
-    ]  # fmt: skip
-    asked = [getattr(cases, name) for name in names] or in_turn(every)
-    failed = []
-    for case in asked:
+    cases, failed = Cases(model), []
+    while left and len(psutil.Process().children()) < NODES:
+        case, *left = left
         print(case.__name__, time.strftime("%T"), file=sys.stderr, flush=True)
         try:
-            case()
+            case(cases)
             cases.check_free()
         except Exception as error:  # Keep running the other cases.
             traceback.print_exc()
             failed.append(f"{case.__name__}: {error}")
     hooks = [(most, name) for engine in (cases.prefill, cases.decode) for name, most in engine.took.items() if name not in ONCE]
-    took, slowest = max(hooks, default=(0.0, "no hook"))
+    return left, failed, max(hooks, default=(0.0, "no hook"))
+
+
+def main(model: str, names: Sequence[str]) -> None:
+    left = asked = [getattr(Cases, name) for name in names] or in_turn(EVERY)
+    failed, hooks = [], []
+    while left:
+        with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as process:
+            left, failures, hook = process.submit(run, Path(model), left).result()
+        failed += failures
+        hooks.append(hook)
     if failed:
         sys.exit("\n".join(failed))
+    took, slowest = max(hooks)
     print(f"{vllm.__version__}: {len(asked)} request scenarios; the slowest hook is {slowest}, {1000 * took:.2f} ms")
 
 
