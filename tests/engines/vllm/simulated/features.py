@@ -29,6 +29,10 @@ from .lab import Lab
 MOVED = {"vllm.distributed.kv_transfer.kv_connector.v1.base": "vllm.distributed.kv_transfer.kv_connector.v1.interface"}
 LENGTHS = (5, 33, 70)
 NOT_ADMINISTERED = {"VLLM_SERVER_DEV_MODE": "0"}
+# The tests write these into --kv-transfer-config, so no server would start if they changed.
+FIELDS = ("kv_connector_module_path", "kv_connector_extra_config")
+# The first needs several DP ranks behind a load balancer. A server with the second is refused earlier, for its media.
+WITHOUT_SERVER = {"fault tolerance", "pruned videos with M-RoPE"}
 
 
 def plain(lab: Lab) -> str:
@@ -81,7 +85,7 @@ def refused(lab: Lab) -> str:
         "mixed precision and replayed windows": role(*some_layers, environment=_copy(lab, "get_loaded_kv_cache_group_ids")[0]),
         "caches that move as whole pages": role(environment=_copy(lab, "head_size_v", "max_tp_shards")[0]),
     }
-    assert set(roles) == set(changed["refusing"]), f"want a server for each of {changed['refusing']}"
+    assert set(roles) | WITHOUT_SERVER == set(changed["refusing"]), f"want a server for each of {changed['refusing']}"
     with ThreadPoolExecutor(2) as threads:
         logs = list(threads.map(lambda one: _log_of_refused(lab, one), roles.values()))
     wrong = [f"{name}: {log[-1500:]}" for name, log in zip(roles, logs, strict=True) if f"KVFerry cannot serve {name} with" not in log]
@@ -136,6 +140,7 @@ def main(folder: Path, which: list[str]) -> None:
         files += [*models.glob("configuration_utils.py"), *models.glob("models/llama/*.py"), *models.glob("generation/config*.py")]
         modules = {file.stem for file in Source.installed("vllm").folder.rglob("*")}
         others = " ".join([*(file.read_text() for file in files), *dir(torch.cuda), *dir(safetensors.torch), *map(str, kept), *modules])
+        others = " ".join([others, *FIELDS])
         words = {word for feature in chosen for one in verdict().held[feature] if _is_vllms_alone(word := old_name(one), others)}
     copy_renaming("vllm", words, folder, MOVED)
     missing = CONTRACT.check(verdict().version, Source(folder / "vllm")).missing
