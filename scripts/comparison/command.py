@@ -39,7 +39,9 @@ def parse(parser: argparse.ArgumentParser) -> argparse.Namespace:
 def run(main: Callable[[], None]) -> None:
     """Runs a command. However it ends, it removes its processes and namespaces."""
     for number in signal.SIGTERM, signal.SIGHUP:
-        signal.signal(number, lambda got, _: sys.exit(128 + got))
+        is_ignored = signal.getsignal(number) == signal.SIG_IGN  # as under nohup
+        if not is_ignored:
+            signal.signal(number, lambda got, _: sys.exit(128 + got))
     try:
         main()
     except Failure as error:
