@@ -16,6 +16,7 @@ from .test_outbox_faults import open_files
 
 
 def test_sleep_leaves_one_outbox_and_right_bytes(ring_nodes: Nodes) -> None:
+    earlier = log_of(ring_nodes)  # other tests share the nodes
     prefill, decode = (Sleeper(ring_nodes, role) for role in ("prefill", "decode"))
     source, target, numbers = [2, 7, 0, 5], [5, 1, 2, 6], iter(range(1000 * os.getpid(), 1 << 40))
 
@@ -37,4 +38,5 @@ def test_sleep_leaves_one_outbox_and_right_bytes(ring_nodes: Nodes) -> None:
         until(lambda: move() or has_outbox(decode))
         move()
         until(lambda: sum("kvferry-outbox" in name for name in open_files(os.getpid())) == 2)
-    assert log_of(ring_nodes).count("has made an outbox") == 4 and "outbox in host memory has failed" not in log_of(ring_nodes)
+    log = log_of(ring_nodes).removeprefix(earlier)
+    assert log.count("has made an outbox") == 4 and "outbox in host memory has failed" not in log
