@@ -47,7 +47,8 @@ func (p *pooled) breakSplit(split *request, stalled []*request) {
 }
 
 // enforceShare limits stalled requests to StalledShare while some replica still takes requests. The limit
-// applies only while another request waits for pages, and for reportLasts() afterwards.
+// applies while another request waits for pages. For reportLasts() afterwards, it applies only to the requests
+// that decode reports as stalled. The others may only be late.
 func (p *pooled) enforceShare(stalled []*request) {
 	granted := p.first(func(q *request) bool { return p.granted(q) && p.forOthers(q) })
 	if granted != nil && slices.ContainsFunc(stalled, p.m.unasked) {
@@ -62,6 +63,8 @@ func (p *pooled) enforceShare(stalled []*request) {
 	waiter := cmp.Or(granted, p.first(p.forOthers))
 	if waiter != nil {
 		p.boundUntil = p.m.now.Add(p.m.reportLasts())
+	} else {
+		stalled = slices.DeleteFunc(slices.Clone(stalled), p.m.unasked)
 	}
 	if p.m.now.Before(p.boundUntil) {
 		p.keepOldest(stalled, p.m.config.Limits.StalledShare, waiter)

@@ -36,6 +36,13 @@ func TestARankEndsThatHearsNoCauseFromADeciderWithoutARoom(t *testing.T) {
 	}
 }
 
+// Beside a stalled replica, the healthy replica's grant is lost twice. No other request waits for its pages.
+func TestALateGrantCostsNoRequestWhileNoneWaits(t *testing.T) {
+	if r := Run(179950926254089, Options{}); r.Failed != nil {
+		t.Error(r.Failed)
+	}
+}
+
 // Most runs have naming engines, and a third have what every GPU has.
 func TestRunsResembleRealDeployments(t *testing.T) {
 	const runs = 5000
