@@ -122,6 +122,14 @@ func exported(t *testing.T) (file *os.File, closed func() (written string)) {
 	}
 }
 
+func refuses(address string) bool {
+	conn, err := net.Dial("unix", address)
+	if err == nil {
+		conn.Close()
+	}
+	return errors.Is(err, syscall.ECONNREFUSED)
+}
+
 func TestADescriptorReachesEachDecodeEngineUntilItsOutboxEnds(t *testing.T) {
 	for name, end := range map[string]func(*gpu){
 		"unmap":  func(p *gpu) { tell(p, engine.Unmap{ID: 5}) },
@@ -149,6 +157,8 @@ func TestADescriptorReachesEachDecodeEngineUntilItsOutboxEnds(t *testing.T) {
 			if got := closed(); got != "xx" {
 				t.Errorf("got %q through the descriptor, want xx", got)
 			}
+			// The descriptor may close a moment before the socket, which until then resets a connection.
+			eventually(t, "the lender's address refuses connections", func() bool { return refuses(socket.LenderAt(o.Socket)) })
 			d.cannotBorrow(o, "connection refused")
 		})
 	}
