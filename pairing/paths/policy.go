@@ -11,7 +11,7 @@ import (
 // Policy is what the operator of a node allows and demands. The zero value is the default.
 type Policy struct {
 	NoDirect, NoRing bool // for pairs in which an engine has a ring
-	Peer, Fabric     bool // off by default: no real GPU has run them, and a fault of the link ends decode
+	Peer, Fabric     bool // off by default: no real link has run them, and a fault of the link ends decode
 	NamesDirect      bool // a setting names the direct path, which an AMD GPU takes only then
 	AllCards         bool // the setting rdma-all-cards
 
