@@ -122,12 +122,16 @@ func exported(t *testing.T) (file *os.File, closed func() (written string)) {
 	}
 }
 
-func refuses(address string) bool {
-	conn, err := net.Dial("unix", address)
-	if err == nil {
-		conn.Close()
-	}
-	return errors.Is(err, syscall.ECONNREFUSED)
+// awaitLenderClosed waits until an outbox's address refuses connections. Its descriptor may close a moment earlier.
+func awaitLenderClosed(t *testing.T, o *messages.Outbox) {
+	t.Helper()
+	eventually(t, "the lender's address refuses connections", func() bool {
+		conn, err := net.Dial("unix", socket.LenderAt(o.GetSocket()))
+		if err == nil {
+			conn.Close()
+		}
+		return errors.Is(err, syscall.ECONNREFUSED)
+	})
 }
 
 func TestADescriptorReachesEachDecodeEngineUntilItsOutboxEnds(t *testing.T) {
@@ -157,8 +161,7 @@ func TestADescriptorReachesEachDecodeEngineUntilItsOutboxEnds(t *testing.T) {
 			if got := closed(); got != "xx" {
 				t.Errorf("got %q through the descriptor, want xx", got)
 			}
-			// The descriptor may close a moment before the socket, which until then resets a connection.
-			eventually(t, "the lender's address refuses connections", func() bool { return refuses(socket.LenderAt(o.Socket)) })
+			awaitLenderClosed(t, o)
 			d.cannotBorrow(o, "connection refused")
 		})
 	}
@@ -371,6 +374,7 @@ func TestSilentStrangersKeepNoOutboxFromDecodeAndNoneAlive(t *testing.T) {
 		t.Errorf("the descriptor was open for %v, want it closed before the silent connections time out", waited)
 	}
 
+	awaitLenderClosed(t, m.Outbox)
 	d.node.notify(m)
 	if got := d.mapped().Error; !strings.Contains(got, "connection refused") || strings.Contains(got, hex.EncodeToString(m.Outbox.GetSocket())) {
 		t.Errorf("got %q, want a refusal without the secret", got)
