@@ -89,7 +89,7 @@ func TestAPairSaysThatItLacksDecodesCounts(t *testing.T) {
 	process, decode := c.StartDecodeProcess("b", "d")
 	c.Pair(prefill, decode)
 	s := shellAt(t, prefill.Node)
-	s.lacks(s.want("pairs", 0, "p d ready"), "leave out")
+	s.lacks(s.soon("pairs", 0, "p d ready"), "leave out") // Pair cannot wait for the other process
 	process.Kill()
 	s.within(time.Minute, "pairs", 0, []string{"p d lost", "the counts leave out rooms that only decode has seen"})
 }
