@@ -27,7 +27,8 @@ class Base:
     def __init__(self, other):
         self.made = other.foreign = 1
 """,
-    "queues/moved.py": "from ..base import Base as Renamed\nfrom engine.base import *\nfrom os import sep\nfrom .moved import circle",
+    "queues/moved.py": "from ..base import Base as Renamed\nfrom engine.base import *\nfrom os import sep\nfrom .moved import circle"
+    "\ndef elsewhere(sender):\n    return sender.in_other_module",
     "queues/main.py": """
 from . import moved
 
@@ -36,6 +37,20 @@ class Queue(moved.Renamed[int]):
         request.sender.event = getattr(self, "optional", self.send(last=True))
     def other(self):
         local = self.only_read
+    def delegates(self):
+        return filter(_helper, self.method(), moved.elsewhere(), self._unnamed)
+    def method(self):
+        return self.in_method
+
+def _helper(sender):
+    return sender.in_helper and _deeper(sender)
+
+if LIMIT:
+    def _deeper(sender):
+        return sender.in_deeper or _helper(sender)
+
+def _unnamed(sender):
+    return sender.in_unnamed
 """,
     "queues/hooks.py": """
 class Hooks:
@@ -77,6 +92,8 @@ def source(tmp_path):
         *defines(MOVED, "Renamed LIMIT OTHER FALLBACK"),
         *members(MAIN, "Queue", "add field made"),
         *uses(MAIN, "Queue.add", "event optional send last"),
+        *uses(MAIN, "Queue.delegates", "in_helper in_deeper"),
+        *uses(MAIN, "Queue", "in_helper"),
         Reliance(MAIN, "Queue.add", takes="retracted"),
         *members("engine.queues.gone", "Queue", "add field"),
         *members(HOOKS, "Queue", "add"),
@@ -96,7 +113,8 @@ def test_names_are_found_through_imports_base_classes_and_moves(source, reliance
         *defines("engine.absent", "Queue"),
         *defines("other.base", "Base"),
         *members(MAIN, "Queue", "foreign only_read local add.request"),
-        *uses(MAIN, "Queue.other", "event"),
+        *uses(MAIN, "Queue.other", "event in_helper"),
+        *uses(MAIN, "Queue.delegates", "in_unnamed in_method in_other_module"),
         Reliance(MAIN, "Queue.add", takes="last"),
         Reliance(MAIN, "Queue", takes="request"),
         *defines(MAIN, "Twin Stranger step"),
