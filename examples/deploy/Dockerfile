@@ -1,12 +1,12 @@
 # Adds KVFerry to an engine's image, for x86-64 or arm64. In the root of the repository:
 #
 #   make wheels
-#   docker build -f examples/deploy/Dockerfile --build-arg BASE=lmsysorg/sglang:v1.0.1 -t sglang-kvferry .
+#   docker build -f examples/deploy/Dockerfile --build-arg BASE=lmsysorg/sglang:v1.0.2 -t sglang-kvferry .
 #   docker build -f examples/deploy/Dockerfile --build-arg BASE=vllm/vllm-openai:v0.36.0 -t vllm-kvferry .
 #
 # The image keeps its entry point. A node in a container of its own runs the command "kvferry run" of the same image,
 # or, without RDMA, of one with BASE=python:3.15-slim.
-ARG BASE=lmsysorg/sglang:v1.0.1
+ARG BASE=lmsysorg/sglang:v1.0.2
 FROM $BASE
 
 # Installing needs root, and a Dockerfile can return to the base image's user only if it is told the number.

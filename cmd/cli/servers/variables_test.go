@@ -116,7 +116,7 @@ func TestVariablesThatACommandHidesAreListedAndRefuseNothing(t *testing.T) {
 func TestNoValueOfMooncakesPoolIsRefused(t *testing.T) {
 	for _, value := range []string{"INTRA_NODE_NVLINK", "intra_node_nvlink", "NVLINK", "BAREX", "True", "false", ""} {
 		variable := "SGLANG_MOONCAKE_CUSTOM_MEM_POOL=" + value
-		for _, decode := range []string{variable, ""} {
+		for _, decode := range []string{variable, "SGLANG_CUSTOM_MEM_POOL=" + value, ""} {
 			v, err := judgeVariables(&sglang, variable, decode)
 			if err != nil || !v.Fit.Compatible() {
 				t.Errorf("%s: got %+v and %v, want a fit", variable, v, err)

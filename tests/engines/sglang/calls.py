@@ -408,7 +408,7 @@ class Calls:
         try:
             self.prefill.manager.attach(SimpleNamespace(**vars(self.prefill.queue) | {"metadata_buffers": elsewhere}))
         except UnsupportedError as error:
-            assert "unset SGLANG_MOONCAKE_CUSTOM_MEM_POOL" in str(error), error
+            assert "unset SGLANG_CUSTOM_MEM_POOL and SGLANG_MOONCAKE_CUSTOM_MEM_POOL" in str(error), error
         else:
             raise AssertionError("attached")
 

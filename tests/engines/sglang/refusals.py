@@ -13,7 +13,7 @@ from http import HTTPStatus
 from pathlib import Path
 
 from ..requests import post
-from . import router, strays
+from . import VERSIONS, router, strays
 from .lab import Lab
 from .servers import ON_A_CPU, Pair, Role, Server, role_environment
 from .traffic import check_arrived, check_free
@@ -157,14 +157,14 @@ def each_reliance(lab: Lab) -> str:
 def starts(lab: Lab) -> str:
     """A server exits before it loads the model if a name of the core is changed, also one by which the check itself is reached."""
     lab.stop()
-    event = "_next_send_wait_event" if lab.release.version == "1.0.1" else "_early_send_wait_event"
+    event = "_early_send_wait_event" if lab.release.version.startswith("0.5.") else "_next_send_wait_event"
     names = event, "check_server_args", "add_disagg_transfer_backend_choices"
 
     def renamed(name: str) -> None:
         folder = lab.scratch()
         lab.program("engines.renamed", "sglang", name, str(folder))
         output = refused(lab, [folder])
-        assert "It works with SGLang 1.0.1, 0.5.23, 0.5.21" in output and name in output.partition("This one lacks")[2], output
+        assert f"It works with SGLang {', '.join(VERSIONS)}" in output and name in output.partition("This one lacks")[2], output
 
     with ThreadPoolExecutor(len(names)) as threads:
         list(threads.map(renamed, names))

@@ -17,7 +17,7 @@ from ..processes import Process
 from ..report import Skip
 from ..requests import post
 from ..servers import start
-from . import NEEDS, VERSIONS, media
+from . import NEEDS, VERSIONS, media, released
 from .forks import Forks
 from .lab import Lab, on_cpu
 from .servers import STAGED, Deployment, Pair, Server, Start, launch, several
@@ -27,7 +27,8 @@ from .traffic import check_arrived
 def update(lab: Lab) -> str:
     """Servers with the last release's package and with this one work together, both ways."""
     lab.stop()
-    return rolling.run(lab, _SGLang(lab, dict.fromkeys(("old", "new"), lab.release.version), Process))
+    old, new = released.software(lab), rolling.Software("the working tree", lab.site, lab.release)
+    return rolling.between(lab, _SGLang(lab, {"old": old.engine.version, "new": lab.release.version}, Process), old, new)
 
 
 def of_the_engine(lab: Lab) -> str:
@@ -44,9 +45,9 @@ def of_the_engine(lab: Lab) -> str:
 def beside_last_release(lab: Lab) -> str:
     """The usual servers pair with those of the last release, both ways. Unlike `update`, it runs on each tested SGLang."""
     deployment, variables = replace(lab.usual(), environment=lab.shared_key()), lab.environment()
-    released = variables["PYTHONPATH"].replace(str(lab.site), str(rolling.install_release(lab, rolling.RELEASE)))
+    path = released.path(lab, variables["PYTHONPATH"])
     new, asked = lab.pair(deployment), lab.prompts(seed=1, lengths=[5, 70, 300])
-    with several([(deployment, role) for role in rolling.ROLES], variables | {"PYTHONPATH": released}, lab.scratch()) as old:
+    with several([(deployment, role) for role in rolling.ROLES], variables | {"PYTHONPATH": path}, lab.scratch()) as old:
         assert all(f'"commit": "{rolling.RELEASE}' in server.process.log.read_text() for server in old), "a server has another package"
         for servers in Pair(old[0], new.decode, deployment), Pair(new.prefill, old[1], deployment):
             answers = [servers.ask(prompt)[1] for prompt in asked]
@@ -56,7 +57,7 @@ def beside_last_release(lab: Lab) -> str:
                 check_arrived(servers.decode, answer.content["meta_info"]["id"])
     for server in new.prefill, new.decode:
         assert "KVFerry runs without" not in server.process.log.read_text(), f"{server.process.name} warns of a missing feature"
-    return f"{len(asked)} caches arrive from {rolling.RELEASE}, and as many there"
+    return f"{len(asked)} caches arrive from {released.software(lab).name}, and as many there"
 
 
 class _SGLang:

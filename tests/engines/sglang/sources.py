@@ -9,9 +9,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import cast
 
-from .. import rolling, sources
+from .. import sources
 from ..sources import Bucket, Hub, files_of
-from . import roles, unlike, updates
+from . import released, roles, unlike, updates
 from .deployments import ask_all
 from .lab import Lab
 from .servers import Deployment, Pair, Role, several
@@ -96,8 +96,8 @@ def bucket_beside_last_release(lab: Lab) -> str:
     """Servers that stream their weights pair with those of the last release, both ways."""
     with Bucket(lab.usual().model) as store:
         deployment = _streaming(lab, store, lab.shared_key())
-        released = _released(lab, deployment)
-        for prefill, decode in (released, deployment), (deployment, released):
+        old = _released(lab, deployment)
+        for prefill, decode in (old, deployment), (deployment, old):
             with several([(prefill, "prefill"), (decode, "decode")], lab.environment(), lab.scratch()) as (first, second):
                 answers = ask_all(lab, Pair(first, second, deployment), lab.usual().model)
     return f"in both directions, {answers}"
@@ -142,5 +142,4 @@ def _at_decode(deployment: Deployment, *options: str) -> Deployment:
 
 def _released(lab: Lab, deployment: Deployment) -> Deployment:
     path = {**lab.environment(), **deployment.environment}["PYTHONPATH"]
-    site = rolling.install_release(lab, rolling.RELEASE)
-    return replace(deployment, environment={**deployment.environment, "PYTHONPATH": path.replace(str(lab.site), str(site))})
+    return replace(deployment, environment={**deployment.environment, "PYTHONPATH": released.path(lab, path)})

@@ -143,6 +143,19 @@ class Cases:
         sender.send(SOURCE, [], indices_event=stream.record_event())
         self.check(sender, receiver, value)
 
+    def early_numbers(self) -> None:
+        """SGLang may copy a last chunk's page numbers before its pass. The chunk then waits for nothing that is queued after that."""
+        prefill, stream = self.prefill(), torch.cuda.current_stream()
+        sender, receiver, value = self.begin(prefill)
+        copied = stream.record_event()
+        prefill.compute(stream, SOURCE, value)
+        stream.synchronize()
+        prefill.compute(stream, [20], value)
+        sender.send(SOURCE, [], indices_event=copied)
+        until(receiver, KVPoll.Success)
+        assert not stream.query(), "the last chunk waited for the launch of a later pass"
+        self.check(sender, receiver, value)
+
     def two_events(self) -> None:
         """A chunk that has an event of its own waits for that too."""
         prefill, stream = self.prefill(), torch.cuda.Stream()
@@ -209,8 +222,8 @@ class Cases:
 
 
 CASES = (
-    *("given_event", "no_event", "last_chunk", "late_numbers", "late_pages", "two_events", "no_overlap", "earlier_writes", "tested"),
-    *("exported", "memory_saver"),
+    *("given_event", "no_event", "last_chunk", "late_numbers", "late_pages", "early_numbers", "two_events", "no_overlap"),
+    *("earlier_writes", "tested", "exported", "memory_saver"),
 )
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ from pathlib import Path
 from .. import rolling, routed_models, vision
 from ..device.mutants import Mutant, mutated
 from ..requests import Answer
-from . import media, pauses
+from . import media, pauses, released
 from .deployments import ask_all
 from .forms import FLAT, WIDE, Form, Picture
 from .lab import Lab
@@ -106,8 +106,8 @@ def rollout(lab: Lab) -> str:
     """Servers without the setting, of this source and of the last release, work with each other and with servers that have it."""
     variables = lab.environment() | lab.shared_key()
     deployment = _deployment(lab, variables | TRUSTING)
-    released = variables["PYTHONPATH"].replace(str(lab.site), str(rolling.install_release(lab, rolling.RELEASE)))
-    others = _deployment(lab, variables), _deployment(lab, variables | {"PYTHONPATH": released})
+    path = released.path(lab, variables["PYTHONPATH"])
+    others = _deployment(lab, variables), _deployment(lab, variables | {"PYTHONPATH": path})
     trusting, model = lab.pair(deployment), deployment.model
     picture, flat = Picture(model, 3), Picture(model, 3, FLAT)
     with several(list(itertools.product(others, ROLES)), variables, lab.scratch()) as started:
