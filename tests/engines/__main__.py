@@ -14,7 +14,9 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from serve import environment, interpreter, prepare
+from serve.progress import Failure
 
+from . import new_release
 from .report import Report
 from .table import PATH_FLAGS, Check, select
 from .verdicts import VERIFY_ALL
@@ -35,14 +37,19 @@ def main() -> int:
     parser.add_argument("engine", choices=ENGINES)
     parser.add_argument("tests", nargs="*", metavar="TEST", help="only these tests, by name")
     parser.add_argument("--quick", action="store_true", help="only what every change has to pass")
-    parser.add_argument("--device", choices=DEVICES, default="cpu", help="the CPU, or a simulated GPU")
+    parser.add_argument("--device", choices=DEVICES, help="the CPU, by default, or a simulated GPU")
     paths = parser.add_mutually_exclusive_group()
     for path in PATH_FLAGS:
         only = f"only the simulated GPU's tests that serve requests by the path {path}"
         paths.add_argument(f"--{path}", dest="path", action="store_const", const=path, help=only)
     parser.add_argument("--install", action="store_true", help="only install the engine, and run no test")
     parser.add_argument("--version", help="of the engine; by default the newest that runs on the device")
+    parser.add_argument("--new", metavar="VERSION|FOLDER", help="try any release or source of the engine, and say what is left to do")
     arguments = parser.parse_intermixed_args()
+    is_new = arguments.new is not None
+    if is_new and any((arguments.tests, arguments.quick, arguments.device, arguments.path, arguments.install, arguments.version)):
+        parser.error("--new: got it with other arguments, want only the engine")
+    arguments.device = arguments.device or (new_release.DEVICE if is_new else "cpu")
     if arguments.path and arguments.device != "simulated":
         parser.error(f"--{arguments.path}: got --device {arguments.device}, want simulated")
     needs = importlib.import_module(f".{arguments.engine}", __package__).NEEDS
@@ -52,6 +59,8 @@ def main() -> int:
         parser.error(f"--version: got {version}, want one of {', '.join(releases)} with --device {arguments.device}")
     if inside := os.environ.get(INSIDE):
         environment.use(Path(inside))
+        if is_new:
+            return try_new(arguments.engine, arguments.new, releases[version])
         release = environment.Release(version, tuple(environment.overlay(releases[version])))
         return 0 if arguments.install else run(arguments, release)
     try:
@@ -59,7 +68,7 @@ def main() -> int:
     except environment.Unavailable as reason:
         report = Report()
         report.skip(arguments.engine, str(reason))
-        return report.finish()
+        return report.finish() or int(is_new)
     return start_inside(folder)
 
 
@@ -80,13 +89,34 @@ def run(arguments: argparse.Namespace, release: environment.Release) -> int:
         print(error)
         return 2
     print(f"{arguments.engine} {release.version}, device: {arguments.device}", flush=True)
+    report = run_in_lab(module, release, chosen, arguments.tests)
+    report.advise(f"scripts/engines {arguments.engine} --device {arguments.device} --version {release.version}")
+    return report.finish()
+
+
+def try_new(engine: str, given: str, newest: Sequence[str]) -> int:
+    """Runs the checks of `new_release`, in the engine's environment. newest: the requirements of its newest tested release."""
+    module, trial = importlib.import_module(f".{engine}.{DEVICES[new_release.DEVICE]}", __package__), new_release.Trial(engine)
+    with tempfile.TemporaryDirectory(prefix="kvferry-source-") as scratch:
+        try:
+            release = new_release.provide(engine, given, newest, Path(scratch))
+        except Failure as failure:
+            print(failure, file=sys.stderr)
+            return 2
+        report = run_in_lab(module, release, trial.checks(module.CHECKS), ())
+    code = report.finish()
+    print(f"\n{new_release.summary(engine, trial.names, report.outcomes, (ROOT / 'CONTRIBUTING.md').read_text())}")
+    return code
+
+
+def run_in_lab(module: Any, release: environment.Release, checks: Sequence[Check], named: Sequence[str]) -> Report:
+    """Runs checks in a new folder. module: defines their Lab. named: the tests that the command line names."""
     report = Report()
     with tempfile.TemporaryDirectory(prefix="kvferry-engines-") as folder:
         lab = module.Lab(Path(folder), Path(folder) / "site", release)
-        lab.named = arguments.tests
-        run_checks(lab, chosen, report)
-    report.advise(f"scripts/engines {arguments.engine} --device {arguments.device} --version {release.version}")
-    return report.finish()
+        lab.named = named
+        run_checks(lab, checks, report)
+    return report
 
 
 def run_checks(lab: Any, checks: Sequence[Check], report: Report) -> None:

@@ -7,6 +7,7 @@ import sys
 import time
 import traceback
 from collections.abc import Callable
+from dataclasses import dataclass
 
 # Names the file in which .ci/run collects results for its summary. scripts/testsummary reads it.
 RESULTS = "KVFERRY_TEST_RESULTS"
@@ -16,14 +17,25 @@ class Skip(Exception):
     """Raised by a test that cannot run here. Its text is the reason."""
 
 
+@dataclass(frozen=True)
+class Outcome:
+    """How a test has ended."""
+
+    kind: str  # passed, failed or skipped
+    text: str  # its summary, its error, or the reason
+
+
 class Report:
     """Prints a line for each test, and a final line with the totals."""
 
     def __init__(self) -> None:
-        self._passed = 0
-        self.failed: list[str] = []
-        self._skipped = 0
+        self.outcomes: dict[str, Outcome] = {}
         self._began = time.monotonic()
+
+    @property
+    def failed(self) -> list[str]:
+        """The names of the tests that have failed."""
+        return self._names("failed")
 
     def run(self, name: str, test: Callable[[], str], on_failure: Callable[[], str]) -> None:
         """Runs one test, which returns a short summary or fails by raising.
@@ -37,20 +49,20 @@ class Report:
         except Skip as reason:
             self.skip(name, str(reason))
         except Exception as error:  # A test may fail in any way, and the next one still runs.
-            self.failed.append(name)
+            self.outcomes[name] = Outcome("failed", str(error))
             _record("failed", name, str(error))
             if not isinstance(error, AssertionError):
                 traceback.print_exc(file=sys.stdout)
             print(on_failure())
             print(f"{self._time()} {name} FAILED after {time.monotonic() - began:.1f} s: {error}", flush=True)
         else:
-            self._passed += 1
+            self.outcomes[name] = Outcome("passed", summary)
             _record("passed", name, "")
             print(f"{self._time()} {name} passed in {time.monotonic() - began:.1f} s: {summary}", flush=True)
 
     def skip(self, name: str, reason: str) -> None:
         """Counts a test that does not run."""
-        self._skipped += 1
+        self.outcomes[name] = Outcome("skipped", reason)
         _record("skipped", name, reason)
         print(f"{self._time()} {name} skipped: {reason}", flush=True)
 
@@ -63,8 +75,11 @@ class Report:
 
     def finish(self) -> int:
         """Prints the summary and returns the exit code. A run without any test is a failure."""
-        print(f"{self._passed} passed, {len(self.failed)} failed, {self._skipped} skipped", flush=True)
-        return 1 if self.failed or not self._passed + self._skipped else 0
+        print(", ".join(f"{len(self._names(kind))} {kind}" for kind in ("passed", "failed", "skipped")), flush=True)
+        return 1 if self.failed or not self.outcomes else 0
+
+    def _names(self, kind: str) -> list[str]:
+        return [name for name, outcome in self.outcomes.items() if outcome.kind == kind]
 
     def _time(self) -> str:
         seconds = int(time.monotonic() - self._began)
