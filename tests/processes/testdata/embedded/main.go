@@ -21,7 +21,6 @@ func main() {
 	flags := pflag.NewFlagSet("embedded", pflag.ExitOnError)
 	settings.AddFlags(flags)
 	flags.Bool("drive", true, "")
-	atActorPort := flags.Bool("remoting-at-actor-port", false, "")
 	secured := flags.Bool("remoting-tls", false, "")
 	ownGossip := flags.Bool("own-gossip", false, "")
 	check(flags.Parse(os.Args[1:]))
@@ -39,9 +38,6 @@ func main() {
 	remote, err := remoting.Start(config.Embed.System, own, nil)
 	check(err)
 	config.Embed.PeerDown = remote.PeerDown
-	if *atActorPort {
-		config.ActorPort = int(netip.MustParseAddrPort(remote.Address()).Port())
-	}
 	if *ownGossip {
 		config.Embed.Gossip, err = memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{bind.Addr().String()}, Logger: log.Default()})
 		check(err)
