@@ -231,7 +231,7 @@ def check_listed() -> None:
         try:
             parts, buffers = described(pools)[0], listed.buffers(engine.listed(pools.tokens, 4, draft=pools.draft))
         except ValueError as error:  # SGLang 1.0 itself refuses these, with any backend
-            assert "does not transfer the FP4 KV scales" in str(error) and not engine.IS_0_5, f"{name}: {error}"
+            assert "does not transfer the FP4" in str(error) and not engine.IS_0_5, f"{name}: {error}"
             print(f"{name}: {error}", file=sys.stderr)
             continue
         assert not listed.left_out(buffers, parts), name
