@@ -51,9 +51,9 @@ class Server:
         self.manager = Manager(arguments, mode, server)
         self.bootstrap_port = bootstrap_port
         runner = SimpleNamespace(model_config=model, kv_cache_dtype=self.pool.dtype)
-        drafts = SimpleNamespace(_draft_model_runners=lambda: [runner])
+        drafts = SimpleNamespace(draft_model_runners=lambda: [runner], _draft_model_runners=lambda: [runner])  # from 1.0.2 on, and before
         self.scheduler = SimpleNamespace(
-            model_config=model, sliding_window_size=None, req_to_token_pool=self.requests, draft_worker=drafts,
+            model_config=model, sliding_window_size=None, req_to_token_pool=self.requests, spec_worker=drafts, draft_worker=drafts,
             enable_overlap=self.overlaps, forward_stream=self.forward, spec_algorithm=SpeculativeAlgorithm.NONE,
             tp_worker=SimpleNamespace(model_runner=runner), kvferry_traits=("", []),
         )  # fmt: skip
