@@ -42,7 +42,8 @@ def test_only_the_steps_remain_that_the_run_has_not_found_done(engine, change, w
 
 def test_the_summary_has_each_missing_name_and_the_cause_of_each_failure():
     names = dataclasses.replace(WHOLE, refused={"windows: servers that use it are refused": ["a.b", "a.c"]}, new=["Sender.close"])
-    outcomes = PASSED | {"names": Outcome("failed", "windows"), "recipes": Outcome("failed", "noise\n" * 99 + "v4.1: no pair")}
+    logged = "\n2027-01-09T22:27:39.774Z\tinfo\tnode stopped" * 99
+    outcomes = PASSED | {"names": Outcome("failed", "windows"), "recipes": Outcome("failed", "noise\n" * 99 + "v4.1: no pair" + logged)}
     text = new_release.summary("sglang", names, outcomes, CONTRIBUTING)
     assert "Works:\n  names: 2 of 3 features have all of theirs\n  llama: llama is fine\nIs refused:" in text
     assert "  windows: servers that use it are refused\n    lacks a.b\n    lacks a.c\nFails:\n  recipes:\n" in text

@@ -33,6 +33,8 @@ SOURCE_VERSION = "0.dev0"
 CAUSE_LINES = 12
 
 _VERSION = re.compile(r"\d[\w.+!]*")
+# The logs of nodes and engines begin with a time, and each recipe's line with "case". They may follow the cause.
+_NOISE = re.compile(r"\[?\d{4}-\d\d-\d\d|case ")
 _SECTION = re.compile(r"^### A new release of an engine$(.*?)(?=^#|\Z)", re.MULTILINE | re.DOTALL)
 _STEP = re.compile(r"^(\d+)\. \*\*(.+?)\*\*", re.MULTILINE)
 # How the steps of CONTRIBUTING.md begin that a run can find done, or that concern only one engine.
@@ -152,7 +154,8 @@ def _refused(names: Names) -> list[str]:
 
 
 def _cause(failure: str) -> str:
-    return textwrap.indent("\n".join(failure.strip().splitlines()[-CAUSE_LINES:]), "  ")
+    lines = [line for line in failure.splitlines() if line.strip() and not _NOISE.match(line)]
+    return textwrap.indent("\n".join(lines[-CAUSE_LINES:]), "  ")
 
 
 def _remaining(engine: str, names: Names | None, contributing: str) -> Iterator[str]:

@@ -50,8 +50,8 @@ MOVED_S = 60  # a cache of HiSparse has taken 9 s on a busy machine
 PREFIX = 256  # at a decode server that has a prefix cache
 NOTICED = "pooled-stages"  # the case that also checks the checker: it has rows, whole pages, a ring and state
 DRAFT = re.compile(r"(?<=-model-path )\S+")
-# A warning that traits are left out. SGLang finds no class for ERNIE here, and so cannot name its implementation.
-DROPPED = re.compile("compared with the other side's: (?!.*Cannot find model module.*Ernie)")
+# A warning that traits are left out. SGLang finds no class for ERNIE and NexN3 here, and so cannot name their implementations.
+DROPPED = re.compile("compared with the other side's: (?!.*Cannot find model module.*(Ernie|NexN3))")
 
 
 class RefusedError(Exception):
