@@ -402,6 +402,21 @@ class Calls:
             assert sender.poll() == KVPoll.Failed, number
             assert str(number) in why(sender)
 
+    def guessed_rank(self, room: int) -> None:
+        """Only a rank that the request names counts. SGLang's queue may write its own guess into the request."""
+
+        def add(queue: Any, request: Any, is_retracted: bool) -> None:
+            request.receiver = Receiver(queue.kv_manager, f"127.0.0.1:{request.bootstrap_port}", request.bootstrap_room)
+            request.disagg_prefill_dp_rank = request.disagg_prefill_dp_rank or 0
+
+        for number, named in enumerate((None, 0, 1)):
+            request = self.decode.request(room - 2 * number)
+            request.disagg_prefill_dp_rank = named
+            hooks.add_to_decode(add, self.decode.queue, request)
+            got = request.receiver._prefill.dp, request.disagg_prefill_dp_rank
+            assert got == (named, named), f"the ranks of the receiver and of the request: got {got}, want {named}"
+            request.receiver.clear()
+
     def metadata_on_a_gpu(self, room: int) -> None:
         """A server whose metadata is not in ordinary memory does not start, and says what to change."""
         elsewhere = SimpleNamespace(output_ids=torch.empty(0, device="meta"))
@@ -479,7 +494,7 @@ def main(path: str, names: Sequence[str]) -> None:
     crowds = Crowds(calls.prefill, calls.decode)
     cases = [
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
-        calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
+        calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.guessed_rank, calls.metadata_on_a_gpu,
         calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.monokernel, calls.more_than_tokens,
         calls.cause_comes_late, calls.not_recomputed, calls.gets_no_caches, calls.spans_updates, calls.shifts,
         calls.ib_devices, calls.newer_flags,
