@@ -107,6 +107,7 @@ var openCases = []struct {
 	{"vllm", "qwen3.5-122b", pruning + "0", "", "M-RoPE", false},
 
 	{"sglang", "qwen3-32b", ring + withDFlash, ring + withDFlash, ringVariable, true},
+	{"sglang", "qwen3-32b", "--enable-watermark", "--enable-watermark", "--watermark-config", true},
 	{"sglang", "qwen3-32b", withDFlash, withDFlash, "draft", false},
 	{"sglang", "qwen3-32b", ring + withDFlash, ring + withDFlash, "equally long", false},
 	{"sglang", "qwen3-32b", ring + withDFlash + "--page-size 64", ring + withDFlash, "equally long", true},
