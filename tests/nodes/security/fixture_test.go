@@ -141,7 +141,10 @@ func (f *fixture) config(dir string, options ...func(*node.Config)) node.Config 
 func (f *fixture) start(c node.Config) member {
 	f.Helper()
 	core, logs := observer.New(zap.InfoLevel)
-	c.Bind, c.HTTP, c.Providers, c.Join, c.Log = cmp.Or(c.Bind, "127.0.0.1:0"), "127.0.0.1:0", []string{"tcp"}, nil, zap.New(core)
+	c.Bind, c.HTTP, c.Join, c.Log = cmp.Or(c.Bind, "127.0.0.1:0"), "127.0.0.1:0", nil, zap.New(core)
+	if c.Embed.Providers == nil {
+		c.Providers = []string{"tcp"}
+	}
 	if len(f.nodes) > 0 {
 		c.Join = []string{f.nodes[0].GossipAddress()}
 		c.Links.AllEngines = true // a node without engines would otherwise open no connection
