@@ -2,6 +2,7 @@
 
 import logging
 import os
+import pickle
 import random
 import signal
 import subprocess
@@ -13,8 +14,10 @@ import pytest
 
 from conftest import until
 from kvferry import limits
-from kvferry.plugin import objects, traits, weights
+from kvferry.plugin import objects, replaced, traits, weights
+from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.vllm.worker import traits as of_vllm
+from test_replaced import SGLang, Vllm, in_both
 
 URL = "s3://models/latest"
 # It serves the folder `latest` beside it, in another order than that of the requests.
@@ -22,6 +25,7 @@ STREAMER = """
 import collections, os, pathlib, threading, types
 here, fault = pathlib.Path(__file__).parent, os.environ.get("FAULT")
 (here / "pid").write_text(str(os.getpid()))
+(here / "endpoint").write_text(os.environ.get("RUNAI_STREAMER_S3_ENDPOINT", ""))
 if fault != "is old":
     FileChunks = collections.namedtuple("FileChunks", "id path offsets sizes")
 
@@ -65,7 +69,7 @@ def publish(tmp_path, monkeypatch):
 
 
 def stated(url=URL, version=""):
-    return traits.of_objects(traits.Files(weights.of_files(url), url, url, None, None, prefers_consolidated=False), version)
+    return traits.of_objects(traits.Files(weights.of_files(url), url, url, None, None, prefers_consolidated=False), None, version)
 
 
 def are_refused(one, other):
@@ -171,3 +175,66 @@ def test_sglang_compares_the_samples_of_one_weight_version(sampled, decode, is_r
         return sampled(of(mock.Mock(model_config=mock.Mock(model_weights=URL)), arguments, weights.of_files(URL), sends=True))
 
     assert are_refused(start(), start(**decode)) == is_refused
+
+
+@pytest.fixture
+def after_loading(monkeypatch):
+    """Returns a function that gives the sample among the traits of a server of test_replaced, as its rank finds them."""
+    envs = SimpleNamespace(VLLM_SERVER_DEV_MODE=False)
+    modules = {"vllm": SimpleNamespace(envs=envs), "vllm.envs": envs}
+    modules |= {"kvferry.sglang.features": mock.Mock(), "kvferry.sglang.cache": mock.Mock()}
+
+    def traits_of(server):
+        settings = pickle.loads(pickle.dumps(server.settings))
+        if isinstance(server, Vllm):
+            return of_vllm.of(settings)
+        from kvferry.sglang.traits import of
+
+        return of(mock.Mock(model_config=mock.Mock(model_weights=URL)), settings, weights.of_files(URL), sends=True)
+
+    with mock.patch.dict(sys.modules, modules):
+        yield lambda server: [one for one in traits_of(server) if "object store" in one.name]
+
+
+@in_both
+def test_a_checkpoint_that_is_replaced_during_a_start_stops_it(engine, publish, after_loading):
+    publish(1, 2)
+    server = engine(URL)
+    publish(1, 2)
+    assert after_loading(server)
+    publish(1, 3)
+    with pytest.raises(UnsupportedError, match=f"{URL} has changed while this server started: .* its own URL"):
+        after_loading(server)
+    assert after_loading(engine(URL))
+
+
+@in_both
+@pytest.mark.parametrize("fails_again", [False, True])
+def test_a_first_sample_that_fails_stops_no_start_and_costs_one_warning(engine, publish, after_loading, caplog, fails_again):
+    publish(1)
+    with mock.patch.object(sys, "executable", "/absent"):
+        server = engine(URL)
+    with mock.patch.object(sys, "executable", "/absent" if fails_again else sys.executable):
+        assert bool(after_loading(server)) != fails_again
+    [warning] = (record.message for record in caplog.records if URL in record.message)
+    assert ("does not start" if fails_again else "cannot tell whether it was replaced") in warning
+
+
+@pytest.mark.parametrize(
+    ("engine", "setting"),
+    [*((one, name) for one in (SGLang, Vllm) for name in ("KVFERRY_WEIGHTS", traits.UNLIKE)), (Vllm, "VLLM_SERVER_DEV_MODE")],
+)
+def test_a_start_takes_no_first_sample_if_no_second_follows(engine, setting, after_loading, monkeypatch):
+    monkeypatch.setattr(objects, "sample", None)
+    monkeypatch.setenv(setting, "1")
+    sys.modules["vllm.envs"].VLLM_SERVER_DEV_MODE = setting == "VLLM_SERVER_DEV_MODE"
+    assert after_loading(engine(URL)) == []
+
+
+@pytest.mark.parametrize("own", ["", "http://127.0.0.1:2"])
+def test_the_first_sample_asks_the_store_that_the_engine_will(publish, tmp_path, monkeypatch, own):
+    publish(1)
+    monkeypatch.delenv("RUNAI_STREAMER_S3_ENDPOINT", raising=False)
+    with mock.patch.dict(os.environ, {"AWS_ENDPOINT_URL": "http://127.0.0.1:1"} | ({"RUNAI_STREAMER_S3_ENDPOINT": own} if own else {})):
+        replaced.take_note(SimpleNamespace(), URL, samples=lambda: True)
+    assert (tmp_path / "endpoint").read_text() == (own or "http://127.0.0.1:1")

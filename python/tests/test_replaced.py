@@ -16,11 +16,11 @@ from unittest import mock
 import pytest
 
 from kvferry import limits
-from kvferry.plugin import checkpoint, weights
+from kvferry.plugin import checkpoint, objects, weights
 from kvferry.plugin.unsupported import UnsupportedError
 from kvferry.plugin.weights import Weights
 from kvferry.sglang import startup, updates
-from kvferry.vllm import loading
+from kvferry.vllm import loading, usage
 from kvferry.vllm.scheduler.updates import Checkpoint, Updates
 from test_sglang_updates import Server, load
 from test_weights import save, tensors
@@ -53,12 +53,15 @@ class Vllm:
 
     def __init__(self, path: object, load_format: str = "auto", runner_type: str = "generate") -> None:
         model = SimpleNamespace(model=str(path), model_weights="", revision=None, runner_type=runner_type)
-        self.settings = SimpleNamespace(model_config=model, load_config=SimpleNamespace(download_dir=None, load_format=load_format))
+        model.hf_config_path, model.enable_sleep_mode = None, False
+        load = SimpleNamespace(download_dir=None, load_format=load_format)
+        self.settings = SimpleNamespace(model_config=model, load_config=load, weight_transfer_config=None)
         self.build(self.settings)
 
     @staticmethod
     def build(config: Any) -> None:
         others = {name: mock.Mock() for name in ("_loaded", "_check_ray", "features", "setup", "usage", "host")}
+        others["usage"]._switch = usage._switch if "vllm.envs" in sys.modules else lambda *_: ""
         with mock.patch.multiple(loading, caller=lambda _: config, **others):
             loading.connector_class()
 
@@ -132,6 +135,7 @@ def test_a_start_from_the_target_of_the_link_serves(engine: Engine, latest: Path
 @pytest.mark.parametrize("name", ["lab/model", "s3://bucket/model"])
 def test_the_engine_may_download_newer_files(engine: Engine, name: str, latest: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(weights, "_downloaded", lambda *_: latest)
+    monkeypatch.setattr(objects, "sample", lambda _: "a sample")
     server = engine(name)
     move_link(latest, 1)
     assert server.loaded().files == (f"name {name}" if ":" in name else weights.of_files(str(latest)))

@@ -1,4 +1,4 @@
-"""Moves the link to a server's checkpoint while that server starts."""
+"""Replaces a server's checkpoint while that server starts."""
 
 from __future__ import annotations
 
@@ -21,15 +21,24 @@ def to(model: Path, above: Path) -> Path:
 
 def check_exit(server: Process, sign: str, link: Path, target: Path) -> str:
     """Moves the link when the server logs the sign. Raises unless the server then exits with the remedy. It stops the server."""
-    try:
-        _wait(server, lambda: sign in server.log.read_text(errors="replace"), f"logged {sign!r}")
+
+    def move() -> None:
         link.unlink()
         link.symlink_to(target)
+
+    check_exit_after(server, sign, move, REMEDY)
+    return "a server whose link moves exits with the remedy"
+
+
+def check_exit_after(server: Process, sign: str, change: Callable[[], None], remedy: str) -> None:
+    """Is `check_exit` for any change of a checkpoint."""
+    try:
+        _wait(server, lambda: sign in server.log.read_text(errors="replace"), f"logged {sign!r}")
+        change()
         _wait(server, lambda: not server.alive(), "exited")
-        assert server.exit_code and REMEDY in server.log.read_text(errors="replace"), f"exit code {server.exit_code}: {server.tail()}"
+        assert server.exit_code and remedy in server.log.read_text(errors="replace"), f"exit code {server.exit_code}: {server.tail()}"
     finally:
         server.stop()
-    return "a server whose link moves exits with the remedy"
 
 
 def _wait(server: Process, condition: Callable[[], bool], what: str) -> None:

@@ -21,6 +21,7 @@ STREAMER = (
 )  # fmt: skip
 URL = "s3://models/latest"
 SAMPLE = "the sample of the checkpoint in the object store"
+OWN_URL = "Start the server again, and give each checkpoint its own URL"
 ONLY_THE_URL = f"only the URL of the checkpoint {URL} is compared"
 
 Reply = tuple[HTTPStatus, bytes, dict[str, str]]

@@ -150,6 +150,7 @@ CHECKS = (
     Check("hub-readme", sources.hub_readme, only_by_name=True),
     Check("hub-download-dir", sources.hub_download_dir, only_by_name=True),
     Check("bucket", sources.bucket, only_by_name=True),
+    Check("bucket-replaced", sources.bucket_replaced, only_by_name=True),
     Check("bucket-hangs", sources.bucket_hangs, only_by_name=True),
     Check("bucket-beside-last-release", sources.bucket_beside_last_release, only_by_name=True),
     Check("twins", twins.default_port, only_by_name=True),

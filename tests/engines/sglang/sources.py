@@ -9,12 +9,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import cast
 
-from .. import sources
+from .. import links, sources
 from ..sources import Bucket, Hub, files_of
 from . import released, roles, unlike, updates
 from .deployments import ask_all
 from .lab import Lab
-from .servers import Deployment, Pair, Role, several
+from .servers import Deployment, Pair, Role, launch, several
 
 _NAME, _ADAPTER = "org/model", "org/adapter"
 
@@ -76,6 +76,17 @@ def bucket(lab: Lab) -> str:
         for server in servers.prefill, servers.decode:
             updates.call(server, "update_weights_from_disk", model_path=str(new), load_format="auto", weight_version="2")
         return f"{refusal}; after an update, {ask_all(lab, servers, new)}"
+
+
+def bucket_replaced(lab: Lab) -> str:
+    """A server exits if its checkpoint is replaced after it has loaded the weights. It serves after another start."""
+    lab.stop()
+    new = lab.tuned()
+    with Bucket(lab.usual().model) as store:
+        deployment = _streaming(lab, store)
+        server = launch(deployment, "decode", lab.environment(), lab.scratch())
+        links.check_exit_after(server.process, "Load weight end", lambda: store.publish(new), sources.OWN_URL)
+        return f"the server exits with the remedy; after another start, {ask_all(lab, lab.pair(deployment), new)}"
 
 
 def bucket_hangs(lab: Lab) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from .. import sources, variants
+from .. import links, sources, variants
 from ..sources import Bucket
 from . import routers
 from .lab import Lab
@@ -24,6 +24,18 @@ def bucket(lab: Lab) -> str:
         for part in sources.SAMPLE, variants.REMEDY:
             check_failed(answer, servers.decode, 0, part)
     return f"{len(asked)} caches of one checkpoint arrive, and a replaced one is refused"
+
+
+def bucket_replaced(lab: Lab) -> str:
+    """A server exits if its checkpoint is replaced after it has loaded the weights. It serves after another start."""
+    lab.stop()
+    new = lab.tiny("llama", 1)
+    with Bucket(lab.tiny("llama").folder) as store:
+        prefill, decode = (_streaming(lab, store, core=core, dev_mode="0") for core in (0, 1))
+        server = lab.launch("replaced", "decode", decode)
+        links.check_exit_after(server.process, "Loading weights took", lambda: store.publish(new.folder), sources.OWN_URL)
+        check_moved(new, lab.pair(prefill, decode), asked := fresh())
+    return f"the server exits with the remedy; after another start, {len(asked)} caches arrive"
 
 
 def bucket_reloaded(lab: Lab) -> str:
