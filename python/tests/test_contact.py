@@ -71,6 +71,17 @@ def test_the_first_request_gets_its_cache(start, port, allowed):
     assert (move(prefill, decode, named[port]).state is State.COMPLETE) == (port != "http" or "key" in allowed)
 
 
+@pytest.mark.parametrize("by", ["name", "address"])
+def test_a_router_may_name_prefill_by_the_wildcard_on_which_it_listens(start, by):
+    port = _free_ports("127.0.0.1")
+    prefill, decode = start("prefill", "a", addresses=[f"127.0.0.1:{port}"]), start("decode", "a")
+    prefill.engine.reach(listen=f"127.0.0.1:{port}")
+    until(lambda: is_open(f":{port}"))
+    wildcard = f"0.0.0.0:{port}"
+    named = Prefill("prefill", contact=wildcard) if by == "name" else Prefill(address=wildcard, contact=wildcard)
+    assert move(prefill, decode, named).state is State.COMPLETE
+
+
 @pytest.mark.parametrize(
     ("settings", "says"),
     [

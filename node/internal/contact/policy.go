@@ -52,6 +52,17 @@ func (p Policy) open() error {
 	return nil
 }
 
+// destination returns the address that a client reaches if it dials ip. A router may be given the wildcard on which prefill listens.
+func destination(ip netip.Addr) netip.Addr {
+	switch ip.Unmap() {
+	case netip.IPv4Unspecified():
+		return netip.AddrFrom4([4]byte{127, 0, 0, 1})
+	case netip.IPv6Unspecified():
+		return netip.IPv6Loopback()
+	}
+	return ip
+}
+
 // check returns why an address must not be dialed, or nil.
 func (p Policy) check(ip netip.Addr) error {
 	ip = ip.Unmap()
