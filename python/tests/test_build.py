@@ -167,6 +167,16 @@ def test_what_cannot_be_fetched_ends_the_build_before_go_compiles(clone, lack):
     assert done.returncode != 0 and "make wheels" in done.stderr and "compiling the program" not in done.stderr, done.stderr
 
 
+@pytest.mark.parametrize("fails", ["Go", "the compiler of C23"])
+def test_a_build_that_fails_with_a_read_only_home_names_it_last(clone, monkeypatch, fails):
+    for name in "GOCACHE", "XDG_CACHE_HOME":
+        monkeypatch.delenv(name, raising=False)
+    how = {"compiler": fails == "Go" or "-shared", "GOPROXY": "off"}
+    done = build(clone, HOME="/proc/home", **how | ({} if fails == "Go" else {"GOCACHE": str(clone.parent / "cache")}))
+    assert done.returncode != 0 and done.stderr.splitlines()[-1].startswith("kvferry: HOME: got /proc/home"), done.stderr
+    assert "HOME" not in build(clone, **how).stderr
+
+
 @pytest.mark.parametrize("compiler", [False, "-std=c23", True])
 def test_a_build_asks_for_zig_only_without_a_compiler_of_c23(clone, compiler):
     (clone / "ask.py").write_text("import hatchling.build\nprint(hatchling.build.get_requires_for_build_wheel())")

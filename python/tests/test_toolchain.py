@@ -7,7 +7,9 @@ import contextlib
 import http.server
 import importlib
 import io
+import shutil
 import socket
+import ssl
 import subprocess
 import threading
 import time
@@ -17,6 +19,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
+OPENSSL = shutil.which("openssl")
 GO = '#!/bin/sh\necho "$GOROOT $GOTOOLCHAIN"\n'
 
 
@@ -241,3 +244,28 @@ def test_an_older_go_is_not_asked_after_other_bytes(toolchain, proxy, older_go, 
     proxy.content = archive(toolchain, GO + "#")
     proxy.use("~good")
     assert "checksum" in refusal(toolchain, tmp_path)
+
+
+@pytest.mark.skipif(OPENSSL is None, reason="needs openssl")
+@pytest.mark.parametrize(
+    ("trusted", "address", "why"), [("ca", "127.0.0.1", ""), ("other", "127.0.0.1", "issuer"), ("ca", "127.0.0.2", "mismatch")]
+)
+def test_a_proxy_that_inspects_tls_needs_only_what_go_asks_of_its_certificate(toolchain, tmp_path, monkeypatch, trusted, address, why):
+    def issue(name, *more):
+        request = (
+            f"req -config conf -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key -out {name}.pem -subj /CN={name}"
+        )
+        subprocess.run([OPENSSL, *request.split(), "-addext", *more], cwd=tmp_path, check=True, capture_output=True)
+
+    (tmp_path / "conf").write_text("[req]\ndistinguished_name=d\n[d]\n")
+    for authority in "ca", "other":
+        issue(authority, "basicConstraints=CA:TRUE")  # the strict rules want this marked as critical
+    issue("proxy", f"subjectAltName=IP:{address}", "-CA", "ca.pem", "-CAkey", "ca.key")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "proxy.pem", tmp_path / "proxy.key")
+    with http.server.HTTPServer(("127.0.0.1", 0), Proxy) as server:
+        server.content, server.asked, server.socket = archive(toolchain), [], context.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        monkeypatch.setenv("GOPROXY", f"https://127.0.0.1:{server.server_port}/good")
+        monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / f"{trusted}.pem"))
+        assert why in refusal(toolchain, tmp_path) if why else provide(toolchain, tmp_path)
