@@ -67,6 +67,7 @@ def test_routed_experts_are_refused_before_0_35(monkeypatch, experts, hooks):
         aux_output_config=SimpleNamespace(enable_return_routed_experts=experts),
         parallel_config=SimpleNamespace(prefill_context_parallel_size=1, decode_context_parallel_size=1),
         attention_config=SimpleNamespace(hisparse_config=None),
+        device_config=SimpleNamespace(device_type="cuda"),
         model_config=None,
     )
     monkeypatch.setattr(setup, "usage", mock.Mock())
@@ -140,6 +141,7 @@ def test_pruning_is_refused_only_where_decode_would_keep_wrong_positions(monkeyp
         aux_output_config=SimpleNamespace(enable_return_routed_experts=False),
         parallel_config=SimpleNamespace(prefill_context_parallel_size=1, decode_context_parallel_size=1),
         attention_config=SimpleNamespace(hisparse_config=None),
+        device_config=SimpleNamespace(device_type="cuda"),
         kv_transfer_config=SimpleNamespace(kv_connector=server.connector, is_kv_consumer=server.decodes),
         model_config=SimpleNamespace(
             is_encoder_decoder=False, uses_mrope=server.has_mrope, multimodal_config=SimpleNamespace(video_pruning_rate=server.rate)

@@ -49,6 +49,7 @@ func TestEverySpellingOfACommandMeansTheSame(t *testing.T) {
 		for _, command := range commands {
 			got, _, err := e.parse(command)
 			delete(got, "launcher")
+			delete(got, inContainer)
 			if err != nil || len(got) != 5 || !maps.Equal(got, want) {
 				t.Errorf("%s:\n got %v, %v\nwant %v", command, got, err, want)
 			}

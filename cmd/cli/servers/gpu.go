@@ -2,6 +2,7 @@ package servers
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -28,6 +29,15 @@ var families = []struct {
 	{blackwell, "b200 b300 gb200 gb300"},
 	{cdna3, "mi300x mi308x mi325x"},
 	{cdna4, "mi350x mi355x"},
+}
+
+// otherDevices lists the engines' names for accelerators that KVFerry does not support. Any other value may be one of Docker's --device.
+var otherDevices = []string{"xpu", "npu", "hpu", "tpu", "musa", "mps"}
+
+// otherDevice returns the refusal of a flag or a variable that names such an accelerator.
+func otherDevice(key string) refusal {
+	return refusal{key, func(s *server) bool { return slices.Contains(otherDevices, s.values[key]) },
+		"cuda or cpu: KVFerry supports only NVIDIA's and AMD's GPUs, and CPUs"}
 }
 
 // familyOf returns the family of a card, which may be named as by its driver: NVIDIA H100 80GB HBM3.
