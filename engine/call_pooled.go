@@ -76,6 +76,7 @@ type RefusedError struct {
 	Room messages.RoomID
 	Kind messages.CauseKind
 	Text string
+	Code string // tells causes of one Kind apart; most have none
 }
 
 func (e *RefusedError) Error() string { return fmt.Sprintf("room %s: %s", e.Room, e.Text) }

@@ -114,6 +114,8 @@ func describeMessage(m *messages.Room) string {
 			return fmt.Sprintf("answer %s on room %d: known %t, turn %d", to, n, b.GetKnown(), b.GetTurn())
 		}
 		return fmt.Sprintf("answer %s on room %d: known %t, waiting %t, crowded %t, failed %q", to, n, b.GetKnown(), b.GetWaiting(), b.GetCrowded(), b.GetFailed().GetText())
+	case *messages.GrantAck:
+		return fmt.Sprintf("refuse the grant of %s for room %d: %s", to, n, b.GetRefused().GetText())
 	case *messages.Offered:
 		return fmt.Sprintf("offer room %d to %s", n, to.Instance)
 	}

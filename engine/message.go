@@ -78,7 +78,7 @@ func (m *Machine) onDropped(a Arrival, cause *messages.Cause) {
 	case r != nil && r.replica == replicaOf(a.From), r != nil && r.Peer == "" && !queuedElsewhere:
 		m.deliver(r, transfer.Abort{Cause: failure(cause)})
 	case r == nil && !queuedElsewhere:
-		m.record(a.ID, a.From.Instance, &messages.Outcome{Cause: failure(cause)})
+		m.record(a.ID, replicaOf(a.From), &messages.Outcome{Cause: failure(cause)})
 	default:
 		m.forgetInquiry(a)
 	}
@@ -109,7 +109,7 @@ func (m *Machine) onMessageAtDecode(a Arrival, r *entry) {
 		m.onOffered(a, body)
 	case *messages.Outcome:
 		if a.From.Instance == m.self.Instance {
-			m.record(a.ID, a.From.Instance, &messages.Outcome{Cause: failure(body.GetCause())})
+			m.record(a.ID, replicaOf(a.From), &messages.Outcome{Cause: failure(body.GetCause())})
 			m.reply(a, &messages.OutcomeAck{})
 		}
 	case *messages.Failed:
@@ -130,7 +130,7 @@ func (m *Machine) onEarlyFailure(a Arrival, f *messages.Failed) {
 		return
 	}
 	o := &messages.Outcome{Cause: failure(f.GetCause())}
-	m.record(a.ID, a.From.Instance, o)
+	m.record(a.ID, replicaOf(a.From), o)
 	m.reply(a, o)
 	if a.From.Instance != m.self.Instance { // if a rank of this decode instance reported the failure, that rank notifies prefill
 		m.drop(a.ID, Prefill{Instance: a.From.Instance}, o.Cause, nil)

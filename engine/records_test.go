@@ -11,8 +11,8 @@ func TestRecordsKeepTheFirstOutcomeForATime(t *testing.T) {
 	now := time.Unix(0, 0)
 	r := NewRecords(10, time.Minute)
 	id := messages.RoomID{Room: 7, Attempt: 1}
-	r.Put(now, id, "p", &messages.Outcome{Complete: true})
-	r.Put(now, id, "p", &messages.Outcome{Cause: &messages.Cause{Text: "late"}})
+	r.put(now, id, replica{instance: "p"}, &messages.Outcome{Complete: true})
+	r.put(now, id, replica{instance: "p"}, &messages.Outcome{Cause: &messages.Cause{Text: "late"}})
 	if !r.Get(now, id).GetComplete() {
 		t.Error("a second outcome replaced the first")
 	}
@@ -35,7 +35,7 @@ func TestRecordsKeepTheFirstOutcomeForATime(t *testing.T) {
 func TestRecordsAreKeptForTheLongestLimit(t *testing.T) {
 	now := time.Unix(0, 0)
 	r := NewRecords(10, time.Minute)
-	r.Put(now, messages.RoomID{Room: 7}, "p", &messages.Outcome{Complete: true})
+	r.put(now, messages.RoomID{Room: 7}, replica{instance: "p"}, &messages.Outcome{Complete: true})
 	r.KeepFor(5 * time.Minute)
 	r.KeepFor(time.Second)
 	if r.Get(now.Add(5*time.Minute-1), messages.RoomID{Room: 7}) == nil {
@@ -50,7 +50,7 @@ func TestRecordsAreBounded(t *testing.T) {
 	now := time.Unix(0, 0)
 	r := NewRecords(3, time.Hour)
 	for i := range uint64(100) {
-		r.Put(now.Add(time.Duration(i)), messages.RoomID{Room: i}, "", &messages.Outcome{Complete: true})
+		r.put(now.Add(time.Duration(i)), messages.RoomID{Room: i}, replica{instance: ""}, &messages.Outcome{Complete: true})
 	}
 	if r.Len() != 3 || len(r.last) != 3 || len(r.shelves) != 1 || len(r.shelves[0].order) != 3 {
 		t.Errorf("%d records, %d newest, %d shelves; want 3, 3, 1", r.Len(), len(r.last), len(r.shelves))
@@ -64,9 +64,9 @@ func TestOnePeerDoesNotPushOutTheRecordsOfOthers(t *testing.T) {
 	now := time.Unix(0, 0)
 	r := NewRecords(10, time.Hour)
 	quiet := messages.RoomID{Room: 1}
-	r.Put(now, quiet, "quiet", &messages.Outcome{Complete: true})
+	r.put(now, quiet, replica{instance: "quiet"}, &messages.Outcome{Complete: true})
 	for i := range uint64(1000) {
-		r.Put(now, messages.RoomID{Room: 100 + i}, "busy", &messages.Outcome{Complete: true})
+		r.put(now, messages.RoomID{Room: 100 + i}, replica{instance: "busy"}, &messages.Outcome{Complete: true})
 	}
 	if r.Get(now, quiet) == nil || r.Len() != 10 {
 		t.Errorf("%d records, and that of the quiet peer is %v", r.Len(), r.Get(now, quiet))

@@ -35,7 +35,11 @@ var (
 	ErrMismatch = failure("the two sides disagree",
 		messages.CauseKind_CAUSE_PROMPT_DIFFERS, messages.CauseKind_CAUSE_PLAN_DIFFERS, messages.CauseKind_CAUSE_META_MISMATCH)
 	// ErrInvalid means that a request, a chunk or a peer's message is invalid.
-	ErrInvalid = failure("invalid request", messages.CauseKind_CAUSE_PROTOCOL, messages.CauseKind_CAUSE_BAD_CHUNK)
+	ErrInvalid error = &decide.Failure{
+		Text:  "node: invalid request",
+		Kinds: []messages.CauseKind{messages.CauseKind_CAUSE_PROTOCOL, messages.CauseKind_CAUSE_BAD_CHUNK},
+		Codes: []string{codes.UsedBefore},
+	}
 	// ErrUnknownOutcome means that this engine finished its part but did not learn the outcome. The room
 	// may have completed on other engines.
 	ErrUnknownOutcome = failure("outcome unknown", messages.CauseKind_CAUSE_UNKNOWN_OUTCOME)
@@ -64,10 +68,7 @@ type roomError struct {
 
 func (e *roomError) Error() string { return "room failed: " + e.text }
 
-func (e *roomError) Is(target error) bool {
-	repeated := e.kind == messages.CauseKind_CAUSE_SUPERSEDED && e.code == codes.UsedBefore
-	return decide.IsFailure(e.kind, target) || repeated && target == ErrInvalid
-}
+func (e *roomError) Is(target error) bool { return decide.IsFailure(e.kind, e.code, target) }
 
 func invalid(format string, a ...any) error {
 	return fmt.Errorf("%w: %s", ErrInvalid, fmt.Sprintf(format, a...))

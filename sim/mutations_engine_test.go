@@ -10,8 +10,8 @@ var engineMutations = []mutation{
 	{
 		name: "engine-drop-not-recorded", rule: "drops: an engine keeps no record of a request that it dropped",
 		edits: []edit{
-			{"engine/request.go", "\tm.record(id, from.Instance, &messages.Outcome{Cause: cause})\n", ""},
-			{"engine/message.go", "\tm.record(a.ID, a.From.Instance, o)\n", ""},
+			{"engine/request.go", "\tm.record(id, replica{instance: from.Instance}, &messages.Outcome{Cause: cause})\n", ""},
+			{"engine/message.go", "\tm.record(a.ID, replicaOf(a.From), o)\n", ""},
 		},
 	},
 	{
@@ -35,11 +35,11 @@ var engineMutations = []mutation{
 	},
 	{
 		name: "engine-no-tombstone", rule: "draining: a failed room leaves no record",
-		edits: []edit{{"engine/rooms.go", "m.record(r.ID, r.Peer, e.Outcome)", "if e.Outcome.GetComplete() {\nm.record(r.ID, r.Peer, e.Outcome)\n}"}},
+		edits: []edit{{"engine/rooms.go", "m.record(r.ID, r.otherSide(), e.Outcome)", "if e.Outcome.GetComplete() {\nm.record(r.ID, r.otherSide(), e.Outcome)\n}"}},
 	},
 	{
 		name: "engine-records-forgotten", rule: "outcome: a complete room leaves no record",
-		edits: []edit{{"engine/rooms.go", "m.record(r.ID, r.Peer, e.Outcome)", "if !e.Outcome.GetComplete() {\nm.record(r.ID, r.Peer, e.Outcome)\n}"}},
+		edits: []edit{{"engine/rooms.go", "m.record(r.ID, r.otherSide(), e.Outcome)", "if !e.Outcome.GetComplete() {\nm.record(r.ID, r.otherSide(), e.Outcome)\n}"}},
 	},
 	{
 		name: "engine-open-grants-dropped", rule: "draining: rooms do not learn which grants a fence left open",
@@ -51,7 +51,7 @@ var engineMutations = []mutation{
 	},
 	{
 		name: "engine-unknown-failure-forgotten", rule: "draining: the failure of an unopened room is acknowledged but not recorded",
-		edits: []edit{{"engine/message.go", "m.record(a.ID, a.From.Instance, &messages.Outcome{Cause: failure(body.GetCause())})", ""}},
+		edits: []edit{{"engine/message.go", "m.record(a.ID, replicaOf(a.From), &messages.Outcome{Cause: failure(body.GetCause())})", ""}},
 	},
 	{
 		name: "engine-votes-dropped", rule: "outcome: the engine acknowledges a vote for an unopened room, and forgets the vote",

@@ -41,7 +41,7 @@ var namingMutations = []mutation{
 	},
 	{
 		name: "unasked-not-dropped", rule: "drops: prefill is not notified of an abort that comes instead of Receive",
-		edits: []edit{{"engine/naming.go", "n.m.abandon(messages.RoomID{Room: c.Room}, c.Prefill, cause)", "n.m.record(messages.RoomID{Room: c.Room}, \"\", &messages.Outcome{Cause: cause})"}},
+		edits: []edit{{"engine/naming.go", "n.m.abandon(messages.RoomID{Room: c.Room}, c.Prefill, cause)", "n.m.record(messages.RoomID{Room: c.Room}, replica{}, &messages.Outcome{Cause: cause})"}},
 	},
 	{
 		name: "asked-once", rule: "finding: prefill is asked once whether it has a room",

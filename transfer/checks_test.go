@@ -58,6 +58,9 @@ func (w *harness) checkFinish(e *engine, f Finish) {
 		}
 	}
 	for _, other := range w.engines {
+		if other.id.Rank.DP != e.id.Rank.DP {
+			continue // it has another request
+		}
 		for _, o := range other.finishes {
 			if !o.Excused && !isUnknown(o.Outcome) && !isUnknown(f.Outcome) && o.Outcome.GetComplete() != f.Outcome.GetComplete() {
 				w.fail("two outcomes: %s got %v, %s got %v", other.name, o.Outcome, e.name, f.Outcome)

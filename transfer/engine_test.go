@@ -200,10 +200,10 @@ func (e *engine) take(from *engine, body any) {
 			e.record = o // for the caller that comes later
 		}
 		if !e.early.Keep(e.w.now, e.w.room, from.id, body) {
-			reply = AnswerFor(nil, body)
+			reply = AnswerFor(e.w.room, nil, body)
 		}
 	default:
-		reply = AnswerFor(e.record, body)
+		reply = AnswerFor(e.w.room, e.record, body)
 	}
 	if reply != nil {
 		e.w.log("%s: the engine answers %s", e.name, describeBody(reply))

@@ -239,10 +239,10 @@ func (s *engineModel) receive(ev Received) {
 			s.record = o // for the caller that comes later
 		}
 		if !s.early.Keep(s.now, s.fixture.room, ev.From, ev.Body) {
-			reply = AnswerFor(nil, ev.Body)
+			reply = AnswerFor(s.fixture.room, nil, ev.Body)
 		}
 	default:
-		reply = AnswerFor(s.record, ev.Body)
+		reply = AnswerFor(s.fixture.room, s.record, ev.Body)
 	}
 	if reply != nil {
 		s.out = append(s.out, Send{To: ev.From, Body: reply})

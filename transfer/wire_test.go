@@ -14,6 +14,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/messages/codes"
 	"kvferry/transport/rdma"
 )
 
@@ -184,7 +185,7 @@ func TestTheRecordAnswersEverything(t *testing.T) {
 			want   string
 		}{{nil, c.none}, {complete, c.complete}, {failed, c.fails}, {unknown, c.unknown}} {
 			got := ""
-			if reply := AnswerFor(r.record, c.body); reply != nil {
+			if reply := AnswerFor(messages.RoomID{}, r.record, c.body); reply != nil {
 				got = strings.TrimPrefix(fmt.Sprintf("%T", reply), "*messages.")
 			}
 			if got != r.want {
@@ -192,10 +193,10 @@ func TestTheRecordAnswersEverything(t *testing.T) {
 			}
 		}
 	}
-	if a := AnswerFor(failed, &messages.Excused{}).(*messages.ExcusedAck); a.GetRefused().GetText() != "x" {
+	if a := AnswerFor(messages.RoomID{}, failed, &messages.Excused{}).(*messages.ExcusedAck); a.GetRefused().GetText() != "x" {
 		t.Errorf("an excuse for a failed room is acknowledged as %v", a)
 	}
-	if a := AnswerFor(complete, &messages.Excused{}).(*messages.ExcusedAck); a.GetRefused() != nil {
+	if a := AnswerFor(messages.RoomID{}, complete, &messages.Excused{}).(*messages.ExcusedAck); a.GetRefused() != nil {
 		t.Errorf("the resend of an accepted excuse is refused: %v", a)
 	}
 }
@@ -342,5 +343,23 @@ func TestGrantOfALongPromptIsSmall(t *testing.T) {
 		t.Errorf("a grant of %d tokens in %d scattered pages has %d bytes, want fewer than 65536", tokens, len(pages), size)
 	} else {
 		t.Logf("%d bytes", size)
+	}
+}
+
+// The second refusal is that of a 0.13 node.
+func TestAGrantForACompleteRoomFailsAsUsedBefore(t *testing.T) {
+	for _, refused := range []*messages.Cause{nil, {Kind: messages.CauseKind_CAUSE_PROTOCOL, Text: "the room has ended", Origin: "engine"}} {
+		w := newHarness(t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8})
+		p, d := w.named("p0"), w.named("d0")
+		d.receive(0)
+		w.settle()
+		answer := AnswerFor(w.room, &messages.Outcome{Complete: true}, w.net[0].body).(*messages.GrantAck)
+		if refused != nil {
+			answer.Refused = refused
+		}
+		d.step(Received{From: p.id, Body: answer})
+		if got := d.record.GetCause(); got.GetCode() != codes.UsedBefore || got.GetOrigin() == "" {
+			t.Errorf("refused with %v: got %v, want the code %s and an origin", answer.Refused, got, codes.UsedBefore)
+		}
 	}
 }
