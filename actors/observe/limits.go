@@ -48,10 +48,4 @@ const (
 	// unlikeApart is how long after an entry's end one with another result counts as another request. The late half of a request
 	// gets the result of the first, and no clock is that wrong.
 	unlikeApart = 10 * time.Minute
-
-	// halvesApart is how long after each other the two halves of a refused request end, if neither waits.
-	halvesApart = 2 * time.Second
-
-	// reusedKept is how many of the numbers that it has refused as used before a node names to the others.
-	reusedKept = 16
 )

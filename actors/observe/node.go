@@ -13,7 +13,7 @@ import (
 // Node combines the registry's pairs and engines, the snapshots of the local engines, and the recorded
 // links and traffic.
 func (r *Recorder) Node(now time.Time, pairs []pairing.PairStatus, known []pairing.EngineStatus, local []*engine.Inspection) status.Node {
-	node := status.Node{Name: r.node, Engines: []status.Engine{}, Pairs: []status.Pair{}, Links: r.Links(), Counters: r.Counters(), Reused: r.reusedNumbers()}
+	node := status.Node{Name: r.node, Engines: []status.Engine{}, Pairs: []status.Pair{}, Links: r.Links(), Counters: r.Counters()}
 	linksTo := map[string][]status.Link{} // by instance
 	here := map[string]bool{}             // instances with an engine on this node
 	byPeer := make(map[string]status.Link, len(node.Links))

@@ -128,5 +128,5 @@ func causeOf(r *engine.Report) *status.Cause {
 		return nil
 	}
 	c := r.Outcome.GetCause()
-	return &status.Cause{Kind: c.GetKind().Name(), Class: r.Class(), Text: c.GetText(), Origin: c.GetOrigin()}
+	return &status.Cause{Kind: c.GetKind().Name(), Class: r.Class(), Code: c.GetCode(), Text: c.GetText(), Origin: c.GetOrigin()}
 }

@@ -9,6 +9,7 @@ import (
 	"kvferry/actors/observe/status"
 	"kvferry/engine"
 	"kvferry/messages"
+	"kvferry/messages/codes"
 )
 
 // A router may give several requests one room number. Nothing on the wire tells them apart, the two sides have different IDs
@@ -78,16 +79,13 @@ type mates struct {
 // likelyMates pairs each entry with those that have ended next, the likeliest pairs first.
 func likelyMates(room []*status.Room) (all []mates) {
 	byEnd := slices.SortedStableFunc(slices.Values(room), func(a, b *status.Room) int { return a.End().Compare(b.End()) })
-	goesWithRefusal := refusalMates(room)
 	for i, first := range byEnd {
 		for _, second := range byEnd[i+1 : min(len(byEnd), i+1+matesTried)] {
 			m := mates{first: first, second: second, apart: second.End().Sub(first.End())}
-			isRefusedHalf := m.apart < halvesApart && (goesWithRefusal(first, second) || goesWithRefusal(second, first))
-			if resultOf(first) != resultOf(second) && !isRefusedHalf {
+			if resultOf(first) != resultOf(second) {
 				m.unlike = 1
 			}
-			isLateHalf := first.Cause != nil && second.Cause != nil && first.Cause.Kind == second.Cause.Kind
-			if m.unlike == 0 || isLateHalf || second.Started.Sub(first.End()) < unlikeApart {
+			if m.unlike == 0 || second.Started.Sub(first.End()) < unlikeApart {
 				all = append(all, m)
 			}
 		}
@@ -96,65 +94,8 @@ func likelyMates(room []*status.Room) (all []mates) {
 	return all
 }
 
-// refusalMates returns a function that reports whether a decode entry may be the other half of a request that prefill has refused.
-// It then has the cause of the first request, like a late half of that. It came when prefill had ended all others, and none was for it.
-func refusalMates(room []*status.Room) func(refusal, decode *status.Room) bool {
-	var lastEnd time.Time
-	peers := map[string]bool{}
-	for _, r := range room {
-		if r.Role != status.Prefill || isReuse(r) {
-			continue
-		}
-		peers[r.Peer] = true
-		if r.End().After(lastEnd) {
-			lastEnd = r.End()
-		}
-	}
-	isFirstOfSeveral := firstOfSeveral(room)
-	return func(refusal, decode *status.Room) bool {
-		isStray := decode.Role == status.Decode && decode.Cause != nil && !hasMet(decode) && decode.Started.After(lastEnd) && !peers[decode.Instance]
-		return refusal.Role == status.Prefill && isReuse(refusal) && isStray && !isFirstOfSeveral(decode)
-	}
-}
-
-// firstOfSeveral returns a function that reports whether a decode entry is of the first of several requests that decode has had.
-func firstOfSeveral(room []*status.Room) func(decode *status.Room) bool {
-	decodes := slices.DeleteFunc(slices.Clone(room), func(r *status.Room) bool { return r.Role != status.Decode })
-	slices.SortStableFunc(decodes, func(a, b *status.Room) int { return a.Started.Compare(b.Started) })
-	isLater := func(r *status.Room) bool { return r != decodes[0] && excludes(decodes[0], r) }
-	hasSeveral := slices.ContainsFunc(decodes, isLater)
-	return func(decode *status.Room) bool { return hasSeveral && !isLater(decode) }
-}
-
-// WithRefusals gives the cause of a refused second use to the failed entries of its request that have not met the other side.
-// Their engines have not had the number before, so they only learn how the first request ended, or wait in vain.
-// The entries must have their Use. The result is a copy.
-func WithRefusals(entries []status.Room) []status.Room {
-	entries = slices.Clone(entries)
-	refusals := map[Use]*status.Cause{}
-	for _, r := range entries {
-		if isReuse(&r) {
-			refusals[UseOf(r)] = r.Cause
-		}
-	}
-	for i, r := range entries {
-		if refusal := refusals[UseOf(r)]; refusal != nil && r.Cause != nil && !isReuse(&r) && !hasMet(&r) && !isOwnAbort(&r) {
-			entries[i].Cause = refusal
-		}
-	}
-	return entries
-}
-
-// isReuse reports whether an engine has refused an entry because its number was used before. An entry has no code, and an
-// attempt that a later one has ended has the same kind, so the words tell.
-func isReuse(r *status.Room) bool {
-	return r.Cause != nil && r.Cause.Kind == messages.CauseKind_CAUSE_SUPERSEDED.Name() && strings.Contains(r.Cause.Text, "was used before")
-}
-
-// isOwnAbort reports whether a failed entry's own server has aborted it. That cause cannot stem from another request.
-func isOwnAbort(r *status.Room) bool {
-	return r.Cause.Kind == messages.CauseKind_CAUSE_ABORTED.Name() && strings.HasPrefix(r.Cause.Origin, r.Instance+"(")
-}
+// isRetry reports whether an entry was refused because an earlier request has had its number.
+func isRetry(r *status.Room) bool { return r.Cause != nil && r.Cause.Code == codes.UsedBefore }
 
 // hasMet reports whether an entry has found its request on the other side.
 func hasMet(r *status.Room) bool {
@@ -165,18 +106,10 @@ func hasMet(r *status.Room) bool {
 }
 
 func resultOf(r *status.Room) string {
-	if wasRefused(r) {
-		return "refused"
-	}
 	if r.Cause != nil {
 		return r.Cause.Kind
 	}
 	return r.Outcome
-}
-
-// wasRefused reports whether an entry has failed as the second use of a number does. It may have the cause of the first.
-func wasRefused(r *status.Room) bool {
-	return r.Cause != nil && (r.Seconds == 0 || r.Cause.Kind == messages.CauseKind_CAUSE_SUPERSEDED.Name())
 }
 
 func (q *request) fits(other *request) bool {
@@ -191,7 +124,8 @@ func (q *request) fits(other *request) bool {
 // excludes reports whether an entry shows that another cannot be of its request.
 func excludes(r, other *status.Room) bool {
 	hasArrived := r.Outcome == status.Complete && !r.Excused
-	if hasArrived && wasRefused(other) {
+	isFirst := hasArrived || hasMet(r) && !isRetry(r)
+	if isFirst && isRetry(other) {
 		return true
 	}
 	if r.Role == other.Role {
@@ -199,7 +133,7 @@ func excludes(r, other *status.Room) bool {
 	}
 	// Until decode has met prefill, its peer is only what the request names.
 	knowsPeer := r.Role == status.Prefill || hasMet(r)
-	return knowsPeer && !wasRefused(r) && r.Peer != "" && r.Peer != other.Instance
+	return knowsPeer && !isRetry(r) && r.Peer != "" && r.Peer != other.Instance
 }
 
 // dpRankOf returns the data-parallel part of a messages.Engine.ShortRank.

@@ -4,13 +4,15 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	"kvferry/actors/observe/status"
-	"kvferry/messages"
+	"kvferry/messages/codes"
 )
+
+// refused is the result of a retry.
+const refused = "superseded"
 
 // use describes one request of room 7. An instance of "" has no entries, and result is an outcome, a kind of failure or "".
 type use struct {
@@ -32,7 +34,10 @@ func (u use) entries(name string, ranks int, skew time.Duration) (all []status.R
 			if u.result != "" && u.result != status.Complete {
 				r.Outcome, r.Cause = status.Failed, &status.Cause{Kind: u.result}
 			}
-			if u.result == "repeated" { // as a Go program's second use is refused
+			if u.result == refused {
+				r.Cause.Code = codes.UsedBefore
+			}
+			if u.result == "repeated" { // as a Go program's second use of a failed room is refused
 				r.Cause.Kind, r.Seconds = "aborted", 0
 			}
 			if r.Instance != "" {
@@ -44,7 +49,7 @@ func (u use) entries(name string, ranks int, skew time.Duration) (all []status.R
 }
 
 func TestEachRequestOfANumberIsOneUse(t *testing.T) {
-	const done, refused = status.Complete, "superseded"
+	const done = status.Complete
 	chance := rand.New(rand.NewPCG(1, 2))
 	for name, uses := range map[string][]use{
 		"one request":                     {{0, "p", "d", done, ""}},
@@ -54,7 +59,8 @@ func TestEachRequestOfANumberIsOneUse(t *testing.T) {
 		"only decode's first is unknown":  {{0, "p", "", done, ""}, {time.Second, "", "d", refused, ""}},
 		"after the guard":                 {{0, "p", "d", done, ""}, {17 * time.Minute, "p", "d", done, ""}, {40 * time.Minute, "p", "d", done, ""}},
 		"after a failure":                 {{0, "p", "d", "aborted", ""}, {17 * time.Minute, "p", "d", done, ""}},
-		"a refusal with the old cause":    {{0, "p", "d", "aborted", ""}, {time.Second, "p", "d", "repeated", ""}},
+		"a retry after a failure":         {{0, "p", "d", "aborted", ""}, {time.Second, "p", "d", refused, ""}},
+		"a refusal with the old cause":    {{0, "p", "d", "aborted", ""}, {5 * time.Minute, "p", "d", "repeated", ""}},
 		"one side each, far apart":        {{0, "p", "", "expired", ""}, {time.Hour, "", "d", "aborted", ""}},
 		"other servers at once":           {{0, "p", "d", done, ""}, {0, "q", "e", done, ""}},
 		"another decode server":           {{0, "p", "d", "peer-lost", ""}, {time.Second, "p", "e", refused, ""}},
@@ -115,64 +121,21 @@ func BenchmarkUsesOfOneNumber(b *testing.B) {
 	}
 }
 
-func TestOnlyTheOtherHalfOfARefusedRequestGetsItsCause(t *testing.T) {
-	const P, D, reused = status.Prefill, status.Decode, "superseded: room 7 was used before"
-	// entry ends at a time. cause is "kind: text", or "" for a live entry. met is the peer that it has met, if any.
-	entry := func(request, role, instance, met string, end time.Duration, cause string) status.Room {
-		r := status.Room{Room: 7, RequestID: request, Role: role, Instance: instance, Rank: "tp0", Peer: met, Stage: "peer", Seconds: 0.001}
-		r.Started = time.Unix(1e9, 0).Add(end)
-		if met != "" {
-			r.Stage, r.Steps = "transfer", []status.Step{{Text: "granted by decode"}}
-		}
-		if kind, text, failed := strings.Cut(cause, ": "); failed {
-			r.Outcome, r.Cause = status.Failed, &status.Cause{Kind: kind, Text: text}
-		}
-		return r
-	}
-	const old, s = "aborted: the first reason", time.Second
-	first := []status.Room{entry("first", P, "p", "d", 0, old), entry("first", D, "d", "p", 0, old)}
-	refusal := entry("second", P, "p", "", 5*s, reused)
-	for name, entries := range map[string][]status.Room{
-		"at another decode server":  append(first[:2:2], refusal, entry("second", D, "e", "", 5*s, old)),
-		"at another prefill server": append(first[:2:2], entry("second", D, "d", "", 5*s, reused), entry("second", P, "q", "", 300*s, "expired: no grant")),
-		"while the first is live":   {entry("first", P, "p", "d", 400*s, ""), refusal, entry("second", D, "e", "", 300*s, "expired: no prefill")},
-		"after a complete one":      {refusal, entry("second", D, "e", "", 5*s, "protocol: the room has ended")},
-		"the first had no decode":   {entry("first", P, "p", "", 0, old), refusal, entry("second", D, "e", "", 5*s, old)},
-		"the first's half is late":  {entry("first", P, "p", "", 0, old), entry("first", D, "d", "", s, old), refusal},
-		"both halves are late":      {entry("first", P, "p", "", 0, old), entry("first", D, "d", "", s, old), refusal, entry("second", D, "e", "", 5*s, old)},
-		"the first is half gone":    {first[1], refusal},
-		"a later attempt ended it":  {entry("first", P, "p", "", 0, "superseded: attempt 1 began"), entry("first", D, "d", "", 0, old)},
-	} {
-		for i, r := range WithRefusals(WithUses(entries)) {
-			want := entries[i].Cause
-			if r.RequestID == "second" {
-				want = refusal.Cause
-			}
-			if fmt.Sprint(r.Cause) != fmt.Sprint(want) {
-				t.Errorf("%s: the %s request at %s: got %v, want %v", name, r.RequestID, r.Instance, r.Cause, want)
-			}
-		}
-	}
-}
-
 // A router retries at once, so decode's half of the first request may end next to the refusal.
 func TestALateHalfStaysWithItsRequestBesideARetry(t *testing.T) {
-	const old, reused, ms = "aborted", "superseded", time.Millisecond
-	for _, retry := range []struct{ decode, result string }{{"d", reused}, {"e", old}} {
+	const old, ms = "aborted", time.Millisecond
+	for _, decode := range []string{"d", "e"} {
 		for _, ranks := range []int{1, 2} {
 			for _, late := range []time.Duration{100 * ms, 500 * ms, 590 * ms, 650 * ms} {
 				entries := slices.Concat(
 					use{0, "p", "", old, ""}.entries("first", ranks, 0), use{late, "", "d", old, ""}.entries("first", ranks, 0),
-					use{600 * ms, "p", "", reused, ""}.entries("second", ranks, 0), use{800 * ms, "", retry.decode, retry.result, ""}.entries("second", ranks, 0))
-				for i, r := range entries {
+					use{600 * ms, "p", "", refused, ""}.entries("second", ranks, 0), use{800 * ms, "", decode, refused, ""}.entries("second", ranks, 0))
+				for i := range entries {
 					entries[i].Stage = "peer"
-					if r.Cause.Kind == reused {
-						r.Cause.Text = "room 7 was used before"
-					}
 				}
-				for _, r := range WithRefusals(WithUses(entries)) {
-					if isSecond := r.RequestID == "second"; isSecond != (r.Use == 1) || isSecond != isReuse(&r) {
-						t.Errorf("a retry at %s, %d ranks, %v late: the %s request at %s has use %d and %v", retry.decode, ranks, late, r.RequestID, r.Instance, r.Use, r.Cause)
+				for _, r := range WithUses(entries) {
+					if isSecond := r.RequestID == "second"; isSecond != (r.Use == 1) {
+						t.Errorf("a retry at %s, %d ranks, %v late: the %s request at %s has use %d", decode, ranks, late, r.RequestID, r.Instance, r.Use)
 					}
 				}
 			}
@@ -180,15 +143,22 @@ func TestALateHalfStaysWithItsRequestBesideARetry(t *testing.T) {
 	}
 }
 
-// If the first request's other half fails at once, it looks like a refused one, and the uses are mixed up.
-func TestARefusalNeverHidesAnEnginesOwnAbort(t *testing.T) {
-	refusal := &status.Cause{Kind: "superseded", Text: "room 7 was used before"}
-	for _, roles := range [][2]string{{status.Prefill, status.Decode}, {status.Decode, status.Prefill}} {
-		for origin, keeps := range map[string]bool{"own": true, "own-2": false, "other": false} {
-			abort := &status.Cause{Kind: "aborted", Text: "its own reason", Origin: messages.Engine{Instance: origin}.String()}
-			entries := []status.Room{{Role: roles[0], Instance: "own", Stage: "peer", Cause: abort}, {Role: roles[1], Instance: "other", Cause: refusal}}
-			if got := WithRefusals(entries)[0].Cause; (got == abort) != keeps {
-				t.Errorf("%s, aborted by %s: got %v, want its own cause: %t", roles[0], origin, got, keeps)
+// One side of a request has met the other. Neither a duration nor a text makes the other side's entry a retry.
+func TestOnlyTheCodeMakesAnEntryARetry(t *testing.T) {
+	for _, result := range []string{status.Complete, "aborted", ""} {
+		for _, tc := range []struct {
+			cause   status.Cause
+			seconds float64
+			isRetry bool
+		}{
+			{status.Cause{Kind: "superseded", Code: codes.UsedBefore, Text: "other words"}, 300, true},
+			{status.Cause{Kind: "superseded", Text: "room 7 was used before"}, 1, false},
+			{status.Cause{Kind: "aborted"}, 0, false},
+		} {
+			entries := append(use{0, "", "d", result, ""}.entries("", 1, 0), use{time.Second, "p", "", "failed", ""}.entries("", 1, 0)...)
+			entries[1].Cause, entries[1].Seconds = &tc.cause, tc.seconds
+			if got := WithUses(entries)[1].Use == 1; got != tc.isRetry {
+				t.Errorf("decode's result is %q, and prefill's %v after %v s: got another request: %t", result, tc.cause, tc.seconds, got)
 			}
 		}
 	}

@@ -14,8 +14,9 @@ import (
 
 // hideCause replaces the text of every cause, because its kind does not prove who wrote it: a text can wrap an
 // engine's reason, which can quote a prompt, or have the address that a request names, or the hash of its prompt.
+// It removes the code, which an engine may have written too.
 func hideCause(c status.Cause) status.Cause {
-	c.Text = c.Kind + " (details hidden)"
+	c.Text, c.Code = c.Kind+" (details hidden)", ""
 	return c
 }
 

@@ -78,8 +78,9 @@ type Step struct {
 
 // Cause explains why a room failed.
 type Cause struct {
-	Kind   string `json:"kind"`  // the name of a messages.CauseKind, for example "peer-lost"
-	Class  string `json:"class"` // where to look; engine.Report.Class lists the values
+	Kind   string `json:"kind"`           // the name of a messages.CauseKind, for example "peer-lost"
+	Class  string `json:"class"`          // where to look; engine.Report.Class lists the values
+	Code   string `json:"code,omitempty"` // tells causes of one kind apart, for example "used-before"; most have none
 	Text   string `json:"text"`
 	Origin string `json:"origin,omitempty"` // the engine or node that noticed the failure
 }

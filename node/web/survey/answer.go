@@ -52,7 +52,7 @@ type Answer struct {
 	Digest       string         `json:"digest,omitempty"`
 	OmittedPairs int            `json:"omitted_pairs,omitempty"`
 	NeededLimit  int            `json:"needed_limit,omitempty"` // the Query.Limit that the omitted pairs need
-	Reused       []uint64       `json:"reused,omitempty"`       // status.Node.Reused, for KindPairs
+	Reused       []uint64       `json:"reused,omitempty"`       // a released name, which this release neither sets nor reads
 	Rooms        status.Rooms   `json:"rooms,omitzero"`
 	Pages        status.Pages   `json:"pages,omitzero"`
 	Events       []status.Event `json:"events,omitempty"`
@@ -122,7 +122,7 @@ func (s *Survey) answerNow(ctx context.Context, q Query) (a Answer, changed <-ch
 // withinLimit leaves out a node's pairs if they and their links are more than limit. Of Node.Links it keeps the broken ones
 // that still fit.
 func withinLimit(n status.Node, limit int) Answer {
-	a := Answer{Node: n, Reused: n.Reused}
+	a := Answer{Node: n}
 	a.Node.Links = slices.DeleteFunc(slices.Clone(n.Links), status.Link.Healthy)
 	needed := entriesOf(n.Pairs)
 	if needed > limit {

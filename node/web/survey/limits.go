@@ -46,14 +46,6 @@ const (
 
 	// reasonsMost limits the reasons that are listed for one pair.
 	reasonsMost = 256
-
-	// reusesMost is for how many pairs a query looks up a last failure whose number was used twice. Each costs a round trip.
-	// reuseEntries is how many entries of that room it asks each node for.
-	reusesMost   = 4
-	reuseEntries = 64
-
-	// endRounding is more than the end of a room's entry can be off, as its start plus its duration.
-	endRounding = time.Millisecond
 )
 
 func waitFor(members int) time.Duration { return answerWait + time.Duration(members)*waitPerNode }

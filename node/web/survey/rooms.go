@@ -16,7 +16,7 @@ func mergeRooms(all []result, q status.RoomQuery) status.Rooms {
 	for _, r := range all {
 		entries = append(entries, r.Rooms.Rooms...)
 	}
-	entries = observe.WithRefusals(observe.WithUses(entries))
+	entries = observe.WithUses(entries)
 	list, isFarther := status.Rooms{Missing: missing(all), Similar: observe.OnlySimilar(q.ID, entries)}, observe.Farther(q.ID, entries)
 	rest := entries
 	for _, r := range all {

@@ -78,7 +78,6 @@ func (s *Survey) Cluster(name string) (status.Cluster, error) {
 	c := mergeCluster(time.Now(), all, name == "")
 	c.Name, c.Self = s.node.Self().Label, s.node.Self().Name
 	if name == "" {
-		s.explainReuses(c.Pairs, all)
 		c.Members = withHosts(append(c.Members, s.dead.recent(time.Now(), c.Members)...), c.Engines)
 	}
 	return c, err
