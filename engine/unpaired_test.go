@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvferry/messages"
+	"kvferry/messages/codes"
 	"kvferry/pairing"
 )
 
@@ -85,6 +86,44 @@ func TestARequestThatExpiresForALostPrefillSaysSo(t *testing.T) {
 		saysLost := strings.Contains(text, "prefill instance p is lost: it died") && !strings.Contains(text, remedy)
 		if want := map[bool]string{true: "peer", false: "late"}[tc.isLost]; saysLost != tc.isLost || class != want {
 			t.Errorf("%s: got class %s and %q, want class %s", name, class, text, want)
+		}
+	}
+}
+
+func TestAConcurrentRequestForALostPrefillBlamesNoRouter(t *testing.T) {
+	const setup = "engine; seen p=p at=host:1; seen p=p gone; fits p=q at=host:2; "
+	for names, isLost := range map[string]bool{"at=host:1": true, "from=p dp=-1": true, "from=p dp=0": true, "at=host:3": false, "from=q dp=-1": false} {
+		p := &player{t: t, now: time.Unix(1000, 0)}
+		p.playAll(setup + "receive handle=1 room=1 pages=0:0,1,2,3 concurrent limit=3s then=8s " + names)
+		p.m.partners = &Partners{Lost: []pairing.Loss{{Engine: messages.Engine{Instance: "p"}, Role: messages.Role_ROLE_PREFILL, At: p.now, Why: "it died"}}}
+		q := p.m.requests[messages.RoomID{Room: 1}]
+		p.m.now = p.now.Add(3 * time.Second)
+		cause, _ := p.m.refuted(q)
+		if q.room == nil {
+			p.m.abort(q, cause)
+		} else {
+			p.m.finish(q, &Ended{Outcome: &messages.Outcome{Cause: cause}})
+		}
+		cause, class := q.outcome.GetCause(), p.m.reportOf(q).Class()
+		saysLost := strings.Count(cause.GetText(), "prefill instance p is lost: it died") == 1
+		blamesRouter := cause.GetCode() == codes.Misrouted || strings.Contains(cause.GetText(), "router")
+		if saysLost != isLost || blamesRouter == isLost || (class == "peer") != isLost {
+			t.Errorf("%s: got class %s and %v, want the loss: %t", names, class, cause, isLost)
+		}
+	}
+}
+
+// The first rank tells all prefill instances that it gives up, and the other ranks hear of that from any of them.
+func TestAFailureThatAnInstanceHasOnlyHeardOfIsNotItsPairs(t *testing.T) {
+	for names, want := range map[string]struct{ partner, class string }{"at=host:1": {"p", "peer"}, "at=host:3": {"", "late"}, "": {"", "late"}} {
+		p := &player{t: t, now: time.Unix(1000, 0)}
+		p.playAll("engine pp=1; seen p=p at=host:1; seen p=p gone; fits p=q at=host:2 receivers=2; receive handle=1 room=1 pages=0:0,1,2,3 " + names)
+		p.m.partners = &Partners{Lost: []pairing.Loss{{Engine: messages.Engine{Instance: "p"}, Role: messages.Role_ROLE_PREFILL, At: p.now}}}
+		q := p.m.requests[messages.RoomID{Room: 1}]
+		heard := &messages.Inquired{Known: true, Failed: messages.NewCause(messages.CauseKind_CAUSE_EXPIRED, "a reason", "the first rank")}
+		p.step(&FromPeer{Node: messages.Node{Name: "q"}, Body: messages.NewRoom(q.id, messages.Engine{Instance: "q"}, p.m.self, heard)})
+		if r := p.m.reportOf(q); r.Partner != want.partner || r.Class() != want.class {
+			t.Errorf("%q: got the pair with %q and class %q, want %v", names, r.Partner, r.Class(), want)
 		}
 	}
 }
