@@ -1,10 +1,12 @@
 package transfer
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"math/rand/v2"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -360,6 +362,31 @@ func TestAGrantForACompleteRoomFailsAsUsedBefore(t *testing.T) {
 		d.step(Received{From: p.id, Body: answer})
 		if got := d.record.GetCause(); got.GetCode() != codes.UsedBefore || got.GetOrigin() == "" {
 			t.Errorf("refused with %v: got %v, want the code %s and an origin", answer.Refused, got, codes.UsedBefore)
+		}
+	}
+}
+
+// With four prefill ranks some are excused, and wait for their last chunk in another way.
+func TestOnlyAnOpenedRoomBlamesTheModel(t *testing.T) {
+	for _, isOpened := range []bool{true, false} {
+		w := newHarness(t, setting{prefillTP: 4, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8, own: true})
+		w.named("d0").receive(3 * time.Second)
+		senders := slices.DeleteFunc(slices.Clone(w.engines), func(e *engine) bool { return !e.prefill })
+		if isOpened {
+			for _, p := range senders {
+				p.send(time.Minute)
+			}
+		}
+		for w.settle(); len(w.net) > 0; w.settle() {
+			w.deliver(w.net[0])
+		}
+		for _, p := range senders {
+			s := p.machine.(*Sender)
+			s.Step(w.now.Add(time.Hour), Tick{})
+			text := cmp.Or(s.cause, s.outcome.GetCause()).GetText()
+			if strings.Contains(text, "chunk") != isOpened || strings.Contains(text, "router") == isOpened {
+				t.Errorf("%s, opened: %t: got %q", p.name, isOpened, text)
+			}
 		}
 	}
 }
