@@ -2,11 +2,15 @@ package page_test
 
 import (
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"kvferry/actors/observe/status"
+	"kvferry/node"
 )
 
 func TestALinkOutlivesTheSideThatOpenedItsRoom(t *testing.T) {
@@ -26,55 +30,119 @@ func TestALinkOutlivesTheSideThatOpenedItsRoom(t *testing.T) {
 	watched := p.Eval("location.hash")
 
 	c.Stop(prefill.Node)
-	p.WaitText("#room", "No prefill engine reports this room", "failed", "watched", "Class peer", "the closest request with its number")
+	p.WaitText("#room", "No prefill engine reports this room", "failed", "watched", "Class peer")
 	p.Visit(fmt.Sprint(p.base, "?reloaded", watched))
 	p.WaitText("#room .facts", "failed", "watched")
 	p.Visit(fmt.Sprint(p.base, "?later", saved))
 	p.WaitText("#room .facts", "complete", "saved")
 }
 
-func TestALinkToAForgottenSideOpensNoOtherRequest(t *testing.T) {
+// Each link is copied from the page, and opened again after the node of one side has gone.
+func TestEveryLinkWorksWhileEitherNodeLives(t *testing.T) {
+	for _, gone := range []string{status.Prefill, status.Decode} {
+		t.Run(gone, func(t *testing.T) {
+			c, prefill, decode := twoNodes(t, 1)
+			p := open(t, urlOf(c.Start("viewer")))
+			links := map[string]string{} // the room that each leads to
+			copyLink := func(room, selector string) {
+				t.Helper()
+				link := fmt.Sprintf(`$$(%q).find(a => a.innerText == %q)`, selector, room)
+				p.Wait("Boolean(" + link + ")")
+				links[p.Eval(link+".hash").(string)] = room
+			}
+
+			sent := c.Send(prefill, 1, "at-prefill")
+			copyLink("1", "#live a") // before decode has the request
+			both := append(sent, c.Receive(prefill, decode, 1, "at-decode")...)
+			p.WaitText("#live", "at-decode")
+			copyLink("1", "#live a")
+			copyLink("1", "#pages a")
+			sent.Compute()
+			c.Wait(both).Free()
+			copyLink("1", "#ended a")
+			for _, id := range []string{"at-prefill", "at-decode"} {
+				p.Eval(fmt.Sprintf(`$("#search input").value = %q; $("#search").requestSubmit()`, id))
+				p.WaitText("dialog[open] #room .facts", "at-prefill, at-decode")
+				links[p.Eval("location.hash").(string)] = "1"
+				p.Press("Escape")
+				p.Wait(`!location.hash && !$("dialog").open`)
+			}
+
+			received := c.Receive(prefill, decode, 2, "")
+			received[0].Abort("enough")
+			c.Wait(received).Free()
+			copyLink("2", "#failures a") // before prefill has the request
+			copyLink("2", "#pairs a")
+			time.Sleep(3 * time.Second)
+			if _, err := prefill.Prefill[0].Open(t.Context(), node.SendRequest{Room: 2, Tokens: 1024, RequestID: "late-half"}); err == nil {
+				t.Fatal("prefill opens a room that decode has given up")
+			}
+			p.WaitText("#failures", "late-half")
+			copyLink("2", "#failures a")
+			copyLink("2", "#pairs a")
+
+			c.Stop(map[string]*node.Node{status.Prefill: prefill.Node, status.Decode: decode.Node}[gone])
+			for i, hash := range slices.Sorted(maps.Keys(links)) {
+				t.Log(hash)
+				p.Visit(fmt.Sprint(p.base, "?", i, hash))
+				p.WaitText("dialog[open] #room", "Room "+links[hash], "No "+gone+" engine reports this room")
+				p.check(`$$("#room article").length == 1 && !$("#room").innerText.includes("other times")`)
+			}
+		})
+	}
+}
+
+func TestALinkOpensNoOtherRequest(t *testing.T) {
 	_, _, decode := twoNodes(t, 1)
 	at, uses := time.Unix(1e9, 0).UTC(), 0
-	// request returns failed entries that start some time after the link's.
-	request := func(id, kind string, after time.Duration, seconds float64, roles ...string) (entries []status.Room) {
+	// request returns an entry on each node. The name of a node is its role, and perhaps a number.
+	request := func(id string, after time.Duration, seconds float64, nodes ...string) (entries []status.Room) {
 		uses++
-		for _, role := range roles {
-			entries = append(entries, status.Room{Room: 7, Use: uses, RequestID: id, Role: role, Instance: role, Started: at.Add(after), Seconds: seconds,
-				Outcome: status.Failed, Cause: &status.Cause{Kind: kind, Class: "caller"}, Stages: []status.Stage{}, Steps: []status.Step{}})
+		for i, name := range nodes {
+			role := strings.TrimRight(name, "2")
+			entries = append(entries, status.Room{Room: 7, Use: uses, RequestID: id, Node: name, Role: role, Instance: role, Rank: name,
+				Started: at.Add(after + time.Duration(i)*time.Minute), Seconds: seconds,
+				Outcome: status.Failed, Cause: &status.Cause{Kind: "aborted", Class: "caller"}, Stages: []status.Stage{}, Steps: []status.Step{}})
 		}
 		return entries
 	}
-	const aborted, refused, P, D = "aborted", "superseded", status.Prefill, status.Decode
+	const P, D = status.Prefill, status.Decode
+	own := request("own", 0, 1, P, D, D+"2")
 	var answer atomic.Pointer[status.Rooms]
-	answer.Store(&status.Rooms{Rooms: []status.Room{}})
+	answer.Store(&status.Rooms{Rooms: own})
 	p := openWith(t, decode.Node, "/v1/rooms", &answer)
+	p.WaitText("#failures", "own")
+	link := p.Eval(`$("#failures a").hash`)
 	for i, tc := range []struct {
 		name       string
 		own, other []status.Room
 	}{
-		{"decode came a minute later", request("own", aborted, time.Minute, 1, D), nil},
-		{"its clock is behind", request("own", aborted, -time.Minute, 1, D), nil},
-		{"prefill is left", request("own", aborted, time.Second, 1, P), nil},
-		{"only one rank is gone", request("own", aborted, time.Millisecond, 1, P, D), nil},
-		{"a refused retry is closer", request("own", aborted, time.Minute, 1, D), request("other", refused, 8*time.Second, 0, P)},
-		{"it is the retry, and the first covers its time", request("own", refused, time.Millisecond, 0, D), request("other", aborted, -time.Minute, 120, D)},
-		{"only a refused retry is left", nil, request("other", refused, time.Second, 0, P, D)},
-		{"only a whole request is left", nil, request("other", aborted, time.Minute, 1, P, D)},
-		{"only a much later side is left", nil, request("other", aborted, time.Hour, 1, D)},
+		{"prefill is left", own[:1], nil},
+		{"one of decode's nodes is left", own[2:], nil},
+		{"a retry is closer", own[1:], request("other", time.Millisecond, 0, P)},
+		{"an earlier request covers its time", own[1:], request("other", -time.Minute, 600, P)},
+		{"only a retry is left", nil, request("other", time.Millisecond, 0, P, D)},
+		{"only an earlier request is left", nil, request("other", -time.Second, 600, P, D)},
+		{"only a later decode side is left", nil, request("other", 6*time.Minute, 1, D)},
+		{"only a later prefill side is left", nil, request("other", 6*time.Minute, 1, P)},
 	} {
-		t.Log(tc.name)
 		answer.Store(&status.Rooms{Rooms: append(tc.other, tc.own...)})
-		p.Visit(fmt.Sprintf("%s#room=7.0&at=%s&case=%d", p.base, at.Format(time.RFC3339Nano), i))
+		p.Visit(fmt.Sprint(p.base, "?", i, link))
+		p.Wait(`Boolean($("#room .facts")) || $("#room").innerText.includes("No room matches")`)
+		text, want := p.Eval(`$("#room").innerText`).(string), "own"
 		if tc.own == nil {
-			p.WaitText("#room", "No room matches", "This number was used at other times")
-		} else {
-			p.WaitText("#room .facts", "Request own")
-			p.check(`$$("#room article").length == 1`)
+			want = "This number was used at other times"
 		}
-		p.Press("Escape")
-		p.Wait(`!location.hash && !$("dialog").open`)
+		if !strings.Contains(text, want) || strings.Contains(text, "\nother") || strings.Contains(text, "No node reports") {
+			t.Errorf("%s: got %q, want %q", tc.name, text, want)
+		}
 	}
+
+	// A link of one side cannot tell its other side from that of another request, and says so.
+	answer.Store(&status.Rooms{Rooms: slices.Concat(request("lone", time.Hour, 1, D), request("same side", 0.5e9, 1, P), request("whole", 0.5e9, 1, P, D))})
+	p.Visit(fmt.Sprint(p.base, "?lone#room=7.0&prefill=", at.Format(time.RFC3339Nano)))
+	p.WaitText("#room", "Request lone", "may be another request")
+	p.check(`$$("#room article").length == 1`)
 }
 
 func TestAClosedRoomGivesTheFocusBackToItsLink(t *testing.T) {

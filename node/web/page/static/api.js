@@ -1,5 +1,6 @@
 // Reads the node's HTTP API.
-import {distinct, entryID, groups, secondsOf, useID} from './parts.js';
+import {counterparts, marked} from './links.js';
+import {distinct, entryID, groups, useID} from './parts.js';
 
 export const limits = {
   refreshMs: 1000,
@@ -11,9 +12,6 @@ export const limits = {
   recentRooms: 20, // in the lists of ended and failed rooms
   rows: 100, // of a table; more would only slow the page down
   drawnPairs: 12, // more lines cannot be told apart, so the map becomes a matrix
-  roundingSeconds: 0.001, // more than a room's end can be off, as its start plus its duration
-  ranksApartSeconds: 2, // how much later the other ranks of a side, or both halves of a refused request, have started
-  sidesApartSeconds: 600, // how much later the other side may have started. Only after that may a number be used again
   samples: 60, // of the throughput's history
 };
 
@@ -39,40 +37,15 @@ export async function loadOverview(lastCluster) {
   return {cluster, live, ended, failed, pools, missing: missingOf(answers), hidden: live.hidden, time: Date.now()};
 }
 
-// covers reports whether a time on an entry's node is between the entry's start and its end.
-export function covers(r, time) {
-  const since = secondsOf(time) - secondsOf(r.started);
-  return since >= 0 && since <= r.seconds + limits.roundingSeconds;
-}
-
-// distance returns how many seconds lie between a time and the nearest moment of an entry. A link has one of those moments.
-const distance = (r, time) => Math.min(...[0, r.seconds, ...r.steps.map(step => step.seconds)].map(after => Math.abs(secondsOf(r.started) + after - secondsOf(time))));
-
-// reach returns how far from a request's entries a forgotten entry of it may have been. A refused request is short, and it proves
-// that another one has had its number.
-function reach(request) {
-  const lacksSide = distinct(request.map(r => r.role)).length === 1;
-  const wasRefused = request.some(r => r.cause && (r.cause.kind === 'superseded' || r.seconds === 0));
-  if (lacksSide) return wasRefused ? limits.ranksApartSeconds : limits.sidesApartSeconds;
-  return wasRefused ? 0 : limits.ranksApartSeconds;
-}
-
-// usedAt returns the entries of the request that had a room at a time. The entry that the time stems from may be forgotten, or gone
-// with its node. So the closest request counts, among those that cover the time or may have had that entry.
-function usedAt(entries, time) {
-  const away = request => Math.min(...request.map(r => distance(r, time)));
-  const candidates = groups(entries, useID).filter(request => request.some(r => covers(r, time)) || away(request) < reach(request));
-  return candidates.sort((a, b) => away(a) - away(b))[0] ?? [];
-}
-
 // loadRoom finds the requests with an ID, and then asks for each by its number, because the other side may know the request by
-// another ID. That also finds the other attempts and uses of that number. A time, if there is one, chooses among those uses.
-export async function loadRoom(id, time) {
+// another ID. That also finds the other attempts and uses of that number. The marks of a link choose among those uses.
+export async function loadRoom({id, marks}) {
   const find = id => get('rooms', {state: 'all', id, limit: limits.detailEntries});
   const [found, pages] = await Promise.all([find(id), get('pages', {limit: limits.detailEntries})]);
-  const matches = groups(time ? usedAt(found.rooms, time) : found.rooms, useID);
+  const certain = marks.length ? marked(found.rooms, marks) : groups(found.rooms, useID);
+  const inferred = marks.length > 0 && !certain.length;
+  const matches = inferred ? counterparts(found.rooms, marks) : certain;
   const shown = matches.slice(0, limits.detailRooms).flat();
-  const inferred = Boolean(time) && !shown.some(r => covers(r, time));
   const numbers = distinct(shown.map(r => r.room));
   const answers = await Promise.all(numbers.map(find));
   const attempts = answers.flatMap((answer, i) => answer.rooms.filter(r => r.room === numbers[i])); // a request ID may be that number too

@@ -1,7 +1,8 @@
 // The summary, and the tables of pages, pairs and nodes.
 import {limits} from './api.js';
 import {h} from './dom.js';
-import {badge, byName, bytes, clock, count, distinct, duration, empty, engineOf, groups, isLost, lacksPairs, meter, most, number, omitted, pairsAdvice, rate, roomID, roomLink, sum, table} from './parts.js';
+import {momentLink} from './links.js';
+import {badge, byName, bytes, clock, count, distinct, duration, empty, engineOf, groups, isLost, lacksPairs, meter, most, number, omitted, pairsAdvice, rate, roomID, sum, table} from './parts.js';
 import {groupRooms, roles} from './rooms.js';
 
 export const throughputOf = cluster => sum(cluster.pairs, pair => pair.bytes_per_second);
@@ -41,14 +42,15 @@ export function summary({cluster, live}, samples) {
 }
 
 // pages lists the oldest holders. Ranks of an instance that hold the same pages share a row.
-export function pages({pools}) {
+export function pages(overview) {
+  const {pools} = overview;
   const holders = pools.flatMap(pool => pool.holders.map(holder => ({...holder, pool}))).sort((a, b) => Date.parse(a.since) - Date.parse(b.since));
   if (!holders.length) return empty('No pages are held', 'Pages appear here while a room, its caller or a quarantine keeps them from being reused.');
   const keyOf = x => [x.pool.instance, roomID(x), x.by, x.numbers].join(' ');
   const rows = groups(holders, keyOf);
   const ranksOf = holders => holders.map(x => x.pool.rank).sort(byName).join(', ');
   const row = (same, x) => [keyOf(x),
-    [roomLink(x, x.since), h('small', x.request_id)], [x.pool.instance, h('small', ranksOf(same))],
+    [momentLink(overview, x, x.since), h('small', x.request_id)], [x.pool.instance, h('small', ranksOf(same))],
     badge(x.by), duration(x.seconds), [`${number(x.pages)} of ${number(x.pool.pages_total)}`, h('small', x.numbers)],
     groups(same, x => x.why).map(some => h('p', some.length < same.length && `${ranksOf(some)}: `, some[0].why))];
   return [
@@ -83,7 +85,7 @@ function railNotes({rails, state}) {
   return [...notes, notes.length && state === 'idle' && `the link is idle, and its rails were last seen at ${clock(rails.seen)}`];
 }
 
-function pairDetail(pair) {
+function pairDetail(pair, overview) {
   const notes = distinct([
     ...roles.map(role => [role, pair[`${role}_engines`]]).map(([role, {have, want}]) => have < want && `${have} of ${want} ${role} engines`),
     ...pair.why ?? [],
@@ -98,10 +100,11 @@ function pairDetail(pair) {
     ...(pair.paths ?? []).map(({unchecked}) => unchecked && `unchecked: ${unchecked}`),
   ]);
   const failure = pair.last_failure;
-  return [notes.join('; '), failure && h('small', `Last failure at ${clock(failure.time)}, room `, roomLink(failure, failure.time), `: ${failure.text}`)];
+  return [notes.join('; '), failure && h('small', `Last failure at ${clock(failure.time)}, room `, momentLink(overview, failure, failure.time), `: ${failure.text}`)];
 }
 
-export function pairs({cluster}) {
+export function pairs(overview) {
+  const {cluster} = overview;
   const {pairs} = cluster;
   if (!pairs.length && lacksPairs(cluster)) return empty('Too many pairs to list', pairsAdvice);
   if (!pairs.length && cluster.missing) return empty('The pairs are unknown', 'Some nodes do not answer.');
@@ -110,7 +113,7 @@ export function pairs({cluster}) {
   const row = pair => [`${pair.prefill} ${pair.decode}`,
     pair.prefill, pair.decode, badge(pair.state), distinct(pair.links.map(link => link.provider)).join(', '),
     distinct((pair.paths ?? []).map(({path}) => path)).join(', '), ...railed ? [railCounts(pair)] : [],
-    rate(pair.bytes_per_second), number(pair.in_flight), number(pair.complete), `${pair.prefill_counts ? 'at least ' : ''}${number(pair.failed)}`, pairDetail(pair)];
+    rate(pair.bytes_per_second), number(pair.in_flight), number(pair.complete), `${pair.prefill_counts ? 'at least ' : ''}${number(pair.failed)}`, pairDetail(pair, overview)];
   return [
     table(['Prefill', 'Decode', 'State', 'Provider', 'Path', ...railed ? ['Rails'] : [], 'Throughput', 'In flight', 'Complete', 'Failed', 'Detail'],
       pairs.toSorted((a, b) => a.ready - b.ready).slice(0, limits.rows).map(row)),

@@ -2,8 +2,9 @@
 import {limits, loadOverview, loadRoom} from './api.js';
 import {nodes, pages, pairs, summary, throughputOf} from './cluster.js';
 import {draw, h, isInUse, render} from './dom.js';
+import {hashOf, linkIn, linkTo} from './links.js';
 import {map} from './map.js';
-import {badge, clock, empty, entryID, hiddenNotice, lacksPairs, lostNotices, missingNotices, pairsNotice, unjoinedNotices} from './parts.js';
+import {badge, clock, empty, entryID, groups, hiddenNotice, lacksPairs, lostNotices, missingNotices, pairsNotice, unjoinedNotices, useID} from './parts.js';
 import {idsAreHidden, roomDetail} from './room.js';
 import {endedRooms, failures, legend, liveRooms} from './rooms.js';
 
@@ -17,7 +18,7 @@ let overview; // the last answer
 let error; // why the last request failed
 let samples = []; // of the throughput
 let paused = false;
-let shown; // the room in the dialog: {id, at, opener, detail}
+let shown; // the room in the dialog: {id, link, hash, opener, detail}
 
 // staleNotice says why the figures are not live.
 function staleNotice() {
@@ -85,7 +86,7 @@ async function refreshOverview() {
 }
 
 // isForgotten reports whether a newer answer only lacks ended entries of an older one. A busy node forgets within seconds.
-// Rooms that are only similar, or only close in time, never stand in for those that had the ID.
+// Rooms that are only similar, or only lack a side, never stand in for those that had the ID.
 function isForgotten(older, newer) {
   if (!older?.entries.length || !older.entries.every(r => r.outcome)) return false;
   if (newer.similar && !older.similar) return true;
@@ -94,10 +95,25 @@ function isForgotten(older, newer) {
   return newer.entries.length < known.size && newer.entries.every(r => known.has(entryID(r)));
 }
 
+// lastingLink returns the link to the one request that another link has found, with all its sides. A request ID may be known to
+// one side alone. A plain number stays, because it also stands for the attempts and uses that are yet to come.
+function lastingLink(link, {entries, similar, inferred}) {
+  const isOneRequest = !similar && !inferred && groups(entries, useID).length === 1;
+  const isPlainNumber = !link.marks.length && entries.some(r => r.room === link.id.split('.')[0]);
+  return isOneRequest && !isPlainNumber ? linkTo(entries, link.marks) : link;
+}
+
+// showLink puts a link into the address, unless the reader has just left the dialog's.
+function showLink(link) {
+  if (location.hash !== shown.hash || location.hash === hashOf(link)) return;
+  history.replaceState(history.state, '', hashOf(link));
+  shown.hash = location.hash;
+}
+
 async function refreshRoom() {
   const room = shown;
   if (!room) return;
-  const detail = await loadRoom(room.id, room.at).catch(failure => failure);
+  const detail = await loadRoom(room.link).catch(failure => failure);
   if (room !== shown || paused && room.detail) return;
   if (detail.status === 403) return render($('#room'), [idsAreHidden(), hiddenNotice(overview?.hidden)]);
   let notice;
@@ -107,6 +123,8 @@ async function refreshRoom() {
     notice = 'Some nodes no longer report this room. This is its last known state.';
   } else {
     room.detail = detail;
+    room.link = lastingLink(room.link, detail);
+    showLink(room.link);
   }
   draw($('#room-title'), `${room.detail?.similar ? 'Rooms similar to' : 'Room'} ${room.id}`);
   render($('#room'), [notice && h('p.notice', notice), room.detail && roomDetail(room.detail)]);
@@ -123,8 +141,9 @@ async function repeat(refresh) {
 
 // route opens the room that the URL names as #room=ID, or closes the dialog.
 function route() {
-  const {room: id, at} = Object.fromEntries(new URLSearchParams(location.hash.slice(1)));
-  shown = id ? {id, at, opener: shown?.opener ?? document.activeElement} : null;
+  const link = linkIn(location.hash);
+  const {id} = link;
+  shown = id ? {id, link, hash: location.hash, opener: shown?.opener ?? document.activeElement} : null;
   if (!shown) return dialog.close();
   getSelection().removeAllRanges();
   render($('#room-title'), `Room ${id}`);

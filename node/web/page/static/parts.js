@@ -50,8 +50,6 @@ export const entryID = r => `${attemptID(r)} ${engineOf(r)} ${r.started}`; // is
 // secondsOf returns seconds since 1970. Date.parse alone would drop the microseconds.
 export const secondsOf = time => Math.floor(Date.parse(time) / 1000) + Number(time.match(/\.\d+/)?.[0] ?? 0);
 
-// roomLink leads to the request that had a room at a time, because a router may use a number again.
-export const roomLink = (r, at, text = roomID(r)) => h('a.id', {href: `#${new URLSearchParams({room: attemptID(r), ...at && {at}})}`}, text);
 export const meter = (part, whole) => h('span.meter', h('span', {style: {width: percent(part, whole)}}));
 export const empty = (title, ...hint) => h('div.empty', h('strong', title), h('p', hint));
 export const omitted = (n, what, command) => n > 0 && h('p.more', `${what} not shown: ${number(n)}. See `, h('code', command), '.');

@@ -1,7 +1,8 @@
 // One room on both sides.
-import {covers, limits} from './api.js';
+import {limits} from './api.js';
 import {h} from './dom.js';
-import {attemptID, badge, bytes, clock, count, distinct, duration, empty, engineOf, groups, hiddenNotice, missingNotices, most, number, roomID, roomLink, sum} from './parts.js';
+import {covers, roomLink} from './links.js';
+import {attemptID, badge, bytes, clock, count, distinct, duration, empty, engineOf, groups, hiddenNotice, missingNotices, most, number, roomID, sum} from './parts.js';
 import {bar, explain, groupRooms, roles, stages, stateBadge, summary} from './rooms.js';
 
 const advice = {
@@ -19,7 +20,7 @@ const advice = {
 export function roomDetail({entries, attempts, others, pools, omitted, similar, inferred, missing, hidden}) {
   return [
     h('div', similar && h('p.notice', h('strong', 'No room has this ID. '), 'The rooms below only have a similar one.'),
-      inferred && entries.length > 0 && h('p.notice', 'No node reports the side that this link was made from. This is the closest request with its number.'),
+      inferred && entries.length > 0 && h('p.notice', 'No node reports the side that this link was made from. What follows has its number and lacks that side, but may be another request.'),
       othersNotice(others), missingNotices(missing), hiddenNotice(hidden), groups(attempts, r => r.room).map(attemptsNotice), groups(attempts, roomID).map(usesNotice)),
     groupRooms(entries).map(room => oneRoom(room, pools, similar)),
     !entries.length && empty('No room matches', !hidden && 'Use the “id” in the body of the answer, or at least 8 characters of it: routers replace or drop the header X-Request-Id. ',
@@ -30,7 +31,7 @@ export function roomDetail({entries, attempts, others, pools, omitted, similar, 
 
 export const idsAreHidden = () => empty('You can find a room only by its number', 'Request IDs are hidden from you, so the page cannot tell whether one has a room.');
 
-const choice = (room, text) => [' ', roomLink(room.lead, room.opened, text), ' ', badge(room.lead.outcome ?? 'live')];
+const choice = (room, text) => [' ', roomLink(room.all, text), ' ', badge(room.lead.outcome ?? 'live')];
 
 function attemptsNotice(entries) {
   const rooms = groupRooms(entries.filter(r => !r.use)).sort((a, b) => a.lead.attempt - b.lead.attempt);
@@ -56,7 +57,7 @@ function oneRoom(room, pools, similar) {
   const failed = groups(room.sides.map(side => side.lead).filter(r => r.cause), r => r.cause.text);
   return h('article', {key: room.use},
     h('dl.facts',
-      fact('Room', h('span.id', room.id)), fact('State', badge(room.lead.outcome ?? 'live')), fact('Time', duration(room.seconds)),
+      fact('Room', roomLink(room.all)), fact('State', badge(room.lead.outcome ?? 'live')), fact('Time', duration(room.seconds)),
       fact('Opened', clock(room.start * 1000)), fact('Tokens', [number(most(room.all, r => r.tokens)), cached > 0 && ` (${number(cached)} cached)`]),
       fact('Checksums', checksums.length > 0 && checksums.map(verdict => badge(verdict))), fact(similar ? 'Similar request' : 'Request', room.requests)),
     summary(room.all) && h('p.lead', summary(room.all)),

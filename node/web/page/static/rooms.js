@@ -1,7 +1,8 @@
 // The lists of rooms and failures.
 import {limits} from './api.js';
 import {h} from './dom.js';
-import {badge, byName, bytes, clock, distinct, duration, empty, engineOf, entryID, groups, most, omitted, percent, roomID, roomLink, secondsOf, sum, useID} from './parts.js';
+import {roomLink} from './links.js';
+import {badge, byName, bytes, clock, distinct, duration, empty, engineOf, entryID, groups, most, omitted, percent, roomID, secondsOf, sum, useID} from './parts.js';
 
 export const roles = ['prefill', 'decode'];
 
@@ -78,7 +79,7 @@ function waterfall(rooms, keyOf) {
     h('span.engine', h('span.role', lead.role), h('span.tail', {title: engineOf(lead)}, h('bdi', engineOf(lead)))), bar(lead, seconds),
     h('span.figure', duration(lead.seconds)), h('span.figure.muted', bytes(moved)), h('span', stateBadge(lead), ' ', summary(ranks) ?? explain(lead)));
   return h('ul.rows.waterfall', rooms.map(room =>
-    h('li', {key: keyOf(room)}, h('div', roomLink(room.lead, room.opened), h('small', room.requests)), h('div', room.sides.map(sideRow)))));
+    h('li', {key: keyOf(room)}, h('div', roomLink(room.all), h('small', room.requests)), h('div', room.sides.map(sideRow)))));
 }
 
 export const liveRooms = ({live}) => [
@@ -101,8 +102,8 @@ export const endedRooms = ({ended}) => [
 ];
 
 export const failures = ({failed}) => [
-  h('ul.rows', recent(failed).map(({id, opened, lead, sides, requests, end}) => h('li', {key: endedKey({id, opened})},
-    h('div.spread', h('span', badge(lead.cause.class, 'bad'), ' ', roomLink(lead, opened)), h('small', clock(end * 1000))),
+  h('ul.rows', recent(failed).map(({id, opened, all, lead, sides, requests, end}) => h('li', {key: endedKey({id, opened})},
+    h('div.spread', h('span', badge(lead.cause.class, 'bad'), ' ', roomLink(all)), h('small', clock(end * 1000))),
     h('p', lead.cause.text),
     h('small', sides.map(side => `${side.lead.instance} in stage ${side.lead.stage}`).join(', '), requests && ` · ${requests}`)))),
   !failed.rooms.length && empty('No failures', 'A room that fails appears here with its cause.'),
