@@ -32,6 +32,30 @@ func (r *Recorder) AddLosses(now time.Time, node *status.Node, losses []pairing.
 		}
 		markPairs(node, lost.Instance, status.Lost, fmt.Sprintf("%s/%s on node %s is lost: %s", lost.Instance, lost.Rank, lost.Node, lost.Why))
 	}
+	node.LostPairs = r.lostPairs(now, node)
+}
+
+// lostPairs returns status.Node.LostPairs. The other side's counts may begin later, so a pair would otherwise shrink with the loss.
+func (r *Recorder) lostPairs(now time.Time, node *status.Node) (pairs []status.Pair) {
+	lostHere := map[string]bool{}
+	for _, e := range node.Lost {
+		if e.Node == r.node {
+			lostHere[e.Instance] = true
+		}
+	}
+	if len(lostHere) == 0 {
+		return nil
+	}
+	listed := map[pairName]bool{}
+	for _, p := range node.Pairs {
+		listed[pairName{p.Prefill, p.Decode}] = true
+	}
+	for _, name := range r.pairNames() {
+		if (lostHere[name.prefill] || lostHere[name.decode]) && !listed[name] {
+			pairs = append(pairs, status.Pair{Prefill: name.prefill, Decode: name.decode, Traffic: r.Traffic(now, name.prefill, name.decode)})
+		}
+	}
+	return pairs
 }
 
 // ensurePair adds the pair of a local and a lost engine, unless the report has it.

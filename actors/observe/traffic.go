@@ -65,6 +65,13 @@ func (t *traffic) add(report *engine.Report) {
 	s.bytes += report.Bytes
 }
 
+// pairNames returns the pairs that have totals, in any order.
+func (r *Recorder) pairNames() []pairName {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Collect(maps.Keys(r.pairs))
+}
+
 // Traffic returns the totals of this node's engines for a pair.
 func (r *Recorder) Traffic(now time.Time, prefill, decode string) status.Traffic {
 	r.mu.Lock()

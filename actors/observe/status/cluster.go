@@ -23,7 +23,8 @@ type Member struct {
 	Engines       int       `json:"engines"`
 	Protocol      uint32    `json:"protocol"` // the newest version that it speaks
 	Build         Build     `json:"build,omitzero"`
-	Unjoined      []string  `json:"unjoined,omitempty"` // see Node
+	Unjoined      []string  `json:"unjoined,omitempty"`      // see Node
+	EngineSocket  string    `json:"engine_socket,omitempty"` // see Node
 }
 
 // Drain reports the progress of a drain.

@@ -97,12 +97,21 @@ func drawEngines(s *screen, c status.Cluster) {
 		t.add(e.Instance+"/"+e.Rank, e.Role, e.State, e.Rooms, e.Queued, fmt.Sprintf("%d/%d", e.PagesHeld, e.PagesTotal), e.Node, oldest, e.Model,
 			e.Software, joinDistinct("; ", e.Why, space, quarantined(e.Load)))
 	}
-	s.table(t, noEngine)
+	s.table(t, noEngine(c))
 }
 
-const noEngine = "No engine is attached. SGLang and vLLM start nodes of their own. To use this one, run it with --engine-socket PATH, and start one server " +
-	"with KVFERRY_ENGINE_SOCKET=PATH. To see a server's own node here, set its KVFERRY_JOIN to this node's gossip address. " +
-	"Between hosts, both need the same gossip key."
+// noEngine says how to get engines. It speaks of the node that answers, or of the one that --node names.
+func noEngine(c status.Cluster) string {
+	use := "run it with --engine-socket PATH, and start one server with KVFERRY_ENGINE_SOCKET=PATH"
+	for _, m := range c.Members {
+		isMeant := m.Name == c.Self || len(c.Members) == 1
+		if isMeant && m.EngineSocket != "" {
+			use = "start one server with KVFERRY_ENGINE_SOCKET=" + m.EngineSocket
+		}
+	}
+	return "No engine is attached. SGLang and vLLM start nodes of their own. To use this one, " + use +
+		". To see a server's own node here, set its KVFERRY_JOIN to this node's gossip address. Between hosts, both need the same gossip key."
+}
 
 func drawPairs(s *screen, c status.Cluster) {
 	if len(c.Pairs) == 0 && len(c.Missing) > 0 {

@@ -2,6 +2,7 @@ package ctl
 
 import (
 	"fmt"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -155,4 +156,7 @@ func TestALoneNodeSaysHowToGetServers(t *testing.T) {
 	s := shellAt(t, incident.New(t).Start("a"))
 	s.want("engines", 0, "--engine-socket PATH", "KVFERRY_ENGINE_SOCKET=PATH", "KVFERRY_JOIN")
 	s.want("room \t", 1, "want one room number or request ID")
+	path := filepath.Join(t.TempDir(), "s")
+	s = shellAt(t, incident.New(t).Start("b", func(c *node.Config) { c.EngineSocket = path }))
+	s.lacks(s.want("engines", 0, "KVFERRY_ENGINE_SOCKET="+regexp.QuoteMeta(path)), "--engine-socket")
 }

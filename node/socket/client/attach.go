@@ -17,7 +17,7 @@ func attach(a *socket.Attachment) *api.ToNode {
 		Version: socket.Version, Software: a.Software, Role: api.Role(a.Role), Instance: a.Instance, Rank: rank(a.Rank),
 		Size:    rank(kv.Rank{DP: a.Layout.DP, PP: a.Layout.PP, CP: a.Layout.CP, TP: a.Layout.TP}),
 		CpSplit: a.Layout.Split.String(), Model: model(a),
-		Addresses: a.Addresses, ValueBytes: uint32(a.ValueBytes), Hashes: a.Hashes, Offers: a.Offers, Awaited: a.Awaited,
+		Addresses: a.Addresses, ValueBytes: uint32(a.ValueBytes), Hashes: a.Hashes, Offers: a.Offers, Awaited: a.Awaited, Goodbye: a.Goodbye,
 	}
 	if slices.ContainsFunc(a.Layout.Model.Components, func(c kv.Component) bool { return c.Group > 0 }) {
 		out.Features = append(out.Features, socket.FeatureGroups)

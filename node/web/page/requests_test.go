@@ -2,6 +2,7 @@ package page_test
 
 import (
 	"fmt"
+	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -209,6 +210,10 @@ func TestALoneNodeSaysHowToGetServers(t *testing.T) {
 	browser.Find(t)
 	p := open(t, urlOf(incident.New(t).Start("alone")))
 	p.WaitText("#map", "--engine-socket PATH", "KVFERRY_ENGINE_SOCKET=PATH", "KVFERRY_JOIN")
+	path := filepath.Join(t.TempDir(), "s")
+	p = open(t, urlOf(incident.New(t).Start("listening", func(c *node.Config) { c.EngineSocket = path })))
+	p.WaitText("#map", "KVFERRY_ENGINE_SOCKET="+path)
+	p.check(`!$("#map").innerText.includes("--engine-socket")`)
 }
 
 func TestADrainIsNotTheReasonOfAMismatch(t *testing.T) {

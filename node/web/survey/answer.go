@@ -53,6 +53,7 @@ type Answer struct {
 	OmittedPairs int            `json:"omitted_pairs,omitempty"`
 	NeededLimit  int            `json:"needed_limit,omitempty"` // the Query.Limit that the omitted pairs need
 	Reused       []uint64       `json:"reused,omitempty"`       // a released name, which this release neither sets nor reads
+	LostPairs    []status.Pair  `json:"lost_pairs,omitempty"`   // status.Node.LostPairs, for KindPairs
 	Rooms        status.Rooms   `json:"rooms,omitzero"`
 	Pages        status.Pages   `json:"pages,omitzero"`
 	Events       []status.Event `json:"events,omitempty"`
@@ -120,7 +121,7 @@ func (s *Survey) answerNow(ctx context.Context, q Query) (a Answer, changed <-ch
 }
 
 // withinLimit leaves out a node's pairs if they and their links are more than limit. Of Node.Links it keeps the broken ones
-// that still fit.
+// that still fit, and then the lost pairs.
 func withinLimit(n status.Node, limit int) Answer {
 	a := Answer{Node: n}
 	a.Node.Links = slices.DeleteFunc(slices.Clone(n.Links), status.Link.Healthy)
@@ -129,6 +130,7 @@ func withinLimit(n status.Node, limit int) Answer {
 		a.Node.Pairs, a.OmittedPairs, a.NeededLimit = nil, len(n.Pairs), needed
 	}
 	a.Node.Links = lastOf(a.Node.Links, max(limit-needed, 0))
+	a.LostPairs = lastOf(n.LostPairs, max(limit-needed-len(a.Node.Links), 0))
 	return a
 }
 

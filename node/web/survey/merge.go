@@ -55,7 +55,7 @@ func memberOf(now time.Time, r result) status.Member {
 	if r.err == nil {
 		m.State, m.Engines, m.UptimeSeconds = "alive", len(r.Node.Engines), max(0, now.Sub(r.Node.Started).Seconds())
 	}
-	m.Build, m.Unjoined = r.Node.Build, r.Node.Unjoined
+	m.Build, m.Unjoined, m.EngineSocket = r.Node.Build, r.Node.Unjoined, r.Node.EngineSocket
 	if r.Node.Draining {
 		m.State = "draining"
 	}
@@ -75,10 +75,10 @@ func mergePairs(all []result) []status.Pair {
 	sums := map[pairName]sides{}
 	for i, r := range all {
 		all[i].Routes = routesOf(r.Node.Pairs)
-		for _, p := range r.Node.Pairs {
+		for _, p := range slices.Concat(r.Node.Pairs, r.LostPairs) {
 			s := sums[pairName{p.Prefill, p.Decode}]
 			side := &s.prefill
-			if slices.ContainsFunc(r.Node.Engines, func(e status.Engine) bool { return e.Instance == p.Decode }) {
+			if r.hosts(p.Decode) {
 				side, s.decodeAnswered = &s.decode, true
 			}
 			addFigures(side, p)
@@ -103,6 +103,12 @@ func mergePairs(all []result) []status.Pair {
 		pairs = append(pairs, p)
 	}
 	return pairs
+}
+
+// hosts reports whether a node has an engine of an instance, or has lost one of its own.
+func (r result) hosts(instance string) bool {
+	return slices.ContainsFunc(r.Node.Engines, func(e status.Engine) bool { return e.Instance == instance }) ||
+		slices.ContainsFunc(r.Node.Lost, func(e status.Engine) bool { return e.Instance == instance && e.Node == r.member.Name })
 }
 
 // brokenLinks returns the links that do not work, by the pairs whose instances they join. A node that has given up a link

@@ -165,7 +165,7 @@ func (s *Survey) withOmittedPairs(all []result) []result {
 func secondLimits(all []result, total int) map[cluster.Member]int {
 	limits, needed := map[cluster.Member]int{}, 0
 	for _, r := range all {
-		total -= entriesOf(r.Node.Pairs) + len(r.Node.Links)
+		total -= entriesOf(r.Node.Pairs) + len(r.Node.Links) + len(r.LostPairs)
 		if r.OmittedPairs > 0 {
 			limits[r.member] = min(max(r.NeededLimit, 1), pairsMost+1)
 			needed += limits[r.member]

@@ -8,9 +8,11 @@ export function map({cluster}) {
   const [prefills, decodes] = roles.map(role =>
     distinct([...cluster.engines.filter(e => e.role === role).map(e => e.instance), ...cluster.pairs.map(pair => pair[role])]).sort(byName));
   if (!prefills.length && !decodes.length) {
+    const socket = cluster.members.find(m => m.name === cluster.self)?.engine_socket;
     return empty('No engine is attached yet',
-      'SGLang and vLLM start nodes of their own. To use this one, run it with ', h('code', '--engine-socket PATH'),
-      ', and start one server with ', h('code', 'KVFERRY_ENGINE_SOCKET=PATH'), '. To see a server’s own node here, set its ', h('code', 'KVFERRY_JOIN'),
+      'SGLang and vLLM start nodes of their own. To use this one, ', !socket && ['run it with ', h('code', '--engine-socket PATH'), ', and '],
+      'start one server with ', h('code', `KVFERRY_ENGINE_SOCKET=${socket ?? 'PATH'}`),
+      '. To see a server’s own node here, set its ', h('code', 'KVFERRY_JOIN'),
       ' to the gossip address under Nodes. Between hosts, both need the same gossip key.');
   }
   if (lacksPairs(cluster)) {
