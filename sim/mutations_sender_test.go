@@ -127,7 +127,7 @@ var senderMutations = []mutation{
 	},
 	{
 		name: "gone-room-grants", rule: "messages: a grant for a room that is gone is acknowledged as if it were served",
-		edits: []edit{{"transfer/answer.go", "return &messages.GrantAck{Id: b.GetId(), Refused: refusal(record)}", "return &messages.GrantAck{Id: b.GetId()}"}},
+		edits: []edit{{"transfer/answer.go", "return &messages.GrantAck{Id: b.GetId(), Refused: refusal(id, record)}", "return &messages.GrantAck{Id: b.GetId()}"}},
 	},
 
 	// These mutations remove a deadline.
