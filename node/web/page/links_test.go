@@ -30,9 +30,9 @@ func TestALinkOutlivesTheSideThatOpenedItsRoom(t *testing.T) {
 	watched := p.Eval("location.hash")
 
 	c.Stop(prefill.Node)
-	p.WaitText("#room", "No prefill engine reports this room", "failed", "watched", "Class peer")
+	p.WaitText("#room", "failed", "watched", "Class peer") // the dialog may keep prefill's last state
 	p.Visit(fmt.Sprint(p.base, "?reloaded", watched))
-	p.WaitText("#room .facts", "failed", "watched")
+	p.WaitText("#room", "No prefill engine reports this room", "failed", "watched")
 	p.Visit(fmt.Sprint(p.base, "?later", saved))
 	p.WaitText("#room .facts", "complete", "saved")
 }
