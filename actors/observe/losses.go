@@ -36,7 +36,7 @@ func (r *Recorder) AddLosses(now time.Time, node *status.Node, losses []pairing.
 }
 
 // lostPairs returns status.Node.LostPairs. The other side's counts may begin later, so a pair would otherwise shrink with the loss.
-func (r *Recorder) lostPairs(now time.Time, node *status.Node) (pairs []status.Pair) {
+func (r *Recorder) lostPairs(now time.Time, node *status.Node) (pairs []status.PairTraffic) {
 	lostHere := map[string]bool{}
 	for _, e := range node.Lost {
 		if e.Node == r.node {
@@ -52,7 +52,7 @@ func (r *Recorder) lostPairs(now time.Time, node *status.Node) (pairs []status.P
 	}
 	for _, name := range r.pairNames() {
 		if (lostHere[name.prefill] || lostHere[name.decode]) && !listed[name] {
-			pairs = append(pairs, status.Pair{Prefill: name.prefill, Decode: name.decode, Traffic: r.Traffic(now, name.prefill, name.decode)})
+			pairs = append(pairs, status.PairTraffic{Prefill: name.prefill, Decode: name.decode, Traffic: r.Traffic(now, name.prefill, name.decode)})
 		}
 	}
 	return pairs

@@ -47,16 +47,16 @@ type Query struct {
 
 // Answer answers a Query.
 type Answer struct {
-	Node         status.Node    `json:"node,omitzero"`
-	Routes       []status.Route `json:"routes,omitempty"` // left out if Digest equals the query's
-	Digest       string         `json:"digest,omitempty"`
-	OmittedPairs int            `json:"omitted_pairs,omitempty"`
-	NeededLimit  int            `json:"needed_limit,omitempty"` // the Query.Limit that the omitted pairs need
-	Reused       []uint64       `json:"reused,omitempty"`       // a released name, which this release neither sets nor reads
-	LostPairs    []status.Pair  `json:"lost_pairs,omitempty"`   // status.Node.LostPairs, for KindPairs
-	Rooms        status.Rooms   `json:"rooms,omitzero"`
-	Pages        status.Pages   `json:"pages,omitzero"`
-	Events       []status.Event `json:"events,omitempty"`
+	Node         status.Node          `json:"node,omitzero"`
+	Routes       []status.Route       `json:"routes,omitempty"` // left out if Digest equals the query's
+	Digest       string               `json:"digest,omitempty"`
+	OmittedPairs int                  `json:"omitted_pairs,omitempty"`
+	NeededLimit  int                  `json:"needed_limit,omitempty"` // the Query.Limit that the omitted pairs need
+	Reused       []uint64             `json:"reused,omitempty"`       // a released name, which this release neither sets nor reads
+	LostPairs    []status.PairTraffic `json:"lost_pairs,omitempty"`   // status.Node.LostPairs, for KindPairs
+	Rooms        status.Rooms         `json:"rooms,omitzero"`
+	Pages        status.Pages         `json:"pages,omitzero"`
+	Events       []status.Event       `json:"events,omitempty"`
 }
 
 // Local is what a node knows about itself.

@@ -75,7 +75,7 @@ func mergePairs(all []result) []status.Pair {
 	sums := map[pairName]sides{}
 	for i, r := range all {
 		all[i].Routes = routesOf(r.Node.Pairs)
-		for _, p := range slices.Concat(r.Node.Pairs, r.LostPairs) {
+		for _, p := range r.countedPairs() {
 			s := sums[pairName{p.Prefill, p.Decode}]
 			side := &s.prefill
 			if r.hosts(p.Decode) {
@@ -101,6 +101,15 @@ func mergePairs(all []result) []status.Pair {
 		p.Prefill, p.Decode, p.Ready, p.State, p.Why = r.Prefill, r.Decode, r.Ready, r.State, r.Why
 		p.PrefillEngines, p.DecodeEngines, p.Rosters = r.PrefillEngines, r.DecodeEngines, r.Rosters
 		pairs = append(pairs, p)
+	}
+	return pairs
+}
+
+// countedPairs returns the pairs for which a node has figures.
+func (r result) countedPairs() []status.Pair {
+	pairs := slices.Clip(r.Node.Pairs)
+	for _, p := range r.LostPairs {
+		pairs = append(pairs, status.Pair{Prefill: p.Prefill, Decode: p.Decode, Traffic: p.Traffic})
 	}
 	return pairs
 }

@@ -124,7 +124,7 @@ func TestALateRequestForAnEndedRoomFailsAtOnce(t *testing.T) {
 			for attempt := range 2 { // the second caller is refused or gets the same result
 				r, err := o.D.Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: room, Prefill: "p", Length: 64})
 				if err != nil {
-					if attempt == 0 || !strings.Contains(err.Error(), "ended") && !strings.Contains(err.Error(), "open already") {
+					if attempt == 0 || !strings.Contains(err.Error(), "ended") && !strings.Contains(err.Error(), "used before") {
 						t.Errorf("after %v: %v", late, err)
 					}
 					continue
