@@ -51,7 +51,7 @@ func TestAWriteWithoutAValidGrantChangesNothing(t *testing.T) {
 			t.Errorf("the room ended with %+v", got)
 		}
 		time.Sleep(100 * time.Millisecond)
-		if err := f.room(p, d, askOf(1, 128)).receive(); err == nil || !strings.Contains(err.Error(), "it has completed") {
+		if err := f.room(p, d, askOf(1, 128)).receive(); err == nil || !strings.Contains(err.Error(), "was used before") {
 			t.Errorf("the same room again: %v", err)
 		}
 
