@@ -110,6 +110,15 @@ def sums_by_zlib(kernel: Any) -> None:
 def trees_by_triton(trees: Any) -> None:
     """Chooses Triton's kernels to build and verify the tree of a draft model's tokens."""
     trees._is_cuda, trees._is_xpu = False, True
+    build = trees.build_tree_kernel_efficient_func
+
+    def build_from_no_links(*arguments: Any) -> None:
+        # CUDA's kernel writes -1 where a token has no child or sibling, and SGLang 1.0.2 relies on that. Triton's does not.
+        for links in arguments[5:8]:
+            links.fill_(-1)
+        build(*arguments)
+
+    trees.build_tree_kernel_efficient_func = build_from_no_links
 
 
 def pages_by_torch(pool: Any) -> None:
