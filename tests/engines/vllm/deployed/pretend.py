@@ -22,6 +22,8 @@ os.environ["CUDA_VISIBLE_DEVICES"] = os.environ["HIP_VISIBLE_DEVICES"] = ""  # v
 import torch
 import transformers.modeling_utils  # noqa: F401 - before the mocks exist, so that it does not find them
 
+from kvferry.plugin import devices
+
 AMD = os.environ["PRETENDED_MAKER"] == "amd"
 # The compute capability of each card.
 CARDS = (
@@ -118,6 +120,7 @@ class Platform(Real):
 
 
 vllm.platforms.current_platform = Platform()
+devices._SUPPORTED += (Platform.device_type,)
 
 import vllm.triton_utils  # noqa: E402
 import vllm.utils.flashinfer as flashinfer  # noqa: E402
