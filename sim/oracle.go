@@ -10,6 +10,7 @@ import (
 	"kvferry/engine"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/messages/codes"
 	"kvferry/transfer"
 	"kvferry/transport/rdma"
 )
@@ -35,9 +36,11 @@ func (sim *simulation) outcomesOf(id messages.RoomID) *outcomes {
 	return sim.outcomes[id]
 }
 
-// noteGranted makes a sender a participant of its room when it acknowledges a grant.
+// noteGranted makes a sender a participant of its room when it acknowledges a grant. A retry's grant is for another request.
 func (r *room) noteGranted(m *engine.ToPeer) {
-	if body := m.Body.(*messages.Room); body.GetGrantAck() != nil {
+	body := m.Body.(*messages.Room)
+	isRetry := body.GetGrantAck().GetRefused().GetCode() == codes.UsedBefore
+	if body.GetGrantAck() != nil && !isRetry {
 		r.receivers = placeOf(body.GetTo().Engine()).replica()
 		v := r.engine.sim.outcomesOf(r.id)
 		v.writers, v.grantedAt = append(v.writers, r.engine), cmp.Or(v.grantedAt, r.engine.sim.now)
