@@ -68,6 +68,7 @@ var commandRules = []rule{
 	{match: `make wheels$`, ci: "tests/wheels/run"},
 	{match: `\.ci/run`, test: "TestTheCommandLineSelectsTheSteps"},
 	{match: `scripts/record-names`, test: "TestRecordingAddsNamesAndNeverDropsOne"},
+	{match: `scripts/engines sglang --new \S+$`, ci: "scripts/engines sglang --new 1.0.2"},
 	{match: `(\w+=\S+ )?(go test|scripts/)|tests/processes/softroce/run`, ci: itself},
 
 	{match: `pip install \.( \w+-router)?$`, ci: "scripts/python-checks"},
