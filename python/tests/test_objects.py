@@ -209,8 +209,21 @@ def test_a_checkpoint_that_is_replaced_during_a_start_stops_it(engine, publish, 
 
 
 @in_both
+@pytest.mark.parametrize(("seeds", "fault"), [((), ""), ((1,), "refuses"), ((1, 2), "omits")])
+def test_a_checkpoint_that_is_readable_only_after_loading_stops_the_start(engine, publish, after_loading, monkeypatch, seeds, fault):
+    publish(*seeds)
+    monkeypatch.setenv("FAULT", fault)
+    server = engine(URL)
+    assert after_loading(server) == []
+    publish(1, 2)
+    monkeypatch.delenv("FAULT")
+    with pytest.raises(UnsupportedError, match="has changed while this server started: got the sample .* want the error"):
+        after_loading(server)
+
+
+@in_both
 @pytest.mark.parametrize("fails_again", [False, True])
-def test_a_first_sample_that_fails_stops_no_start_and_costs_one_warning(engine, publish, after_loading, caplog, fails_again):
+def test_a_first_sample_without_an_answer_stops_no_start_and_costs_one_warning(engine, publish, after_loading, caplog, fails_again):
     publish(1)
     with mock.patch.object(sys, "executable", "/absent"):
         server = engine(URL)

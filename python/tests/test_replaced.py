@@ -61,7 +61,7 @@ class Vllm:
     @staticmethod
     def build(config: Any) -> None:
         others = {name: mock.Mock() for name in ("_loaded", "_check_ray", "features", "setup", "usage", "host")}
-        others["usage"]._switch = usage._switch if "vllm.envs" in sys.modules else lambda *_: ""
+        others["usage"].switch = usage.switch if "vllm.envs" in sys.modules else lambda *_: ""
         with mock.patch.multiple(loading, caller=lambda _: config, **others):
             loading.connector_class()
 

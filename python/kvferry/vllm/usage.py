@@ -24,14 +24,14 @@ def check_updates(config: Any, command: Sequence[str]) -> None:
     verdict, guards = features.verdict(), (features.WEIGHTS, features.RESETS)
     if all(map(verdict.has, guards)):
         return
-    if because := _switch(config, command) or ("" if host.is_vllms_own(command) else "a program other than `vllm serve` around it"):
+    if because := switch(config, command) or ("" if host.is_vllms_own(command) else "a program other than `vllm serve` around it"):
         verdict.require_all((feature, f"{because}, which allows them") for feature in guards)
 
 
 def check_without_core(config: Any, command: Sequence[str]) -> None:
     """Does what `check_updates` does, for a scheduler whose engine core was not found. A program that has no core gets a warning."""
     why = "KVFerry cannot see updates of the weights or adapters, because this scheduler does not belong to an EngineCore of vLLM"
-    if because := _switch(config, command) or (
+    if because := switch(config, command) or (
         "--enable-lora" if config.lora_config else "Dynamo around it" if host.is_dynamo(command) else ""
     ):
         raise UnsupportedError(f"{why}. This server has {because}, which allows them")
@@ -62,7 +62,7 @@ def _of_flags(config: Any) -> Iterator[tuple[Feature, str]]:
         yield features.MEDIA, "such a model"
 
 
-def _switch(config: Any, command: Sequence[str]) -> str:
+def switch(config: Any, command: Sequence[str]) -> str:
     """Returns a setting that lets clients change the weights or reset the caches, or ""."""
     import vllm.envs
 
