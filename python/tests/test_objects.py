@@ -217,8 +217,22 @@ def test_a_checkpoint_that_is_readable_only_after_loading_stops_the_start(engine
     assert after_loading(server) == []
     publish(1, 2)
     monkeypatch.delenv("FAULT")
-    with pytest.raises(UnsupportedError, match="has changed while this server started: got the sample .* want the error"):
+    with pytest.raises(UnsupportedError, match=r"has changed while this server started: got the sample .* want the error"):
         after_loading(server)
+
+
+@in_both
+@pytest.mark.parametrize("fault", ["refuses", "omits", "crashes"])
+def test_a_server_never_starts_without_a_sample_if_it_has_had_one(engine, publish, after_loading, monkeypatch, fault):
+    publish(1, 2)
+    server = engine(URL)
+    want = after_loading(server)
+    monkeypatch.setenv("FAULT", fault)
+    if fault == "crashes":
+        assert after_loading(server) == want
+    else:
+        with pytest.raises(UnsupportedError, match=r"has changed while this server started: got the error .* want the sample"):
+            after_loading(server)
 
 
 @in_both

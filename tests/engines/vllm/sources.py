@@ -33,7 +33,7 @@ def bucket_replaced(lab: Lab) -> str:
     with Bucket(lab.tiny("llama").folder) as store:
         prefill, decode = (_streaming(lab, store, core=core, dev_mode="0") for core in (0, 1))
         server = lab.launch("replaced", "decode", decode)
-        links.check_exit_after(server.process, "Loading weights took", lambda: store.publish(new.folder), sources.OWN_URL)
+        links.check_exit_after(server.process, "Streamer: 100% Completed", lambda: store.publish(new.folder), sources.OWN_URL)
         check_moved(new, lab.pair(prefill, decode), asked := fresh())
     return f"the server exits with the remedy; after another start, {len(asked)} caches arrive"
 
