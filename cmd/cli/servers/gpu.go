@@ -32,12 +32,15 @@ var families = []struct {
 }
 
 // otherDevices lists the engines' names for accelerators that KVFerry does not support. Any other value may be one of Docker's --device.
-var otherDevices = []string{"xpu", "npu", "hpu", "tpu", "musa", "mps"}
+var otherDevices = []string{"xpu", "npu", "hpu", "tpu", "musa", "mlu", "gcu", "mps"}
 
 // otherDevice returns the refusal of a flag or a variable that names such an accelerator.
 func otherDevice(key string) refusal {
-	return refusal{key, func(s *server) bool { return slices.Contains(otherDevices, s.values[key]) },
-		"cuda or cpu: KVFerry supports only NVIDIA's and AMD's GPUs, and CPUs"}
+	isOther := func(s *server) bool {
+		kind, _, _ := strings.Cut(s.values[key], ":")
+		return slices.Contains(otherDevices, kind)
+	}
+	return refusal{key, isOther, "cuda or cpu: KVFerry supports only NVIDIA's and AMD's GPUs, and CPUs"}
 }
 
 // familyOf returns the family of a card, which may be named as by its driver: NVIDIA H100 80GB HBM3.

@@ -46,6 +46,11 @@ func TestOnlyAnotherAcceleratorIsRefused(t *testing.T) {
 	}{
 		{"sglang", "--device=xpu", true},
 		{"sglang", "docker run --device /dev/davinci0 image sglang serve --device npu", true},
+		{"sglang", "--device xpu:0", true},
+		{"sglang", "--device mlu", true},
+		{"sglang", "--device gcu", true},
+		{"sglang", "--device cuda:1", false},
+		{"sglang", "docker run --device nvidia.com/gpu=all image --tp 1", false},
 		{"sglang", "--device cuda", false},
 		{"sglang", "--device cpu", false},
 		{"sglang", "docker run --device /dev/kfd image --tp 1", false},

@@ -61,6 +61,10 @@ func (s *Settings) readFile() map[string]any {
 		k, known := s.key(name)
 		text, err := textOf(k, value)
 		switch {
+		case removedTLS.MatchString(name) && err == nil && value.Value == "": // `config print` has listed all keys
+			continue
+		case removedTLS.MatchString(name):
+			err = errRemovedTLS
 		case pasted.Check(name) != nil:
 			err = pasted.Check(name)
 		case !known && value.Kind == yaml.MappingNode && len(value.Content) > 0:
