@@ -33,7 +33,6 @@ var shortestForms = map[string]string{
 	"scripts/python-checks":                                   "$0",
 	"scripts/compare-libraries peers":                         "scripts/compare-libraries peers --cases deepseek --rounds 1 --chart $TMP/peers.svg",
 	"scripts/compare-libraries flows":                         "$0 --rounds 1",
-	"scripts/time-rooms":                                      "$0 --rooms 5", // its check of the GIL fails on a single room
 	"scripts/scale-table.sh":                                  "$0 10",
 	"scripts/perf-tables.sh":                                  "$0 plan",
 	"scripts/compare-builds.py":                               "$0 --runs 1 --only plan --tolerance 1e6",

@@ -92,7 +92,7 @@ def test_connections_leave_nothing_behind(own, made):
     def use():
         node = LocalNode(made.ring.cache)
         node.run(made.order(), made.scatter(b"ab"))
-        node.connection.map(1, 0, 0)
+        node.connection.map(1, 0, 0, in_place=False)
         node.give(*[made.order()] * 20, ToEngine().order)
         socket.send_fds(node.socket, [frame(shared={}) + frame(failed={"text": "x" * 10_000}) * 2], [0])
         os.close(read(node.connection, 1)[0][1])

@@ -8,7 +8,7 @@ import struct
 import threading
 
 import pytest
-from engines.orders import Held, intercept
+from engines.orders import Held, Runtime, intercept
 from engines.sums import CASES, Bench, order_of
 
 from conftest import until
@@ -203,7 +203,7 @@ def test_a_node_that_gives_orders_without_end_loses_its_engine(bench, monkeypatc
 def test_an_order_uses_an_outbox_only_while_that_is_mapped(bench):
     made, outbox = bench(), ctypes.create_string_buffer(1 << 13)
     connection, order = made.node.connection, copy_of([whole(), whole()], False, outbox=3)
-    connection.map(3, ctypes.addressof(outbox), len(outbox))
+    connection.map(3, ctypes.addressof(outbox), len(outbox), in_place=False)
     unmapping = threading.Thread(target=connection.unmap, args=(3,))
 
     def meanwhile():
@@ -259,37 +259,11 @@ def test_an_engine_whose_copies_are_wrong_cannot_attach(bench, monkeypatch, lost
         bench()
 
 
-class Runtime:
-    """A GPU whose memory is the host's. It notes each call, and fails the one with some number."""
-
-    def __init__(self, cache, failing=None):
-        self.calls, self._failing, self._kept = [], failing, []
-        self.buffer, self.near, self.far = (ctypes.create_string_buffer(2 * size) for size in (cache.slot_bytes, *[limits.TABLE_BYTES] * 2))
-        graphs = (native.Graph * 2)((1, 0), (4, 4096))
-        calls = map(self._function, native.Gpu.CALLS, (1, 1, 5, 2, 2, 1, 1, 1))
-        places, kernel = map(ctypes.addressof, (self.buffer, self.near, self.far)), native.Kernel(graphs, 2)
-        gpu = native.Gpu(*calls, 3, 5, 6, *places, len(self.near), kernel, kernel)
-        cache.gpu, cache.carry_out, cache.together = ctypes.pointer(gpu), native.library().on_gpu, 2
-
-    def _function(self, name, count):
-        def call(*arguments):
-            if name == "GetErrorString":
-                return ctypes.addressof(text)
-            self.calls.append(f"{name}{arguments[0] if name == 'GraphLaunch' else ''}")
-            if name == "MemcpyAsync":
-                ctypes.memmove(*arguments[:3])
-            return 719 * (len(self.calls) - 1 == self._failing)
-
-        text = ctypes.create_string_buffer(b"launch failure")
-        self._kept.append(ctypes.CFUNCTYPE(ctypes.c_int64, *[ctypes.c_int64] * count)(call))
-        return ctypes.cast(self._kept[-1], ctypes.c_void_p)
-
-
 BEGIN, END = ["SetDevice", "ThreadExchangeStreamCaptureMode", "MemcpyAsync"], ["EventRecord", "EventSynchronize"]
 CALLS = {
-    "gather": [*BEGIN, "GraphLaunch4", "MemcpyAsync", *END],
-    "scatter": [*BEGIN, "MemcpyAsync", "GraphLaunch1", *END],
-    "sum": [*BEGIN, "GraphLaunch1", "MemcpyAsync", *END],
+    "gather": [*BEGIN, "GraphLaunch", "MemcpyAsync", *END],
+    "scatter": [*BEGIN, "MemcpyAsync", "GraphLaunch", *END],
+    "sum": [*BEGIN, "GraphLaunch", "MemcpyAsync", *END],
 }
 
 
@@ -302,7 +276,7 @@ def test_a_gpu_is_waited_for_whichever_call_fails(bench, kind, failing):
     made.node.give({"gather": copy_of([whole(), whole()], False), "scatter": made.scatter(b"ab"), "sum": made.order()}[kind])
     done = made.node.receive().done
     error = done.sums[0].error if kind == "sum" else done.error
-    assert error == ("" if failing is None else f"the GPU's {want[failing].rstrip('14')} has failed: launch failure (719)")
+    assert error == ("" if failing is None else f"the GPU's {want[failing]} has failed: launch failure (719)")
     assert runtime.calls == (
         want if failing is None else want[:1] if failing == 0 else [*want[: min(failing + 1, 5)], *END, "StreamSynchronize"]
     )

@@ -248,7 +248,8 @@ def test_a_rank_stays_within_its_memory(ring_bytes, roles):
     sizes = Sizes.of(ring_bytes, roles)
     each = roles * (sizes.slot_bytes + limits.TABLE_BYTES)
     assert 4 <= sizes.slots <= 1024 and sizes.slots * each <= ring_bytes
-    assert sizes.together >= 1 and sizes.together * each <= limits.DEVICE_BYTES
+    assert 1 <= sizes.together <= sizes.together_in_place <= sizes.slots
+    assert roles * (sizes.together * sizes.slot_bytes + sizes.together_in_place * limits.TABLE_BYTES) <= limits.DEVICE_BYTES
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from kvferry import native
+from kvferry import limits, native
 
 PATIENCE_S = 100
 
@@ -87,3 +87,40 @@ class Queued:
         self.reached.set()
         self._released.wait()
         return int(self._record(event, stream))
+
+
+class Runtime:
+    """Gives a cache a GPU whose memory is the host's. It notes each call, and fails the one with some number.
+
+    launch: stands for the kernels, which find their table in `far`. kernel: their blocks, and the size of a tile.
+    """
+
+    def __init__(
+        self,
+        cache: native.Cache,
+        failing: int | None = None,
+        launch: Callable[[], object] = lambda: None,
+        kernel: tuple[int, int] = (limits.KERNEL_BLOCKS, 4096),
+    ) -> None:
+        self.calls: list[str] = []
+        self._failing, self._launch = failing, launch
+        self.buffer, self.near, self.far = (ctypes.create_string_buffer(2 * size) for size in (cache.slot_bytes, *[limits.TABLE_BYTES] * 2))
+        calls = map(self._function, native.Gpu.CALLS, (1, 1, 5, 2, 2, 1, 1, 1))
+        places, kernels = map(ctypes.addressof, (self.buffer, self.near, self.far)), [native.Kernel(1, *kernel)] * 2
+        self.gpu = native.Gpu(*calls, 3, 5, 6, *places, len(self.near), *kernels)
+        cache.gpu, cache.carry_out, cache.together, cache.together_in_place = ctypes.pointer(self.gpu), native.library().on_gpu, 2, 3
+
+    def _function(self, name: str, count: int) -> ctypes.c_void_p:
+        def call(*arguments: int) -> int:
+            if name == "GetErrorString":
+                return ctypes.addressof(text)
+            self.calls.append(name)
+            if name == "MemcpyAsync":
+                ctypes.memmove(*arguments[:3])
+            if name == "GraphLaunch":
+                self._launch()
+            return 719 * (len(self.calls) - 1 == self._failing)
+
+        text = ctypes.create_string_buffer(b"launch failure")
+        _callbacks.append(ctypes.CFUNCTYPE(ctypes.c_int64, *[ctypes.c_int64] * count)(call))
+        return ctypes.cast(_callbacks[-1], ctypes.c_void_p)

@@ -5,6 +5,7 @@ python -m engines.device.compiled
 
 from __future__ import annotations
 
+import contextlib
 import math
 import mmap
 import random
@@ -18,11 +19,11 @@ import torch
 import triton
 from triton.backends.compiler import GPUTarget
 
-from kvferry import limits
+from kvferry.client.messages import ToEngine
 from kvferry.device import kernel
 
 from . import compiled_sums, hot_loop
-from .compiled_sums import HEADER
+from .on_ptx import BLOCKS, OUTBOX, OnPtx
 from .ptx import Program
 
 H100, MI300X = GPUTarget("cuda", 90, 32), GPUTarget("hip", "gfx942", 64)
@@ -50,7 +51,7 @@ def pretend(target: GPUTarget) -> None:
 def compile_for(target: GPUTarget) -> str:
     """Returns the code that a launch would run. It comes from Triton's JIT, which specializes it for its arguments."""
     pretend(target)
-    made = kernel.copy_orders.warmup(torch.int64, torch.int64, torch.uint8, limits.SLOT_BYTES, grid=(1,), num_warps=kernel.WARPS)
+    made = kernel.copy_orders.warmup(torch.int64, torch.int64, grid=(1,), num_warps=kernel.WARPS)
     form, wide = CODE[target]
     assert all(name in made.asm[form] for name in wide), f"{target}: want the instructions {wide}"
     return str(made.asm[form])
@@ -84,7 +85,7 @@ def _launch(program: Program, case: int, cache: Any, slots: Any) -> str:
     slots[:] = noise.integers(0, 256, slots.shape, numpy.uint8)
     want_pages, want_slots = pages[numbers], slots.copy()
 
-    table = HEADER.pack(ORDERS, scatter)
+    orders = []
     for order in range(ORDERS):
         pieces, at = b"", 0
         for first, count in PIECES:
@@ -99,14 +100,22 @@ def _launch(program: Program, case: int, cache: Any, slots: Any) -> str:
                     want_slots[order, at : at + len(moved)] = page[moved]
                 at += len(moved)
             at += -at % 16
-        body = pieces + struct.pack(f"<{UNITS}I", *numbers[order * UNITS :][:UNITS])
-        table += HEADER.pack(len(PIECES), (HEADER.size + len(body)) // 8) + body
+        units = struct.pack(f"<{UNITS}I", *numbers[order * UNITS :][:UNITS])
+        fields = {"scatter": bool(scatter), "outbox": OUTBOX, "offset": order * SLOT_BYTES, "bytes": at}
+        orders.append(ToEngine(order={**fields, "pieces": pieces, "units": units}).order)
 
-    arrays = [numpy.frombuffer(table, numpy.int64).copy(), numpy.array(region, numpy.int64), slots]
-    parameters = [*(array.ctypes.data for array in arrays), SLOT_BYTES]
-    if fault := program.launch(chance.choice(limits.KERNEL_BLOCKS), parameters, [*arrays, cache]):
-        return fault
-    return "" if (slots == want_slots).all() and (pages[numbers] == want_pages).all() else "bytes are wrong"
+    grid = chance.choice(BLOCKS), kernel.TILE_BYTES.value
+    with contextlib.closing(OnPtx(program, grid, [(region, len(cache))], [cache], slots)) as node:
+        node.run(*orders)
+    is_right = (slots == want_slots).all() and (pages[numbers] == want_pages).all()
+    return node.fault or ("" if is_right else "bytes are wrong")
+
+
+def _check_known(program: Program) -> None:
+    """Checks that the code passes the test that an engine gives it at attach, which takes the buffer."""
+    ring = mmap.mmap(-1, SLOT_BYTES)
+    slots = numpy.frombuffer(ring, numpy.uint8).reshape(1, -1)
+    compiled_sums.prove(program, kernel.TILE_BYTES.value, slots, lambda known, node: known.prove_copies(node, ring), views=True)
 
 
 def main() -> None:
@@ -114,7 +123,8 @@ def main() -> None:
     for views in False, True:
         compiled_sums.compile_for(CODE[MI300X][0], views)
     ptx = compile_for(H100)
-    fault = first_fault(Program(ptx))
+    _check_known(program := Program(ptx))
+    fault = first_fault(program)
     assert not fault, fault
     for want, (old, new) in PLANTED.items():
         fault = first_fault(Program(re.sub(old, new, ptx)))

@@ -58,7 +58,6 @@ var commandRules = []rule{
 	{match: `scripts/compare-builds.py`, run: true, with: "--runs 1 --only plan --tolerance inf"},
 	{match: `KVFERRY_SEEDS=\d+ go test`, run: true},
 	{match: `go test ./sim -run TestMutationsBreakTheirRules$`, test: "TestMutationsBreakTheirRules"},
-	{match: `scripts/time-rooms`, ci: "scripts/time-rooms"},
 	{match: `scripts/compare-libraries|scripts/python-checks --tests -s -k memcpy`, isBenchmark: true},
 	{match: `go test ./engine/ring -run SlowestStage`, test: "TestARoomTakesAsLongAsItsSlowestStage"},
 	{match: `KVFERRY_TEST_ALL=1 go test ./transport/rdma/verbs -run 'TestNamedCards`, test: "TestNamedCardsCarryEveryByte"},

@@ -26,6 +26,14 @@ const char* objection(const Allocations::value_type* allocation, uintptr_t addre
   return contains(allocation, address, length) ? nullptr : "the kernel leaves its allocation";
 }
 
+// Breaks the device if an address is behind a link that has a fault.
+bool breaks_link(uintptr_t address, int device) {
+  const Physical* far = imported_at(address);
+  std::string error = far && far->device != device ? fault_of("link", device) : "";
+  if (!error.empty()) state().broken = cudaError_t(std::stoi(error));
+  return !error.empty();
+}
+
 // Handles an access to device memory that has no bytes, such as an unmapped part of a reservation. The kernel goes on with a page of
 // zeros, and the host learns of the error at its next call. Any other fault happens again, under the earlier handler.
 void on_fault(int, siginfo_t* fault, void*) {
@@ -79,6 +87,7 @@ bool simulated_locate_each(uintptr_t* addresses, const bool* mask, size_t count,
         refuse(addresses[i], reason);
         return false;
       }
+      if (breaks_link(addresses[i], device)) return false;
     }
     addresses[i] += shift;
   }

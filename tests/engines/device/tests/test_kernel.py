@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import importlib.util
 import random
 import struct
 import sys
 import threading
+from pathlib import Path
 
 import numpy
 import pytest
@@ -13,12 +15,13 @@ import torch
 
 from kvferry import Component, Model, limits
 from kvferry.client.messages import ToEngine
-from kvferry.device import Cache
+from kvferry.device import Cache, kernel
 from kvferry.device.layout import describe
 from kvferry.device.local import LocalNode
 from kvferry.device.ring import Ring, Sizes
 
 from ...orders import Held
+from ...sums import CASES, Bench
 
 PAGES, SLOT_BYTES, SLOTS = 40, 512 << 10, 5
 
@@ -78,3 +81,40 @@ def test_orders_copy_exactly_their_rows(order: str, scatter: bool, mover: str, m
         want_slots[slot, gap] = slots[slot, gap]
     assert (slots == want_slots).all(), "rows are wrong in the ring"
     assert (cache.cpu().numpy().reshape(want.shape) == want).all(), "rows are wrong in the cache"
+
+
+def plant(module: str, old: str, new: str, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Replaces a text in a kernel's module."""
+    source = Path(kernel.__file__).with_name(f"{module}.py").read_text()
+    assert source.count(old) == 1
+    (path := folder / "faulty.py").write_text(source.replace(old, new))
+    spec = importlib.util.spec_from_file_location(f"kvferry.device.{module}", path)
+    monkeypatch.setitem(sys.modules, spec.name, importlib.util.module_from_spec(spec))
+    spec.loader.exec_module(sys.modules[spec.name])
+
+
+# Each is a text of kernel.py, and what takes its place.
+FAULTS = {
+    "no work": ("while left > 0:", "while left < 0:"),
+    "one share": ("3 * tl.program_id(0)", "0 * tl.program_id(0)"),
+    "one tile": ("(first_tile + tiles) * (TILE", "(first_tile + 1) * (TILE"),
+    "one piece": ("left - tiles", "left * 0"),
+    "the first unit": ("own_units + line // count0", "own_units + line * 0"),
+    "no heads": (" + (row % count1).to(tl.int64) * stride1", ""),
+    "no scatter": ("scatter = tl.load(table)", "scatter = tl.load(table) * 0"),
+}
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_the_known_bytes_show_a_fault_of_the_kernel(fault: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    plant("kernel", *FAULTS[fault], tmp_path, monkeypatch)
+    means = Bench(CASES["short rows"], lambda array: torch.from_numpy(array).to("cuda:1")).ring.means()
+    assert means.mover == "torch" and "known rows of" in means.uncompiled, means
+
+
+@pytest.mark.parametrize("roles", [1, 2])
+def test_the_smallest_ring_passes_the_proofs(roles: int) -> None:
+    cache = torch.zeros(4, 1, 1, 16, dtype=torch.uint8).to("cuda")
+    _, regions = describe([Cache.of("k", {0: cache})], Model("m", [Component("k", [0], 1, 16, "uint8")]))
+    means = Ring(regions, cache.device, Sizes.of(limits.RING_BYTES_LEAST, roles)).means()
+    assert (means.mover, means.sums) == ("Triton", True), means

@@ -49,6 +49,19 @@ def test_each_kind_of_cache_arrives_without_the_host(linked_nodes: Nodes, path: 
         assert not side.engine._link._ring.region()[:].strip(b"\0"), "the ring has been written"
 
 
+@pytest.mark.parametrize("path", ["peer", "fabric", "amd"])
+def test_only_amd_copies_a_slot_besides_its_kernels(
+    linked_nodes: Nodes, path: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    like_amd(tmp_path, monkeypatch) if path == "amd" else use(path)
+    prefill, decode = servers = [Server(linked_nodes, role) for role in DEVICES]
+    move(prefill, decode)
+    before = [server.launches() for server in servers]
+    move(prefill, decode)
+    # A sum has a transfer for its table, a kernel and a transfer for its results. A copy has the first two.
+    assert [server.launches() - earlier for server, earlier in zip(servers, before, strict=True)] == [3 + 2 + (path == "amd")] * 2
+
+
 def stays_on_the_ring(nodes: Nodes, why: str) -> Request:
     """Checks that rooms complete through the ring, and that both nodes show the reason."""
     before, request = sent(nodes), Request(nodes, RING)
@@ -113,7 +126,8 @@ def test_a_later_outbox_needs_less_spare_memory() -> None:
     assert orders.make(2).bytes
 
 
-def test_a_refused_copy_fails_its_room_and_the_next_takes_the_ring(mixed_nodes: Nodes) -> None:
+def test_a_refused_copy_fails_its_room_and_the_next_takes_the_ring(mixed_nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sharing.Nvidia, "in_place", False)  # as on AMD, whose handles need two processes
     before, request = sent(mixed_nodes), Request(mixed_nodes, RING)
     repeat(request, lambda: "peer" in sent(mixed_nodes) - before)
     runtime.change(faults="cudaMemcpyAsync=801")
@@ -201,6 +215,9 @@ class _Served(Side):
 
     def release(self) -> None:
         self._held.release()
+
+    def launches(self) -> int:
+        return runtime.totals(self.device.index)[0]
 
     def freeze(self) -> None:
         runtime.freeze()

@@ -119,10 +119,24 @@ def test_an_order_outside_the_mapped_outboxes_fails_alone() -> None:
     orders = Orders()
     end = orders.make(1).bytes - limits.PROBE_BYTES
     with orders.held(1):
-        for page, outbox, offset in (1, 2, 0), (2, 1, end - PAGE_BYTES), (3, 1, end - PAGE_BYTES + 1):
+        for page, outbox, offset in (1, 2, 0), (2, 1, end - PAGE_BYTES), (3, 1, end - PAGE_BYTES + 16), (4, 1, 4):
             orders.put(page, outbox, offset)
-    errors = orders.errors(4)
+    errors = orders.errors(5)
+    assert "want a multiple of 16" in errors[4], errors
     assert not errors[0] and "want one that is mapped" in errors[1] and not errors[2] and "within an outbox" in errors[3], errors
+
+
+def test_slots_on_the_gpu_and_in_the_host_alternate() -> None:
+    orders = Orders()
+    orders.make(1)
+    places = {1: (1, PAGE_BYTES), 2: (0, 0), 3: (0, PAGE_BYTES), 4: (1, 2 * PAGE_BYTES)}
+    with orders.held(1):
+        for page, place in places.items():
+            orders.put(page, *place)
+        for page, place in places.items():
+            orders.put(10 + page, *place, scatter=True)
+    assert not any(orders.errors(1 + 2 * len(places)).values())
+    assert [orders.cache[10 + page].unique().tolist() for page in places] == [[page] for page in places]
 
 
 def test_more_gathers_may_be_open_than_the_ring_has_slots() -> None:

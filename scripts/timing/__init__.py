@@ -1,1 +1,0 @@
-"""Implements scripts/time-rooms."""
