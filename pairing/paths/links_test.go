@@ -30,7 +30,7 @@ func TestOnlyLinkedAndVerifiedGPUsThatBothNodesAllowReadEachOther(t *testing.T) 
 		{gpu("a", "ab", "", "peer"), gpu("b", "ab", "", "peer"), Peer, ""},
 		{gpu("a", "ab", "", "peer"), gpu("a", "ab", "", "peer"), Peer, ""},
 		{gpu("a", "a", "", "peer"), gpu("a", "a", "", "peer"), Peer, ""},
-		{gpu("a", "a", "", ""), gpu("a", "a", "", ""), "", "the engines share a GPU, but peer is not in the setting paths of both nodes"},
+		{gpu("a", "a", "", ""), gpu("a", "a", "", ""), "", "the engines share a GPU: set KVFERRY_PATHS=default,peer on both servers"},
 		{gpu("a", "a", "", ""), gpu("b", "b", "", ""), "", ""},
 		{gpu("a", "a", "", "peer"), gpu("b", "b", "", "peer"), "", "no NVLink or xGMI between them"},
 		{gpu("a", "", "", "peer"), gpu("a", "", "", "peer"), "", "no NVLink or xGMI between them"}, // slices under MIG
@@ -41,13 +41,13 @@ func TestOnlyLinkedAndVerifiedGPUsThatBothNodesAllowReadEachOther(t *testing.T) 
 		{gpu("a", "", "", ""), gpu("b", "", "", ""), "", ""},
 		{gpu("a", "ab", "x", ""), gpu("c", "cd", "y", ""), "", ""},
 		{Read([]*messages.Region{{}}), Read([]*messages.Region{{}}), "", ""},
-		{gpu("a", "ab", "x", ""), gpu("b", "ab", "x", ""), "", `peer is not in the setting paths of both nodes; try it first with "python -m kvferry.selftest`},
-		{gpu("a", "ab", "", "peer"), gpu("b", "ab", "", ""), "", "peer is not in the setting paths of decode's node"},
-		{gpu("a", "ab", "", ""), gpu("b", "ab", "", "peer"), "", "peer is not in the setting paths of prefill's node"},
-		{gpu("a", "ab", "x", "peer"), gpu("c", "cd", "x", "peer"), "", "fabric is not in the setting paths of both nodes"},
-		{gpu("a", "ab", "x", both), gpu("b", "ab", "x", "peer"), "", "fabric is not in the setting paths of decode's node"},
-		{gpu("a", "ab", "x", "fabric"), gpu("b", "ab", "x", ""), "", "fabric is not in the setting paths of decode's node"},
-		{gpu("a", "ab", "x", ""), gpu("b", "ab", "x", "fabric"), "", "fabric is not in the setting paths of prefill's node"},
+		{gpu("a", "ab", "x", ""), gpu("b", "ab", "x", ""), "", `NVLink or xGMI, which is off: set KVFERRY_PATHS=default,peer on both servers, after a test with "python -m kvferry.selftest`},
+		{gpu("a", "ab", "", "peer"), gpu("b", "ab", "", ""), "", "KVFERRY_PATHS=default,peer on decode"},
+		{gpu("a", "ab", "", ""), gpu("b", "ab", "", "peer"), "", "KVFERRY_PATHS=default,peer on prefill"},
+		{gpu("a", "ab", "x", "peer"), gpu("c", "cd", "x", "peer"), "", "KVFERRY_PATHS=default,fabric on both servers"},
+		{gpu("a", "ab", "x", both), gpu("b", "ab", "x", "peer"), "", "KVFERRY_PATHS=default,fabric on decode"},
+		{gpu("a", "ab", "x", "fabric"), gpu("b", "ab", "x", ""), "", "KVFERRY_PATHS=default,fabric on decode"},
+		{gpu("a", "ab", "x", ""), gpu("b", "ab", "x", "fabric"), "", "KVFERRY_PATHS=default,fabric on prefill"},
 		{onlyFabric, onlyFabric, "", "the path fabric is not possible: at prefill, no IMEX"},
 		{gpu("a", "ab", "x", both), noChannel, "", "prefill exports for the path fabric, and at decode, no IMEX"},
 		{gpu("a", "ab", "x", both), gpu("c", "cd", "y", both), "", "no NVLink or xGMI between them"},
@@ -69,5 +69,50 @@ func TestThePathsBetweenGPUsMustBeNamedAndVerified(t *testing.T) {
 	}
 	if _, err := Parse([]string{"peer"}, nil, "off", nil); err == nil || !strings.Contains(err.Error(), "only if verify is not off") {
 		t.Errorf("with verify off: got %v", err)
+	}
+}
+
+func TestOnlyVerifiedEnginesOnOneGPUShareItAndOnlyOverSharedMemory(t *testing.T) {
+	offering := func(id, domain, allowed string) Memory {
+		m := gpu(id, "ab", domain, allowed)
+		m.Links.Shares = true
+		return m
+	}
+	a, unsummed := offering("a", "", ""), offering("a", "", "")
+	unsummed.Unsummed = "no Triton"
+	for name, c := range map[string]struct {
+		from, to Memory
+		provider string
+		want     bool
+	}{
+		"one GPU":                    {a, a, SameHost, true},
+		"prefill names peer":         {offering("a", "", "peer"), a, SameHost, true},
+		"two GPUs with NVLink":       {a, offering("b", "", ""), SameHost, false},
+		"a NIC":                      {a, a, Card, false},
+		"two network namespaces":     {a, a, "tcp", false},
+		"prefill makes no offer":     {gpu("a", "ab", "", ""), a, SameHost, false},
+		"decode makes no offer":      {a, gpu("a", "ab", "", ""), SameHost, false},
+		"decode cannot verify":       {a, unsummed, SameHost, false},
+		"prefill exports for fabric": {offering("a", "x", "fabric"), a, SameHost, false},
+	} {
+		if got := SharesGPU(c.from, c.to, c.provider); got != c.want {
+			t.Errorf("%s: got %t", name, got)
+		}
+	}
+}
+
+func TestAListOrADemandWithdrawsTheOfferToShareAGPU(t *testing.T) {
+	for _, c := range []struct {
+		allowed, required string
+		want              bool
+	}{
+		{"", "", true}, {"default,fabric", "", true}, {"", "verified", true}, {"ring,peer", "tcp", true},
+		{"direct,ring", "", false}, {"ring", "", false}, {"peer", "", false}, {"", "direct", false}, {"", "tcp", false},
+	} {
+		items := func(text string) []string { return strings.FieldsFunc(text, func(r rune) bool { return r == ',' }) }
+		p, err := Parse(items(c.allowed), items(c.required), "", []string{SameHost, "tcp"})
+		if err != nil || p.Shares() != c.want {
+			t.Errorf("%+v: got %t, %v", c, p.Shares(), err)
+		}
 	}
 }

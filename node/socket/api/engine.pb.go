@@ -1234,6 +1234,7 @@ type GpuLinks struct {
 	Linked        [][]byte               `protobuf:"bytes,2,rep,name=linked,proto3" json:"linked,omitempty"`   // at most 64 GPUs of this host. If there are any, the GPU itself is one of them
 	Domain        []byte                 `protobuf:"bytes,3,opt,name=domain,proto3" json:"domain,omitempty"`   // names the GPUs that share fabric handles, if this process can use those
 	Unknown       string                 `protobuf:"bytes,4,opt,name=unknown,proto3" json:"unknown,omitempty"` // why `linked` or `domain` is empty, for operators
+	Shares        bool                   `protobuf:"varint,5,opt,name=shares,proto3" json:"shares,omitempty"`  // engines on this same GPU may take the path peer without a setting, whatever `linked` has
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1294,6 +1295,13 @@ func (x *GpuLinks) GetUnknown() string {
 		return x.Unknown
 	}
 	return ""
+}
+
+func (x *GpuLinks) GetShares() bool {
+	if x != nil {
+		return x.Shares
+	}
+	return false
 }
 
 // Outbox is a second ring of a prefill engine, on its GPU or in host memory. Prefill gathers into its slots, which have
@@ -4371,12 +4379,13 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x12compute_capability\x18\t \x01(\rR\x11computeCapability\x12\x1f\n" +
 	"\vhost_outbox\x18\n" +
 	" \x01(\bR\n" +
-	"hostOutbox\"d\n" +
+	"hostOutbox\"|\n" +
 	"\bGpuLinks\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x16\n" +
 	"\x06linked\x18\x02 \x03(\fR\x06linked\x12\x16\n" +
 	"\x06domain\x18\x03 \x01(\fR\x06domain\x12\x18\n" +
-	"\aunknown\x18\x04 \x01(\tR\aunknown\"\x8c\x01\n" +
+	"\aunknown\x18\x04 \x01(\tR\aunknown\x12\x16\n" +
+	"\x06shares\x18\x05 \x01(\bR\x06shares\"\x8c\x01\n" +
 	"\x06Outbox\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x14\n" +

@@ -19,7 +19,7 @@ from . import HERE, environment
 LIMIT_S = 900
 # Those that the tested engines get with their torch: 2.13, 2.14 and 2.15. Each compiles the kernels to other code.
 TRITONS = "3.7.1", "3.8.0", "3.9.0"
-SLOW = [str(HERE / "tests" / f"test_{name}.py") for name in ("outbox_faults", "host_outbox_faults", "paths", "sleep")]
+SLOW = [str(HERE / "tests" / f"test_{name}.py") for name in ("outbox_faults", "host_outbox_faults", "paths", "shared_gpu", "sleep")]
 OF_THE_DEVICE = [str(HERE / "tests" / f"test_{name}.py") for name in ("capture", "collectives", "memory", "order")]
 
 

@@ -35,7 +35,7 @@ def with_imex(lab: Any, servers: Any, serve: Serve) -> str:
         for name, server in sides.items():
             paths.replace_node(lab, server, {MOONCAKE: ""} if name == lacking else {})
         serve(lab, servers)
-        _check_ring(servers, f"is not in the setting paths of {lacking}'s node")
+        _check_ring(servers, f"KVFERRY_PATHS=default,fabric on {lacking}")
     return f"answers are right; bytes by path: {dict(+sent)}, and only the ring with the variable on either side alone"
 
 

@@ -86,7 +86,7 @@ func TestOnOneHostDecodeReadsAnOutboxInHostMemory(t *testing.T) {
 			l.takes("")
 			l.holds(1, 1)
 			if verify == "auto" {
-				l.unlinked("ready", "ring", "the GPUs have one, but peer is not in the setting paths of both nodes")
+				l.unlinked("ready", "ring", "NVLink or xGMI, which is off: set KVFERRY_PATHS=default,peer on both servers")
 				l.counts("ring", "equal", 4)
 			}
 		})
@@ -129,25 +129,26 @@ func TestAnOutboxInHostMemoryReplacesNoOtherPath(t *testing.T) {
 }
 
 func TestAPairKeepsTheCopyIfASideCannotHaveAnOutboxInHostMemory(t *testing.T) {
-	for why, c := range map[string]struct {
-		change   func(*local)
-		outboxes int
-	}{
-		"prefill has KVFERRY_HOST_OUTBOX=0": {func(l *local) { l.prefill.HostOutbox = false }, 0},
-		"decode has KVFERRY_HOST_OUTBOX=0":  {func(l *local) { l.decode.HostOutbox = false }, 0},
-		"prefill's only outbox is on its GPU": {func(l *local) {
-			l.decode.Links = nil
-			l.host.each = func(_ string, c *node.Config) { c.Paths = []string{"ring", "peer"} }
-		}, 1},
-	} {
+	for _, side := range []string{"prefill", "decode"} {
 		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 			l := newLocal(w)
-			c.change(l)
+			w.GPU(side == "prefill").HostOutbox = false
 			l.start(w, harness.Ring).settle()
-			l.takes(why)
-			l.holds(c.outboxes, 0)
+			l.takes(side + " has KVFERRY_HOST_OUTBOX=0")
+			l.holds(0, 0)
 		})
 	}
+}
+
+func TestAPartnerWithoutALinkKeepsTheOutboxInHostMemory(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		l := newLocal(w)
+		l.decode.Links = nil
+		l.host.each = func(_ string, c *node.Config) { c.Paths = []string{"ring", "peer"} }
+		l.start(w, harness.Ring).settle()
+		l.takes("")
+		l.holds(2, 1)
+	})
 }
 
 func TestADriverThatDoesNotPinLeavesThePairOnTheCopyForAPause(t *testing.T) {

@@ -222,7 +222,7 @@ func TestAPeerWithoutLinksTakesTheRing(t *testing.T) {
 func TestALinkThatIsOffIsShownAndLoggedOnce(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		logs, l := observeLog(w), newLinked(w, "direct,ring")
-		why := fmt.Sprintf("the GPUs have one, but peer is not in the setting paths of both nodes; try it first with %q", paths.Selftest)
+		why := fmt.Sprintf("the GPUs have NVLink or xGMI, which is off: set KVFERRY_PATHS=default,peer on both servers, after a test with %q", paths.Selftest)
 		l.attach(w, harness.Ring).unlinked("ready", "ring", why)
 		l.carries("ring")
 		l.holds(0, 0)

@@ -97,7 +97,7 @@ func (g *gpus) shows(state, path, why string) {
 		if want := `kvferry_pair_path{decode="d",path="` + path; !strings.Contains(g.metrics(i), want) {
 			g.t.Errorf("%s: the metrics lack %s", n.Self(), want)
 		}
-		fell := failures.MatchString(p.Paths[0].Why + p.Paths[0].Unlinked)
+		fell := failures.MatchString(p.Paths[0].Why) || failures.MatchString(p.Paths[0].Unlinked) && !g.sharesGPU()
 		if strings.Contains(g.metrics(i), `kvferry_pair_fell_back{decode="d",prefill="p"} 1`) != fell {
 			g.t.Errorf("%s: for %+v, want a fall-back in the metrics: %v", n.Self(), p.Paths, fell)
 		}

@@ -149,7 +149,7 @@ def test_an_engine_without_triton_has_no_outbox(mixed_nodes: Nodes, monkeypatch:
 
 
 def test_a_link_that_is_not_used_is_named_and_logged_once(tmp_path: Path) -> None:
-    hint = 'peer is not in the setting paths of both nodes; try it first with "python -m kvferry.selftest --device cuda"'
+    hint = 'which is off: set KVFERRY_PATHS=default,peer on both servers, after a test with "python -m kvferry.selftest --device cuda"'
     with with_paths(tmp_path, "direct,ring") as nodes:
         request = stays_on_the_ring(nodes, hint)
         assert not any("shareable" in name for name in open_files(os.getpid()))

@@ -49,6 +49,7 @@ def become(vendor: str, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     [
         ("NVIDIA", {}, {"export", "links", "domain"}),
         ("NVIDIA", {"KVFERRY_STAGING": "1"}, {"links", "domain"}),
+        ("NVIDIA", {"KVFERRY_PATHS": "default"}, {"export", "links"}),
         ("NVIDIA", {"KVFERRY_PATHS": "ring"}, set()),
         ("NVIDIA", {"KVFERRY_PATHS": "direct,ring"}, {"export"}),
         ("NVIDIA", {"KVFERRY_PATHS": "ring,peer"}, {"links", "outbox"}),
@@ -124,18 +125,19 @@ def test_on_amd_a_node_that_alone_names_direct_warns(naming_nodes: Nodes, variab
     [
         ({"KVFERRY_PATHS": "direct,ring,peer"}, False, "ring"),
         ({"MC_INTRANODE_NVLINK": "1"}, False, "ring"),
-        ({"KVFERRY_PATHS": "direct,ring,peer"}, True, "ring"),
+        ({"KVFERRY_PATHS": "direct,ring,peer"}, True, "peer"),
+        ({"KVFERRY_PATHS": "direct,ring,peer", "NCCL_P2P_DISABLE": "1"}, True, "ring"),
         ({"KVFERRY_PATHS": "peer"}, True, "peer"),
     ],
     ids=str,
 )
-def test_a_gpu_without_links_has_an_outbox_only_for_peer_alone(
+def test_a_gpu_without_links_has_an_outbox_only_if_it_is_shared(
     variables: dict[str, str], is_shared: bool, path: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     use("none")
     monkeypatch.setitem(DEVICES, "decode", DEVICES["prefill" if is_shared else "decode"])
     os.environ.update(variables)
     with started(tmp_path, KVFERRY_HTTP="127.0.0.1:0", **variables) as own:
-        repeat(Request(own, RING), lambda: set(+sent(own)) == {path} and (path == "peer" or READ in pairs(own)))
+        repeat(Request(own, RING), lambda: sent(own)[path] and (path == "peer" or READ in pairs(own)))
         assert ("outbox" in purposes()) == (path == "peer")
         assert ("KVFERRY_PATHS=peer" in pairs(own)) == (path == "ring")
