@@ -149,7 +149,8 @@ def test_the_nodes_do_not_join_the_users_cluster():
     got = deployment.variables_for({"KVFERRY_JOIN": "a:1", "TMPDIR": "/tmp", "HOME": "/h"}, Path("/e/python"), Path("/own"))
     assert "KVFERRY_JOIN" not in got and (got["TMPDIR"], got["HOME"]) == ("/own", "/h")
     assert got["KVFERRY_VERIFY"] == "all"
-    assert deployment.variables_for({"KVFERRY_VERIFY": "auto"}, Path("/e/python"), Path("/own"))["KVFERRY_VERIFY"] == "auto"
+    passed = {"KVFERRY_VERIFY": "auto", "KVFERRY_PATHS": "default,peer"}
+    assert passed.items() <= deployment.variables_for(passed, Path("/e/python"), Path("/own")).items()
 
 
 @pytest.mark.parametrize("other", [{"role": "prefill"}, {"outcome": "failed"}, {"outcome": None}, {"bytes": 0}])

@@ -21,12 +21,12 @@ START_S = 1200
 def variables_for(user: Mapping[str, str], python: Path, temporary: Path) -> dict[str, str]:
     """Returns the environment that all programs have, given the user's.
 
-    The nodes must not join a cluster of the user's. So they get no KVFERRY_ variable but KVFERRY_VERIFY, and a temporary folder
-    of their own, through which the nodes of one host find each other.
+    The nodes must not join a cluster of the user's. So they get no KVFERRY_ variable but KVFERRY_VERIFY and KVFERRY_PATHS,
+    and a temporary folder of their own, through which the nodes of one host find each other.
     """
     # The packages are installed without bytecode. If Python may not keep it, each process compiles them again.
     dropped = ("KVFERRY_", "PYTHONPATH", "PYTHONDONTWRITEBYTECODE")
-    return {name: value for name, value in user.items() if not name.startswith(dropped)} | {
+    return {name: value for name, value in user.items() if not name.startswith(dropped) or name == "KVFERRY_PATHS"} | {
         "PATH": f"{python.parent}:{user.get('PATH', os.defpath)}",
         "TMPDIR": str(temporary),
         "HF_HUB_OFFLINE": "1",

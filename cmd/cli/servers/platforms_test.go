@@ -68,3 +68,33 @@ func TestOnlyAnotherAcceleratorIsRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestACommandThatNamesCUDAsIPCLearnsTheVariableForNVLink(t *testing.T) {
+	const ipc = "UCX_TLS=rc,cuda_copy,cuda_ipc "
+	for _, c := range []struct {
+		prefill, decode string
+		warns           bool
+	}{
+		{ipc, ipc, true},
+		{"", ipc, true},
+		{ipc + "KVFERRY_PATHS=default,peer", ipc, true},
+		{ipc + "KVFERRY_PATHS=default,peer", "MC_INTRANODE_NVLINK=1", false},
+		{ipc + "UCX_CUDA_IPC_ENABLE_MNNVL=y", ipc + "UCX_CUDA_IPC_ENABLE_MNNVL=y", false},
+		{ipc + "KVFERRY_VERIFY=off", ipc, false},
+		{ipc + "KVFERRY_CONFIG=node.yaml", ipc, false},
+		{"UCX_TLS=^tcp,cuda_ipc", "UCX_TLS=rc,cuda_copy", false},
+	} {
+		for _, e := range engines {
+			v, err := Judge(e.name, "qwen3-8b", Command{Flags: c.prefill + " " + e.name + " serve"}, Command{Flags: c.decode + " " + e.name + " serve"})
+			if err != nil {
+				t.Fatal(err)
+			}
+			warns := slices.ContainsFunc(v.Warnings, func(w kv.Reason) bool {
+				return strings.Contains(w.Text, "NVLink") && strings.Contains(w.Text, "KVFERRY_PATHS=default,peer")
+			})
+			if warns != c.warns || len(v.Reasons) > 0 {
+				t.Errorf("%s, %q and %q: got %v and %v, want a warning: %t", e.name, c.prefill, c.decode, v.Reasons, v.Warnings, c.warns)
+			}
+		}
+	}
+}

@@ -176,7 +176,7 @@ func Judge(engineName, model string, prefill, decode Command) (*Verdict, error) 
 		v.Warnings = append(v.Warnings, kv.Reason{Field: "draft", Decode: d.draft,
 			Text: "only decode has a draft model, so the draft gets no cache for the prompt, and fewer of its tokens may be accepted"})
 	}
-	for _, w := range slices.Concat(e.doubts, []doubt{containersApart}) {
+	for _, w := range slices.Concat(e.doubts, []doubt{containersApart, linkUnused}) {
 		if len(v.Reasons) == 0 && w.applies(p, d) {
 			v.Warnings = append(v.Warnings, kv.Reason{Field: w.field, Text: w.text})
 		}
