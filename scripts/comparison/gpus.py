@@ -19,8 +19,11 @@ from .shapes import Case, Shape
 from .tables import print_table, rounded
 
 # With the other cases' pieces of 256 bytes, NIXL and Mooncake would take minutes for a long prompt.
-CASES = "vllm", "sglang", "deepseek"
+CASES = "vllm", "llama-8b", "sglang", "deepseek"
 TOKENS = 128, 1024, 8192, 32768
+
+# A busy SGLang server keeps about this many pages of a request adjacent.
+RUN_PAGES = 4
 
 # A row repeats its request for at least this long, because a short one is noisy.
 ROW_SECONDS = 0.25
@@ -36,8 +39,13 @@ class Table:
 TABLES = (
     Table(
         "On one host",
-        {"KVFerry": libraries.RING, "KVFerry by peer": libraries.GPU_PEER},
-        {"NIXL reads": libraries.GPU_NIXL_READ, "NIXL writes": libraries.GPU_NIXL_WRITE, "Mooncake": libraries.GPU_MOONCAKE},
+        {"KVFerry": libraries.RING, "KVFerry by ring": libraries.GPU_RING, "KVFerry by peer": libraries.GPU_PEER},
+        {
+            "NIXL reads": libraries.GPU_NIXL_READ,
+            "NIXL writes": libraries.GPU_NIXL_WRITE,
+            "NIXL writes by SGL": libraries.GPU_NIXL_BATCH,
+            "Mooncake": libraries.GPU_MOONCAKE,
+        },
     ),
     Table(
         "Over TCP",
@@ -64,7 +72,7 @@ class Row:
 
 
 def rows_of(cases: Sequence[Case], lengths: Sequence[int]) -> list[Row]:
-    """Pages in order are one run, so a library gets one piece for each tensor. The pool has room for two of the largest request."""
+    """A library gets each run of pages as one piece, and pages in order are one run. The pool has room for two of the largest request."""
     pool_bytes = 2 * max(lengths) * max(case.shape.token_bytes for case in cases)
     rows = []
     for case in cases:
@@ -72,6 +80,8 @@ def rows_of(cases: Sequence[Case], lengths: Sequence[int]) -> list[Row]:
         if odd := [tokens for tokens in lengths if tokens % shape.run_tokens]:
             raise Failure(f"--tokens: got {odd[0]}, want a multiple of {shape.run_tokens} for the case {case.title!r}")
         rows += [Row(case.title, "shuffled", tokens, shape) for tokens in lengths]
+        in_runs = replace(shape, run_pages=RUN_PAGES)
+        rows += [Row(case.title, f"runs of {RUN_PAGES}", tokens, in_runs) for tokens in lengths if tokens % in_runs.run_tokens == 0]
         rows += [Row(case.title, "in order", tokens, replace(shape, run_pages=tokens // shape.page_tokens)) for tokens in lengths]
     return rows
 
@@ -103,7 +113,7 @@ def measure(name: str, library: Library, rows: Sequence[Row], program: str, roun
                     runs.append(pair.transfer(new_seed(), row.tokens).seconds)
                 seconds = median(runs)
                 figures = f"{1e3 * seconds:9.2f} ms {row.bytes / seconds / 1e9:8.3f} GB/s"
-                print(f"{name:18} {row.title:30} {row.order} {row.tokens:6} tokens {figures} {pair.way()}", flush=True)
+                print(f"{name:18} {row.title:30} {row.order:9} {row.tokens:6} tokens {figures} {pair.way()}", flush=True)
                 yield row, seconds
 
 

@@ -41,10 +41,12 @@ MOONCAKE = Library(sides.Mooncake).having(
 )
 
 # For caches on GPUs, on loopback. On one host NIXL and Mooncake copy from GPU to GPU by CUDA's IPC.
+GPU_RING = RING.having(KVFERRY_PATHS="ring")
 GPU_PEER = RING.having(KVFERRY_PATHS="peer")
 GPU_TCP = RING.having(KVFERRY_PROVIDERS="tcp")
 GPU_NIXL_READ = Library(sides.NixlRead).having(UCX_NET_DEVICES="lo", NIXL_LOG_LEVEL="ERROR")
 GPU_NIXL_WRITE = Library(sides.NixlWrite, GPU_NIXL_READ.variables)
+GPU_NIXL_BATCH = GPU_NIXL_WRITE.having(NIXL_UCX_SGL_ENABLE="1")  # posts all pieces of a write in one call of the driver
 GPU_NIXL_TCP_WRITE = NIXL_TCP.having(UCX_TLS="tcp,cuda_copy,self", UCX_NET_DEVICES="lo")
 GPU_NIXL_TCP_READ = Library(sides.NixlRead, GPU_NIXL_TCP_WRITE.variables)
 GPU_MOONCAKE = Library(sides.MooncakeByIpc).having(MC_INTRANODE_NVLINK="1", MC_LOG_LEVEL="ERROR", GLOG_minloglevel="2")

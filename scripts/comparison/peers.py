@@ -23,6 +23,8 @@ from .tables import print_table, rounded
 # The short requests of each round for each latency. A round has one long request.
 SHORTS = 7
 
+HOST_CASES = "vllm", "sglang", "deepseek", "runs", "tokens", "unlike-tp"
+
 OURS = {"mapped": libraries.MAPPED, "ring": libraries.RING}
 PEERS = {
     "one host": {"NIXL": libraries.NIXL_ONE_HOST, "Mooncake": libraries.MOONCAKE},
@@ -125,7 +127,8 @@ def draw_ratios(found: dict[tuple[str, str], dict[str, Costs]]) -> str:
 def main() -> None:
     parser = command.parser("peers", __doc__)
     parser.add_argument("--device", choices=("cpu", "cuda"), default="cpu", help="where the caches are (default: cpu)")
-    parser.add_argument("--cases", nargs="+", choices=CASES, help=f"(default: all, and with cuda {' '.join(gpus.CASES)})")
+    usual = f"(default: {' '.join(HOST_CASES)}, and with cuda {' '.join(gpus.CASES)})"
+    parser.add_argument("--cases", nargs="+", choices=CASES, help=usual)
     lengths = " ".join(map(str, gpus.TOKENS))
     parser.add_argument("--tokens", nargs="+", type=command.positive, help=f"with cuda, the lengths of the prompts (default: {lengths})")
     parser.add_argument("--chart", type=Path, help="also draw the ratios into this SVG file")
@@ -151,7 +154,7 @@ def compare(given: argparse.Namespace) -> None:
             pushers = dict(pairs)
             if place == "one host":  # where NIXL's pair reads
                 pushers["NIXL"] = Pair(stack, "NIXL's write", libraries.NIXL_ONE_HOST_WRITE, hosts, given.program)
-            for case in (CASES[name] for name in given.cases or CASES):
+            for case in (CASES[name] for name in given.cases or HOST_CASES):
                 found[place, case.title] = measure(pairs, pushers, case, given.rounds)
                 for name, costs in found[place, case.title].items():
                     short = f"{1e3 * costs.latency:8.2f} ms {1e3 * costs.push:8.2f} ms from last chunk"

@@ -69,6 +69,7 @@ class Case:
 # The requests of 256-byte pieces are smaller, or NIXL and Mooncake would take minutes.
 CASES = {
     "vllm": Case("vLLM, Llama-70B, TP 8: 8 KiB", Shape(80, 1, 16, 512), 128, 8192),
+    "llama-8b": Case("vLLM, Llama-8B: 64 KiB", Shape(32, 1, 16, 4096), 32, 2048),
     "sglang": Case("SGLang, pages of 64: 16 KiB", Shape(80, 2, 64, 256), 128, 8192),
     "deepseek": Case("DeepSeek's latents: 72 KiB", Shape(61, 1, 64, 1152), 64, 4096),
     "runs": Case("SGLang, pages of 1 in runs of 64: 16 KiB", Shape(80, 2, 1, 256, run_pages=64), 128, 8192),

@@ -17,7 +17,7 @@ import numpy as np
 
 import kvferry
 from kvferry.client import quiet
-from kvferry.device import Cache, DeviceEngine
+from kvferry.device import COMPUTED, Cache, DeviceEngine
 
 from .network import Failure, WrongBytes
 from .shapes import Array, Shape
@@ -156,6 +156,7 @@ class KVFerry(Side):
         super().__init__(setup, other)
         self.engines: list[kvferry.Engine] = []
         self.numbers = itertools.count()
+        self.after = COMPUTED if self.on_gpu else None  # as the plugins say, and as the other libraries assume
         self.ended: queue.SimpleQueue[tuple[kvferry.Room, float]] = queue.SimpleQueue()
         end = quiet.end
 
@@ -209,10 +210,10 @@ class KVFerry(Side):
 
     def _send(self) -> None:
         for engine, room in zip(self.engines, self.rooms, strict=True):
-            engine.chunk(room, self.tokens, [kvferry.Pages(self.pages)], last=True)
+            engine.chunk(room, self.tokens, [kvferry.Pages(self.pages)], last=True, after=self.after)
 
     def _ask(self) -> None:
-        self.engines[0].receive(self.seed, self.prefill, length=self.tokens, pages=[kvferry.Pages(self.pages)])
+        self.engines[0].receive(self.seed, self.prefill, length=self.tokens, pages=[kvferry.Pages(self.pages)], after=self.after)
 
     def _receive(self) -> None:
         self._ask()

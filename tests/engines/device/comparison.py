@@ -47,16 +47,17 @@ def on_gpus(lab: Workplace) -> str:
     """On one GPU, each of KVFerry's rows takes its path. A missing library, a missing link or a wrong byte costs only its own rows."""
     code, output = _run(lab, 1, "")
     ways = dict(re.findall(r"^(KVFerry.*?) +vLLM.* GB/s (.*)", output, re.MULTILINE))
-    assert code == 0 and ways == {"KVFerry": "ring by shm", "KVFerry by peer": "peer by shm", "KVFerry by TCP": "ring by tcp"}, output
-    assert _filled(output) == 2 * [[True, True, False, False, False]] + 2 * [[True, False, False, False]], output
-    assert len(re.findall("^(NIXL|Mooncake).* lacks rows: .*ModuleNotFoundError", output, re.MULTILINE)) == 6, output
+    on_one_host = {"KVFerry": "peer by shm", "KVFerry by ring": "ring by shm", "KVFerry by peer": "peer by shm"}
+    assert code == 0 and ways == on_one_host | {"KVFerry by TCP": "ring by tcp"}, output
+    assert _filled(output) == 3 * [3 * [True] + 4 * [False]] + 3 * [[True, False, False, False]], output
+    assert len(re.findall("^(NIXL|Mooncake).* lacks rows: .*ModuleNotFoundError", output, re.MULTILINE)) == 7, output
 
     code, output = _run(lab, 2, DAMAGE)
     assert code == 1 and output.endswith("compare-libraries: wrong bytes from KVFerry by TCP\n"), output
-    assert _filled(output) == 2 * [[True, False, False, False, False]] + 2 * [[False, False, False, False]], output
+    assert _filled(output) == 3 * [2 * [True] + 5 * [False]] + 3 * [4 * [False]], output
     assert re.search("^KVFerry by peer lacks rows: .*no NVLink", output, re.MULTILINE), output
     assert "NIXL reads lacks rows: decode: MemoryError: on purpose" in output, output
-    return "KVFerry's rows take the ring, peer and TCP, in both orders of pages; a wrong byte and a missing link are named"
+    return "KVFerry's rows take the ring, peer and TCP, in each order of pages; a wrong byte and a missing link are named"
 
 
 def _filled(output: str) -> list[list[bool]]:

@@ -25,7 +25,7 @@ from .traffic import check_free
 
 OURS = "kvferry"
 BACKENDS = "mooncake", "nixl", OURS
-PACKAGES = MOONCAKE, "nixl==1.5.1", "nixl-cu13==1.5.1"
+PACKAGES = MOONCAKE, "nixl==1.6.0", "nixl-cu13==1.6.0"
 # In place of SGLang's 300 s. It is longer than either decode server takes to give up.
 BOOTSTRAP_S = 25
 VARIABLES = BY_TCP | {
