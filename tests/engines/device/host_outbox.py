@@ -36,7 +36,8 @@ def partners(serve: Callable[[Any], str], ranks: int, local: Sequence[Any], remo
 
 
 def _ways(server: Any) -> set[tuple[str, str, bool]]:
-    paths = [path for pair in status_of(server)["pairs"] for path in pair.get("paths", ())]
+    """Returns the ways of the pairs that have moved a cache."""
+    paths = [path for pair in status_of(server)["pairs"] if pair["complete"] for path in pair.get("paths", ())]
     return {(path["provider"], path["path"], path.get("host_outbox", False)) for path in paths}
 
 

@@ -59,7 +59,8 @@ def test_only_amd_copies_a_slot_besides_its_kernels(
     before = [server.launches() for server in servers]
     move(prefill, decode)
     # A sum has a transfer for its table, a kernel and a transfer for its results. A copy has the first two.
-    assert [server.launches() - earlier for server, earlier in zip(servers, before, strict=True)] == [3 + 2 + (path == "amd")] * 2
+    ours, of_the_test = 3 + 2 + (path == "amd"), (2, 1)  # it fills prefill's pages, and reads both sides'
+    assert [server.launches() - earlier - more for server, earlier, more in zip(servers, before, of_the_test, strict=True)] == [ours] * 2
 
 
 def stays_on_the_ring(nodes: Nodes, why: str) -> Request:

@@ -40,7 +40,7 @@ def become(vendor: str, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     use("fabric")
     if vendor == "AMD":
         amd.pretend()
-        monkeypatch.setattr(drivers, "PCI_DEVICES", hives(folder, list(DEVICES.values())))
+        monkeypatch.setattr(drivers, "PCI_DEVICES", hives(folder, sorted(set(DEVICES.values()))))
 
 
 # Without KVFERRY_PATHS the node may have peer from a flag, and it reports a link that is not used. So the server asks for the links.
