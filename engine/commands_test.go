@@ -133,6 +133,8 @@ func (p *player) namingCall(name string, f fields) Event {
 			Handle: handle, Room: room, Length: prompt.Length, Hash: prompt.Hash, Limit: prompt.Limit,
 			Lease: f.duration("lease", 0), StarvedLease: f.duration("starved", 0), GrantedLimit: f.duration("then", 0),
 		}
+	case "watch":
+		return Watch(p.namingCall("receive", f).(Receive))
 	case "expect":
 		return Expect{Room: room, Prefill: f.prefill(), Limit: prompt.Limit}
 	case "alive":
@@ -209,6 +211,7 @@ func (p *player) ofPeer(name string, f fields) Event {
 		"absent":      &messages.Inquired{Crowded: f.has("crowded")},
 		"unclaimed":   &messages.Inquired{Known: true, Unclaimed: true},
 		"queued":      &messages.Inquired{Waiting: true},
+		"refused":     &messages.Inquired{Known: true, Failed: aReason},
 		"given-up":    &messages.Inquired{Failed: aReason},
 		"inquire":     &messages.Inquire{Length: f.prompt().Length, Queue: messages.Inquire_Queue(messages.Inquire_Queue_value[f["queue"]])},
 		"expected":    &messages.Inquire{Expected: messages.Inquire_QUEUED, StepAgeNs: f.duration("step-age", 0).Nanoseconds()},

@@ -134,6 +134,8 @@ func describeWord(w Notice) string {
 		return fmt.Sprintf("%d: quiet", w.Handle)
 	case Broken:
 		return "broken: " + w.Why
+	case Begun:
+		return fmt.Sprintf("%d: begun", w.Handle)
 	case Offered:
 		return fmt.Sprintf("offered room %d by %s: %d tokens, hash %q", w.Room, w.By.Instance, w.Length, w.Hash)
 	case Pair:

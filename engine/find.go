@@ -89,7 +89,7 @@ func (m *Machine) find(q *request) {
 		m.abort(q, m.noSuchRank(name, q.from.DP))
 	case unfit != nil && !m.meeting(q):
 		m.abort(q, unfit)
-	case name != "" && (q.from.DP >= 0 || size == 1):
+	case name != "" && (q.from.DP >= 0 || size == 1) && !q.watches:
 		m.kind.onFound(q, Prefill{Instance: name, DP: max(0, q.from.DP), Contact: q.from.Contact})
 	}
 }

@@ -65,6 +65,8 @@ const (
 	coverSwallowed
 	coverJammed
 	coverSlowPiece
+	coverBegun
+	coverFailedWatch
 	counters
 )
 
@@ -82,6 +84,7 @@ func (t counter) String() string {
 		"requests with a late half", "requests that name the wrong prefill", "contacts failed", "engines fallen silent",
 		"pauses of the network", "pauses of only the data's network", "pauses in one direction", "connections dropped in silence",
 		"large pieces lost while small ones pass", "large messages lost while small ones pass", "pieces on slow links",
+		"watches that prefill has ended", "watches that have failed",
 	}[t]
 }
 

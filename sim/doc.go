@@ -96,6 +96,7 @@
 //   - fact-ignored: a naming engine knows that an engine which a request still needs is lost, and the request does not fail soon,
 //     paired or not. A room whose bytes have landed may still complete. A later request waits for the pair as for a first contact.
 //   - starved: a stalled decode replica blocks a request for another replica, although prefill limits their share.
+//   - early-pages: a decode engine that watches for a room is told to take pages, although prefill has not opened it.
 //   - dead-end: the two sides wait for each other's pages.
 //   - waited-out: a caller keeps waiting for a request that has ended elsewhere, or that a fact has doomed.
 //   - over-limit: a caller waits longer than its limit.

@@ -24,6 +24,7 @@ type attachment struct {
 	detached bool
 
 	// The socket of a naming engine.
+	watchers       []*job
 	calls, notices mailbox
 	open           []engine.Held // requests that are neither complete nor quiet
 	starved        bool          // what the engine has last reported

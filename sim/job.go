@@ -21,7 +21,8 @@ type job struct {
 	from    engine.Prefill
 	delay   time.Duration // before it opens the room
 	handle  engine.Handle
-	engine  *attachment // nil until the router calls the job
+	watch   engine.Handle // of its watch, if it has had one
+	engine  *attachment   // nil until the router calls the job
 	at      kv.Placement
 	cause   *messages.Cause // why the engine failed the job
 
@@ -283,6 +284,9 @@ func (j *job) abort() {
 	j.aborted = true
 	j.sim.noteFact(j.request.room)
 	j.trace(reason)
+	if j.watch != 0 {
+		j.call(engine.Abort{Handle: j.watch, Reason: reason})
+	}
 	if j.sim.plan.naming {
 		j.call(engine.Abort{Handle: j.handle, Reason: reason, Room: j.request.room.Room, Prefill: j.from})
 	} else {

@@ -27,6 +27,7 @@ type plan struct {
 	peerTimeout time.Duration // see cluster.Timing
 
 	verifies bool // all rooms are verified
+	late     bool // decode takes pages for a request only when prefill has opened its room; see watch.go
 	damages  bool // bits flip in flight and after landing
 
 	sglang     bool // naming engines set their limits as SGLang does; otherwise as vLLM does
@@ -54,9 +55,9 @@ func (p *plan) mild() bool { return len(p.kinds) == 0 && p.requests == 1 && p.lo
 func (p *plan) String() string {
 	var kinds []string
 	each(p.kinds, func(k faultKind) { kinds = append(kinds, k.String()) })
-	return fmt.Sprintf("prefill %+v as %v; decode %+v as %v; naming engines: %v; like SGLang: %v; signs of life: %v; groups %v and %v; both roles: %v; expectations: %v; stalled share: %v; rings %+v; verified: %v; damage: %v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v; "+
+	return fmt.Sprintf("prefill %+v as %v; decode %+v as %v; naming engines: %v; like SGLang: %v; late pages: %v; signs of life: %v; groups %v and %v; both roles: %v; expectations: %v; stalled share: %v; rings %+v; verified: %v; damage: %v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v; "+
 		"links idle after %v, %d handshakes at a time, one host's links %s; peers may be silent for %v",
-		p.prefill, p.prefills, p.decode, p.replicas, p.naming, p.sglang, p.beats, p.prefillGroups, p.decodeGroups, p.bothRoles, p.expects, p.sheds, p.rings, p.verifies, p.damages, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest,
+		p.prefill, p.prefills, p.decode, p.replicas, p.naming, p.sglang, p.late, p.beats, p.prefillGroups, p.decodeGroups, p.bothRoles, p.expects, p.sheds, p.rings, p.verifies, p.damages, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest,
 		p.links.IdleAfter, p.links.Handshakes, p.policy, p.peerTimeout)
 }
 
@@ -86,6 +87,7 @@ func draw(rng *rand.Rand) plan {
 	if p.rings.both() && rng.IntN(3) == 0 {
 		p.addHostOutboxes(rng)
 	}
+	p.late = p.naming && p.sglang && p.order == together && rng.IntN(4) == 0
 	return p
 }
 

@@ -222,7 +222,11 @@ func (r *request) start(s *side) {
 			r.sim.after(s.queued, func() { r.schedule(s) })
 			return
 		}
-		if r.sim.plan.naming && (s == &r.decode || r.order == prefillFirst || r.eager) {
+		if r.isLate() && s == &r.decode {
+			r.watch()
+			return
+		}
+		if r.sim.plan.naming && (s == &r.decode || r.order == prefillFirst || r.eager || r.isLate()) {
 			r.schedule(s)
 			return
 		}
@@ -251,6 +255,7 @@ func (sim *simulation) onOffered(number uint64) {
 
 // advance takes the router's next step after a job has made progress.
 func (r *request) advance() {
+	r.followWatcher()
 	if r.sim.plan.naming && every(r.prefill.jobs, func(j *job) bool { return j.granted || j.ended }) {
 		r.schedule(&r.prefill)
 	}

@@ -141,6 +141,10 @@ func (e *attachment) track(j *job, call engine.Event) {
 
 // notify passes a notice to a naming engine.
 func (e *attachment) notify(notice engine.Notice) {
+	if j := e.watcherOf(notice); j != nil {
+		e.sim.overSocket(&e.notices, func() { j.onWatched(notice) })
+		return
+	}
 	switch n := notice.(type) {
 	case engine.Granted:
 		e.toJob(n.Handle, false, (*job).onGranted)
@@ -150,6 +154,8 @@ func (e *attachment) notify(notice engine.Notice) {
 		e.toJob(n.Handle, false, func(j *job) { j.onResult(n.Cause, "") })
 	case engine.Quiet:
 		e.toJob(n.Handle, true, (*job).onQuiet)
+	case engine.Begun:
+		e.sim.fail("told-twice", "%s gets Begun for handle %d, which is no watch", e.server.name, n.Handle)
 	case engine.Offered:
 		e.sim.onOffered(n.Room)
 	case engine.Broken:

@@ -46,6 +46,8 @@ func (c *connection) take(m *api.ToNode, files []*os.File) error {
 		// If pages are missing, the actor refuses the call and the room holds nothing.
 		holds, _ := engine.Holds(c.calls.pools, c.calls.slots, call)
 		return c.begin(call, h, holds, call.Room, call.Prefill, err)
+	case engine.Watch:
+		return c.begin(call, h, nil, call.Room, call.Prefill, err)
 	case engine.Chunk:
 		if c.Role != messages.Role_ROLE_PREFILL || !c.extend(h, call.Pages) {
 			return nil // decode has no chunks, or the room has already ended
@@ -123,6 +125,8 @@ func (c *connection) notify(w engine.Notice) {
 	case engine.Complete:
 		c.open.end(w.Handle)
 	case engine.Quiet:
+		c.open.end(w.Handle)
+	case engine.Begun:
 		c.open.end(w.Handle)
 	case engine.Map:
 		if w.Outbox == nil {

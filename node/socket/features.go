@@ -26,12 +26,13 @@ const (
 	FeatureOutbox    = "outbox"
 	FeatureCards     = "cards"
 	FeatureSteps     = "steps"
+	FeatureWatch     = "watch"
 )
 
 // features lists those of this build. The Python package reads the list in Attached, and refuses a node that lacks one that it uses.
 var features = []string{
 	FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing, FeatureRows, FeatureContact, FeatureGoodbye, FeatureParts, FeatureMovable,
-	FeatureSum, FeatureRoll, FeatureAlive, FeatureOutbox, FeatureCards, FeatureSteps,
+	FeatureSum, FeatureRoll, FeatureAlive, FeatureOutbox, FeatureCards, FeatureSteps, FeatureWatch,
 }
 
 // features checks that the node has what an engine needs.

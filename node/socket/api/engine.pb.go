@@ -96,6 +96,7 @@ type ToNode struct {
 	//	*ToNode_Alive
 	//	*ToNode_Mapped
 	//	*ToNode_Stepped
+	//	*ToNode_Watch
 	Body          isToNode_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -255,6 +256,15 @@ func (x *ToNode) GetStepped() *Stepped {
 	return nil
 }
 
+func (x *ToNode) GetWatch() *Receive {
+	if x != nil {
+		if x, ok := x.Body.(*ToNode_Watch); ok {
+			return x.Watch
+		}
+	}
+	return nil
+}
+
 type isToNode_Body interface {
 	isToNode_Body()
 }
@@ -311,6 +321,13 @@ type ToNode_Stepped struct {
 	Stepped *Stepped `protobuf:"bytes,14,opt,name=stepped,proto3,oneof"`
 }
 
+type ToNode_Watch struct {
+	// Waits until prefill has opened a room, for an engine that reserves a request's pages only then. It takes no pages, so prefix,
+	// pages and slot are ignored. Begun ends it, or Failed and Quiet, for the causes that a Receive would have had. One rank is
+	// enough. An Abort of its handle only ends the wait: it leaves the room's number unused, and tells prefill nothing. (decode)
+	Watch *Receive `protobuf:"bytes,15,opt,name=watch,proto3,oneof"`
+}
+
 func (*ToNode_Attach) isToNode_Body() {}
 
 func (*ToNode_Open) isToNode_Body() {}
@@ -337,6 +354,8 @@ func (*ToNode_Mapped) isToNode_Body() {}
 
 func (*ToNode_Stepped) isToNode_Body() {}
 
+func (*ToNode_Watch) isToNode_Body() {}
+
 // An engine ignores a ToEngine whose body it does not know. One without a body is a sign of life.
 type ToEngine struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -359,6 +378,7 @@ type ToEngine struct {
 	//	*ToEngine_Map
 	//	*ToEngine_Unmap
 	//	*ToEngine_Registering
+	//	*ToEngine_Begun
 	Body          isToEngine_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -554,6 +574,15 @@ func (x *ToEngine) GetRegistering() *Registering {
 	return nil
 }
 
+func (x *ToEngine) GetBegun() *Begun {
+	if x != nil {
+		if x, ok := x.Body.(*ToEngine_Begun); ok {
+			return x.Begun
+		}
+	}
+	return nil
+}
+
 type isToEngine_Body interface {
 	isToEngine_Body()
 }
@@ -626,6 +655,10 @@ type ToEngine_Registering struct {
 	Registering *Registering `protobuf:"bytes,17,opt,name=registering,proto3,oneof"` // only before Attached or Refused
 }
 
+type ToEngine_Begun struct {
+	Begun *Begun `protobuf:"bytes,18,opt,name=begun,proto3,oneof"`
+}
+
 func (*ToEngine_Attached) isToEngine_Body() {}
 
 func (*ToEngine_Refused) isToEngine_Body() {}
@@ -659,6 +692,8 @@ func (*ToEngine_Map) isToEngine_Body() {}
 func (*ToEngine_Unmap) isToEngine_Body() {}
 
 func (*ToEngine_Registering) isToEngine_Body() {}
+
+func (*ToEngine_Begun) isToEngine_Body() {}
 
 // Rank holds an engine's position in its instance, or the instance's parallel sizes.
 type Rank struct {
@@ -782,6 +817,7 @@ type Attach struct {
 	//   outbox:     Ring.links, Map, Mapped, Unmap and Order.outbox. As with expect, an engine need not list this.
 	//   cards:      Attach.cards and progress, Registering, and Ring.compute_capability. As with expect, an engine need not list this.
 	//   steps:      Stepped and Starved.rationed. As with expect, an engine need not list this.
+	//   watch:      ToNode.watch and Begun.
 	Features []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
 	Ring     *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"`        // set if the node cannot map the cache
 	Goodbye  bool     `protobuf:"varint,19,opt,name=goodbye,proto3" json:"goodbye,omitempty"` // the engine sends Goodbye before a planned end, so any other end is shown as a loss
@@ -4122,6 +4158,51 @@ func (x *Quiet) GetHandle() uint64 {
 	return 0
 }
 
+// Begun ends a watch: prefill has opened the room. The engine then sends a Receive with a new handle, or an Abort. (decode)
+type Begun struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Handle        uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Begun) Reset() {
+	*x = Begun{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Begun) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Begun) ProtoMessage() {}
+
+func (x *Begun) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Begun.ProtoReflect.Descriptor instead.
+func (*Begun) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *Begun) GetHandle() uint64 {
+	if x != nil {
+		return x.Handle
+	}
+	return 0
+}
+
 // Released answers an engine that has shut down only its sending side while it had rooms. All its rooms, those
 // in Attached.held too, are quiet, and the node has let go of its memory. It follows Refused and is the last
 // message. Until then Shared may still arrive.
@@ -4133,7 +4214,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4145,7 +4226,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4158,7 +4239,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{45}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{46}
 }
 
 // Offered reports that prefill has begun a request. The engine may receive it into spare pages
@@ -4177,7 +4258,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4189,7 +4270,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4202,7 +4283,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{46}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -4253,7 +4334,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[47]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4265,7 +4346,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[47]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4278,7 +4359,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{47}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Shared) GetNode() string {
@@ -4292,7 +4373,7 @@ var File_kvferry_engine_v1_engine_proto protoreflect.FileDescriptor
 
 const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
-	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xbb\x05\n" +
+	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xef\x05\n" +
 	"\x06ToNode\x123\n" +
 	"\x06attach\x18\x01 \x01(\v2\x19.kvferry.engine.v1.AttachH\x00R\x06attach\x12-\n" +
 	"\x04open\x18\x02 \x01(\v2\x17.kvferry.engine.v1.OpenH\x00R\x04open\x120\n" +
@@ -4307,8 +4388,9 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	" \x01(\v2\x1a.kvferry.engine.v1.GoodbyeH\x00R\agoodbye\x120\n" +
 	"\x05alive\x18\f \x01(\v2\x18.kvferry.engine.v1.AliveH\x00R\x05alive\x123\n" +
 	"\x06mapped\x18\r \x01(\v2\x19.kvferry.engine.v1.MappedH\x00R\x06mapped\x126\n" +
-	"\astepped\x18\x0e \x01(\v2\x1a.kvferry.engine.v1.SteppedH\x00R\asteppedB\x06\n" +
-	"\x04bodyJ\x04\b\v\x10\f\"\xa6\a\n" +
+	"\astepped\x18\x0e \x01(\v2\x1a.kvferry.engine.v1.SteppedH\x00R\astepped\x122\n" +
+	"\x05watch\x18\x0f \x01(\v2\x1a.kvferry.engine.v1.ReceiveH\x00R\x05watchB\x06\n" +
+	"\x04bodyJ\x04\b\v\x10\f\"\xd8\a\n" +
 	"\bToEngine\x129\n" +
 	"\battached\x18\x01 \x01(\v2\x1b.kvferry.engine.v1.AttachedH\x00R\battached\x126\n" +
 	"\arefused\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.RefusedH\x00R\arefused\x12-\n" +
@@ -4327,7 +4409,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x03sum\x18\x0e \x01(\v2\x16.kvferry.engine.v1.SumH\x00R\x03sum\x12*\n" +
 	"\x03map\x18\x0f \x01(\v2\x16.kvferry.engine.v1.MapH\x00R\x03map\x120\n" +
 	"\x05unmap\x18\x10 \x01(\v2\x18.kvferry.engine.v1.UnmapH\x00R\x05unmap\x12B\n" +
-	"\vregistering\x18\x11 \x01(\v2\x1e.kvferry.engine.v1.RegisteringH\x00R\vregisteringB\x06\n" +
+	"\vregistering\x18\x11 \x01(\v2\x1e.kvferry.engine.v1.RegisteringH\x00R\vregistering\x120\n" +
+	"\x05begun\x18\x12 \x01(\v2\x18.kvferry.engine.v1.BegunH\x00R\x05begunB\x06\n" +
 	"\x04body\"F\n" +
 	"\x04Rank\x12\x0e\n" +
 	"\x02dp\x18\x01 \x01(\rR\x02dp\x12\x0e\n" +
@@ -4626,6 +4709,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x06origin\x18\x04 \x01(\tR\x06origin\x12\x12\n" +
 	"\x04code\x18\x05 \x01(\tR\x04code\"\x1f\n" +
 	"\x05Quiet\x12\x16\n" +
+	"\x06handle\x18\x01 \x01(\x04R\x06handle\"\x1f\n" +
+	"\x05Begun\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\"\n" +
 	"\n" +
 	"\bReleased\"\x9e\x01\n" +
@@ -4656,7 +4741,7 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(Role)(0),           // 0: kvferry.engine.v1.Role
 	(*ToNode)(nil),      // 1: kvferry.engine.v1.ToNode
@@ -4704,9 +4789,10 @@ var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(*Complete)(nil),    // 43: kvferry.engine.v1.Complete
 	(*Failed)(nil),      // 44: kvferry.engine.v1.Failed
 	(*Quiet)(nil),       // 45: kvferry.engine.v1.Quiet
-	(*Released)(nil),    // 46: kvferry.engine.v1.Released
-	(*Offered)(nil),     // 47: kvferry.engine.v1.Offered
-	(*Shared)(nil),      // 48: kvferry.engine.v1.Shared
+	(*Begun)(nil),       // 46: kvferry.engine.v1.Begun
+	(*Released)(nil),    // 47: kvferry.engine.v1.Released
+	(*Offered)(nil),     // 48: kvferry.engine.v1.Offered
+	(*Shared)(nil),      // 49: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
@@ -4722,53 +4808,55 @@ var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	7,  // 10: kvferry.engine.v1.ToNode.alive:type_name -> kvferry.engine.v1.Alive
 	12, // 11: kvferry.engine.v1.ToNode.mapped:type_name -> kvferry.engine.v1.Mapped
 	32, // 12: kvferry.engine.v1.ToNode.stepped:type_name -> kvferry.engine.v1.Stepped
-	35, // 13: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
-	37, // 14: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
-	39, // 15: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
-	41, // 16: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
-	42, // 17: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
-	43, // 18: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
-	44, // 19: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
-	45, // 20: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	48, // 21: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	47, // 22: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
-	14, // 23: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
-	46, // 24: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
-	6,  // 25: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	15, // 26: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
-	11, // 27: kvferry.engine.v1.ToEngine.map:type_name -> kvferry.engine.v1.Map
-	13, // 28: kvferry.engine.v1.ToEngine.unmap:type_name -> kvferry.engine.v1.Unmap
-	5,  // 29: kvferry.engine.v1.ToEngine.registering:type_name -> kvferry.engine.v1.Registering
-	0,  // 30: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
-	3,  // 31: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
-	3,  // 32: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
-	19, // 33: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	23, // 34: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
-	18, // 35: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
-	8,  // 36: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
-	9,  // 37: kvferry.engine.v1.Ring.links:type_name -> kvferry.engine.v1.GpuLinks
-	10, // 38: kvferry.engine.v1.Map.outbox:type_name -> kvferry.engine.v1.Outbox
-	10, // 39: kvferry.engine.v1.Mapped.outbox:type_name -> kvferry.engine.v1.Outbox
-	17, // 40: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
-	21, // 41: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	22, // 42: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	20, // 43: kvferry.engine.v1.Model.traits:type_name -> kvferry.engine.v1.Trait
-	24, // 44: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	25, // 45: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	28, // 46: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	25, // 47: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	28, // 48: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
-	28, // 49: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	36, // 50: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	25, // 51: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	38, // 52: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	40, // 53: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	28, // 54: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	55, // [55:55] is the sub-list for method output_type
-	55, // [55:55] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	30, // 13: kvferry.engine.v1.ToNode.watch:type_name -> kvferry.engine.v1.Receive
+	35, // 14: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
+	37, // 15: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
+	39, // 16: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
+	41, // 17: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
+	42, // 18: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
+	43, // 19: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
+	44, // 20: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
+	45, // 21: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
+	49, // 22: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	48, // 23: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	14, // 24: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
+	47, // 25: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
+	6,  // 26: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
+	15, // 27: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
+	11, // 28: kvferry.engine.v1.ToEngine.map:type_name -> kvferry.engine.v1.Map
+	13, // 29: kvferry.engine.v1.ToEngine.unmap:type_name -> kvferry.engine.v1.Unmap
+	5,  // 30: kvferry.engine.v1.ToEngine.registering:type_name -> kvferry.engine.v1.Registering
+	46, // 31: kvferry.engine.v1.ToEngine.begun:type_name -> kvferry.engine.v1.Begun
+	0,  // 32: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
+	3,  // 33: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
+	3,  // 34: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
+	19, // 35: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
+	23, // 36: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	18, // 37: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
+	8,  // 38: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
+	9,  // 39: kvferry.engine.v1.Ring.links:type_name -> kvferry.engine.v1.GpuLinks
+	10, // 40: kvferry.engine.v1.Map.outbox:type_name -> kvferry.engine.v1.Outbox
+	10, // 41: kvferry.engine.v1.Mapped.outbox:type_name -> kvferry.engine.v1.Outbox
+	17, // 42: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
+	21, // 43: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	22, // 44: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	20, // 45: kvferry.engine.v1.Model.traits:type_name -> kvferry.engine.v1.Trait
+	24, // 46: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	25, // 47: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	28, // 48: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	25, // 49: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	28, // 50: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	28, // 51: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	36, // 52: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	25, // 53: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	38, // 54: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	40, // 55: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	28, // 56: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	57, // [57:57] is the sub-list for method output_type
+	57, // [57:57] is the sub-list for method input_type
+	57, // [57:57] is the sub-list for extension type_name
+	57, // [57:57] is the sub-list for extension extendee
+	0,  // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -4790,6 +4878,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToNode_Alive)(nil),
 		(*ToNode_Mapped)(nil),
 		(*ToNode_Stepped)(nil),
+		(*ToNode_Watch)(nil),
 	}
 	file_kvferry_engine_v1_engine_proto_msgTypes[1].OneofWrappers = []any{
 		(*ToEngine_Attached)(nil),
@@ -4809,6 +4898,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToEngine_Map)(nil),
 		(*ToEngine_Unmap)(nil),
 		(*ToEngine_Registering)(nil),
+		(*ToEngine_Begun)(nil),
 	}
 	file_kvferry_engine_v1_engine_proto_msgTypes[25].OneofWrappers = []any{}
 	file_kvferry_engine_v1_engine_proto_msgTypes[26].OneofWrappers = []any{}
@@ -4819,7 +4909,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   48,
+			NumMessages:   49,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
