@@ -43,13 +43,18 @@ def dp_attention(lab: Lab) -> str:
 
 
 def crowd(lab: Lab, at_prefill: str, at_decode: str, tensor_parallel: int = 1) -> str:
-    """Sends requests with shared prefixes, and aborts a third of them. All others must be right, and no page may stay in use."""
-    model, source = tiny.Tiny("qwen3", lab.scratch() / "qwen3"), random.Random(1)
+    """Runs `disturbed` on servers with these flags."""
+    model = tiny.Tiny("qwen3", lab.scratch() / "qwen3")
     roles = (
         Role(tensor_parallel, options=("--skip-tokenizer-init", "--context-length", "512", *flags.split()))
         for flags in (at_prefill, at_decode)
     )
-    servers = lab.pair(Deployment(model.folder, *roles, environment=lab.patched()))
+    return disturbed(lab.pair(Deployment(model.folder, *roles, environment=lab.patched())), model)
+
+
+def disturbed(servers: Pair, model: tiny.Tiny, requests: int = REQUESTS, at_once: int = AT_ONCE) -> str:
+    """Sends requests with shared prefixes, and aborts a third of them. All others must be right, and no page may stay in use."""
+    source = random.Random(1)
     stems, endings = tiny.prompts(1, [130] * 3), tiny.prompts(2, [source.randrange(1, 70) for _ in range(12)])
     asked = [source.choice(stems)[: source.choice((0, 16, 50, 128))] + ending for ending in endings]
     wanted = [model.answer(prompt, TOKENS) for prompt in asked]
@@ -68,8 +73,8 @@ def crowd(lab: Lab, at_prefill: str, at_decode: str, tensor_parallel: int = 1) -
         check_arrived(servers.decode, body["rid"])
         return "right"
 
-    with ThreadPoolExecutor(AT_ONCE) as clients:
-        counts = collections.Counter(clients.map(ask, range(REQUESTS)))
+    with ThreadPoolExecutor(at_once) as clients:
+        counts = collections.Counter(clients.map(ask, range(requests)))
     check_free(servers)
     return f"{counts['right']} answers are right, {counts['aborted']} requests were aborted, and all pages are free"
 

@@ -9,6 +9,7 @@ from ..lab import wrong
 from ..models import FOUR_LAYERS, prompts
 from ..table import Check
 from . import (
+    allocation,
     backends,
     beside,
     burst,
@@ -177,6 +178,9 @@ CHECKS = (
     Check("trust-control", trust.control, only_by_name=True),
     Check("mixed", mixed.run),
     Check("optimistic", beside.optimistic),
+    Check("late-pages", allocation.served),
+    Check("late-pages-shapes", allocation.shapes, only_by_name=True),
+    Check("late-pages-peaks", allocation.peaks, only_by_name=True),
     Check("dp-attention", beside.dp_attention),
     Check("retract-ranks", pauses.same_rank),
     Check("rust-server", rust.served, only_by_name=True),
