@@ -13,30 +13,30 @@ NAMED = Prefill(address="127.0.0.1:8998")
 
 @pytest.mark.parametrize("prefill", [NAMED, Prefill()], ids=["named", "unnamed"])
 @pytest.mark.parametrize("is_open", [False, True])
-def test_a_watch_ends_when_prefill_has_the_room_and_the_cache_follows(pair, prefill, is_open):
-    number, decode = next(pair.numbers), pair.decode.engine
-    sent = pair.prefill.engine.open(number, length=4) if is_open else None
+def test_a_watch_ends_when_prefill_has_the_room_and_the_cache_follows(own_pair, prefill, is_open):
+    number, decode = next(own_pair.numbers), own_pair.decode.engine
+    sent = own_pair.prefill.engine.open(number, length=4) if is_open else None
     watch = decode.watch(number, prefill, length=4)
     if not is_open:
         assert not watch.wait(0.3)
-        sent = pair.prefill.engine.open(number, length=4)
+        sent = own_pair.prefill.engine.open(number, length=4)
     assert watch.wait(30) and watch.state is State.COMPLETE and sent.state is State.OPEN
-    pair.prefill.cache[0][1] = number
-    pair.prefill.engine.chunk(sent, 4, [Pages([1])], last=True)
+    own_pair.prefill.cache[0][1] = number
+    own_pair.prefill.engine.chunk(sent, 4, [Pages([1])], last=True)
     room = decode.receive(number, prefill, length=4, pages=[Pages([9])])
-    assert room.wait(30) and room.state is State.COMPLETE and (pair.decode.cache[0][9] == number).all()
+    assert room.wait(30) and room.state is State.COMPLETE and (own_pair.decode.cache[0][9] == number).all()
     assert sent.wait(30) and sent.state is State.COMPLETE
 
 
-def test_each_side_learns_why_the_other_has_given_up(pair):
-    first, second, decode = next(pair.numbers), next(pair.numbers), pair.decode.engine
+def test_each_side_learns_why_the_other_has_given_up(own_pair):
+    first, second, decode = next(own_pair.numbers), next(own_pair.numbers), own_pair.decode.engine
     watch = decode.watch(first, NAMED, length=4)
-    pair.prefill.engine.decline(first, Prefill(), "its client has left")
+    own_pair.prefill.engine.decline(first, Prefill(), "its client has left")
     assert watch.wait(30) and watch.cause.text == "its client has left"
 
     decode.abort(watch := decode.watch(second, NAMED, length=4), "no more")
     decode.decline(second, NAMED, "no more")
-    sent = pair.prefill.engine.open(second, length=4)
+    sent = own_pair.prefill.engine.open(second, length=4)
     assert watch.wait(30) and sent.wait(30) and watch.cause.text == sent.cause.text == "no more"
 
 
