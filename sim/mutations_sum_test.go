@@ -24,10 +24,10 @@ var sumMutations = []mutation{
 	},
 	{
 		name: "bytes-read-not-counted", rule: "sums: the zeros of a kernel that has not run are taken for a sum",
-		edits: []edit{{"engine/ring/sums_plan.go", "; read != want {", "; read > want {"}},
+		edits: []edit{{"engine/sums/plan.go", "; read != want {", "; read > want {"}},
 	},
 	{
 		name: "ended-room-summed", rule: "sums: orders are given after a room is quiet",
-		edits: []edit{{"engine/ring/sums.go", "s.jobs = slices.DeleteFunc(s.jobs, which)", ""}},
+		edits: []edit{{"engine/sums/queue.go", "s.jobs = slices.DeleteFunc(s.jobs, func(j *job) bool { return which(&j.Request) })", ""}},
 	},
 }

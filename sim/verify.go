@@ -6,6 +6,7 @@ import (
 
 	"kvferry/engine"
 	"kvferry/engine/ring"
+	"kvferry/engine/sums"
 	"kvferry/messages"
 	"kvferry/pairing/paths"
 	"kvferry/transport/rdma"
@@ -51,7 +52,7 @@ func (e *attachment) orderSum(o ring.SumOrder) {
 	sim := e.sim
 	carryOut := func() ring.Done {
 		sim.covered.add(coverSum)
-		return ring.Done{Engine: e.id, Sums: []ring.SumAnswer{o.Apply(func(uint64) []byte { return e.server.memory })}}
+		return ring.Done{Engine: e.id, Sums: []sums.Answer{(*sums.Order)(&o).Apply(func(uint64) []byte { return e.server.memory })}}
 	}
 	if e.ring == nil {
 		e.p.after(sim.between(0, 2*time.Millisecond), func() {

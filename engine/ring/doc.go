@@ -23,7 +23,7 @@
 // An engine without such an outbox gets one in host memory, with its first write to another ring of its host. That one works
 // in the same way, but saves only the provider's copy, and its path is still the ring.
 //
-// The Machine also orders the sums by which rooms are verified, for engines with and without a ring.
+// Package packing cuts and checks the parts. The Machine also drives package sums, whose orders travel with its own.
 //
 // The Machine never waits for an engine. It ends writes and closes grants at once, and only the slot of an
 // open order stays taken. The engine itself keeps a room's pages until its orders have ended.
@@ -43,14 +43,13 @@
 //     If its rooms may not take the ring, it is repeated for the time barredPatience, and once after any other break.
 //   - After a damaged room, a pair leaves the direct path as after a failed probe. But only the time soundFor of direct
 //     writes resets the length of that pause.
-//   - A sum takes no slot. It fails if its engine answers nothing for the time patience, or has not read all its bytes.
 //   - A node offers an exported cache and its probe region to each provider. A provider that refuses any region
 //     gets none, and the engine's description says why. For the probes of an engine without a ring, its node lends
 //     host memory.
 //   - On the direct path, rows of different components and layers that are adjacent on both sides are merged, in
 //     copies and in grants, before the copies are cut into writes.
 //
-// Each job has its own type and files: sender, receiver, outboxes and sums. They share the rings, links and orders in core.go.
+// Each job has its own type and files: sender, receiver and outboxes. They share the rings, links and orders in core.go.
 //
 // The Machine is pure. The transport actor drives it, and so does the simulator.
 package ring

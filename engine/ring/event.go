@@ -3,6 +3,7 @@ package ring
 import (
 	"time"
 
+	"kvferry/engine/sums"
 	"kvferry/internal/turns"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -49,16 +50,9 @@ type (
 		Engine messages.Engine
 		Orders []uint64
 		Error  string
-		Sums   []SumAnswer
+		Sums   []sums.Answer
 	}
 )
-
-// SumAnswer answers a SumOrder; see Summed in engine.proto.
-type SumAnswer struct {
-	Order   uint64
-	Results []byte
-	Error   string
-}
 
 // Events from rooms.
 type (
@@ -90,13 +84,7 @@ type (
 	// Revoke closes a room's grant at once: no more orders are given under it.
 	Revoke struct{ Grant rdma.GrantID }
 	// Sum has rows of any engine summed. Summed answers it, unless the Quiesce of its tag or the Revoke of its grant comes first.
-	Sum struct {
-		Engine messages.Engine
-		Room   messages.RoomID
-		Tag    rdma.Tag // 0 at a receiver
-		Grant  rdma.GrantID
-		Plan   SumPlan // has at least one row
-	}
+	Sum sums.Request
 	// Damaged reports that the sums of a grant differ, and that the pair must leave the direct path, or its outbox.
 	Damaged struct {
 		From, To messages.Engine

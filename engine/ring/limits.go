@@ -8,9 +8,6 @@ import (
 )
 
 const (
-	// Align is the alignment of each piece in its slot, and of a slot's size. A GPU copies 16 bytes at a time.
-	Align = 16
-
 	// SlotBytesMost lets an engine address a slot with 32-bit integers, which a GPU divides much faster.
 	SlotBytesMost = 1 << 30
 
@@ -31,24 +28,6 @@ const (
 
 	// HandleBytesMost is the size of NVIDIA's fabric handle, and of AMD's IPC handle.
 	HandleBytesMost = 64
-
-	// piecesMost and unitsMost bound the table of a part to about 220 KB, which a link can carry. They fit one page of the keys and
-	// values of 500 layers, and a slot of 16 MiB with 512 bytes for each token.
-	piecesMost = 1024
-	unitsMost  = 32768
-
-	// spareShare lets an eighth of a slot stay empty, which is the size of a long copy by default. Cutting a copy makes two new
-	// lists of units, which the sender must encode and the receiver must check.
-	spareShare = 8
-
-	// SumBytesMost bounds a SumOrder, so that a gather waits behind it for about a millisecond on a GPU. With sumUnitsMost,
-	// its table is no larger than that of a part. An order never cuts a page or slot of one layer, and engines refuse a larger order.
-	SumBytesMost = 256 << 20
-	sumUnitsMost = 15000
-
-	// sumsOpenMost is the number of sum tables for which an engine has space. They need no slot: a stopped server that holds
-	// slots would otherwise fail healthy direct rooms.
-	sumsOpenMost = 4
 
 	// laneParts is how many parts one pair of engines may have under way. It is above the eight slots that a
 	// pair gets of a default ring, so that a freed slot finds a request for it.

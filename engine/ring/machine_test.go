@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/engine/packing"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/pairing/paths"
@@ -134,7 +135,7 @@ func (w *world) carry(m *Machine, effect Effect) {
 		if w.frozen {
 			return
 		}
-		n, arrival := bytesOf(e.Copies), rdma.Arrival{Count: 1}
+		n, arrival := packing.BytesOf(e.Copies), rdma.Arrival{Count: 1}
 		w.through(&w.wire, n, func() {
 			w.step(w.receiver, SlotArrived{e.Grant, arrival, n})
 			w.step(m, Moved{Part: e.Part, Outcome: rdma.Landed, Arrivals: []rdma.Arrival{arrival}})
@@ -272,7 +273,7 @@ func TestAPartOutsideItsGrantIsNeverScattered(t *testing.T) {
 	w := newWorld(t, 50, 50, 50)
 	w.tamper = func(r *messages.Ring) {
 		if units := r.GetFilled().GetUnits(); units != nil {
-			units[len(units)-unitBytes]++ // only even pages are granted
+			units[len(units)-4]++ // only even pages are granted
 		}
 	}
 	r := w.room("mapped", "d", 16<<20)

@@ -1,6 +1,7 @@
 package ring
 
 import (
+	"kvferry/engine/packing"
 	"kvferry/kv"
 	"kvferry/messages"
 )
@@ -25,9 +26,7 @@ func (s *slots) cell(c *claim) (kv.Place, *messages.Region) {
 // orderCell orders a copy between a slot and its cell.
 func (c *core) orderCell(s *slots, held *claim, room messages.RoomID, scatter bool, n int, done func(error)) {
 	at, _ := s.cell(held)
-	k := &packing{size: s.bytes, listed: map[runsID]uint64{}}
-	k.add(new(oneRow(at, at, uint64(n))), 1)
-	c.give(Order{Engine: s.engine, Room: room, Scatter: scatter, Offset: held.offset, Bytes: uint64(n), Table: k.table(source)}, done)
+	c.give(Order{Engine: s.engine, Room: room, Scatter: scatter, Offset: held.offset, Bytes: uint64(n), Table: packing.RowTable(at, uint64(n))}, done)
 }
 
 // slotsFor returns the slots for the probes of an engine. Those of new scratch memory come with Scratch.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/engine/packing"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -34,11 +35,11 @@ func (rx *receiver) tellDamaged(ev Damaged) {
 // grant is a room's grant at an engine that has a ring, or may get a probe.
 type grant struct {
 	Install
-	ring    *slots         // nil if the engine has none
-	permit  *permit        // compiled for the first part
-	inlets  []*inlet       // that have not ended
-	failed  error          // why a part has failed; all later ones fail too
-	verdict *messages.Ring // on the last probe
+	ring    *slots          // nil if the engine has none
+	permit  *packing.Permit // compiled for the first part
+	inlets  []*inlet        // that have not ended
+	failed  error           // why a part has failed; all later ones fail too
+	verdict *messages.Ring  // on the last probe
 }
 
 // inlet is the content of one slot, at its receiver. After it has ended, it remains until its slot is free.
@@ -171,18 +172,20 @@ func (rx *receiver) offer(in *inlet) {
 	rx.emit(Send{in.link.node, r})
 }
 
-func tableOf(f *messages.RingFilled) Table { return Table{f.GetPieces(), f.GetUnits()} }
+func tableOf(f *messages.RingFilled) packing.Table {
+	return packing.Table{Pieces: f.GetPieces(), Units: f.GetUnits()}
+}
 
 func inTwin(f *messages.RingFilled) bool { return len(f.GetOutbox()) > 0 }
 
 func (rx *receiver) onFilled(in *inlet, filled *messages.RingFilled) {
 	g := in.grant
 	var err error
-	if in.end, in.payload, err = tableOf(filled).measure(g.ring.bytes); err == nil && g.permit == nil {
-		g.permit, err = newPermit(g.Ranges)
+	if in.end, in.payload, err = tableOf(filled).Measure(g.ring.bytes); err == nil && g.permit == nil {
+		g.permit, err = packing.NewPermit(g.Ranges)
 	}
 	if err == nil {
-		err = g.permit.covers(tableOf(filled))
+		err = g.permit.Covers(tableOf(filled))
 	}
 	if err == nil && inTwin(filled) {
 		err = in.mapping.covers(filled, in.end)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"kvferry/engine/packing"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -57,7 +58,7 @@ func (tx *sender) stamp(p *part) {
 func (p *part) aim(e *Move) {
 	from, _ := p.ring.cell(&p.ours)
 	e.Source, e.Target, e.Probe = p.ring.memory.Regions, []*messages.Region{p.probe.target}, true
-	e.Copies = []kv.Copy{oneRow(from, kv.Place{Offset: p.theirs}, uint64(len(p.probe.pattern)))}
+	e.Copies = []kv.Copy{packing.OneRow(from, kv.Place{Offset: p.theirs}, uint64(len(p.probe.pattern)))}
 }
 
 func (tx *sender) onProbeMoved(p *part, ev Moved) {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/engine/packing"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -52,7 +53,7 @@ func TestSilentProbesAreRepeatedLongerIfTheRingIsForbidden(t *testing.T) {
 		w.frozen = true
 		w.describe = func(r *messages.Region) { r.NoRing = noRing }
 		p := w.room("p", "d", 0).post
-		p.Copies = []kv.Copy{oneRow(layer(0), layer(0), writeBytes)}
+		p.Copies = []kv.Copy{packing.OneRow(layer(0), layer(0), writeBytes)}
 		for _, cache := range []*messages.Region{p.Source.Regions[0], p.Target.Regions[0]} {
 			cache.Device = true
 			cache.Keys = []*messages.RegionKey{{Provider: provider, Region: 7}}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"kvferry/engine/packing"
 	"kvferry/messages"
 	"kvferry/pairing/paths"
 	"kvferry/transport/rdma"
@@ -197,7 +198,7 @@ func TestAnUnknownOutcomeFencesOnlyForARoomThatGoesOn(t *testing.T) {
 func TestARememberedRefusalHidesNoClaim(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 6))
-		s := newSlots(engineNamed("d"), paths.Read([]*messages.Region{{Bytes: (2 + rng.Uint64N(14)) * Align, SlotBytes: Align}}))
+		s := newSlots(engineNamed("d"), paths.Read([]*messages.Region{{Bytes: (2 + rng.Uint64N(14)) * packing.Align, SlotBytes: packing.Align}}))
 		var claims []*claim
 		for range 100 {
 			for range 1 + rng.IntN(3) {

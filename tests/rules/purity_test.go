@@ -13,7 +13,7 @@ import (
 )
 
 // pure lists the packages that have no side effects, and get time and randomness as arguments.
-var pure = []string{"internal/modelname", "internal/servername", "internal/turns", "engine/checksum", "messages/codes", "engine", "actors/observe/status", "pairing/paths", "engine/ring", "kv", "messages", "pairing", "transfer"}
+var pure = []string{"internal/modelname", "internal/servername", "internal/turns", "engine/checksum", "engine/packing", "engine/sums", "messages/codes", "engine", "actors/observe/status", "pairing/paths", "engine/ring", "kv", "messages", "pairing", "transfer"}
 
 // impure maps each import that is forbidden in a pure package to the reason.
 var impure = map[string]string{

@@ -13,6 +13,7 @@ import (
 
 	"kvferry/engine"
 	"kvferry/engine/ring"
+	"kvferry/engine/sums"
 	"kvferry/internal/nullcard"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -172,7 +173,7 @@ func summed(o engine.SumOrder) engine.Done {
 		p := o.Table.Piece(i)
 		results = binary.LittleEndian.AppendUint64(append(results, make([]byte, 8)...), p.Units*p.Count[0]*p.Count[1]*p.Bytes)
 	}
-	return engine.Done{Sums: []ring.SumAnswer{{Order: o.ID, Results: results}}}
+	return engine.Done{Sums: []sums.Answer{{Order: o.ID, Results: results}}}
 }
 
 func (r *rank) mapped(o engine.Map) engine.Mapped {

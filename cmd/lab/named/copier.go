@@ -5,6 +5,7 @@ import (
 
 	"kvferry/engine"
 	"kvferry/engine/ring"
+	"kvferry/engine/sums"
 	"kvferry/node"
 	"kvferry/transport/rdma"
 )
@@ -75,7 +76,7 @@ func (c *copier) put(notice engine.Notice) {
 			if c.gpu != nil && c.gpu.Summing != nil {
 				c.gpu.Summing()
 			}
-			c.engine.attached.Send(engine.Done{Sums: []ring.SumAnswer{(*ring.SumOrder)(&o).Apply(cache)}})
+			c.engine.attached.Send(engine.Done{Sums: []sums.Answer{(*sums.Order)(&o).Apply(cache)}})
 		default:
 			c.engine.notify(notice)
 		}

@@ -1,4 +1,4 @@
-package ring
+package packing
 
 import (
 	"bytes"
@@ -55,11 +55,11 @@ func writeAll(copies []kv.Copy, from, to []byte) {
 	}
 }
 
-func cutAll(copies []kv.Copy, size uint64) (all []*packing) {
-	var shared encoded
-	for c, done := (cursor{copies: copies}), false; !done; {
-		k := &packing{size: size, listed: map[runsID]uint64{}, encoded: &shared}
-		done, all = c.cut(k), append(all, k)
+func cutAll(copies []kv.Copy, size uint64) (all []*Slot) {
+	var shared Lists
+	for c, done := NewCursor(copies), false; !done; {
+		k := NewSlot(size, &shared)
+		done, all = c.Cut(k), append(all, k)
 	}
 	return all
 }
@@ -74,29 +74,29 @@ func TestPartsMoveExactlyTheBytesOfTheirCopies(t *testing.T) {
 			from[i] = byte(1 + rng.IntN(255))
 		}
 		writeAll(copies, from, want)
-		grant, err := newPermit(ranges)
+		grant, err := NewPermit(ranges)
 		if err != nil {
 			t.Fatal(err)
 		}
 		got, moved := make([]byte, size), uint64(0)
 		for _, k := range cutAll(copies, uint64(len(slot))) {
-			end, payload, err := k.table(target).measure(k.size)
-			if err != nil || end != k.end || payload != k.payload || grant.covers(k.table(target)) != nil {
+			end, payload, err := k.Table(Target).Measure(k.size)
+			if err != nil || end != k.end || payload != k.payload || grant.Covers(k.Table(Target)) != nil {
 				t.Fatalf("seed %d: the receiver refuses a part, or measures %d and %d bytes: %v", seed, end, payload, err)
 			}
 			if moved += payload; rng.IntN(2) == 0 {
-				(&Order{Bytes: end, Table: k.table(source)}).Apply(func(uint64) []byte { return from }, slot)
+				k.Table(Source).Gather(func(uint64) []byte { return from }, slot)
 			} else {
-				writeAll(k.through(target, kv.Place{}), from, slot)
+				writeAll(k.Through(Target, kv.Place{}), from, slot)
 			}
 			if rng.IntN(2) == 0 {
-				(&Order{Scatter: true, Bytes: end, Table: k.table(target)}).Apply(func(uint64) []byte { return got }, slot)
+				k.Table(Target).Scatter(func(uint64) []byte { return got }, slot)
 			} else {
-				writeAll(k.through(source, kv.Place{}), slot, got)
+				writeAll(k.Through(Source, kv.Place{}), slot, got)
 			}
 		}
-		if !bytes.Equal(got, want) || moved != bytesOf(copies) {
-			t.Fatalf("seed %d: wrong bytes, or %d moved, want %d", seed, moved, bytesOf(copies))
+		if !bytes.Equal(got, want) || moved != BytesOf(copies) {
+			t.Fatalf("seed %d: wrong bytes, or %d moved, want %d", seed, moved, BytesOf(copies))
 		}
 	}
 }
@@ -106,7 +106,7 @@ func TestSmallCopiesStayWholeAndSlotsNearlyFull(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 5))
 		layer := kv.Copy{Bytes: 256, Count: [2]uint32{1, 1}, Runs: []kv.PairRun{{Count: 8 + rng.Uint32N(1000), SourceStep: 1, TargetStep: 1}}}
-		small := bytesOf([]kv.Copy{layer}) <= slot/spareShare
+		small := BytesOf([]kv.Copy{layer}) <= slot/spareShare
 		parts := cutAll(slices.Repeat([]kv.Copy{layer}, 160), slot)
 		for i, k := range parts {
 			if small && (len(k.listed) != 1 || idOf(k.pieces[0].Runs) != idOf(layer.Runs)) {
@@ -123,31 +123,31 @@ func TestTablesStayWithinTheirLimitsAndFitAMessage(t *testing.T) {
 	const messageMost = 256 << 10 // of node/remoting
 	var copies []kv.Copy
 	for _, units := range []uint32{1, 32, 3*unitsMost + 1} {
-		for range min(3*piecesMost, 3*unitsMost/units+1) {
+		for range min(3*PiecesMost, 3*unitsMost/units+1) {
 			copies = append(copies, kv.Copy{Bytes: 1, Count: [2]uint32{1, 1}, Runs: []kv.PairRun{{Count: units, SourceStep: 1, TargetStep: 1}}})
 		}
 	}
 	moved, largest := uint64(0), 0
 	for _, k := range cutAll(copies, 16<<20) {
-		table := k.table(target)
-		if _, _, err := table.measure(k.size); err != nil {
+		table := k.Table(Target)
+		if _, _, err := table.Measure(k.size); err != nil {
 			t.Fatal(err)
 		}
 		moved, largest = moved+k.payload, max(largest, proto.Size(&messages.RingFilled{Pieces: table.Pieces, Units: table.Units}))
 	}
-	if moved != bytesOf(copies) || largest < piecesMost*pieceBytes+unitsMost*unitBytes || largest > messageMost-4096 {
-		t.Errorf("%d of %d bytes moved, and the largest message has %d bytes", moved, bytesOf(copies), largest)
+	if moved != BytesOf(copies) || largest < PiecesMost*PieceBytes+unitsMost*unitBytes || largest > messageMost-4096 {
+		t.Errorf("%d of %d bytes moved, and the largest message has %d bytes", moved, BytesOf(copies), largest)
 	}
 }
 
 // checkTable fails if a table is accepted although a row lies outside its grant or its slot. It reports
 // whether the table was accepted.
 func checkTable(t *testing.T, table Table, copies []kv.Copy, ranges []kv.Range, size, slotBytes uint64) bool {
-	grant, err := newPermit(ranges)
+	grant, err := NewPermit(ranges)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := table.measure(slotBytes); err != nil || grant.covers(table) != nil {
+	if _, _, err := table.Measure(slotBytes); err != nil || grant.Covers(table) != nil {
 		return false
 	}
 	granted := make([]byte, size)
@@ -166,7 +166,7 @@ func TestNoChangedTableWritesOutsideItsGrant(t *testing.T) {
 	for seed := range uint64(tries) {
 		rng := rand.New(rand.NewPCG(seed, 2))
 		copies, ranges, size := randomCopies(rng)
-		table := cutAll(copies, 1024)[0].table(target)
+		table := cutAll(copies, 1024)[0].Table(Target)
 		if field := table.Pieces[8*rng.IntN(len(table.Pieces)/8):]; rng.IntN(4) > 0 {
 			changes := []uint64{1, 2, 16, ^uint64(0), 1 << 32, 1 << 63, rng.Uint64N(size), -rng.Uint64N(size)}
 			binary.LittleEndian.PutUint64(field, binary.LittleEndian.Uint64(field)+changes[rng.IntN(len(changes))])
@@ -185,7 +185,7 @@ func TestNoChangedTableWritesOutsideItsGrant(t *testing.T) {
 func FuzzTable(f *testing.F) {
 	copies, ranges, size := randomCopies(rand.New(rand.NewPCG(1, 3)))
 	for _, k := range cutAll(copies, 256) {
-		f.Add(k.table(target).Pieces, k.table(target).Units)
+		f.Add(k.Table(Target).Pieces, k.Table(Target).Units)
 	}
 	f.Fuzz(func(t *testing.T, pieces, units []byte) {
 		checkTable(t, Table{pieces, units}, copies, ranges, size, 256)

@@ -1,4 +1,4 @@
-package ring
+package packing
 
 import (
 	"encoding/binary"
@@ -16,7 +16,7 @@ import (
 func TestAPermitJudgesEachTableByItsOwnUnits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		granted := []uint32{0, 1, 2, 5}
-		p, err := newPermit([]kv.Range{{UnitStride: 16, Bytes: 16, Count: [2]uint32{1, 1}, Runs: kv.PackPages(granted)}})
+		p, err := NewPermit([]kv.Range{{UnitStride: 16, Bytes: 16, Count: [2]uint32{1, 1}, Runs: kv.PackPages(granted)}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -25,11 +25,11 @@ func TestAPermitJudgesEachTableByItsOwnUnits(t *testing.T) {
 			binary.LittleEndian.PutUint32(units[unitBytes*rapid.IntRange(0, 2).Draw(t, "changed"):], rapid.Uint32Range(0, 5).Draw(t, "unit"))
 			piece := Piece{UnitStride: 16, Bytes: 16, Count: [2]uint64{1, 1}, FirstUnit: rapid.Uint64Range(0, 1).Draw(t, "first"), Units: rapid.Uint64Range(1, 2).Draw(t, "units")}
 			table, want := Table{Units: units}, true
-			table.Pieces = piece.append(nil)
+			table.Pieces = piece.Append(nil)
 			for i := range piece.Units {
 				want = want && slices.Contains(granted, table.Unit(piece.FirstUnit+i))
 			}
-			if err := p.covers(table); (err == nil) != want {
+			if err := p.Covers(table); (err == nil) != want {
 				t.Fatalf("units %v of piece %+v: got %v, want accepted to be %v", units, piece, err, want)
 			}
 		}
@@ -82,7 +82,7 @@ func TestAPermitAgreesWithTheSlowCheck(t *testing.T) {
 			pages = append(pages, uint32(2*pair), uint32(2*pair+1))
 		}
 		ranges := partialGrant(pages, 1+rng.Uint64N(grantRows), 1+rng.Uint64N(grantRows))
-		p, err := newPermit(ranges)
+		p, err := NewPermit(ranges)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -99,11 +99,11 @@ func TestAPermitAgreesWithTheSlowCheck(t *testing.T) {
 					Region: rng.Uint64N(grantLayers), Offset: rng.Uint64N(grantRows) * grantRow, UnitStride: grantPage, Bytes: grantRow << rng.IntN(2),
 					Count: [2]uint64{1, 1}, FirstUnit: first, Units: max(1, uint64(len(named))-first-rng.Uint64N(2)),
 				}
-				table.Pieces = piece.append(table.Pieces)
+				table.Pieces = piece.Append(table.Pieces)
 			}
 			want := coversSlowly(ranges, table)
 			verdicts[want]++
-			if err := p.covers(table); (err == nil) != want {
+			if err := p.Covers(table); (err == nil) != want {
 				t.Fatalf("seed %d: pages %v under a grant of %v: got %v, want accepted to be %v", seed, named, pages, err, want)
 			}
 		}
@@ -115,7 +115,7 @@ func TestAPermitAgreesWithTheSlowCheck(t *testing.T) {
 
 func TestPartialPagesLeaveOnlyTheEndsOfAListToEachLayer(t *testing.T) {
 	pages := []uint32{20, 3, 17, 9, 1, 14, 6, 11}
-	p, err := newPermit(partialGrant(pages, 3, 3))
+	p, err := NewPermit(partialGrant(pages, 3, 3))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -142,7 +142,7 @@ func TestAPermitJudgesNearMissesAsACompiledGrantDoes(t *testing.T) {
 			field := fields[rng.IntN(len(fields))]
 			*field = max(1, *field+rng.Uint64N(3)-1)
 		}
-		p, err := newPermit([]kv.Range{r})
+		p, err := NewPermit([]kv.Range{r})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -150,13 +150,13 @@ func TestAPermitJudgesNearMissesAsACompiledGrantDoes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		table, want := Table{Pieces: piece.append(nil), Units: []byte{1, 0, 0, 0}}, true
+		table, want := Table{Pieces: piece.Append(nil), Units: []byte{1, 0, 0, 0}}, true
 		table.EachRow(func(region, offset, _, bytes uint64) {
 			row := rdma.Range{Region: rdma.RegionID(region), Offset: offset, Bytes: bytes, Count: [2]uint32{1, 1}, Runs: unitZero}
 			want = want && whole.CoversRange("", &row) == nil
 		})
 		verdicts[want]++
-		if err := p.covers(table); (err == nil) != want {
+		if err := p.Covers(table); (err == nil) != want {
 			t.Fatalf("seed %d: piece %+v under %+v: got %v, want accepted to be %v", seed, piece, r, err, want)
 		}
 	}
@@ -175,13 +175,13 @@ func pieceOf(r *kv.Range) Piece {
 
 func TestPiecesAsGrantedNeedNoCompiledRows(t *testing.T) {
 	ranges := partialGrant([]uint32{20, 3, 17, 9}, 3, 2)
-	p, err := newPermit(ranges)
+	p, err := NewPermit(ranges)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, r := range slices.Concat(ranges, ranges) {
 		piece := pieceOf(&r)
-		if err := p.covers(Table{piece.append(nil), binary.LittleEndian.AppendUint32(nil, r.Runs[0].First)}); err != nil {
+		if err := p.Covers(Table{piece.Append(nil), binary.LittleEndian.AppendUint32(nil, r.Runs[0].First)}); err != nil {
 			t.Fatal(err)
 		}
 	}

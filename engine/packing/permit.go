@@ -1,4 +1,4 @@
-package ring
+package packing
 
 import (
 	"bytes"
@@ -9,7 +9,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// permit checks tables against a room's grant.
+// Permit checks tables against a room's grant.
 //
 // A table names every page of every layer, and checking each of them would take longer than moving it. But
 // the layers share their pages. So the ranges are grouped by their units. A piece is allowed if its rows in
@@ -18,7 +18,7 @@ import (
 //
 // Both sides plan the tensors in the same order, so a piece usually lies plainly in its group's next range. A group's
 // rows are compiled only for a piece that does not.
-type permit struct {
+type Permit struct {
 	groups []*group
 	turn   int          // the group to try first
 	whole  *rdma.Permit // for pieces that no single group covers; compiled when the first one comes
@@ -47,13 +47,14 @@ func compile(ranges ...rdma.Range) (*rdma.Permit, error) {
 	return rdma.Compile(&rdma.Grant{Ranges: ranges}, func(rdma.RegionID) (uint64, bool) { return rdma.Unbounded, true })
 }
 
-func newPermit(ranges []kv.Range) (_ *permit, err error) {
+// NewPermit returns the Permit for the ranges of a grant.
+func NewPermit(ranges []kv.Range) (_ *Permit, err error) {
 	type key struct {
 		first  *kv.Run
 		n      int
 		stride uint64
 	}
-	p, groups := &permit{}, map[key]*group{}
+	p, groups := &Permit{}, map[key]*group{}
 	var g *group
 	var previous key // of g
 	for i := range ranges {
@@ -101,7 +102,7 @@ func (g *group) appendRanges(to []rdma.Range, units []rdma.Run) []rdma.Range {
 }
 
 // ranges returns the ranges of the grant.
-func (p *permit) ranges() (all []rdma.Range) {
+func (p *Permit) ranges() (all []rdma.Range) {
 	for _, g := range p.groups {
 		all = g.appendRanges(all, g.runs)
 	}
@@ -120,7 +121,7 @@ func (g *group) hasShape(shape *rdma.Range) bool {
 				g.turn = 0
 			}
 		}
-		g.shape, _ = compile(g.appendRanges(nil, unitZero)...) // newPermit has checked them
+		g.shape, _ = compile(g.appendRanges(nil, unitZero)...) // NewPermit has checked them
 	}
 	return g.shape.CoversRange("", shape) == nil
 }
@@ -147,7 +148,7 @@ type list struct {
 type verdict struct{ known, has bool }
 
 // list returns the units of a piece.
-func (p *permit) list(t Table, piece *Piece) *list {
+func (p *Permit) list(t Table, piece *Piece) *list {
 	units := t.Units[piece.FirstUnit*unitBytes:][:piece.Units*unitBytes]
 	if p.last != nil && bytes.Equal(p.last.units, units) {
 		return p.last
@@ -172,7 +173,7 @@ func into(r rdma.Range, units []rdma.PairRun) rdma.Copy {
 }
 
 // has reports whether group i has all units of a list.
-func (p *permit) has(i int, l *list) bool {
+func (p *Permit) has(i int, l *list) bool {
 	if !l.verdicts[i].known {
 		err := p.groups[i].units.CoversAll("", []rdma.Copy{into(oneByteEach(nil), l.runs)})
 		l.verdicts[i] = verdict{known: true, has: err == nil}
@@ -180,8 +181,8 @@ func (p *permit) has(i int, l *list) bool {
 	return l.verdicts[i].has
 }
 
-// covers returns an error unless every row of a table lies in the grant. The table must have passed measure.
-func (p *permit) covers(t Table) error {
+// Covers returns an error unless every row of a table lies in the grant. The table must have passed Measure.
+func (p *Permit) Covers(t Table) error {
 	lists := map[[2]uint64]*list{}
 	var l *list
 	var previous [2]uint64 // the key of l
@@ -202,7 +203,7 @@ func (p *permit) covers(t Table) error {
 	return nil
 }
 
-func (p *permit) coversPiece(piece *Piece, l *list) (err error) {
+func (p *Permit) coversPiece(piece *Piece, l *list) (err error) {
 	r := rdma.Range{
 		Region: rdma.RegionID(piece.Region), Offset: piece.Offset, UnitStride: piece.UnitStride, Bytes: piece.Bytes,
 		Count: [2]uint32{uint32(piece.Count[0]), uint32(piece.Count[1])}, Stride: piece.Stride, Runs: []rdma.Run{{First: l.top, Count: 1}},
@@ -225,7 +226,7 @@ func (p *permit) coversPiece(piece *Piece, l *list) (err error) {
 
 // unproven returns the runs of a list in which no single group is known to have a shape. A prompt's first and last pages
 // may be partial, and then have groups of their own.
-func (p *permit) unproven(shape *rdma.Range, l *list) []rdma.PairRun {
+func (p *Permit) unproven(shape *rdma.Range, l *list) []rdma.PairRun {
 	if p.inOneGroup(shape, l) {
 		return nil
 	}
@@ -243,7 +244,7 @@ func (p *permit) unproven(shape *rdma.Range, l *list) []rdma.PairRun {
 }
 
 // inOneGroup begins with the group of the previous piece, because a group that refuses a shape formats an error.
-func (p *permit) inOneGroup(shape *rdma.Range, l *list) bool {
+func (p *Permit) inOneGroup(shape *rdma.Range, l *list) bool {
 	for range p.groups {
 		if g := p.groups[p.turn]; g.stride == shape.UnitStride && p.has(p.turn, l) && g.hasShape(shape) {
 			return true

@@ -1,4 +1,4 @@
-package ring
+package packing
 
 import (
 	"encoding/binary"
@@ -18,17 +18,19 @@ type Piece struct {
 	Bytes                      uint64
 	Count, Stride              [2]uint64
 	FirstUnit, Units           uint64
-	At                         uint64 // in the slot; in a SumOrder, the key
+	At                         uint64 // in the slot; in the order of a sum, the key
 }
 
 const (
 	pieceFields = 11
-	pieceBytes  = 8 * pieceFields
 	unitBytes   = 4
+
+	// PieceBytes is the size of a piece in a Table.
+	PieceBytes = 8 * pieceFields
 )
 
-// append appends the piece to the pieces of a Table.
-func (p *Piece) append(to []byte) []byte {
+// Append appends the piece to the pieces of a Table.
+func (p *Piece) Append(to []byte) []byte {
 	for _, field := range [pieceFields]uint64{p.Region, p.Offset, p.UnitStride, p.Bytes, p.Count[0], p.Stride[0], p.Count[1], p.Stride[1], p.FirstUnit, p.Units, p.At} {
 		to = binary.LittleEndian.AppendUint64(to, field)
 	}
@@ -36,11 +38,11 @@ func (p *Piece) append(to []byte) []byte {
 }
 
 // Len returns the number of pieces.
-func (t Table) Len() int { return len(t.Pieces) / pieceBytes }
+func (t Table) Len() int { return len(t.Pieces) / PieceBytes }
 
 // Piece returns piece i.
 func (t Table) Piece(i int) Piece {
-	b := t.Pieces[i*pieceBytes:][:pieceBytes]
+	b := t.Pieces[i*PieceBytes:][:PieceBytes]
 	field := func(n int) uint64 { return binary.LittleEndian.Uint64(b[8*n:]) }
 	return Piece{
 		Region: field(0), Offset: field(1), UnitStride: field(2), Bytes: field(3),
@@ -67,9 +69,9 @@ func (t Table) EachRow(visit func(region, offset, at, bytes uint64)) {
 	}
 }
 
-// table returns the Table of one side of a packing.
-func (k *packing) table(s side) Table {
-	t := Table{Pieces: make([]byte, 0, len(k.pieces)*pieceBytes)}
+// Table returns where the bytes of the slot lie on one side.
+func (k *Slot) Table(s Side) Table {
+	t := Table{Pieces: make([]byte, 0, len(k.pieces)*PieceBytes)}
 	for i := range k.pieces {
 		p := &k.pieces[i]
 		switch {
@@ -83,14 +85,14 @@ func (k *packing) table(s side) Table {
 			Region: uint64(place.Region), Offset: place.Offset, UnitStride: place.UnitStride, Bytes: p.Bytes,
 			Count: [2]uint64{uint64(p.Count[0]), uint64(p.Count[1])}, Stride: place.Stride, FirstUnit: p.first, Units: p.units, At: p.at,
 		}
-		t.Pieces = entry.append(t.Pieces)
+		t.Pieces = entry.Append(t.Pieces)
 	}
 	return t
 }
 
-// encoded keeps the units of the last list of runs on each side, because the parts of a room mostly have the same.
+// Lists keeps the units of the last list of runs on each side, because the parts of a room mostly have the same.
 // Tables share those bytes, so nobody may modify them.
-type encoded struct {
+type Lists struct {
 	source, target struct {
 		list  runsID
 		bytes []byte
@@ -98,12 +100,12 @@ type encoded struct {
 }
 
 // units returns the units of a piece as a table has them. e may be nil.
-func (e *encoded) units(p *piece, s side) []byte {
+func (e *Lists) units(p *piece, s Side) []byte {
 	if e == nil {
-		e = &encoded{}
+		e = &Lists{}
 	}
 	last := &e.source
-	if s == target {
+	if s == Target {
 		last = &e.target
 	}
 	if id := idOf(p.Runs); id != last.list {
@@ -112,11 +114,11 @@ func (e *encoded) units(p *piece, s side) []byte {
 	return last.bytes
 }
 
-func appendUnits(to []byte, runs []kv.PairRun, s side) []byte {
+func appendUnits(to []byte, runs []kv.PairRun, s Side) []byte {
 	for i := range runs {
 		r := &runs[i]
 		unit, step := r.Source, r.SourceStep
-		if s == target {
+		if s == Target {
 			unit, step = r.Target, r.TargetStep
 		}
 		for range r.Count {
@@ -127,13 +129,13 @@ func appendUnits(to []byte, runs []kv.PairRun, s side) []byte {
 	return to
 }
 
-// measure checks that a table from a peer is well formed, and packed into a slot of the given size as a
-// packing would be. It returns the end of the last piece, and the bytes of all pieces.
-func (t Table) measure(size uint64) (end, payload uint64, err error) {
+// Measure checks that a table from a peer is well formed, and packed into a slot of the given size as a
+// Cursor would do it. It returns the end of the last piece, and the bytes of all pieces.
+func (t Table) Measure(size uint64) (end, payload uint64, err error) {
 	units := uint64(len(t.Units) / unitBytes)
 	switch {
-	case len(t.Pieces)%pieceBytes != 0 || t.Len() < 1 || t.Len() > piecesMost:
-		return 0, 0, fmt.Errorf("pieces: got %d bytes, want 1 to %d pieces of %d bytes", len(t.Pieces), piecesMost, pieceBytes)
+	case len(t.Pieces)%PieceBytes != 0 || t.Len() < 1 || t.Len() > PiecesMost:
+		return 0, 0, fmt.Errorf("pieces: got %d bytes, want 1 to %d pieces of %d bytes", len(t.Pieces), PiecesMost, PieceBytes)
 	case len(t.Units)%unitBytes != 0 || units > unitsMost:
 		return 0, 0, fmt.Errorf("units: got %d bytes, want at most %d units of %d bytes", len(t.Units), unitsMost, unitBytes)
 	}
@@ -155,14 +157,12 @@ func (t Table) measure(size uint64) (end, payload uint64, err error) {
 	return end, payload, nil
 }
 
-// Apply carries out an order on mapped memory, as an engine would.
-func (o *Order) Apply(cache func(region uint64) []byte, ring []byte) {
-	slot := ring[o.Offset:][:o.Bytes]
-	o.Table.EachRow(func(region, offset, at, bytes uint64) {
-		if row, packed := cache(region)[offset:][:bytes], slot[at:][:bytes]; o.Scatter {
-			copy(row, packed)
-		} else {
-			copy(packed, row)
-		}
-	})
+// Gather copies the rows of a mapped cache into a slot, as an engine would.
+func (t Table) Gather(cache func(region uint64) []byte, slot []byte) {
+	t.EachRow(func(region, offset, at, bytes uint64) { copy(slot[at:][:bytes], cache(region)[offset:][:bytes]) })
+}
+
+// Scatter copies a slot into the rows of a mapped cache, as an engine would.
+func (t Table) Scatter(cache func(region uint64) []byte, slot []byte) {
+	t.EachRow(func(region, offset, at, bytes uint64) { copy(cache(region)[offset:][:bytes], slot[at:][:bytes]) })
 }

@@ -1,4 +1,4 @@
-package ring
+package sums
 
 import (
 	"encoding/binary"
@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"kvferry/engine/checksum"
+	"kvferry/engine/packing"
 )
 
 func TestAPieceHasTheSumOfItsSingleRows(t *testing.T) {
@@ -13,7 +14,7 @@ func TestAPieceHasTheSumOfItsSingleRows(t *testing.T) {
 	region, weights := noise(chance, 1<<20), checksum.WeightsOf(checksum.Columns([16]byte{1}))
 	gap := func() uint64 { return []uint64{0, 0, 4, 256}[chance.IntN(4)] }
 	for range 3000 {
-		p := Piece{Offset: chance.Uint64N(64), At: chance.Uint64(), Bytes: []uint64{2, 128, 256, 300, 512, 1152}[chance.IntN(6)]}
+		p := packing.Piece{Offset: chance.Uint64N(64), At: chance.Uint64(), Bytes: []uint64{2, 128, 256, 300, 512, 1152}[chance.IntN(6)]}
 		p.Count = [2]uint64{1 + chance.Uint64N(4), 1 + chance.Uint64N(4)}
 		inner := chance.IntN(2)
 		p.Stride[inner] = p.Bytes + gap()

@@ -1,4 +1,4 @@
-package ring
+package sums
 
 import (
 	"maps"
@@ -14,9 +14,9 @@ func TestATensorsSumDoesNotDependOnItsNeighbours(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 3))
 	memory := noise(r, 64)
 	add := func(sums map[string]uint64, rows ...kv.Covered) {
-		plan := PlanSum(rdma.GrantID{1}, rows)
+		plan := NewPlan(rdma.GrantID{1}, rows)
 		for _, table := range plan.tables {
-			o := SumOrder{Columns: plan.columns, Table: table.Table}
+			o := Order{Columns: plan.columns, Table: table.Table}
 			if err := table.addTo(sums, o.Apply(func(uint64) []byte { return memory }).Results); err != nil {
 				t.Fatal(err)
 			}

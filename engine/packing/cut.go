@@ -1,4 +1,4 @@
-package ring
+package packing
 
 import (
 	"slices"
@@ -16,8 +16,8 @@ type piece struct {
 
 func bytesPerUnit(c *kv.Copy) uint64 { return uint64(c.Count[0]) * uint64(c.Count[1]) * c.Bytes }
 
-// packing is a slot that is being filled with pieces.
-type packing struct {
+// Slot is a slot that is being filled with pieces.
+type Slot struct {
 	size    uint64 // of the slot
 	pieces  []piece
 	end     uint64            // of the last piece
@@ -25,8 +25,19 @@ type packing struct {
 	units   uint64            // in the table, which lists shared runs once
 	listed  map[runsID]uint64 // the first unit of each list
 	counter counter
-	encoded *encoded // shared by the parts of a flow; may be nil
+	encoded *Lists // shared by the parts of a flow; may be nil
 }
+
+// NewSlot returns an empty Slot. The slots of one room should share their lists, which may be nil.
+func NewSlot(size uint64, lists *Lists) *Slot {
+	return &Slot{size: size, listed: map[runsID]uint64{}, encoded: lists}
+}
+
+// End returns the end of the last piece.
+func (k *Slot) End() uint64 { return k.end }
+
+// Payload returns the bytes of all pieces, without the gaps between them.
+func (k *Slot) Payload() uint64 { return k.payload }
 
 // runsID identifies a slice of runs. The copies of one plan share their slices.
 type runsID struct {
@@ -39,20 +50,20 @@ func idOf(runs []kv.PairRun) runsID { return runsID{&runs[0], len(runs)} }
 func alignUp(n uint64) uint64 { return (n + Align - 1) / Align * Align }
 
 // space returns the bytes that are left for another piece.
-func (k *packing) space() uint64 {
-	if len(k.pieces) == piecesMost {
+func (k *Slot) space() uint64 {
+	if len(k.pieces) == PiecesMost {
 		return 0
 	}
 	return k.size - alignUp(k.end)
 }
 
 // postpones reports whether a copy should begin in the next slot, because this one is nearly full and would cut it.
-func (k *packing) postpones(c *kv.Copy) bool {
+func (k *Slot) postpones(c *kv.Copy) bool {
 	return k.space() < k.size/spareShare && k.space() < k.counter.units(c.Runs)*bytesPerUnit(c)
 }
 
 // find returns where a list begins in the table, or else where it would.
-func (k *packing) find(runs []kv.PairRun) (first uint64, known bool) {
+func (k *Slot) find(runs []kv.PairRun) (first uint64, known bool) {
 	if n := len(k.pieces); n > 0 && idOf(k.pieces[n-1].Runs) == idOf(runs) {
 		return k.pieces[n-1].first, true
 	}
@@ -62,7 +73,7 @@ func (k *packing) find(runs []kv.PairRun) (first uint64, known bool) {
 	return k.units, false
 }
 
-func (k *packing) add(c *kv.Copy, units uint64) {
+func (k *Slot) add(c *kv.Copy, units uint64) {
 	first, known := k.find(c.Runs)
 	p := piece{Copy: c, at: alignUp(k.end), units: units, first: first}
 	if !known {
@@ -73,8 +84,8 @@ func (k *packing) add(c *kv.Copy, units uint64) {
 	k.pieces, k.end, k.payload = append(k.pieces, p), p.at+n, k.payload+n
 }
 
-// cursor is the first byte of a write that is in no part yet.
-type cursor struct {
+// Cursor is the first byte of a write that is in no slot yet.
+type Cursor struct {
 	copies []kv.Copy // from the current one on
 	run    int
 	unit   uint32 // in the run
@@ -82,13 +93,16 @@ type cursor struct {
 	b      uint64 // the byte in the row
 }
 
-// cut moves as much as fits into a slot, and reports whether that was all.
-func (c *cursor) cut(k *packing) (all bool) {
-	k.pieces = slices.Grow(k.pieces, min(len(c.copies), piecesMost-len(k.pieces)))
+// NewCursor returns a Cursor at the first byte of some copies.
+func NewCursor(copies []kv.Copy) Cursor { return Cursor{copies: copies} }
+
+// Cut moves as much as fits into a slot, and reports whether that was all.
+func (c *Cursor) Cut(k *Slot) (all bool) {
+	k.pieces = slices.Grow(k.pieces, min(len(c.copies), PiecesMost-len(k.pieces)))
 	for len(c.copies) > 0 {
 		x := &c.copies[0]
 		if c.run == len(x.Runs) {
-			*c = cursor{copies: c.copies[1:]}
+			*c = Cursor{copies: c.copies[1:]}
 			continue
 		}
 		if c.beginsCopy() && k.postpones(x) {
@@ -102,12 +116,12 @@ func (c *cursor) cut(k *packing) (all bool) {
 	return true
 }
 
-func (c *cursor) beginsCopy() bool {
+func (c *Cursor) beginsCopy() bool {
 	return c.run == 0 && c.unit == 0 && c.i == 0 && c.j == 0 && c.b == 0
 }
 
 // cutUnits takes whole units, and reports whether the table had room for any.
-func (c *cursor) cutUnits(k *packing, x *kv.Copy) bool {
+func (c *Cursor) cutUnits(k *Slot, x *kv.Copy) bool {
 	fit := k.space() / bytesPerUnit(x)
 	if c.run == 0 && c.unit == 0 {
 		_, listed := k.find(x.Runs)
@@ -132,7 +146,7 @@ func (c *cursor) cutUnits(k *packing, x *kv.Copy) bool {
 
 // cutRows takes the largest box that begins at the cursor, lies in its unit and fits. It reports whether the
 // table had room for it.
-func (c *cursor) cutRows(k *packing, x *kv.Copy) bool {
+func (c *Cursor) cutRows(k *Slot, x *kv.Copy) bool {
 	if k.units == unitsMost {
 		return false
 	}
@@ -167,13 +181,13 @@ func (c *cursor) cutRows(k *packing, x *kv.Copy) bool {
 }
 
 // next returns the n units at the cursor, which must lie in its run.
-func (c *cursor) next(x *kv.Copy, n uint32) kv.PairRun {
+func (c *Cursor) next(x *kv.Copy, n uint32) kv.PairRun {
 	r := x.Runs[c.run]
 	r.Source, r.Target, r.Count = r.Source+c.unit*r.SourceStep, r.Target+c.unit*r.TargetStep, n
 	return r
 }
 
-func (c *cursor) skip(x *kv.Copy, n uint32) {
+func (c *Cursor) skip(x *kv.Copy, n uint32) {
 	c.unit += n
 	if c.unit == x.Runs[c.run].Count {
 		c.run, c.unit = c.run+1, 0
@@ -200,7 +214,8 @@ func (c *counter) units(runs []kv.PairRun) uint64 {
 	return c.n
 }
 
-func bytesOf(copies []kv.Copy) (n uint64) {
+// BytesOf returns how many bytes some copies move.
+func BytesOf(copies []kv.Copy) (n uint64) {
 	var count counter
 	for i := range copies {
 		if c := &copies[i]; len(c.Runs) > 0 {
@@ -210,24 +225,25 @@ func bytesOf(copies []kv.Copy) (n uint64) {
 	return n
 }
 
-// side is one end of a copy.
-type side bool
+// Side is one end of a copy.
+type Side bool
 
+// The sides.
 const (
-	source side = false
-	target side = true
+	Source Side = false
+	Target Side = true
 )
 
-func (s side) of(c *kv.Copy) *kv.Place {
-	if s == target {
+func (s Side) of(c *kv.Copy) *kv.Place {
+	if s == Target {
 		return &c.Target
 	}
 	return &c.Source
 }
 
-// through returns the copies of a packing with one side replaced by a slot. With them the provider gathers
+// Through returns the copies of the pieces, with one side replaced by a slot. With them the provider gathers
 // from a mapped cache, or scatters into one.
-func (k *packing) through(s side, slot kv.Place) []kv.Copy {
+func (k *Slot) Through(s Side, slot kv.Place) []kv.Copy {
 	copies, done := make([]kv.Copy, len(k.pieces)), map[runsID][]kv.PairRun{}
 	for i := range k.pieces {
 		p, c := &k.pieces[i], &copies[i]
@@ -245,10 +261,10 @@ func (k *packing) through(s side, slot kv.Place) []kv.Copy {
 }
 
 // numbered returns runs in which the units of one side count up from 0.
-func numbered(s side, runs []kv.PairRun) []kv.PairRun {
+func numbered(s Side, runs []kv.PairRun) []kv.PairRun {
 	out, n := make([]kv.PairRun, len(runs)), uint32(0)
 	for i, r := range runs {
-		if s == target {
+		if s == Target {
 			r.Target, r.TargetStep = n, 1
 		} else {
 			r.Source, r.SourceStep = n, 1
@@ -258,11 +274,19 @@ func numbered(s side, runs []kv.PairRun) []kv.PairRun {
 	return out
 }
 
-// between returns the one copy that moves a packing from one slot to another.
-func (k *packing) between(from, to kv.Place) []kv.Copy {
-	return []kv.Copy{oneRow(from, to, k.end)}
+// Between returns the one copy that moves the pieces from one slot to another.
+func (k *Slot) Between(from, to kv.Place) []kv.Copy {
+	return []kv.Copy{OneRow(from, to, k.end)}
 }
 
-func oneRow(from, to kv.Place, bytes uint64) kv.Copy {
+// OneRow returns a copy of adjacent bytes.
+func OneRow(from, to kv.Place, bytes uint64) kv.Copy {
 	return kv.Copy{Source: from, Target: to, Bytes: bytes, Count: [2]uint32{1, 1}, Runs: []kv.PairRun{{Count: 1}}}
+}
+
+// RowTable returns the Table of one row, at the start of its slot.
+func RowTable(row kv.Place, bytes uint64) Table {
+	k := NewSlot(bytes, nil)
+	k.add(new(OneRow(row, row, bytes)), 1)
+	return k.Table(Source)
 }
