@@ -60,7 +60,6 @@ var commandRules = []rule{
 	{match: `go test ./sim -run TestMutationsBreakTheirRules$`, test: "TestMutationsBreakTheirRules"},
 	{match: `scripts/compare-libraries|scripts/python-checks --tests -s -k memcpy`, isBenchmark: true},
 	{match: `go test ./engine/ring -run SlowestStage`, test: "TestARoomTakesAsLongAsItsSlowestStage"},
-	{match: `KVFERRY_TEST_ALL=1 go test ./transport/rdma/verbs -run 'TestNamedCards`, test: "TestNamedCardsCarryEveryByte"},
 	{match: `make serve`, test: "TestMakeServeAnswersFromATransferredCacheAndLeavesNoProcess"},
 	{match: `make (test|lint|verify)`, test: "TestTheTargetsOfTheMakefileRunTheirChecks"},
 	{match: `KVFERRY_TEST_ALL=1 make test$|go test \./\.\.\.$`, test: "TestFullSelectsNoTests"},
