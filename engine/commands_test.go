@@ -132,7 +132,10 @@ func (p *player) namingCall(name string, f fields) Event {
 		return Open{
 			Handle: handle, Room: room, Length: prompt.Length, Hash: prompt.Hash, Limit: prompt.Limit,
 			Lease: f.duration("lease", 0), StarvedLease: f.duration("starved", 0), GrantedLimit: f.duration("then", 0),
+			Deferred: f.has("deferred"),
 		}
+	case "begin":
+		return Begin{handle}
 	case "watch":
 		return Watch(p.namingCall("receive", f).(Receive))
 	case "expect":

@@ -182,7 +182,7 @@ func unknownEvent(ev Event) Ignored {
 func (m *Machine) Deadline() time.Time { return m.wake }
 
 // Idle reports whether no room is open and no request waits for pages. The queued requests of a naming
-// engine do not count: they wait only to learn their prefill instance and DP rank.
+// engine do not count: they wait only to learn their prefill instance and DP rank, or to be begun.
 func (m *Machine) Idle() bool { return len(m.Rooms) == 0 && (m.naming() || m.queue.Len() == 0) }
 
 func (m *Machine) naming() bool { return m.config.Naming != nil }

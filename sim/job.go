@@ -30,6 +30,7 @@ type job struct {
 	freed               bool // it has given them back
 	called, aborted     bool
 	granted, computed   bool // prefill only
+	begun               bool // prefill only: it has ended a deferred Open
 	answered            bool // the engine has reported the result
 	ended, complete     bool
 	calledAt, endedAt   time.Duration
@@ -96,7 +97,12 @@ func (j *job) open() {
 		if j.sim.plan.sglang {
 			c.GrantedLimit = r.limit + r.extra
 		}
+		c.Deferred = r.isLate()
 		j.call(c)
+		if c.Deferred {
+			j.beginLater()
+			return
+		}
 	case naming:
 		j.call(j.receive())
 	case j.prefill():

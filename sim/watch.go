@@ -2,6 +2,7 @@ package sim
 
 import (
 	"slices"
+	"time"
 
 	"kvferry/engine"
 )
@@ -28,6 +29,23 @@ func (r *request) watch() {
 	})
 }
 
+// deferredMost is the longest time for which a late request waits in prefill's queue.
+const deferredMost = 500 * time.Millisecond
+
+// beginLater gives the signal for a deferred Open, and then computes the request.
+func (j *job) beginLater() {
+	begin := func() {
+		if j.ended {
+			return
+		}
+		j.begun = true
+		j.trace("the caller begins the request")
+		j.call(engine.Begin{Handle: j.handle})
+		j.proceed()
+	}
+	j.sim.later(j.sim.between(0, deferredMost), func() { j.whenThawed(begin) })
+}
+
 // watcherOf returns the job whose watch a notice is about, or nil.
 func (e *attachment) watcherOf(notice engine.Notice) *job {
 	var h engine.Handle
@@ -49,7 +67,7 @@ func (j *job) onWatched(notice engine.Notice) {
 	sim, r := j.sim, j.request
 	switch n := notice.(type) {
 	case engine.Begun:
-		isOpen := slices.ContainsFunc(r.prefill.jobs, func(j *job) bool { return j.called })
+		isOpen := slices.ContainsFunc(r.prefill.jobs, func(j *job) bool { return j.begun })
 		if !isOpen && !sim.outcomesOf(r.room).shared {
 			sim.fail("early-pages", "%s is told to take pages for room %s, which prefill has not opened", j.place, r.room)
 		}

@@ -28,6 +28,21 @@ def test_a_watch_ends_when_prefill_has_the_room_and_the_cache_follows(own_pair, 
     assert sent.wait(30) and sent.state is State.COMPLETE
 
 
+def test_a_deferred_room_ends_the_watch_only_when_it_is_begun(own_pair):
+    number, prefill, decode = next(own_pair.numbers), own_pair.prefill.engine, own_pair.decode.engine
+    sent, watch = prefill.open(number, length=4, deferred=True), decode.watch(number, NAMED, length=4)
+    assert not watch.wait(0.5)
+    prefill.begin(sent)
+    assert watch.wait(30) and watch.state is State.COMPLETE
+
+
+def test_a_deferred_room_fails_when_decode_declines_it(own_pair):
+    number, prefill = next(own_pair.numbers), own_pair.prefill.engine
+    sent = prefill.open(number, length=4, deferred=True)
+    own_pair.decode.engine.decline(number, NAMED, "no more")
+    assert sent.wait(30) and sent.cause.text == "no more"
+
+
 def test_each_side_learns_why_the_other_has_given_up(own_pair):
     first, second, decode = next(own_pair.numbers), next(own_pair.numbers), own_pair.decode.engine
     watch = decode.watch(first, NAMED, length=4)

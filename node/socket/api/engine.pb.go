@@ -97,6 +97,7 @@ type ToNode struct {
 	//	*ToNode_Mapped
 	//	*ToNode_Stepped
 	//	*ToNode_Watch
+	//	*ToNode_Begin
 	Body          isToNode_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -265,6 +266,15 @@ func (x *ToNode) GetWatch() *Receive {
 	return nil
 }
 
+func (x *ToNode) GetBegin() *Begin {
+	if x != nil {
+		if x, ok := x.Body.(*ToNode_Begin); ok {
+			return x.Begin
+		}
+	}
+	return nil
+}
+
 type isToNode_Body interface {
 	isToNode_Body()
 }
@@ -328,6 +338,10 @@ type ToNode_Watch struct {
 	Watch *Receive `protobuf:"bytes,15,opt,name=watch,proto3,oneof"`
 }
 
+type ToNode_Begin struct {
+	Begin *Begin `protobuf:"bytes,16,opt,name=begin,proto3,oneof"`
+}
+
 func (*ToNode_Attach) isToNode_Body() {}
 
 func (*ToNode_Open) isToNode_Body() {}
@@ -355,6 +369,8 @@ func (*ToNode_Mapped) isToNode_Body() {}
 func (*ToNode_Stepped) isToNode_Body() {}
 
 func (*ToNode_Watch) isToNode_Body() {}
+
+func (*ToNode_Begin) isToNode_Body() {}
 
 // An engine ignores a ToEngine whose body it does not know. One without a body is a sign of life.
 type ToEngine struct {
@@ -817,7 +833,7 @@ type Attach struct {
 	//   outbox:     Ring.links, Map, Mapped, Unmap and Order.outbox. As with expect, an engine need not list this.
 	//   cards:      Attach.cards and progress, Registering, and Ring.compute_capability. As with expect, an engine need not list this.
 	//   steps:      Stepped and Starved.rationed. As with expect, an engine need not list this.
-	//   watch:      ToNode.watch and Begun.
+	//   watch:      ToNode.watch, Begun, Open.deferred and Begin.
 	Features []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
 	Ring     *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"`        // set if the node cannot map the cache
 	Goodbye  bool     `protobuf:"varint,19,opt,name=goodbye,proto3" json:"goodbye,omitempty"` // the engine sends Goodbye before a planned end, so any other end is shown as a loss
@@ -2634,8 +2650,11 @@ type Open struct {
 	// only these are compared. Up to 64 bytes.
 	PortableHash []byte `protobuf:"bytes,11,opt,name=portable_hash,json=portableHash,proto3" json:"portable_hash,omitempty"`
 	// For reports: the model begins the request now, which has waited this long in the engine's queue.
-	QueuedUs      *uint64 `protobuf:"varint,13,opt,name=queued_us,json=queuedUs,proto3,oneof" json:"queued_us,omitempty"`
-	StalledUs     uint64  `protobuf:"varint,14,opt,name=stalled_us,json=stalledUs,proto3" json:"stalled_us,omitempty"` // the part of queued_us in which the engine stood idle, because it waited for decode
+	QueuedUs  *uint64 `protobuf:"varint,13,opt,name=queued_us,json=queuedUs,proto3,oneof" json:"queued_us,omitempty"`
+	StalledUs uint64  `protobuf:"varint,14,opt,name=stalled_us,json=stalledUs,proto3" json:"stalled_us,omitempty"` // the part of queued_us in which the engine stood idle, because it waited for decode
+	// The room opens only at Begin or at the first Chunk, and limit_ms counts from then. Until then the request may wait for
+	// granted_limit_ms. Decode's watch learns that it is here, and it fails if decode gives it up.
+	Deferred      bool `protobuf:"varint,15,opt,name=deferred,proto3" json:"deferred,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2761,6 +2780,58 @@ func (x *Open) GetStalledUs() uint64 {
 	return 0
 }
 
+func (x *Open) GetDeferred() bool {
+	if x != nil {
+		return x.Deferred
+	}
+	return false
+}
+
+// Begin opens the room of a deferred Open. It does nothing if that room is open or has ended, and gets no reply. (prefill)
+type Begin struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Handle        uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Begin) Reset() {
+	*x = Begin{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Begin) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Begin) ProtoMessage() {}
+
+func (x *Begin) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Begin.ProtoReflect.Descriptor instead.
+func (*Begin) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *Begin) GetHandle() uint64 {
+	if x != nil {
+		return x.Handle
+	}
+	return 0
+}
+
 // Chunk reports computed tokens. (prefill)
 type Chunk struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -2784,7 +2855,7 @@ type Chunk struct {
 
 func (x *Chunk) Reset() {
 	*x = Chunk{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2796,7 +2867,7 @@ func (x *Chunk) String() string {
 func (*Chunk) ProtoMessage() {}
 
 func (x *Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2809,7 +2880,7 @@ func (x *Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
 func (*Chunk) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Chunk) GetHandle() uint64 {
@@ -2892,7 +2963,7 @@ type Prefill struct {
 
 func (x *Prefill) Reset() {
 	*x = Prefill{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2904,7 +2975,7 @@ func (x *Prefill) String() string {
 func (*Prefill) ProtoMessage() {}
 
 func (x *Prefill) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2917,7 +2988,7 @@ func (x *Prefill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prefill.ProtoReflect.Descriptor instead.
 func (*Prefill) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Prefill) GetInstance() string {
@@ -2960,7 +3031,7 @@ type Reach struct {
 
 func (x *Reach) Reset() {
 	*x = Reach{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2972,7 +3043,7 @@ func (x *Reach) String() string {
 func (*Reach) ProtoMessage() {}
 
 func (x *Reach) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2985,7 +3056,7 @@ func (x *Reach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reach.ProtoReflect.Descriptor instead.
 func (*Reach) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Reach) GetJoin() string {
@@ -3035,7 +3106,7 @@ type Receive struct {
 
 func (x *Receive) Reset() {
 	*x = Receive{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3047,7 +3118,7 @@ func (x *Receive) String() string {
 func (*Receive) ProtoMessage() {}
 
 func (x *Receive) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3060,7 +3131,7 @@ func (x *Receive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receive.ProtoReflect.Descriptor instead.
 func (*Receive) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Receive) GetHandle() uint64 {
@@ -3196,7 +3267,7 @@ type Expect struct {
 
 func (x *Expect) Reset() {
 	*x = Expect{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3208,7 +3279,7 @@ func (x *Expect) String() string {
 func (*Expect) ProtoMessage() {}
 
 func (x *Expect) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3221,7 +3292,7 @@ func (x *Expect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expect.ProtoReflect.Descriptor instead.
 func (*Expect) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Expect) GetRoom() uint64 {
@@ -3256,7 +3327,7 @@ type Stepped struct {
 
 func (x *Stepped) Reset() {
 	*x = Stepped{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3268,7 +3339,7 @@ func (x *Stepped) String() string {
 func (*Stepped) ProtoMessage() {}
 
 func (x *Stepped) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3281,7 +3352,7 @@ func (x *Stepped) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stepped.ProtoReflect.Descriptor instead.
 func (*Stepped) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
 }
 
 // Starved reports whether the engine cannot admit a request for lack of pages. Only then do the starved leases
@@ -3298,7 +3369,7 @@ type Starved struct {
 
 func (x *Starved) Reset() {
 	*x = Starved{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3310,7 +3381,7 @@ func (x *Starved) String() string {
 func (*Starved) ProtoMessage() {}
 
 func (x *Starved) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3323,7 +3394,7 @@ func (x *Starved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Starved.ProtoReflect.Descriptor instead.
 func (*Starved) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Starved) GetStarved() bool {
@@ -3356,7 +3427,7 @@ type Abort struct {
 
 func (x *Abort) Reset() {
 	*x = Abort{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3368,7 +3439,7 @@ func (x *Abort) String() string {
 func (*Abort) ProtoMessage() {}
 
 func (x *Abort) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3381,7 +3452,7 @@ func (x *Abort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Abort.ProtoReflect.Descriptor instead.
 func (*Abort) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Abort) GetHandle() uint64 {
@@ -3439,7 +3510,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3451,7 +3522,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[34]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3464,7 +3535,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{34}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Attached) GetVersion() uint32 {
@@ -3526,7 +3597,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3538,7 +3609,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[35]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3551,7 +3622,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{35}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Held) GetHandle() uint64 {
@@ -3579,7 +3650,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3591,7 +3662,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[36]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3604,7 +3675,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{36}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Refused) GetReasons() []*Reason {
@@ -3633,7 +3704,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3645,7 +3716,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[37]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3658,7 +3729,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{37}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Reason) GetField() string {
@@ -3704,7 +3775,7 @@ type Pair struct {
 
 func (x *Pair) Reset() {
 	*x = Pair{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3716,7 +3787,7 @@ func (x *Pair) String() string {
 func (*Pair) ProtoMessage() {}
 
 func (x *Pair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[38]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3729,7 +3800,7 @@ func (x *Pair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pair.ProtoReflect.Descriptor instead.
 func (*Pair) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{38}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Pair) GetPrefill() string {
@@ -3780,7 +3851,7 @@ type PairReason struct {
 
 func (x *PairReason) Reset() {
 	*x = PairReason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3792,7 +3863,7 @@ func (x *PairReason) String() string {
 func (*PairReason) ProtoMessage() {}
 
 func (x *PairReason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[39]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3805,7 +3876,7 @@ func (x *PairReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PairReason.ProtoReflect.Descriptor instead.
 func (*PairReason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{39}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PairReason) GetField() string {
@@ -3856,7 +3927,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3868,7 +3939,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[40]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3881,7 +3952,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{40}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Granted) GetHandle() uint64 {
@@ -3924,7 +3995,7 @@ type Sources struct {
 
 func (x *Sources) Reset() {
 	*x = Sources{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3936,7 +4007,7 @@ func (x *Sources) String() string {
 func (*Sources) ProtoMessage() {}
 
 func (x *Sources) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[41]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3949,7 +4020,7 @@ func (x *Sources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sources.ProtoReflect.Descriptor instead.
 func (*Sources) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{41}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Sources) GetHandle() uint64 {
@@ -3980,7 +4051,7 @@ type Complete struct {
 
 func (x *Complete) Reset() {
 	*x = Complete{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3992,7 +4063,7 @@ func (x *Complete) String() string {
 func (*Complete) ProtoMessage() {}
 
 func (x *Complete) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[42]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4005,7 +4076,7 @@ func (x *Complete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Complete.ProtoReflect.Descriptor instead.
 func (*Complete) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{42}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Complete) GetHandle() uint64 {
@@ -4050,7 +4121,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4062,7 +4133,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[43]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4075,7 +4146,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{43}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Failed) GetHandle() uint64 {
@@ -4123,7 +4194,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4135,7 +4206,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[44]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4148,7 +4219,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{44}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Quiet) GetHandle() uint64 {
@@ -4168,7 +4239,7 @@ type Begun struct {
 
 func (x *Begun) Reset() {
 	*x = Begun{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4180,7 +4251,7 @@ func (x *Begun) String() string {
 func (*Begun) ProtoMessage() {}
 
 func (x *Begun) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[45]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4193,7 +4264,7 @@ func (x *Begun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Begun.ProtoReflect.Descriptor instead.
 func (*Begun) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{45}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Begun) GetHandle() uint64 {
@@ -4214,7 +4285,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4226,7 +4297,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[46]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4239,7 +4310,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{46}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{47}
 }
 
 // Offered reports that prefill has begun a request. The engine may receive it into spare pages
@@ -4258,7 +4329,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[47]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4270,7 +4341,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[47]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4283,7 +4354,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{47}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -4334,7 +4405,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[48]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4346,7 +4417,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[48]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4359,7 +4430,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{48}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Shared) GetNode() string {
@@ -4373,7 +4444,7 @@ var File_kvferry_engine_v1_engine_proto protoreflect.FileDescriptor
 
 const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
-	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xef\x05\n" +
+	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xa1\x06\n" +
 	"\x06ToNode\x123\n" +
 	"\x06attach\x18\x01 \x01(\v2\x19.kvferry.engine.v1.AttachH\x00R\x06attach\x12-\n" +
 	"\x04open\x18\x02 \x01(\v2\x17.kvferry.engine.v1.OpenH\x00R\x04open\x120\n" +
@@ -4389,7 +4460,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x05alive\x18\f \x01(\v2\x18.kvferry.engine.v1.AliveH\x00R\x05alive\x123\n" +
 	"\x06mapped\x18\r \x01(\v2\x19.kvferry.engine.v1.MappedH\x00R\x06mapped\x126\n" +
 	"\astepped\x18\x0e \x01(\v2\x1a.kvferry.engine.v1.SteppedH\x00R\astepped\x122\n" +
-	"\x05watch\x18\x0f \x01(\v2\x1a.kvferry.engine.v1.ReceiveH\x00R\x05watchB\x06\n" +
+	"\x05watch\x18\x0f \x01(\v2\x1a.kvferry.engine.v1.ReceiveH\x00R\x05watch\x120\n" +
+	"\x05begin\x18\x10 \x01(\v2\x18.kvferry.engine.v1.BeginH\x00R\x05beginB\x06\n" +
 	"\x04bodyJ\x04\b\v\x10\f\"\xd8\a\n" +
 	"\bToEngine\x129\n" +
 	"\battached\x18\x01 \x01(\v2\x1b.kvferry.engine.v1.AttachedH\x00R\battached\x126\n" +
@@ -4576,7 +4648,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\vfirst_token\x18\x02 \x01(\x04R\n" +
 	"firstToken\x12\x14\n" +
 	"\x05pages\x18\x03 \x01(\fR\x05pages\x12\x14\n" +
-	"\x05group\x18\x04 \x01(\rR\x05group\"\xa3\x03\n" +
+	"\x05group\x18\x04 \x01(\rR\x05group\"\xbf\x03\n" +
 	"\x04Open\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x16\n" +
@@ -4593,9 +4665,12 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\rportable_hash\x18\v \x01(\fR\fportableHash\x12 \n" +
 	"\tqueued_us\x18\r \x01(\x04H\x00R\bqueuedUs\x88\x01\x01\x12\x1d\n" +
 	"\n" +
-	"stalled_us\x18\x0e \x01(\x04R\tstalledUsB\f\n" +
+	"stalled_us\x18\x0e \x01(\x04R\tstalledUs\x12\x1a\n" +
+	"\bdeferred\x18\x0f \x01(\bR\bdeferredB\f\n" +
 	"\n" +
-	"_queued_usJ\x04\b\f\x10\r\"\x89\x02\n" +
+	"_queued_usJ\x04\b\f\x10\r\"\x1f\n" +
+	"\x05Begin\x12\x16\n" +
+	"\x06handle\x18\x01 \x01(\x04R\x06handle\"\x89\x02\n" +
 	"\x05Chunk\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06tokens\x18\x02 \x01(\x04R\x06tokens\x12.\n" +
@@ -4741,7 +4816,7 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(Role)(0),           // 0: kvferry.engine.v1.Role
 	(*ToNode)(nil),      // 1: kvferry.engine.v1.ToNode
@@ -4770,93 +4845,95 @@ var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(*Layer)(nil),       // 24: kvferry.engine.v1.Layer
 	(*Pages)(nil),       // 25: kvferry.engine.v1.Pages
 	(*Open)(nil),        // 26: kvferry.engine.v1.Open
-	(*Chunk)(nil),       // 27: kvferry.engine.v1.Chunk
-	(*Prefill)(nil),     // 28: kvferry.engine.v1.Prefill
-	(*Reach)(nil),       // 29: kvferry.engine.v1.Reach
-	(*Receive)(nil),     // 30: kvferry.engine.v1.Receive
-	(*Expect)(nil),      // 31: kvferry.engine.v1.Expect
-	(*Stepped)(nil),     // 32: kvferry.engine.v1.Stepped
-	(*Starved)(nil),     // 33: kvferry.engine.v1.Starved
-	(*Abort)(nil),       // 34: kvferry.engine.v1.Abort
-	(*Attached)(nil),    // 35: kvferry.engine.v1.Attached
-	(*Held)(nil),        // 36: kvferry.engine.v1.Held
-	(*Refused)(nil),     // 37: kvferry.engine.v1.Refused
-	(*Reason)(nil),      // 38: kvferry.engine.v1.Reason
-	(*Pair)(nil),        // 39: kvferry.engine.v1.Pair
-	(*PairReason)(nil),  // 40: kvferry.engine.v1.PairReason
-	(*Granted)(nil),     // 41: kvferry.engine.v1.Granted
-	(*Sources)(nil),     // 42: kvferry.engine.v1.Sources
-	(*Complete)(nil),    // 43: kvferry.engine.v1.Complete
-	(*Failed)(nil),      // 44: kvferry.engine.v1.Failed
-	(*Quiet)(nil),       // 45: kvferry.engine.v1.Quiet
-	(*Begun)(nil),       // 46: kvferry.engine.v1.Begun
-	(*Released)(nil),    // 47: kvferry.engine.v1.Released
-	(*Offered)(nil),     // 48: kvferry.engine.v1.Offered
-	(*Shared)(nil),      // 49: kvferry.engine.v1.Shared
+	(*Begin)(nil),       // 27: kvferry.engine.v1.Begin
+	(*Chunk)(nil),       // 28: kvferry.engine.v1.Chunk
+	(*Prefill)(nil),     // 29: kvferry.engine.v1.Prefill
+	(*Reach)(nil),       // 30: kvferry.engine.v1.Reach
+	(*Receive)(nil),     // 31: kvferry.engine.v1.Receive
+	(*Expect)(nil),      // 32: kvferry.engine.v1.Expect
+	(*Stepped)(nil),     // 33: kvferry.engine.v1.Stepped
+	(*Starved)(nil),     // 34: kvferry.engine.v1.Starved
+	(*Abort)(nil),       // 35: kvferry.engine.v1.Abort
+	(*Attached)(nil),    // 36: kvferry.engine.v1.Attached
+	(*Held)(nil),        // 37: kvferry.engine.v1.Held
+	(*Refused)(nil),     // 38: kvferry.engine.v1.Refused
+	(*Reason)(nil),      // 39: kvferry.engine.v1.Reason
+	(*Pair)(nil),        // 40: kvferry.engine.v1.Pair
+	(*PairReason)(nil),  // 41: kvferry.engine.v1.PairReason
+	(*Granted)(nil),     // 42: kvferry.engine.v1.Granted
+	(*Sources)(nil),     // 43: kvferry.engine.v1.Sources
+	(*Complete)(nil),    // 44: kvferry.engine.v1.Complete
+	(*Failed)(nil),      // 45: kvferry.engine.v1.Failed
+	(*Quiet)(nil),       // 46: kvferry.engine.v1.Quiet
+	(*Begun)(nil),       // 47: kvferry.engine.v1.Begun
+	(*Released)(nil),    // 48: kvferry.engine.v1.Released
+	(*Offered)(nil),     // 49: kvferry.engine.v1.Offered
+	(*Shared)(nil),      // 50: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
 	26, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
-	27, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
-	30, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
-	34, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
-	31, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
-	33, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
+	28, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
+	31, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
+	35, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
+	32, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
+	34, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
 	16, // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
-	29, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
+	30, // 8: kvferry.engine.v1.ToNode.reach:type_name -> kvferry.engine.v1.Reach
 	6,  // 9: kvferry.engine.v1.ToNode.goodbye:type_name -> kvferry.engine.v1.Goodbye
 	7,  // 10: kvferry.engine.v1.ToNode.alive:type_name -> kvferry.engine.v1.Alive
 	12, // 11: kvferry.engine.v1.ToNode.mapped:type_name -> kvferry.engine.v1.Mapped
-	32, // 12: kvferry.engine.v1.ToNode.stepped:type_name -> kvferry.engine.v1.Stepped
-	30, // 13: kvferry.engine.v1.ToNode.watch:type_name -> kvferry.engine.v1.Receive
-	35, // 14: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
-	37, // 15: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
-	39, // 16: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
-	41, // 17: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
-	42, // 18: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
-	43, // 19: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
-	44, // 20: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
-	45, // 21: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	49, // 22: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	48, // 23: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
-	14, // 24: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
-	47, // 25: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
-	6,  // 26: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
-	15, // 27: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
-	11, // 28: kvferry.engine.v1.ToEngine.map:type_name -> kvferry.engine.v1.Map
-	13, // 29: kvferry.engine.v1.ToEngine.unmap:type_name -> kvferry.engine.v1.Unmap
-	5,  // 30: kvferry.engine.v1.ToEngine.registering:type_name -> kvferry.engine.v1.Registering
-	46, // 31: kvferry.engine.v1.ToEngine.begun:type_name -> kvferry.engine.v1.Begun
-	0,  // 32: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
-	3,  // 33: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
-	3,  // 34: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
-	19, // 35: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	23, // 36: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
-	18, // 37: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
-	8,  // 38: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
-	9,  // 39: kvferry.engine.v1.Ring.links:type_name -> kvferry.engine.v1.GpuLinks
-	10, // 40: kvferry.engine.v1.Map.outbox:type_name -> kvferry.engine.v1.Outbox
-	10, // 41: kvferry.engine.v1.Mapped.outbox:type_name -> kvferry.engine.v1.Outbox
-	17, // 42: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
-	21, // 43: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	22, // 44: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	20, // 45: kvferry.engine.v1.Model.traits:type_name -> kvferry.engine.v1.Trait
-	24, // 46: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	25, // 47: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	28, // 48: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	25, // 49: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	28, // 50: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
-	28, // 51: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	36, // 52: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	25, // 53: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	38, // 54: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	40, // 55: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	28, // 56: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	57, // [57:57] is the sub-list for method output_type
-	57, // [57:57] is the sub-list for method input_type
-	57, // [57:57] is the sub-list for extension type_name
-	57, // [57:57] is the sub-list for extension extendee
-	0,  // [0:57] is the sub-list for field type_name
+	33, // 12: kvferry.engine.v1.ToNode.stepped:type_name -> kvferry.engine.v1.Stepped
+	31, // 13: kvferry.engine.v1.ToNode.watch:type_name -> kvferry.engine.v1.Receive
+	27, // 14: kvferry.engine.v1.ToNode.begin:type_name -> kvferry.engine.v1.Begin
+	36, // 15: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
+	38, // 16: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
+	40, // 17: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
+	42, // 18: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
+	43, // 19: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
+	44, // 20: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
+	45, // 21: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
+	46, // 22: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
+	50, // 23: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	49, // 24: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	14, // 25: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
+	48, // 26: kvferry.engine.v1.ToEngine.released:type_name -> kvferry.engine.v1.Released
+	6,  // 27: kvferry.engine.v1.ToEngine.goodbye:type_name -> kvferry.engine.v1.Goodbye
+	15, // 28: kvferry.engine.v1.ToEngine.sum:type_name -> kvferry.engine.v1.Sum
+	11, // 29: kvferry.engine.v1.ToEngine.map:type_name -> kvferry.engine.v1.Map
+	13, // 30: kvferry.engine.v1.ToEngine.unmap:type_name -> kvferry.engine.v1.Unmap
+	5,  // 31: kvferry.engine.v1.ToEngine.registering:type_name -> kvferry.engine.v1.Registering
+	47, // 32: kvferry.engine.v1.ToEngine.begun:type_name -> kvferry.engine.v1.Begun
+	0,  // 33: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
+	3,  // 34: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
+	3,  // 35: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
+	19, // 36: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
+	23, // 37: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	18, // 38: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
+	8,  // 39: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
+	9,  // 40: kvferry.engine.v1.Ring.links:type_name -> kvferry.engine.v1.GpuLinks
+	10, // 41: kvferry.engine.v1.Map.outbox:type_name -> kvferry.engine.v1.Outbox
+	10, // 42: kvferry.engine.v1.Mapped.outbox:type_name -> kvferry.engine.v1.Outbox
+	17, // 43: kvferry.engine.v1.Done.sums:type_name -> kvferry.engine.v1.Summed
+	21, // 44: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	22, // 45: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	20, // 46: kvferry.engine.v1.Model.traits:type_name -> kvferry.engine.v1.Trait
+	24, // 47: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	25, // 48: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	29, // 49: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	25, // 50: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	29, // 51: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	29, // 52: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	37, // 53: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	25, // 54: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	39, // 55: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	41, // 56: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	29, // 57: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	58, // [58:58] is the sub-list for method output_type
+	58, // [58:58] is the sub-list for method input_type
+	58, // [58:58] is the sub-list for extension type_name
+	58, // [58:58] is the sub-list for extension extendee
+	0,  // [0:58] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -4879,6 +4956,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToNode_Mapped)(nil),
 		(*ToNode_Stepped)(nil),
 		(*ToNode_Watch)(nil),
+		(*ToNode_Begin)(nil),
 	}
 	file_kvferry_engine_v1_engine_proto_msgTypes[1].OneofWrappers = []any{
 		(*ToEngine_Attached)(nil),
@@ -4901,15 +4979,15 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToEngine_Begun)(nil),
 	}
 	file_kvferry_engine_v1_engine_proto_msgTypes[25].OneofWrappers = []any{}
-	file_kvferry_engine_v1_engine_proto_msgTypes[26].OneofWrappers = []any{}
 	file_kvferry_engine_v1_engine_proto_msgTypes[27].OneofWrappers = []any{}
+	file_kvferry_engine_v1_engine_proto_msgTypes[28].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   49,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,6 +1,6 @@
 """SGLang's late allocation policies, with which decode reserves a request's pages only when prefill gives a signal.
 
-They differ only in when SGLang gives that. Prefill's signal is to open its room, and decode watches for it: see `Engine.watch`.
+They differ only in when SGLang gives that. Prefill's signal is `Engine.begin`, and decode waits for it in `Engine.watch`.
 """
 
 from __future__ import annotations
