@@ -9,6 +9,28 @@ import (
 	"kvferry/transport/rdma"
 )
 
+// The scripted providers answer no revoke by themselves, so a room that waited for them would hang here.
+func TestAGrantThatOnlyTheRingHasClosesWithoutTheProviders(t *testing.T) {
+	g := newGrants(t)
+	ring, err := rdma.NewMemory("ring", 4*4096)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ring.Close()
+	owner, to, room := g.system.Root.Spawn(g.recorderProps()), messages.Engine{Instance: "decode"}, rdma.GrantID{8}
+	g.send(&actors.RegisterMemory{Owner: owner, Memory: []*rdma.Memory{ring}, Ring: &actors.Ring{Engine: to, Cache: []uint64{4096}, SlotBytes: 4096}})
+	regions, atRest := expect[*actors.MemoryRegistered](g).Regions, g.inFlight()
+	g.send(&actors.InstallGrant{Owner: owner, Grant: room, Writer: g.writer, To: to, Regions: regions})
+	expect[*actors.GrantInstalled](g)
+	g.send(&actors.RevokeGrant{Owner: owner, Grant: room})
+	if n := g.inFlight(); n != atRest || len(g.shm.revoked)+len(g.tcp.revoked) > 0 {
+		t.Fatalf("got %+v in flight, and the providers' revokes %v and %v", n, g.shm.revoked, g.tcp.revoked)
+	}
+	if !expect[*actors.GrantRevoked](g).Closed {
+		t.Error("the grant is reported as open")
+	}
+}
+
 // A slot is granted with its session's provider alone. It stays taken until that provider has closed it, whichever comes next.
 func TestASlotBelongsToTheProviderOfItsGeneration(t *testing.T) {
 	g := newGrants(t)
