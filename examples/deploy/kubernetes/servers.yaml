@@ -41,7 +41,7 @@ spec:
             - --shutdown-timeout=45
             - --kv-transfer-config
             - >-
-              {"kv_connector": "KVFerryConnector", "kv_connector_module_path": "kvferry.vllm",
+              {"kv_connector": "NixlConnector", "kv_connector_module_path": "kvferry.vllm",
               "kv_role": "kv_producer", "kv_load_failure_policy": "recompute"}
           envFrom:
             - configMapRef: {name: kvferry}
@@ -111,7 +111,7 @@ spec:
             - --shutdown-timeout=45
             - --kv-transfer-config
             - >-
-              {"kv_connector": "KVFerryConnector", "kv_connector_module_path": "kvferry.vllm",
+              {"kv_connector": "NixlConnector", "kv_connector_module_path": "kvferry.vllm",
               "kv_role": "kv_consumer", "kv_load_failure_policy": "recompute"}
           envFrom:
             - configMapRef: {name: kvferry}

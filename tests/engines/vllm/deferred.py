@@ -7,7 +7,7 @@ import secrets
 from pathlib import Path
 from unittest import mock
 
-from kvferry.vllm import connector, features
+from kvferry.vllm import base, features
 
 from .bare import CHUNK, LONGEST
 from .both import FROM_PREFILL, TO_PREFILL, Both
@@ -33,8 +33,8 @@ def check(model: Path) -> None:
 
 def _without(model: Path, missing: object) -> Both:
     """Returns engines whose vLLM lacks a feature."""
-    has = connector.VLLM.has
-    with mock.patch.object(type(connector.VLLM), "has", lambda _, feature: feature is not missing and has(feature)):
+    has = base.VLLM.has
+    with mock.patch.object(type(base.VLLM), "has", lambda _, feature: feature is not missing and has(feature)):
         return Both(model)
 
 

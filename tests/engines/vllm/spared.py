@@ -16,7 +16,7 @@ from unittest import mock
 
 from kvferry import limits
 from kvferry.vllm import stores
-from kvferry.vllm.connector import Progress
+from kvferry.vllm.base import Progress
 
 from .both import FROM_PREFILL, TO_PREFILL, Both
 from .caches import BLOCK, FULL, STATE, STATE_AND_WINDOWS

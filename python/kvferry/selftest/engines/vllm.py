@@ -24,7 +24,7 @@ _ROLE_FLAGS = {
     # takes 32 blocks, so it can begin only after the other failed loads have given theirs back.
     "decode": f"--max-num-batched-tokens {model.LONGEST} --num-gpu-blocks-override 40",
 }
-_CONNECTOR = {"kv_connector": "KVFerryConnector", "kv_connector_module_path": "kvferry.vllm", "kv_load_failure_policy": "recompute"}
+_CONNECTOR = {"kv_connector": "NixlConnector", "kv_connector_module_path": "kvferry.vllm", "kv_load_failure_policy": "recompute"}
 _IN_USE = "vllm:num_requests_running", "vllm:num_requests_waiting", "vllm:kv_cache_usage_perc"
 
 

@@ -13,9 +13,10 @@ from vllm.distributed.kv_transfer.kv_connector.v1.multi_connector import MultiKV
 from vllm.v1.outputs import KVConnectorOutput
 
 from kvferry import description
+from kvferry.vllm.base import Progress
 from kvferry.vllm.cache.tables import Tables
 from kvferry.vllm.calls import Clone
-from kvferry.vllm.connector import KVFerryConnector, Progress
+from kvferry.vllm.connector import KVFerryConnector
 from kvferry.vllm.worker import core
 from kvferry.vllm.worker.described import Described
 

@@ -23,7 +23,7 @@ from vllm.model_executor.models import registry
 from vllm.v1.worker.gpu import kv_connector
 
 from kvferry.vllm import versions
-from kvferry.vllm.connector import KVConnectorTransferResults
+from kvferry.vllm.base import KVConnectorTransferResults
 
 from .. import caches
 from ..caches import BLOCK

@@ -71,7 +71,7 @@ def main(folder: Path) -> None:
         _loop(engine, connector._worker, model, seed=1)
         assert engine.reset_prefix_cache(reset_connector=True), "blocks are in use, although decode has their caches"
         pinned = runtime.totals(0)[2]
-        exports = [one for each in connector._worker._engines() for one in each._link._files]
+        exports = [one for each in connector._worker._engines() for one in each._link._exports.files]
         assert bool(exports) != peer.is_chosen(), f"got {len(exports)} exports, want some unless the server has only the path peer"
         assert pinned <= RINGS_BYTES + 2 * OUTBOX_BYTES, f"both roles have pinned {pinned} bytes"  # each maps the outbox
         connector.unregister_kv_caches()  # as before vLLM takes the cache's memory away
