@@ -49,7 +49,7 @@ type (
 	Install struct {
 		transfer.InstallGrant
 		Node   messages.Node
-		Probed bool // the writer may probe the direct path under it
+		Tested bool // the writer may test the direct path under it
 	}
 	// Revoke closes a grant as far as the provider can. GrantRevoked answers it.
 	Revoke struct {

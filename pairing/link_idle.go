@@ -52,7 +52,7 @@ func (l *Link) onHold(held bool) {
 
 // useFor calls use if a message shows that a request involves both nodes. A Dropped message does not show
 // that, because it may go to every prefill node of the cluster. A recall needs the link too: until its answer
-// comes, its twin counts against all ranks of the peer's server.
+// comes, its outbox slot counts against all ranks of the peer's server.
 func (l *Link) useFor(body any) {
 	if r, ok := body.(*messages.Ring); ok && r.GetRecall() != nil {
 		l.use()

@@ -40,13 +40,13 @@ const (
 	coverBackwards
 	coverGroups
 	coverDirect
-	coverFailedProbe
+	coverFailedTest
 	coverOtherRows
 	coverSum
 	coverDamagedInFlight
 	coverDamagedLanded
 	coverCorrupt
-	coverTwin
+	coverOutboxSlot
 	coverHostOutbox
 	coverUnmap
 	coverHungMap
@@ -79,7 +79,7 @@ func (t counter) String() string {
 		"orders carried out", "engines stopped with open orders", "rooms expected", "requests from the servers of decode to those of prefill", "receivers checked in cache groups",
 		"writes past the rings", "probes failed", "receivers checked with open rows or chunks",
 		"sums carried out", "bits flipped in flight", "bits flipped after landing", "ranks that saw a corrupt room",
-		"copies to and from twins", "outboxes in host memory", "outboxes unmapped", "drivers hung while mapping", "engines frozen before they read a twin",
+		"copies to and from outbox slots", "outboxes in host memory", "outboxes unmapped", "drivers hung while mapping", "engines frozen before they read an outbox slot",
 		"receivers of concurrent requests", "receivers of rooms that prefill has opened", "other receivers of naming engines",
 		"requests with a late half", "requests that name the wrong prefill", "contacts failed", "engines fallen silent",
 		"pauses of the network", "pauses of only the data's network", "pauses in one direction", "connections dropped in silence",

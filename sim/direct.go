@@ -17,7 +17,7 @@ type directPlan struct {
 	exported    bool
 	pieceBytes  uint64 // see ring.Limits; the rows of a run have a few bytes
 	garbledFrom uint64 // from this generation on, the NICs move wrong bytes to and from devices; 0 means never
-	refuses     bool   // the NICs refuse some probes, and some pieces of direct writes
+	refuses     bool   // the NICs refuse some test writes, and some pieces of direct writes
 }
 
 func drawDirect(rng *rand.Rand) directPlan {
@@ -52,7 +52,7 @@ func (e *attachment) slots() []byte {
 
 func (c *nic) engineOf(id messages.Engine) *attachment { return c.rings.engines[id] }
 
-func (c *nic) carryProbe(effect ring.Effect) {
+func (c *nic) carryTest(effect ring.Effect) {
 	switch f := effect.(type) {
 	case ring.NeedScratch:
 		e, answer := c.engineOf(f.Engine), ring.Scratch{Engine: f.Engine, Err: errors.New("injected fault")}
@@ -65,30 +65,30 @@ func (c *nic) carryProbe(effect ring.Effect) {
 		copy(c.engineOf(f.Engine).slots()[f.Offset:], f.Bytes)
 	case ring.Read:
 		c.stepRings(ring.SlotRead{Grant: f.Grant, Bytes: slices.Clone(c.engineOf(f.Engine).slots()[f.Offset:][:f.Bytes])})
-	case ring.Probed:
-		c.checkProbed(f)
+	case ring.Tested:
+		c.checkTested(f)
 		if !f.Intact {
-			c.sim.covered.add(coverFailedProbe)
+			c.sim.covered.add(coverFailedTest)
 		}
 		if f.Pause > 0 && !f.Outbox && c.sim.plan.rings.outbox.barred { // no path may be left during the pause
 			c.sim.later(f.Pause*105/100, func() {})
 		}
-	case ring.Reprobe:
+	case ring.Retest:
 	default:
 		panic(fmt.Sprintf("ring: unknown effect %T", effect))
 	}
 }
 
-// checkProbed checks that a sound path is never given up for good.
-func (c *nic) checkProbed(f ring.Probed) {
+// checkTested checks that a sound path is never given up for good.
+func (c *nic) checkTested(f ring.Tested) {
 	if !f.Intact && f.Pause == 0 && !f.Outbox && c.sim.plan.rings.direct.garbledFrom == 0 {
 		c.sim.fail("false-alarm", "%s gives up the direct path to %s: %s", f.From, f.To, f.Why)
 	}
 }
 
-// refusesProbe reports whether the NIC refuses a write at once, and if so answers it.
-func (c *nic) refusesProbe(f ring.Move) bool {
-	if !f.Probe || !c.sim.plan.rings.direct.refuses || c.sim.chance(2) == 0 {
+// refusesTest reports whether the NIC refuses a write at once, and if so answers it.
+func (c *nic) refusesTest(f ring.Move) bool {
+	if !f.TestWrite || !c.sim.plan.rings.direct.refuses || c.sim.chance(2) == 0 {
 		return false
 	}
 	c.stepRings(ring.Moved{Part: f.Part, Outcome: rdma.Refused, Err: errors.New("injected fault")})

@@ -80,7 +80,7 @@
 //     Or it calls an engine silent before the timeout, or one that has never given a sign of life.
 //   - unchecked: in a run that verifies, a room completes without having compared its sums. Or another run has an outbox on a GPU.
 //   - shared-slot: a slot of a ring is reused while its order is open, or while a peer may still write it. Or a
-//     twin is reused before an engine has scattered it.
+//     outbox slot is reused before an engine has scattered it.
 //   - no-link, stale-outbox: an engine gets an outbox that no partner can reach, or keeps one that it does not need.
 //   - order-after-free: a server copies for a room whose pages it has freed.
 //   - two-owners: an engine attaches to memory that another engine still uses.

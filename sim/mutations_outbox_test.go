@@ -4,27 +4,27 @@ package sim
 var outboxMutations = []mutation{
 	{
 		name: "part-waits-for-mapping", rule: "outbox: a part that could go through the host waits for a mapping",
-		edits: []edit{{"engine/ring/sender_part.go", "case p.flow.barred && p.probe == nil:", "case o != nil || p.flow.barred && p.probe == nil:"}},
+		edits: []edit{{"engine/ring/sender_pages.go", "case p.flow.barred:", "case o != nil || p.flow.barred:"}},
 	},
 	{
-		name: "twin-without-mapping", rule: "outbox: a part takes a twin before the receiver has mapped the outbox",
-		edits: []edit{{"engine/ring/sender_part.go", "o != nil && bytes.Equal(mapped, o.made.GetName()):", "o != nil:"}},
+		name: "outbox-slot-without-mapping", rule: "outbox: a part takes a slot before the receiver has mapped the outbox",
+		edits: []edit{{"engine/ring/sender_pages.go", "o != nil && bytes.Equal(slot.GetMapped(), o.made.GetName()):", "o != nil && bytes.Equal(nil, nil):"}},
 	},
 	{
-		name: "twin-offset-unchecked", rule: "outbox: a twin's offset is not checked against the mapped size",
+		name: "outbox-slot-offset-unchecked", rule: "outbox: a slot's offset is not checked against the mapped size",
 		edits: []edit{{"engine/ring/outboxes_mapped.go", "f.GetTwin() > size || end > size-f.GetTwin() {", "size == 0 {"}},
 	},
 	{
-		name: "twin-free-when-told", rule: "outbox: a twin is freed when it is told, as a slot of the host is",
+		name: "outbox-slot-free-when-told", rule: "outbox: a slot is freed when it is told, as a slot of the host is",
 		edits: []edit{{"engine/ring/sender_part.go", "\tif p.ring != nil {\n\t\tp.ring.release(&p.ours)\n", "if p.ring != nil {\ntx.releaseOurs(p)\n"}},
 	},
 	{
-		name: "twin-free-after-error", rule: "outbox: a twin is freed when its part has failed",
-		edits: []edit{{"engine/ring/sender_part.go", "tx.outboxes.recall(p.twin)", "p.twin.release()"}},
+		name: "outbox-slot-free-after-error", rule: "outbox: a slot is freed when its part has failed",
+		edits: []edit{{"engine/ring/sender_part.go", "tx.outboxes.recall(p.outboxSlot)", "p.outboxSlot.release()"}},
 	},
 	{
-		name: "twin-never-recalled", rule: "outbox: the twin of a failed part stays taken",
-		edits: []edit{{"engine/ring/sender_part.go", "tx.outboxes.recall(p.twin)", "_ = p"}},
+		name: "outbox-slot-never-recalled", rule: "outbox: the slot of a failed part stays taken",
+		edits: []edit{{"engine/ring/sender_part.go", "tx.outboxes.recall(p.outboxSlot)", "_ = p"}},
 	},
 	{
 		name: "recall-before-scatter", rule: "outbox: a recall is answered while the part's scatter is open",
@@ -35,20 +35,21 @@ var outboxMutations = []mutation{
 		edits: []edit{{"engine/ring/outboxes_mapped.go", "k != nil && ms.ringOf(e) != nil {", "k != nil {"}},
 	},
 	{
-		name: "lost-twins-reused", rule: "outbox: the twins of a lost engine are reused",
-		edits: []edit{{"engine/ring/outboxes.go", "before := len(o.twins)\n", "for _, t := range slices.Clone(o.twins) {\nif t.to == lost && !t.recallAt.IsZero() {\nt.release()\n}\n}\nbefore := len(o.twins)\n"}},
+		name: "lost-outbox-slots-reused", rule: "outbox: the slots of a lost engine are reused",
+		edits: []edit{{"engine/ring/outboxes.go", "before := len(o.taken)\n", "for _, t := range slices.Clone(o.taken) {\nif t.to == lost && !t.recallAt.IsZero() {\nt.release()\n}\n}\nbefore := len(o.taken)\n"}},
 	},
 	{
 		name: "kept-outbox-replaced", rule: "outbox: an outbox that the driver cannot free is replaced",
 		edits: []edit{{"engine/ring/outboxes.go", "case !o.made.GetKept():", "case true:"}},
 	},
 	{
-		name: "twin-without-ask", rule: "outbox: RingFilled alone begins a part, so that a repeated one is scattered again",
-		edits: []edit{{"engine/ring/receiver.go", "\tcase g.failed != nil, in == nil && r.GetFilled() != nil:\n", `case g.failed == nil && in == nil && inTwin(r.GetFilled()):
+		name: "outbox-slot-without-ask", rule: "outbox: RingFilled alone begins a part, so that a repeated one is scattered again",
+		edits: []edit{{"engine/ring/receiver.go", "\tcase g.failed != nil, in == nil && r.GetFilled() != nil:\n", `case g.failed == nil && in == nil && inOutbox(r.GetFilled()):
 			in = &inlet{grant: g, link: k, part: r.GetPart(), ring: g.ring}
 			in.mapping = find(rx.mappings.all, func(x *mapping) bool { return x.pair == pair{g.From, g.To} && !x.retired })
 			g.inlets, rx.inlets = append(g.inlets, in), append(rx.inlets, in)
-			rx.onFilled(in, r.GetFilled())
+			in.content = pagesInlet{in, rx}
+			in.content.onFilled(r.GetFilled())
 		case g.failed != nil, in == nil && r.GetFilled() != nil:
 		`}},
 	},

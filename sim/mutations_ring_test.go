@@ -20,15 +20,15 @@ var ringMutations = []mutation{
 	},
 	{
 		name: "gather-slot-leaked", rule: "ring: the slot of a gather that outlives its room is never freed",
-		edits: []edit{{"engine/ring/sender_part.go", "case p.state == ended:\n\t\t\ttx.releaseOurs(p)", "case p.state == ended:"}},
+		edits: []edit{{"engine/ring/sender_pages.go", "case p.state == ended:\n\t\t\ttx.releaseOurs(p)", "case p.state == ended:"}},
 	},
 	{
 		name: "failed-gather-moved", rule: "ring: a part whose gather has failed is sent",
-		edits: []edit{{"engine/ring/sender_part.go", "\t\tcase err != nil:\n", "case false:\n"}},
+		edits: []edit{{"engine/ring/sender_pages.go", "\t\tcase err != nil:\n", "case false:\n"}},
 	},
 	{
 		name: "failed-scatter-arrives", rule: "ring: a part whose scatter has failed counts as arrived",
-		edits: []edit{{"engine/ring/receiver.go", "\t\tcase err != nil:\n", "case false:\n"}},
+		edits: []edit{{"engine/ring/receiver_pages.go", "\t\tcase err != nil:\n", "case false:\n"}},
 	},
 	{
 		name: "revoke-keeps-parts", rule: "ring: orders are given under a revoked grant",
@@ -39,23 +39,23 @@ var ringMutations = []mutation{
 		edits: []edit{{"engine/ring/sender.go", "tx.endFlow(f, rdma.Refused, errQuiesced)", "_ = f"}},
 	},
 	{
-		name: "direct-without-probe", rule: "direct: a write passes the rings by before a probe has arrived",
+		name: "direct-without-test", rule: "direct: a write passes the rings by before a test write has arrived",
 		edits: []edit{{"engine/ring/sender_choice.go", "case k.passed[of]:", "case true:"}},
 	},
 	{
-		name: "probe-only-at-first", rule: "direct: later generations are not probed",
+		name: "test-write-only-at-first", rule: "direct: later generations are not tested",
 		edits: []edit{{"engine/ring/sender_choice.go", "case k.passed[of]:", "case k.passed[of] || k.generation.Number > 2:"}},
 	},
 	{
-		name: "probe-not-compared", rule: "direct: any probe that arrives counts as intact",
-		edits: []edit{{"engine/ring/receiver_probe.go", "bytes.Equal(ev.Bytes, in.filled.GetProbe())", "bytes.Equal(nil, nil)"}},
+		name: "test-write-not-compared", rule: "direct: any test write that arrives counts as intact",
+		edits: []edit{{"engine/ring/receiver_test_write.go", "bytes.Equal(ev.Bytes, in.filled.GetProbe())", "bytes.Equal(nil, nil)"}},
 	},
 	{
-		name: "probe-not-fetched", rule: "direct: a probe is compared before it is gathered from its device",
-		edits: []edit{{"engine/ring/receiver_probe.go", "if in.ring.scratch {", "if true {"}},
+		name: "test-write-not-fetched", rule: "direct: a test write is compared before it is gathered from its device",
+		edits: []edit{{"engine/ring/receiver_test_write.go", "if in.ring.scratch {", "if true {"}},
 	},
 	{
-		name: "verdict-not-kept", rule: "direct: a lost verdict on a probe is not repeated",
+		name: "verdict-not-kept", rule: "direct: a lost verdict on a test write is not repeated",
 		edits: []edit{{"engine/ring/receiver.go", "rx.emit(Send{k.node, g.verdict})", ""}},
 	},
 	{

@@ -240,10 +240,10 @@ func (c *nic) install(r *room, f engine.Install) {
 	g := &grant{id: f.Grant, room: r, writer: f.Node, target: r.engine.area(r.engine.regions, 0)}
 	g.cover(f.Ranges)
 	c.checkGrant(g)
-	if r.engine.ring != nil || f.Probed {
+	if r.engine.ring != nil || f.Tested {
 		c.installInRing(g, f)
 	}
-	if r.engine.ring == nil || f.Probed {
+	if r.engine.ring == nil || f.Tested {
 		c.open(g)
 	}
 	r.engine.answer(r.id, &engine.GrantInstalled{Room: r.id, Grant: g.id})

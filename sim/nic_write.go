@@ -26,7 +26,7 @@ type write struct {
 	refused   bool
 	done      bool
 	part      uint64 // not 0 if the write is a ring's
-	probe     bool
+	isTest    bool
 	direct    *ring.Post // set if the write passes the rings by
 	unreached bool       // the NIC has no way to the device for one of its pieces
 }
@@ -180,7 +180,7 @@ func (s *session) send(q *piece) {
 	q.eachRow(func(_, _, n uint64) { q.n += n })
 	q.bytes = make([]byte, 0, q.n)
 	q.eachRow(func(from, _, n uint64) { q.bytes = append(q.bytes, source[from:from+n]...) })
-	if !x.probe {
+	if !x.isTest {
 		sim.damage(x.room.id, q.bytes, 32, coverDamagedInFlight)
 	}
 	if s.mutesStripe(q.stripe) || s.swallows(q) {
@@ -317,7 +317,7 @@ func (s *session) complete(x *write, o rdma.Outcome) {
 func (c *nic) ended(x *write, o rdma.Outcome) {
 	t := x.tag
 	t.flying--
-	if x.probe { // its room knows nothing of it
+	if x.isTest { // its room knows nothing of it
 		o = rdma.NotPosted
 	}
 	if g := x.session.gen; o == rdma.Unknown && !x.session.over && !slices.Contains(t.unknown, g) {

@@ -42,7 +42,7 @@ func (p *process) endpoints() []*messages.Endpoint {
 	return all
 }
 
-func (q *piece) long() bool { return !q.write.probe && q.n > packetBytes }
+func (q *piece) long() bool { return !q.write.isTest && q.n > packetBytes }
 
 // swallows reports whether a sick network loses a piece. The later pieces of its stripe wait behind it.
 func (s *session) swallows(q *piece) bool {

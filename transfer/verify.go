@@ -190,7 +190,7 @@ func (r *Receiver) differs(w *writer, component string) {
 	}
 	r.result, r.way = checkDifferent, w.way
 	// Only the arrivals show an outbox in host memory, because its path is the ring.
-	byOutbox := w.way.byOutbox() || slices.ContainsFunc(w.counts, func(c count) bool { return c.stripe.number == paths.TwinStripe })
+	byOutbox := w.way.byOutbox() || slices.ContainsFunc(w.counts, func(c count) bool { return c.stripe.number == paths.OutboxStripe })
 	if w.way.path == string(paths.Direct) || byOutbox {
 		r.emit(Damaged{Writer: w.engine, Grant: w.grant, Since: r.now.Sub(r.firstByteAt), Outbox: byOutbox})
 	}

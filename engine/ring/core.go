@@ -31,7 +31,7 @@ type link struct {
 	down        bool // it takes no more writes
 	interrupted bool // see Down
 	lanes       []*lane
-	passed      map[pair]bool // their probes have arrived intact
+	passed      map[pair]bool // their test writes have arrived intact
 }
 
 // order is an Order that its engine has not answered.
@@ -42,7 +42,7 @@ type order struct {
 	done   func(error)
 }
 
-// lostEngine is an engine whose rooms are about to end. Until then they must take no twin and map no outbox, which nothing would free.
+// lostEngine is an engine whose rooms are about to end. Until then they must take no outbox slot and map no outbox, which nothing would free.
 type lostEngine struct {
 	engine messages.Engine
 	until  time.Time

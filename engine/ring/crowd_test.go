@@ -8,7 +8,7 @@ import (
 	"kvferry/messages"
 )
 
-// crowd has one engine that copies slowly for more servers than it has slots or twins, each with several ranks.
+// crowd has one engine that copies slowly for more servers than it has slots or outbox slots, each with several ranks.
 type crowd struct {
 	*linked
 	slow   messages.Engine

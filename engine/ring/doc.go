@@ -14,10 +14,10 @@
 // or scatter as it writes.
 //
 // If the provider can reach both caches, a write with long pieces passes the rings by. Before the first such
-// write of two engines in a generation, a probe must take the same way and arrive intact.
+// write of two engines in a generation, a test write must take the same way and arrive intact.
 //
-// If decode's GPU can read prefill's, the sender's engine has an outbox: a second ring, on its GPU. Its slots are called
-// twins. Once the receiver's engine has mapped it, a part is gathered into a twin and scattered from there, and the
+// If decode's GPU can read prefill's, the sender's engine has an outbox: a second ring, on its GPU.
+// Once the receiver's engine has mapped it, a part is gathered into one of its slots and scattered from there, and the
 // provider moves nothing. The other steps stay. A pair prefers that to the direct path. outboxes.go has the rules.
 //
 // An engine without such an outbox gets one in host memory, with its first write to another ring of its host. That one works
@@ -38,13 +38,13 @@
 //     the writer is fenced. Each attachment has a new ring.
 //   - No server holds all slots of a peer's ring, whatever its number of ranks.
 //   - If the provider refuses a direct write because it cannot reach the device, the write takes the ring, and the
-//     pair is treated as after a failed probe.
-//   - A probe whose generation is fenced or falls silent is repeated in the next one. It has failed if that happens again.
+//     pair is treated as after a failed test write.
+//   - A test write whose generation is fenced or falls silent is repeated in the next one. It has failed if that happens again.
 //     If its rooms may not take the ring, it is repeated for the time barredPatience, and once after any other break.
-//   - After a damaged room, a pair leaves the direct path as after a failed probe. But only the time soundFor of direct
+//   - After a damaged room, a pair leaves the direct path as after a failed test write. But only the time soundFor of direct
 //     writes resets the length of that pause.
 //   - A node offers an exported cache and its probe region to each provider. A provider that refuses any region
-//     gets none, and the engine's description says why. For the probes of an engine without a ring, its node lends
+//     gets none, and the engine's description says why. For the test writes of an engine without a ring, its node lends
 //     host memory.
 //   - On the direct path, rows of different components and layers that are adjacent on both sides are merged, in
 //     copies and in grants, before the copies are cut into writes.

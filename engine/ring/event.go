@@ -73,7 +73,7 @@ type (
 	// Quiesce ends the writes of a room. Those with a part at the provider end when that part does, and the
 	// others at once. So the provider's own quiesce of the tag covers them all. It also withdraws the room's sums.
 	Quiesce struct{ Tag rdma.Tag }
-	// Install puts a room's grant in force at an engine that has a ring, or may get a probe.
+	// Install puts a room's grant in force at an engine that has a ring, or may get a test write.
 	Install struct {
 		From, To messages.Engine
 		Node     messages.Node // of From

@@ -17,13 +17,16 @@ const (
 	// SlotsMost is far above what keeps a bus busy.
 	SlotsMost = 1024
 
-	// ProbeBytes is the size of a probe: one page, and the largest packet of an RDMA network.
-	ProbeBytes = 4 << 10
+	// TestWriteBytes is the size of a test write: one page, and the largest packet of an RDMA network.
+	TestWriteBytes = 4 << 10
 
-	// ScratchBytes lets an engine without a ring have probes under way with 16 peers.
-	ScratchBytes = 16 * ProbeBytes
+	// TagBytes is the size of the random bytes that end an outbox. Their hash is its name.
+	TagBytes = 4 << 10
 
-	// failuresMost bounds the failed probes that a node remembers, since it does not learn when a peer's engine is gone.
+	// ScratchBytes lets an engine without a ring have test writes under way with 16 peers.
+	ScratchBytes = 16 * TestWriteBytes
+
+	// failuresMost bounds the failed test writes that a node remembers, since it does not learn when a peer's engine is gone.
 	failuresMost = 4096
 
 	// HandleBytesMost is the size of NVIDIA's fabric handle, and of AMD's IPC handle.
@@ -48,9 +51,9 @@ func furtherMost(slots int) (forAny, forFirst int) {
 	return min(slots/2, slots-SlotsLeast), min(slots/2+slots/4, slots-SlotsLeast)
 }
 
-// twinsMost returns how many twins one server may hold. That is eight of the default twelve: as many as a pair has slots at
+// outboxSlotsMost returns how many outbox slots one server may hold. That is eight of the default twelve: as many as a pair has slots at
 // its receiver. The rest serves the others while that server is stopped.
-func twinsMost(twins int) int { return max(1, twins*2/3) }
+func outboxSlotsMost(slots int) int { return max(1, slots*2/3) }
 
 // mapPatience returns how long an engine may take to make or map an outbox. Drivers take milliseconds, and about a second
 // with IMEX. After that a part takes another path. If it has none, a paused engine gets nearly all of Answer.
@@ -62,9 +65,9 @@ func (l *Limits) mapPatience(only bool) time.Duration {
 	return l.Answer / 3
 }
 
-// twinPatience returns how long a server may hold all its twins until its further parts go through the host. A twin of a
+// outboxPatience returns how long a server may hold all its outbox slots until its further parts go through the host. An outbox slot of a
 // healthy server is free again within milliseconds, and then saves more time than the wait has cost.
-func (l *Limits) twinPatience() time.Duration { return l.ResendFirst }
+func (l *Limits) outboxPatience() time.Duration { return l.ResendFirst }
 
 // The defaults of Limits, which match those of transfer.Limits.
 const (
@@ -84,26 +87,26 @@ const patience = 5 * time.Minute
 // answerWithin is how long a peer or a driver may take. Neither needs a kernel to run.
 const answerWithin = 30 * time.Second
 
-// reprobeFirst is how long a pair of engines uses the ring after a probe has failed, and reprobeMost the limit
-// to which that pause grows. A failing probe may break the link for all its rooms, but an outage may be all that failed it.
-// A link tries to leave TCP as often. The limit is reprobeDamagedMost after a damaged room, because each try may then fail a request.
+// retestFirst is how long a pair of engines uses the ring after a test write has failed, and retestMost the limit
+// to which that pause grows. A failing test write may break the link for all its rooms, but an outage may be all that failed it.
+// A link tries to leave TCP as often. The limit is retestDamagedMost after a damaged room, because each try may then fail a request.
 const (
-	reprobeFirst       = 10 * time.Second
-	reprobeMost        = 16 * time.Minute
-	reprobeDamagedMost = 24 * time.Hour
+	retestFirst       = 10 * time.Second
+	retestMost        = 16 * time.Minute
+	retestDamagedMost = 24 * time.Hour
 )
 
-// interruptedFor is how long an interrupted probe counts against the next one. It covers a redial and another silence.
+// interruptedFor is how long an interrupted test write counts against the next one. It covers a redial and another silence.
 const interruptedFor = time.Minute
 
-// barredPatience is how long probes may be interrupted again and again, if their rooms have no other path. It outlasts a pause
-// of the network, and ends before those rooms' bytes have stood still for 30 s, so that their cause names the probe.
+// barredPatience is how long test writes may be interrupted again and again, if their rooms have no other path. It outlasts a pause
+// of the network, and ends before those rooms' bytes have stood still for 30 s, so that their cause names the test write.
 const barredPatience = 20 * time.Second
 
-// reprobeGrowth lets a path that always damages its rooms be tried eight times in the first day.
-const reprobeGrowth = 4
+// retestGrowth lets a path that always damages its rooms be tried eight times in the first day.
+const retestGrowth = 4
 
-// soundFor is how long a pair must go direct without a damaged room until its pause is back at reprobeFirst. The culprit may
+// soundFor is how long a pair must go direct without a damaged room until its pause is back at retestFirst. The culprit may
 // have been the engine, so the path is never given up. A gap between two writes counts for at most soundGapMost.
 const (
 	soundFor     = time.Hour
@@ -117,7 +120,7 @@ type Limits struct {
 	Patience                time.Duration // how long a pair of engines may land nothing because of an engine
 	Answer                  time.Duration // how long a peer or a driver may take
 	Standstill              time.Duration // how long a message may have no answer; at least Answer
-	Reprobe                 time.Duration // the first pause after a failed probe
+	Retest                  time.Duration // the first pause after a failed test write
 	PieceBytes              uint64        // the least mean size of a direct write's pieces
 	NeedsDirect             bool          // the ring is forbidden, so a pair stays direct after a damaged room
 }
@@ -129,7 +132,7 @@ func (l Limits) resolve() Limits {
 	l.Patience = cmp.Or(l.Patience, patience)
 	l.Answer = cmp.Or(l.Answer, answerWithin)
 	l.Standstill = max(l.Standstill, l.Answer)
-	l.Reprobe = cmp.Or(l.Reprobe, reprobeFirst)
+	l.Retest = cmp.Or(l.Retest, retestFirst)
 	l.PieceBytes = cmp.Or(l.PieceBytes, paths.DirectPieceBytes)
 	return l
 }

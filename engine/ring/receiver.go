@@ -32,25 +32,33 @@ func (rx *receiver) tellDamaged(ev Damaged) {
 	}
 }
 
-// grant is a room's grant at an engine that has a ring, or may get a probe.
+// grant is a room's grant at an engine that has a ring, or may get a test write.
 type grant struct {
 	Install
 	ring    *slots          // nil if the engine has none
 	permit  *packing.Permit // compiled for the first part
 	inlets  []*inlet        // that have not ended
 	failed  error           // why a part has failed; all later ones fail too
-	verdict *messages.Ring  // on the last probe
+	verdict *messages.Ring  // on the last test write
 }
 
-// inlet is the content of one slot, at its receiver. After it has ended, it remains until its slot is free.
+// content is what an inlet takes: pages, or a test write. It takes the steps in which those differ.
+type content interface {
+	open() // once the inlet has its slot
+	describe(*messages.RingSlot)
+	onFilled(*messages.RingFilled)
+	unload() // once the bytes are described, and have arrived
+}
+
+// inlet is the way of one slot's content, at its receiver. After it has ended, it remains until its slot is free.
 type inlet struct {
-	grant *grant
-	link  *link
-	part  uint64
-	probe bool
-	ring  *slots
-	slot  claim
-	ended bool
+	grant   *grant
+	link    *link
+	part    uint64
+	content content
+	ring    *slots
+	slot    claim
+	ended   bool
 
 	// For a sender with an outbox.
 	mapping  *mapping // of the outbox that it has last described
@@ -68,6 +76,7 @@ type inlet struct {
 	// Set when the sender has said what the slot holds.
 	filled       *messages.RingFilled
 	end, payload uint64
+	isInOutbox   bool
 	ordered      bool // an order or a Read is not answered
 }
 
@@ -97,8 +106,10 @@ func (rx *receiver) onSender(k *link, r *messages.Ring) {
 		rx.emit(Send{k.node, g.verdict})
 	case g.failed != nil, in == nil && r.GetFilled() != nil:
 		rx.answer(k, id, r.GetPart(), g.failed)
+	case in == nil && r.GetAsk().GetProbe():
+		rx.beginTest(&inlet{grant: g, link: k, part: r.GetPart(), mapping: x, only: only})
 	case in == nil:
-		rx.beginInlet(&inlet{grant: g, link: k, part: r.GetPart(), probe: r.GetAsk().GetProbe(), ring: g.ring, mapping: x, only: only})
+		rx.beginPages(&inlet{grant: g, link: k, part: r.GetPart(), mapping: x, only: only})
 	case !in.slot.holds:
 		rx.explainWait(in)
 	case in.filled != nil:
@@ -107,10 +118,8 @@ func (rx *receiver) onSender(k *link, r *messages.Ring) {
 		rx.tellWait(in, &messages.RingWait{Text: toMap(g.To, g.From), Filling: true})
 	case r.GetAsk() != nil:
 		rx.offer(in)
-	case in.probe:
-		rx.onProbeFilled(in, r.GetFilled())
 	default:
-		rx.onFilled(in, r.GetFilled())
+		in.content.onFilled(r.GetFilled())
 	}
 }
 
@@ -123,16 +132,14 @@ func (rx *receiver) answer(k *link, grant rdma.GrantID, part uint64, err error) 
 	rx.emit(Send{k.node, r})
 }
 
-func (rx *receiver) beginInlet(in *inlet) {
-	g, k := in.grant, in.link
-	if in.probe {
-		in.ring = rx.slotsFor(g.To)
-	}
-	if in.ring == nil || in.probe && !in.ring.scratch && !in.ring.memory.ReachedBy(k.provider) {
-		rx.answer(k, g.Grant, in.part, fmt.Errorf("engine %s has no memory for such a part", g.To))
-		return
-	}
-	in.slot = claim{peer: g.From, probe: in.probe, got: func() { rx.openSlot(in) }}
+func (rx *receiver) refuseInlet(in *inlet) {
+	rx.answer(in.link, in.grant.Grant, in.part, fmt.Errorf("engine %s has no memory for such a part", in.grant.To))
+}
+
+// claimSlot has an inlet wait for a slot of its ring.
+func (rx *receiver) claimSlot(in *inlet) {
+	g := in.grant
+	in.slot.peer, in.slot.got = g.From, in.content.open
 	g.inlets, rx.inlets = append(g.inlets, in), append(rx.inlets, in)
 	in.ring.enqueue(&in.slot)
 	if len(g.inlets) > grantParts {
@@ -140,17 +147,9 @@ func (rx *receiver) beginInlet(in *inlet) {
 	}
 }
 
-func (rx *receiver) openSlot(in *inlet) {
+// openSlot lets the sender write some bytes of the inlet's memory.
+func (rx *receiver) openSlot(in *inlet, at kv.Place, bytes uint64) {
 	g := in.grant
-	if in.ring.err != nil {
-		rx.judge(in, &messages.RingProbed{Error: in.ring.err.Error()})
-		return
-	}
-	at, bytes := kv.Place{Region: in.ring.region, Offset: in.slot.offset}, in.ring.bytes
-	if in.probe {
-		at, _ = in.ring.cell(&in.slot)
-		bytes = ProbeBytes
-	}
 	in.id, in.open = rx.newGrantID(), true
 	rx.bySlot[in.id] = in
 	rx.emit(OpenSlot{Engine: g.To, Writer: g.Node, Room: g.Room, Grant: in.id, Regions: in.ring.memory.Regions, Range: kv.Range{
@@ -160,11 +159,8 @@ func (rx *receiver) openSlot(in *inlet) {
 }
 
 func (rx *receiver) offer(in *inlet) {
-	r, slot := in.link.message(in.grant.Grant, in.part), &messages.RingSlot{Grant: in.id[:], Offset: in.slot.offset}
-	if in.probe {
-		at, region := in.ring.cell(&in.slot)
-		slot.Offset, slot.Probe = at.Offset, region
-	}
+	r, slot := in.link.message(in.grant.Grant, in.part), &messages.RingSlot{Grant: in.id[:]}
+	in.content.describe(slot)
 	if in.mapping.isMapped() {
 		slot.Mapped, in.promised = in.mapping.outbox.GetName(), true
 	}
@@ -172,36 +168,10 @@ func (rx *receiver) offer(in *inlet) {
 	rx.emit(Send{in.link.node, r})
 }
 
-func tableOf(f *messages.RingFilled) packing.Table {
-	return packing.Table{Pieces: f.GetPieces(), Units: f.GetUnits()}
-}
-
-func inTwin(f *messages.RingFilled) bool { return len(f.GetOutbox()) > 0 }
-
-func (rx *receiver) onFilled(in *inlet, filled *messages.RingFilled) {
-	g := in.grant
-	var err error
-	if in.end, in.payload, err = tableOf(filled).Measure(g.ring.bytes); err == nil && g.permit == nil {
-		g.permit, err = packing.NewPermit(g.Ranges)
-	}
-	if err == nil {
-		err = g.permit.Covers(tableOf(filled))
-	}
-	if err == nil && inTwin(filled) {
-		err = in.mapping.covers(filled, in.end)
-	}
-	if err != nil {
-		rx.failGrant(g, err)
-		return
-	}
-	in.filled = filled
-	rx.scatter(in)
-}
-
 func (rx *receiver) onSlotArrived(ev SlotArrived) {
 	if in := rx.bySlot[ev.Grant]; in != nil {
 		in.counted, in.bytes = addArrival(in.counted, ev.Arrival), in.bytes+ev.Bytes
-		rx.scatter(in)
+		rx.unload(in)
 	}
 }
 
@@ -212,52 +182,16 @@ func (in *inlet) arrived() bool {
 			return false
 		}
 	}
-	return in.bytes >= in.payload || inTwin(in.filled) && !in.probe // the sender's engine has ended its gather
+	return in.bytes >= in.payload || in.isInOutbox // the sender's engine has ended its gather
 }
 
-// scatter gives the order for a part, once it is both described and in its slot.
-func (rx *receiver) scatter(in *inlet) {
+// unload empties the slot of a part, once it is both described and in its slot.
+func (rx *receiver) unload(in *inlet) {
 	if in.ended || in.ordered || in.filled == nil || !in.arrived() {
 		return
 	}
-	g := in.grant
 	in.ordered = true
-	if in.probe {
-		rx.fetch(in)
-		return
-	}
-	order := Order{Engine: g.To, Room: g.Room, Scatter: true, Offset: in.slot.offset, Bytes: in.end, Table: tableOf(in.filled)}
-	if inTwin(in.filled) {
-		order.Outbox, order.Offset = in.mapping.id, in.filled.GetTwin()
-	}
-	rx.give(order, func(err error) {
-		in.ordered = false
-		if in.recalled {
-			rx.mappings.answerRecall(in.link.node, g.To, g.Grant, in.part)
-		}
-		switch {
-		case in.ended && err == nil && g.failed == nil && rx.grants[g.Grant] == g:
-			// Without this arrival, the room would ask for all writes of the generation again. The sender has forgotten the part.
-			rx.emit(in.arrival())
-		case in.ended:
-		case err != nil:
-			rx.failGrant(g, err)
-			if inTwin(in.filled) { // or a driver that refuses such copies would fail every room
-				rx.mappings.tellUnmapped(in.mapping, err)
-			}
-		default:
-			rx.emit(in.arrival())
-			rx.answer(in.link, g.Grant, in.part, nil)
-		}
-		rx.endInlet(in)
-	})
-	rx.closeSlot(in)
-}
-
-// arrival returns what the room counts for a scattered part.
-func (in *inlet) arrival() Arrived {
-	g := in.grant
-	return Arrived{Engine: g.To, Room: g.Room, Grant: g.Grant, Generation: in.link.generation, Stripe: stripeOf(inTwin(in.filled)), Bytes: in.payload}
+	in.content.unload()
 }
 
 // failGrant refuses all parts under a grant. Their sender then fails the room.

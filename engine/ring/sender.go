@@ -9,7 +9,7 @@ import (
 )
 
 // sender carries the writes of the node's engines. A write gets its path in sender_choice.go, waits in a flow in
-// sender_flow.go, is cut by package packing, and goes through its steps in sender_part.go.
+// sender_flow.go, is cut by package packing, and goes through its steps in sender_part.go and sender_pages.go.
 type sender struct {
 	*core
 	ways     *ways

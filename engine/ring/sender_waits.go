@@ -8,7 +8,7 @@ import (
 )
 
 // blocking orders the states of parts. A part in a later state may keep those in an earlier one from going on.
-var blocking = map[partState]int{asking: 1, telling: 2, queued: 3, twinning: 3, gathering: 4, pausing: 5, moving: 6}
+var blocking = map[partState]int{asking: 1, telling: 2, queued: 3, awaitingOutbox: 3, gathering: 4, pausing: 5, moving: 6}
 
 // slowest returns the part that best explains why some flows wait, or nil if they have none.
 func slowest(flows ...*flow) (worst *part) {
@@ -31,7 +31,7 @@ func (tx *sender) waitOf(p *part) string {
 		return p.wait
 	case queued:
 		return tx.slotWait(p.ring)
-	case twinning:
+	case awaitingOutbox:
 		return "a slot of the outbox of " + p.flow.From.Short()
 	case gathering:
 		return toCopy(p.flow.From, "into")
@@ -66,7 +66,7 @@ func (tx *sender) stall(l *lane) error {
 	case p == nil:
 	case p.state == gathering:
 		late = l.from
-	case p.state == queued, p.state == twinning, p.state == asking && p.wait != "":
+	case p.state == queued, p.state == awaitingOutbox, p.state == asking && p.wait != "":
 		return paths.Stall(fmt.Sprintf("engine %s has waited %v for %s: a server may be stopped or busy", l.from, tx.limits.Patience, tx.waitOf(p)))
 	}
 	return paths.Stall(fmt.Sprintf("engine %s has copied nothing of its cache for %v: its GPU may hang, or its process may be stopped", late, tx.limits.Patience))

@@ -46,7 +46,7 @@ func TestASilentLinkIsNotTakenForALateEngine(t *testing.T) {
 	}
 }
 
-func TestSilentProbesAreRepeatedLongerIfTheRingIsForbidden(t *testing.T) {
+func TestSilentTestWritesAreRepeatedLongerIfTheRingIsForbidden(t *testing.T) {
 	const provider, silence = "verbs", 5 * time.Second
 	for noRing, want := range map[bool]time.Duration{false: silence, true: barredPatience} {
 		w := newWorld(t, 50, 50, 50)
@@ -64,7 +64,7 @@ func TestSilentProbesAreRepeatedLongerIfTheRingIsForbidden(t *testing.T) {
 			switch e := effect.(type) {
 			case Move:
 				probe = e.Part
-			case Probed:
+			case Tested:
 				failedAt = w.now.Round(silence)
 			}
 			return false

@@ -23,7 +23,7 @@ func Of(regions []*messages.Region) (region uint32, slotBytes uint64) {
 type slots struct {
 	engine  messages.Engine
 	memory  paths.Memory
-	scratch bool  // the engine has no ring, and the slots are only for probes
+	scratch bool  // the engine has no ring, and the slots are only for test writes
 	err     error // why there is no scratch memory
 	region  uint32
 	bytes   uint64   // of one slot
@@ -32,7 +32,7 @@ type slots struct {
 	held    map[messages.Engine]int
 	servers map[string]int // as held, by serverOf
 	holders []string       // by slot: the server that took it last
-	waiting []*claim       // those of probes, and then the others; both oldest first
+	waiting []*claim       // those of test writes, and then the others; both oldest first
 	refused int            // how many claims waited when take last found none; 0 once a claim is released
 	takenAt time.Time      // of the last slot
 }
@@ -40,7 +40,7 @@ type slots struct {
 // claim is one part's need for a slot.
 type claim struct {
 	peer   messages.Engine
-	probe  bool
+	urgent bool   // it is for a test write, and goes before the others
 	got    func() // is called when the part has its slot
 	offset uint64
 	holds  bool
@@ -67,7 +67,7 @@ func (s *slots) divide(bytes, slotBytes uint64) {
 // enqueue lets a claim wait for a slot.
 func (s *slots) enqueue(c *claim) {
 	at := len(s.waiting)
-	for c.probe && at > 0 && !s.waiting[at-1].probe {
+	for c.urgent && at > 0 && !s.waiting[at-1].urgent {
 		at--
 	}
 	s.waiting = slices.Insert(s.waiting, at, c)

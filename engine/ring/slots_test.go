@@ -222,9 +222,9 @@ func TestARememberedRefusalHidesNoClaim(t *testing.T) {
 	}
 }
 
-func TestProbesGetSlotsBeforeWaitingParts(t *testing.T) {
+func TestTestWritesGetSlotsBeforeWaitingParts(t *testing.T) {
 	s := newSlots(engineNamed("p"), paths.Read([]*messages.Region{{Bytes: 15 * slotBytes, SlotBytes: slotBytes}}))
-	claims := []*claim{{}, {probe: true}, {}, {probe: true}}
+	claims := []*claim{{}, {urgent: true}, {}, {urgent: true}}
 	for _, c := range claims {
 		s.enqueue(c)
 	}

@@ -134,12 +134,12 @@ func TestRoomsThatBeganBeforeAPauseDoNotLengthenIt(t *testing.T) {
 		from      messages.Engine
 		at, since int64 // seconds
 		want      time.Duration
-	}{{to, 90, 0, 0}, {summingEngine, 100, 1, reprobeFirst}, {summingEngine, 105, 1, 0}, {summingEngine, 120, 21, 0}, {summingEngine, 121, 1, 4 * reprobeFirst}} {
+	}{{to, 90, 0, 0}, {summingEngine, 100, 1, retestFirst}, {summingEngine, 105, 1, 0}, {summingEngine, 120, 21, 0}, {summingEngine, 121, 1, 4 * retestFirst}} {
 		m.Step(time.Unix(c.at, 0), Tick{})
 		damaged := &messages.RingDamaged{From: c.from.Ref(), To: to.Ref(), SinceMs: uint64(1000 * c.since)}
 		var got time.Duration
 		for _, e := range m.Step(time.Unix(c.at, 0), Received{Message: &messages.Ring{Body: &messages.Ring_Damaged{Damaged: damaged}}}) {
-			got = e.(Probed).Pause
+			got = e.(Tested).Pause
 		}
 		if got != c.want {
 			t.Errorf("%+v: got a pause of %v", c, got)

@@ -24,7 +24,7 @@ type connection struct {
 	// Set when the connection is accepted.
 	server *Server
 	conn   *net.UnixConn
-	outbox *Outbox
+	sends  *SendQueue
 	ended  chan struct{} // closed when the connection has ended and its engine is detached
 	quiet  chan struct{} // closed when no transfer can access the memory
 
@@ -80,7 +80,7 @@ func (c *connection) run(ctx context.Context) {
 	c.stopLending()
 	detached := c.detach(why)
 	close(c.ended)
-	_ = c.outbox.Put(refused(why)) // the engine may be gone
+	_ = c.sends.Put(refused(why)) // the engine may be gone
 	var releasing sync.WaitGroup
 	releasing.Go(func() {
 		<-detached
@@ -91,7 +91,7 @@ func (c *connection) run(ctx context.Context) {
 		c.reportRelease(append(earlier, c.quiet), written)
 	}
 	_ = c.conn.SetWriteDeadline(time.Now().Add(refusalWait))
-	c.outbox.Close()
+	c.sends.Close()
 	<-written
 	_ = c.conn.Close()
 	c.server.forget(c)
@@ -112,7 +112,7 @@ func (c *connection) reportRelease(quiet []<-chan struct{}, written <-chan struc
 			return
 		}
 	}
-	_ = c.outbox.Put(&api.ToEngine{Body: &api.ToEngine_Released{Released: &api.Released{}}})
+	_ = c.sends.Put(&api.ToEngine{Body: &api.ToEngine_Released{Released: &api.Released{}}})
 }
 
 // greet reads the first message.
@@ -211,7 +211,7 @@ func (c *connection) write(ctx context.Context) {
 	if err != nil {
 		c.refuse(err)
 	} else {
-		err = c.outbox.Run()
+		err = c.sends.Run()
 		c.awaitGoodbye(ctx, err)
 	}
 	if err != nil {

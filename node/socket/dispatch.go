@@ -141,7 +141,7 @@ func (c *connection) notify(w engine.Notice) {
 		c.endLocked(errors.New(w.Why))
 		return
 	}
-	if err := c.outbox.Put(Notification(w)); err != nil && !errors.Is(err, net.ErrClosed) {
+	if err := c.sends.Put(Notification(w)); err != nil && !errors.Is(err, net.ErrClosed) {
 		c.endLocked(fmt.Errorf("cannot notify the engine: %w", err))
 	}
 }

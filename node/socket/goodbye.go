@@ -19,7 +19,7 @@ func (c *connection) goodbye() {
 	c.parting.Store(true)
 	c.server.expectGoodbyes(c.engine.ID().Instance)
 	c.engine.End(false, func() {
-		_ = c.outbox.Put(&api.ToEngine{Body: &api.ToEngine_Goodbye{Goodbye: &api.Goodbye{}}}) // the engine need not wait
+		_ = c.sends.Put(&api.ToEngine{Body: &api.ToEngine_Goodbye{Goodbye: &api.Goodbye{}}}) // the engine need not wait
 	})
 }
 

@@ -73,7 +73,7 @@ func (s *Server) accept() {
 		}
 		signed = time.Time{}
 		c := &connection{
-			server: s, conn: conn, outbox: NewOutbox(conn), name: "unknown engine",
+			server: s, conn: conn, sends: NewSendQueue(conn), name: "unknown engine",
 			ended: make(chan struct{}), quiet: make(chan struct{}), ready: make(chan struct{}),
 		}
 		if err := s.serve(c); err != nil {
@@ -89,7 +89,7 @@ func (s *Server) signOfLife() {
 	defer s.mu.Unlock()
 	for c := range s.connections {
 		if c.welcomed {
-			_ = c.outbox.Put(&api.ToEngine{}) // a full outbox has messages enough
+			_ = c.sends.Put(&api.ToEngine{}) // a full outbox has messages enough
 		}
 	}
 }

@@ -88,7 +88,7 @@ func (c *connection) shareLocked(node string, process *os.File) func() error {
 	if err != nil {
 		return func() error { return err }
 	}
-	written, err := c.outbox.PutFile(shared(node), own)
+	written, err := c.sends.PutFile(shared(node), own)
 	if err != nil {
 		c.end(fmt.Errorf("cannot notify the engine: %w", err))
 	}

@@ -7,9 +7,9 @@ const (
 	// cannot stand in for a lost one from a provider.
 	RingStripe = math.MaxUint32
 
-	// TwinStripe is like RingStripe, for parts that are scattered from a twin.
-	TwinStripe = RingStripe - 1
+	// OutboxStripe is like RingStripe, for parts that are scattered from an outbox slot.
+	OutboxStripe = RingStripe - 1
 )
 
 // Scatters reports whether the arrivals on a stripe are scattered parts.
-func Scatters(stripe uint32) bool { return stripe == RingStripe || stripe == TwinStripe }
+func Scatters(stripe uint32) bool { return stripe == RingStripe || stripe == OutboxStripe }

@@ -45,6 +45,6 @@ def is_planned() -> bool:
 @atexit.register
 def _join() -> None:
     until = time.monotonic() + limits.EXIT_SECONDS
-    for thread, method in reversed(list(_threads.items())):  # a link is newer than the copier to which it gives its last work
+    for thread, method in reversed(list(_threads.items())):  # a link is newer than the device thread to which it gives its last work
         if thread.is_alive() and ((stop := method()) is None or stop()):
             thread.join(max(0, until - time.monotonic()))

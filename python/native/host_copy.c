@@ -206,9 +206,9 @@ static void copy_on_host(const struct cache *cache, const struct order *order) {
 	end_streams();
 }
 
-void kvf_on_host(const struct cache *cache, struct order *round, char error[ERROR_BYTES]) {
+void kvf_on_host(const struct cache *cache, struct order *batch, char error[ERROR_BYTES]) {
 	bool done = true;
-	for (struct order *order = round; order; order = order->next) {
+	for (struct order *order = batch; order; order = order->next) {
 		if (order->kind == SUM)
 			done &= sum_on_host(cache, order);
 		else

@@ -158,10 +158,10 @@ static void write_summed(struct writer *w, const struct order *order, const char
 		write_bytes(w, SUMMED_RESULTS, order->results, piece_count(order) * RESULT_BYTES);
 }
 
-static void write_round(struct writer *w, const struct order *round, const char *error) {
-	if (round->kind != SUM && *error)
+static void write_batch(struct writer *w, const struct order *batch, const char *error) {
+	if (batch->kind != SUM && *error)
 		write_bytes(w, DONE_ERROR, error, strlen(error));
-	for (const struct order *order = round; order; order = order->next) {
+	for (const struct order *order = batch; order; order = order->next) {
 		if (order->kind == SUM)
 			write_nested(w, DONE_SUMS, write_summed, order, error);
 		else
@@ -169,9 +169,9 @@ static void write_round(struct writer *w, const struct order *round, const char 
 	}
 }
 
-size_t write_done(uint8_t *to, const struct order *round, const char *error) {
+size_t write_done(uint8_t *to, const struct order *batch, const char *error) {
 	struct writer w = {to, LENGTH_BYTES};
-	write_nested(&w, TO_NODE_DONE, write_round, round, error);
+	write_nested(&w, TO_NODE_DONE, write_batch, batch, error);
 	uint32_t length = (uint32_t)(w.length - LENGTH_BYTES);
 	if (to)
 		memcpy(to, &length, LENGTH_BYTES);

@@ -148,7 +148,7 @@ def test_a_node_without_free_descriptors_is_not_given_up(short_path):
 @pytest.mark.parametrize("side", ["prefill", "decode"])
 def test_closing_makes_open_rooms_quiet_and_frees_the_memory(own_pair, side):
     rooms, closing = granted(own_pair), getattr(own_pair, side)
-    memory = weakref.ref(closing.engine._link._files[0])
+    memory = weakref.ref(closing.engine._link._exports.files[0])
     gc.disable()  # servers freeze their heaps
     try:
         closing.engine.close()

@@ -30,10 +30,10 @@ def bench():
 
 
 def watched(made, see=lambda orders: None):
-    """Returns a list that gets the numbers of each round's orders, when it has ended."""
-    rounds = []
-    intercept(made.ring.cache, lambda orders, carry_out: (see(orders), carry_out(), rounds.append([order.id for order in orders])))
-    return rounds
+    """Returns a list that gets the numbers of each batch's orders, when it has ended."""
+    batches = []
+    intercept(made.ring.cache, lambda orders, carry_out: (see(orders), carry_out(), batches.append([order.id for order in orders])))
+    return batches
 
 
 @pytest.mark.parametrize("case", CASES)
@@ -101,27 +101,27 @@ def shared():
 
 @pytest.mark.parametrize(("piece", "fields", "why"), WRONG_SUMS)
 def test_a_wrong_sum_is_refused_alone(shared, piece, fields, why):
-    made, rounds = shared
+    made, batches = shared
     right, wrong = (order_of(made.chance, [whole(), last], range(12)) for last in (whole(), piece))
     for name, value in fields.items():
         setattr(wrong, name, value)
     refused, copied, summed = made.run(scatter := made.scatter(b"abcd"), wrong, right)
     assert (list(copied.orders), copied.error, refused.error) == ([scatter.id], "", "")
     assert refused.sums[0].order == wrong.id and why in refused.sums[0].error and not refused.sums[0].results
-    assert summed.sums[0].results == made.want(right) and rounds[-2:] == [[scatter.id], [right.id]]
+    assert summed.sums[0].results == made.want(right) and batches[-2:] == [[scatter.id], [right.id]]
 
 
 @pytest.mark.parametrize("scatter", [False, True], ids=["gather", "scatter"])
 @pytest.mark.parametrize(("piece", "fields", "why"), WRONG_COPIES)
 def test_a_wrong_copy_is_refused_alone(shared, piece, fields, why, scatter):
-    made, rounds = shared
+    made, batches = shared
     right = copy_of([whole(), whole()], False, id=1 << 62, offset=(6 << 20) - (1 << 13))
     refused, copied = made.run(wrong := copy_of([whole(), piece], scatter, **fields), right)
     assert list(refused.orders) == [wrong.id] and why in refused.error
-    assert (list(copied.orders), copied.error) == ([right.id], "") and [wrong.id] not in rounds
+    assert (list(copied.orders), copied.error) == ([right.id], "") and [wrong.id] not in batches
 
 
-def test_a_sum_follows_the_earlier_copies_and_holds_up_later_ones_for_one_round(bench):
+def test_a_sum_follows_the_earlier_copies_and_holds_up_later_ones_for_one_batch(bench):
     made = bench()
     earlier, first, second, later = made.scatter(b"abcd"), made.order(), made.order(), made.scatter(b"abcd")
     answers = made.run(earlier, first, second, later)
@@ -131,13 +131,13 @@ def test_a_sum_follows_the_earlier_copies_and_holds_up_later_ones_for_one_round(
     assert answers[1].sums[0].results == made.want(first)
 
 
-def test_a_round_has_orders_of_one_kind_up_to_the_size_of_a_sum(bench, monkeypatch):
+def test_a_batch_has_orders_of_one_kind_up_to_the_size_of_a_sum(bench, monkeypatch):
     monkeypatch.setattr(limits, "SUM_BYTES", 1 << 20)
     made = bench()
-    made.ring.cache.together, rounds = 3, watched(made)
+    made.ring.cache.batch_size, batches = 3, watched(made)
     large = [order_of(made.chance, [whole(count0=1000, stride0=0)], range(12)) for _ in range(3)]
     made.run(*(made.scatter(b"ab") for _ in range(4)), copy_of([whole(), whole()], False), *large)
-    assert list(map(len, rounds[1:])) == [3, 1, 1, 2, 1]
+    assert list(map(len, batches[1:])) == [3, 1, 1, 2, 1]
 
 
 def test_a_room_keeps_its_pages_until_its_orders_have_ended(bench):
@@ -158,7 +158,7 @@ def test_a_room_keeps_its_pages_until_its_orders_have_ended(bench):
     follow([9, 8, 7, "again"])
 
 
-def test_a_round_that_hangs_holds_up_no_message_and_no_refusal(bench):
+def test_a_batch_that_hangs_holds_up_no_message_and_no_refusal(bench):
     made = bench()
     held = Held(made.ring.cache)
     made.node.give(made.order())
@@ -169,9 +169,9 @@ def test_a_round_that_hangs_holds_up_no_message_and_no_refusal(bench):
 
 
 @pytest.mark.parametrize("end", ["retire", "close"])
-def test_an_end_drops_the_orders_that_wait_and_waits_for_the_round(bench, end):
+def test_an_end_drops_the_orders_that_wait_and_waits_for_the_batch(bench, end):
     made, shown = bench(), threading.Event()
-    connection, rounds = made.node.connection, watched(made)
+    connection, batches = made.node.connection, watched(made)
     ending = threading.Thread(target=getattr(connection, end))
 
     def meanwhile():
@@ -187,7 +187,7 @@ def test_an_end_drops_the_orders_that_wait_and_waits_for_the_round(bench, end):
         made.node.give(made.order())
         made.node.socket.sendall(frame(released={}))
         assert read(connection, 1)[0][0].HasField("released") and not connection._native.is_open(connection._handle, 1)
-    assert shown.is_set() and len(rounds) == 1
+    assert shown.is_set() and len(batches) == 1
 
 
 def test_a_node_that_gives_orders_without_end_loses_its_engine(bench, monkeypatch):
@@ -218,7 +218,7 @@ def test_an_order_uses_an_outbox_only_while_that_is_mapped(bench):
     assert "want one that is mapped" in made.run(order)[0].error
 
 
-def test_a_round_fails_unless_it_is_said_to_have_succeeded(bench):
+def test_a_batch_fails_unless_it_is_said_to_have_succeeded(bench):
     made = bench()
     made.ring.cache.carry_out = native.CarryOut(lambda *given: None)
     for order in made.scatter(b"ab"), made.order():
@@ -282,7 +282,7 @@ def test_a_gpu_is_waited_for_whichever_call_fails(bench, kind, failing):
     )
 
 
-def test_the_largest_tables_fit_a_round_on_a_gpu(bench):
+def test_the_largest_tables_fit_a_batch_on_a_gpu(bench):
     made = bench(CASES["the largest table"])
     Runtime(made.ring.cache)
     pieces = b"".join(struct.pack("<11Q", 0, 0, 16, 16, 1, 0, 1, 0, 0, 1, 16 * at) for at in range(limits.PIECES))

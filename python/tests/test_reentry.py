@@ -14,7 +14,7 @@ from kvferry.device.gate import GatedEngine
 
 PROMPT = [Pages([1])]
 # The files that take a lock, or send.
-FILES = ("link.py", "engine.py", "gate.py", "goodbye.py", "connection.py", "copier.py", "threading.py")
+FILES = ("link.py", "engine.py", "gate.py", "goodbye.py", "connection.py", "thread.py", "threading.py")
 NUMBERS = itertools.count(500_000)
 
 

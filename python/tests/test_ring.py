@@ -155,7 +155,7 @@ def test_a_stopped_engine_keeps_its_pages_and_stops_nobody_else(sides):
     move(prefill, sides()[1], 30)
     decode[0].engine.abort(received, "given up")
     assert sent.wait(30) and sent.state is State.FAILED, "the nodes must not wait for the engine"
-    until(lambda: not decode[0].engine._link._tenure.rooms)  # the node has said that the room is quiet
+    until(lambda: not decode[0].engine._link._tenures.current.rooms)  # the node has said that the room is quiet
     assert received.state is State.FAILED and not received.quiet
     held.release()
     assert received.wait(30)
@@ -248,8 +248,8 @@ def test_a_rank_stays_within_its_memory(ring_bytes, roles):
     sizes = Sizes.of(ring_bytes, roles)
     each = roles * (sizes.slot_bytes + limits.TABLE_BYTES)
     assert 4 <= sizes.slots <= 1024 and sizes.slots * each <= ring_bytes
-    assert 1 <= sizes.together <= sizes.together_in_place <= sizes.slots
-    assert roles * (sizes.together * sizes.slot_bytes + sizes.together_in_place * limits.TABLE_BYTES) <= limits.DEVICE_BYTES
+    assert 1 <= sizes.batch_size <= sizes.batch_size_in_place <= sizes.slots
+    assert roles * (sizes.batch_size * sizes.slot_bytes + sizes.batch_size_in_place * limits.TABLE_BYTES) <= limits.DEVICE_BYTES
 
 
 @pytest.mark.parametrize(
@@ -262,13 +262,13 @@ def test_a_rank_stays_within_its_memory(ring_bytes, roles):
     ],
 )
 def test_a_wrong_argument_is_named_and_leaves_no_thread(nodes, array, options, why):
-    def copiers():
-        return {thread for thread in threading.enumerate() if thread.name == "kvferry-copier"}
+    def threads():
+        return {thread for thread in threading.enumerate() if thread.name == "kvferry-device"}
 
-    before, caches = copiers(), [] if array is None else [Cache.of("k", {0: array})]
+    before, caches = threads(), [] if array is None else [Cache.of("k", {0: array})]
     with pytest.raises(AttachError, match=why):
         DeviceEngine.of(nodes[0].socket, caches, role="prefill", instance="wrong", model=MODEL, software="t", **options)
-    until(lambda: copiers() <= before)
+    until(lambda: threads() <= before)
 
 
 @pytest.mark.parametrize("order", list(itertools.permutations(range(4)))[::5])

@@ -115,8 +115,8 @@ def test_a_computed_prompt_has_all_of_decodes_limit_for_its_writing(workers, lim
     until(lambda: workers.sender.news().granted == [7])
     with mock.patch.object(limits, "FLOOR_TOKENS", 0.001):  # the prompt counts as a long one
         node_ends = room.deadline + silence + PROMPT.length / limits.FLOOR_TOKENS
-        assert not link._tenure.overdue(node_ends)
-        assert link._tenure.overdue(node_ends + 3 * limit) == [room]
+        assert not link._tenures.current.overdue(node_ends)
+        assert link._tenures.current.overdue(node_ends + 3 * limit) == [room]
     workers.send()
     assert workers.end()
 

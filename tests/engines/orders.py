@@ -108,7 +108,7 @@ class Runtime:
         calls = map(self._function, native.Gpu.CALLS, (1, 1, 5, 2, 2, 1, 1, 1))
         places, kernels = map(ctypes.addressof, (self.buffer, self.near, self.far)), [native.Kernel(1, *kernel)] * 2
         self.gpu = native.Gpu(*calls, 3, 5, 6, *places, len(self.near), *kernels)
-        cache.gpu, cache.carry_out, cache.together, cache.together_in_place = ctypes.pointer(self.gpu), native.library().on_gpu, 2, 3
+        cache.gpu, cache.carry_out, cache.batch_size, cache.batch_size_in_place = ctypes.pointer(self.gpu), native.library().on_gpu, 2, 3
 
     def _function(self, name: str, count: int) -> ctypes.c_void_p:
         def call(*arguments: int) -> int:

@@ -39,11 +39,11 @@ const (
 	cardRate = 45e9
 
 	// A ring and an outbox have the plug-ins' default sizes.
-	slots     = 15
-	twins     = 12
-	slotBytes = 16 << 20
+	slots       = 15
+	outboxSlots = 12
+	slotBytes   = 16 << 20
 
-	// warmTokens is the length of the requests that bring up links, probes and outboxes.
+	// warmTokens is the length of the requests that bring up links, test writes and outboxes.
 	warmTokens = 256
 
 	// The live heap is known only after a collection. While it is measured, one begins whenever the heap has grown by
@@ -102,17 +102,17 @@ func (p *Pair) load(ctx context.Context, tokens int, until time.Duration) error 
 
 // counts is what a run has moved and used.
 type counts struct {
-	requests             uint64
-	bytes                uint64 // that decode has received
-	ringBytes, twinBytes uint64 // that decode has scattered
-	writes, cardBytes    uint64 // the cards' work requests, and their payload
-	allocated            uint64 // bytes
-	cpu                  time.Duration
+	requests               uint64
+	bytes                  uint64 // that decode has received
+	ringBytes, outboxBytes uint64 // that decode has scattered
+	writes, cardBytes      uint64 // the cards' work requests, and their payload
+	allocated              uint64 // bytes
+	cpu                    time.Duration
 }
 
 func (p *Pair) count() counts {
 	n := counts{
-		requests: p.rooms.Load(), bytes: p.decode.bytes.Load(), ringBytes: p.decode.ringBytes.Load(), twinBytes: p.decode.twinBytes.Load(),
+		requests: p.rooms.Load(), bytes: p.decode.bytes.Load(), ringBytes: p.decode.ringBytes.Load(), outboxBytes: p.decode.outboxBytes.Load(),
 		allocated: metric("/gc/heap/allocs:bytes"), cpu: cpuTime(),
 	}
 	n.writes, n.cardBytes = p.skipped()
@@ -121,7 +121,7 @@ func (p *Pair) count() counts {
 
 func (n counts) since(o counts) counts {
 	return counts{
-		requests: n.requests - o.requests, bytes: n.bytes - o.bytes, ringBytes: n.ringBytes - o.ringBytes, twinBytes: n.twinBytes - o.twinBytes,
+		requests: n.requests - o.requests, bytes: n.bytes - o.bytes, ringBytes: n.ringBytes - o.ringBytes, outboxBytes: n.outboxBytes - o.outboxBytes,
 		writes: n.writes - o.writes, cardBytes: n.cardBytes - o.cardBytes, allocated: n.allocated - o.allocated, cpu: n.cpu - o.cpu,
 	}
 }

@@ -33,8 +33,8 @@ type host struct {
 	pages  []uint32 // each client has an equal share
 	queued []uint32 // the rest of the pool; each queued request has an equal share
 
-	bytes                atomic.Uint64 // of complete rooms
-	ringBytes, twinBytes atomic.Uint64 // of the orders that the engines have skipped
+	bytes                  atomic.Uint64 // of complete rooms
+	ringBytes, outboxBytes atomic.Uint64 // of the orders that the engines have skipped
 }
 
 // labelled is a clock whose timers carry a host's label. All other goroutines of a node inherit it.

@@ -25,8 +25,8 @@ import (
 // regionStride separates the made-up addresses of a rank's regions.
 const regionStride = 1 << 44
 
-// ordersMost is above the orders that a rank can have open: each copy holds a slot or a twin, and other orders are fewer.
-const ordersMost = 2 * (slots + twins)
+// ordersMost is above the orders that a rank can have open: each copy holds a slot or an outbox slot, and other orders are fewer.
+const ordersMost = 2 * (slots + outboxSlots)
 
 // rank is an engine on a made-up GPU. It answers orders without copying, except those of probes.
 type rank struct {
@@ -52,7 +52,7 @@ func (r *rank) attach() (err error) {
 	a := &socket.Attachment{Role: h.role, Instance: h.name, Rank: own.Rank, Layout: &one, SlotBytes: slotBytes}
 	switch h.pair.of.Path {
 	case paths.Direct:
-		own.RegionBytes = append(slices.Clone(own.RegionBytes), slots*ring.ProbeBytes)
+		own.RegionBytes = append(slices.Clone(own.RegionBytes), slots*ring.TestWriteBytes)
 		if a.Memory, err = r.export(own.RegionBytes); err != nil {
 			return err
 		}
@@ -159,7 +159,7 @@ func (r *rank) copied(o engine.Order) engine.Done {
 	case r.probes != nil && o.Table.Piece(0).Region == uint64(len(r.host.layout.Engines[r.gpu].RegionBytes)):
 		(*ring.Order)(&o).Apply(func(uint64) []byte { return r.probes.Bytes() }, r.ring.Bytes())
 	case o.Outbox != 0:
-		r.host.twinBytes.Add(o.Bytes)
+		r.host.outboxBytes.Add(o.Bytes)
 	default:
 		r.host.ringBytes.Add(o.Bytes)
 	}
@@ -179,7 +179,7 @@ func summed(o engine.SumOrder) engine.Done {
 func (r *rank) mapped(o engine.Map) engine.Mapped {
 	m := engine.Mapped{ID: o.ID}
 	if o.Outbox == nil { // the order is to make one
-		m.Outbox = &messages.Outbox{Name: r.name(), Bytes: twins*slotBytes + ring.ProbeBytes, Slots: twins, Handle: make([]byte, ring.HandleBytesMost), Fabric: true}
+		m.Outbox = &messages.Outbox{Name: r.name(), Bytes: outboxSlots*slotBytes + ring.TagBytes, Slots: outboxSlots, Handle: make([]byte, ring.HandleBytesMost), Fabric: true}
 	}
 	return m
 }

@@ -76,9 +76,9 @@ func pieceBytes(e *kv.Engine) uint64 {
 
 func (n counts) path() paths.Path {
 	switch {
-	case n.twinBytes > n.bytes/2:
+	case n.outboxBytes > n.bytes/2:
 		return paths.Peer
-	case n.ringBytes+n.twinBytes > n.bytes/2:
+	case n.ringBytes+n.outboxBytes > n.bytes/2:
 		return paths.Ring
 	}
 	return paths.Direct

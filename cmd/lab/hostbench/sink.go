@@ -16,7 +16,7 @@ const sinkBytes = 256 << 10
 
 // sink is an engine socket whose far end ignores what it reads. It makes a node pay for encoding and sending its orders.
 type sink struct {
-	out  *socket.Outbox
+	out  *socket.SendQueue
 	near net.Conn
 	far  *os.File
 }
@@ -33,7 +33,7 @@ func newSink() (*sink, error) {
 		_ = far.Close()
 		return nil, err
 	}
-	s := &sink{out: socket.NewOutbox(conn.(*net.UnixConn)), near: conn, far: far}
+	s := &sink{out: socket.NewSendQueue(conn.(*net.UnixConn)), near: conn, far: far}
 	go func() { _ = s.out.Run() }() // fails only once the sink is closed
 	return s, nil
 }

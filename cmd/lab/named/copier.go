@@ -15,7 +15,7 @@ type Ring struct {
 	Memory    *node.Memory // whole slots
 	SlotBytes uint64
 
-	// Probe is set if the engine exports its cache. It has ring.ProbeBytes for each slot. The memfds then pose as
+	// Probe is set if the engine exports its cache. It has ring.TestWriteBytes for each slot. The memfds then pose as
 	// dma-bufs, which only a simulated card accepts.
 	Probe *node.Memory
 

@@ -28,7 +28,7 @@ type GPU struct {
 	Driver func(engine.Map) error
 
 	// Copying, unless nil, is called before each copy into or from an outbox.
-	Copying func(twin []byte)
+	Copying func(slot []byte)
 
 	// Summing, unless nil, is called before each sum.
 	Summing func()
@@ -67,7 +67,7 @@ func (c *copier) onMap(m engine.Map) {
 }
 
 func (c *copier) newOutbox(fabric bool) (*rdma.Memory, *messages.Outbox, error) {
-	m, err := rdma.NewMemory(fmt.Sprint(OutboxName, os.Getpid()), c.ring.Len()+ring.ProbeBytes)
+	m, err := rdma.NewMemory(fmt.Sprint(OutboxName, os.Getpid()), c.ring.Len()+ring.TagBytes)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -77,7 +77,7 @@ func (c *copier) newOutbox(fabric bool) (*rdma.Memory, *messages.Outbox, error) 
 }
 
 func nameOf(outbox *rdma.Memory) []byte {
-	name := sha256.Sum256(outbox.Bytes()[outbox.Len()-ring.ProbeBytes:])
+	name := sha256.Sum256(outbox.Bytes()[outbox.Len()-ring.TagBytes:])
 	return name[:]
 }
 

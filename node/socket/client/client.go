@@ -37,7 +37,7 @@ type Client struct {
 	Held   []Held // rooms of an earlier attachment that are not quiet
 
 	conn    *net.UnixConn
-	outbox  *socket.Outbox
+	sends   *socket.SendQueue
 	done    chan struct{}
 	err     error // set before done is closed
 	running sync.WaitGroup
@@ -62,15 +62,15 @@ func Dial(ctx context.Context, path string, a Attach) (*Client, error) {
 		_ = conn.Close()
 		return nil, fmt.Errorf("attach to %s: %w", path, err)
 	}
-	c.outbox = socket.NewOutbox(c.conn)
+	c.sends = socket.NewSendQueue(c.conn)
 	c.running.Go(func() {
-		_ = c.outbox.Run() // the reader reports the error
+		_ = c.sends.Run() // the reader reports the error
 		_ = c.conn.CloseWrite()
 	})
 	c.running.Go(func() {
 		defer close(c.done)
 		c.err = c.read(reader, &a)
-		c.outbox.Close()
+		c.sends.Close()
 	})
 	return c, nil
 }
@@ -126,11 +126,11 @@ func (c *Client) read(r *socket.FrameReader, a *Attach) error {
 }
 
 // Send queues a call. It does not block.
-func (c *Client) Send(call engine.Call) error { return c.outbox.Put(message(call)) }
+func (c *Client) Send(call engine.Call) error { return c.sends.Put(message(call)) }
 
 // SendFile is like Send, but also sends a file and then closes it. The file may be nil.
 func (c *Client) SendFile(call engine.Call, file *os.File) error {
-	_, err := c.outbox.PutFile(message(call), file)
+	_, err := c.sends.PutFile(message(call), file)
 	return err
 }
 
@@ -144,7 +144,7 @@ func (c *Client) Err() error { return c.err }
 // memory learns which pages are held.
 func (c *Client) Close() error {
 	err := c.conn.Close()
-	c.outbox.Close()
+	c.sends.Close()
 	c.running.Wait()
 	return err
 }

@@ -10,13 +10,13 @@ A chunk goes from prefill's GPU to decode's through these files. Those without a
 2. gate.py passes the chunk to the node once the GPU has written it. At decode it holds back the pages until the GPU has left them.
 3. The node plans the writes as for any cache: see actors/prefill/doc.go.
 4. engine/ring/sender_choice.go chooses each write's path. On the direct path the cards move the bytes, and step 10 follows.
-5. engine/ring/sender_part.go asks decode for a slot of its ring, takes one of its own, and orders a gather.
+5. engine/ring/sender_pages.go asks decode for a slot of its ring, takes one of its own, and orders a gather.
 6. actors/transport/ring.go and node/socket/notifications.go carry the order to python/native/connection.c.
 7. python/native/gpu.c launches kernel.py, which gathers the pages on the GPU, and copies them into the slot. ring.py and graphs.py
    have prepared that. Without a GPU python/native/host_copy.c copies, and without Triton indexed.py does.
    The answer returns through node/socket/calls.go and node/socket.go.
 8. The provider writes prefill's slot into decode's.
-9. engine/ring/receiver.go checks the slot's table against the grant, and orders a scatter. That repeats steps 6 and 7 at decode.
+9. engine/ring/receiver_pages.go checks the slot's table against the grant, and orders a scatter. That repeats steps 6 and 7 at decode.
 10. Both nodes order sums of the rows, which sum_kernel.py computes. transfer/verify.go compares them.
 11. client/link.py shows the room as complete, after the room's orders have ended.
 

@@ -8,7 +8,7 @@ from typing import Any
 from .. import codes
 from ..client import Engine, encoding
 from ..room import Cause, Room
-from .copier import Copy, Waiter
+from .thread import Task, Waiter
 
 # For `after`: the host has already seen the GPU finish with the pages, so nothing waits for the work that was queued since.
 COMPUTED = object()
@@ -27,7 +27,7 @@ class GatedEngine(Engine):
         """
         super().__init__(engine._link)
         try:
-            self._gpu = Waiter(device, streams, lambda copy, error: copy.end(error))
+            self._gpu = Waiter(device, streams, lambda task, error: task.end(error))
         except BaseException:
             engine.close()
             raise
@@ -41,7 +41,7 @@ class GatedEngine(Engine):
             known = self._waiting.pop(room.handle, None) is None
             would_overtake = self._asking is room
         if known and would_overtake:
-            self._gpu.put(Copy(_nothing, lambda error: self.abort(room, reason)))
+            self._gpu.put(Task(_nothing, lambda error: self.abort(room, reason)))
             return
         if known:
             super().abort(room, reason)
@@ -97,7 +97,7 @@ class GatedEngine(Engine):
         with self._link.lock:
             waits = bool(events or self._delayed)
             self._delayed += waits
-        self._gpu.put(Copy(_nothing, send_delayed, events)) if waits else send(None)
+        self._gpu.put(Task(_nothing, send_delayed, events)) if waits else send(None)
 
 
 def _failed(error: Exception) -> str:

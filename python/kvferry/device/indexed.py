@@ -25,15 +25,15 @@ class Indexed:
     def copy(self, order: native.Order) -> None:
         import torch
 
-        near = torch.frombuffer((ctypes.c_char * order.bytes).from_address(order.slot), dtype=torch.uint8)
-        far, scatter = self._buffer[: order.bytes], order.kind == native.SCATTER
-        units = torch.tensor(memoryview(order.units.read()).cast("I").tolist()).to(far.device)
+        on_host = torch.frombuffer((ctypes.c_char * order.bytes).from_address(order.slot), dtype=torch.uint8)
+        on_device, scatter = self._buffer[: order.bytes], order.kind == native.SCATTER
+        units = torch.tensor(memoryview(order.units.read()).cast("I").tolist()).to(on_device.device)
         if scatter:
-            far.copy_(near, non_blocking=True)
+            on_device.copy_(on_host, non_blocking=True)
         for piece in PIECE.iter_unpack(order.pieces.read()):
             self._copy_piece(piece, units, scatter)
         if not scatter:
-            near.copy_(far, non_blocking=True)
+            on_host.copy_(on_device, non_blocking=True)
 
     def _copy_piece(self, piece: Sequence[int], units: Any, scatter: bool) -> None:
         import torch

@@ -80,7 +80,7 @@ summed: collections.Counter[int] = collections.Counter()  # launches, by device
 
 
 def as_for_zeros(gpu: int, orders: Sequence[native.Order], carry_out: Callable[[], None]) -> None:
-    """Launches all that a real round does, and answers sums as for a cache of zeros."""
+    """Launches all that a real batch does, and answers sums as for a cache of zeros."""
     carry_out()
     summed[gpu] += orders[0].kind == native.SUM
     for order in orders if orders[0].kind == native.SUM else ():
@@ -169,7 +169,7 @@ def main() -> None:
     )
     nothing = mock.MagicMock(**{"__getitem__.return_value": lambda *arguments, **options: kernels.launch(lambda: None)})
     with (
-        # A rank makes this outbox once, beside its first request. Its probe would count as that request's work.
+        # A rank makes this outbox once, beside its first request. Its tag would count as that request's work.
         mock.patch.dict(os.environ, KVFERRY_HOST_OUTBOX="0"),
         tempfile.TemporaryDirectory() as folder,
         started(Path(folder)) as nodes,

@@ -14,7 +14,7 @@ from .paths import status_of
 REMOTE = {"KVFERRY_PROVIDERS": "tcp"}
 # Prefill makes an outbox during one round of requests, and decode maps it during another.
 ROUNDS = 8
-PROBE_BYTES = 4096
+TAG_BYTES = 4096
 
 
 def partners(serve: Callable[[Any], str], ranks: int, local: Sequence[Any], remote: Sequence[Any] = ()) -> str:
@@ -27,7 +27,7 @@ def partners(serve: Callable[[Any], str], ranks: int, local: Sequence[Any], remo
                 break
         outboxes = _outboxes(decode)
         assert len(outboxes) == ranks, f"{decode.process.name} maps {len(outboxes)} outboxes, want {ranks}"
-        assert all(file.read_bytes()[:-PROBE_BYTES].strip(b"\0") for file in outboxes), "an outbox has not been used"
+        assert all(file.read_bytes()[:-TAG_BYTES].strip(b"\0") for file in outboxes), "an outbox has not been used"
         assert _ways(decode) == {("shm", "ring", True)}, status_of(decode)["pairs"]
     for decode in remote:
         serve(decode)

@@ -19,7 +19,7 @@ class Mutant:
     """A change that removes one wait from the package."""
 
     name: str
-    file: str  # within the package, such as device/copier.py, or a C file of python/native
+    file: str  # within the package, such as device/thread.py, or a C file of python/native
     old: str  # occurs once in the file
     new: str
     caught_by: str = ""  # the test that must fail
@@ -30,7 +30,7 @@ class Mutant:
 def mutated(site: Path, file: str, old: str, new: str) -> Iterator[Path]:
     """Yields a folder to put on the import path before site. It holds a copy of site's package kvferry, with one change.
 
-    file: within the package, such as device/copier.py, or a C file. old must occur once in it.
+    file: within the package, such as device/thread.py, or a C file. old must occur once in it.
     """
     is_c = file.endswith(".c")
     text = ((PYTHON / "native" if is_c else site / "kvferry") / file).read_text()

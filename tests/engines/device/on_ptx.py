@@ -34,7 +34,7 @@ class OnPtx(LocalNode):
         cache.regions = (native.Region * len(regions))(*(native.Region(tuple(fields), length) for fields, length in regions))
 
         def launch() -> None:
-            table, buffer = (numpy.frombuffer(memory, numpy.uint8) for memory in (runtime.far, runtime.buffer))
+            table, buffer = (numpy.frombuffer(memory, numpy.uint8) for memory in (runtime.device_table, runtime.buffer))
             fault = program.launch(kernel[0], [table.ctypes.data, fields.ctypes.data], [table, buffer, fields, slots, *arrays])
             self.fault = self.fault or fault
 

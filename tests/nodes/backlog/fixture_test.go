@@ -168,7 +168,7 @@ func (f *fleet) gpu(prefill bool) *named.GPU {
 		<-thread
 		return nil
 	}
-	g.Copying = func(twin []byte) { time.Sleep(f.cross(len(twin))) }
+	g.Copying = func(slot []byte) { time.Sleep(f.cross(len(slot))) }
 	return g
 }
 

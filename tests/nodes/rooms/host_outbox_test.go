@@ -28,10 +28,10 @@ type local struct {
 func newLocal(w *harness.Cluster) *local {
 	l := &local{linked: newLinked(w, "")}
 	l.prefill.HostOutbox, l.decode.HostOutbox = true, true
-	l.decode.Copying = func(twin []byte) {
-		l.read.Add(uint64(len(twin)))
+	l.decode.Copying = func(slot []byte) {
+		l.read.Add(uint64(len(slot)))
 		if l.damages.Swap(false) {
-			twin[3] ^= 16
+			slot[3] ^= 16
 		}
 	}
 	return l
@@ -200,7 +200,7 @@ func TestPrefillMakesNoOutboxInHostMemoryAfterItsPartnerHasGone(t *testing.T) {
 				}
 			}
 			l.start(w, harness.Ring).settle()
-			if !refuses { // decode dies with a twin
+			if !refuses { // decode dies with an outbox slot
 				l.damages.Store(true)
 				go l.SendTo(l.ask())
 				<-frozen
@@ -263,11 +263,11 @@ func TestAFrozenOrKilledDecodeServerHoldsUpNoOtherOfItsHost(t *testing.T) {
 		l.settle()
 		var freezes atomic.Bool
 		frozen, resumed := make(chan struct{}), make(chan struct{})
-		other := l.attachDecode(w, "other", "10.0.0.3", paths.SameHost, named.GPU{HostOutbox: true, Copying: func(twin []byte) {
-			if before := string(twin); freezes.Swap(false) {
+		other := l.attachDecode(w, "other", "10.0.0.3", paths.SameHost, named.GPU{HostOutbox: true, Copying: func(slot []byte) {
+			if before := string(slot); freezes.Swap(false) {
 				close(frozen)
-				if <-resumed; string(twin) != before {
-					t.Error("a twin has changed under its open order")
+				if <-resumed; string(slot) != before {
+					t.Error("an outbox slot has changed under its open order")
 				}
 			}
 		}})

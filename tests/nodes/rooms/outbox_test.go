@@ -177,14 +177,14 @@ func TestWithPeerAloneAPairThatCannotUseItIsNotReady(t *testing.T) {
 	}
 }
 
-func TestAChangedTwinFailsItsRoomAndPausesThePathIfThereIsAnother(t *testing.T) {
+func TestAChangedOutboxSlotFailsItsRoomAndPausesThePathIfThereIsAnother(t *testing.T) {
 	for allowed, path := range map[string]string{"ring,peer": "peer", "direct,fabric": "fabric", "peer": "peer"} {
 		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 			var damages atomic.Bool
 			l := newLinked(w, allowed)
-			l.decode.Copying = func(twin []byte) {
+			l.decode.Copying = func(slot []byte) {
 				if damages.Swap(false) {
-					twin[3] ^= 16
+					slot[3] ^= 16
 				}
 			}
 			l.attach(w, harness.Direct).warm()
@@ -257,18 +257,18 @@ func TestDecodeUnmapsTheOutboxOfAPrefillThatIsGone(t *testing.T) {
 	}
 }
 
-func TestPrefillMakesANewOutboxIfALostEngineHoldsTwins(t *testing.T) {
+func TestPrefillMakesANewOutboxIfALostEngineHoldsSlots(t *testing.T) {
 	for _, holding := range []bool{false, true} {
 		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 			l := newLinked(w, "peer").attach(w, harness.Ring)
 			l.carries("peer")
 			gpu, stopped, resumed := l.decode, make(chan struct{}), make(chan struct{})
-			gpu.Copying = func(twin []byte) {
-				if before := string(twin); holding {
+			gpu.Copying = func(slot []byte) {
+				if before := string(slot); holding {
 					holding = false
 					close(stopped)
-					if <-resumed; string(twin) != before {
-						t.Error("a twin has changed under its open order")
+					if <-resumed; string(slot) != before {
+						t.Error("an outbox slot has changed under its open order")
 					}
 				}
 			}
@@ -284,7 +284,7 @@ func TestPrefillMakesANewOutboxIfALostEngineHoldsTwins(t *testing.T) {
 			}
 			w.Crash(lost)
 			time.Sleep(10 * time.Second)
-			for range 4 { // they take every free twin
+			for range 4 { // they take every free outbox slot
 				l.carries("peer")
 			}
 			close(resumed)

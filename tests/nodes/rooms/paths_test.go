@@ -114,7 +114,7 @@ func (g *gpus) refuses(why string) {
 	}
 }
 
-func isProbe(w *rdma.Write) bool { return w.Bytes() == ring.ProbeBytes }
+func isProbe(w *rdma.Write) bool { return w.Bytes() == ring.TestWriteBytes }
 
 // on returns a Cluster.Config for one host.
 func on(host string, change func(*node.Config)) func(string, *node.Config) {

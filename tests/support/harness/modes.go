@@ -91,7 +91,7 @@ type attached interface {
 const (
 	ringSlots     = 4
 	ringSlotBytes = 48 << 10
-	probeBytes    = ring.ProbeBytes
+	probeBytes    = ring.TestWriteBytes
 )
 
 // Stop makes an engine in the mode Ring or Direct leave its orders unanswered, or go on with them.

@@ -194,7 +194,7 @@ func TestACardWithoutLoopback(t *testing.T) {
 				}
 				h.checkPath("ring", c.why)
 				for r, n := range h.site.TakeCarried() {
-					if n > ring.ProbeBytes {
+					if n > ring.TestWriteBytes {
 						h.t.Errorf("%+v: got %d direct bytes, want at most a probe", r, n)
 					}
 				}

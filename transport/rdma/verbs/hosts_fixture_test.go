@@ -150,7 +150,7 @@ func (h *hosts) start(name string, number int, instance string, role messages.Ro
 		const slots, slotBytes = 4, 64 << 10
 		own := layout.Engines[i]
 		r := &rank{cache: must(pattern.NewCache(instance, layout, own.Rank)), want: must(pattern.NewCache(instance, layout, own.Rank)), meta: own.Meta, dp: own.Rank.DP}
-		copies := named.Ring{Memory: must(rdma.NewMemory("ring", slots*slotBytes)), SlotBytes: slotBytes, Probe: must(rdma.NewMemory("probe", slots*ring.ProbeBytes))}
+		copies := named.Ring{Memory: must(rdma.NewMemory("ring", slots*slotBytes)), SlotBytes: slotBytes, Probe: must(rdma.NewMemory("probe", slots*ring.TestWriteBytes))}
 		h.t.Cleanup(func() {
 			if err := errors.Join(r.cache.Close(), r.want.Close(), copies.Memory.Close(), copies.Probe.Close()); err != nil {
 				h.t.Error(err)

@@ -50,7 +50,7 @@ func startGPU(ctx context.Context, t *testing.T, role messages.Role, c node.Conf
 	}
 	c.Bind, c.Embed.Providers = "127.0.0.1:0", []rdma.Provider{card}
 	g := &gpu{node: must(node.Start(ctx, c)), cache: must(pattern.NewCache(c.Name, layout, kv.Rank{}))}
-	r := named.Ring{Memory: must(rdma.NewMemory("ring", slots*slotBytes)), SlotBytes: slotBytes, Probe: must(rdma.NewMemory("probe", slots*ring.ProbeBytes))}
+	r := named.Ring{Memory: must(rdma.NewMemory("ring", slots*slotBytes)), SlotBytes: slotBytes, Probe: must(rdma.NewMemory("probe", slots*ring.TestWriteBytes))}
 	t.Cleanup(func() {
 		if err := errors.Join(g.engine.Detach(ctx), g.node.Close(ctx), g.cache.Close(), r.Memory.Close(), r.Probe.Close()); err != nil {
 			t.Error(err)

@@ -59,8 +59,8 @@ def test_a_room_passes_both_rings_by_and_the_outbox_ends_with_prefill(
     until(lambda: not holds_memory())
 
 
-def test_an_outbox_has_its_probe_when_it_is_answered() -> None:
+def test_an_outbox_has_its_tag_when_it_is_answered() -> None:
     orders = Orders()
     made = orders.make(1, host=True)
-    probe = ctypes.string_at(orders.ring._outboxes._mapped[1].address + made.bytes - limits.PROBE_BYTES, limits.PROBE_BYTES)
-    assert hashlib.sha256(probe).digest() == made.name, "the outbox ends with other bytes"
+    tag = ctypes.string_at(orders.ring._outboxes._mapped[1].address + made.bytes - limits.TAG_BYTES, limits.TAG_BYTES)
+    assert hashlib.sha256(tag).digest() == made.name, "the outbox ends with other bytes"

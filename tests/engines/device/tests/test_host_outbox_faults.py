@@ -62,8 +62,8 @@ def test_a_driver_that_refuses_or_hangs_fails_no_room(ring_nodes: Nodes, faults:
     until(lambda: not holds_memory())
 
 
-def test_a_wrong_probe_fails_no_room(ring_nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
-    other = ctypes.create_string_buffer(limits.PROBE_BYTES)
+def test_a_wrong_tag_fails_no_room(ring_nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    other = ctypes.create_string_buffer(limits.TAG_BYTES)
 
     def read_other_bytes(device: Any, target: int, source: int, *rest: int, copy: Any = gpu.copy_through) -> None:
         copy(device, target, ctypes.addressof(other) if device.index == DECODE else source, *rest)
@@ -86,7 +86,7 @@ def test_memory_that_the_driver_does_not_unpin_keeps_its_addresses(ring_nodes: N
     request.prefill.engine.close()
     until(lambda: not has_outbox(request.decode))
     request.decode.engine.close()
-    until(lambda: not any(thread.name == "kvferry-copier" for thread in threading.enumerate()))
+    until(lambda: not any(thread.name == "kvferry-device" for thread in threading.enumerate()))
     assert holds_memory()
 
 
@@ -104,7 +104,7 @@ def test_it_is_pinned_on_a_thread_of_its_own_while_the_model_captures_a_graph(ri
         graph.capture_end()
     request.check()
     graph.replay()
-    assert steps.item() == 1 and pinners == ["kvferry-copier"] * 2
+    assert steps.item() == 1 and pinners == ["kvferry-device"] * 2
 
 
 def maps(server: Server) -> int:
@@ -134,7 +134,7 @@ def test_a_killed_prefill_does_not_harm_a_copy_and_leaves_no_memory(ring_nodes: 
     move(Server(ring_nodes, "prefill"), decode)
 
 
-def test_a_decode_that_dies_with_a_twin_gives_prefill_a_new_outbox(ring_nodes: Nodes) -> None:
+def test_a_decode_that_dies_with_a_slot_gives_prefill_a_new_outbox(ring_nodes: Nodes) -> None:
     prefill, decode = settled(ring_nodes).values()
     decode.hold()
     begin(decode, prefill)

@@ -61,7 +61,7 @@ def test_an_abort_during_a_scatter_keeps_the_pools_pages_until_that_has_ended(no
     assert held.reached.wait(30)
     received = request.rooms[1]
     request.decode.engine.abort(received, "given up")
-    until(lambda: received.cause and not request.decode.engine._link._tenure.rooms)
+    until(lambda: received.cause and not request.decode.engine._link._tenures.current.rooms)
     assert not received.quiet
     held.release()
     until(lambda: received.quiet)

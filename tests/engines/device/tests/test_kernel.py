@@ -51,7 +51,7 @@ def test_orders_copy_exactly_their_rows(order: str, scatter: bool, mover: str, m
     cache, want = stored.to("cuda").permute(back), stored.permute(back).numpy().copy()
     want = want.reshape(PAGES, -1, *sizes[2:])
     (tensor,), regions = describe([Cache.of("k", {0: cache})], Model("m", [Component("k", [0], sizes[2], sizes[3], "uint8")]))
-    ring = Ring(regions, cache.device, Sizes(SLOT_BYTES, SLOTS, together=3))
+    ring = Ring(regions, cache.device, Sizes(SLOT_BYTES, SLOTS, batch_size=3))
     slots = numpy.frombuffer(ring.region(), numpy.uint8).reshape(SLOTS, -1)
     slots[:] = numpy.random.default_rng(1).integers(0, 256, slots.shape)
     want_slots, orders, gaps, shuffled = slots.copy(), [], [], chance.sample(range(PAGES), PAGES)

@@ -103,7 +103,7 @@ def test_a_driver_that_refuses_or_hangs_leaves_the_pair_on_the_ring(
     runtime.change(faults="")
     for side in request.prefill, request.decode:
         side.engine.close()
-    until(lambda: not any(thread.name == "kvferry-copier" for thread in threading.enumerate()))
+    until(lambda: not any(thread.name == "kvferry-device" for thread in threading.enumerate()))
     assert not any("shareable" in name or "other bytes" in name for name in open_files(os.getpid()))
 
 
@@ -376,7 +376,7 @@ def test_a_new_attachment_leaves_one_outbox(linked_nodes: Nodes, path: str, role
     until(lambda: taken(PREFILL) == servers["decode"].outbox_bytes())
 
 
-def test_a_decode_that_dies_with_a_twin_gives_prefill_a_new_outbox(linked_nodes: Nodes) -> None:
+def test_a_decode_that_dies_with_a_slot_gives_prefill_a_new_outbox(linked_nodes: Nodes) -> None:
     use("peer")
     prefill, decode = (Server(linked_nodes, role) for role in DEVICES)
     decode.hold()

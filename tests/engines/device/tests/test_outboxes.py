@@ -19,10 +19,10 @@ from simulated_gpu import runtime
 from kvferry import Component, Model, limits
 from kvferry.client.messages import ToEngine
 from kvferry.device import Cache
-from kvferry.device.copier import Copy
 from kvferry.device.layout import describe
 from kvferry.device.local import LocalNode
 from kvferry.device.ring import Ring, Sizes
+from kvferry.device.thread import Task
 
 from ...orders import Queued
 from .nodes import DEVICES, Nodes, pairs, sent
@@ -108,16 +108,16 @@ class Orders:
         held.release()
 
 
-def test_an_outbox_has_its_probe_when_it_is_answered() -> None:
-    orders, probe = Orders(), ctypes.create_string_buffer(limits.PROBE_BYTES)
+def test_an_outbox_has_its_tag_when_it_is_answered() -> None:
+    orders, tag = Orders(), ctypes.create_string_buffer(limits.TAG_BYTES)
     made = orders.make(1)
-    assert not copy(ctypes.addressof(probe), orders.ring._outboxes._mapped[1].address + made.bytes - len(probe), len(probe), 1)
-    assert hashlib.sha256(probe.raw).digest() == made.name, "the outbox ends with other bytes"
+    assert not copy(ctypes.addressof(tag), orders.ring._outboxes._mapped[1].address + made.bytes - len(tag), len(tag), 1)
+    assert hashlib.sha256(tag.raw).digest() == made.name, "the outbox ends with other bytes"
 
 
 def test_an_order_outside_the_mapped_outboxes_fails_alone() -> None:
     orders = Orders()
-    end = orders.make(1).bytes - limits.PROBE_BYTES
+    end = orders.make(1).bytes - limits.TAG_BYTES
     with orders.held(1):
         for page, outbox, offset in (1, 2, 0), (2, 1, end - PAGE_BYTES), (3, 1, end - PAGE_BYTES + 16), (4, 1, 4):
             orders.put(page, outbox, offset)
@@ -158,7 +158,7 @@ def test_an_unmapping_follows_the_open_copies_and_holds_up_nothing() -> None:
         orders.make(number)
     with orders.held(1):
         orders.ring.unmap(1, orders.node.connection)
-        orders.ring._outboxes._thread.put(Copy(lambda: None, (idle := queue.Queue()).put))
+        orders.ring._outboxes._thread.put(Task(lambda: None, (idle := queue.Queue()).put))
         time.sleep(0.3)
         assert idle.empty(), "the outbox was unmapped during a copy"
     idle.get(timeout=PATIENCE_S)

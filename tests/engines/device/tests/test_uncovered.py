@@ -17,7 +17,7 @@ def test_each_wait_in_the_package_has_a_mutant() -> None:
     assert not waits, "add a mutant for each of these to a waits.py:\n" + "\n".join(waits)
 
 
-@pytest.mark.parametrize("wait", ["end.synchronize()", "a.wait_stream(b)", "Copy(run, end, events)", "[scheduler.copy_stream]"])
+@pytest.mark.parametrize("wait", ["end.synchronize()", "a.wait_stream(b)", "Task(run, end, events)", "[scheduler.copy_stream]"])
 def test_a_wait_is_covered_only_by_a_mutant_that_changes_it(wait: str) -> None:
     source = f"first = 1\n{wait}\n".encode()
     beside, removing = Mutant("beside", "", f"1\n{wait}", f"2\n{wait}"), Mutant("removing", "", wait, "pass")

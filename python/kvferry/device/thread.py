@@ -1,4 +1,4 @@
-"""Runs copies in order on a dedicated thread and CUDA stream.
+"""Runs tasks in order on a dedicated thread and CUDA stream.
 
 The thread waits for the engine's events on the host. A wait on a stream would hold up all streams that share its hardware queue.
 """
@@ -21,39 +21,39 @@ log = logging.getLogger("kvferry")
 
 
 @dataclass(frozen=True)
-class Copy:
-    """A pending copy."""
+class Task:
+    """Work for the thread."""
 
     run: Callable[[], None]
     end: Callable[[Exception | None], None]  # called with the error, or None on success
     after: Sequence[Any] = ()  # CUDA events to wait for, or any objects with `synchronize`
 
 
-class Copier:
-    """The thread that copies."""
+class DeviceThread:
+    """A thread that prepares a GPU, maps memory or waits for events. It copies a cache only if torch must do so."""
 
     _only_waits = False
     queue = 0  # the handle of its stream, if it has one
 
-    def __init__(self, device: Any, streams: Sequence[Any], ended: Callable[[Copy, Exception | None], None]) -> None:
+    def __init__(self, device: Any, streams: Sequence[Any], ended: Callable[[Task, Exception | None], None]) -> None:
         """device: the torch device of the engine's cache, or None where that is the CPU.
 
         streams: CUDA streams on which the engine works. `now` records an event on each, and on its caller's current stream.
 
-        ended: called on the copier's thread when a copy has finished or failed. In both cases the GPU is done with it.
+        ended: called on the thread when a task has finished or failed. In both cases the GPU is done with it.
 
         Raises RuntimeError if the device cannot be used.
         """
         self._device = None if device is None else gpu.indexed(device)
         self._streams, self._ended = streams, ended
-        self._copies: SimpleQueue[Copy | None] = SimpleQueue()
+        self._tasks: SimpleQueue[Task | None] = SimpleQueue()
         ready: Future[None] = Future()
-        exits.start("kvferry-copier", lambda: self._run(ready), self._stop)
+        exits.start("kvferry-device", lambda: self._run(ready), self._stop)
         ready.result()
 
-    def put(self, copy: Copy) -> None:
-        """Queues a copy without blocking."""
-        self._copies.put(copy)
+    def put(self, task: Task) -> None:
+        """Queues a task without blocking."""
+        self._tasks.put(task)
 
     def now(self) -> Sequence[Any]:
         """Returns events that complete when all currently queued GPU work is done. Without a GPU, the result is empty."""
@@ -64,8 +64,8 @@ class Copier:
         return [gpu.after(stream) for stream in (torch.cuda.current_stream(self._device), *self._streams)]
 
     def close(self) -> None:
-        """Stops the thread after the queued copies."""
-        self._copies.put(None)
+        """Stops the thread after the queued tasks."""
+        self._tasks.put(None)
 
     def _stop(self) -> bool:
         self.close()
@@ -81,21 +81,21 @@ class Copier:
                 ready.set_exception(e)
                 return
             ready.set_result(None)
-            while copy := self._copies.get():
+            while task := self._tasks.get():
                 error = None
                 try:
-                    _carry_out(copy, end)
+                    _carry_out(task, end)
                 except Exception as e:
-                    log.exception("failed to copy the cache")
+                    log.exception("a task on the GPU has failed")
                     error = e
                 try:
-                    self._ended(copy, error)
+                    self._ended(task, error)
                 except Exception:  # other rooms wait for this thread
-                    log.exception("failed to report the end of a copy")
+                    log.exception("failed to report the end of a task")
 
 
-class Waiter(Copier):
-    """A thread that only waits for events. It has no stream, so its copies must queue no work on the GPU."""
+class Waiter(DeviceThread):
+    """A thread that only waits for events. It has no stream, so its tasks must queue no work on the GPU."""
 
     _only_waits = True
 
@@ -122,12 +122,12 @@ def _take_stream(stack: contextlib.ExitStack) -> gpu.Mark:
     return stack.enter_context(contextlib.closing(gpu.Mark(stream.cuda_stream)))
 
 
-def _carry_out(copy: Copy, end: gpu.Mark | None) -> None:
-    """Makes a copy, and returns or raises when the GPU has done its part. end: the mark of the thread's stream, if it has one."""
-    for event in copy.after:
+def _carry_out(task: Task, end: gpu.Mark | None) -> None:
+    """Runs a task, and returns or raises when the GPU has done its part. end: the mark of the thread's stream, if it has one."""
+    for event in task.after:
         event.synchronize()
     try:
-        copy.run()
-    finally:  # The GPU may still carry out the first part of a copy that failed.
+        task.run()
+    finally:  # The GPU may still carry out the first part of a task that failed.
         if end is not None:
             end.synchronize()

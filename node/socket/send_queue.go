@@ -14,9 +14,9 @@ import (
 // ErrNotReading is returned when the other side has left queueBytesMax bytes unread.
 var ErrNotReading = fmt.Errorf("the peer does not read: %d MiB are queued", queueBytesMax>>20)
 
-// Outbox sends frames without blocking its callers. It queues data that the socket cannot accept
+// SendQueue sends frames without blocking its callers. It queues data that the socket cannot accept
 // immediately.
-type Outbox struct {
+type SendQueue struct {
 	conn *net.UnixConn
 	raw  syscall.RawConn
 	wake chan struct{} // signals Run that there is work
@@ -36,114 +36,114 @@ type queuedFile struct {
 	written chan struct{} // closed when the kernel has the frame
 }
 
-// NewOutbox returns an Outbox for conn. The caller keeps ownership of conn.
-func NewOutbox(conn *net.UnixConn) *Outbox {
+// NewSendQueue returns a SendQueue for conn. The caller keeps ownership of conn.
+func NewSendQueue(conn *net.UnixConn) *SendQueue {
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		panic(err) // conn is nil
 	}
-	return &Outbox{conn: conn, raw: raw, wake: make(chan struct{}, 1)}
+	return &SendQueue{conn: conn, raw: raw, wake: make(chan struct{}, 1)}
 }
 
 // Put queues a message without blocking. It returns ErrNotReading if the queue is full, and net.ErrClosed
 // after Close.
-func (o *Outbox) Put(m proto.Message) error {
-	_, err := o.put(m, nil)
+func (q *SendQueue) Put(m proto.Message) error {
+	_, err := q.put(m, nil)
 	return err
 }
 
 // PutFile is like Put, but also sends a file and then closes it. The channel is closed once the kernel has
 // both, so the peer receives them even if this process dies. It stays open if the connection ends first.
-func (o *Outbox) PutFile(m proto.Message, file *os.File) (written <-chan struct{}, err error) {
-	if written, err = o.put(m, file); err != nil {
+func (q *SendQueue) PutFile(m proto.Message, file *os.File) (written <-chan struct{}, err error) {
+	if written, err = q.put(m, file); err != nil {
 		_ = file.Close()
 	}
 	return written, err
 }
 
-func (o *Outbox) put(m proto.Message, file *os.File) (written <-chan struct{}, err error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.closed {
+func (q *SendQueue) put(m proto.Message, file *os.File) (written <-chan struct{}, err error) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.closed {
 		return nil, net.ErrClosed
 	}
-	before := len(o.queue)
-	b, err := appendFrame(o.queue, m)
+	before := len(q.queue)
+	b, err := appendFrame(q.queue, m)
 	if err != nil {
 		return nil, err
 	}
-	if len(b)+o.writing > queueBytesMax {
-		o.queue = b[:before]
+	if len(b)+q.writing > queueBytesMax {
+		q.queue = b[:before]
 		return nil, ErrNotReading
 	}
-	o.queue = b
-	if file == nil && before == 0 && o.writing == 0 && o.running && o.sendLocked() {
+	q.queue = b
+	if file == nil && before == 0 && q.writing == 0 && q.running && q.sendLocked() {
 		return nil, nil // sent without waking Run
 	}
 	if file != nil {
 		f := queuedFile{before, file, make(chan struct{})}
-		o.files = append(o.files, f)
+		q.files = append(q.files, f)
 		written = f.written
 	}
-	o.wakeUp()
+	q.wakeUp()
 	return written, nil
 }
 
 // sendLocked sends as much as possible without blocking, and reports whether the queue is empty. Run
 // handles any error when it retries.
-func (o *Outbox) sendLocked() bool {
+func (q *SendQueue) sendLocked() bool {
 	sent := 0
-	if err := o.raw.Control(func(fd uintptr) {
-		sent, _ = unix.SendmsgN(int(fd), o.queue, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL) // 0 on error
+	if err := q.raw.Control(func(fd uintptr) {
+		sent, _ = unix.SendmsgN(int(fd), q.queue, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL) // 0 on error
 	}); err != nil {
 		return false
 	}
-	o.queue = o.queue[:copy(o.queue, o.queue[sent:])]
-	return len(o.queue) == 0
+	q.queue = q.queue[:copy(q.queue, q.queue[sent:])]
+	return len(q.queue) == 0
 }
 
 // Close makes Run return after it has written the queue.
-func (o *Outbox) Close() {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.closed = true
-	o.wakeUp()
+func (q *SendQueue) Close() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.closed = true
+	q.wakeUp()
 }
 
-func (o *Outbox) wakeUp() {
+func (q *SendQueue) wakeUp() {
 	select {
-	case o.wake <- struct{}{}:
+	case q.wake <- struct{}{}:
 	default:
 	}
 }
 
 // Run writes until Close, or until the connection fails.
-func (o *Outbox) Run() error {
-	o.mu.Lock()
-	o.running = true
-	o.mu.Unlock()
+func (q *SendQueue) Run() error {
+	q.mu.Lock()
+	q.running = true
+	q.mu.Unlock()
 	var spare []byte
 	for {
-		b, files, closed := o.take(spare)
+		b, files, closed := q.take(spare)
 		if spare = b[:0]; cap(b) > bufferKeptMax {
 			spare = nil
 		}
 		switch {
 		case len(b) > 0:
-			if err := o.write(b, files); err != nil {
-				o.drop()
+			if err := q.write(b, files); err != nil {
+				q.drop()
 				return err
 			}
 		case closed:
 			return nil
 		default:
-			<-o.wake
+			<-q.wake
 		}
 	}
 }
 
 // write writes frames, and closes their files.
-func (o *Outbox) write(b []byte, files []queuedFile) (err error) {
+func (q *SendQueue) write(b []byte, files []queuedFile) (err error) {
 	done := 0
 	for i, f := range files {
 		end := len(b)
@@ -151,10 +151,10 @@ func (o *Outbox) write(b []byte, files []queuedFile) (err error) {
 			end = files[i+1].at
 		}
 		if err == nil {
-			err = writeAll(o.conn, b[done:f.at])
+			err = writeAll(q.conn, b[done:f.at])
 		}
 		if err == nil {
-			err = writeAll(o.conn, b[f.at:end], f.file)
+			err = writeAll(q.conn, b[f.at:end], f.file)
 		}
 		if err == nil {
 			close(f.written)
@@ -165,25 +165,25 @@ func (o *Outbox) write(b []byte, files []queuedFile) (err error) {
 	if err != nil {
 		return err
 	}
-	return writeAll(o.conn, b[done:])
+	return writeAll(q.conn, b[done:])
 }
 
 // take returns the queue and replaces it with spare.
-func (o *Outbox) take(spare []byte) (b []byte, files []queuedFile, closed bool) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	b, o.queue = o.queue, spare
-	files, o.files = o.files, nil
-	o.writing = len(b)
-	return b, files, o.closed
+func (q *SendQueue) take(spare []byte) (b []byte, files []queuedFile, closed bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	b, q.queue = q.queue, spare
+	files, q.files = q.files, nil
+	q.writing = len(b)
+	return b, files, q.closed
 }
 
-// drop discards the queue and closes the Outbox.
-func (o *Outbox) drop() {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	for _, f := range o.files {
+// drop discards the queue and closes the SendQueue.
+func (q *SendQueue) drop() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, f := range q.files {
 		_ = f.file.Close()
 	}
-	o.queue, o.files, o.closed = nil, nil, true
+	q.queue, q.files, q.closed = nil, nil, true
 }

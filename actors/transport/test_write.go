@@ -22,8 +22,8 @@ type scratchRegistered struct {
 	err          error
 }
 
-// carryProbe carries out the effects that concern probes of the direct path.
-func (a *Actor) carryProbe(c actor.Context, effect ring.Effect) {
+// carryTest carries out the effects that concern test writes of the direct path.
+func (a *Actor) carryTest(c actor.Context, effect ring.Effect) {
 	switch e := effect.(type) {
 	case ring.NeedScratch:
 		r := a.rings.owners[e.Engine]
@@ -33,7 +33,7 @@ func (a *Actor) carryProbe(c actor.Context, effect ring.Effect) {
 		copy(a.rings.owners[e.Engine].slots.Bytes()[e.Offset:], e.Bytes)
 	case ring.Read:
 		a.stepRings(c, ring.SlotRead{Grant: e.Grant, Bytes: slices.Clone(a.rings.owners[e.Engine].slots.Bytes()[e.Offset:][:e.Bytes])})
-	case ring.Probed:
+	case ring.Tested:
 		pair := []zap.Field{zap.Stringer("from", e.From), zap.Stringer("to", e.To)}
 		if e.To == (messages.Engine{}) {
 			pair = pair[:1]
@@ -47,16 +47,16 @@ func (a *Actor) carryProbe(c actor.Context, effect ring.Effect) {
 			why = fmt.Sprintf("%s; it is tried again after %v", e.Why, e.Pause)
 		}
 		a.env.Log.Warn(wayOf(e)+" has failed", append(pair, zap.String("why", why))...)
-		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To, Failure: why, Code: e.Code, Outbox: e.Outbox, Host: e.Host})
-	case ring.Reprobe:
-		a.toRegistry(c, &pairing.PathProbed{From: e.From, To: e.To, Outbox: e.Outbox, Host: e.Host})
+		a.toRegistry(c, &pairing.PathTested{From: e.From, To: e.To, Failure: why, Code: e.Code, Outbox: e.Outbox, Host: e.Host})
+	case ring.Retest:
+		a.toRegistry(c, &pairing.PathTested{From: e.From, To: e.To, Outbox: e.Outbox, Host: e.Host})
 	default:
 		panic(fmt.Sprintf("transport: unknown effect %T of the rings", effect))
 	}
 }
 
 // wayOf names what has failed.
-func wayOf(e ring.Probed) string {
+func wayOf(e ring.Tested) string {
 	switch {
 	case e.Host:
 		return "the outbox in host memory"

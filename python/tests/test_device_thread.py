@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from kvferry.device import gpu
-from kvferry.device.copier import Copier, Copy, Waiter
+from kvferry.device.thread import DeviceThread, Task, Waiter
 
 
 class Stream:
@@ -43,7 +43,7 @@ def notes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     monkeypatch.setattr(gpu, "is_amd", lambda: False)
     monkeypatch.setattr(gpu, "indexed", lambda device: device)
     monkeypatch.setattr(gpu, "beside_captures", contextlib.nullcontext)
-    monkeypatch.setattr(gpu, "new_stream", lambda: Stream("the copier", found))
+    monkeypatch.setattr(gpu, "new_stream", lambda: Stream("the device thread", found))
     monkeypatch.setattr(gpu, "Mark", lambda stream: mark)
     return found
 
@@ -51,10 +51,10 @@ def notes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 def test_a_copy_waits_for_all_streams_of_the_engine(notes: list[str]) -> None:
     """A forward pass on another stream may still use the pages."""
     ended: queue.Queue[Any] = queue.Queue()
-    copier = Copier("cuda", [Stream("the forward pass", notes)], lambda copy, error: ended.put(error))
-    copier.put(Copy(lambda: notes.append("copy"), lambda error: None, copier.now()))
+    thread = DeviceThread("cuda", [Stream("the forward pass", notes)], lambda task, error: ended.put(error))
+    thread.put(Task(lambda: notes.append("copy"), lambda error: None, thread.now()))
     assert ended.get(timeout=30) is None
-    copier.close()
+    thread.close()
     assert notes == ["wait for what the scheduler was given", "wait for what the forward pass was given", "copy", "done"]
 
 
@@ -62,8 +62,8 @@ def test_a_waiter_takes_no_stream(notes: list[str], monkeypatch: pytest.MonkeyPa
     """Even an idle stream takes a place in one of the GPU's few hardware queues."""
     monkeypatch.setattr(gpu, "new_stream", lambda: notes.append("stream"))
     ended: queue.Queue[Any] = queue.Queue()
-    waiter = Waiter("cuda", [], lambda copy, error: ended.put(error))
-    waiter.put(Copy(lambda: None, lambda error: None, waiter.now()))
+    waiter = Waiter("cuda", [], lambda task, error: ended.put(error))
+    waiter.put(Task(lambda: None, lambda error: None, waiter.now()))
     assert ended.get(timeout=30) is None
     waiter.close()
     assert notes == ["wait for what the scheduler was given"]
@@ -77,10 +77,10 @@ def test_a_failed_copy_ends_only_after_the_gpu_is_done(notes: list[str]) -> None
         notes.append("half a copy")
         raise MemoryError("the GPU is full")
 
-    copier = Copier("cuda", [], lambda copy, error: ended.put((error, list(notes))))
-    copier.put(Copy(run, lambda error: None))
+    thread = DeviceThread("cuda", [], lambda task, error: ended.put((error, list(notes))))
+    thread.put(Task(run, lambda error: None))
     error, before = ended.get(timeout=30)
-    copier.close()
+    thread.close()
     assert isinstance(error, MemoryError)
     assert before == ["half a copy", "done"]
 
@@ -92,11 +92,11 @@ def test_no_failure_keeps_later_copies_from_ending(failing: str) -> None:
             raise RuntimeError(name)
 
     ended: queue.Queue[Any] = queue.Queue()
-    copier = Copier(None, [], lambda copy, error: copy.end(error))
-    copier.put(Copy(lambda: step("run"), lambda error: step("end"), [SimpleNamespace(synchronize=lambda: step("wait"))]))
-    copier.put(Copy(lambda: None, ended.put))
+    thread = DeviceThread(None, [], lambda task, error: task.end(error))
+    thread.put(Task(lambda: step("run"), lambda error: step("end"), [SimpleNamespace(synchronize=lambda: step("wait"))]))
+    thread.put(Task(lambda: None, ended.put))
     assert ended.get(timeout=30) is None
-    copier.close()
+    thread.close()
 
 
 @pytest.mark.parametrize(("hip", "prefix"), [(None, "cuda"), ("7.0", "hip")])
@@ -131,9 +131,9 @@ def test_a_process_does_not_exit_in_the_middle_of_a_copy(closes):
     """Python would end the thread inside torch, which aborts the process."""
     program = f"""
 import time
-from kvferry.device.copier import Copier, Copy
-copier = Copier(None, (), lambda copy, error: print("ended", flush=True))
-copier.put(Copy(lambda: time.sleep(0.3), print))
-{"copier.close(); del copier" * closes}
+from kvferry.device.thread import DeviceThread, Task
+thread = DeviceThread(None, (), lambda task, error: print("ended", flush=True))
+thread.put(Task(lambda: time.sleep(0.3), print))
+{"thread.close(); del thread" * closes}
 """
     assert subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout == "ended\n"

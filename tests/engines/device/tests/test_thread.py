@@ -1,4 +1,4 @@
-"""The copier keeps to its own device and stream, and disturbs no capture."""
+"""The device thread keeps to its own device and stream, and disturbs no capture."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from simulated_gpu import runtime
 
 from kvferry import limits
 from kvferry.device import drivers, gpu
-from kvferry.device.copier import Copier, Copy
 from kvferry.device.export import whole_pages
+from kvferry.device.thread import DeviceThread, Task
 from kvferry.selftest.rank import Rank, Warnings
 
 from .support import PATIENCE_S, on_another_thread, settled, until
@@ -23,41 +23,41 @@ from .support import PATIENCE_S, on_another_thread, settled, until
 POOLED_STREAMS = 32  # that torch has for each device and priority
 
 
-def copier_on(device: Any) -> Copier:
-    return Copier(device, [], lambda copy, error: copy.end(error))
+def thread_on(device: Any) -> DeviceThread:
+    return DeviceThread(device, [], lambda task, error: task.end(error))
 
 
-def copy(copier: Copier, run: Callable[[], object]) -> Exception | None:
+def copy(thread: DeviceThread, run: Callable[[], object]) -> Exception | None:
     """Makes a copy, and returns its error."""
     ended: queue.Queue[Exception | None] = queue.Queue()
-    copier.put(Copy(run, ended.put, copier.now()))
+    thread.put(Task(run, ended.put, thread.now()))
     return ended.get(timeout=PATIENCE_S)
 
 
-def stream_of(copier: Copier) -> torch.cuda.Stream:
+def stream_of(thread: DeviceThread) -> torch.cuda.Stream:
     streams = []
-    assert copy(copier, lambda: streams.append(torch.cuda.current_stream())) is None
+    assert copy(thread, lambda: streams.append(torch.cuda.current_stream())) is None
     return streams[0]
 
 
-def copiers_have_ended() -> bool:
-    return not any(thread.name == "kvferry-copier" for thread in threading.enumerate())
+def threads_have_ended() -> bool:
+    return not any(thread.name == "kvferry-device" for thread in threading.enumerate())
 
 
 @pytest.mark.parametrize("device", ["cuda:1", "cuda"])
-def test_the_copier_uses_only_its_device(device: str) -> None:
+def test_the_device_thread_uses_only_its_device(device: str) -> None:
     torch.cuda.set_device(1)
-    copier = copier_on(torch.device(device))
-    assert stream_of(copier).device.index == 1
-    copier.close()
-    until(copiers_have_ended)
+    thread = thread_on(torch.device(device))
+    assert stream_of(thread).device.index == 1
+    thread.close()
+    until(threads_have_ended)
     assert runtime.contexts() == {1}
 
 
 def test_a_device_without_an_index_is_that_of_the_creating_thread() -> None:
     torch.cuda.set_device(1)
-    copier = copier_on(torch.device("cuda"))
-    assert [event.device.index for event in on_another_thread(copier.now)] == [1]
+    thread = thread_on(torch.device("cuda"))
+    assert [event.device.index for event in on_another_thread(thread.now)] == [1]
     assert runtime.contexts() == {1}
 
 
@@ -102,22 +102,22 @@ def test_the_selftest_uses_only_its_device(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_the_stream_is_none_that_torch_gives_to_an_engine() -> None:
-    own = stream_of(copier_on(torch.device("cuda", 0))).cuda_stream
+    own = stream_of(thread_on(torch.device("cuda", 0))).cuda_stream
     pooled = {torch.cuda.Stream(priority=priority).cuda_stream for priority in range(-3, 1) for _ in range(POOLED_STREAMS)}
     assert own not in pooled | {torch.cuda.default_stream().cuda_stream}
 
 
 def test_the_constructor_raises_if_there_is_no_such_device() -> None:
     with pytest.raises(RuntimeError, match="invalid device"):
-        copier_on(torch.device("cuda", torch.cuda.device_count()))
-    until(copiers_have_ended)
+        thread_on(torch.device("cuda", torch.cuda.device_count()))
+    until(threads_have_ended)
 
 
 def test_the_constructor_raises_if_there_can_be_no_stream() -> None:
     runtime.break_device(runtime.LAUNCH_FAILURE)
     with pytest.raises(RuntimeError, match="launch failure"):
-        copier_on(torch.device("cuda", 0))
-    until(copiers_have_ended)
+        thread_on(torch.device("cuda", 0))
+    until(threads_have_ended)
 
 
 def test_a_failed_copy_ends_only_after_the_gpu_is_done() -> None:
@@ -128,14 +128,14 @@ def test_a_failed_copy_ends_only_after_the_gpu_is_done() -> None:
         pages.fill_(1)
         raise MemoryError
 
-    assert isinstance(copy(copier_on(pages.device), run), MemoryError)
+    assert isinstance(copy(thread_on(pages.device), run), MemoryError)
     assert pages.item() == 1, "the rows are wrong"
 
 
-def test_a_copier_without_a_device_waits_on_the_host() -> None:
+def test_a_device_thread_without_a_device_waits_on_the_host() -> None:
     pages, seen = torch.zeros(1, dtype=torch.int64, pin_memory=True), queue.Queue()
     pages.copy_(settled(1), non_blocking=True)
-    copier_on(None).put(Copy(lambda: seen.put(pages.item()), lambda error: None, [torch.cuda.current_stream().record_event()]))
+    thread_on(None).put(Task(lambda: seen.put(pages.item()), lambda error: None, [torch.cuda.current_stream().record_event()]))
     assert seen.get(timeout=PATIENCE_S) == 1, "the rows are wrong"
 
 
@@ -143,15 +143,15 @@ def test_a_copy_waits_for_a_stream_of_the_generic_class() -> None:
     pages, stream, seen = settled(0), torch.Stream("cuda"), []
     with stream:
         pages.fill_(1)
-    assert copy(Copier(pages.device, [stream], lambda copy, error: copy.end(error)), lambda: seen.append(pages.item())) is None
+    assert copy(DeviceThread(pages.device, [stream], lambda task, error: task.end(error)), lambda: seen.append(pages.item())) is None
     assert seen == [1]
 
 
 def test_a_copy_that_allocates_and_waits_breaks_no_capture() -> None:
-    copier, steps, graph, ended = copier_on(torch.device("cuda", 0)), settled(0), torch.cuda.CUDAGraph(), queue.Queue()
+    thread, steps, graph, ended = thread_on(torch.device("cuda", 0)), settled(0), torch.cuda.CUDAGraph(), queue.Queue()
     with torch.cuda.graph(graph):
         steps += 1
-        copier.put(Copy(lambda: torch.ones(30 << 20, dtype=torch.uint8, device="cuda")[:8].cpu().pin_memory(), ended.put))
+        thread.put(Task(lambda: torch.ones(30 << 20, dtype=torch.uint8, device="cuda")[:8].cpu().pin_memory(), ended.put))
         assert ended.get(timeout=PATIENCE_S) is None
     graph.replay()
     assert steps.item() == 1

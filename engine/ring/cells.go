@@ -6,7 +6,7 @@ import (
 	"kvferry/messages"
 )
 
-// A probe is a part that carries random bytes from the device of one engine to that of another, as a direct write
+// A test write is a part that carries random bytes from the device of one engine to that of another, as a direct write
 // would. It belongs to the flow of a write that waits for it, and so needs no rules of its own for slots, grants
 // and fences. Each slot has a cell in the engine's probe region, which is taken and freed with it.
 //
@@ -15,12 +15,12 @@ import (
 //
 // An engine without a ring gets scratch memory, whose slots are their own cells.
 
-// cell returns where the probe of a slot lies, and its region.
+// cell returns where the test write of a slot lies, and its region.
 func (s *slots) cell(c *claim) (kv.Place, *messages.Region) {
 	if s.scratch {
 		return kv.Place{Offset: c.offset}, s.memory.Regions[0]
 	}
-	return kv.Place{Region: s.region - 1, Offset: c.offset / s.bytes * ProbeBytes}, s.memory.Regions[s.region-1]
+	return kv.Place{Region: s.region - 1, Offset: c.offset / s.bytes * TestWriteBytes}, s.memory.Regions[s.region-1]
 }
 
 // orderCell orders a copy between a slot and its cell.
@@ -29,7 +29,7 @@ func (c *core) orderCell(s *slots, held *claim, room messages.RoomID, scatter bo
 	c.give(Order{Engine: s.engine, Room: room, Scatter: scatter, Offset: held.offset, Bytes: uint64(n), Table: packing.RowTable(at, uint64(n))}, done)
 }
 
-// slotsFor returns the slots for the probes of an engine. Those of new scratch memory come with Scratch.
+// slotsFor returns the slots for the test writes of an engine. Those of new scratch memory come with Scratch.
 func (c *core) slotsFor(e messages.Engine) *slots {
 	s := c.slotsOf(e)
 	if s == nil {
@@ -40,10 +40,10 @@ func (c *core) slotsFor(e messages.Engine) *slots {
 	return s
 }
 
-// onScratch hands out scratch memory. If there is none, its slots are handed out too, and their probes fail.
+// onScratch hands out scratch memory. If there is none, its slots are handed out too, and their test writes fail.
 func (c *core) onScratch(ev Scratch) {
 	if s := c.slotsOf(ev.Engine); s != nil {
 		s.memory.Regions, s.err = []*messages.Region{ev.Region}, ev.Err
-		s.divide(ScratchBytes, ProbeBytes)
+		s.divide(ScratchBytes, TestWriteBytes)
 	}
 }
