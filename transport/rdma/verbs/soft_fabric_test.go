@@ -34,6 +34,7 @@ type soft struct {
 	visibleAfter time.Duration                    // delay until writes to device memory are visible without a read-back
 
 	wire     time.Duration                           // time of each request, except on a loopback queue pair
+	idlePoll time.Duration                           // time of a poll that finds nothing. Without it, a stripe that spins would stop virtual time
 	onLanded func(from, to *softNIC, r *softRequest) // called for each request that a device has carried out
 }
 

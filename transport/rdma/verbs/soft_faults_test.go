@@ -41,12 +41,13 @@ func TestAStripeThatFailsIsReplaced(t *testing.T) {
 			if side == "b" && hidesArrivals[name] {
 				continue // see TestUnreportedArrivalsEndTheSession and TestArrivalsLostWithAStripeEndTheSession
 			}
-			t.Run(name+", at "+side, func(t *testing.T) {
-				t.Parallel() // mostly sleeps
+			inVirtualTime(t, name+", at "+side, func(t *testing.T) {
 				f := newSoft()
-				w := newSoftPair(t, f, 1, 1, func(c *Config) {
+				f.idlePoll = spinDefault
+				w := newSoftPair(t, f, 1, 1, overPipes(), func(c *Config) {
+					c.StallTimeout = time.Minute     // longer than the test waits
 					if name == "nothing completes" { // only this case may depend on the timeout
-						c.StallTimeout = 4 * time.Second // on a busy machine, a healthy stripe can stand still for over a second
+						c.StallTimeout = time.Second
 					}
 				})
 				ws := w.all(16)
@@ -69,6 +70,7 @@ func TestAStripeThatFailsIsReplaced(t *testing.T) {
 				if name != "a part of a chain is posted" || side == "a" { // b posts no chain, so this fault never occurs there
 					eventually(t, "the queue pair is destroyed", func() bool {
 						w.A.MustLand(w.number, w.all(4)...) // until the faulty stripe has taken a write
+						time.Sleep(50 * time.Millisecond)
 						f.mu.Lock()
 						defer f.mu.Unlock()
 						return victim.state == destroyed

@@ -2,8 +2,10 @@ package verbs
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"kvferry/transport/rdma"
@@ -34,6 +36,20 @@ func newSoftPair(t *testing.T, f *soft, devicesA, devicesB int, change ...func(c
 	rdmatest.Randomize(w.from, 7)
 	w.grant = w.Grant(w.B, rdmatest.Whole(w.to))
 	return w
+}
+
+// inVirtualTime runs a subtest whose providers meet by overPipes.
+func inVirtualTime(t *testing.T, name string, test func(*testing.T)) {
+	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
+}
+
+// overPipes returns a change that puts providers on one network in memory.
+func overPipes() func(*Config) {
+	network, hosts := &pipes{}, 0
+	return func(c *Config) {
+		hosts++
+		c.Bind, c.network = fmt.Sprintf("10.0.0.%d:7949", hosts), hostPipes{network, &Host{}}
+	}
 }
 
 // connected waits until each stripe that the dialer wants is proven at both ends. A session is up before that.

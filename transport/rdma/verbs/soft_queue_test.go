@@ -260,6 +260,14 @@ func (q *softQueue) receive(n int) (int, error) {
 }
 
 func (q *softQueue) poll(to []completion) ([]completion, error) {
+	got, err := q.takeCompletions(to)
+	if len(got) == len(to) {
+		time.Sleep(q.nic.fabric.idlePoll)
+	}
+	return got, err
+}
+
+func (q *softQueue) takeCompletions(to []completion) ([]completion, error) {
 	defer q.lock()()
 	if q.pollErr != nil {
 		return to, q.pollErr
