@@ -130,4 +130,8 @@ var namingMutations = []mutation{
 		name: "number-is-handle", rule: "rooms: a room number that is in use counts as a repeated handle",
 		edits: []edit{{"engine/naming.go", "other := n.m.handles[q.handle];", "other := n.m.requests[q.id];"}},
 	},
+	{
+		name: "watch-ends-in-the-queue", rule: "late pages: a watch ends while its request still waits in prefill's queue",
+		edits: []edit{{"engine/naming_kind.go", "n.follow(q, a.From)", "n.endWatch(q)"}},
+	},
 }
