@@ -28,7 +28,7 @@ from kvferry.sglang.sender import Sender
 
 from ..processes import free_ports
 from . import engine
-from .queues import LENGTH, PAGE, Server, until
+from .queues import LENGTH, PAGE, Server, until, wait
 
 SOURCE, TARGET = numpy.array([3, 4, 9]), numpy.array([7, 2, 5])
 FLAGS = ["--device", "cuda", "--attention-backend", "triton", "--sampling-backend", "pytorch"]
@@ -82,6 +82,11 @@ class Cases:
         return sender, receiver, secrets.randbelow(1 << 20) + 1
 
     def check(self, sender: Sender, receiver: Receiver, value: int) -> None:
+        wait(lambda: receiver.poll() in (KVPoll.Success, KVPoll.Failed), "the receiver does not end")
+        cause = receiver.room.cause
+        assert cause is None or cause.kind != "corrupt", (
+            f"rows are wrong, as the checksums show: {cause}"
+        )  # a pass ran between sum and copy
         until(receiver, KVPoll.Success)
         until(sender, KVPoll.Success)
         torch.cuda.synchronize()
