@@ -84,9 +84,8 @@ class Cases:
     def check(self, sender: Sender, receiver: Receiver, value: int) -> None:
         wait(lambda: receiver.poll() in (KVPoll.Success, KVPoll.Failed), "the receiver does not end")
         cause = receiver.room.cause
-        assert cause is None or cause.kind != "corrupt", (
-            f"rows are wrong, as the checksums show: {cause}"
-        )  # a pass ran between sum and copy
+        is_corrupt = cause is not None and cause.kind == "corrupt"  # a pass has run between the sum and the copy
+        assert not is_corrupt, f"rows are wrong, as the checksums show: {cause}"
         until(receiver, KVPoll.Success)
         until(sender, KVPoll.Success)
         torch.cuda.synchronize()
