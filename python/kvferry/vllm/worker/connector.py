@@ -35,7 +35,7 @@ class WorkerPart(Part):
         if self._config.parallel_config.prefill_context_parallel_size > 1:
             self._share_engine_id()
         found = described.read(self._config, self._setup, self._tensors, self._cache)
-        with described.batch_size(self._config) as addresses:
+        with described.together(self._config) as addresses:
             self._worker = Worker(self._config, self._setup, found)
             addresses.append(self._worker.gossip)
         if addresses[0] and len(set(addresses)) > 1:  # the server has several hosts
@@ -44,7 +44,7 @@ class WorkerPart(Part):
     def _share_engine_id(self) -> None:
         """Takes the first worker's engine_id. Each host draws its own, and vLLM shares it only among TP ranks and stages."""
         transfer = self._config.kv_transfer_config
-        with described.batch_size(self._config) as drawn:
+        with described.together(self._config) as drawn:
             drawn.append(transfer.engine_id)
         transfer.engine_id = drawn[0]
         self._setup = replace(self._setup, instance=instance_of(drawn[0]))

@@ -102,7 +102,7 @@ class Server(server.Server):
         ]
         executor.determine_available_memory.return_value = [pretend.MEMORY] * len(layers)
         executor.initialize_from_config.side_effect = lambda plans: self.ranks.extend(
-            ranks.batch_size(config.parallel_config, lambda stage, rank: self._attach(self._configs[stage], plans[stage], rank))
+            ranks.together(config.parallel_config, lambda stage, rank: self._attach(self._configs[stage], plans[stage], rank))
         )
 
         def sized(*args: Any) -> Any:

@@ -112,7 +112,7 @@ class Server:
         ]
         executor.determine_available_memory.return_value = [pretend.MEMORY] * len(needs)
         executor.initialize_from_config.side_effect = lambda plans: self.ranks.extend(
-            ranks.batch_size(config.parallel_config, lambda stage, rank: self._attach(self._configs[stage], plans[stage], rank))
+            ranks.together(config.parallel_config, lambda stage, rank: self._attach(self._configs[stage], plans[stage], rank))
         )
 
         def grouped(*args: Any) -> Any:
