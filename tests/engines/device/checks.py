@@ -39,7 +39,7 @@ def rooms(lab: Workplace) -> str:
 def outboxes(lab: Workplace) -> str:
     """Runs the slow tests of the paths: each setting, each kind of cache, each fault of a driver, and engines that die or freeze."""
     lab.verdicts.expect("unchecked")  # one of them lacks Triton
-    return _pytest(lab, *SLOW)
+    return "; ".join(_pytest(lab, file) for file in SLOW)  # together, they take about as long as one run may
 
 
 def counts(lab: Workplace) -> str:
