@@ -134,7 +134,10 @@ func (e *attachment) track(j *job, call engine.Event) {
 		}
 	}
 	// Record only the first caller of a room number, because the node must refuse later requests with that number.
-	if e.callers[j.request.room] == nil {
+	// But a watch holds its number too, so the node may have ignored another request's Abort before the watcher's Receive.
+	first := e.callers[j.request.room]
+	_, isReceive := call.(engine.Receive)
+	if first == nil || isReceive && j.watch != 0 && !first.called {
 		e.callers[j.request.room] = j
 	}
 }
