@@ -86,7 +86,7 @@ def damaged(chance, data):
             b"\xff" * chance.randrange(12),
             b"\x80" * chance.randrange(12),
             drawn(chance),
-            field(chance, 17, BYTES, b""),
+            field(chance, max(BODIES), BYTES, b""),
         )
         data = chance.choice(
             (data[:at], data[:at] + chance.choice(others) + data[at + chance.randrange(2) :], data + chance.choice(others))
@@ -109,6 +109,13 @@ def first_difference(read):
     return ""
 
 
+def test_an_order_beside_another_body_is_left_to_python(tmp_path):
+    read, chance = compiled(tmp_path, (SOURCES / "wire.c").read_text()), random.Random(0)
+    order = field(chance, 11, BYTES, b"")
+    assert by_library(read, order)
+    assert [number for number in BODIES if by_library(read, order + field(chance, number, BYTES, b""))] == []
+
+
 @pytest.mark.long
 def test_the_library_reads_orders_as_protobuf_does(tmp_path):
     assert not first_difference(compiled(tmp_path, (SOURCES / "wire.c").read_text()))
@@ -116,7 +123,7 @@ def test_the_library_reads_orders_as_protobuf_does(tmp_path):
 
 @pytest.mark.parametrize(
     ("old", "new"),
-    [("TO_ENGINE_LAST = 17", "TO_ENGINE_LAST = 16"), ("VALUE_BYTES = 10", "VALUE_BYTES = 9"), (" || field->tag >> 3 == 0", "")],
+    [("> TO_ENGINE_LAST", ">= TO_ENGINE_LAST"), ("VALUE_BYTES = 10", "VALUE_BYTES = 9"), (" || field->tag >> 3 == 0", "")],
 )
 def test_the_comparison_finds_a_planted_fault(tmp_path, old, new):
     assert first_difference(compiled(tmp_path, (SOURCES / "wire.c").read_text().replace(old, new)))
