@@ -50,6 +50,7 @@ from . import engine
 from .crowds import Crowds, LargeServer
 from .endings import Endings
 from .queues import LENGTH, NOTIFIED_S, PAGE, Server, until, wait, why
+from .signals import Signals
 from .statuses import Statuses
 from .timeouts import Timeouts
 from .traffic import ABORTED, ABORTED_AT_DECODE
@@ -490,14 +491,14 @@ def both_servers(path: str) -> tuple[Server, Server]:
 
 def main(path: str, names: Sequence[str]) -> None:
     calls = Calls(*both_servers(path))
-    timeouts, endings, statuses = Timeouts(calls), Endings(calls), Statuses(calls)
+    timeouts, endings, statuses, signals = Timeouts(calls), Endings(calls), Statuses(calls), Signals(calls)
     crowds = Crowds(calls.prefill, calls.decode)
     cases = [
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.guessed_rank, calls.metadata_on_a_gpu,
         calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.monokernel, calls.more_than_tokens,
         calls.cause_comes_late, calls.not_recomputed, calls.gets_no_caches, calls.spans_updates, calls.shifts,
-        calls.ib_devices, calls.newer_flags,
+        calls.ib_devices, calls.newer_flags, signals.handshakes, signals.signals_raise,
         timeouts.as_in_recipes, timeouts.bootstrap, timeouts.waiting, timeouts.aborted_at_decode,
         endings.aborts, endings.refusals, endings.retries, endings.unqueued, endings.batches, endings.greetings,
         endings.routes, endings.rust_server, statuses.lacking_rank, statuses.unlike_prompts, crowds.crowd_moves, crowds.crowd_leaves,
