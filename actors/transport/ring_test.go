@@ -9,20 +9,27 @@ import (
 	"kvferry/transport/rdma"
 )
 
+// registerRing registers a ring of four slots, and returns the message that installs a room's grant for it.
+func (g *grants) registerRing() *actors.InstallGrant {
+	ring, err := rdma.NewMemory("ring", 4*4096)
+	if err != nil {
+		g.t.Fatal(err)
+	}
+	g.t.Cleanup(func() { ring.Close() })
+	owner, to := g.system.Root.Spawn(g.recorderProps()), messages.Engine{Instance: "decode"}
+	g.send(&actors.RegisterMemory{Owner: owner, Memory: []*rdma.Memory{ring}, Ring: &actors.Ring{Engine: to, Cache: []uint64{4096}, SlotBytes: 4096}})
+	regions := expect[*actors.MemoryRegistered](g).Regions
+	return &actors.InstallGrant{Owner: owner, Grant: rdma.GrantID{8}, Writer: g.writer, To: to, Regions: regions}
+}
+
 // The scripted providers answer no revoke by themselves, so a room that waited for them would hang here.
 func TestAGrantThatOnlyTheRingHasClosesWithoutTheProviders(t *testing.T) {
 	g := newGrants(t)
-	ring, err := rdma.NewMemory("ring", 4*4096)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ring.Close()
-	owner, to, room := g.system.Root.Spawn(g.recorderProps()), messages.Engine{Instance: "decode"}, rdma.GrantID{8}
-	g.send(&actors.RegisterMemory{Owner: owner, Memory: []*rdma.Memory{ring}, Ring: &actors.Ring{Engine: to, Cache: []uint64{4096}, SlotBytes: 4096}})
-	regions, atRest := expect[*actors.MemoryRegistered](g).Regions, g.inFlight()
-	g.send(&actors.InstallGrant{Owner: owner, Grant: room, Writer: g.writer, To: to, Regions: regions})
+	install := g.registerRing()
+	atRest := g.inFlight()
+	g.send(install)
 	expect[*actors.GrantInstalled](g)
-	g.send(&actors.RevokeGrant{Owner: owner, Grant: room})
+	g.send(&actors.RevokeGrant{Owner: install.Owner, Grant: install.Grant})
 	if n := g.inFlight(); n != atRest || len(g.shm.revoked)+len(g.tcp.revoked) > 0 {
 		t.Fatalf("got %+v in flight, and the providers' revokes %v and %v", n, g.shm.revoked, g.tcp.revoked)
 	}
@@ -34,14 +41,8 @@ func TestAGrantThatOnlyTheRingHasClosesWithoutTheProviders(t *testing.T) {
 // A slot is granted with its session's provider alone. It stays taken until that provider has closed it, whichever comes next.
 func TestASlotBelongsToTheProviderOfItsGeneration(t *testing.T) {
 	g := newGrants(t)
-	ring, err := rdma.NewMemory("ring", 4*4096)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ring.Close()
-	owner, to, room := g.system.Root.Spawn(g.recorderProps()), messages.Engine{Instance: "decode"}, rdma.GrantID{8}
-	g.send(&actors.RegisterMemory{Owner: owner, Memory: []*rdma.Memory{ring}, Ring: &actors.Ring{Engine: to, Cache: []uint64{4096}, SlotBytes: 4096}})
-	g.send(&actors.InstallGrant{Owner: owner, Grant: room, Writer: g.writer, To: to, Regions: expect[*actors.MemoryRegistered](g).Regions})
+	install := g.registerRing()
+	g.send(install)
 	expect[*actors.GrantInstalled](g)
 	atRest := g.inFlight()
 
@@ -50,7 +51,7 @@ func TestASlotBelongsToTheProviderOfItsGeneration(t *testing.T) {
 		p.granted, other.granted = nil, nil
 		g.connect(p, generation)
 		g.send(&actors.FromPeer{Node: g.writer, Body: &messages.Ring{
-			Generation: &messages.Generation{Number: generation}, Grant: room[:], Part: generation, Body: &messages.Ring_Ask{Ask: &messages.RingAsk{}},
+			Generation: &messages.Generation{Number: generation}, Grant: install.Grant[:], Part: generation, Body: &messages.Ring_Ask{Ask: &messages.RingAsk{}},
 		}})
 		g.inFlight()
 		if len(p.granted) != 1 || len(other.granted) != 0 {
