@@ -92,7 +92,7 @@ class Queued:
 class Runtime:
     """Gives a cache a GPU whose memory is the host's. It notes each call, and fails the one with some number.
 
-    launch: stands for the kernels, which find their table in `far`. kernel: their blocks, and the size of a tile.
+    launch: stands for the kernels, which find their table in `device_table`. kernel: their blocks, and the size of a tile.
     """
 
     def __init__(
@@ -104,10 +104,11 @@ class Runtime:
     ) -> None:
         self.calls: list[str] = []
         self._failing, self._launch = failing, launch
-        self.buffer, self.near, self.far = (ctypes.create_string_buffer(2 * size) for size in (cache.slot_bytes, *[limits.TABLE_BYTES] * 2))
+        self.buffer = ctypes.create_string_buffer(2 * cache.slot_bytes)
+        self.host_table, self.device_table = (ctypes.create_string_buffer(2 * limits.TABLE_BYTES) for _ in range(2))
         calls = map(self._function, native.Gpu.CALLS, (1, 1, 5, 2, 2, 1, 1, 1))
-        places, kernels = map(ctypes.addressof, (self.buffer, self.near, self.far)), [native.Kernel(1, *kernel)] * 2
-        self.gpu = native.Gpu(*calls, 3, 5, 6, *places, len(self.near), *kernels)
+        places, kernels = map(ctypes.addressof, (self.buffer, self.host_table, self.device_table)), [native.Kernel(1, *kernel)] * 2
+        self.gpu = native.Gpu(*calls, 3, 5, 6, *places, len(self.host_table), *kernels)
         cache.gpu, cache.carry_out, cache.batch_size, cache.batch_size_in_place = ctypes.pointer(self.gpu), native.library().on_gpu, 2, 3
 
     def _function(self, name: str, count: int) -> ctypes.c_void_p:
