@@ -56,6 +56,8 @@ func (p *player) play(args []string) {
 		p.answered = true
 	case "denies": // from now on, prefill answers every inquiry, and has no request
 		p.denies = true
+	case "idle":
+		p.logf("idle %v", p.m.Idle())
 	case "count":
 		h := p.m.Holding()
 		p.logf("%d rooms, %d pages, next tick %s", max(len(p.m.handles), len(p.m.requests)), h.PagesTotal-h.PagesFree+h.SlotsTotal-h.SlotsFree, p.until(p.m.Deadline()))

@@ -151,6 +151,7 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		}
 	case Draining:
 		m.draining = true
+		m.failWatches()
 	case *AbortAll:
 		m.onAbortAll(ev)
 	case *pairing.SilentEngines:
@@ -181,9 +182,11 @@ func unknownEvent(ev Event) Ignored {
 // Deadline returns when the next Tick is due, or the zero time.
 func (m *Machine) Deadline() time.Time { return m.wake }
 
-// Idle reports whether no room is open and no request waits for pages. The queued requests of a naming
-// engine do not count: they wait only to learn their prefill instance and DP rank, or to be begun.
-func (m *Machine) Idle() bool { return len(m.Rooms) == 0 && (m.naming() || m.queue.Len() == 0) }
+// Idle reports whether no room is open, and no request waits for pages or to be begun. The queued requests of a naming
+// decode engine do not count: they wait only to learn their prefill instance and DP rank.
+func (m *Machine) Idle() bool {
+	return len(m.Rooms) == 0 && (m.naming() && !m.prefill || m.queue.Len() == 0)
+}
 
 func (m *Machine) naming() bool { return m.config.Naming != nil }
 

@@ -63,6 +63,13 @@ func (n *naming) cancelWatch(q *request, cause *messages.Cause) {
 	n.m.emit(Tell{Quiet{q.handle}})
 }
 
+// failWatches is for a drain, which would refuse their Receive only after prefill has begun to compute.
+func (m *Machine) failWatches() {
+	for _, q := range m.queue.Remove(func(q *request) bool { return q.watches }) {
+		m.abort(q, m.leaving())
+	}
+}
+
 func (n *naming) withdraw(q *request) {
 	q.ended = true
 	n.m.dequeue(q)
