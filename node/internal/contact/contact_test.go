@@ -15,6 +15,8 @@ import (
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
+
+	"kvferry/engine"
 )
 
 // network stands in for gossip and DNS, and records what they are asked.
@@ -120,6 +122,22 @@ func TestTheAdviceForAFailedContactNamesJoin(t *testing.T) {
 				n.err = errors.New(failure)
 				if err := n.meet(address); !strings.Contains(fmt.Sprint(err), "Rust HTTP server, set KVFERRY_JOIN") {
 					t.Errorf("%s after %s: got %v, want advice that names KVFERRY_JOIN", address, failure, err)
+				}
+			})
+		}
+	}
+}
+
+// A router on prefill's host may name the wildcard to a decode server on another host, which has met prefill by its seeds.
+func TestAnUnansweredWildcardFailsNoRequestThatAPairMayHave(t *testing.T) {
+	for address, isVerdict := range map[string]bool{"0.0.0.0:1": false, "[::]:1": false, "[::ffff:0.0.0.0]:1": false, "127.0.0.1:1": true} {
+		for _, failure := range []string{"connection refused", "EOF"} {
+			synctest.Test(t, func(t *testing.T) {
+				n := newNetwork(t, true)
+				n.err = errors.New(failure)
+				err := n.meet(address)
+				if err == nil || (errors.Is(err, engine.ErrNoAnswer) || errors.Is(err, engine.ErrRefused)) != isVerdict {
+					t.Errorf("%s after %s: got %v, want an error, and a verdict on the server: %v", address, failure, err, isVerdict)
 				}
 			})
 		}
