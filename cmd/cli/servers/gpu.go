@@ -37,7 +37,7 @@ var otherDevices = []string{"xpu", "npu", "hpu", "tpu", "musa", "mlu", "gcu", "m
 // otherDevice returns the refusal of a flag or a variable that names such an accelerator.
 func otherDevice(key string) refusal {
 	isOther := func(s *server) bool {
-		kind, _, _ := strings.Cut(s.values[key], ":")
+		kind, _, _ := strings.Cut(strings.ToLower(s.values[key]), ":")
 		return slices.Contains(otherDevices, kind)
 	}
 	return refusal{key, isOther, "cuda or cpu: KVFerry supports only NVIDIA's and AMD's GPUs, and CPUs"}

@@ -56,6 +56,7 @@ func TestOnlyAnotherAcceleratorIsRefused(t *testing.T) {
 		{"sglang", "docker run --device /dev/kfd image --tp 1", false},
 		{"vllm", `--kv-transfer-config '{"kv_buffer_device":"xpu"}'`, true},
 		{"vllm", "VLLM_TARGET_DEVICE=tpu vllm serve -tp 1", true},
+		{"vllm", "VLLM_TARGET_DEVICE=TPU vllm serve -tp 1", true},
 		{"vllm", `VLLM_TARGET_DEVICE=rocm vllm serve --kv-transfer-config '{"kv_buffer_device":"cpu"}'`, false},
 	} {
 		v, err := Judge(c.engine, "qwen3-8b", Command{Flags: c.flags}, Command{Flags: c.flags})
