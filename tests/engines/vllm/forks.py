@@ -7,24 +7,16 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import gc
 import importlib
-import json
 import os
 import runpy
-import signal
 import subprocess
 import sys
-import tempfile
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
-from serve.processes import die_with_parent
-
 from .. import servers
-from ..processes import Process
+from ..forks import Forked, fork_on_request
 from .getting_started import named_vllm
 from .lab import Lab
 from .servers import UNCOMPILED, Role, Server, launch
@@ -65,7 +57,7 @@ def parent(lab: Lab, variables: Mapping[str, str], modules: Sequence[str]) -> It
         (lab.scratch() / "forks.log").open("w") as log,
         subprocess.Popen(command, env=variables, stdin=pipe, stdout=pipe, stderr=log, text=True) as program,
     ):
-        start = functools.partial(_Forked, program)
+        start = functools.partial(Forked, program)
         yield lambda name, side, role, port=0: launch(name, side, role, lab.options(), variables, lab.scratch(), port, start)
 
 
@@ -85,39 +77,12 @@ def serving(starts: Mapping[str, Callable[[], Server]]) -> Iterator[dict[str, Se
         servers.stop(started)
 
 
-@dataclass(frozen=True)
-class _Child:
-    pid: int
-
-    def poll(self) -> int | None:
-        return None if Path(f"/proc/{self.pid}").exists() else 1
-
-
-class _Forked(Process):
-    def __init__(self, forker: subprocess.Popen[str], name: str, command: Sequence[str], environment: Mapping[str, str], log: Path) -> None:
-        """command: python -m MODULE, and then the flags of a server."""
-        assert forker.stdin and forker.stdout
-        log.touch()
-        print(json.dumps([command[3:], dict(environment), str(log)]), file=forker.stdin, flush=True)
-        pid = forker.stdout.readline()
-        assert pid, "the program that forks the servers has ended: see forks.log"
-        self.name, self.log, self._segments, self._child = name, log, set(), _Child(int(pid))
-
-
-def _serve(flags: list[str], variables: dict[str, str], log: str) -> None:
+def _serve(flags: list[str]) -> None:
     from vllm.entrypoints.cli.main import main
 
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    os.setsid()
-    die_with_parent()
-    output = os.open(log, os.O_WRONLY | os.O_APPEND)
-    for source, target in (os.open(os.devnull, os.O_RDONLY), 0), (output, 1), (output, 2):
-        os.dup2(source, target)
-    os.environ |= variables | _VARIABLES
-    tempfile.tempdir = None
-    time.tzset()
-    if PRELUDE in variables:
-        runpy.run_path(variables[PRELUDE])
+    os.environ |= _VARIABLES
+    if PRELUDE in os.environ:
+        runpy.run_path(os.environ[PRELUDE])
     sys.argv = ["vllm", "serve", *flags]
     main()
 
@@ -136,9 +101,7 @@ def _answer_as_nvml() -> None:
     platform.get_device_total_memory = staticmethod(lambda device_id=0: memory)
 
 
-def _fork_on_request(modules: Sequence[str]) -> None:
-    answers = os.fdopen(os.dup(1), "w")
-    os.dup2(2, 1)  # vLLM logs to standard output
+def _prepare(modules: Sequence[str]) -> None:
     if "SIMULATED_GPU_ORDER" in os.environ:
         _answer_as_nvml()
     from vllm import envs
@@ -148,16 +111,7 @@ def _fork_on_request(modules: Sequence[str]) -> None:
         importlib.import_module(name)
     envs.environment_variables["VLLM_WORKER_MULTIPROC_METHOD"] = lambda: "fork"  # the default, which vLLM changes on CPUs
     registry._run_in_subprocess = lambda inspect: inspect()
-    gc.freeze()
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-    for line in sys.stdin:
-        pid = os.fork()
-        if not pid:
-            answers.close()
-            _serve(*json.loads(line))
-            return
-        print(pid, file=answers, flush=True)
 
 
 if __name__ == "__main__":
-    _fork_on_request(sys.argv[1:])
+    fork_on_request(functools.partial(_prepare, sys.argv[1:]), _serve)
