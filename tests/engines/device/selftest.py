@@ -44,10 +44,10 @@ if "kvferry.selftest.rank" in sys.orig_argv:
 # Notes each way through the kernel.
 WATCHED = """
     move = kernel._move
-    def watched(piece, units, region, slot, scatter, turn, width):
+    def watched(piece, region, scatter, first, tiles, width):
         with open({!r}, "a") as file:
             print(width, bool(kernel.tl.load(region + 2) != 0), bool(scatter != 0), file=file)
-        move(piece, units, region, slot, scatter, turn, width)
+        move(piece, region, scatter, first, tiles, width)
     kernel._move = watched
 """
 
