@@ -147,7 +147,7 @@ OTHER_SLOTS = """
     if "decode" in sys.orig_argv[-1]:
         import ctypes
         other, usual = ctypes.create_string_buffer(8 << 20), Connection.map
-        Connection.map = lambda self, outbox, address, length: usual(self, outbox, ctypes.addressof(other), length)
+        Connection.map = lambda self, outbox, address, length, **more: usual(self, outbox, ctypes.addressof(other), length, **more)
 """
 
 
@@ -303,7 +303,7 @@ def test_sums_that_miss_the_planted_byte_fail_it(short_path):
         import ctypes
         from kvferry import native
         from kvferry.device import known
-        known.Known.compare = lambda *args: None
+        known.Known.prove_sums = lambda *args: None
         def without_columns(cache, first, error, own=native.library().on_host):
             columns = native.Order.from_address(first).columns
             ctypes.memset(columns.at, 0, columns.length)

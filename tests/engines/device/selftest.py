@@ -138,9 +138,8 @@ LINK_FAULTS = {
     },
     "bytes": {
         "change(faults='cuMemImportFromShareableHandle=other')": "FAILED: {}: decode's driver maps other bytes than prefill's",
-        "outboxes.Connection.map = lambda c, n, at, size, map=outboxes.Connection.map: map(c, n, at + (role == 'decode'), size)": (
-            "FAILED: {}: rooms fail as corrupt"
-        ),
+        "outboxes.Connection.map = lambda c, n, at, size, map=outboxes.Connection.map, **more: "
+        "map(c, n, at + 16 * (role == 'decode'), size, **more)": "FAILED: {}: rooms fail as corrupt",
     },
     "death": {
         "at_kill(rank, lambda _: os.abort())": f"FAILED: {{}}: decode dies or hangs {KILLED}: decode-0 has ended with exit code -6",
