@@ -20,10 +20,16 @@ func TestEqualRoomsEndInTheOrderOfTheirArrival(t *testing.T) {
 					time.Sleep(gap)
 				}
 				f.complete(all...)
+				// A rank that writes to two begins with the one whose grant has come first. Meanwhile, the next room may take
+				// the other's slots, which hold a whole room here. So two neighbors may then end in either order.
+				back := 1
+				if tp > ranks {
+					back = 2
+				}
 				for i, r := range all {
 					want := time.Duration(i+4) * 2 * f.roomTakes // its sum may wait behind the open copies of later rooms
-					if r.took > want || i > 0 && r.took+gap < all[i-1].took {
-						t.Errorf("room %d of the burst ended after %v, want after the one before it, and within %v", i, r.took, want)
+					if r.took > want || i >= back && r.took+gap < all[i-back].took {
+						t.Errorf("room %d of the burst ended after %v, want after room %d, and within %v", i, r.took, i-back, want)
 					}
 				}
 			})
