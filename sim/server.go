@@ -113,14 +113,14 @@ func (j *job) call(call engine.Event) {
 	}
 	j.sim.overSocket(&e.calls, func() {
 		if !e.detached {
-			e.track(j, call)
-			e.send(call)
+			e.track(call)
+			e.inbox.put(func() { e.handle(j, call) })
 		}
 	})
 }
 
 // track notes the pages that a call names, as the socket does.
-func (e *attachment) track(j *job, call engine.Event) {
+func (e *attachment) track(call engine.Event) {
 	switch c := call.(type) {
 	case engine.Open:
 		e.open = append(e.open, engine.Held{Handle: c.Handle})
@@ -133,18 +133,22 @@ func (e *attachment) track(j *job, call engine.Event) {
 			e.open[i].Pages = append(e.open[i].Pages, c.Pages...)
 		}
 	}
-	// Record only the first caller of a room number, because the node must refuse later requests with that number.
-	// But a watch holds its number too, so the node may have ignored another request's Abort before the watcher's Receive.
-	first := e.callers[j.request.room]
-	_, isReceive := call.(engine.Receive)
-	if first == nil || isReceive && j.watch != 0 && !first.called {
+}
+
+// handle gives the machine a call. It records only the first caller of a room number, because the machine must refuse later ones.
+func (e *attachment) handle(j *job, call engine.Event) {
+	if e.callers[j.request.room] == nil {
 		e.callers[j.request.room] = j
 	}
+	e.step(call)
 }
 
 // notify passes a notice to a naming engine.
 func (e *attachment) notify(notice engine.Notice) {
 	if j := e.watcherOf(notice); j != nil {
+		if _, hasBegun := notice.(engine.Begun); hasBegun { // the watch has held the number, so no caller has had the room
+			delete(e.callers, j.request.room)
+		}
 		e.sim.overSocket(&e.notices, func() { j.onWatched(notice) })
 		return
 	}

@@ -43,6 +43,13 @@ func TestALateGrantCostsNoRequestWhileNoneWaits(t *testing.T) {
 	}
 }
 
+// Two requests have one number. The node refuses the first one's room, because the second one's watch holds the number by then.
+func TestAWatcherGetsTheRoomThatAnotherRequestWasRefused(t *testing.T) {
+	if r := Run(179957312808789, Options{}); r.Failed != nil {
+		t.Error(r.Failed)
+	}
+}
+
 // Most runs have naming engines, and a third have what every GPU has.
 func TestRunsResembleRealDeployments(t *testing.T) {
 	const runs = 5000
