@@ -7,7 +7,7 @@ import os
 import secrets
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from unittest import mock
 
@@ -97,12 +97,13 @@ class Both:
         if not any([self.prefill.step(), self.decode.step()]):
             time.sleep(0.001)
 
-    def until(self, engine: Engine, name: str) -> object:
+    def until(self, engine: Engine, name: str, after_step: Callable[[], None] = lambda: None) -> object:
         """Runs both engines until `engine` has answered the named request. Returns the parameters in its answer."""
         end = time.monotonic() + ANSWERED_S
         while name not in engine.answers:
             assert time.monotonic() < end, f"{name} has no answer after {ANSWERED_S} s"
             self.step()
+            after_step()
         return engine.answers[name]
 
     def prompt(self, length: int) -> list[int]:

@@ -30,7 +30,8 @@ class Chance:
             self._step()
             self._go_on()
         while self._open:
-            self._both.until(*self._open.pop())
+            # The routers go on meanwhile. Otherwise each earlier cache would keep prefill's blocks for its whole lease.
+            self._both.until(*self._open.pop(), after_step=self._go_on)
             self._go_on()
 
     def _in_turn(self) -> None:
