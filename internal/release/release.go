@@ -7,7 +7,7 @@ import (
 )
 
 // Number is the release. pyproject.toml reads it from this line. A program's build may replace it; see cli.Main.
-var Number = "0.13.0"
+var Number = "0.14.0"
 
 // stamped is the commit, set with -ldflags -X by the build of the Python package.
 var stamped string
